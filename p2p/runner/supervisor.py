@@ -37,6 +37,7 @@ from p2p.runner.attempts import EXITED, MAIN_SHARE, RUNNING, STARTING, Attempt, 
 from p2p.runner.groups import Group, Groups
 from p2p.runner.kernel_log import WRITE_SECONDS, KernelLog
 from p2p.runner.logs import LogPair, tail
+from p2p.runner.processes import JobMark
 from p2p.runner.protocol import Key, StartSpec
 from p2p.runner.starts import THREADS, Starts
 
@@ -69,6 +70,7 @@ class ProcessSupervisor:
         self._main_processes: dict[int, Attempt] = {}  # by pid, until they are reaped
         self._sessions: dict[int, Attempt] = {}  # by session id (the main process's pid), until the attempt has exited
         self._strays: dict[int, Attempt | None] = {}  # by pid, until they are reaped; None: of no known attempt
+        self._marks: dict[int, JobMark | None] = {}  # by pid, of strays whose attempt may be one that is being started
         self._reaping: asyncio.TimerHandle | None = None
         self.attempts: dict[Key, Attempt] = {}  # all that are known, also ended ones
         self._find_groups, self._looked_for_groups = find_groups, False
@@ -288,6 +290,7 @@ class ProcessSupervisor:
             elif pid in self._strays:
                 attempt = self._on_stray_death(pid, status, usage)
             else:
+                self._marks.pop(pid, None)
                 self._starts.note_death(pid, status, usage)
                 continue
             if attempt is not None:
@@ -317,7 +320,11 @@ class ProcessSupervisor:
         parent dies, so there may be new strays after each death."""
         owners = set()
         for pid in processes.children() - self._main_processes.keys() - self._strays.keys():
-            owner = self._strays[pid] = self._owner_of(pid)
+            owner = self._owner_of(pid)
+            if owner is None and self._starts.under_way:
+                continue  # a job can leave a process behind before the thread that started it has told its pid
+            self._marks.pop(pid, None)
+            self._strays[pid] = owner
             if owner is None:
                 self._log(f"pid {pid} was left behind by no job that is known; it is left alone")
             else:
@@ -330,7 +337,9 @@ class ProcessSupervisor:
         stat = processes.read_stat(pid)
         if stat is not None and stat.session in self._sessions:
             return self._sessions[stat.session]
-        mark = processes.mark_of(pid, looks=processes.EXEC_LOOKS)
+        if pid not in self._marks:  # read once, as an empty environment is waited for
+            self._marks[pid] = processes.mark_of(pid, looks=processes.EXEC_LOOKS)
+        mark = self._marks[pid]
         owner = self.attempts.get((mark.job, mark.attempt)) if mark else None
         return owner if owner is not None and self._sessions.get(owner.pid or 0) is owner else None
 

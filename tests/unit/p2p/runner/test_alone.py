@@ -3,46 +3,30 @@
 from __future__ import annotations
 
 import asyncio
+import signal
 import subprocess
-import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from tests.patience import HUNG
+from tests.unit.p2p.runner.altered import altered
 from tests.unit.p2p.runner.conftest import Node
 
-IMPATIENT = """
-import sys
-from pathlib import Path
-from p2p.runner import daemon, serve
-daemon.ALONE_SECONDS = 0.2
-sys.exit(serve.run(Path(sys.argv[1]), lambda: print("ready", flush=True)))
-"""
-
-
-@contextmanager
-def impatient(folder: Path) -> Iterator[subprocess.Popen[bytes]]:
-    """A runner that waits for a fifth of a second, once it is ready."""
-    folder.mkdir(mode=0o700)
-    with subprocess.Popen([sys.executable, "-c", IMPATIENT, str(folder)], stdout=subprocess.PIPE) as runner:
-        try:
-            assert runner.stdout is not None and runner.stdout.readline() == b"ready\n"
-            yield runner
-        finally:
-            runner.kill()  # one that does not end is waited for without end
+# Only after SIGUSR1, so that a test has all the time it needs to connect.
+IMPATIENT = "signal.signal(signal.SIGUSR1, lambda *_: setattr(daemon, 'ALONE_SECONDS', 0.2))"
 
 
 def test_a_runner_to_which_nobody_comes_ends(tmp_path: Path) -> None:
-    with impatient(tmp_path / "runner") as runner:
+    with altered(tmp_path / "runner", IMPATIENT) as runner:
+        runner.send_signal(signal.SIGUSR1)
         assert runner.wait(HUNG) == 0
 
 
 async def test_a_runner_that_holds_an_end_waits_for_whoever_takes_it(node: Node) -> None:
-    with impatient(node.directory) as runner:
+    with altered(node.directory, IMPATIENT) as runner:
         await node.connect()
+        runner.send_signal(signal.SIGUSR1)
         report = await node.run("j", "true")
         await node.client.close()
         with pytest.raises(subprocess.TimeoutExpired):  # it looks once a second

@@ -17,26 +17,43 @@ import pytest
 from p2p.runner import posix_spawn
 from p2p.runner.attempts import Attempt
 from p2p.runner.starts import Outcome, Starts
+from tests.patience import HUNG
+from tests.unit.p2p.runner.altered import altered
+
+# The thread that has begun the first process gets no core until there is a line in a named pipe.
+FIRST_IS_LATE = """
+begin, gates = posix_spawn.Process.begin, [{gate!r}]
+def begin_late(process):
+    gate = gates.pop() if gates else os.devnull
+    pid = begin(process)
+    with open(gate) as lines:
+        lines.readline()
+    return pid
+posix_spawn.Process.begin = begin_late
+"""
 
 
 @contextmanager
-def hanging(program: Path) -> Iterator[None]:
-    """Whoever begins this program waits, as on a network disk that does not answer (fcntl(2), "Leases")."""
-    before = signal.signal(signal.SIGIO, signal.SIG_IGN)  # the kernel tells that somebody waits
-    handle = os.open(program, os.O_RDWR)
+def hanging(program: Path) -> Iterator[asyncio.Event]:
+    """Whoever begins this program waits, as on a network disk that does not answer (fcntl(2), "Leases"). The event is
+    set once somebody does."""
+    waits, loop = asyncio.Event(), asyncio.get_running_loop()
+    handle = os.open(program, os.O_RDONLY)  # what is open for writing cannot be run, until a moment after its lease
+    loop.add_signal_handler(signal.SIGIO, waits.set)
     try:
         fcntl.fcntl(handle, fcntl.F_SETLEASE, fcntl.F_WRLCK)
-        yield
+        yield waits
     finally:
         os.close(handle)
-        signal.signal(signal.SIGIO, before)
+        loop.remove_signal_handler(signal.SIGIO)
 
 
 async def test_a_start_that_hangs_holds_up_nobody(running):
     slow = running.root / "slow"
     shutil.copy("/bin/true", slow)
-    with hanging(slow):
+    with hanging(slow) as waits:
         await running.start("slow", str(slow))
+        await asyncio.wait_for(waits.wait(), HUNG)
         for number in range(5):
             assert (await running.run(f"quick{number}", "/bin/true")).exit_code == 0
         assert not any(report.job == "slow" for report in running.history)
@@ -46,13 +63,28 @@ async def test_a_start_that_hangs_holds_up_nobody(running):
 async def test_a_job_that_is_stopped_while_it_starts_ends_within_its_grace(running):
     slow = running.root / "slow"
     shutil.copy("/bin/sleep", slow)
-    with hanging(slow):
+    with hanging(slow) as waits:
         await running.start("slow", str(slow), "1000")
-        await running.run("other", "/bin/true")  # so the first is on its way
+        await asyncio.wait_for(waits.wait(), HUNG)
         await running.client.stop("slow", 1, reason="cancelled", grace_seconds=2.0)
         await running.client.sample()
     report = await running.exited("slow")
     assert (report.reason, report.signal) == ("cancelled", signal.SIGTERM)
+
+
+@pytest.mark.parametrize("way", ["env -i", "setsid"], ids=["known by its session", "known by its environment"])
+async def test_what_a_job_left_behind_before_its_start_was_known_ends_with_it(node, new_signal, way):
+    pids, gate, never = new_signal("pids"), new_signal("gate"), new_signal("never")
+    with altered(node.directory, FIRST_IS_LATE.format(gate=str(gate.path))):
+        await node.connect()
+        await node.start("job", f"{way} /bin/sh -c 'echo $0 $$ > {pids.path}; read line < {never.path}' $$ &")
+        main, stray = map(int, (await pids.line()).split())
+        await node.gone(main)
+        await node.run("other", "/bin/true")  # after each end the runner looks for strays
+        gate.path.write_text("go on\n")
+        report = await node.exited("job")
+    assert not Path(f"/proc/{stray}").exists()
+    assert report.exit_code == 0 and "still ran in the background" in report.error
 
 
 async def test_hundreds_that_are_stopped_at_once_leave_nothing(running):
