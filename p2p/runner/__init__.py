@@ -15,7 +15,7 @@
     which watches memory limits that no cgroup enforces (groups.py); activity.py, which samples signs of life; and
     orphans.py, which ends the jobs of a killed runner. process_tree.py finds the job that a process belongs to,
     processes.py reads what the kernel knows of it, kernel_log.py which processes the OOM killer has ended. launch.py
-    and serve.py start the daemon.
+    and serve.py start the daemon; signals.py brings it SIGCHLD and SIGTERM.
 
 Theory of operation. A process's exit status goes to its parent only, so whoever starts a job must outlive it. The
 orchestrator is large, changes often and is restarted by hand; the runner is small and does one thing. The two share no

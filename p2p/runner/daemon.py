@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import signal
 import time
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
@@ -17,6 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from p2p.runner import signals
 from p2p.runner.address import LOG_NAME, SocketAddress
 from p2p.runner.attempts import EXITED, Attempt
 from p2p.runner.background_tasks import BackgroundTasks
@@ -66,8 +66,7 @@ class Daemon:
 
     async def run(self, ready: Callable[[], None]) -> None:
         loop = asyncio.get_running_loop()
-        loop.add_signal_handler(signal.SIGCHLD, self._supervisor.on_child_ended)
-        loop.add_signal_handler(signal.SIGTERM, self._on_sigterm)
+        signals.listen(on_sigchld=self._supervisor.on_child_ended, on_sigterm=self._on_sigterm)
         self._explain_lost_records()
         listener = SocketAddress(self._directory).bind()
         server = await loop.create_unix_server(lambda: Session(self), sock=listener)

@@ -13,7 +13,7 @@ import signal
 from collections.abc import Callable
 from pathlib import Path
 
-from p2p.runner import processes
+from p2p.runner import processes, signals
 from p2p.runner.address import LOCK_NAME
 from p2p.runner.daemon import Daemon, write_log
 from p2p.runner.orphans import PROCESS_NAME
@@ -32,7 +32,7 @@ def run(directory: Path, ready: Callable[[], None]) -> int:
         ready()
         return 0
     Path("/proc/self/comm").write_text(PROCESS_NAME)
-    signal.pthread_sigmask(signal.SIG_SETMASK, [])
+    signals.hold()
     for number in (signal.SIGHUP, signal.SIGINT):
         signal.signal(number, signal.SIG_IGN)
     processes.adopt_orphans()

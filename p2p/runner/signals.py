@@ -1,0 +1,43 @@
+"""The signals that the runner acts on, read from a descriptor (signalfd(2)).
+
+asyncio's handlers write a byte for each signal into a socket that holds some 280 of them, and drop the rest. So many
+jobs can end in one turn of the event loop, and a SIGTERM among them would be lost. The kernel keeps one of each kind
+until it is read.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import os
+import signal
+import struct
+from collections.abc import Callable
+
+_HELD = (signal.SIGCHLD, signal.SIGTERM)
+_RECORD = struct.Struct("I124x")  # signalfd_siginfo, which begins with the signal's number
+_SignalSet = ctypes.c_uint64 * 16
+
+
+def hold() -> None:
+    """Blocks these signals, and no others. To be called before there are threads, which inherit that. Jobs do not
+    (``posix_spawn.py``)."""
+    signal.pthread_sigmask(signal.SIG_SETMASK, _HELD)
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # where it is ignored, the kernel keeps no exit status
+
+
+def listen(*, on_sigchld: Callable[[], None], on_sigterm: Callable[[], None]) -> None:
+    """Has the event loop call these from now on, also for what has come since `hold`."""
+    libc, held = ctypes.CDLL(None, use_errno=True), _SignalSet()
+    for number in _HELD:
+        libc.sigaddset(held, number)
+    descriptor = libc.signalfd(-1, held, os.O_NONBLOCK | os.O_CLOEXEC)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), "signalfd")
+    handlers = {signal.SIGCHLD: on_sigchld, signal.SIGTERM: on_sigterm}
+
+    def read() -> None:
+        (number,) = _RECORD.unpack(os.read(descriptor, _RECORD.size))
+        handlers[number]()
+
+    asyncio.get_running_loop().add_reader(descriptor, read)

@@ -1,0 +1,30 @@
+"""The runner hears each kind of signal, however many come and however it was started."""
+
+from __future__ import annotations
+
+import asyncio
+
+from tests.patience import HUNG
+from tests.unit.p2p.runner.altered import altered
+
+FLOODED = """
+def on_ack(self, keys):
+    for _ in range(20_000):
+        os.kill(os.getpid(), signal.SIGCHLD)
+    os.kill(os.getpid(), signal.SIGTERM)
+daemon.Daemon.on_ack = on_ack
+"""
+
+
+async def test_sigterm_is_heard_among_the_ends_of_thousands_of_processes(node):
+    """All of them come in one turn of the event loop."""
+    with altered(node.directory, FLOODED) as runner:
+        await node.connect()
+        await node.client.ack([("any", 1)])
+        assert await asyncio.to_thread(runner.wait, HUNG) == 0
+
+
+async def test_a_runner_whose_parent_ignored_sigchld_gets_exit_codes(node):
+    with altered(node.directory, "signal.signal(signal.SIGCHLD, signal.SIG_IGN)"):
+        await node.connect()
+        assert (await node.run("job", "exit 7")).exit_code == 7
