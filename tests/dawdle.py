@@ -1,6 +1,6 @@
 """``-p tests.dawdle`` finds tests that are red by chance. It makes their own code slow, by a pause now and then between
 two lines, so that what runs beside a test gets ahead of it; and it freezes their nodes for moments, so that it falls
-behind. ``P2P_DAWDLE`` is the seed."""
+behind. Runners in their own tests learn late that a process has begun. ``P2P_DAWDLE`` is the seed."""
 
 from __future__ import annotations
 
@@ -21,6 +21,7 @@ import psutil
 import pytest
 
 from tests.nodes import NodeProcess
+from tests.unit.p2p.runner.starting import LATE_VARIABLE
 
 HERE = str(Path(__file__).parent)
 SHARE, LONGEST_SECONDS, PATIENCE_SECONDS = 0.2, 0.06, 2.0  # of the lines; of one pause; of all in one test
@@ -53,6 +54,7 @@ def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
 
 
 def pytest_sessionstart() -> None:
+    os.environ[LATE_VARIABLE] = "1"
     nodes: WeakSet[NodeProcess] = WeakSet()
     start, freeze = NodeProcess.start, NodeProcess.freeze
 

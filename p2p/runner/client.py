@@ -116,7 +116,7 @@ class RunnerClient:
             await link.send("ack", items=[list(item) for item in items[start : start + _MAX_ACKS_PER_FRAME]])
 
     async def sample(self) -> list[ActivitySample]:
-        """Signs of life of each running attempt."""
+        """Signs of life of each running attempt. One that is not reported as running yet may be missing."""
         number = next(self._numbers)
         response = await self._linked().request(("sample", number), "sample", number=number)
         return [ActivitySample.from_wire(item) for item in response["items"]]

@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import asyncio
 import atexit
+import itertools
 import os
 import socket
 import subprocess
 import sys
+import time
 from functools import cache
 from pathlib import Path
 
@@ -22,6 +24,8 @@ from tests.patience import HUNG
 
 ROOT = Path(__file__).resolve().parents[4]
 MOST_BYTES = 8_192
+LATE_VARIABLE = "RUNNERS_ARE_LATE"  # set by `tests.dawdle`
+LATE_SECONDS = 0.9
 
 
 async def launch(directory: Path, *, timeout_seconds: float) -> None:
@@ -64,9 +68,25 @@ def _parent() -> socket.socket:
 # -- the other side ----------------------------------------------------------------------------------------------------
 
 
+def _begin_late() -> None:
+    """The thread that has begun a process pauses before it tells: for long at first, and less with each process."""
+    from p2p.runner.posix_spawn import Process
+
+    begin, numbers = Process.begin, itertools.count(1)
+
+    def late(process: Process) -> int:
+        pid = begin(process)
+        time.sleep(LATE_SECONDS / next(numbers))
+        return pid
+
+    Process.begin = late  # type: ignore[method-assign]
+
+
 def main() -> None:
     from p2p.runner.serve import run
 
+    if LATE_VARIABLE in os.environ:
+        _begin_late()
     door = socket.socket(fileno=int(sys.argv[1]))
     while True:
         asked, streams, _, _ = socket.recv_fds(door, MOST_BYTES, 1)

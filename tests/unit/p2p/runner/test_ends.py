@@ -177,8 +177,9 @@ async def test_two_hundred_jobs_run_at_once_and_each_keeps_its_own_code(running,
         spec.env["CODE"] = str(index)
         specs.append(spec)
     await running.client.start(specs)
-    for _ in specs:
+    for spec in specs:
         await here.line()
+        await running.reported(spec.job, "running")  # a process may be at work before its runner has the pid
     assert len(await running.client.sample()) == 200
     gate.path.write_text("\n" * 200)
     for index in range(200):
@@ -214,6 +215,7 @@ async def test_sample_tells_signs_of_life(running, new_signal):
     script = f"printf 12345; printf 123 >&2; echo 1 > progress.json; {child} & wait"
     await running.start("job", script)
     await ready.line()
+    await running.reported("job", "running")
     (sample,) = await running.client.sample()
     assert (sample.job, sample.attempt) == ("job", 1)
     assert (sample.stdout_bytes, sample.stderr_bytes) == (5, 3)
@@ -234,6 +236,7 @@ async def test_cpu_use_of_what_left_the_jobs_session_is_a_sign_of_life(running, 
     )
     await running.start("job", f"{escape}{sys.executable} {running.root / 'burn.py'} & sleep 1000")
     await ready.line()
+    await running.reported("job", "running")
     (sample,) = await running.client.sample()
     assert sample.cpu_seconds >= 0.25
     assert sample.rss_mb > 5
