@@ -647,6 +647,22 @@ FAULTS: dict[str, Fault] = {
         "if False:",
         "tests/unit/p2p/runner/test_stopping.py::test_a_main_process_can_save_with_the_help_of_its_workers",
     ),
+    "what a job leaves behind before its start is known runs on for ever": Fault(
+        "8502b44",
+        "p2p/runner/supervisor.py",
+        "if owner is None and self._starts.under_way:",
+        "if False:",
+        "tests/unit/p2p/runner/test_starts.py::test_what_a_job_left_behind_before_its_start_was_known_ends_with_it",
+    ),
+    "a runner misses SIGTERM while hundreds of jobs end": Fault(
+        "8c23816",
+        "p2p/runner/signals.py",
+        "    asyncio.get_running_loop().add_reader(descriptor, read)",
+        "    for pair in handlers.items():\n"
+        "        asyncio.get_running_loop().add_signal_handler(*pair)\n"
+        "    signal.pthread_sigmask(signal.SIG_SETMASK, [])",
+        "tests/unit/p2p/runner/test_signals.py::test_sigterm_is_heard_among_the_ends_of_thousands_of_processes",
+    ),
     "a silent job is ended within its own time limit": Fault(
         "02d9936",
         "coordination/leader/leases.py",
