@@ -250,7 +250,7 @@ def test_a_log_is_followed_live_from_before_its_start_to_its_end(capped: NodePro
     assert stream.line() == "one\n"
     Path(f"{gate}.1").touch()
     assert stream.response.readline() == b"\xff\x00\r\n"
-    assert capped.job(job)["state"] == "running"
+    capped.wait_for(job, "running")
     gate.touch()
     assert stream.rest() == ""
     stream.close()

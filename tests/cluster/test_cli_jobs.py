@@ -88,7 +88,7 @@ def test_ctrl_c_leaves_the_job_running_and_says_how_to_end_it(running_node: Node
     assert b"Traceback" not in err
     assert b"the job goes on" in err
     job = err.decode().partition("p2pctl cancel ")[2].partition(";")[0]
-    assert running_node.job(job)["state"] == "running"
+    running_node.wait_for(job, "running")
     assert p2pctl("cancel", job, via=running_node).code == DONE
 
 

@@ -160,4 +160,6 @@ def test_every_command_of_the_http_reference_is_understood(tmp_path: Path) -> No
 
 def _ends_something(command: str) -> int:
     """What others ask about is there until they have asked."""
+    if "/stack" in command:  # only a job that runs has one, and others cancel the job and begin it again
+        return -1
     return 2 * ("/admin/shutdown" in command) + ("-X DELETE" in command)

@@ -218,6 +218,14 @@ class Deployment:
     def submit(self, *command: str, **fields: Any) -> str:
         return str(self.order("/jobs", command=list(command), **fields)["id"])
 
+    def run_for(self, seconds: float, **fields: Any) -> str:
+        """A job that was seen running, and ends so long after that. One that only sleeps may end unseen."""
+        gate = self.project / f"gate-{time.monotonic_ns()}"
+        job = self.submit("sh", "-c", f'until [ -e "$0" ]; do sleep 0.02; done; sleep {seconds}', str(gate), **fields)
+        self.wait_for(job, "running")
+        gate.touch()
+        return job
+
     def job(self, job_id: str) -> dict[str, Any]:
         record: dict[str, Any] = self.ask(f"/jobs/{job_id}")
         return record

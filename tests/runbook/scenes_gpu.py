@@ -223,8 +223,7 @@ def not_offered(d: Deployment) -> Steps:
     change(d, lambda body: body["devices"][0].update(xids=[109]))
     wait_until(lambda: not gpus(d)[0]["healthy"])
     both = d.submit("true", requires={"gpus": 2})
-    one = d.submit("sleep", "2", requires={"gpus": 1})
-    d.wait_for(one, "running")
+    one = d.run_for(2, requires={"gpus": 1})
     done = yield
     assert done.output.startswith(f"{FIRST} Xid 109: a context switch timed out holders: []")
     before = d.node_pid

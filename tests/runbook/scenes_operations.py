@@ -114,8 +114,7 @@ def remove_a_node(f: Fleet) -> Steps:
     f.settle("box-4")
     f["box-4"].launch()
     wait_until(f["box-4"].ready)
-    job = f.here.submit("sleep", "0.5", requires={"node": "box-4"})
-    f.here.wait_for(job, "running")
+    job = f.here.run_for(0.5, requires={"node": "box-4"})
     f.here.order("/admin/voters/add", node="box-4")
     yield
     assert f.here.wait_for(job, "completed")["worker"] == "box-4"
