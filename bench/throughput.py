@@ -33,7 +33,7 @@ async def _post(session: aiohttp.ClientSession, path: str, body: Any) -> Any:
 
 async def noop(url: str, jobs: int, batch: int) -> float:
     """Jobs a second from the first submit to the last acknowledged completion."""
-    done = 0
+    done, ended = 0, 0.0
     async with aiohttp.ClientSession(url) as session:
         body = {"jobs": [{"command": ["true"], "requires": {"cpus": 0}} for _ in range(batch)]}
         began = time.perf_counter()
@@ -43,7 +43,7 @@ async def noop(url: str, jobs: int, batch: int) -> float:
                 await _post(session, "/jobs", body)
 
         async def work(name: str) -> None:
-            nonlocal done
+            nonlocal done, ended
             claim = {"worker": name, "resources": {"cpus": 1}, "max_jobs": CLAIM_JOBS, "wait_seconds": 1}
             while done < jobs:
                 claimed = (await _post(session, "/worker/claim", claim))["jobs"]
@@ -51,9 +51,10 @@ async def noop(url: str, jobs: int, batch: int) -> float:
                 if items:
                     results = (await _post(session, "/worker/complete", {"items": items}))["results"]
                     done += sum(result["status"] == 200 for result in results)
+                    ended = time.perf_counter()
 
         await asyncio.gather(submit(), *(work(f"w{n}") for n in range(CLAIMERS)))
-        return jobs / (time.perf_counter() - began)
+        return jobs / (ended - began)  # not until now: the last claims have waited for a second, and got nothing
 
 
 async def bare_spawn(count: int, at_once: int = 32) -> float:
