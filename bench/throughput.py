@@ -11,11 +11,11 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import json
 import time
 from typing import Any
 
 import aiohttp
+import orjson
 
 from bench.harness import node, report
 
@@ -24,8 +24,8 @@ CLAIM_JOBS = 500
 
 
 async def _post(session: aiohttp.ClientSession, path: str, body: Any) -> Any:
-    async with session.post(path, data=json.dumps(body), headers={"Content-Type": "application/json"}) as answer:
-        told = await answer.json()
+    async with session.post(path, data=orjson.dumps(body), headers={"Content-Type": "application/json"}) as answer:
+        told = orjson.loads(await answer.read())  # the client takes its time from the cores of the node
         if answer.status >= 300:
             raise SystemExit(f"{path}: {answer.status} {told}")
         return told

@@ -31,6 +31,9 @@ log = logging.getLogger(__name__)
 ROTATE_BYTES = 50 << 20
 KEPT = 5
 MAX_WAITING = 200_000  # events; beyond it the oldest are dropped and counted
+# A write takes a dozen system calls, however few its lines. And the thread would take the interpreter from the one that
+# starts the job of which it writes.
+GATHER_SECONDS = 0.05
 TROUBLES = frozenset({E.WORK_FAILED, E.WORK_RETRIED, E.WORK_TIMEOUT, E.WORK_STALLED})
 
 
@@ -118,14 +121,19 @@ def encoded(text: str) -> bytes:
 
 
 def line(event: Event) -> str:
-    """``<ISO time> <LEVEL> <EVENT> key=value …``; a value with spaces or control characters is quoted as JSON."""
+    """``<ISO time> <LEVEL> <EVENT> key=value …``; a value with spaces or control characters is quoted as JSON. A joined
+    event has a line for each job."""
     words = [_iso(event.at_ms), "WARNING" if event.type in WARNINGS else "INFO", event.type]
     for key, value in event.fields.items():
         if type(value) is int or (type(value) is str and value.isalnum()):  # most are
             words.append(f"{key}={value}")
         elif value is not None:
             words.append(f"{key}={_plain(value)}")
-    return " ".join(words) + "\n"
+    if not event.also:
+        return " ".join(words) + "\n"
+    before, after = " ".join([*words[:3], "job="]), " ".join(["", *words[4:]]) + "\n"
+    jobs = event.jobs
+    return before + (after + before).join(jobs if _is_plain("".join(jobs)) else map(_plain, jobs)) + after
 
 
 @lru_cache(maxsize=16)
@@ -137,9 +145,11 @@ def _iso(ms: int) -> str:
 
 def _plain(value: Any) -> str:
     text = value if isinstance(value, str) else json.dumps(value)
-    if text.isprintable() and " " not in text and '"' not in text:
-        return text
-    return json.dumps(text)
+    return text if _is_plain(text) else json.dumps(text)
+
+
+def _is_plain(text: str) -> bool:
+    return text.isprintable() and " " not in text and '"' not in text
 
 
 def trouble(event: Event) -> str:
@@ -201,39 +211,55 @@ class EventLog:
         self._events = SharedLog(directory / "coordination.log", line)
         self._queue = SharedLog(directory / "work_queue.log", trouble)
         self._waiting: deque[Event] = deque()
+        self._many = 0  # how many events those stand for
         self._wake = threading.Condition()
         self._closing = False
+        self._idle = False  # the thread waits for an event
         self.dropped = 0
         self._thread = threading.Thread(target=self._run, name="event-log", daemon=True)
         self._thread.start()
 
     def on_events(self, batch: list[tuple[int, Event]]) -> None:
-        """Takes events from the EventBus; never waits for a disk."""
+        """Takes events from the EventBus, joined or not; never waits for a disk."""
         with self._wake:
-            self._waiting.extend(event for _, event in batch)
-            while len(self._waiting) > MAX_WAITING:
-                self._waiting.popleft()
-                self.dropped += 1
-            self._wake.notify()
+            for _, event in batch:
+                self._waiting.append(event)
+                self._many += event.many
+            while self._many > MAX_WAITING:
+                self.dropped += self._take().many
+            if self._idle:
+                self._wake.notify()
+
+    def _take(self) -> Event:
+        event = self._waiting.popleft()
+        self._many -= event.many
+        return event
 
     def _run(self) -> None:
         while True:
             with self._wake:
-                while not self._waiting and not self._closing:
-                    self._wake.wait()
+                if not self._waiting:
+                    self._gather()
                 if not self._waiting:
                     return
                 batch = self._next_batch()
             self._write(self._events, batch)
-            self._write(self._queue, [event for event in batch if event.type in TROUBLES])
+            self._write(self._queue, [one for event in batch if event.type in TROUBLES for one in event.each()])
+
+    def _gather(self) -> None:
+        """Waits for an event, and then a moment for more, unless the log is closed."""
+        self._idle = True
+        self._wake.wait_for(lambda: self._waiting or self._closing)
+        self._idle = False
+        self._wake.wait_for(lambda: self._closing, GATHER_SECONDS)
 
     def _next_batch(self) -> list[Event]:
         """The next events to write: up to 2,000, and then the rest of the last journal entry, for all events of an
         entry belong to one batch."""
-        waiting = self._waiting
-        batch = [waiting.popleft() for _ in range(min(len(waiting), 2_000))]
-        while waiting and waiting[0].entry == batch[-1].entry != 0:
-            batch.append(waiting.popleft())
+        waiting, left = self._waiting, self._many - 2_000
+        batch = [self._take()]
+        while waiting and (self._many > left or waiting[0].entry == batch[-1].entry != 0):
+            batch.append(self._take())
         return batch
 
     def _write(self, log_: SharedLog, batch: list[Event]) -> None:

@@ -3,6 +3,9 @@
 The state machine returns events; the leader's loops add those about nodes and daemons. Listeners are the event log
 (`coordination.event_log`), ``GET /events`` and the dispatcher. The bus keeps a bounded number of the newest events. A
 slow listener loses the oldest, and learns how many, so that it does not slow the queue down.
+
+What an entry does alike to many jobs is one *joined* event (`Event.also`), so that it costs a listener the same for 500
+jobs as for one. Outside the node there are no joined events: each job has its own, with a number of its own.
 """
 
 from __future__ import annotations
@@ -10,9 +13,10 @@ from __future__ import annotations
 import logging
 import threading
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import StrEnum
 from heapq import merge
+from itertools import accumulate
 from operator import itemgetter
 from typing import Any, NamedTuple
 
@@ -46,6 +50,7 @@ class EventType(StrEnum):
     ALERT_CLEARED = "ALERT_CLEARED"
 
 
+OF_JOBS = frozenset(type for type in EventType if type.startswith("WORK_"))
 WARNINGS = frozenset(
     {
         EventType.WORK_FAILED,
@@ -162,12 +167,30 @@ EVENTS: dict[EventType, EventDoc] = {
 
 class Event(NamedTuple):
     """One event. `at_ms` is unix milliseconds; `fields` are JSON values, `job` first where there is one. `entry` is the
-    index of the journal entry that caused it, the same on every copy of the queue; 0: no entry did."""
+    index of the journal entry that caused it, the same on every copy of the queue; 0: no entry did. `also`: the
+    jobs after ``fields["job"]`` of which it says the same."""
 
     type: EventType
     at_ms: int
     fields: dict[str, Any]
     entry: int = 0
+    also: Sequence[str] = ()
+
+    @property
+    def many(self) -> int:
+        """How many events it stands for."""
+        return 1 + len(self.also)
+
+    @property
+    def jobs(self) -> tuple[str, ...]:
+        """The jobs that it is about. Only for an event of a job."""
+        return (self.fields["job"], *self.also)
+
+    def each(self) -> list[Event]:
+        """The events that it stands for."""
+        if not self.also:
+            return [self]
+        return [Event(self.type, self.at_ms, {**self.fields, "job": job}, self.entry) for job in self.jobs]
 
     def as_json(self) -> dict[str, Any]:
         """``{"event", "at" (unix seconds), …fields}``."""
@@ -205,21 +228,22 @@ class EventBus:
         self._delivery = threading.RLock()
         self._undelivered: deque[list[tuple[int, Event]]] = deque()
         self._delivering = False
-        self._tail: deque[tuple[int, Event]] = deque(maxlen=self.TAIL)
+        self._tail: deque[tuple[int, Event]] = deque()  # joined, so the oldest may stand for more than are remembered
+        self._in_tail = 0  # how many events those stand for
         self._others: deque[tuple[int, Event]] = deque(maxlen=self.OTHERS)
-        self._listeners: list[Listener] = []
+        self._listeners: list[tuple[Listener, bool]] = []  # each with whether it takes joined events
         self._first = self._next = first
 
     def publish(self, events: Iterable[Event]) -> None:
         """Numbers the events and calls every listener with the batch."""
+        events = list(events)
+        if not events:
+            return
         with self._delivery:
             with self._lock:
-                batch = list(enumerate(events, self._next))
-                if not batch:
-                    return
-                self._next += len(batch)
-                for item in batch:
-                    (self._tail if item[1].type.startswith("WORK_") else self._others).append(item)
+                *numbers, self._next = accumulate([event.many for event in events], initial=self._next)
+                batch = list(zip(numbers, events, strict=True))
+                self._remember(batch)
             self._undelivered.append(batch)
             if self._delivering:
                 return
@@ -230,39 +254,62 @@ class EventBus:
             finally:
                 self._delivering = False
 
+    def _remember(self, batch: list[tuple[int, Event]]) -> None:
+        for item in batch:
+            if item[1].type in OF_JOBS:
+                self._tail.append(item)
+                self._in_tail += item[1].many
+            else:
+                self._others.append(item)
+        while self._in_tail > self.TAIL and self._in_tail - (oldest := self._tail[0][1].many) >= self.TAIL:
+            self._tail.popleft()
+            self._in_tail -= oldest
+
     def _deliver(self, batch: list[tuple[int, Event]]) -> None:
         with self._lock:
             listeners = list(self._listeners)
-        for listener in listeners:
+        single = batch if all(joined for _, joined in listeners) else list(_one_by_one(batch))
+        for listener, joined in listeners:
             try:
-                listener(batch)
+                listener(batch if joined else single)
             except Exception:
                 log.exception("a listener failed on events %d to %d", batch[0][0], batch[-1][0])
 
-    def subscribe(self, listener: Listener) -> Callable[[], None]:
-        """Adds a listener; the returned function removes it again."""
+    def subscribe(self, listener: Listener, *, joined: bool = False) -> Callable[[], None]:
+        """Adds a listener; the returned function removes it again. `joined`: it understands `Event.also`, and is given
+        such an event with the number of its first job's. While a single listener does not, the publisher makes an event
+        for each job."""
         with self._lock:
-            self._listeners.append(listener)
+            self._listeners.append((listener, joined))
 
         def unsubscribe() -> None:
             with self._lock:
-                if listener in self._listeners:
-                    self._listeners.remove(listener)
+                if (listener, joined) in self._listeners:
+                    self._listeners.remove((listener, joined))
 
         return unsubscribe
 
     def tail(self, after: int = 0) -> list[tuple[int, Event]]:
-        """The remembered events numbered above `after`, oldest first. If `after` is a number that is yet to come, it is
-        from an earlier run of this node, and the clock has been set back since: then all remembered events are new."""
-        with self._lock:
-            if after >= self._next:
-                after = 0
-            return [item for item in merge(self._tail, self._others, key=itemgetter(0)) if item[0] > after]
+        """The remembered events numbered above `after`, oldest first, none of them joined. If `after` is a number that
+        is yet to come, it is from an earlier run of this node, and the clock has been set back since: then all
+        remembered events are new."""
+        return self._since(after)[1]
 
     def forgotten(self, after: int) -> int:
         """How many events of this run numbered above `after` are not remembered any more."""
+        published, remembered = self._since(after)
+        return published - len(remembered)
+
+    def _since(self, after: int) -> tuple[int, list[tuple[int, Event]]]:
+        """How many events above this number there were, and those that are remembered."""
         with self._lock:
-            if after >= self._next:
-                after = 0
-            begin = max(after + 1, self._first)
-            return self._next - begin - sum(item[0] >= begin for item in (*self._tail, *self._others))
+            begin = max(after + 1, self._first) if after < self._next else self._first
+            published, others = self._next - begin, list(self._others)
+            joined = [item for item in self._tail if item[0] + item[1].many > begin]
+        of_jobs = list(_one_by_one(joined))[-self.TAIL :]
+        return published, [item for item in merge(of_jobs, others, key=itemgetter(0)) if item[0] >= begin]
+
+
+def _one_by_one(batch: Iterable[tuple[int, Event]]) -> Iterator[tuple[int, Event]]:
+    for first, event in batch:
+        yield from enumerate(event.each(), first)

@@ -198,7 +198,7 @@ class Node:
         self.port = listener.getsockname()[1]
         self._event_log = event_log = EventLog(settings.log_dir)
         self._undo.append(event_log.close)
-        self.bus.subscribe(event_log.on_events)
+        self.bus.subscribe(event_log.on_events, joined=True)
         await self._start_alerts()
         kinds = Kinds.load(settings.jobs_file)
         self.leadership = LeaderTracker()
@@ -211,7 +211,7 @@ class Node:
             open_stores, settings.data_dir, NodeId(settings.node_id), adopt=settings.adopt
         )
         self.queue_stats = QueueStats(lambda: state.pending_total, self.clock.now_ms)
-        self.bus.subscribe(self.queue_stats.on_events)
+        self.bus.subscribe(self.queue_stats.on_events, joined=True)
         self.cluster = Cluster(
             settings,
             loaded.identity,
@@ -345,7 +345,7 @@ class Node:
             records=self._job_records,
         )
         self._undo.append(lambda: asyncio.to_thread(tracer.stop))
-        self.bus.subscribe(tracer.on_events)
+        self.bus.subscribe(tracer.on_events, joined=True)
         tracer.start()
         self._traces = tracer.ends
 
@@ -364,11 +364,11 @@ class Node:
         )
         await self.teller.start()
         self._undo.append(self._stop_alerts)
-        self.bus.subscribe(self.teller.on_events)
+        self.bus.subscribe(self.teller.on_events, joined=True)
         saved, received_ms = await asyncio.to_thread(alert_loops.load, self.settings.data_dir)
         # A node that starts for the first time needs no events from before that.
         self._leader_events.begin_at(self.clock.now_ms() if received_ms is None else received_ms)
-        self.bus.subscribe(self._leader_events.on_events)
+        self.bus.subscribe(self._leader_events.on_events, joined=True)
         self._alerts.restore(saved, self.clock.now_ms())
 
     async def _stop_alerts(self) -> None:
@@ -597,7 +597,7 @@ class Node:
         self._add(DaemonType.QUEUE_MAINTENANCE, QueueMaintenanceLoop(self.dispatcher, settings.queue))
         self._add(DaemonType.SCHEDULER, SchedulerLoop(scheduler, self.dispatcher.kinds.schedules))
         self._add(DaemonType.HEALTH_MONITOR, health)
-        self.bus.subscribe(health.on_events)
+        self.bus.subscribe(health.on_events, joined=True)
         info = self.node_info
         watch = NodeHistoryLoop(self.history, settings.data_dir, running_jobs=info.running_jobs, gpus=info.gpu_reading)
         self._add(DaemonType.NODE_HISTORY, watch)
@@ -635,7 +635,7 @@ class Node:
             traces=lambda: self._traces,
             notices=lambda: (self.teller.stats, self.teller.waiting()),
         )
-        self.bus.subscribe(parts.counts.on_events)
+        self.bus.subscribe(parts.counts.on_events, joined=True)
         self._metrics = Exposition(parts)
         self._undo.append(self._metrics.stop)
         parts.lag.start()

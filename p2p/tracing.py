@@ -79,7 +79,7 @@ class Tracer:
         now = time.monotonic()
         for _, event in batch:
             if event.type in ENDS:
-                self._waiting.append((now, event.fields["job"]))
+                self._waiting.extend((now, job) for job in event.jobs)
         while len(self._waiting) > MAX_WAITING:
             self._waiting.popleft()
             self.ends["dropped"] += self._leads()

@@ -788,9 +788,9 @@ FAULTS: dict[str, Fault] = {
     ),
     "the jobs of a batch are written one by one": Fault(
         "c946a03",
-        "coordination/queue/state_machine.py",
-        "whole = len(rows) - len(rows) % ROWS",
-        "whole = 0",
+        "coordination/queue/bulk.py",
+        "ROWS = (100, 10, 1)",
+        "ROWS = (1,)",
         "tests/unit/coordination/test_query_plans.py::test_jobs_of_a_batch_are_written_together",
     ),
     # What people type and save

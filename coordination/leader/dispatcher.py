@@ -18,6 +18,7 @@ from concurrent.futures import Future
 from contextvars import ContextVar
 from dataclasses import replace
 from functools import partial
+from itertools import product
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from coordination.clock import Clock
@@ -31,7 +32,7 @@ from coordination.leader.file_holders import FileHolders, FilesReport
 from coordination.leader.leases import ActivityReport, AttemptId, Lease, LeaseTable, Notice, Verdict, lost_after_ms
 from coordination.leader.node_maintenance import NodeMaintenance
 from coordination.leader.operator_orders import OperatorOrders
-from coordination.leader.rounds import ENDS_SLACK_MS, PlacementRounds, WorkerCapacity, is_plain
+from coordination.leader.rounds import ENDS_SLACK_MS, PlacementRounds, WorkerCapacity
 from coordination.queue import commands as c
 from coordination.queue.arrays import parse
 from coordination.queue.commands import Command
@@ -229,7 +230,7 @@ class Dispatcher:
         self._loop = asyncio.get_running_loop()
         self._steady_offset = self._clock.now_ms() - self._clock.mono_ms()
         self._took_over_ms = self._state.now_ms
-        self._unsubscribe = self._bus.subscribe(self.on_events)
+        self._unsubscribe = self._bus.subscribe(self.on_events, joined=True)
         rows, marks = await self.ask(lambda reader: (reader.held(), reader.nodes()))
         self._began_at = self._clock.mono_ms()
         for row in rows:
@@ -416,7 +417,7 @@ class Dispatcher:
         state, job = self._state, command.jobs[0]
         # Then its number is known, and no other job could come first.
         alone = len(command.jobs) == 1 and not (self._under_way or state.pending_total or state.is_behind)
-        placed = self.rounds.place_new(state.next_number, job) if alone and is_plain(job) else None
+        placed = self.rounds.place_new(state.next_number, job) if alone and c.is_plain(job) else None
         if placed is None:
             return await self.propose(command)
         try:
@@ -807,19 +808,22 @@ class Dispatcher:
     def _note(self, batch: list[tuple[int, Event]], ahead: _Seen | None = None) -> None:
         self._ahead = ahead
         wake, now, steady = False, self._clock.mono_ms(), self.steady_ms()
-        for _, (type, _at, fields, _entry) in batch:  # the most frequent come first
+        for _, event in batch:  # the most frequent come first
+            type, fields = event.type, event.fields
             if type is E.WORK_QUEUED:
                 wake = True
                 if fields["state"] == "waiting":
                     self.on_waiting()
             elif type is E.WORK_CLAIMED:
-                self._grant(fields, now, steady)
+                self._grant(event, now, steady)
             elif type is E.WORK_STARTED:
-                self.leases.started(fields["job"], fields["attempt"], steady, now)
+                for job in event.jobs:
+                    self.leases.started(job, fields["attempt"], steady, now)
             elif type is E.WORK_COMPLETED:
-                self.maintenance.ended(fields["worker"], fields["job"], well=True)
-                self.leases.drop(fields["job"])
-                self.on_completed(fields["job"])
+                for job in event.jobs:
+                    self.maintenance.ended(fields["worker"], job, well=True)
+                    self.leases.drop(job)
+                    self.on_completed(job)
             elif type is E.WORK_FAILED or type is E.WORK_RETRIED:
                 must_end = fields["cause"] in LAPSES - {AWAY} or fields["job"] in self.leases.gangs
                 if _may_be_the_nodes_fault(fields["cause"]):
@@ -831,7 +835,8 @@ class Dispatcher:
                 else:
                     wake = True
             elif type is E.WORK_CANCELLED or type is E.WORK_RELEASED:
-                self._give_up(fields["job"], tell=True)
+                for job in event.jobs:
+                    self._give_up(job, tell=True)
                 wake = True
         if wake:
             self.rounds.wake()
@@ -864,12 +869,13 @@ class Dispatcher:
         if ended:
             self.rounds.wake()
 
-    def _grant(self, fields: dict[str, Any], now: int, steady_ms: int) -> None:
+    def _grant(self, claimed: Event, now: int, steady_ms: int) -> None:
+        fields = claimed.fields
         workers = fields.get("workers") or [fields["worker"]]
-        for worker in workers:
+        for job, worker in product(claimed.jobs, workers):
             self.leases.grant(
                 Lease(
-                    job=fields["job"],
+                    job=job,
                     attempt=fields["attempt"],
                     worker=worker,
                     kind=fields["kind"],

@@ -93,16 +93,16 @@ class _Series:
         self.by_kind: dict[str, list[int]] = {}  # the counts by bound, then the sum in ms
         self.minute, self.newest = -1, array("I")
 
-    def note(self, minute: int, kind: str, ms: int) -> None:
+    def note(self, minute: int, kind: str, ms: int, many: int) -> None:
         if minute != self.minute:
             self._turn_to(minute)
         ms = 0 if ms < 0 else LONGEST_MS if ms > LONGEST_MS else ms
-        self.newest[bucket_of(ms)] += 1
+        self.newest[bucket_of(ms)] += many
         sums = self.by_kind.get(kind)
         if sums is None:
             sums = self._new_kind(kind)
-        sums[bisect_left(_BOUNDS_MS, ms)] += 1
-        sums[-1] += ms
+        sums[bisect_left(_BOUNDS_MS, ms)] += many
+        sums[-1] += ms * many
 
     def _turn_to(self, minute: int) -> None:
         """Entries come in order of time, or nearly: a clock that was put right may go back."""
@@ -135,12 +135,12 @@ class QueueStats:
         """An EventBus listener: what the apply thread has just applied, or what happened to nodes."""
         waits, runs = self._waits, self._runs
         with self._lock:
-            for _, (type, at_ms, fields, _entry) in batch:
+            for _, (type, at_ms, fields, _entry, also) in batch:
                 if type is E.WORK_CLAIMED:
                     if (ms := fields.get("waited_ms")) is not None:
-                        waits.note(at_ms // 60_000, fields["kind"], ms)
+                        waits.note(at_ms // 60_000, fields["kind"], ms, 1 + len(also))
                 elif type in _OF_ENDS and (ms := fields.get("ran_ms")) is not None:
-                    runs.note(at_ms // 60_000, fields["kind"], ms)
+                    runs.note(at_ms // 60_000, fields["kind"], ms, 1 + len(also))
             if batch:
                 self._note_depth(batch[-1][1].at_ms // 60_000)
 

@@ -490,11 +490,6 @@ async def _all(answers: list[Awaitable[Any]]) -> list[Any]:
         return [error]
 
 
-def is_plain(job: c.NewJob) -> bool:
-    """Whether a new job certainly waits for nothing but a worker."""
-    return not (job.array or job.depends_on or job.not_before_ms or job.unique_key is not None)
-
-
 def _is_gang(assignment: Assignment) -> bool:
     return len(assignment.members) > 1
 

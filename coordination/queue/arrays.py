@@ -189,6 +189,9 @@ class ArrayTable:
     def __contains__(self, seq: int) -> bool:
         return seq in self._sizes
 
+    def __len__(self) -> int:
+        return len(self._sizes)
+
     def of(self, seq: int) -> Array | None:
         """The array that job number `seq` is a member of."""
         if not self._seqs:

@@ -1,19 +1,48 @@
-"""Claims and successful ends of many jobs, in one statement for all of them. A statement for each costs three times as
-much, and holds up the interpreter's other threads in between.
+"""New jobs, claims and successful ends, in one statement for many jobs. A statement for each costs three times as much,
+and holds up the interpreter's other threads in between.
 
 Decides nothing: `state_machine` says which jobs, and keeps the sums.
 """
 
 from __future__ import annotations
 
-import json
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import cache
+from itertools import chain
+from operator import attrgetter
+from typing import Any, NamedTuple
 
 import apsw
+import orjson
 
-from coordination.queue.commands import Pick
+from coordination.queue.commands import NewJob, Pick, is_plain
+
+ROWS = (100, 10, 1)  # new jobs that one statement writes: each number is a statement that SQLite keeps compiled
+_SHARED = attrgetter(*(name for name in NewJob._fields if name not in ("id", "spec")))
+
+
+class Claims(NamedTuple):
+    """The jobs whose attempts have begun, column by column (``claimable``), in the order of their picks."""
+
+    seq: Sequence[int]
+    id: Sequence[str]
+    kind: Sequence[str]
+    group: Sequence[str]
+    shape: Sequence[int]
+    attempt: Sequence[int]
+    timeout_ms: Sequence[int]
+    moves: Sequence[int]
+    spec: Sequence[bytes]
+    priority: Sequence[int]
+    checkpoint: Sequence[bytes | None]
+    waited_ms: Sequence[int]
+    made_way: Sequence[int]
+    failures: Sequence[int]
+    max_attempts: Sequence[int]
+    backoff_ms: Sequence[int]
+    ready_ms: Sequence[int]
+    gpus: Sequence[str | None]
 
 
 class Bulk:
@@ -21,43 +50,69 @@ class Bulk:
 
     def __init__(self, run: Callable[..., apsw.Cursor], statements: Mapping[str, str]) -> None:
         self._run, self._q = run, statements
-        # Of ends that are still to be written: (transitions, exit code) -> number of the job -> its start and result.
-        self._ends: defaultdict[tuple[int, int | None], dict[int, tuple[int | None, str | None]]] = defaultdict(dict)
 
-    def claim(
-        self, token: int, worker: str, picks: Sequence[Pick], now_ms: int
-    ) -> Iterator[tuple[Pick, tuple[Any, ...]]]:
-        """Begins an attempt of each pick that is still pending. Returns these, each with the columns of ``claimable``
-        as they are from now on."""
-        pending = self._run(self._q["claimable"], (_json([pick.seq for pick in picks]), now_ms))
-        found = {row[0]: row[1:] for row in pending}
-        taken = [(pick, found.pop(pick.seq)) for pick in picks if pick.seq in found]
+    def insert(self, rows: Sequence[tuple[Any, ...]]) -> None:
+        """Writes new jobs (``insert_job``) with the first transition of each. No other job has a number between those
+        of the first and the last."""
+        self._insert("insert_job", (), rows)
+
+    def insert_alike(self, first: int, jobs: Sequence[NewJob], shape: int, now_ms: int) -> None:
+        """The same for pending jobs that `are_alike`, numbered from `first` on."""
+        job = jobs[0]
+        limits = (job.max_attempts, job.backoff_ms, job.timeout_ms, job.no_retry)
+        own = [(seq, one.id, one.spec) for seq, one in enumerate(jobs, first)]
+        self._insert("insert_alike", (job.kind, job.group, shape, job.priority, *limits, now_ms), own)
+
+    def _insert(self, statement: str, shared: tuple[Any, ...], rows: Sequence[tuple[Any, ...]]) -> None:
+        at = 0
+        for many in ROWS:
+            while len(rows) - at >= many:
+                self._run(_for_many(self._q[statement], many), (*shared, *chain.from_iterable(rows[at : at + many])))
+                at += many
+        self._run(self._q["insert_first_history"], (rows[0][0], rows[-1][0]))
+
+    def claim(self, token: int, worker: str, picks: Sequence[Pick], now_ms: int) -> Claims | None:
+        """Begins an attempt of each pick that is still pending; None if there is none."""
+        pending = self._run(self._q["claimable"], (_json([seq for seq, _ in picks]), now_ms)).fetchall()
+        found = {row[0]: row for row in pending}
+        taken = [(*found.pop(seq), gpus) for seq, gpus in picks if seq in found]
+        if not taken:
+            return None
+        claims = Claims(*zip(*taken, strict=True))
         alike: defaultdict[str | None, list[int]] = defaultdict(list)
-        for pick, _ in taken:
-            alike[pick.gpus].append(pick.seq)
+        for seq, gpus in zip(claims.seq, claims.gpus, strict=True):
+            alike[gpus].append(seq)
         for gpus, numbers in alike.items():
             self._run(self._q["claim_jobs"], (token, worker, gpus, now_ms, _json(numbers)))
-        if taken:
-            self._run(self._q["insert_moves"], (0, now_ms, "claimed", _json([pick.seq for pick, _ in taken])))
-        return iter(taken)
+        self._run(self._q["insert_moves"], (0, now_ms, "claimed", _json(claims.seq)))
+        return claims
 
-    def complete(
-        self, seq: int, *, moves: int, exit_code: int | None, started_ms: int | None, result: bytes | None
-    ) -> None:
-        """Notes the end of a job. `moves`: the transitions that it has made, 2 if its start was not known before.
-        `result` is JSON in ASCII. `write` has to follow before anybody reads its row."""
-        self._ends[moves, exit_code][seq] = (started_ms, result.decode("ascii") if result is not None else None)
-
-    def write(self, now_ms: int) -> None:
-        """Writes the ends that `complete` has noted."""
-        for (moves, exit_code), started in self._ends.items():
-            numbers = _json(list(started))
-            self._run(self._q["complete_jobs"], (now_ms, exit_code, moves, _json(started)))
-            if moves > 1:
+    def complete(self, ends: Iterable[tuple[int, bool, int | None, int, bytes | None]], now_ms: int) -> None:
+        """Completes jobs. Of each: its number, whether its start is news too, its exit code, when it started if that is
+        news, and its result, which is JSON in ASCII."""
+        alike: defaultdict[tuple[bool, int | None], dict[int, tuple[int, str | None]]] = defaultdict(dict)
+        for seq, begins, exit_code, started_ms, result in ends:
+            alike[begins, exit_code][seq] = (started_ms, None if result is None else result.decode())
+        for (begins, exit_code), jobs in alike.items():
+            numbers = _json(list(jobs))
+            self._run(self._q["complete_jobs"], (now_ms, exit_code, 1 + begins, _json(jobs)))
+            if begins:
                 self._run(self._q["insert_moves"], (1, now_ms, "running", numbers))
             self._run(self._q["insert_moves"], (0, now_ms, "completed", numbers))
-        self._ends.clear()
+
+
+def are_alike(jobs: Sequence[NewJob]) -> bool:
+    """Whether these are several jobs that wait for nothing but a worker, and differ in their ids and specs alone."""
+    return len(jobs) > 1 and is_plain(jobs[0]) and not jobs[0].files and len({*map(_SHARED, jobs)}) == 1
+
+
+@cache
+def _for_many(statement: str, rows: int) -> str:
+    """Turns a statement with the VALUES of one row into one with those of so many rows."""
+    before, values, rest = statement.partition("VALUES ")
+    row, end, after = rest.partition(")")
+    return before + values + ", ".join([row + end] * rows) + after
 
 
 def _json(value: Any) -> str:
-    return json.dumps(value, separators=(",", ":"))
+    return orjson.dumps(value, option=orjson.OPT_NON_STR_KEYS).decode()

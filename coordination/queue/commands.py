@@ -21,6 +21,8 @@ from typing import Any, NamedTuple
 
 import msgpack
 
+from coordination.queue.rows import rows_as
+
 COMMANDS_VERSION = 1
 LEVEL = 6  # what this build reads; the first release reads 1
 BOUNDED = 3  # the level of `Submit.bounded` and `Submit.lists`
@@ -68,6 +70,11 @@ class NewJob(NamedTuple):
     no_retry: str = ""  # exit codes that fail it at once, see `job.exit_codes`
     array: str = ""  # the indexes of an array, whose members are made of the rest, see `arrays.parse`
     files: tuple[str, ...] = ()  # roots of the trees that it needs, which are kept for as long as it is known
+
+
+def is_plain(job: NewJob) -> bool:
+    """Whether a new job certainly waits for nothing but a worker."""
+    return not (job.array or job.depends_on or job.not_before_ms or job.unique_key is not None)
 
 
 class Needs(NamedTuple):
@@ -403,25 +410,39 @@ _ITEMS: dict[str, tuple[int, type[Any]]] = {
     "Expire": (1, Lapse),
     "RunSchedule": (4, NewJob),
 }
+_DEFAULTS: dict[str, list[tuple[str, Any]]] = {  # command or item -> its fields, each with its default
+    **{name: [(field.name, field.default) for field in fields(kind)] for name, kind in _TYPES.items()},
+    **{
+        kind.__name__: [(field, kind._field_defaults.get(field, MISSING)) for field in kind._fields]
+        for _, kind in _ITEMS.values()
+    },
+}
 
 
 def encode(command: Command, level: int = LEVEL) -> bytes:
     """The bytes of one journal entry, as builds of `level` can read it: without the fields that came later."""
     name = type(command).__name__
-    values = [getattr(command, field.name) for field in fields(command)]
+    defaults = _DEFAULTS[name]
+    values = [getattr(command, field) for field, _ in defaults]
     if name in _ITEMS:
         at, kind = _ITEMS[name]
-        if kind.__name__ in LATER:
-            defaults = [(field, kind._field_defaults.get(field, MISSING)) for field in kind._fields]
-            values[at] = [_shortened(item, kind.__name__, defaults, level) for item in values[at]]
-    defaults = [(field.name, field.default) for field in fields(command)]
-    return bytes(msgpack.packb((COMMANDS_VERSION, name, *_shortened(values, name, defaults, level))))
+        values[at] = _all_shortened(values[at], kind.__name__, level)
+    return bytes(msgpack.packb((COMMANDS_VERSION, name, *_shortened(values, name, level))))
 
 
-def _shortened(values: Sequence[Any], name: str, defaults: Sequence[tuple[str, Any]], level: int) -> Sequence[Any]:
+def _all_shortened(items: Sequence[tuple[Any, ...]], name: str, level: int) -> Sequence[Sequence[Any]]:
+    """`_shortened` of each. Most have nothing but defaults in their later fields."""
+    if name not in LATER:
+        return items
+    first = len(_DEFAULTS[name]) - len(LATER[name])
+    usual = tuple(default for _, default in _DEFAULTS[name][first:])
+    return [item[:first] if item[first:] == usual else _shortened(item, name, level) for item in items]
+
+
+def _shortened(values: Sequence[Any], name: str, level: int) -> Sequence[Any]:
     """The values up to the last one that has to be written: one that the first release has, or a later one that this
     `level` reads and that differs from its default."""
-    later = LATER.get(name, {})
+    later, defaults = LATER.get(name, {}), _DEFAULTS[name]
     length = len(values)
     while length:
         field, default = defaults[length - 1]
@@ -443,8 +464,16 @@ def decode(body: bytes) -> Command:
     try:
         if name in _ITEMS:
             at, item = _ITEMS[name]
-            values[at] = tuple(item(*value) for value in values[at])
+            values[at] = _items(item, values[at])
         command: Command = kind(*values)
     except (TypeError, IndexError) as error:
         raise UnknownCommand(f"journal entry {name!r} has other fields than this build knows: {error}") from None
     return command
+
+
+def _items(kind: type[Any], rows: Sequence[Any]) -> tuple[Any, ...]:
+    """The items of an entry. Where all lack the same fields, the defaults are found once. Raises TypeError."""
+    if {*map(type, rows)} != {tuple} or len({*map(len, rows)}) > 1:
+        return tuple(kind(*row) for row in rows)
+    defaults = kind(*rows[0])[len(rows[0]) :]
+    return tuple(rows_as(kind, [row + defaults for row in rows]))

@@ -14,6 +14,7 @@ from itertools import takewhile
 from typing import Any, NamedTuple
 
 from coordination.queue.lane import Head
+from coordination.queue.rows import rows_as
 
 REMEMBERED_LANES = 1_024  # that have nothing pending; beyond twice as many those longest unchanged are forgotten
 
@@ -74,8 +75,8 @@ class PendingLanes:
 
     # -- what the state machine counts -------------------------------------------------------------------------------
 
-    def add_job(self, requires: str) -> int:
-        """The shape of these requirements, which has one job more from now on."""
+    def add_job(self, requires: str, many: int = 1) -> int:
+        """The shape of these requirements, which has so many jobs more from now on."""
         shape = self._shapes.get(requires)
         if shape is None:
             shape = next(reversed(self.requires), 0) + 1  # they are in order
@@ -83,7 +84,7 @@ class PendingLanes:
             self.requires[shape] = requires
             self._jobs[shape] = 0
         self._resized.add(shape)
-        self._jobs[shape] += 1
+        self._jobs[shape] += many
         return shape
 
     def remove_job(self, shape: int) -> None:
@@ -140,10 +141,9 @@ class PendingLanes:
                 self._forgotten = self._changed.pop(shape)
         return list(takewhile(lambda shape: self._changed[shape] > since, reversed(self._changed)))
 
-    def heads(self, shape: int, limit: int) -> Iterator[Head]:
+    def heads(self, shape: int, limit: int) -> list[Head]:
         """The best `limit` pending jobs of a shape: priority, then first come first served."""
-        for seq, priority in self._run(self._q["ready_heads"], (shape, limit)):
-            yield Head(seq, priority, shape)
+        return rows_as(Head, self._run(self._q["ready_heads"], (shape, limit)).fetchall())
 
     def given_up(self, lanes: Iterable[ReadyLane], since_ms: int, upto_ms: int) -> list[GivenUp]:
         """Attempts that may still be ending: the last attempts of these lanes' first jobs, as far as they were given up

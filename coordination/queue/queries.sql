@@ -5,6 +5,10 @@ INSERT INTO jobs (seq, id, kind, grp, state, shape, priority, max_attempts, back
                   moves, created_ms, finished_ms, unique_key, reason, spec, no_retry)
 VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, 1, ?, ?, ?, ?, ?, ?)
 
+-- name: insert_alike | a new pending job: what it has in common with others, then what is its own
+INSERT INTO jobs (kind, grp, shape, priority, max_attempts, backoff_ms, timeout_ms, no_retry, created_ms, state, moves, seq, id, spec)
+SELECT ?, ?, ?, ?, ?, ?, ?, ?, ?, 'pending', 1, own.* FROM (VALUES (?, ?, ?)) own
+
 -- name: insert_first_history | the first transition of new jobs, which are all that there are between two numbers
 INSERT INTO history (seq, n, at_ms, state, attempt, worker, reason)
 SELECT seq, moves, created_ms, state, attempt, worker, reason FROM jobs WHERE seq BETWEEN ? AND ?
@@ -84,7 +88,7 @@ ORDER BY finished_ms, seq LIMIT ?
 
 -- name: claimable | those of these jobs (a JSON list of numbers) that are pending, as their next attempts begin
 SELECT j.seq, j.id, kind, grp, shape, attempt + 1, timeout_ms, moves + 1, spec, priority, checkpoint,
-       coalesce((SELECT at_ms FROM history h WHERE h.seq = j.seq AND h.n = j.moves), ?2),
+       max(?2 - iif(moves = 1, created_ms, coalesce((SELECT at_ms FROM history h WHERE h.seq = j.seq AND h.n = j.moves), ?2)), 0),
        iif(attempt > 0, (SELECT count(*) FROM history h WHERE h.seq = j.seq AND h.reason = 'released: preempted'), 0),
        failures, max_attempts, backoff_ms, ready_ms
 FROM json_each(?1) e CROSS JOIN jobs j ON j.seq = e.value WHERE j.state = 'pending'
@@ -202,7 +206,7 @@ SELECT ids FROM lists WHERE list = ?
 SELECT count(*) FROM deps WHERE seq = ?
 
 -- name: ready_heads | the best pending jobs of a shape
-SELECT seq, priority FROM jobs INDEXED BY jobs_ready WHERE state = 'pending' AND shape = ?
+SELECT seq, priority, shape FROM jobs INDEXED BY jobs_ready WHERE state = 'pending' AND shape = ?
 ORDER BY priority DESC, seq LIMIT ?
 
 -- name: ahead | how many pending jobs go before one of this priority and number, as far as priority and age go

@@ -14,21 +14,20 @@ from __future__ import annotations
 
 import json
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import cache
-from itertools import chain, count
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from itertools import count, repeat
+from operator import itemgetter
 from typing import Any, NamedTuple, cast
 from zlib import crc32
 
 import apsw
-import msgpack
 
 from coordination.errors import Refused
 from coordination.events import Event
 from coordination.events import EventType as E
 from coordination.queue import commands as c
 from coordination.queue.arrays import MOST_AT_ONCE, UNFINISHED, Array, ArrayTable
-from coordination.queue.bulk import Bulk
+from coordination.queue.bulk import Bulk, are_alike
 from coordination.queue.causes import RETRY
 from coordination.queue.database import QueueFile, fold_in
 from coordination.queue.dependencies import (
@@ -43,6 +42,7 @@ from coordination.queue.dependencies import (
     split,
     stands_for,
 )
+from coordination.queue.entry_events import EntryEvents
 from coordination.queue.file_table import FileTable, Saved
 from coordination.queue.job import FINISHED, IN_PROGRESS, NOT_STARTED, JobState, is_exit_code_of
 from coordination.queue.keys import REFUSED
@@ -54,13 +54,14 @@ from coordination.queue.pending_lanes import PendingLanes
 from coordination.queue.pending_lanes import ReadyLane as ReadyLane
 from coordination.queue.pruning import Pruning
 from coordination.queue.retry import MAX_BACKOFF_MS, backoff_ms
+from coordination.queue.rows import rows_as
 from coordination.queue.schedule_table import ScheduleTable
 from coordination.queue.sql import additions, migrations, schema, statements
 
 S = JobState
 SCHEMA_VERSION = 2
 MARK_EVERY = 1024  # entries between two marks by which voters compare their states
-DIGEST_RULES = 3  # one more whenever `_tell` or `_apply` adds something else to the digest: builds then cannot compare
+DIGEST_RULES = 4  # one more whenever other events or sums go into the digest (`_apply`): builds then cannot compare
 MAX_HISTORY = 100  # transitions kept of one job; its first ten stay for ever
 MAX_ERROR_CHARS = 8_000
 MAX_HELD = 20_000  # jobs in progress whose rows are in memory too
@@ -68,8 +69,9 @@ MAX_BULK_BYTES = 4_096  # of a result that is written together with others
 MAX_AVOIDED = 3  # workers that a failed job keeps away from
 MAX_HINTED_SHAPES = 1_000  # beyond so many shapes a failed job gets no hints: what placement costs depends on shapes
 CLOCK_STEP_MS = 60_000  # nodes whose clocks differ by 30 s are refused, so this is no disagreement
-ROWS = 10  # new jobs that one statement writes: each costs three fifths of what it does with a statement of its own
 
+# Requirements without this word are of no gang. Looking for members of every job would cost each a statement.
+GANG = '"nodes":'
 BACK = "its worker was away, and is back with it"
 # The legal transitions and what each one means. tests/unit/coordination draw this table into docs/architecture.md.
 EDGES: dict[tuple[JobState | None, JobState], str] = {
@@ -214,10 +216,10 @@ class QueueState:
         self.waiting_total = self._count("waiting")
         self.unfinished_total = sum(self._count(state) for state in (*NOT_STARTED, *IN_PROGRESS))
         self._history: list[tuple[Any, ...]] = []  # of this entry; nothing reads it before the entry is over
-        self._told: list[tuple[E, str, str, dict[str, Any]]] = []  # events of this entry: see `_tell`
+        self._events = EntryEvents()
+        self._tell = self._events.tell
         self._bulk = Bulk(self._run, self._q)
         self._held: dict[str, _Row] = {}  # jobs in progress as their last transition left them: see `_row`
-        self._pack = msgpack.Packer(unicode_errors="surrogatepass").pack
         self._clear_deltas()
 
     def _migrate(self) -> None:
@@ -290,7 +292,7 @@ class QueueState:
                 self._db.executemany(self._q["insert_history"], self._history)
                 self._history.clear()
         self._index, self._term = index, term
-        events = self._take_events() if self._told else []
+        events, self._digest = self._events.take(self.now_ms, index, self._digest)
         sums = f"{index} {self.now_ms} {self._seq} {self.unfinished_total} {self.pending_total} {self.waiting_total}"
         sums += f" {self._arrays.to_come}"
         self._digest = crc32(sums.encode(), self._digest)
@@ -402,13 +404,13 @@ class QueueState:
         self._history.append((seq, n, self.now_ms, state, attempt, worker, reason))
         if n > MAX_HISTORY:
             self._run(self._q["trim_history"], (seq, n - MAX_HISTORY + 10))
-        self._recount(seq, old, state, kind, group, shape)
+        self._recount(old, state, kind, group, shape, 1)
+        self._arrays.moved(seq, old, state)
 
-    def _recount(self, seq: int, old: str, new: str, kind: str, group: str, shape: int) -> None:
-        """Keeps the sums when a job goes from one state to another."""
-        self._add(old, kind, group, shape, -1)
-        self._add(new, kind, group, shape, 1)
-        self._arrays.moved(seq, old, new)
+    def _recount(self, old: str, new: str, kind: str, group: str, shape: int, n: int) -> None:
+        """Keeps the sums when so many jobs go from one state to another."""
+        self._add(old, kind, group, shape, -n)
+        self._add(new, kind, group, shape, n)
 
     def _add(self, state: str, kind: str, group: str, shape: int, n: int) -> None:
         """Counts so many more jobs in this state, or fewer."""
@@ -450,39 +452,26 @@ class QueueState:
         counts[column] += n
         counts[3] = self.now_ms
 
-    def _tell(self, type: E, job_id: str, kind: str, **fields: Any) -> None:
-        """Emits an event with the entry."""
-        self._told.append((type, job_id, kind, fields))
-
-    def _take_events(self) -> list[Event]:
-        """The events of this entry, which become part of the digest."""
-        told, self._told = self._told, []
-        now, entry = self.now_ms, self._index
-        self._digest = crc32(b"".join(map(self._pack, told)), self._digest)
-        return [Event(type, now, {"job": job, "kind": kind, **fields}, entry) for type, job, kind, fields in told]
-
     def _row(self, job_id: str) -> _Row | None:
         """The job for a transition. Most are of jobs that were claimed or begun a moment ago, whose rows are still
         here. Each is given once: its next transition changes it."""
         held = self._held.pop(job_id, None)
         if held is not None:
             return held
-        self._bulk.write(self.now_ms)
         row = self._run(self._q["job_row"], (job_id,)).fetchone()
         return _Row(*cast(Any, row)) if row else None
 
     def _row_by_seq(self, seq: int) -> _Row:
-        self._bulk.write(self.now_ms)
         found = self._run(self._q["job_row_by_seq"], (seq,)).fetchone()
         assert found is not None, f"job number {seq} is gone"
         row = _Row(*cast(Any, found))
         self._held.pop(row.id, None)
         return row
 
-    def _hold(self, row: _Row) -> None:
+    def _hold(self, *rows: _Row) -> None:
         if len(self._held) >= MAX_HELD:
             self._held.clear()
-        self._held[row.id] = row
+        self._held.update({row.id: row for row in rows})
 
     def _remember(self, key: str, digest: str, answer: Any) -> None:
         if key:
@@ -560,6 +549,8 @@ class QueueState:
 
     def _make(self, jobs: tuple[c.NewJob, ...], needs: dict[int, c.Needs], known: dict[str, Dependency | None]) -> Made:
         """Makes the jobs of a batch, but for those whose unique key an unfinished job holds."""
+        if not needs and are_alike(jobs):
+            return self._make_alike(jobs)
         ids: list[str] = []
         created: list[bool] = []
         counts: dict[int, int] = {}
@@ -587,6 +578,16 @@ class QueueState:
                 holders[job.unique_key] = job.id
         self._write_new()
         return Made(ids, created, counts)
+
+    def _make_alike(self, jobs: Sequence[c.NewJob]) -> Made:
+        """Makes the jobs of a sweep as `_insert` and `_write_new` would, but all at once."""
+        first, many, ids = jobs[0], len(jobs), [job.id for job in jobs]
+        shape = self._lanes.add_job(first.requires, many)
+        self._bulk.insert_alike(self._seq + 1, jobs, shape, self.now_ms)
+        self._seq += many
+        self._count_new(first.kind, first.group, "pending", shape, many)
+        self._events.tell_all(E.WORK_QUEUED, ids, {"kind": first.kind, "priority": first.priority, "state": "pending"})
+        return Made(ids, [True] * many, {})
 
     def _make_scheduled(self, jobs: Sequence[c.NewJob]) -> tuple[list[str], str | None]:
         """Makes the jobs of a schedule's run, see `ScheduleTable`."""
@@ -714,23 +715,19 @@ class QueueState:
         if not rows:
             return
         self._new.clear()
-        whole = len(rows) - len(rows) % ROWS
-        if whole:
-            together = (tuple(chain.from_iterable(rows[at : at + ROWS])) for at in range(0, whole, ROWS))
-            self._db.executemany(_for_many(self._q["insert_job"], ROWS), together)
-        self._db.executemany(self._q["insert_job"], rows[whole:])
-        self._run(self._q["insert_first_history"], (rows[0][0], rows[-1][0]))
-        minute = self.now_ms // 60_000
-        for (kind, group, state, shape), n in Counter(row[2:6] for row in rows).items():
-            assert (None, state) in EDGES, f"{n} new jobs are {state}"
-            self._add(state, kind, group, shape, n)
-            self._minutes[(minute, kind, "submitted")] += n
-            if state == "cancelled":
-                self._minutes[(minute, kind, "cancelled")] += n
-        for row in rows:
-            self._told.append((E.WORK_QUEUED, row[1], row[2], {"priority": row[6], "state": row[4]}))
-            if row[4] == "cancelled":
-                self._told.append((E.WORK_CANCELLED, row[1], row[2], {"reason": row[15]}))
+        self._bulk.insert(rows)
+        for alike, n in Counter(map(itemgetter(2, 3, 4, 5), rows)).items():
+            self._count_new(*alike, n)
+        self._events.tell_each(E.WORK_QUEUED, ("kind", "priority", "state"), map(itemgetter(1, 2, 6, 4), rows))
+        cancelled = [(row[1], row[2], row[15]) for row in rows if row[4] == "cancelled"]
+        self._events.tell_each(E.WORK_CANCELLED, ("kind", "reason"), cancelled)
+
+    def _count_new(self, kind: str, group: str, state: str, shape: int, n: int) -> None:
+        assert (None, state) in EDGES, f"{n} new jobs are {state}"
+        self._add(state, kind, group, shape, n)
+        self._minutes[(self.now_ms // 60_000, kind, "submitted")] += n
+        if state == "cancelled":
+            self._minutes[(self.now_ms // 60_000, kind, "cancelled")] += n
 
     # -- arrays ------------------------------------------------------------------------------------------------------
 
@@ -824,7 +821,7 @@ class QueueState:
         """See `PendingLanes.changed`."""
         return self._lanes.changed(limit, since)
 
-    def heads(self, shape: int, limit: int) -> Iterator[Head]:
+    def heads(self, shape: int, limit: int) -> list[Head]:
         """See `PendingLanes.heads`."""
         return self._lanes.heads(shape, limit)
 
@@ -835,32 +832,35 @@ class QueueState:
     # -- claim, begin, finish ----------------------------------------------------------------------------------------
 
     def _on_claim(self, index: int, command: c.Claim, workers: list[str] | None = None) -> list[Claimed]:
-        claimed: list[Claimed] = []
-        worker, now = command.worker, self.now_ms
-        alike: Counter[tuple[str, str, int]] = Counter()
-        for pick, row in self._bulk.claim(index, worker, command.picks, now):
-            job_id, kind, group, shape, attempt, timeout_ms, moves, spec, priority, checkpoint = row[:10]
-            pending_ms, made_way, failures, max_attempts, backoff_ms, ready_ms = row[10:]
-            alike[kind, group, shape] += 1
-            self._arrays.moved(pick.seq, "pending", "claimed")
+        worker = command.worker
+        jobs = self._bulk.claim(index, worker, command.picks, self.now_ms)
+        if jobs is None:
+            return []
+        for (kind, group, shape), n in Counter(_rows(jobs.kind, jobs.group, jobs.shape)).items():
+            self._recount("pending", "claimed", kind, group, shape, n)
+        self._count_attempt(worker, 2, len(jobs.seq))
+        for seq in jobs.seq if self._arrays else ():
+            self._arrays.moved(seq, "pending", "claimed")
+        for seq, moves in _rows(jobs.seq, jobs.moves) if max(jobs.moves) > MAX_HISTORY else ():
             if moves > MAX_HISTORY:
-                self._run(self._q["trim_history"], (pick.seq, moves - MAX_HISTORY + 10))
-            held = (pick.seq, job_id, kind, group, "claimed", shape, attempt, failures, max_attempts, backoff_ms, moves)
-            self._hold(_Row(*held, worker, ready_ms, 0, None))
-            fields = {"attempt": attempt, "worker": worker, "timeout_ms": timeout_ms}
-            fields["waited_ms"] = max(now - pending_ms, 0)
-            if workers:
-                fields["workers"] = workers
-            self._told.append((E.WORK_CLAIMED, job_id, kind, fields))
-            given = (job_id, kind, attempt, index, timeout_ms, pick.gpus, spec, self._lanes.requires[shape], checkpoint)
-            saved = self._files.saved_by(pick.seq) if attempt > 1 else ()
-            claimed.append(Claimed(*given, pick.seq, priority, made_way, saved))
-        for (kind, group, shape), n in alike.items():
-            self._add("pending", kind, group, shape, -n)
-            self._add("claimed", kind, group, shape, n)
-        if claimed:
-            self._count_attempt(worker, 2, len(claimed))
-        return claimed
+                self._run(self._q["trim_history"], (seq, moves - MAX_HISTORY + 10))
+        held = _rows(
+            jobs.seq, jobs.id, jobs.kind, jobs.group, repeat("claimed"), jobs.shape, jobs.attempt, jobs.failures,
+            jobs.max_attempts, jobs.backoff_ms, jobs.moves, repeat(worker), jobs.ready_ms, repeat(0), repeat(None),
+        )  # fmt: skip
+        self._hold(*rows_as(_Row, held))
+        self._events.tell_each(
+            E.WORK_CLAIMED,
+            ("kind", "attempt", "worker", "timeout_ms", "waited_ms", "workers"),
+            _rows(jobs.id, jobs.kind, jobs.attempt, repeat(worker), jobs.timeout_ms, jobs.waited_ms, repeat(workers)),
+        )
+        requires = map(self._lanes.requires.__getitem__, jobs.shape)
+        saved = [self._files.saved_by(seq) if attempt > 1 else () for seq, attempt in _rows(jobs.seq, jobs.attempt)]
+        given = _rows(
+            jobs.id, jobs.kind, jobs.attempt, repeat(index), jobs.timeout_ms, jobs.gpus, jobs.spec, requires,
+            jobs.checkpoint, jobs.seq, jobs.priority, jobs.made_way, saved,
+        )  # fmt: skip
+        return rows_as(Claimed, given)
 
     def _on_claim_gang(self, index: int, command: c.ClaimGang) -> Claimed | None:
         first = command.members[0]
@@ -879,8 +879,7 @@ class QueueState:
     def _member(self, row: _Row, worker: str) -> tuple[int, str] | None:
         """The (rank, state) of a worker in the job's newest attempt; None if it takes no part in that. The only worker
         of a job that is no gang has rank -1."""
-        # Requirements without this word are of no gang. Looking for members of every job would cost each a statement.
-        if row.worker is not None and '"nodes":' in self._lanes.requires[row.shape]:
+        if row.worker is not None and GANG in self._lanes.requires[row.shape]:
             found = self._run(self._q["member_of"], (row.seq, row.attempt, worker)).fetchone()
             if found is not None:
                 return cast(tuple[int, str], found)
@@ -947,12 +946,38 @@ class QueueState:
         return {"ran_ms": max(self.now_ms - row.started_ms, 0)}
 
     def _on_finish(self, index: int, command: c.Finish) -> list[Refused | None]:
-        results = [self._finish_attempt(item, command.inherits) for item in command.items]
-        self._bulk.write(self.now_ms)
+        results: list[Refused | None] = []
+        plain: dict[str, tuple[_Row, c.AttemptDone]] = {}  # ends in a row that are written together
+        for item in command.items:
+            row = self._row(item.id) if item.id not in plain else None
+            if row is not None and self._ends_plainly(row, item):
+                plain[item.id] = (row, item)
+                results.append(None)
+                continue
+            if plain:
+                self._complete(plain.values())
+                plain.clear()
+                row = None  # it may have been one of them, or have waited for one
+            results.append(self._finish_attempt(row or self._row(item.id), item, command.inherits))
+        if plain:
+            self._complete(plain.values())
         return results
 
-    def _finish_attempt(self, item: c.AttemptDone, inherits: bool) -> Refused | None:
-        row = self._row(item.id)
+    def _ends_plainly(self, row: _Row, item: c.AttemptDone) -> bool:
+        """Whether this is the success of the attempt in progress, of no gang, with a small result at most."""
+        result = item.result
+        return (
+            item.ok
+            and item.error is None
+            and (result is None or (len(result) <= MAX_BULK_BYTES and result.isascii()))
+            and row.attempt == item.attempt
+            and row.worker == item.worker
+            and row.state in IN_PROGRESS
+            and row.moves < MAX_HISTORY - 1
+            and GANG not in self._lanes.requires[row.shape]
+        )
+
+    def _finish_attempt(self, row: _Row | None, item: c.AttemptDone, inherits: bool) -> Refused | None:
         if row is None:
             return Refused(404, f"there is no job {item.id!r}", field="id")
         member = self._member(row, item.worker) if row.attempt == item.attempt else None
@@ -968,9 +993,6 @@ class QueueState:
                 field="attempt",
             )
         rank, state = member
-        if item.ok and rank < 0 and item.error is None and row.moves < MAX_HISTORY - 1 and _is_small(item.result):
-            self._complete(row, item)
-            return None
         if row.state == S.CLAIMED and item.started_ms:
             row = self._begin(row, item.started_ms)
         if state == "ended":
@@ -1019,23 +1041,30 @@ class QueueState:
             )
         return None
 
-    def _complete(self, row: _Row, item: c.AttemptDone) -> None:
-        """Ends a job that has completed, with nothing to say but a small result: the same transitions as `_begin` and
-        `_end` make, written together with those of others (`bulk`)."""
-        now, moves, started_ms, ran = self.now_ms, 1, row.started_ms, {}
-        if row.state == S.CLAIMED:
-            moves, started_ms = 2, item.started_ms or now
-            fields = {"attempt": row.attempt, "worker": row.worker, "started_ms": started_ms}
-            self._told.append((E.WORK_STARTED, row.id, row.kind, fields))
-        if started_ms is not None and (moves == 1 or item.started_ms):
-            ran = {"ran_ms": max(now - started_ms, 0)}
-        self._count_attempt(item.worker, 0)
-        self._files.publish(row.seq, item, -1, now)
-        self._bulk.complete(row.seq, moves=moves, exit_code=item.exit_code, started_ms=started_ms, result=item.result)
-        self._recount(row.seq, row.state, "completed", row.kind, row.group, row.shape)
-        self._minutes[(now // 60_000, row.kind, "completed")] += 1
-        self._settle_dependents(row.seq, row.id, S.COMPLETED)
-        self._told.append((E.WORK_COMPLETED, row.id, row.kind, {"attempt": row.attempt, "worker": row.worker, **ran}))
+    def _complete(self, ends: Collection[tuple[_Row, c.AttemptDone]]) -> None:
+        """Ends jobs that `_ends_plainly`: the same transitions as `_begin` and `_end` make, for all of them at once."""
+        now, written, begun, completed = self.now_ms, [], [], []
+        for row, item in ends:
+            seq, id, kind, _, state, _, attempt, _, _, _, _, worker, _, _, started_ms = row
+            begins = state == "claimed"
+            if begins:
+                started_ms = item.started_ms or None  # then nobody knows for how long it ran
+                begun.append((id, kind, attempt, worker, started_ms or now))
+            written.append((seq, begins, item.exit_code, started_ms or now, item.result))
+            completed.append((id, kind, attempt, worker, None if started_ms is None else max(now - started_ms, 0)))
+            if item.outputs is not None:
+                self._files.publish(seq, item, -1, now)
+        self._bulk.complete(written, now)
+        alike = Counter([(row.state, row.kind, row.group, row.shape, item.worker) for row, item in ends])
+        for (state, kind, group, shape, worker), n in alike.items():
+            self._recount(state, "completed", kind, group, shape, n)
+            self._count_attempt(worker, 0, n)
+            self._minutes[(now // 60_000, kind, "completed")] += n
+        self._events.tell_each(E.WORK_STARTED, ("kind", "attempt", "worker", "started_ms"), begun)
+        for row, _ in ends if self._arrays or self._deps.anybody_waits else ():
+            self._arrays.moved(row.seq, row.state, "completed")
+            self._settle_dependents(row.seq, row.id, S.COMPLETED)
+        self._events.tell_each(E.WORK_COMPLETED, ("kind", "attempt", "worker", "ran_ms"), completed)
 
     def _inherit_late(self, row: _Row, item: c.AttemptDone) -> None:
         """Keeps what the newest attempt has saved since it was given up. Only the history says which worker had it; for
@@ -1415,15 +1444,9 @@ def _single(cursor: apsw.Cursor) -> Any:
     return cast(Any, cursor.fetchone())[0]
 
 
-def _is_small(result: bytes | None) -> bool:
-    return result is None or (len(result) <= MAX_BULK_BYTES and result.isascii())
-
-
-@cache
-def _for_many(statement: str, rows: int) -> str:
-    """Turns an INSERT of one row into one of so many rows."""
-    into, values, row = statement.partition("VALUES ")
-    return into + values + ", ".join([row] * rows)
+def _rows(*columns: Iterable[Any]) -> Iterator[tuple[Any, ...]]:
+    """The rows of these columns, of which some may repeat a value without end."""
+    return zip(*columns, strict=False)
 
 
 def _needs_by_place(command: c.Submit) -> dict[int, c.Needs]:

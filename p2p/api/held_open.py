@@ -34,10 +34,12 @@ class HeldOpen:
     def __init__(self, bus: EventBus) -> None:
         self._waiting: dict[asyncio.Event, Collection[str] | None] = {}
         self._loop: asyncio.AbstractEventLoop
-        self._stop = bus.subscribe(self._on_events)
+        self._stop = bus.subscribe(self._on_events, joined=True)
 
     def _on_events(self, batch: list[tuple[int, Event]]) -> None:
-        if self._waiting and (ended := {_root(str(event.fields["job"])) for _, event in batch if event.type in ENDS}):
+        if not self._waiting:
+            return
+        if ended := {_root(job) for _, event in batch if event.type in ENDS for job in event.jobs}:
             self._loop.call_soon_threadsafe(self._wake, ended)
 
     def _wake(self, ended: set[str]) -> None:

@@ -1,4 +1,5 @@
 """What an entry does never changes: this build and earlier ones apply the same entries, and then hold equal tables.
+They have given the same answers, and told the same of each job.
 
 ``P2P_CAMPAIGN=100`` compares so many journals.
 """
@@ -24,31 +25,40 @@ from tests.unit.coordination.drive import Queue, connection, new_job
 SEEDS = range(int(os.environ.get("P2P_CAMPAIGN", "2")))
 STEPS = 80
 WORKERS = ("w1", "w2", "w3")
-# Runs with the modules of any build: applies the entries, in batches, and tells of every row that there is then.
+# Runs with the modules of any build: applies the entries, in batches, and tells what each did, and of every row that
+# there is then.
 APPLY = """
 import sys
 import msgpack
 try:
-    from coordination.queue.state_machine import DIGEST_RULES, QueueState
+    from coordination.queue.state_machine import QueueState
 except ImportError:  # where it was before
-    from coordination.queue_state import DIGEST_RULES, QueueState
+    from coordination.queue_state import QueueState
 state, (at_once, entries) = QueueState(":memory:"), msgpack.unpack(sys.stdin.buffer, use_list=False)
+done = []
 for at in range(0, len(entries), at_once):
-    state.apply_batch(entries[at : at + at_once])
+    for answer, events in state.apply_batch(entries[at : at + at_once]):
+        single = [one for event in events for one in (event.each() if hasattr(event, "each") else [event])]
+        told = sorted((event.as_json() for event in single), key=lambda event: event["job"])
+        done.append((repr(answer), [list(event.items()) for event in told]))
 run = state._db.execute
 names = [name for (name,) in run("SELECT name FROM sqlite_master WHERE type = 'table'").fetchall()]
 tables = {name: sorted(run(f"SELECT * FROM {name}").fetchall(), key=repr) for name in names}
-msgpack.pack((f"{DIGEST_RULES}: {state._digest}", tables), sys.stdout.buffer)
+msgpack.pack((done, tables), sys.stdout.buffer)
 """
 
 
 class Build(NamedTuple):
     commit: str
     later: bool  # whether it reads fields that the first release did not have
-    digest: bool  # whether it sums up the same of what entries do
+    says: bool  # whether its answers and events have all of today's fields
 
 
-BUILDS = {"first release": Build("0afae84", False, False), "a statement a row": Build("01e4a34", True, True)}
+BUILDS = {
+    "first release": Build("0afae84", False, False),
+    "a statement a row": Build("01e4a34", True, False),
+    "an event a job": Build("a81e044a", True, True),
+}
 
 
 class Journal:
@@ -59,7 +69,7 @@ class Journal:
         orders: list[Callable[[], c.Command]] = [
             *[self.submit] * 4, *[self.claim] * 4, *[self.finish] * 5, self.begin, self.expire, self.release,
             self.cancel, self.retry, self.retry_many, self.wake, self.clear, self.prune, self.gang, self.forget,
-            self.put, self.run,
+            self.put, self.run, self.sweep, self.sweep, self.complete, self.complete,
         ]  # fmt: skip
         for _ in range(STEPS):
             self.queue.now += self.dice.choice([0, 1, 1_000, 60_000])
@@ -111,6 +121,12 @@ class Journal:
         lists = (c.Needs((jobs[0].id,), plain),) if plain and self.dice.choice([True, False]) else ()
         return c.Submit(self.queue.now, tuple(jobs), key, "digest", "ask" if key else "", bounded=True, lists=lists)
 
+    def sweep(self) -> c.Command:
+        first = self.job([])._replace(unique_key=None, array="")
+        many = range(self.dice.choice([2, 11, 130]))
+        jobs = tuple(first._replace(id=f"{first.id}-{n}", spec=b'{"command":["echo","%d"]}' % n) for n in many)
+        return c.Submit(self.queue.now, jobs, "", "")
+
     def claim(self) -> c.Command:
         picks = tuple(c.Pick(row[1], self.dice.choice([None, '["GPU-1"]'])) for row in self.rows("pending"))
         return c.Claim(self.queue.now, self.dice.choice(WORKERS), picks)
@@ -136,6 +152,15 @@ class Journal:
             )  # fmt: skip
             items += [done] * some([1, 1, 1, 2])
         return c.Finish(now, tuple(items), inherits=self.later)
+
+    def complete(self) -> c.Command:
+        some, now = self.dice.choice, self.queue.now
+        results = [None, b"{}", b'"\\u0000 \\""', '"é"'.encode()]
+        items = tuple(
+            c.AttemptDone(id, attempt, worker, True, some(results), None, some([0, None]), True, some([0, now]), "exit")
+            for id, _, attempt, worker in self.rows("claimed", "running")
+        )
+        return c.Finish(now, items, inherits=self.later)
 
     def expire(self) -> c.Command:
         items = tuple(c.Lapse(row[0], row[2], "lease_lapsed", row[3], self.later) for row in self.rows("running"))
@@ -174,8 +199,8 @@ class Journal:
         return c.RunSchedule(self.queue.now, "nightly", self.dice.randrange(1, 3), self.dice.randrange(1, 3), jobs, "")
 
 
-def applied(build: Path, entries: list[tuple[int, int, bytes]], at_once: int) -> tuple[str, dict[str, Any]]:
-    """What a build sums up of these entries, and its tables."""
+def applied(build: Path, entries: list[tuple[int, int, bytes]], at_once: int) -> tuple[Any, dict[str, Any]]:
+    """The answer and the events of each of these entries in a build, and its tables."""
     process = subprocess.run(
         [sys.executable, "-P", "-c", APPLY],
         input=msgpack.packb((at_once, entries)),
@@ -183,8 +208,8 @@ def applied(build: Path, entries: list[tuple[int, int, bytes]], at_once: int) ->
         stdout=subprocess.PIPE,
         check=True,
     )
-    digest, tables = msgpack.unpackb(process.stdout, use_list=False)
-    return digest, tables
+    done, tables = msgpack.unpackb(process.stdout, use_list=False)
+    return done, tables
 
 
 @pytest.mark.parametrize("name", BUILDS)
@@ -193,8 +218,8 @@ def test_an_earlier_build_makes_the_same_of_the_same_entries(name: str, tmp_path
     theirs = unpack(build.commit, tmp_path / "build")
     for seed in SEEDS:
         entries = Journal(seed, later=build.later).queue.entries
-        digest, tables = applied(theirs, entries, at_once=1)
+        done, tables = applied(theirs, entries, at_once=1)
         mine, now = applied(ROOT, entries, at_once=7)
         for table, rows in tables.items():
             assert now[table] == rows, f"{table}, after journal {seed}"
-        assert mine == digest or not build.digest
+        assert mine == done or not build.says

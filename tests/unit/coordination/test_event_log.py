@@ -203,3 +203,11 @@ def test_the_runbooks_grep_shows_what_a_python_traceback_says(tmp_path: Path) ->
     _, queue = logged(tmp_path, Event(E.WORK_FAILED, AT, {**FAILED, "error": said}))
     assert re.search('error": "([^"]+)', queue)[1] == "exit code 1: ValueError: bad 'thing'"  # type: ignore[index]
     assert json.loads(queue)["detail"] == said
+
+
+@pytest.mark.parametrize("jobs", [["j1", "j2", "a.7"], ["j1", "two words", 'x"\n'], ["a b", "j2"]])
+@pytest.mark.parametrize("fields", [{}, {"kind": "self play", "attempt": 1, "ran_ms": None}])
+def test_a_joined_event_has_the_lines_of_its_jobs(jobs: list[str], fields: dict[str, Any]) -> None:
+    event = Event(E.WORK_COMPLETED, AT, {"job": jobs[0], **fields}, 5, jobs[1:])
+    assert line(event) == "".join(map(line, event.each()))
+    assert line(event).count("\n") == len(jobs)

@@ -148,3 +148,31 @@ def test_released_names_are_those_of_the_design() -> None:
     )
     assert set(names.split()) <= {str(name) for name in E}
     assert all(name.value == name.name for name in E)
+
+
+def joined(first: int, many: int) -> Event:
+    return event(first)._replace(also=[f"j{n}" for n in range(first + 1, first + many)])
+
+
+def test_each_job_of_a_joined_event_has_a_number_of_its_own() -> None:
+    bus = EventBus()
+    single: Numbered = []
+    together: Numbered = []
+    bus.subscribe(single.extend)
+    bus.subscribe(together.extend, joined=True)
+    bus.publish([joined(1, 3), event(4)])
+    assert together == [(1, joined(1, 3)), (4, event(4))]
+    assert [(n, e.fields, e.also) for n, e in single] == [(n, {"job": f"j{n}"}, ()) for n in (1, 2, 3, 4)]
+    assert bus.tail() == single
+    assert bus.tail(2) == single[2:], "a listener may come back from the middle of one"
+
+
+@pytest.mark.parametrize("many", [7, 500, EventBus.TAIL, EventBus.TAIL + 1])
+def test_as_many_events_are_remembered_whether_they_were_joined_or_not(many: int) -> None:
+    one, other = EventBus(), EventBus()
+    for first in range(1, 3 * EventBus.TAIL, many):
+        one.publish([joined(first, many)])
+        other.publish(joined(first, many).each())
+    for after in (0, 10, 5_000, 5_999):
+        assert (one.tail(after), one.forgotten(after)) == (other.tail(after), other.forgotten(after))
+    assert sum(event.many for _, event in one._tail) < EventBus.TAIL + many

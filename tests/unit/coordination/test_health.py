@@ -179,7 +179,7 @@ def test_the_next_leader_tells_that_it_has_grown_worse_if_nobody_had_been_told(
     book = AlertBook(bus, node="n2")
     book.replace_shadow(last.shared())
     book.on_leadership_gained(9_000)
-    ((type, at_ms, fields, _),) = told
+    ((type, at_ms, fields, *_),) = told
     assert (type, at_ms, fields["severity"], fields["leader"]) == (E.ALERT_RAISED, 9_000, "critical", "n2")
     assert fields.get("was") == ("info" if told_before else None)
     book.mark_notified("a", 1.0, "critical")

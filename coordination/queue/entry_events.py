@@ -1,0 +1,48 @@
+"""The events that one entry causes, gathered while it is applied. Decides which of them are joined (`Event.also`): that
+follows from the entry and the tables alone, for voters compare a digest of these events.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from itertools import groupby
+from operator import itemgetter
+from typing import Any
+from zlib import crc32
+
+import msgpack
+
+from coordination.events import Event, EventType
+
+_JOB, _VALUES = itemgetter(0), itemgetter(slice(1, None))
+
+
+class EntryEvents:
+    """The three ways to tell gather, `take` ends the entry."""
+
+    def __init__(self) -> None:
+        self._told: list[tuple[EventType, dict[str, Any], list[str]]] = []
+        self._pack = msgpack.Packer(unicode_errors="surrogatepass").pack
+
+    def tell(self, type: EventType, job: str, kind: str, **fields: Any) -> None:
+        """An event of one job."""
+        self._told.append((type, {"job": job, "kind": kind, **fields}, []))
+
+    def tell_all(self, type: EventType, jobs: list[str], fields: dict[str, Any]) -> None:
+        """The same event of each of these jobs."""
+        self._told.append((type, {"job": jobs[0], **fields}, jobs[1:]))
+
+    def tell_each(self, type: EventType, names: Sequence[str], rows: Iterable[tuple[Any, ...]]) -> None:
+        """An event for each row: a job, and the values of the fields with these names. A field whose value is None is
+        left out. Jobs in a row with equal values share one event."""
+        for values, alike in groupby(rows, _VALUES):
+            fields = {name: value for name, value in zip(names, values, strict=True) if value is not None}
+            self.tell_all(type, list(map(_JOB, alike)), fields)
+
+    def take(self, now_ms: int, entry: int, digest: int) -> tuple[list[Event], int]:
+        """The events since the last call, and the digest with them added."""
+        told, self._told = self._told, []
+        if not told:
+            return [], digest
+        events = [Event(type, now_ms, fields, entry, also or ()) for type, fields, also in told]
+        return events, crc32(self._pack(told), digest)
