@@ -20,7 +20,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Self
+from typing import Any, Self, cast
 
 from p2p.cli.client import CliError, Failed, Unreachable
 from p2p.deploy.inventory import HostPlan, Inventory
@@ -108,7 +108,7 @@ class Remote:
         this call is given up; any other is ended."""
         try:
             async with asyncio.timeout(seconds):
-                process = await self.connection.create_process(command, encoding=None)
+                process = await self._start(command)
                 tasks = [
                     asyncio.create_task(_send(process, stdin, beats=beats)),
                     asyncio.create_task(_read(process.stdout, on_line)),
@@ -133,7 +133,7 @@ class Remote:
         closed."""
         try:
             async with asyncio.timeout(COMMAND_SECONDS):
-                process = await self.connection.create_process(command, encoding=None)
+                process = await self._start(command)
                 process.stdin.write(first)
         except TimeoutError:
             raise self.timed_out(COMMAND_SECONDS) from None
@@ -142,6 +142,10 @@ class Remote:
         self._conversations = [conversation for conversation in self._conversations if not conversation.over]
         self._conversations.append(Conversation(self, process))
         return self._conversations[-1]
+
+    async def _start(self, command: str) -> asyncssh.SSHClientProcess[bytes]:
+        started: Any = await self.connection.create_process(command, encoding=None)  # some releases say it has text
+        return cast("asyncssh.SSHClientProcess[bytes]", started)
 
     def timed_out(self, seconds: float | None) -> Unreachable:
         sentence = f"{self.plan.name}: no answer within {seconds or 0:g} s"
