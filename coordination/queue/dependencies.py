@@ -239,12 +239,9 @@ class Dependencies:
         self._run("UPDATE lists SET jobs = jobs + 1 WHERE list = ?", (number,))
         return b'%s,"depends_on_list":%d}' % (spec[:-1], number)
 
-    def forget(self, seq: int) -> None:
+    def forget(self, end_of_spec: bytes) -> None:
         """Called when a job is deleted. The list that it names is deleted with the last job that names it."""
-        if not self.bounded:
-            return
-        (tail,) = self._run("SELECT substr(spec, -60) FROM jobs WHERE seq = ?", (seq,)).fetchone()
-        named = _NAMES_LIST.search(tail)
+        named = _NAMES_LIST.search(end_of_spec) if self.bounded else None
         if named is None:
             return
         number = int(named[1])
@@ -341,7 +338,7 @@ class Dependencies:
 
     def is_awaited(self, seq: int) -> bool:
         """Whether this job or array has ended and some of its dependents are still to be released."""
-        return any(number + seq in self.unsettled for number in (0, *_ENDS.values()))
+        return bool(self.unsettled) and any(number + seq in self.unsettled for number in (0, *_ENDS.values()))
 
     def unread(self) -> Iterator[tuple[int, Found]]:
         """Looks up the dependencies that earlier entries have not, as long as this entry may look up more. Yields each

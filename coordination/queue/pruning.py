@@ -6,6 +6,7 @@ released. The command (`commands.Prune`) limits how much one entry deletes; the 
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from typing import Any
 
@@ -19,6 +20,7 @@ from coordination.queue.pending_lanes import PendingLanes
 MAX_KEYS = 500_000
 KEY_AGE_MS = 86_400_000
 KEPT_MINUTES = 1_500
+_OF_JOBS = ("jobs", "history", "deps", "members", "outputs", "saved_files", "needed_files")  # tables
 
 
 class Pruning:
@@ -41,7 +43,7 @@ class Pruning:
         """Returns how many jobs were old enough, at most as many as the command allows, and the state, kind and group
         of each that was deleted."""
         old = self._old_jobs(command)
-        gone = [self._delete(seq) for seq in old if not self._deps.is_awaited(seq)]
+        gone = self._delete([seq for seq in old if not self._deps.is_awaited(seq)])
         for (seq,) in self._run(self._q["empty_arrays"], (command.before_ms, command.limit)).fetchall():
             if not self._deps.is_awaited(seq):
                 self._arrays.forget(self._arrays.at(seq))
@@ -71,19 +73,25 @@ class Pruning:
             oldest += [job for job in found if job[0] not in taken]
         return _oldest_first(oldest)[:excess]
 
-    def _delete(self, seq: int) -> tuple[str, str, str]:
-        _, _, kind, group, state, shape, *_ = self._run(self._q["job_row_by_seq"], (seq,)).fetchone()
-        self._deps.forget(seq)
-        self._lanes.remove_job(shape)
-        for table in ("jobs", "history", "deps", "members", "outputs", "saved_files", "needed_files"):
-            self._run(f"DELETE FROM {table} WHERE seq = ?", (seq,))  # noqa: S608 - literals
+    def _delete(self, jobs: list[int]) -> list[tuple[str, str, str]]:
+        """Deletes these jobs, with one statement a table: a full queue forgets a job for each that ends."""
+        numbers, gone = (json.dumps(jobs),), []
+        for seq, state, kind, group, shape, end_of_spec in self._run(self._q["forgotten_jobs"], numbers).fetchall():
+            self._deps.forget(end_of_spec)
+            self._lanes.remove_job(shape)
+            self._forget_member(seq)
+            gone.append((state, kind, group))
+        for table in _OF_JOBS if jobs else ():
+            self._run(f"DELETE FROM {table} WHERE seq IN (SELECT value FROM json_each(?))", numbers)  # noqa: S608
+        return gone
+
+    def _forget_member(self, seq: int) -> None:
         array = self._arrays.of(seq)
         if array is not None:
             array.pruned += 1
             self._arrays.touch(array)
             if array.state and array.pruned == array.made and not self._deps.is_awaited(array.seq):
                 self._arrays.forget(array)
-        return state, kind, group
 
     def _forget_keys(self, made_before_ms: int, now_ms: int) -> None:
         self._run("DELETE FROM keys WHERE at_ms < ?", (now_ms - KEY_AGE_MS,))

@@ -224,6 +224,9 @@ AND NOT EXISTS (SELECT 1 FROM members m WHERE m.seq = j.seq AND m.attempt = j.at
 SELECT seq, finished_ms FROM jobs INDEXED BY jobs_done WHERE state = ? AND state IN ('completed', 'failed', 'cancelled') AND finished_ms < ?
 ORDER BY finished_ms, seq LIMIT ?
 
+-- name: forgotten_jobs | what is counted of these jobs (a JSON list of numbers), and where a spec would name a list
+SELECT j.seq, state, kind, grp, shape, substr(spec, -60) FROM json_each(?) e CROSS JOIN jobs j ON j.seq = e.value
+
 -- name: keys_beyond | the idempotency keys beyond the number kept, oldest first to go
 DELETE FROM keys WHERE key IN (SELECT key FROM keys INDEXED BY keys_age ORDER BY at_ms DESC, key DESC LIMIT -1 OFFSET ?)
 

@@ -716,8 +716,8 @@ class QueueState:
             return
         self._new.clear()
         self._bulk.insert(rows)
-        for alike, n in Counter(map(itemgetter(2, 3, 4, 5), rows)).items():
-            self._count_new(*alike, n)
+        for (kind, group, state, shape), n in Counter(row[2:6] for row in rows).items():
+            self._count_new(kind, group, state, shape, n)
         self._events.tell_each(E.WORK_QUEUED, ("kind", "priority", "state"), map(itemgetter(1, 2, 6, 4), rows))
         cancelled = [(row[1], row[2], row[15]) for row in rows if row[4] == "cancelled"]
         self._events.tell_each(E.WORK_CANCELLED, ("kind", "reason"), cancelled)
