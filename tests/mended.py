@@ -657,7 +657,7 @@ FAULTS: dict[str, Fault] = {
     "a runner misses SIGTERM while hundreds of jobs end": Fault(
         "8c23816",
         "p2p/runner/signals.py",
-        "    asyncio.get_running_loop().add_reader(descriptor, read)",
+        "    set_listening(True)",
         "    for pair in handlers.items():\n"
         "        asyncio.get_running_loop().add_signal_handler(*pair)\n"
         "    signal.pthread_sigmask(signal.SIG_SETMASK, [])",

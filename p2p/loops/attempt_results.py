@@ -116,12 +116,12 @@ def result_of(allocations: Allocations, report: AttemptReport, job: LocalJob) ->
     notes: list[str] = []
     if report.started_ms is not None:
         try:
-            result = read_json(f"{job.folder}/result.json", MAX_RESULT_BYTES, notes)
+            result = read_json(f"{job.directory}/result.json", MAX_RESULT_BYTES, notes)
         except ValueError as problem:
             # Exit 0 completes whatever its files hold: a day's training is not repeated for an unreadable result.
             error = f"{error}; {problem}" if error else f"its result was not taken: {problem}"
         try:
-            checkpoint = None if ok else read_json(f"{job.folder}/{CHECKPOINT_FILE}", MAX_CHECKPOINT_BYTES, notes)
+            checkpoint = None if ok else read_json(f"{job.directory}/{CHECKPOINT_FILE}", MAX_CHECKPOINT_BYTES, notes)
         except ValueError as problem:
             error = f"{error}; {problem}" if error else f"its checkpoint was not taken: {problem}"
     if not ok and error is None:
@@ -138,7 +138,7 @@ def result_of(allocations: Allocations, report: AttemptReport, job: LocalJob) ->
     cause = report.reason or "exit"
     if cause == "exit" and not ok and _ran_out_of_gpu_memory(job, error or ""):
         cause = "cuda_oom"
-    note_end(job.folder, failed=not ok and cause not in NO_FAILURE)
+    note_end(job.directory, failed=not ok and cause not in NO_FAILURE)
     code = report.exit_code if report.exit_code is not None else (-report.signal if report.signal else None)
     return AttemptDone(
         id=report.job,

@@ -31,7 +31,7 @@ from p2p.files.unpack import unpack
 from p2p.loops.job_setup import JobSetup, SetupFailed
 from p2p.loops.saved_files import SavedFiles
 from p2p.runner.client import AttemptReport
-from p2p.worker.allocations import Key, LocalJob
+from p2p.worker.allocations import OUTPUTS, Key, LocalJob
 
 log = logging.getLogger(__name__)
 
@@ -187,7 +187,7 @@ class JobFiles:
 
 def has_files(job: LocalJob) -> bool:
     """Whether its folder must be prepared before it starts."""
-    return not job.prepared and any(job.description.get(what) for what in ("working_dir", "inputs", "checkpoints"))
+    return not job.prepared and any(map(job.description.get, ("working_dir", "inputs", "checkpoints")))
 
 
 def completed(report: AttemptReport) -> bool:
@@ -199,6 +199,6 @@ def _has_outputs(job: LocalJob, report: AttemptReport) -> bool:
     others is not kept: the next one writes it anew. Blocks."""
     if job.outputs is not None or report.reason in UNSPENT:
         return False
-    with suppress(OSError), os.scandir(job.outputs_folder) as entries:
+    with suppress(OSError), os.scandir(f"{job.directory}/{OUTPUTS}") as entries:
         return next(entries, None) is not None
     return False

@@ -482,4 +482,4 @@ class WorkerPullLoop(Loop):
 
 def _has_input(job: LocalJob) -> bool:
     """Whether files must be written before the job can start."""
-    return any(job.description.get(what) is not None for what in ("checkpoint", "stdin"))
+    return job.description.get("checkpoint") is not None or job.description.get("stdin") is not None

@@ -138,8 +138,10 @@ class Attempt:
     def row(self) -> tuple[Any, ...]:
         """The row for the store. Bytes that are not UTF-8 are replaced, as people read the records; the process itself
         got the exact bytes."""
-        values = _RECORDED(self)
-        return tuple([value if type(value) is not str or value.isascii() else _storable(value) for value in values])
+        values: tuple[Any, ...] = _RECORDED(self)
+        if f"{self.directory}{self.command}{self.reason}{self.error}".isascii():
+            return values
+        return tuple([_storable(value) if type(value) is str else value for value in values])
 
     def report(self) -> AttemptReport:
         """The report for the orchestrator. An attempt whose end is not on disk yet is still reported as running."""
@@ -147,11 +149,10 @@ class Attempt:
             return AttemptReport(
                 job=self.job, attempt=self.attempt, state=RUNNING, pid=self.pid, started_ms=self.started_ms
             )
-        usage = {
-            name: value
-            for name in ("user_seconds", "system_seconds", "max_rss_mb")
-            if (value := getattr(self, name)) is not None
-        }
+        usage = {}
+        if self.user_seconds is not None and self.system_seconds is not None and self.max_rss_mb is not None:
+            usage = {"user_seconds": self.user_seconds, "system_seconds": self.system_seconds}
+            usage["max_rss_mb"] = self.max_rss_mb
         if self.over_memory_mb:
             usage["over_memory_mb"] = round(self.over_memory_mb, 1)
         return AttemptReport(

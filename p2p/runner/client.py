@@ -12,11 +12,12 @@ from __future__ import annotations
 import asyncio
 import itertools
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, cast
 
 from p2p.runner.address import SocketAddress
+from p2p.runner.environment import NOTHING, layers
 from p2p.runner.launch import launch
 from p2p.runner.protocol import (
     MAX_START_BYTES_PER_FRAME,
@@ -101,8 +102,9 @@ class RunnerClient:
         """Starts attempts. Idempotent by (job, attempt). The outcome of each arrives as reports. All are on their way
         before this waits for anything."""
         link = self._linked()
-        for some in _by_size(specs):
-            link.write("start", specs=some)
+        for shared, some in _by_frame(specs, shares_env=link.shares_env):
+            link.write("start", specs=some, **({} if shared is link.shared_env else {"env": shared}))
+            link.shared_env = shared
         await link.drain()
 
     async def stop(self, job: str, attempt: int, *, reason: str, grace_seconds: float) -> None:
@@ -173,6 +175,8 @@ class _Link(asyncio.Protocol):
         self.on_lost: Callable[[], None] | None = None
         self.pid: int | None = None
         self.version: str | None = None
+        self.shares_env = False
+        self.shared_env = NOTHING  # as the runner was told last
         self.lost_reason: str | None = None
         self.gone = asyncio.Event()
         self._reader = FrameReader()
@@ -265,6 +269,7 @@ class _Link(asyncio.Protocol):
                 self._resolve(("known", None), message)
         elif kind == "hello":
             self.pid, self.version = message["pid"], message["version"]
+            self.shares_env = message.get("shares_env", False)
         elif kind == "displaced":
             self.lost_reason = "a newer orchestrator took over the runner"
         elif kind == "error":
@@ -283,16 +288,24 @@ class _Link(asyncio.Protocol):
             waiting.set_result(message)
 
 
-def _by_size(specs: Sequence[StartSpec]) -> Iterator[list[dict[str, Any]]]:
-    """Splits the specs into batches that fit a frame, by the number of characters in them."""
+def _by_frame(specs: Sequence[StartSpec], *, shares_env: bool) -> Iterator[tuple[Mapping[str, str], list[Any]]]:
+    """Splits the specs into batches that fit a frame, by the number of characters in them. Each comes with the part of
+    the environment that its specs have in common."""
     batch: list[dict[str, Any]] = []
-    size = 0
+    common, size = NOTHING, 0
     for spec in specs:
-        cost = 500 + sum(map(len, spec.argv)) + sum(map(len, spec.env)) + sum(map(len, spec.env.values()))
-        if batch and size + cost > MAX_START_BYTES_PER_FRAME:
-            yield batch
-            batch, size = [], 0
-        batch.append(spec.to_wire())
+        shared, own = layers(spec.env) if shares_env else (NOTHING, dict(spec.env))
+        cost = 500 + sum(map(len, spec.argv)) + _characters(own)
+        if batch and (size + cost > MAX_START_BYTES_PER_FRAME or shared is not common):
+            yield common, batch
+            batch = []
+        if not batch:
+            common, size = shared, 0
+        batch.append(spec.to_wire(own))
         size += cost
     if batch:
-        yield batch
+        yield common, batch
+
+
+def _characters(env: Mapping[str, str]) -> int:
+    return len("".join(env)) + len("".join(env.values()))

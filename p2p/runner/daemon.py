@@ -66,7 +66,8 @@ class Daemon:
 
     async def run(self, ready: Callable[[], None]) -> None:
         loop = asyncio.get_running_loop()
-        signals.listen(on_sigchld=self._supervisor.on_child_ended, on_sigterm=self._on_sigterm)
+        supervisor = self._supervisor
+        supervisor.set_listening = signals.listen(on_sigchld=supervisor.on_child_ended, on_sigterm=self._on_sigterm)
         self._explain_lost_records()
         listener = SocketAddress(self._directory).bind()
         server = await loop.create_unix_server(lambda: Session(self), sock=listener)
@@ -235,10 +236,13 @@ class Daemon:
         processes."""
         untold, self._untold = self._untold, []
         for attempt in untold:
-            if attempt.state != EXITED:
-                self._supervisor.identify(attempt)
+            if attempt.state == EXITED:
+                continue
+            if self._supervisor.identify(attempt):
                 self._recorder.change(attempt)
                 self._report(attempt.report())
+            else:
+                self._on_changed(attempt)  # once more, for it may have left processes behind
 
     def _refuse(self, attempt: Attempt, error: str) -> None:
         """Reports an attempt as ended that has never run. It needs no record."""

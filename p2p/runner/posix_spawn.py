@@ -12,15 +12,19 @@ import os
 import threading
 from array import array
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import accumulate
+
+from p2p.runner.environment import NOTHING, layers
 
 # <spawn.h>, the same in glibc and musl.
 _SETSIGDEF, _SETSIGMASK, _SETSID = 0x04, 0x08, 0x80
+LOG_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW
 _Structure = ctypes.c_uint64 * 64  # more than any of them has
 
 _spawn = ctypes.CDLL(None).posix_spawn
 _quick = ctypes.PyDLL(None)  # for calls that never wait: they keep the lock
 _init, _destroy = _quick.posix_spawn_file_actions_init, _quick.posix_spawn_file_actions_destroy
-_add_dup2 = _quick.posix_spawn_file_actions_adddup2
+_add_dup2, _add_open = _quick.posix_spawn_file_actions_adddup2, _quick.posix_spawn_file_actions_addopen
 _add_chdir = getattr(_quick, "posix_spawn_file_actions_addchdir_np", None)  # glibc has it since 2.29
 _working_directory = threading.Lock()
 
@@ -42,66 +46,105 @@ _ATTRIBUTES = _attributes()
 
 
 class Process:
-    """A process that is about to begin, in a session of its own. `descriptors` become its 0, 1, 2 … Raises ValueError
-    for text that cannot be passed on. To be closed in the end."""
+    """A process that is about to begin, in a session of its own. It reads from `stdin`, and opens the two `logs`
+    itself: whatever the runner has open, every child has to copy and to close. Raises ValueError for text that cannot
+    be passed on. To be closed in the end."""
 
-    __slots__ = ("_actions", "_argv", "_directory", "_env", "_program")
+    __slots__ = ("_actions", "_argv", "_directory", "_env", "_pointers", "_shared")
 
     def __init__(
-        self, program: str, argv: Sequence[str], env: Mapping[str, str], descriptors: Sequence[int], directory: str
+        self, argv: Sequence[str], env: Mapping[str, str], stdin: int, logs: Sequence[str], directory: str
     ) -> None:
-        for name in env:
-            if not name or "=" in name:
-                raise ValueError(f"illegal environment variable name {name!r}")
-        self._program, self._directory = _Strings([program]), _Strings([directory])
-        self._argv, self._env = _Strings(argv), _Strings([f"{name}={value}" for name, value in env.items()])
+        shared, own = layers(env)
+        self._directory, *paths = _encoded([directory, *logs])
+        self._argv, self._env, self._shared = _Strings(argv), _Strings(_entries(own)), _Shared.of(shared)
+        self._env.addresses[:0] = self._shared.without(own)
+        self._pointers = (self._argv.pointer(), self._env.pointer())
         self._actions = _Structure()
         _init(self._actions)
-        for number, descriptor in enumerate(descriptors):
-            _add_dup2(self._actions, descriptor, number)
+        _check(_add_dup2(self._actions, stdin, 0))
+        for number, path in enumerate(paths, 1):
+            _check(_add_open(self._actions, number, path, LOG_FLAGS, 0o666))
         if _add_chdir is not None:
-            _add_chdir(self._actions, self._directory.first)
+            _check(_add_chdir(self._actions, self._directory))
 
-    def begin(self) -> int:
-        """The pid. To be called once, on any thread. Raises OSError if the directory cannot be entered, or the program
-        not be run."""
+    def begin(self, program: str) -> int:
+        """The pid. To be called once, on any thread. Raises OSError if a log cannot be opened, the directory not be
+        entered, or the program not be run."""
         if _add_chdir is not None:
-            return self._begin()
-        with inside(self._directory.first.value or b""):
-            return self._begin()
+            return self._begin(program)
+        with inside(self._directory):
+            return self._begin(program)
 
-    def _begin(self) -> int:
+    def _begin(self, program: str) -> int:
         pid = ctypes.c_int()
-        code = _spawn(
-            ctypes.byref(pid), self._program.first, self._actions, _ATTRIBUTES, self._argv.pointers, self._env.pointers
-        )
-        if code:
-            raise OSError(code, os.strerror(code))
+        _check(_spawn(ctypes.byref(pid), os.fsencode(program), self._actions, _ATTRIBUTES, *self._pointers))
         return pid.value
 
     def close(self) -> None:
         _destroy(self._actions)
 
 
+def _check(code: int) -> None:
+    if code:
+        raise OSError(code, os.strerror(code))
+
+
+def _entries(env: Mapping[str, str]) -> list[str]:
+    if "" in env or "=" in "".join(env):
+        name = next(name for name in env if not name or "=" in name)
+        raise ValueError(f"illegal environment variable name {name!r}")
+    return list(map("=".join, env.items()))
+
+
+def _encoded(texts: Sequence[str]) -> list[bytes]:
+    encoded = os.fsencode("\0".join([*texts, ""])).split(b"\0")[:-1]
+    if len(encoded) != len(texts):
+        raise ValueError("embedded null byte")
+    return encoded
+
+
 class _Strings:
     """An array of C's strings that ends with a null pointer."""
 
-    __slots__ = ("_addresses", "_characters", "first", "pointers")
+    __slots__ = ("_characters", "addresses")
 
     def __init__(self, texts: Sequence[str]) -> None:
-        together = os.fsencode("\0".join([*texts, ""]))
-        encoded = together.split(b"\0")
-        if len(encoded) != len(texts) + 1:
-            raise ValueError("embedded null byte")
-        self._characters = array("B", together)
-        at, _ = self._characters.buffer_info()
-        self.first = ctypes.c_char_p(at)
-        self._addresses = array("Q")
-        for text in encoded:
-            self._addresses.append(at)
-            at += len(text) + 1
-        self._addresses[-1] = 0
-        self.pointers = ctypes.c_void_p(self._addresses.buffer_info()[0])
+        encoded = _encoded(texts)
+        self._characters = array("B", b"\0".join([*encoded, b""]))
+        first, _ = self._characters.buffer_info()
+        self.addresses = array("Q", accumulate([len(text) + 1 for text in encoded], initial=first))
+        self.addresses[-1] = 0
+
+    def pointer(self) -> ctypes.c_void_p:
+        return ctypes.c_void_p(self.addresses.buffer_info()[0])
+
+
+class _Shared:
+    """The shared layer of environments as C has it."""
+
+    __slots__ = ("_env", "_strings")
+    _newest: _Shared
+
+    def __init__(self, env: Mapping[str, str]) -> None:
+        self._env, self._strings = env, _Strings(_entries(env))
+
+    @classmethod
+    def of(cls, env: Mapping[str, str]) -> _Shared:
+        newest = cls._newest
+        if newest._env is not env:
+            newest = cls._newest = cls(env)
+        return newest
+
+    def without(self, own: Mapping[str, str]) -> array[int]:
+        """The addresses of the variables that a process does not set itself."""
+        addresses = self._strings.addresses[:-1]
+        if self._env.keys().isdisjoint(own):
+            return addresses
+        return array("Q", [at for name, at in zip(self._env, addresses, strict=True) if name not in own])
+
+
+_Shared._newest = _Shared(NOTHING)
 
 
 @contextlib.contextmanager

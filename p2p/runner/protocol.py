@@ -3,7 +3,8 @@
 A frame is a 4-byte big-endian length and a msgpack map with a ``kind``. The client begins with ``hello`` and receives a
 ``hello`` and the ``known`` attempts. After that it sends ``start``, ``stop``, ``ack``, ``sample`` and ``shutdown``, and
 the runner sends ``reports`` whenever something changed. Anything else is a ``ProtocolError``: the connection is closed,
-the runner and its jobs go on.
+the runner and its jobs go on. If its ``hello`` says ``shares_env``, a ``start`` may have an ``env`` of its own: what
+its specs, and those of the following ones, have in common (``environment.py``).
 
 Decides: frames, the shapes of messages, limits, errors. Does not decide: what a message does (``daemon.py``,
 ``client.py``).
@@ -11,14 +12,17 @@ Decides: frames, the shapes of messages, limits, errors. Does not decide: what a
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
-from typing import Any, Self
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from types import MappingProxyType
+from typing import Any, NamedTuple, Self
 
 import msgpack
 
+from p2p.runner.environment import NOTHING, Environment
+
 PROTOCOL = 1  # to be raised when an older peer could misunderstand a newer one
-VERSION = "0.5.0"  # of the runner's code; the orchestrator may replace an idle runner whose version is not its own
+VERSION = "0.6.0"  # of the runner's code; the orchestrator may replace an idle runner whose version is not its own
 
 MAX_FRAME_BYTES = 32 * 1024 * 1024
 MAX_REPORTS_PER_FRAME = 1_000  # with 5 KB of error each, 5 MB: far below a frame
@@ -26,6 +30,8 @@ MAX_START_BYTES_PER_FRAME = 8 * 1024 * 1024  # the client splits larger batches
 MAX_KNOWN_ATTEMPTS = 20_000  # running, or ended and not yet acknowledged
 MAX_FORGOTTEN = 10_000  # acknowledged attempts whose late duplicate start is still refused
 MAX_NAME_CHARACTERS = 512
+
+_TEXT = {str}
 
 Key = tuple[str, int]  # (job, attempt)
 
@@ -46,14 +52,13 @@ class RunnerBusy(RunnerError):
     """The runner will not shut down while jobs run."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class StartSpec:
+class StartSpec(NamedTuple):
     """One attempt to run. ``env`` is the process's whole environment: nothing is added, nothing is inherited."""
 
     job: str
     attempt: int
     argv: list[str]
-    env: dict[str, str]
+    env: Mapping[str, str]
     directory: str  # absolute; made if missing; gets stdout and stderr
     cwd: str | None = None  # absolute; None: the directory
     timeout_seconds: float | None = None  # running time; None: no limit
@@ -63,41 +68,44 @@ class StartSpec:
     memory_kill: bool = True  # it is ended if it uses more; False: that is only reported, in ``usage``
     memory_group: bool = True  # a cgroup may enforce the limit; False: the runner measures
     signal_group: bool = False  # SIGTERM goes to all of its processes at once; False: to the main process first
-    folders: list[str] = field(default_factory=list)  # names of folders that are made in the directory
+    folders: Sequence[str] = ()  # names of folders that are made in the directory
 
     @property
     def key(self) -> Key:
         return (self.job, self.attempt)
 
-    def to_wire(self) -> dict[str, Any]:
-        return {name: getattr(self, name) for name in _SPEC_FIELDS}
+    def to_wire(self, env: Mapping[str, str] | None = None) -> dict[str, Any]:
+        """`env`: that part of its environment which it does not share."""
+        return dict(zip(self._fields, self, strict=True), env=dict(self.env if env is None else env))
 
     @classmethod
-    def from_wire(cls, item: Mapping[str, Any]) -> Self:
-        """Raises ``ProtocolError`` for a shape that no correct client sends."""
-        _check(isinstance(item, dict), "a start is a map")
-        _check_key(item.get("job"), item.get("attempt"))
-        argv, env = item.get("argv"), item.get("env")
-        _check(isinstance(argv, list) and argv and all(isinstance(a, str) for a in argv), "argv: a list of strings")
-        _check(isinstance(env, dict) and {*map(type, env), *map(type, env.values())} <= {str}, "env: strings")
-        _check(isinstance(item.get("directory"), str), "directory: a path")
-        _check(isinstance(item.get("cwd"), str | None), "cwd: a path or nothing")
-        _check(_is_seconds(item.get("timeout_seconds"), optional=True), "timeout_seconds: a number >= 0 or nothing")
-        _check(_is_seconds(item.get("grace_seconds")), "grace_seconds: a number >= 0")
-        cap = item.get("log_cap_bytes")
-        _check(isinstance(cap, int) and 0 <= cap < 2**53, "log_cap_bytes: an integer >= 0")
-        limit = item.get("memory_limit_mb", 0)  # from here on: fields that older clients do not send
+    def from_wire(cls, item: Mapping[str, Any], shared: Mapping[str, str] = NOTHING) -> StartSpec:
+        """`shared`: the rest of its environment. Raises ``ProtocolError`` for a shape that no correct client sends."""
+        _check(type(item) is dict, "a start is a map")
+        get = item.get
+        job, attempt, argv, env = get("job", ""), get("attempt", -1), get("argv", ()), get("env", ())
+        directory, cwd, timeout, grace = get("directory"), get("cwd"), get("timeout_seconds"), get("grace_seconds", -1)
+        cap = get("log_cap_bytes", -1)
+        # From here on: fields that older clients do not send.
+        limit, folders = get("memory_limit_mb", 0), get("folders", [])
+        flags = (get("memory_kill", True), get("memory_group", True), get("signal_group", False))
+        _check_key(job, attempt)
+        _check(type(argv) is list and {*map(type, argv)} == _TEXT, "argv: a list of strings")
+        check_env(env)
+        _check(type(directory) is str, "directory: a path")
+        _check(cwd is None or type(cwd) is str, "cwd: a path or nothing")
+        _check(timeout is None or _is_seconds(timeout), "timeout_seconds: a number >= 0 or nothing")
+        _check(_is_seconds(grace), "grace_seconds: a number >= 0")
+        _check(type(cap) is int and 0 <= cap < 2**53, "log_cap_bytes: an integer >= 0")
         _check(type(limit) is int and 0 <= limit < 2**40, "memory_limit_mb: an integer >= 0")
-        folders = item.get("folders", [])
-        is_plain = isinstance(folders, list) and all(isinstance(one, str) and one and "/" not in one for one in folders)
-        _check(is_plain, "folders: names")
-        for name in ("memory_kill", "memory_group", "signal_group"):
-            _check(isinstance(item.get(name, True), bool), f"{name}: true or false")
-        return cls(**{name: item[name] for name in _SPEC_FIELDS if name in item})
+        are_texts = type(folders) in (list, tuple) and {*map(type, folders)} <= _TEXT
+        _check(are_texts and all(folders) and "/" not in "".join(folders), "folders: names")
+        _check({*map(type, flags)} == {bool}, "memory_kill, memory_group, signal_group: true or false")
+        env = Environment(shared, env) if shared else env
+        return cls._make((job, attempt, argv, env, directory, cwd, timeout, grace, cap, limit, *flags, tuple(folders)))
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class AttemptReport:
+class AttemptReport(NamedTuple):
     """The state of one attempt, as the runner reports it.
 
     ``state``: starting, running, exited, or forgotten (it ended, was acknowledged, and will not run again).
@@ -117,18 +125,18 @@ class AttemptReport:
     signal: int | None = None
     reason: str = ""
     error: str | None = None  # a sentence and the last lines of stderr; None after success
-    usage: dict[str, float] = field(default_factory=dict)  # user_seconds, system_seconds, max_rss_mb, over_memory_mb
+    usage: Mapping[str, float] = MappingProxyType({})  # user_seconds, system_seconds, max_rss_mb, over_memory_mb
 
     @property
     def key(self) -> Key:
         return (self.job, self.attempt)
 
     def to_wire(self) -> dict[str, Any]:
-        return {name: getattr(self, name) for name in _REPORT_FIELDS}
+        return dict(zip(self._fields, self, strict=True), usage=dict(self.usage))
 
     @classmethod
-    def from_wire(cls, item: Mapping[str, Any]) -> Self:
-        return cls(**{name: item[name] for name in _REPORT_FIELDS if name in item})
+    def from_wire(cls, item: Mapping[str, Any]) -> AttemptReport:
+        return cls._make(map({**cls._field_defaults, **item}.__getitem__, cls._fields))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -152,8 +160,6 @@ class ActivitySample:
         return cls(**{name: item[name] for name in _SAMPLE_FIELDS if name in item})
 
 
-_SPEC_FIELDS = tuple(StartSpec.__dataclass_fields__)
-_REPORT_FIELDS = tuple(AttemptReport.__dataclass_fields__)
 _SAMPLE_FIELDS = tuple(ActivitySample.__dataclass_fields__)
 
 
@@ -204,16 +210,19 @@ def check_keys(items: Any) -> list[Key]:
     return [(item[0], item[1]) for item in items]
 
 
+def check_env(env: Any) -> None:
+    """Raises ``ProtocolError``."""
+    _check(type(env) is dict and {*map(type, env), *map(type, env.values())} <= _TEXT, "env: strings")
+
+
 def _check_key(job: Any, attempt: Any) -> None:
-    named = isinstance(job, str) and job.isprintable() and 0 < len(job) <= MAX_NAME_CHARACTERS
-    _check(named, f"job: 1 to {MAX_NAME_CHARACTERS} printable characters")
+    if type(job) is not str or not job.isprintable() or not 0 < len(job) <= MAX_NAME_CHARACTERS:
+        _check(False, f"job: 1 to {MAX_NAME_CHARACTERS} printable characters")
     _check(type(attempt) is int and 0 <= attempt < 2**53, "attempt: an integer >= 0")
 
 
-def _is_seconds(value: Any, *, optional: bool = False) -> bool:
-    if value is None:
-        return optional
-    return isinstance(value, int | float) and 0 <= value < 1e9  # a NaN compares false
+def _is_seconds(value: Any) -> bool:
+    return type(value) in (int, float) and 0 <= value < 1e9  # a NaN compares false
 
 
 def _check(holds: object, what: str) -> None:

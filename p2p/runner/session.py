@@ -13,6 +13,7 @@ import struct
 from collections.abc import Iterable, Sequence
 from typing import Any, Protocol, cast
 
+from p2p.runner.environment import NOTHING
 from p2p.runner.protocol import (
     MAX_REPORTS_PER_FRAME,
     PROTOCOL,
@@ -23,6 +24,7 @@ from p2p.runner.protocol import (
     Key,
     ProtocolError,
     StartSpec,
+    check_env,
     check_keys,
     pack,
 )
@@ -50,6 +52,7 @@ class Session(asyncio.Protocol):
         self._host = host
         self._reader = FrameReader()
         self._greeted = False
+        self._shared_env = NOTHING
         self._transport: asyncio.Transport
 
     # -- asyncio.Protocol
@@ -87,7 +90,7 @@ class Session(asyncio.Protocol):
         handler(self, message)
 
     def _on_hello(self, message: dict[str, Any]) -> None:
-        self._send("hello", protocol=PROTOCOL, version=VERSION, pid=os.getpid())
+        self._send("hello", protocol=PROTOCOL, version=VERSION, pid=os.getpid(), shares_env=True)
         if message.get("protocol") != PROTOCOL:
             raise ProtocolError(f"this runner speaks protocol {PROTOCOL}, the client {message.get('protocol')!r}")
         self._greeted = True
@@ -98,7 +101,10 @@ class Session(asyncio.Protocol):
         items = message.get("specs")
         if not isinstance(items, list):
             raise ProtocolError("specs: a list")
-        self._host.on_start([StartSpec.from_wire(item) for item in items])
+        if "env" in message:
+            check_env(message["env"])
+            self._shared_env = message["env"]
+        self._host.on_start([StartSpec.from_wire(item, self._shared_env) for item in items])
 
     def _on_stop(self, message: dict[str, Any]) -> None:
         (key,) = check_keys([message.get("key")])

@@ -26,8 +26,9 @@ def hold() -> None:
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # where it is ignored, the kernel keeps no exit status
 
 
-def listen(*, on_sigchld: Callable[[], None], on_sigterm: Callable[[], None]) -> None:
-    """Has the event loop call these from now on, also for what has come since `hold`."""
+def listen(*, on_sigchld: Callable[[], None], on_sigterm: Callable[[], None]) -> Callable[[bool], None]:
+    """Has the event loop call these from now on, also for what has come since `hold`. The returned function sets
+    whether it listens: while it does not, signals wait, and wake nobody."""
     libc, held = ctypes.CDLL(None, use_errno=True), _SignalSet()
     for number in _HELD:
         libc.sigaddset(held, number)
@@ -40,4 +41,11 @@ def listen(*, on_sigchld: Callable[[], None], on_sigterm: Callable[[], None]) ->
         (number,) = _RECORD.unpack(os.read(descriptor, _RECORD.size))
         handlers[number]()
 
-    asyncio.get_running_loop().add_reader(descriptor, read)
+    def set_listening(listens: bool) -> None:
+        if listens:
+            asyncio.get_running_loop().add_reader(descriptor, read)
+        else:
+            asyncio.get_running_loop().remove_reader(descriptor)
+
+    set_listening(True)
+    return set_listening

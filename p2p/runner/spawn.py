@@ -1,4 +1,4 @@
-"""Prepares the main process of a job, and says why one could not be started.
+"""Prepares the main process of a job, begins it, and says why one could not be started.
 
 The child gets its own session and group, an empty stdin, its two log files opened for appending (so that truncating
 them later is safe), default signal dispositions, no descriptor of ours, and exactly the environment it was given.
@@ -14,13 +14,11 @@ from itertools import takewhile
 from pathlib import Path
 
 from p2p.runner import scripts
-from p2p.runner.posix_spawn import Process, inside
+from p2p.runner.posix_spawn import LOG_FLAGS, Process, inside
 from p2p.runner.protocol import StartSpec
 
 NOT_FOUND = 127  # as shells have it
 NOT_RUNNABLE = 126
-
-_LOG_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
 class SpawnFailed(Exception):
@@ -32,74 +30,71 @@ class SpawnFailed(Exception):
 
 
 class Start:
-    """A process that can be started: the attempt's folder and its logs are there. `begin` may be called on any thread,
-    all else only on that of the event loop."""
+    """What a process needs that can be worked out without a disk. For many in a row that costs a third of what it does
+    between two starts, each of which empties the processor's caches."""
 
-    __slots__ = ("_logs", "_process", "_program", "_spec")
+    __slots__ = ("_folders", "_logs", "_process", "_spec")
 
     def __init__(self, spec: StartSpec, null_fd: int) -> None:
-        """Raises ``SpawnFailed`` with a sentence that a user can act on."""
-        self._spec, self._logs = spec, _open_logs(spec)
+        self._spec, directory = spec, spec.directory
+        self._folders = (directory, *[f"{directory}/{name}" for name in spec.folders])
+        self._logs = (f"{directory}/stdout", f"{directory}/stderr")
+        self._process: Process | OSError | ValueError
         try:
-            self._program = _find_program(spec)
-            descriptors = (null_fd, *self._logs)
-            self._process = Process(self._program, spec.argv, spec.env, descriptors, _directory(spec))
-        except BaseException as error:
-            self._close_logs()
-            if isinstance(error, ValueError):  # a NUL byte, or "=" in a variable's name
-                raise SpawnFailed(NOT_RUNNABLE, f"cannot run {spec.argv[0]!r}: {error}") from error
-            raise
+            self._process = Process(spec.argv, spec.env, null_fd, self._logs, _directory(spec))
+        except (OSError, ValueError) as error:  # no memory; a NUL byte, or "=" in a variable's name
+            self._process = error
 
     def begin(self) -> int:
-        """The pid. Raises OSError, which `explain` explains."""
-        return self._process.begin()
+        """Makes the attempt's folder, and returns the pid. Blocks for as long as a disk does; any thread may call it,
+        once. Raises ``SpawnFailed`` with a sentence that a user can act on."""
+        self._make_folders()
+        try:
+            return self._begin()
+        except SpawnFailed:
+            self._make_logs()  # they are there also without a process; and it may be these that the child failed at
+            raise
+
+    def _begin(self) -> int:
+        spec, process = self._spec, self._process
+        if not isinstance(process, Process):
+            raise SpawnFailed(NOT_RUNNABLE, f"cannot run {spec.argv[0]!r}: {_explain(process)}")
+        program = _find_program(spec)
+        try:
+            return process.begin(program)
+        except OSError as error:
+            with _entered(spec):
+                raise SpawnFailed(_exit_code(error), f"cannot run {program!r}: {_why(error, program)}") from error
 
     def close(self) -> None:
-        """To be called in the end: the process has files of its own."""
-        self._process.close()
-        self._close_logs()
+        """To be called in the end."""
+        if isinstance(self._process, Process):
+            self._process.close()
 
-    def _close_logs(self) -> None:
-        for descriptor in self._logs:
-            os.close(descriptor)
-
-    def explain(self, error: Exception) -> SpawnFailed:
-        """Why `begin` failed."""
-        if not isinstance(error, OSError):
-            return SpawnFailed(NOT_RUNNABLE, f"cannot run {self._program!r}: {error!r}")
+    def _make_folders(self) -> None:
+        if not self._spec.directory.startswith("/"):
+            raise SpawnFailed(NOT_RUNNABLE, f"the attempt directory {self._spec.directory!r} is not an absolute path")
         try:
-            with _entered(self._spec):
-                why = _why(error, self._program)
-        except SpawnFailed as failure:
-            return failure
-        return SpawnFailed(_exit_code(error), f"cannot run {self._program!r}: {why}")
+            for folder in self._folders:
+                try:
+                    os.mkdir(folder, 0o700)  # noqa: PTH102  (the hot path: Path objects cost more than the call)
+                except FileExistsError:
+                    pass  # made by the node, or for an earlier start of this attempt
+                except FileNotFoundError:
+                    Path(folder).mkdir(mode=0o700, parents=True, exist_ok=True)
+        except (OSError, ValueError) as error:
+            raise _no_logs(self._spec, error) from error
+
+    def _make_logs(self) -> None:
+        try:
+            for log in self._logs:
+                os.close(os.open(log, LOG_FLAGS, 0o666))
+        except OSError as error:
+            raise _no_logs(self._spec, error) from error
 
 
-def _open_logs(spec: StartSpec) -> tuple[int, int]:
-    if not spec.directory.startswith("/"):
-        raise SpawnFailed(NOT_RUNNABLE, f"the attempt directory {spec.directory!r} is not an absolute path")
-    try:
-        try:
-            os.mkdir(spec.directory, 0o700)  # noqa: PTH102  (the hot path: Path objects cost more than the call)
-        except FileExistsError:
-            pass
-        except FileNotFoundError:
-            Path(spec.directory).mkdir(mode=0o700, parents=True, exist_ok=True)
-        for name in spec.folders:
-            try:
-                os.mkdir(f"{spec.directory}/{name}", 0o700)  # noqa: PTH102
-            except FileExistsError:
-                pass  # made for an earlier start of this attempt
-        stdout_fd = os.open(spec.directory + "/stdout", _LOG_FLAGS, 0o666)
-        try:
-            return stdout_fd, os.open(spec.directory + "/stderr", _LOG_FLAGS, 0o666)
-        except BaseException:
-            os.close(stdout_fd)
-            raise
-    except (OSError, ValueError) as error:
-        raise SpawnFailed(
-            NOT_RUNNABLE, f"cannot make the log files in {spec.directory!r}: {_explain(error)}"
-        ) from error
+def _no_logs(spec: StartSpec, error: OSError | ValueError) -> SpawnFailed:
+    return SpawnFailed(NOT_RUNNABLE, f"cannot make the log files in {spec.directory!r}: {_explain(error)}")
 
 
 def _directory(spec: StartSpec) -> str:

@@ -19,7 +19,7 @@ from queue import SimpleQueue
 from typing import NamedTuple
 
 from p2p.runner.attempts import Attempt
-from p2p.runner.spawn import SpawnFailed, Start
+from p2p.runner.spawn import NOT_RUNNABLE, SpawnFailed, Start
 
 THREADS = 2  # with one, a core may be idle while a process begins; more gain nothing
 PREPARED_AT_ONCE = 128  # then the event loop handles messages, and all that have ended since
@@ -48,28 +48,28 @@ class Outcome(NamedTuple):
 class _Prepared(NamedTuple):
     attempt: Attempt
     start: Start
-    tells: bool  # the event loop is to be told of it at once
+    refills: bool  # after it, it is time to prepare more
 
 
-class _Begun(NamedTuple):
-    prepared: _Prepared
-    result: int | Exception | None
-    began: float
-    started_ms: int
+# What was prepared; the pid, why there is none, or None if it was stopped; monotonic seconds before; unix ns after.
+_Begun = tuple[_Prepared, int | Exception | None, float, int]
 
 
 class Starts:
     """Attempts wait here until they are started. `prepare` is called with each just before. `told` is called when there
-    are outcomes to be taken. Without `threads` the event loop itself starts them."""
+    are outcomes to be taken, with whether that is urgent: it is not while there are others to be started. Without
+    `threads` the event loop itself starts them."""
 
-    def __init__(self, *, prepare: Callable[[Attempt], None], told: Callable[[], None], threads: int = THREADS) -> None:
+    def __init__(
+        self, *, prepare: Callable[[Attempt], None], told: Callable[[bool], None], threads: int = THREADS
+    ) -> None:
         self._prepare, self._told, self._threads = prepare, told, threads
         self._loop = asyncio.get_running_loop()
         self._null_fd = os.open("/dev/null", os.O_RDONLY | os.O_CLOEXEC)
         self._waiting: deque[Attempt] = deque()
         self._prepared: SimpleQueue[_Prepared] = SimpleQueue()
         self._begun: deque[_Begun] = deque()
-        self._failed: deque[Outcome] = deque()  # while they were prepared
+        self._stopped: deque[Outcome] = deque()  # before it was their turn
         self._deaths: dict[int, Death] = {}  # by pid, of children that nobody knew
         self.under_way = 0  # starts whose outcome has not been taken: there may be a child that nobody knows yet
         for number in range(threads):
@@ -87,21 +87,21 @@ class Starts:
 
     def take(self) -> Iterator[Outcome]:
         """The outcomes since the last call."""
-        while self._failed:
-            yield self._failed.popleft()
+        while self._stopped:
+            yield self._stopped.popleft()
         while self._begun:
-            (attempt, start, _), result, began, started_ms = self._begun.popleft()
+            (attempt, start, _), result, began, started_ns = self._begun.popleft()
             self.under_way -= 1
             start.close()
-            if isinstance(result, Exception):
-                yield Outcome(attempt, failure=start.explain(result))
-            elif result is None:
-                yield Outcome(attempt)
-            else:
+            if isinstance(result, int):
                 death = self._deaths.pop(result, None)
                 if death is not None and death.at < began:
                     death = None  # of a process that had the same pid before
-                yield Outcome(attempt, result, None, started_ms, death)
+                yield Outcome(attempt, result, None, started_ns // 1_000_000, death)
+            elif result is None or isinstance(result, SpawnFailed):
+                yield Outcome(attempt, failure=result)
+            else:
+                yield Outcome(attempt, failure=SpawnFailed(NOT_RUNNABLE, f"cannot run {attempt.command!r}: {result!r}"))
         if not self.under_way:
             self._deaths.clear()
 
@@ -109,37 +109,33 @@ class Starts:
         for left in reversed(range(min(PREPARED_AT_ONCE, len(self._waiting)))):
             attempt = self._waiting.popleft()
             if attempt.ending is not None:
-                self._failed.append(Outcome(attempt))
+                self._stopped.append(Outcome(attempt))
                 continue
             self._prepare(attempt)
-            assert attempt.spec is not None
-            try:
-                start = Start(attempt.spec, self._null_fd)
-            except SpawnFailed as failure:
-                self._failed.append(Outcome(attempt, failure=failure))
-                continue
             self.under_way += 1
-            # A memory cgroup has yet to be entered.
-            prepared = _Prepared(attempt, start, left == FEW or attempt.group is not None)
+            assert attempt.spec is not None
+            prepared = _Prepared(attempt, Start(attempt.spec, self._null_fd), left == FEW)
             if self._threads:
                 self._prepared.put(prepared)
             else:
                 self._begin(prepared)
-        if self._failed or (self._begun and not self._threads):
-            self._loop.call_soon(self._on_told)
+        if self._stopped or (self._begun and not self._threads):
+            self._loop.call_soon(self._on_told, True)
 
-    def _on_told(self) -> None:
+    def _on_told(self, urgent: bool) -> None:
         if self._prepared.qsize() <= FEW:
             self._prepare_some()
-        self._told()
+        self._told(urgent)
 
     def _begin_all(self) -> None:
         """Runs on each of the threads."""
         while True:
             prepared = self._prepared.get()
             self._begin(prepared)
-            if prepared.tells or self._prepared.empty():
-                self._loop.call_soon_threadsafe(self._on_told)
+            # A memory cgroup has yet to be entered.
+            urgent = self._prepared.empty() or prepared.attempt.group is not None
+            if urgent or prepared.refills:
+                self._loop.call_soon_threadsafe(self._on_told, urgent)
 
     def _begin(self, prepared: _Prepared) -> None:
         began, result = time.monotonic(), None  # type: float, int | Exception | None
@@ -148,4 +144,4 @@ class Starts:
                 result = prepared.start.begin()
             except Exception as error:  # whatever it is, the attempt ends with it, and the thread goes on
                 result = error
-        self._begun.append(_Begun(prepared, result, began, time.time_ns() // 1_000_000))
+        self._begun.append((prepared, result, began, time.time_ns()))

@@ -13,6 +13,8 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from functools import cache
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -40,7 +42,12 @@ CREATE TABLE IF NOT EXISTS forgotten (
 );
 """
 _COLUMNS = ", ".join(RECORD_COLUMNS)
-_PUT = f"INSERT OR REPLACE INTO attempts ({_COLUMNS}) VALUES ({', '.join('?' * len(RECORD_COLUMNS))})"  # noqa: S608
+# Each takes rows in place of its {}.
+_PUT = f"INSERT OR REPLACE INTO attempts ({_COLUMNS}) VALUES {{}}"  # noqa: S608
+_DELETE = "DELETE FROM attempts WHERE (job, attempt) IN (SELECT * FROM (VALUES {}))"
+_FORGET = "INSERT OR REPLACE INTO forgotten (job, attempt) VALUES {}"
+_FORGOTTEN = "SELECT job, attempt FROM (VALUES {}) CROSS JOIN forgotten ON job = column1 AND attempt = column2"
+_AT_ONCE = (32, 4, 1)  # rows in one statement: with each, the thread lets go of the interpreter and waits for it again
 _STATE = RECORD_COLUMNS.index("state")
 
 Row = Sequence[Any]
@@ -70,10 +77,19 @@ class Store:
             self._db.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_PASSIVE)  # the write that follows begins the log anew
         with self._db:
             self._forget(acks)
-            refused = {key for row in intents if self._is_forgotten(key := (row[0], row[1]))}
-            self._db.executemany(_PUT, [row for row in intents if (row[0], row[1]) not in refused])
-            self._db.executemany(_PUT, changes)
+            refused = set(self._run_for(_FORGOTTEN, [row[:2] for row in intents]))
+            self._run_for(_PUT, [*(row for row in intents if (row[0], row[1]) not in refused), *changes])
         return refused
+
+    def _run_for(self, statement: str, rows: Sequence[Row]) -> list[Any]:
+        """Runs a statement for all of these rows, and returns what it finds."""
+        found, at = [], 0
+        for many in _AT_ONCE:
+            while len(rows) - at >= many:
+                values = tuple(chain.from_iterable(rows[at : at + many]))
+                found += self._db.execute(_with_rows(statement, many, len(rows[0])), values).fetchall()
+                at += many
+        return found
 
     def _sync(self, syncs: bool) -> None:
         """Whether the next transaction waits for the disk."""
@@ -93,14 +109,10 @@ class Store:
     def _forget(self, acks: Sequence[Key]) -> None:
         if not acks:
             return
-        self._db.executemany("DELETE FROM attempts WHERE job = ? AND attempt = ?", acks)
-        self._db.executemany("INSERT OR REPLACE INTO forgotten (job, attempt) VALUES (?, ?)", acks)
+        self._run_for(_DELETE, acks)
+        self._run_for(_FORGET, acks)
         newest = self._db.last_insert_rowid()
         self._db.execute("DELETE FROM forgotten WHERE number <= ?", (newest - MAX_FORGOTTEN,))
-
-    def _is_forgotten(self, key: Key) -> bool:
-        found = self._db.execute("SELECT 1 FROM forgotten WHERE job = ? AND attempt = ?", key)
-        return found.fetchone() is not None
 
     def _open_or_replace(self) -> None:
         try:
@@ -138,3 +150,8 @@ class Store:
             path = self._path.with_name(self._path.name + suffix)
             if path.exists():
                 path.replace(path.with_name(f"{RECORDS_NAME}.broken{suffix}"))
+
+
+@cache
+def _with_rows(statement: str, rows: int, columns: int) -> str:
+    return statement.format(", ".join([f"({', '.join('?' * columns)})"] * rows))

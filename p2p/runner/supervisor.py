@@ -63,7 +63,7 @@ class ProcessSupervisor:
         # What a thread starts is listed as the child of that thread, strays as those of the first one. Where the kernel
         # has no such lists, nothing is started but when this looks at all children.
         threads = THREADS if processes.lists_children() else 0
-        self._starts = Starts(prepare=self._prepare, told=self.reap, threads=threads)
+        self._starts = Starts(prepare=self._prepare, told=self._reap_soon, threads=threads)
         self._changed = changed
         self._log = log
         self.boot_id = processes.boot_id()
@@ -72,6 +72,7 @@ class ProcessSupervisor:
         self._strays: dict[int, Attempt | None] = {}  # by pid, until they are reaped; None: of no known attempt
         self._marks: dict[int, JobMark | None] = {}  # by pid, of strays whose attempt may be one that is being started
         self._reaping: asyncio.TimerHandle | None = None
+        self.set_listening: Callable[[bool], None] = lambda listens: None  # to signals, see ``signals.listen``
         self.attempts: dict[Key, Attempt] = {}  # all that are known, also ended ones
         self._find_groups, self._looked_for_groups = find_groups, False
         self.groups: Groups | None = None  # made when the first attempt needs one
@@ -143,11 +144,15 @@ class ProcessSupervisor:
             self.limited.set()
         self._changed(attempt)
 
-    def identify(self, attempt: Attempt) -> None:
-        """Notes when the kernel says that its main process began: with the pid, that names it for good."""
+    def identify(self, attempt: Attempt) -> bool:
+        """Notes when the kernel says that its main process began: with the pid, that names it for good. Returns False
+        instead if the process has ended and waits to be reaped with others."""
         if attempt.pid_start is None and attempt.pid is not None and not attempt.reaped:
             stat = processes.read_stat(attempt.pid)  # exists even if the process has ended, as it is not reaped yet
+            if stat is not None and not stat.alive and self._reaping is not None:
+                return False
             attempt.pid_start = stat.start if stat else None
+        return True
 
     def _group_for(self, spec: StartSpec) -> Group | None:
         if not (spec.memory_limit_mb and spec.memory_kill and spec.memory_group):
@@ -270,18 +275,23 @@ class ProcessSupervisor:
     # -- reaping
 
     def on_child_ended(self) -> None:
-        """Called at SIGCHLD. While others are started, those that end are reaped together: that is cheaper for all who
-        hear of it."""
-        if not self._starts.under_way:
+        """Called at SIGCHLD."""
+        self._reap_soon(not self._starts.under_way)
+
+    def _reap_soon(self, urgent: bool) -> None:
+        """While others are started, those that end are reaped together: that is cheaper for all who hear of it."""
+        if urgent:
             self.reap()
         elif self._reaping is None:
             self._reaping = self._loop.call_later(TOGETHER_SECONDS, self.reap)
+            self.set_listening(False)  # else each end would wake this thread
 
     def reap(self) -> None:
         """Takes every child that has ended. Called also every second, in case a signal was missed."""
         if self._reaping is not None:
             self._reaping.cancel()
             self._reaping = None
+            self.set_listening(True)
         touched = self._take_started()
         while (dead := _next_dead()) is not None:
             pid, status, usage = dead

@@ -27,6 +27,7 @@ from coordination.queue.validation import MAX_DEPTH, nested_deeper
 from coordination.scheduling.fit import Offer, Shape, take, with_defaults
 from p2p.raft.storage.room import is_full, take_room
 from p2p.runner.client import StartSpec
+from p2p.runner.environment import Environment
 from p2p.worker import experiment_trackers, job_environment
 from p2p.worker.gpu_accounting import CpuWork, GpuGrant, ownership
 from p2p.worker.gpus import Gpu, Reading, free_mb, unattributed_mb
@@ -54,7 +55,7 @@ class LocalJob:
     id: str
     attempt: int
     description: dict[str, Any]
-    folder: Path
+    directory: str  # its folder as text: making a Path takes a tenth of what this node spends on a short job
     given_ms: int | None = None  # when it was given its GPUs; None: before this start of the node
     started_ms: int | None = None
     pid: int | None = None  # of its first process
@@ -85,6 +86,10 @@ class LocalJob:
     @property
     def key(self) -> Key:
         return (self.id, self.attempt)
+
+    @property
+    def folder(self) -> Path:
+        return Path(self.directory)
 
     @property
     def work(self) -> Path:
@@ -139,6 +144,8 @@ class Allocations:
         self.tls_ca: str | None = None  # the certificate authority that a job must trust to talk to this node
         self.traces = False  # whether jobs get the trace context in their environment
         self._environment = job_environment.environment(os.environ, commands)
+        for name in ("PWD", "CUDA_VISIBLE_DEVICES"):  # each job has its own
+            self._environment.pop(name, None)
 
     @property
     def total(self) -> Offer:
@@ -217,7 +224,8 @@ class Allocations:
     def add(self, description: dict[str, Any]) -> LocalJob:
         """Registers a claimed job."""
         job_id, attempt = description["id"], description["attempt"]
-        job = LocalJob(id=job_id, attempt=attempt, description=description, folder=self.attempt_folder(job_id, attempt))
+        directory = f"{self.folder}/{_folder_name(job_id, attempt)}"
+        job = LocalJob(id=job_id, attempt=attempt, description=description, directory=directory)
         job.given_ms = time.time_ns() // 1_000_000
         reading = self.read_gpus() if job.gpus else None
         if reading is not None:
@@ -242,9 +250,7 @@ class Allocations:
     def start_spec(self, job: LocalJob, settings: WorkerSettings) -> StartSpec:
         """The order to the runner, which also makes the attempt's folder."""
         description = job.description
-        gpus = description.get("gpus", ())
-        array = description.get("array") or {}
-        folder = str(job.folder)
+        folder = job.directory
         cwd = job_environment.folder(description.get("cwd"))
         if description.get("working_dir"):
             cwd = str(job.work / (cwd or ""))
@@ -254,35 +260,7 @@ class Allocations:
             job=job.id,
             attempt=job.attempt,
             argv=job_environment.command_line(description["command"], stdin=description.get("stdin") is not None),
-            env={
-                **experiment_trackers.variables(description),
-                **self._environment,
-                **description.get("env", {}),
-                **self._gpu_environment(gpus, by_index=description.get("cuda_devices") == "index"),
-                "PWD": cwd or folder,
-                "P2P_JOB_ID": job.id,
-                **({"P2P_JOB_NAME": description["name"]} if description.get("name") else {}),
-                "P2P_JOB_GROUP": description.get("group", "default"),
-                **({submitter.VARIABLE: description["user"]} if description.get("user") else {}),  # of what it submits
-                "P2P_ATTEMPT": str(job.attempt),
-                "P2P_FENCE_TOKEN": str(description.get("token", 0)),
-                "P2P_NODE_ID": self.node,
-                "P2P_CPUS": f"{job.shape['cpus']:g}",
-                **({"P2P_MEMORY_MB": str(job.shape["memory_mb"])} if job.shape["memory_mb"] else {}),
-                "P2P_JOB_DIR": folder,
-                "P2P_OUTPUT_DIR": f"{folder}/{OUTPUTS}",
-                "P2P_CHECKPOINT_DIR": f"{folder}/{CHECKPOINTS}",
-                **({"P2P_INPUT_DIR": str(job.work)} if description.get("inputs") else {}),
-                "P2P_URL": self.url,
-                **({"P2P_TLS_CA": self.tls_ca} if self.tls_ca is not None else {}),
-                **(
-                    {trace.VARIABLE: trace.for_process(job.id, job.attempt, description.get("env", {}))}
-                    if self.traces
-                    else {}
-                ),
-                **_gang_environment(description),
-                **{f"P2P_ARRAY_{name.upper()}": str(value) for name, value in array.items()},  # ID, INDEX, SIZE
-            },
+            env=Environment(self._environment, self._own_environment(job, cwd or folder)),
             directory=folder,
             cwd=cwd,
             timeout_seconds=description.get("timeout_seconds"),
@@ -292,16 +270,55 @@ class Allocations:
             memory_kill=settings.memory_policy == "kill",
             memory_group=settings.memory_cgroup,
             signal_group=description.get("signal") == "group",
-            folders=[OUTPUTS, CHECKPOINTS],
+            folders=(OUTPUTS, CHECKPOINTS),
         )
+
+    def _own_environment(self, job: LocalJob, cwd: str) -> dict[str, str]:
+        """What an attempt has beyond the environment of all jobs here, or in its place."""
+        description, folder = job.description, job.directory
+        trackers = experiment_trackers.variables(description)
+        env = {
+            **{name: value for name, value in trackers.items() if name not in self._environment},
+            **description.get("env", {}),
+            **self._gpu_environment(job.gpus, by_index=description.get("cuda_devices") == "index"),
+            **_gang_environment(description),
+            "PWD": cwd,
+            "P2P_JOB_ID": job.id,
+            "P2P_JOB_GROUP": description.get("group", "default"),
+            "P2P_ATTEMPT": str(job.attempt),
+            "P2P_FENCE_TOKEN": str(description.get("token", 0)),
+            "P2P_NODE_ID": self.node,
+            "P2P_CPUS": f"{job.shape['cpus']:g}",
+            "P2P_JOB_DIR": folder,
+            "P2P_OUTPUT_DIR": f"{folder}/{OUTPUTS}",
+            "P2P_CHECKPOINT_DIR": f"{folder}/{CHECKPOINTS}",
+            "P2P_URL": self.url,
+        }
+        if description.get("name"):
+            env["P2P_JOB_NAME"] = description["name"]
+        if description.get("user"):
+            env[submitter.VARIABLE] = description["user"]  # of what it submits
+        if job.shape["memory_mb"]:
+            env["P2P_MEMORY_MB"] = str(job.shape["memory_mb"])
+        if description.get("inputs"):
+            env["P2P_INPUT_DIR"] = str(job.work)
+        if self.tls_ca is not None:
+            env["P2P_TLS_CA"] = self.tls_ca
+        if self.traces:
+            env[trace.VARIABLE] = trace.for_process(job.id, job.attempt, description.get("env", {}))
+        for name, value in (description.get("array") or {}).items():  # id, index, size
+            env[f"P2P_ARRAY_{name.upper()}"] = str(value)
+        return env
 
     def _gpu_environment(self, gpus: Sequence[str], *, by_index: bool) -> dict[str, str]:
         """The GPUs that CUDA shows to the job, and their indexes on this machine as nvidia-smi has them, if each has
         one."""
+        if not gpus:
+            return {"CUDA_VISIBLE_DEVICES": ""}
         reading = self.read_gpus()
         known = [reading.by_uuid(uuid) for uuid in gpus] if reading is not None else []
         found = [str(gpu.index) for gpu in known if gpu is not None and gpu.index is not None]
-        if not gpus or len(found) != len(gpus):
+        if len(found) != len(gpus):
             return {"CUDA_VISIBLE_DEVICES": ",".join(gpus)}
         numbers = ",".join(found)
         env = {"CUDA_VISIBLE_DEVICES": numbers if by_index else ",".join(gpus), "P2P_GPU_INDEXES": numbers}
@@ -309,17 +326,17 @@ class Allocations:
 
     def smallest_gpu_mb(self, job: LocalJob) -> int:
         """The memory of the smallest GPU that this job was given; 0 if it had none."""
-        mine = set(job.description.get("gpus", ()))
-        return min((gpu.memory_mb for gpu in self.total.gpus if gpu.uuid in mine), default=0)
+        mine = job.gpus
+        return min((gpu.memory_mb for gpu in self.total.gpus if gpu.uuid in mine), default=0) if mine else 0
 
     def prune(self, keep: int, hours: float, disk_share: float = 1.0) -> int:
         """See `JobFolders.prune`."""
-        busy = {job.folder.name for job in list(self.jobs.values())}
+        busy = {_folder_name(*key) for key in list(self.jobs)}
         return self._folders.prune(busy, keep=keep, hours=hours, disk_share=disk_share)
 
     def make_room(self, free_bytes: int) -> int:
         """See `JobFolders.make_room`."""
-        return self._folders.make_room({job.folder.name for job in list(self.jobs.values())}, free_bytes)
+        return self._folders.make_room({_folder_name(*key) for key in list(self.jobs)}, free_bytes)
 
 
 def memory_limit_mb(shape: Shape, settings: WorkerSettings) -> int:
@@ -332,7 +349,11 @@ def memory_limit_mb(shape: Shape, settings: WorkerSettings) -> int:
 def attempt_folder(root: Path, job: str, attempt: int) -> Path:
     """``<root>/<job>.<attempt>``. There is only one folder for each attempt, because making an inode is the largest
     part of the file cost of a short job."""
-    return root / f"{job}.{attempt}"
+    return root / _folder_name(job, attempt)
+
+
+def _folder_name(job: str, attempt: int) -> str:
+    return f"{job}.{attempt}"
 
 
 def _gang_environment(description: Mapping[str, Any]) -> dict[str, str]:

@@ -28,13 +28,13 @@ class Ended(NamedTuple):
     failed: bool
 
 
-def note_end(folder: Path, *, failed: bool) -> None:
+def note_end(folder: str | Path, *, failed: bool) -> None:
     """Records on the folder that its attempt has ended. The times of its files say less: a job that wrote nothing for
     days leaves old ones."""
     with suppress(OSError):  # there is no folder, or its disk is full
         os.utime(folder)
         if failed:
-            folder.chmod(stat.S_IMODE(folder.stat().st_mode) | stat.S_ISVTX)
+            Path(folder).chmod(stat.S_IMODE(Path(folder).stat().st_mode) | stat.S_ISVTX)
 
 
 class JobFolders:

@@ -33,7 +33,7 @@ class Workplace:
         scanned = scan(self.mine)
         self.files.store.add(scanned.tree, scanned.files, link=False)
         fields = {"working_dir": scanned.tree.root, "setup": line, "command": ["true"], **more}
-        return LocalJob(id=id, attempt=1, description=fields, folder=self.folder / f"jobs/{id}.1")
+        return LocalJob(id=id, attempt=1, description=fields, directory=f"{self.folder}/jobs/{id}.1")
 
 
 @pytest.fixture

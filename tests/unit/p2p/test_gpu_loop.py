@@ -152,7 +152,7 @@ async def test_by_policy_it_is_the_end_of_the_attempt_told_once_with_the_reason(
     assert done.error is not None
     assert done.error.startswith("gpu_memory: killed by SIGTERM: it used 12000 MB of GPU G1")
     assert (done.ok, done.cause, done.retryable) == (False, "gpu_memory", True)
-    by_itself = replace(report, reason="exit", exit_code=0, signal=None, error=None)
+    by_itself = report._replace(reason="exit", exit_code=0, signal=None, error=None)
     assert result_of(box.place, by_itself, job).error is None
 
 

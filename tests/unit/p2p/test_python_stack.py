@@ -89,9 +89,8 @@ async def test_a_job_is_looked_at_before_its_time_limit_and_its_error_says_so(
     def job(name: str, limit: float | None) -> LocalJob:
         folder = tmp_path / name
         folder.mkdir()
-        return LocalJob(
-            id=name, attempt=1, description={"timeout_seconds": limit}, folder=folder, started_ms=round(now * 1000)
-        )
+        description = {"timeout_seconds": limit}
+        return LocalJob(id=name, attempt=1, description=description, directory=str(folder), started_ms=round(now * 1e3))
 
     jobs = {one.key: one for one in (job("soon", 3.0), job("later", 1_000.0), job("free", None))}
     allocations: Any = SimpleNamespace(jobs=jobs, node="n1", smallest_gpu_mb=lambda job: 0)

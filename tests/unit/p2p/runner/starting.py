@@ -74,8 +74,8 @@ def _begin_late() -> None:
 
     begin, numbers = Process.begin, itertools.count(1)
 
-    def late(process: Process) -> int:
-        pid = begin(process)
+    def late(process: Process, program: str) -> int:
+        pid = begin(process, program)
         time.sleep(LATE_SECONDS / next(numbers))
         return pid
 

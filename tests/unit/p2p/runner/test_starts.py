@@ -23,9 +23,9 @@ from tests.unit.p2p.runner.altered import altered
 # The thread that has begun the first process gets no core until there is a line in a named pipe.
 FIRST_IS_LATE = """
 begin, gates = posix_spawn.Process.begin, [{gate!r}]
-def begin_late(process):
+def begin_late(process, program):
     gate = gates.pop() if gates else os.devnull
-    pid = begin(process)
+    pid = begin(process, program)
     with open(gate) as lines:
         lines.readline()
     return pid
@@ -102,7 +102,7 @@ async def test_each_start_has_an_outcome(node, monkeypatch, threads, changes_dir
     if not changes_directory:
         monkeypatch.setattr(posix_spawn, "_add_chdir", None)
     told = asyncio.Event()
-    starts = Starts(prepare=lambda attempt: None, told=told.set, threads=threads)
+    starts = Starts(prepare=lambda attempt: None, told=lambda urgent: told.set(), threads=threads)
     specs = [node.spec(f"job{number}", "pwd; exit 3", cwd="/usr") for number in range(200)]
     specs[7] = node.spec("job7", "/no/such/program")
     specs[8] = node.spec("job8", "/bin/true", cwd="/no/such/folder")
@@ -127,8 +127,8 @@ async def test_each_start_has_an_outcome(node, monkeypatch, threads, changes_dir
 async def test_an_end_is_that_of_the_newest_process_with_the_pid(node, monkeypatch):
     """The kernel gives a pid again once all others have had their turn: within seconds on a busy node."""
     pids = iter([501, 502, 503])
-    monkeypatch.setattr(posix_spawn.Process, "begin", lambda process: next(pids))
-    starts = Starts(prepare=lambda attempt: None, told=lambda: None, threads=0)
+    monkeypatch.setattr(posix_spawn.Process, "begin", lambda process, program: next(pids))
+    starts = Starts(prepare=lambda attempt: None, told=lambda urgent: None, threads=0)
     usage = resource.getrusage(resource.RUSAGE_SELF)
 
     def start(name: str) -> None:
@@ -140,3 +140,37 @@ async def test_an_end_is_that_of_the_newest_process_with_the_pid(node, monkeypat
     start("has ended")
     starts.note_death(503, 7, usage)
     assert [outcome.death and outcome.death.status for outcome in starts.take()] == [None, None, 7]
+
+
+@pytest.mark.parametrize("log", ["stdout", "stderr"])
+async def test_a_log_that_the_process_cannot_open_is_named_as_the_cause(running, log):
+    """The child opens its logs, and tells nothing but a number. A link in their place is not followed."""
+    spec, elsewhere = running.spec("job", "echo out; echo err >&2"), running.root / "elsewhere"
+    Path(spec.directory).mkdir(parents=True)
+    Path(spec.directory, log).symlink_to(elsewhere)
+    await running.client.start([spec])
+    report = await running.exited("job")
+    assert (report.reason, report.exit_code) == ("spawn_failed", 126)
+    assert report.error.startswith("cannot make the log files in")
+    assert not elsewhere.exists()
+
+
+@pytest.mark.parametrize("argv", [["no-such-program"], ["/no/such/program"], ["/bin/true", "nul\0"]], ids=repr)
+async def test_an_attempt_without_a_process_has_its_empty_logs(running, argv):
+    spec = await running.start("job", *argv)
+    assert (await running.exited("job")).reason == "spawn_failed"
+    assert (running.stream(spec), running.stream(spec, "stderr")) == (b"", b"")
+
+
+async def test_ends_and_sigterm_are_heard_while_a_start_hangs(running):
+    """While starts are under way the runner listens to signals only now and then."""
+    slow = running.root / "slow"
+    shutil.copy("/bin/true", slow)
+    with hanging(slow) as waits:
+        await running.start("slow", str(slow))
+        await asyncio.wait_for(waits.wait(), HUNG)
+        await running.start("long", "/bin/sleep", "1000")
+        await running.reported("long", "running")
+        await running.run("quick", "/bin/true")
+        os.kill(running.client.runner_pid, signal.SIGTERM)
+        assert (await running.exited("long")).reason == "runner_stopped"

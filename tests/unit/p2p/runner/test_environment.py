@@ -1,0 +1,69 @@
+"""What the jobs of a node have in common is sent once, and each process still gets exactly its own environment."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from p2p.runner.client import StartSpec
+from p2p.runner.environment import Environment
+from tests.builds import unpack
+
+SHARED = {"COMMON": "of all", "MINE": "of all", "ODD": "caf\udce9"}
+
+
+def specs(node) -> list[StartSpec]:
+    envs = [
+        Environment(SHARED, {"A": "1"}),
+        Environment(SHARED, {"MINE": "my own", "EMPTY": ""}),
+        {"PLAIN": "shares nothing"},
+        Environment({"OTHER": "a=b"}, {}),
+        Environment(SHARED, {}),
+    ]
+    return [node.spec(f"job{number}", "/usr/bin/env", "-0", env=env) for number, env in enumerate(envs)]
+
+
+async def assert_each_has_its_own(node, started: list[StartSpec]) -> None:
+    for spec in started:
+        assert (await node.exited(spec.job)).exit_code == 0
+        seen = node.stream(spec).decode(errors="surrogateescape").split("\0")[:-1]
+        assert sorted(seen) == sorted(f"{name}={value}" for name, value in spec.env.items())
+
+
+@pytest.mark.parametrize("at_once", [1, 5])
+async def test_each_process_gets_both_layers_and_no_name_twice(running, at_once):
+    started = specs(running)
+    assert dict(started[1].env) == {**SHARED, "MINE": "my own", "EMPTY": ""}
+    for at in range(0, len(started), at_once):
+        await running.client.start(started[at : at + at_once])
+    await assert_each_has_its_own(running, started)
+
+
+async def test_a_new_connection_begins_with_nothing_shared(running):
+    first, second, plain, *_ = specs(running)
+    for spec in (first, second, plain):
+        await running.connect()
+        await running.client.start([spec])
+        await assert_each_has_its_own(running, [spec])
+
+
+async def test_the_runner_of_the_first_release_is_sent_whole_environments(node, tmp_path: Path):
+    """It outlives the upgrade of its node for as long as it has jobs."""
+    build = unpack("0afae84", tmp_path / "build")
+    node.directory.mkdir(mode=0o700)
+    subprocess.run([sys.executable, "-m", "p2p.runner"], cwd=build, env={"P2P_RUNNER_DIR": node.directory}, check=True)
+    await node.client.connect(spawn=False)
+    assert node.client.runner_version < "0.6"
+    await node.client.start(started := specs(node))
+    await assert_each_has_its_own(node, started)
+
+
+@pytest.mark.parametrize("shared", [{"A=B": "c"}, {"": "c"}, {"A": "nul\0"}], ids=repr)
+async def test_what_no_process_can_be_given_ends_each_attempt_that_shares_it(running, shared):
+    for job in ("first", "second"):
+        report = await running.run(job, "/bin/true", env=Environment(shared, {}))
+        assert (report.reason, report.exit_code) == ("spawn_failed", 126)
+    assert (await running.run("third", "/bin/true")).exit_code == 0
