@@ -51,12 +51,7 @@ class BenchNode:
 def node(*flags: str, settings: dict[str, Any] | None = None, tree: Path = ROOT) -> Iterator[BenchNode]:
     """Starts a node that does not fill its own queue; ends it, its runner and its jobs afterwards. `tree`: another
     build's checkout."""
-    # Not under /tmp: ext4 looks for free inodes near the parent folder, passes over those freed in the last minutes and
-    # is ten times slower at it where thousands were. For the same reason a run leaves its folder for a later one to
-    # delete: what it deletes itself, the next run pays for.
-    (ROOT / "data").mkdir(exist_ok=True)
-    folder = Path(tempfile.mkdtemp(prefix="bench-", dir=ROOT / "data"))
-    atexit.register(_delete_old)
+    folder = new_folder()
     port = free_port()
     (folder / "cluster.yaml").write_text(yaml.safe_dump(settings or {}))
     command = [
@@ -83,6 +78,16 @@ def node(*flags: str, settings: dict[str, Any] | None = None, tree: Path = ROOT)
         if runner is not None:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(runner, signal.SIGTERM)
+
+
+def new_folder() -> Path:
+    """A folder for what one run writes."""
+    # Not under /tmp: ext4 looks for free inodes near the parent folder, passes over those freed in the last minutes and
+    # is ten times slower at it where thousands were. For the same reason a run leaves its folder for a later one to
+    # delete: what it deletes itself, the next run pays for.
+    (ROOT / "data").mkdir(exist_ok=True)
+    atexit.register(_delete_old)
+    return Path(tempfile.mkdtemp(prefix="bench-", dir=ROOT / "data"))
 
 
 def _delete_old() -> None:

@@ -1,7 +1,8 @@
 """What does it cost to have every entry on a majority of three disks?
 
 *No-op jobs*: submitted, claimed and completed over HTTP at the leader, by `bench.throughput.noop`, on one voter and
-then on three in the same run. *One write*: single submits one after the other, at the leader and through a follower.
+on three by turns; the ratio is the median of those of the turns. That is done twice: with all of them on all cores, and
+with the leader on a core of its own, as if the others had machines of theirs. *One write*: single submits one after the other, at the leader and through a follower.
 *At rest*: CPU time and memory of the three processes over a minute in which nobody asks anything.
 
 Usage: python -m bench.replication [--noop N] [--writes N] [--rest SECONDS]
@@ -11,7 +12,9 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import os
 import time
+from statistics import median
 
 import psutil
 
@@ -20,12 +23,28 @@ from bench.throughput import noop
 from bench.voters import Caller, voters
 from tests.nodes import ClusterProcesses, NodeProcess
 
-BATCH = 1_000
+BATCH, TURNS = 1_000, 7
 
 
-def rate(node: NodeProcess, jobs: int) -> float:
-    asyncio.run(noop(node.url, BATCH * 3, BATCH))  # warm up
-    return asyncio.run(noop(node.url, jobs, BATCH))
+def by_turns(alone: NodeProcess, leader: NodeProcess, jobs: int) -> tuple[float, float, float]:
+    """Jobs a second of one voter and of three, and the ratio."""
+    turns = [[asyncio.run(noop(node.url, jobs, BATCH)) for node in (alone, leader)] for _ in range(1 + TURNS)][1:]
+    one, three = map(median, zip(*turns, strict=True))
+    return one, three, median(three / one for one, three in turns)
+
+
+def set_apart(leaders: list[NodeProcess], followers: list[NodeProcess]) -> None:
+    """Leaves one core to the leaders, which take turns, and the others to the followers and to this process."""
+    own, *others = sorted(os.sched_getaffinity(0))
+    os.sched_setaffinity(0, others or [own])
+    for node in (*leaders, *followers):
+        assert node.process is not None
+        for thread in psutil.Process(node.process.pid).threads():
+            os.sched_setaffinity(thread.id, [own] if node in leaders else others or [own])
+
+
+def rates(one: float, three: float, ratio: float) -> str:
+    return f"one voter {one:,.0f} jobs/s, three {three:,.0f} jobs/s: {100 * ratio:.0f} % (asked: 80 %)"
 
 
 def latencies(node: NodeProcess, count: int, tag: str) -> list[float]:
@@ -61,26 +80,26 @@ def told(took: list[float]) -> str:
 
 def main() -> None:
     flags = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
-    flags.add_argument("--noop", type=int, default=30_000, help="no-op jobs")
+    flags.add_argument("--noop", type=int, default=10_000, help="no-op jobs a turn")
     flags.add_argument("--writes", type=int, default=2_000, help="single submits")
     flags.add_argument("--rest", type=float, default=60, help="seconds at rest")
     asked = flags.parse_args()
-    with voters(1) as one:
+    with voters(1) as one, voters(3) as three:
         alone = latencies(one["n1"], asked.writes, "alone")
-        single = rate(one["n1"], asked.noop)
-    with voters(3) as three:
         leader = three.leader()
         follower = three.followers()[0]
         cpu, memory = at_rest(three, asked.rest)
         at_leader = latencies(leader, asked.writes, "leader")
         through = latencies(follower, asked.writes, "follower")
-        replicated = rate(leader, asked.noop)
+        shared = by_turns(one["n1"], leader, asked.noop)
+        set_apart([one["n1"], leader], three.followers())
+        apart = by_turns(one["n1"], leader, asked.noop)
         changes = three.leader().status()["term"] - leader.status()["term"]
     report(
         "Replication to three voters on one machine (its cores and its disk are shared by all)",
         [
-            ("no-op jobs, one voter", f"{single:,.0f} jobs/s"),
-            ("no-op jobs, three voters", f"{replicated:,.0f} jobs/s ({100 * replicated / single:.0f} %)"),
+            ("no-op jobs", rates(*shared)),
+            ("the leader on its own core", rates(*apart)),
             ("one write, one voter", told(alone)),
             ("one write, three voters", told(at_leader)),
             ("one write through a follower", told(through)),
@@ -92,8 +111,10 @@ def main() -> None:
         ],
         {
             "bench": "replication",
-            "noop_one_voter_per_second": round(single),
-            "noop_three_voters_per_second": round(replicated),
+            "noop_one_voter_per_second": round(shared[0]),
+            "noop_three_voters_per_second": round(shared[1]),
+            "three_to_one": round(shared[2], 2),
+            "three_to_one_apart": round(apart[2], 2),
             "write_one_voter_p50_ms": round(1000 * quantile(alone, 0.5), 2),
             "write_p50_ms": round(1000 * quantile(at_leader, 0.5), 2),
             "write_p99_ms": round(1000 * quantile(at_leader, 0.99), 2),

@@ -11,16 +11,23 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import os
 import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
 
 import aiohttp
 import orjson
 
-from bench.harness import node, report
+from bench.harness import new_folder, node, report
+from p2p.runner.protocol import StartSpec
+from p2p.runner.spawn import Start
+from p2p.runner.starts import THREADS
 
 CLAIMERS = 3
 CLAIM_JOBS = 500
+FASTEST = 5_000  # processes a second, which no node reaches
 
 
 async def _post(session: aiohttp.ClientSession, path: str, body: Any) -> Any:
@@ -73,6 +80,20 @@ async def bare_spawn(count: int, at_once: int = 32) -> float:
     return count / (time.perf_counter() - began)
 
 
+def kernel_alone(count: int) -> float:
+    """Processes a second that each get what a job gets (a session, three folders, two logs), if nothing else is done:
+    no queue, no journal, no record. No node can be faster."""
+    root, env = new_folder(), dict(os.environ)
+    specs = [StartSpec("job", 1, ["/bin/true"], env, f"{root}/{n}", folders=("a", "b")) for n in range(count)]
+    with Path(os.devnull).open() as null, ThreadPoolExecutor(THREADS) as threads:
+        starts = [Start(spec, null.fileno()) for spec in specs]
+        began = time.perf_counter()
+        for pids in threads.map(lambda n: [start.begin() for start in starts[n::THREADS]], range(THREADS)):
+            for pid in pids:
+                os.waitpid(pid, 0)
+        return count / (time.perf_counter() - began)
+
+
 async def real(url: str, jobs: int, batch: int) -> float:
     """Real processes a second from the first submit to the last recorded completion."""
     async with aiohttp.ClientSession(url) as session:
@@ -81,8 +102,8 @@ async def real(url: str, jobs: int, batch: int) -> float:
         began = time.perf_counter()
         for _ in range(jobs // batch):
             await _post(session, "/jobs", body)
-        while await _completed(session) - before < jobs:
-            await asyncio.sleep(0.05)
+        while (left := jobs - (await _completed(session) - before)) > 0:
+            await asyncio.sleep(max(left / FASTEST, 0.01))  # the page takes the node as long as several jobs
         return jobs / (time.perf_counter() - began)
 
 
@@ -118,7 +139,7 @@ def main() -> None:
                 "bare asyncio spawn loop",
                 f"{spawn:,.0f} processes/s ({spawn_before:,.0f} before, {spawn_after:,.0f} after)",
             ),
-            ("real / bare", f"{100 * real_rate / spawn:.0f} % (asked: 60 %)"),
+            ("real / bare", f"{100 * real_rate / spawn:.0f} % (asked: 80 %)"),
         ],
         {
             "bench": "throughput",

@@ -20,6 +20,7 @@ from p2p.node import Node, StartError, version
 from p2p.patient_loop import PatientLoop
 from p2p.raft.storage import StorageError
 from p2p.raft.storage.room import is_full
+from p2p.startup import allocator
 from p2p.startup.other_data import new_cluster_warning
 from p2p.worker.resources import ResourcesError
 
@@ -36,6 +37,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     logging.basicConfig(level=logging.INFO, handlers=[log_handler(sys.stderr)])
     sys.setswitchinterval(SWITCH_SECONDS)
     gc.set_threshold(OBJECTS_A_COLLECTION)
+    allocator.share_arenas()
     try:
         settings = load(sys.argv[1:] if arguments is None else arguments)
     except SettingsError as error:

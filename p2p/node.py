@@ -95,6 +95,7 @@ from p2p.raft.replica import Replica
 from p2p.raft.storage import Loaded, lock
 from p2p.raft.storage.disk import DiskLog
 from p2p.raft.storage.room import is_full
+from p2p.startup import allocator
 from p2p.status.node_info import NodeInfo
 from p2p.status.node_status import NodeStatus
 from p2p.tls import Tls, TlsError
@@ -306,6 +307,7 @@ class Node:
         self.bus.publish([Event(E.NODE_JOINED, self.clock.now_ms(), {"node": settings.node_id, "version": version()})])
         gc.collect()
         gc.freeze()
+        allocator.give_back()
 
     async def _open_files(self) -> None:
         token = self.settings.auth_token

@@ -28,11 +28,11 @@ from bench.harness import node, quantile, report
 from bench.latency import submit_to_start
 from bench.peers import measured
 from bench.ray_head import ray_head
-from bench.throughput import bare_spawn, noop, real
+from bench.throughput import bare_spawn, kernel_alone, noop, real
 from tests.nodes import free_port
 
 HERE = Path(__file__).parent
-OURS, BARE = "ours, fsynced", "bare asyncio spawn loop"
+OURS, BARE, KERNEL = "ours, fsynced", "bare asyncio spawn loop", "folders, logs and no queue"
 BATCH = 1_000
 MOST_SECONDS = 60.0  # for one of them to start and to be measured
 Measures = dict[str, float | None]
@@ -68,6 +68,10 @@ def ours() -> Measures:
 
 def bare() -> Measures:
     return {"empty": None, "processes": asyncio.run(bare_spawn(measured.PROCESSES)), "start_ms": None}
+
+
+def kernel() -> Measures:
+    return {"empty": None, "processes": kernel_alone(measured.PROCESSES), "start_ms": None}
 
 
 def peer(name: str, python: Path) -> Measures:
@@ -138,7 +142,7 @@ def main() -> None:
     flags.add_argument("names", nargs="*", metavar="NAME", help=f"only these: {', '.join(PEERS)}")
     asked = flags.parse_args()
     names = asked.names or [name for name in PEERS if not PEERS[name].redis or shutil.which("redis-server")]
-    measures: dict[str, Callable[[], Measures]] = {OURS: ours, BARE: bare}
+    measures: dict[str, Callable[[], Measures]] = {OURS: ours, BARE: bare, KERNEL: kernel}
     with tempfile.TemporaryDirectory() as folder:
         for name in names:
             python = environment_of(name, Path(folder))

@@ -1,4 +1,5 @@
-"""Dask distributed with its workers as threads of the client, which is its fastest setting for short tasks."""
+"""Dask distributed with one worker that is sent all tasks at once, and without what watches over it: for short tasks
+that is twice as fast as its defaults."""
 
 from __future__ import annotations
 
@@ -6,8 +7,16 @@ import os
 import subprocess
 import time
 
+import dask
 import measured
 from dask.distributed import Client
+
+SETTINGS = {
+    "distributed.scheduler.worker-saturation": "inf",
+    "distributed.scheduler.work-stealing": False,
+    "distributed.scheduler.active-memory-manager.start": False,
+    "distributed.worker.profile.enabled": False,
+}
 
 
 def nothing(_: int) -> None:
@@ -19,9 +28,9 @@ def process(_: int) -> None:
 
 
 if __name__ == "__main__":
-    with Client(
-        processes=False, n_workers=1, threads_per_worker=2 * (os.cpu_count() or 1), dashboard_address=None
-    ) as client:
+    dask.config.set(SETTINGS)
+    threads = 2 * (os.cpu_count() or 1)
+    with Client(host="127.0.0.1", n_workers=1, threads_per_worker=threads, dashboard_address=None) as client:
         measured.report(
             empty=lambda count: client.gather(client.map(nothing, range(count), pure=False)),
             processes=lambda count: client.gather(client.map(process, range(count), pure=False)),

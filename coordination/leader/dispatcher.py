@@ -19,7 +19,7 @@ from contextvars import ContextVar
 from dataclasses import replace
 from functools import partial
 from itertools import product
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeVar, cast
 
 from coordination.clock import Clock
 from coordination.errors import InvalidInput, OutcomeUnknown, Refused
@@ -147,6 +147,7 @@ class Dispatcher:
         self._began_at = clock.mono_ms()
         self._took_over_ms = 0  # the queue's time when the term began
         self._under_way: set[Future[Any]] = set()  # entries that are not applied yet
+        self._answers: dict[Callable[..., Any], tuple[int, Any]] = {}  # see `ask_again`: as of which entry, and what
         self._forgetting = asyncio.Lock()  # held while finished jobs are deleted, and while none may be
         self._ended: set[AttemptId] = set()  # attempts that workers still list, though they are over for good
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -333,6 +334,14 @@ class Dispatcher:
     async def ask(self, question: Callable[[QueueReader], T]) -> T:
         """Reads the queue off the event loop."""
         return await asyncio.wrap_future(self._read(question))
+
+    async def ask_again(self, question: Callable[[QueueReader], T]) -> T:
+        """As `ask`, for a question that is put every second and depends on nothing but the queue. While no entry is
+        applied the last answer is given, and no thread is woken."""
+        index, last = self._state.applied_index, self._answers.get(question)
+        if last is None or last[0] != index:
+            last = self._answers[question] = (index, await self.ask(question))
+        return cast(T, last[1])
 
     def now_ms(self) -> int:
         return self._clock.now_ms()

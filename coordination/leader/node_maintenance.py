@@ -109,7 +109,7 @@ class NodeMaintenance:
         if self._marking.locked():
             return
         async with self._marking:
-            marks = await self._dispatcher.ask(lambda reader: reader.nodes())
+            marks = await self._dispatcher.ask_again(QueueReader.nodes)
             known = {mark.node: mark for mark in marks}
             if self._dispatcher.leads and (
                 known != self.marks or _states(marks) != self._dispatcher.rounds.unschedulable

@@ -16,6 +16,7 @@ from pydantic import ValidationError
 from coordination.errors import InvalidInput, Refused
 from coordination.leader.dispatcher import Dispatcher
 from coordination.queue import commands as c
+from coordination.queue.reads import QueueReader
 from coordination.queue.schedules import Schedule
 from coordination.queue.submission import Submission
 from coordination.queue.validation import first_problem, join
@@ -115,7 +116,10 @@ class Scheduler:
 
     async def run_due(self) -> int:
         """Submits what is due; returns how many jobs that made."""
+        first = await self._dispatcher.ask_again(QueueReader.next_schedule_ms)
         now = self._dispatcher.now_ms()
+        if first is None or first > now:
+            return 0
         due = await self._dispatcher.ask(lambda reader: reader.due_schedules(now))
         n = 0
         for name, due_ms, body in due:

@@ -51,6 +51,9 @@ UPDATE schedules SET due_ms = ?, runs = runs + ?, skipped = skipped + ?, last_du
 -- name: due_schedules | what is to be run now
 SELECT name, due_ms, body FROM schedules INDEXED BY schedules_due WHERE due_ms > 0 AND due_ms <= ? ORDER BY due_ms, name
 
+-- name: next_schedule | when the next one is due
+SELECT min(due_ms) FROM schedules INDEXED BY schedules_due WHERE due_ms > 0
+
 -- name: schedules | all of them, and what became of the last job of each
 SELECT name, body, origin, due_ms, changed_ms, runs, skipped, last_due_ms, last_job, note,
        coalesce((SELECT state FROM jobs WHERE id = last_job),

@@ -415,6 +415,10 @@ class QueueReader:
             )
         return found
 
+    def next_schedule_ms(self) -> int | None:
+        """When the next schedule is due; None if none ever is."""
+        return cast(int | None, self._all("next_schedule")[0][0])
+
     def due_schedules(self, now_ms: int) -> list[tuple[str, int, str]]:
         """(name, due time, body) of what is due."""
         return cast(list[tuple[str, int, str]], self._all("due_schedules", (now_ms,)))
