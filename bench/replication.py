@@ -1,8 +1,9 @@
 """What does it cost to have every entry on a majority of three disks?
 
-*No-op jobs*: submitted, claimed and completed over HTTP at the leader, by `bench.throughput.noop`, on one voter and
-on three by turns; the ratio is the median of those of the turns. That is done twice: with all of them on all cores, and
-with the leader on a core of its own, as if the others had machines of theirs. *One write*: single submits one after the other, at the leader and through a follower.
+*No-op jobs*: submitted, claimed and completed over HTTP at the leader, by `bench.throughput.noop`, on one voter and on
+three by turns; the ratio is the median of those of the turns. That is done twice: with all of them on all cores, and
+with the leader on a core of its own, as if the others had machines of theirs.
+*One write*: single submits one after the other, at the leader and through a follower.
 *At rest*: CPU time and memory of the three processes over a minute in which nobody asks anything.
 
 Usage: python -m bench.replication [--noop N] [--writes N] [--rest SECONDS]

@@ -31,9 +31,9 @@ log = logging.getLogger(__name__)
 ROTATE_BYTES = 50 << 20
 KEPT = 5
 MAX_WAITING = 200_000  # events; beyond it the oldest are dropped and counted
-# A write takes a dozen system calls, however few its lines. And the thread would take the interpreter from the one that
-# starts the job of which it writes.
-GATHER_SECONDS = 0.05
+BATCH = 2_000  # events in one write
+# A write takes a dozen system calls, however few its lines. After so many events, more are gathered for a moment.
+MANY, GATHER_SECONDS = 100, 0.05
 TROUBLES = frozenset({E.WORK_FAILED, E.WORK_RETRIED, E.WORK_TIMEOUT, E.WORK_STALLED})
 
 
@@ -214,7 +214,7 @@ class EventLog:
         self._many = 0  # how many events those stand for
         self._wake = threading.Condition()
         self._closing = False
-        self._idle = False  # the thread waits for an event
+        self._gathers = False
         self.dropped = 0
         self._thread = threading.Thread(target=self._run, name="event-log", daemon=True)
         self._thread.start()
@@ -227,7 +227,7 @@ class EventLog:
                 self._many += event.many
             while self._many > MAX_WAITING:
                 self.dropped += self._take().many
-            if self._idle:
+            if not self._gathers:
                 self._wake.notify()
 
     def _take(self) -> Event:
@@ -236,27 +236,26 @@ class EventLog:
         return event
 
     def _run(self) -> None:
+        busy = False
         while True:
             with self._wake:
-                if not self._waiting:
-                    self._gather()
+                if busy and self._many < BATCH:
+                    self._gathers = True
+                    self._wake.wait_for(lambda: self._closing, GATHER_SECONDS)
+                    self._gathers = False
+                while not self._waiting and not self._closing:
+                    self._wake.wait()
                 if not self._waiting:
                     return
+                busy = self._many >= MANY
                 batch = self._next_batch()
             self._write(self._events, batch)
             self._write(self._queue, [one for event in batch if event.type in TROUBLES for one in event.each()])
 
-    def _gather(self) -> None:
-        """Waits for an event, and then a moment for more, unless the log is closed."""
-        self._idle = True
-        self._wake.wait_for(lambda: self._waiting or self._closing)
-        self._idle = False
-        self._wake.wait_for(lambda: self._closing, GATHER_SECONDS)
-
     def _next_batch(self) -> list[Event]:
-        """The next events to write: up to 2,000, and then the rest of the last journal entry, for all events of an
+        """The next events to write: up to `BATCH`, and then the rest of the last journal entry, for all events of an
         entry belong to one batch."""
-        waiting, left = self._waiting, self._many - 2_000
+        waiting, left = self._waiting, self._many - BATCH
         batch = [self._take()]
         while waiting and (self._many > left or waiting[0].entry == batch[-1].entry != 0):
             batch.append(self._take())

@@ -677,7 +677,7 @@ class Dispatcher:
             if self.rounds.endings:
                 ended = [self.rounds.endings.ended(Ending(item.id, item.attempt, item.worker)) for item in part]
                 self._wake_if(any(ended))
-            for item, refusal in zip(part, results, strict=True):
+            for item, refusal in zip(part, results, strict=True) if self.leases.gangs else ():
                 if item.ok and refusal is None:
                     self.leases.drop_member(item.id, item.attempt, item.worker)  # of a gang: the others go on
             refusals += results

@@ -124,8 +124,8 @@ class LeaseTable:
         known = self.by_job.get(lease.job)
         if known is not None and (known.attempt != lease.attempt or not lease.gang):
             self.drop(lease.job)
-        granted = self.of(lease.worker, lease.job)
-        if granted is not None and granted.attempt == lease.attempt and lease.gang:
+        granted = self.of(lease.worker, lease.job) if lease.gang else None
+        if granted is not None and granted.attempt == lease.attempt:
             return  # a new leader reads it twice: in the queue's rows and in its events
         self.by_job.setdefault(lease.job, lease)
         self.by_worker[lease.worker][lease.job] = lease
@@ -175,7 +175,8 @@ class LeaseTable:
 
     def of(self, worker: str, job: str) -> Lease | None:
         """The lease that this worker has of a job."""
-        return self.by_worker.get(worker, {}).get(job)
+        leases = self.by_worker.get(worker)
+        return leases.get(job) if leases else None
 
     def request_preemption(self, lease: Lease, reason: str, now: int) -> None:
         """Asks an attempt to make way: its worker is sent notices until it has ended."""

@@ -17,6 +17,7 @@ from coordination.queue.job import MAX_JOB_BYTES, JobSpec
 MAX_CHARS = 64 << 10  # of a command; a longer one may be too long
 MAX_ARGUMENTS, MAX_NAME_CHARS = 1_000, 200
 _OWN = ("command", "name")
+_SPEC = NewJob._fields.index("spec")
 
 
 class Pattern(NamedTuple):
@@ -39,7 +40,8 @@ class Pattern(NamedTuple):
         if _others(body) != self.others:
             return None
         own = {"command": command} if name is None else {"command": command, "name": name}
-        return self.job._replace(id=new_id(), spec=orjson.dumps(own)[:-1] + self.tail)
+        spec = orjson.dumps(own)[:-1] + self.tail
+        return NewJob._make((new_id(), *self.job[1:_SPEC], spec, *self.job[_SPEC + 1 :]))  # `_replace` is twice as slow
 
 
 def pattern_of(body: Any, spec: JobSpec, job: NewJob) -> Pattern | None:

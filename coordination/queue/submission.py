@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import secrets
-import struct
 from collections.abc import Iterable, Mapping
 from functools import cached_property, lru_cache
 from types import MappingProxyType
@@ -36,6 +35,8 @@ _CARRIED = {  # fields that the queue only carries, and in which most jobs have 
     "lost_after_seconds": None, "fence": "attempt", "signal": "main", "cuda_devices": "uuid", "stdin": None,
     "working_dir": None, "setup": None,
 }  # fmt: skip
+RANDOM_DIGITS = 12  # of an id
+_DIGIT_OF_BYTE = 8 * _ALPHABET.encode()
 _PAIRS = [first + second for first in _ALPHABET for second in _ALPHABET]
 
 
@@ -83,21 +84,19 @@ class Submission:
         self._batch = batch
         self._jobs: list[NewJob] = []
         self._named: dict[tuple[str, ...], tuple[str, ...]] = {}  # dependencies, kept once however many jobs name them
-        self._bits: list[int] = []
+        self._ids_ahead: list[str] = []
         self._inputs: dict[int, dict[str, str]] = {}  # place of a job -> its inputs, by path
         self._pattern: Pattern | None = None  # the job before this one
         self._lanes: dict[tuple[Any, ...], str] = {}  # texts of lanes: most jobs of a batch have one in common
 
     def _new_id(self) -> str:
-        return new_id(self._now_ms, self._random_bits())
-
-    def _random_bits(self) -> int:
-        """The 60 random bits of an id. They are drawn for as many jobs as have come so far: one system call for each id
+        """As `new_id`. The random digits are drawn for as many jobs as have come so far: one system call for each id
         took a quarter of the leader's time for a job."""
-        if not self._bits:
-            many = min(max(len(self._jobs), 1), 512)
-            self._bits = [word >> 4 for (word,) in struct.iter_unpack("<Q", secrets.token_bytes(8 * many))]
-        return self._bits.pop()
+        if not self._ids_ahead:
+            time, many = _time_digits(self._now_ms), min(max(len(self._jobs), 1), 512)
+            digits = secrets.token_bytes(RANDOM_DIGITS * many).translate(_DIGIT_OF_BYTE).decode()
+            self._ids_ahead = [time + digits[at : at + RANDOM_DIGITS] for at in range(0, len(digits), RANDOM_DIGITS)]
+        return self._ids_ahead.pop()
 
     @cached_property
     def _known_nodes(self) -> NameIndex:

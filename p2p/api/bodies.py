@@ -92,7 +92,8 @@ def decode(raw: bytes, *, packed: bool, report: bool = False) -> Any:
             value = (_REPORT_DECODER if report else _DECODER).decode(_decode_text(raw).strip())
         except (ValueError, RecursionError) as error:
             raise _bad_json(error) from None
-    check_depth(value)
+    if packed or raw.count(b"{") + raw.count(b"[") > MAX_DEPTH:
+        check_depth(value)
     return value
 
 
