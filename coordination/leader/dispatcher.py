@@ -405,7 +405,7 @@ class Dispatcher:
     def report_files(self, report: FilesReport) -> bool:
         """See `FileHolders.report`."""
         taken = self.files.report(report)
-        self.rounds.planner.candidates.note_files(report.node)
+        self.rounds.planner.candidates.note_change(report.node)
         return taken
 
     async def versions_of(self, submission: Submission) -> dict[str, Version]:

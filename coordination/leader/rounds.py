@@ -33,6 +33,12 @@ from coordination.scheduling.running_usage import NEVER, Running, StartedAttempt
 LEAST_HEADS, MOST_HEADS = 16, 1_000  # of a lane, read at a time: no fewer than one worker could take
 NEW = -1  # the lane of a job that is still to be submitted
 ENDS_SLACK_MS = 5_000  # what ending takes beyond the time limit and the grace
+# What a worker is sent of a job's spec, where that does not have it. Jobs share these values: nobody may change them.
+_SENT_DEFAULTS: dict[str, Any] = {
+    "name": None, "user": None, "params": {}, "env": {}, "cwd": None, "grace_seconds": 30.0, "fence": "attempt",
+    "signal": "main", "cuda_devices": "uuid", "stdin": None, "array": None,
+}  # fmt: skip
+_SENT_OF_SPEC = frozenset({"command", *_SENT_DEFAULTS, *FILE_FIELDS})
 
 
 class WorkerCapacity(NamedTuple):
@@ -408,12 +414,10 @@ class PlacementRounds:
             now = self._mono_ms()
             for assignment in decided.assignments:
                 began: list[StartedAttempt] = []
-                port = self._meeting_port(assignment, claimed.get(assignment.seq))
-                for rank, (worker, _) in enumerate(assignment.members):
-                    if assignment.seq in claimed:
-                        jobs[worker].append(
-                            self._job_to_send(claimed[assignment.seq], assignment, rank, began, now, port)
-                        )
+                if (job := claimed.get(assignment.seq)) is not None:
+                    port = self._meeting_port(assignment, job) if _is_gang(assignment) else 0
+                    for rank, (worker, _) in enumerate(assignment.members):
+                        jobs[worker].append(self._job_to_send(job, assignment, rank, began, now, port))
                 planner.settled(assignment, began, now)
                 if not began:
                     self._lanes_upto = 0  # it may be pending all the same
@@ -421,10 +425,8 @@ class PlacementRounds:
             self._answer(claim, jobs[worker], failed.get(worker))
         self.wake()
 
-    def _meeting_port(self, decision: Assignment, claimed: Claimed | None) -> int:
+    def _meeting_port(self, decision: Assignment, claimed: Claimed) -> int:
         """The port at which rank 0 of a gang is to listen: one that its node keeps free, if it has reported any."""
-        if claimed is None or len(decision.members) == 1:
-            return 0
         first = decision.members[0][0]
         capacity = self.capacities.get(first)
         if capacity is None or not capacity.ports:
@@ -529,32 +531,24 @@ def _sent_requires(text: str) -> dict[str, Any]:
 
 def for_worker(job: Claimed, gpus: Iterable[str]) -> dict[str, Any]:
     """A claimed job as it is sent to its worker."""
-    spec = json_text.read(job.spec)
-    return {
+    sent = {
+        **_SENT_DEFAULTS,
         "id": job.id,
         "attempt": job.attempt,
         "token": job.token,
         "kind": job.kind,
-        "name": spec.get("name"),
-        "user": spec.get("user"),
         "group": lane_key(job.requires).group,
-        "command": spec["command"],
-        "params": spec.get("params", {}),
-        "env": spec.get("env", {}),
-        "cwd": spec.get("cwd"),
         "requires": _sent_requires(job.requires),
         "gpus": list(gpus),
         "timeout_seconds": job.timeout_ms / 1000 if job.timeout_ms else None,
-        "grace_seconds": spec.get("grace_seconds", 30.0),
-        "fence": spec.get("fence", "attempt"),
-        "signal": spec.get("signal", "main"),
-        "cuda_devices": spec.get("cuda_devices", "uuid"),
-        "stdin": spec.get("stdin"),
-        **{name: spec[name] for name in FILE_FIELDS if name in spec},
-        **({"checkpoints": [saved._asdict() for saved in job.saved]} if job.saved else {}),
         "checkpoint": json.loads(job.checkpoint) if job.checkpoint is not None else None,
-        "array": spec.get("array"),
     }
+    for name, value in json_text.read(job.spec).items():
+        if name in _SENT_OF_SPEC:
+            sent[name] = value
+    if job.saved:
+        sent["checkpoints"] = [saved._asdict() for saved in job.saved]
+    return sent
 
 
 __all__ = ["PlacementRounds", "Parked", "WorkerCapacity", "for_worker", "master_port"]

@@ -99,8 +99,8 @@ class Candidates:
         elif not on:
             self.open.discard(name)  # its entries are skipped when they come up
 
-    def note_files(self, name: str) -> None:
-        """The node has other files than before."""
+    def note_change(self, name: str) -> None:
+        """The node has other files than before, or somebody has taken from it directly."""
         if name in self.nodes:
             self.nodes[name].version += 1
             self._touch(name)

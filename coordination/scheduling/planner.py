@@ -533,16 +533,27 @@ class Planner:
 
     def _fill(self, lane: Lane, name: str, this: _Round) -> None:
         """Gives the node further jobs of this lane while they fit, if there is nothing to choose between: no other lane
-        waits, no other node is open, and nothing is reserved."""
+        waits, nothing is reserved, and no other node is open, or the jobs take nothing that could make it the better
+        one. What `_assign` sums up for each is summed up once."""
         need, placed, is_open = lane.need, this.plan.assignments, self.candidates.open
-        if need.gpus or need.nodes > 1 or self.reservations or len(self.shelves) > 1 or len(is_open) > 1:
+        if need.gpus or need.nodes > 1 or self.reservations or len(self.shelves) > 1:
             return
-        node, member = self.candidates.nodes[name], [Candidate(0, False, 0.0, name, 0, ())]
-        while name in is_open and len(placed) < MAX_PLACED and node.fitting(need) is not None:
-            head = self._head(lane)
-            if head is None:
-                return
-            placed.append(self._assign(lane, head, member, this))
+        if len(is_open) > 1 and (need.cpu_milli or need.memory_mb or need.disk_mb):
+            return
+        if lane.kind in this.below or name not in is_open:
+            return  # after each job of that kind it is worked out anew whether it is below its floor
+        node, members, many = self.candidates.nodes[name], ((name, ()),), 0
+        most, part = min(self.places[name], MAX_PLACED - len(placed)), self.part_of_all(need)
+        while many < most and node.fitting(need) is not None and (head := self._head(lane)) is not None:
+            node.take(need, ())
+            self.usage.add(self._attempt(lane, head, name, (), this.now, part))
+            self.in_flight.add(head.seq)
+            placed.append(Assignment(head.seq, lane.number, members))
+            many += 1
+        if many:
+            self.candidates.note_change(name)
+            self._fill_places(name, many)
+            self.shares.add(lane.group, lane.kind, many * part, this.now)
 
     def _shelve_group(self, group: str) -> list[Shelf]:
         """Moves the lanes of a group that has now had some use to shelves of its own, and returns these."""
@@ -590,24 +601,8 @@ class Planner:
             gpus = self.candidates.nodes[member.name].uuids(member.gpus)
             placed.append((member.name, gpus))
             self.candidates.take(lane.need, member.name, member.gpus)
-            self.places[member.name] -= 1
-            if self.places[member.name] <= 0:
-                self.candidates.set_open(member.name, False)
-            attempts.append(
-                Running(
-                    job=_under_way(head.seq),
-                    attempt=0,
-                    node=member.name,
-                    need=lane.need,
-                    gpus=gpus,
-                    group=lane.group,
-                    kind=lane.kind,
-                    priority=head.priority,
-                    preemptible=False,
-                    started_ms=this.now,
-                    ends_ms=this.now + lane.bound_ms if lane.bound_ms else NEVER,
-                )
-            )
+            self._fill_places(member.name, 1)
+            attempts.append(self._attempt(lane, head, member.name, gpus, this.now))
         owed = lane.kind in this.below and self.shelves.as_urgent_as(head.priority + self.policy.preempt_gap)
         for attempt in attempts:
             self._add(attempt, this.now)
@@ -618,6 +613,29 @@ class Planner:
         self.reserved.started(lane.number, attempts)
         self._waiting.pop(lane.number, None)
         return Assignment(head.seq, lane.number, tuple(placed), owed)
+
+    def _fill_places(self, name: str, many: int) -> None:
+        self.places[name] -= many
+        if self.places[name] <= 0:
+            self.candidates.set_open(name, False)
+
+    @staticmethod
+    def _attempt(lane: Lane, head: Head, node: str, gpus: tuple[str, ...], now: int, part: float = 0.0) -> Running:
+        """What stands for a decision until it is `settled`."""
+        return Running(
+            job=_under_way(head.seq),
+            attempt=0,
+            node=node,
+            need=lane.need,
+            gpus=gpus,
+            group=lane.group,
+            kind=lane.kind,
+            priority=head.priority,
+            preemptible=False,
+            started_ms=now,
+            ends_ms=now + lane.bound_ms if lane.bound_ms else NEVER,
+            part=part,
+        )
 
     # -- reservations and preemption --------------------------------------------------------------------------------
 

@@ -19,7 +19,6 @@ from coordination.queue.job_list import FIRST, place_of
 from coordination.queue.reads import MAX_PAGE
 from p2p.api.bodies import (
     SMALL_BYTES,
-    check_depth,
     decode,
     digest_of,
     each_job,
@@ -200,7 +199,6 @@ def _split(raw: bytes, *, packed: bool) -> tuple[bool, Any]:
         raise InvalidInput("jobs", "is empty")
     if len(jobs) > MAX_BATCH_JOBS:
         raise InvalidInput("jobs", f"at most {MAX_BATCH_JOBS} jobs a batch; these are {len(jobs)}")
-    check_depth(jobs)
     return True, jobs
 
 

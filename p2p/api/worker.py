@@ -4,6 +4,7 @@ the dispatcher directly."""
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Sequence
 from typing import Annotated, Any
 
@@ -27,6 +28,7 @@ from p2p.worker.allocations import MAX_CHECKPOINT_BYTES, MAX_PROGRESS_BYTES, MAX
 routes = web.RouteTableDef()
 
 MAX_ITEMS = 10_000
+_MAYBE_NAN = re.compile(rb"N|null").search
 JobId = Annotated[Text, Field(min_length=1, max_length=64)]
 Attempt = Annotated[Whole, Field(ge=1, le=1 << 31)]
 
@@ -118,6 +120,11 @@ class CompleteBody(StrictModel):
     started_at: Number | None = Field(None, ge=0, le=32_503_680_000, description="when its process began, unix seconds")
     exit_code: Whole = Field(0, ge=0, le=0, description="of its process")
 
+    def done(self) -> AttemptDone:
+        """Raises InvalidInput."""
+        result, started_ms = _json_bytes("result", self.result, MAX_RESULT_BYTES), _ms(self.started_at)
+        return AttemptDone(self.id, self.attempt, self.worker, True, result, None, 0, True, started_ms, "exit")
+
 
 class FailBody(StrictModel):
     """An attempt that failed."""
@@ -137,6 +144,23 @@ class FailBody(StrictModel):
     )
     checkpoint: Any = Field(None, description="any JSON value; given to the next attempt")
 
+    def done(self) -> AttemptDone:
+        """Raises InvalidInput."""
+        return AttemptDone(
+            id=self.id,
+            attempt=self.attempt,
+            worker=self.worker,
+            ok=False,
+            result=None,
+            error=self.error,
+            exit_code=self.exit_code,
+            retryable=self.retryable,
+            started_ms=_ms(self.started_at),
+            cause=self.cause,
+            gpu_memory_mb=self.gpu_memory_mb,
+            checkpoint=_json_bytes("checkpoint", self.checkpoint, MAX_CHECKPOINT_BYTES),
+        )
+
 
 class Completions(StrictModel):
     """Several attempts that succeeded."""
@@ -155,7 +179,7 @@ def _json_bytes(name: str, value: Any, limit: int) -> bytes | None:
         return None
     try:
         encoded = json_text.compact(value)
-        if b"N" in encoded or b"null" in encoded:  # it may have been NaN
+        if _MAYBE_NAN(encoded):
             encoded = json.dumps(value, separators=(",", ":"), allow_nan=False).encode("ascii")
     except (TypeError, ValueError) as error:
         raise InvalidInput(name, f"is not JSON: {error}") from None
@@ -279,9 +303,14 @@ async def _finish(
 ) -> web.Response:
     body = await read_object(request)
     batch = "items" in body
-    reports: Sequence[CompleteBody | FailBody]
-    reports = validate(many, body).items if batch else [validate(one, body)]
-    items = tuple(_attempt_done(report, f"items[{n}]." if batch else "") for n, report in enumerate(reports))
+    reports: Sequence[CompleteBody | FailBody] = validate(many, body).items if batch else [validate(one, body)]
+    done: list[AttemptDone] = []
+    try:
+        for report in reports:
+            done.append(report.done())
+    except InvalidInput as error:
+        raise InvalidInput(f"items[{len(done)}].{error.field}" if batch else error.field, error.detail) from None
+    items = tuple(done)
     answers = await context(request).dispatcher.finish(items)
     if batch:
         results = [_shown_result(item, refused) for item, refused in zip(items, answers, strict=True)]
@@ -289,36 +318,6 @@ async def _finish(
     if answers[0] is not None:
         raise Problem(answers[0].status, answers[0].detail, field=answers[0].field)
     return answer(request, {"id": items[0].id, "attempt": items[0].attempt, "status": 200})
-
-
-def _attempt_done(report: CompleteBody | FailBody, prefix: str) -> AttemptDone:
-    if isinstance(report, CompleteBody):
-        return AttemptDone(
-            id=report.id,
-            attempt=report.attempt,
-            worker=report.worker,
-            ok=True,
-            result=_json_bytes(f"{prefix}result", report.result, MAX_RESULT_BYTES),
-            error=None,
-            exit_code=report.exit_code,
-            retryable=True,
-            started_ms=_ms(report.started_at),
-            cause="exit",
-        )
-    return AttemptDone(
-        id=report.id,
-        attempt=report.attempt,
-        worker=report.worker,
-        ok=False,
-        result=None,
-        error=report.error,
-        exit_code=report.exit_code,
-        retryable=report.retryable,
-        started_ms=_ms(report.started_at),
-        cause=report.cause,
-        gpu_memory_mb=report.gpu_memory_mb,
-        checkpoint=_json_bytes(f"{prefix}checkpoint", report.checkpoint, MAX_CHECKPOINT_BYTES),
-    )
 
 
 def _shown_result(item: AttemptDone, refused: Refused | None) -> dict[str, Any]:

@@ -246,7 +246,7 @@ def test_a_job_starts_where_its_large_files_are_and_elsewhere_rather_than_wait()
     wanted = replace(need(), files=("images",))
     assert cluster.places() == {} and candidates.best(wanted).name == "b"  # type: ignore[union-attr]
     has.update("c")
-    candidates.note_files("c")
+    candidates.note_change("c")
     jobs = cluster.jobs(wanted, 3)
     placed = cluster.places()
     assert ({placed[job] for job in jobs[:2]}, placed[jobs[2]]) == ({"b", "c"}, "a")
