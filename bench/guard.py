@@ -11,14 +11,18 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import compileall
 import sys
 import tempfile
 import time
 from collections.abc import Callable
+from itertools import product
 from pathlib import Path
 from statistics import median
 
-from bench.harness import BenchNode, node
+import psutil
+
+from bench.harness import ROOT, BenchNode, node
 from bench.latency import submit_to_start
 from bench.throughput import noop, real
 from tests.builds import unpacked
@@ -28,6 +32,7 @@ ROUNDS, TRIES = 3, 5
 BATCH = 1_000
 STARTS = 100
 REST_SECONDS = 10
+PACKAGES = ("p2p", "coordination", "config")
 
 
 def noops(one: BenchNode) -> float:
@@ -43,12 +48,23 @@ def starts(one: BenchNode) -> float:
     return 1_000 / median(submit_to_start(one.port, STARTS))
 
 
+def _pids(one: BenchNode) -> list[int]:
+    return [pid for pid in (one.pid, one.runner_pid()) if pid is not None]
+
+
 def rest(one: BenchNode) -> float:
-    """How many nodes that do nothing one core would do for."""
-    clock = ~one.pid << 3 | 2  # of the process's own time (clock_getcpuclockid(3))
-    before = time.clock_gettime(clock)
+    """How many nodes that do nothing one core would do for, with their runners."""
+    clocks = [~pid << 3 | 2 for pid in _pids(one)]  # of a process's own time (clock_getcpuclockid(3))
+    before = sum(map(time.clock_gettime, clocks))
     time.sleep(REST_SECONDS)
-    return REST_SECONDS / (time.clock_gettime(clock) - before)
+    return REST_SECONDS / (sum(map(time.clock_gettime, clocks)) - before)
+
+
+def resident_mb(tree: Path) -> float:
+    """Of a node and its runner, after a few jobs."""
+    with node(tree=tree) as one:
+        submit_to_start(one.port, STARTS)
+        return sum(psutil.Process(pid).memory_info().rss for pid in _pids(one)) / (1 << 20)
 
 
 # What is measured, and the flags of the nodes.
@@ -83,9 +99,13 @@ def main() -> int:
         if not unpacked(commit, Path(folder)):
             print(f"this clone does not have {commit}, so there is nothing to compare with")
             return 0
+        for tree, package in product((ROOT, Path(folder)), PACKAGES):
+            compileall.compile_dir(tree / package, quiet=2)  # who compiles at its start keeps 15 MB more
+        mine, its = resident_mb(ROOT), resident_mb(Path(folder))
         found = {name: ratio(*measure, Path(folder)) for name, measure in MEASURES.items()}
     for name, times in found.items():
         print(f"{name}: {times:.2f} times as fast as {commit}; at least {LEAST} is asked for")
+    print(f"a node with its runner takes {mine:.1f} MB of memory, that of {commit} {its:.1f} MB")
     return int(min(found.values()) < LEAST)
 
 

@@ -128,7 +128,18 @@ def machine() -> str:
     )
     gib = psutil.virtual_memory().total / (1 << 30)
     system = f"Linux {platform.release()}, Python {platform.python_version()}"
-    return f"{os.cpu_count()} cores ({model}), {gib:.0f} GiB, {system}"
+    had, stolen = (now - before for now, before in zip(_ticks(), _TICKS_AT_START, strict=True))
+    host = f"; its host kept {stolen / (had + stolen):.0%} of the time that was wanted" if stolen > had / 100 else ""
+    return f"{os.cpu_count()} cores ({model}), {gib:.0f} GiB, {system}{host}"
+
+
+def _ticks() -> tuple[float, float]:
+    """For how long the cores have worked, and for how long they would have but for other guests of the same host."""
+    times = psutil.cpu_times()
+    return times.user + times.system, times.steal
+
+
+_TICKS_AT_START = _ticks()
 
 
 def report(title: str, rows: Sequence[tuple[str, str]], line: dict[str, Any]) -> None:

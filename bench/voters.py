@@ -6,12 +6,10 @@ import contextlib
 import http.client
 import json
 import shutil
-import tempfile
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
-from bench.harness import ROOT
+from bench.harness import new_folder
 from tests.nodes import UNKNOWN, ClusterProcesses, NodeProcess
 
 NOOP = {"command": ["true"], "requires": {"cpus": 900}}
@@ -22,8 +20,7 @@ def voters(
     n: int = 3, *flags: str, settings: dict[str, Any] | None = None, voting: int | None = None
 ) -> Iterator[ClusterProcesses]:
     """A cluster of `n` nodes that run no jobs and fill no queue. All of them vote, or `voting` of them."""
-    (ROOT / "data").mkdir(exist_ok=True)
-    folder = Path(tempfile.mkdtemp(prefix="bench-", dir=ROOT / "data"))
+    folder = new_folder()
     cluster = ClusterProcesses(folder, n, flags=["--no-populate", "--no-worker", *flags], settings=settings)
     try:
         cluster.start(voters=voting or (n if n > 2 else 1))

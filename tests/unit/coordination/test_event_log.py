@@ -211,3 +211,15 @@ def test_a_joined_event_has_the_lines_of_its_jobs(jobs: list[str], fields: dict[
     event = Event(E.WORK_COMPLETED, AT, {"job": jobs[0], **fields}, 5, jobs[1:])
     assert line(event) == "".join(map(line, event.each()))
     assert line(event).count("\n") == len(jobs)
+
+
+def test_each_job_of_a_joined_event_counts_against_what_may_wait(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("coordination.event_log.MAX_WAITING", 5)
+    log = EventLog(tmp_path)
+    with log._wake:  # the writer waits
+        log.on_events([(n, Event(E.WORK_QUEUED, AT, {"job": f"{n}a"}, n, [f"{n}b", f"{n}c"])) for n in (1, 2)])
+    log.close()
+    assert log.dropped == 3
+    assert re.findall(r"job=(\w+)", (tmp_path / "coordination.log").read_text()) == ["2a", "2b", "2c"]

@@ -800,3 +800,21 @@ def test_decisions_do_not_depend_on_the_order_of_sets() -> None:
     ]
     assert len(outputs[0]) > 1_000
     assert outputs[0] == outputs[1] == outputs[2]
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("wanted", [need(cpus=0), need(cpus=0.5), need(cpus=0, anti_affinity="a")], ids=range(3))
+def test_filling_a_node_at_once_decides_as_one_job_after_the_other(
+    nodes: int, wanted: Need, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def outcome() -> Any:
+        cluster = PlannedCluster(*(box(f"n{n}", cpus=8 + 20 * n) for n in range(nodes)))
+        cluster.jobs(wanted, 150)
+        placed, planner = cluster.places(), cluster.planner
+        free = {name: node.cpu_milli for name, node in planner.candidates.nodes.items()}
+        return placed, planner.places, planner.candidates.open, free, round(planner.shares.of_group("default", 0), 9)
+
+    at_once = outcome()
+    monkeypatch.setattr(Planner, "_fill", lambda *_: None)
+    assert at_once == outcome()
+    assert at_once[0]

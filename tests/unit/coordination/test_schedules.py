@@ -374,3 +374,18 @@ async def test_loop_takes_the_file_up_once_a_term_and_runs_what_is_due(desk: Loc
 def test_body_is_kept_as_its_author_wrote_it() -> None:
     schedule = Schedule.model_validate({**HOURLY, "cron": "0  *   * * *"})
     assert json.loads(json.dumps(schedule.model_dump(mode="json", exclude_unset=True))) == HOURLY
+
+
+async def test_a_queue_at_rest_is_not_read_again_and_a_new_schedule_is_seen(
+    desk: LocalLeader, scheduler: Scheduler, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    asked, read = [], desk.dispatcher._read
+    monkeypatch.setattr(desk.dispatcher, "_read", lambda question: asked.append(question) or read(question))
+    for _ in range(5):
+        assert await scheduler.run_due() == 0
+        await desk.dispatcher.maintenance.look()
+    assert len(asked) == 2
+    desk.apply(c.PutSchedule(desk.clock.now, "hourly", json.dumps(HOURLY), "api", FIRST))
+    assert await scheduler.run_due() == 0
+    desk.clock.now = FIRST  # time passes without an entry
+    assert await scheduler.run_due() == 1

@@ -12,7 +12,7 @@ from coordination.queue.commands import NewJob, Submit, decode
 from coordination.queue.job import MAX_BATCH_JOBS, MAX_JOB_BYTES
 from coordination.queue.kinds import Kind, Kinds
 from coordination.queue.lane import LaneKey, lane_key, shown_requires
-from coordination.queue.submission import Submission, new_id
+from coordination.queue.submission import Submission, id_time_ms, new_id
 from coordination.scheduling.fit import need_of
 
 NOW = 1_700_000_000_000
@@ -306,7 +306,8 @@ def test_ids_are_unique_and_sort_by_age() -> None:
     assert new_id(NOW) != new_id(NOW)
     batches = [submit(*[{"command": ["a"]}] * 1_500) for _ in range(2)]
     assert len({job.id for jobs in batches for job in jobs}) == 3_000
-    assert {len(job.id) for job in batches[0]} == {21}
+    assert {id_time_ms(job.id) for job in batches[0]} == {NOW}
+    assert {len({job.id[at] for job in batches[0]}) for at in range(9, 21)} == {32}, "each random digit has five bits"
 
 
 @pytest.mark.parametrize(

@@ -31,6 +31,10 @@ def begin_late(process, program):
     return pid
 posix_spawn.Process.begin = begin_late
 """
+PASSED_OVER_ONCE = """
+identify, answers = daemon.ProcessSupervisor.identify, [False]
+daemon.ProcessSupervisor.identify = lambda self, attempt: answers.pop() if answers else identify(self, attempt)
+"""
 
 
 @contextmanager
@@ -174,3 +178,15 @@ async def test_ends_and_sigterm_are_heard_while_a_start_hangs(running):
         await running.run("quick", "/bin/true")
         os.kill(running.client.runner_pid, signal.SIGTERM)
         assert (await running.exited("long")).reason == "runner_stopped"
+
+
+async def test_a_job_that_is_passed_over_as_ended_is_looked_at_again(node, new_signal):
+    """A job whose first process waits to be reaped with others is not reported as running, for most are over then. One
+    that has left processes behind is not."""
+    gate = new_signal("gate")
+    with altered(node.directory, PASSED_OVER_ONCE):
+        await node.connect()
+        await node.start("job", f"read line < {gate.path}")
+        await node.reported("job", "running")
+        gate.path.write_text("go on\n")
+        assert (await node.exited("job")).exit_code == 0
