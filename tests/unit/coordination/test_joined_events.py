@@ -11,7 +11,7 @@ from coordination.leader.queue_stats import QueueStats
 from coordination.queue import commands as c
 from coordination.queue.state_machine import QueueState
 from p2p.metrics.parts import EventCounts
-from tests.unit.coordination.drive import T0, new_job
+from tests.unit.coordination.drive import T0, Queue, new_job
 from tests.unit.coordination.test_earlier_builds import Journal
 
 IDS = [f"j{n}" for n in range(120)]
@@ -54,3 +54,13 @@ def test_a_voter_that_has_just_started_joins_the_same_events(tmp_path: Path) -> 
         state = QueueState(str(tmp_path / "state.db"))
         assert state.apply_batch([entry])[0][1] == events
         state.close()
+
+
+def test_an_end_that_an_entry_has_twice_is_counted_once() -> None:
+    queue = Queue()
+    queue.submit(new_job("a"), new_job("b"))
+    queue.claim("a", "b")
+    ends = tuple(c.AttemptDone(id, 1, "w1", True, b"%d" % n, None, 0, True, 0, "exit") for n, id in enumerate("aba"))
+    assert queue.apply(c.Finish(T0, ends)) == [None, None, None]
+    assert [event.fields["job"] for event in queue.events if event.type is E.WORK_COMPLETED] == ["a", "b"]
+    assert queue.column("a", "result") == b"0"
