@@ -15,6 +15,8 @@ import argparse
 import asyncio
 import os
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from statistics import median
 
 import psutil
@@ -34,14 +36,22 @@ def by_turns(alone: NodeProcess, leader: NodeProcess, jobs: int) -> tuple[float,
     return one, three, median(three / one for one, three in turns)
 
 
-def set_apart(leaders: list[NodeProcess], followers: list[NodeProcess]) -> None:
+@contextmanager
+def set_apart(leaders: list[NodeProcess], followers: list[NodeProcess]) -> Iterator[None]:
     """Leaves one core to the leaders, which take turns, and the others to the followers and to this process."""
-    own, *others = sorted(os.sched_getaffinity(0))
-    os.sched_setaffinity(0, others or [own])
-    for node in (*leaders, *followers):
-        assert node.process is not None
-        for thread in psutil.Process(node.process.pid).threads():
-            os.sched_setaffinity(thread.id, [own] if node in leaders else others or [own])
+    cores = sorted(os.sched_getaffinity(0))
+
+    def place(own: list[int], others: list[int]) -> None:
+        os.sched_setaffinity(0, others)
+        for node in (*leaders, *followers):
+            assert node.process is not None
+            for thread in psutil.Process(node.process.pid).threads():
+                with suppress(ProcessLookupError):
+                    os.sched_setaffinity(thread.id, own if node in leaders else others)
+
+    place(cores[:1], cores[1:] or cores)
+    yield
+    place(cores, cores)
 
 
 def rates(one: float, three: float, ratio: float) -> str:
@@ -86,15 +96,16 @@ def main() -> None:
     flags.add_argument("--rest", type=float, default=60, help="seconds at rest")
     asked = flags.parse_args()
     with voters(1) as one, voters(3) as three:
-        alone = latencies(one["n1"], asked.writes, "alone")
         leader = three.leader()
         follower = three.followers()[0]
         cpu, memory = at_rest(three, asked.rest)
+        shared = by_turns(one["n1"], leader, asked.noop)
+        with set_apart([one["n1"], leader], three.followers()):
+            apart = by_turns(one["n1"], leader, asked.noop)
+        # These come last: their jobs stay pending, and a leader with two lanes has more to decide.
+        alone = latencies(one["n1"], asked.writes, "alone")
         at_leader = latencies(leader, asked.writes, "leader")
         through = latencies(follower, asked.writes, "follower")
-        shared = by_turns(one["n1"], leader, asked.noop)
-        set_apart([one["n1"], leader], three.followers())
-        apart = by_turns(one["n1"], leader, asked.noop)
         changes = three.leader().status()["term"] - leader.status()["term"]
     report(
         "Replication to three voters on one machine (its cores and its disk are shared by all)",
