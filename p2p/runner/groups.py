@@ -27,7 +27,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import hashlib
 import os
 import re
 from collections.abc import Callable, Iterator
@@ -116,10 +115,9 @@ class Groups:
     @classmethod
     def find(cls, directory: Path, log: Callable[[str], None]) -> Groups:
         """For the runner of this directory. Raises ``Unusable``."""
-        name = "p2p-" + hashlib.sha256(os.fsencode(directory)).hexdigest()[:12]
         try:
             mount, own = _where()
-            return cls(_made(_parent(mount, own), name), log)
+            return cls(_made(_parent(mount, own), "p2p-" + _short_hash(os.fsencode(directory))), log)
         except OSError as error:
             raise Unusable(f"{error.filename or 'cgroup'}: {error.strerror}") from error
 
@@ -127,7 +125,7 @@ class Groups:
         """Raises ``OSError``."""
         name = f"job-{_UNSAFE.sub('_', job)[:80]}.{attempt}"
         if _UNSAFE.search(job) or len(job) > 80:
-            name += "-" + hashlib.sha256(job.encode(errors="replace")).hexdigest()[:12]
+            name += "-" + _short_hash(job.encode(errors="replace"))
         path = self.base / name
         path.mkdir(exist_ok=True)
         try:
@@ -273,3 +271,9 @@ def _write(path: Path, text: str) -> None:
         raise
     finally:
         os.close(fd)
+
+
+def _short_hash(text: bytes) -> str:
+    import hashlib  # it brings OpenSSL, 3 MB that a runner without cgroups has no use for
+
+    return hashlib.sha256(text).hexdigest()[:12]
