@@ -87,7 +87,7 @@ def main() -> None:
         "Latency of one node",
         [
             ("submit to start, median", f"{quantile(starts, 0.5):.1f} ms (asked: 10)"),
-            ("submit to start, p99", f"{quantile(starts, 0.99):.1f} ms (asked: 40)"),
+            ("submit to start, p99", f"{quantile(starts, 0.99):.1f} ms (asked: three medians)"),
             (f"/health at {rate:,.0f} no-op jobs/s, median", f"{quantile(pings, 0.5):.1f} ms"),
             ("/health under that load, p99", f"{quantile(pings, 0.99):.1f} ms (asked: 50)"),
             ("/health under that load, worst", f"{max(pings):.1f} ms of {len(pings)}"),
