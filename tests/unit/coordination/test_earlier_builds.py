@@ -51,13 +51,14 @@ msgpack.pack((done, tables), sys.stdout.buffer)
 class Build(NamedTuple):
     commit: str
     later: bool  # whether it reads fields that the first release did not have
-    says: bool  # whether its answers and events have all of today's fields
+    events: bool  # whether its events have all of today's fields
+    answers: bool  # the same of its answers
 
 
 BUILDS = {
-    "first release": Build("0afae84", False, False),
-    "a statement a row": Build("01e4a34", True, False),
-    "an event a job": Build("a81e044a", True, True),
+    "first release": Build("0afae84", later=False, events=False, answers=False),
+    "a statement a row": Build("01e4a34", later=True, events=True, answers=False),
+    "an event a job": Build("a81e044a", later=True, events=True, answers=True),
 }
 
 
@@ -222,4 +223,6 @@ def test_an_earlier_build_makes_the_same_of_the_same_entries(name: str, tmp_path
         mine, now = applied(ROOT, entries, at_once=7)
         for table, rows in tables.items():
             assert now[table] == rows, f"{table}, after journal {seed}"
-        assert mine == done or not build.says
+        for (answer, events), (their_answer, their_events) in zip(mine, done, strict=True):
+            assert events == their_events or not build.events
+            assert answer == their_answer or not build.answers

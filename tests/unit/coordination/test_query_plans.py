@@ -22,13 +22,13 @@ SMALL = {
     "counts": "counts",
     "counts_by_kind": "counts",
     "totals": "totals",
-    "insert_alike": "own",
     "workers": "w",
     "shape_counts": "c",
     "keys_beyond": "keys",
     "nodes": "nodes",
     "schedules": "schedules",
 }
+GIVEN = {("insert_alike", "SCAN CONSTANT ROW"), ("insert_alike", "SCAN own")}  # steps through its own VALUES
 
 
 @pytest.fixture(scope="module")
@@ -44,7 +44,9 @@ def test_statement_is_answered_by_an_index(empty: QueueState, name: str) -> None
     plan = [str(row[3]) for row in connection(empty).execute(f"EXPLAIN QUERY PLAN {statement}", values)]
     for step in plan:
         assert "TEMP B-TREE" not in step, f"{name} sorts: {step}"
-        scanned = re.match(r"SCAN (\w+)\b(?! VIRTUAL TABLE| ROW)", step)  # these two are values that it is given
+        scanned = re.match(r"SCAN (\w+)\b(?! VIRTUAL TABLE)", step)  # a virtual one is a list that it is given
+        if (name, step) in GIVEN:
+            continue
         assert scanned is None or SMALL.get(name) == scanned[1], f"{name} reads a whole table: {step}"
 
 
@@ -130,7 +132,7 @@ def test_jobs_of_a_batch_are_written_together() -> None:
     connection(state).exec_trace = lambda cursor, statement, values: bool(statements.append(statement)) or True
     step(state, c.Submit(T0, tuple(new_job(f"j{k}", requires=f'{{"gpus":{k % 5}}}') for k in range(200)), "key", "d"))
     assert state.pending_total == 200
-    assert 5 < len(statements) < 100
+    assert 20 < len(statements) < 100
 
 
 def chain(n: int) -> list[c.NewJob]:
