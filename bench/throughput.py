@@ -91,7 +91,10 @@ def kernel_alone(count: int) -> float:
         for pids in threads.map(lambda n: [start.begin() for start in starts[n::THREADS]], range(THREADS)):
             for pid in pids:
                 os.waitpid(pid, 0)
-        return count / (time.perf_counter() - began)
+        seconds = time.perf_counter() - began
+    for start in starts:
+        start.close()
+    return count / seconds
 
 
 async def real(url: str, jobs: int, batch: int) -> float:

@@ -135,12 +135,13 @@ class QueueStats:
         """An EventBus listener: what the apply thread has just applied, or what happened to nodes."""
         waits, runs = self._waits, self._runs
         with self._lock:
-            for _, (type, at_ms, fields, _entry, also) in batch:
-                if type is E.WORK_CLAIMED:
+            for _, event in batch:
+                minute, fields = event.at_ms // 60_000, event.fields
+                if event.type is E.WORK_CLAIMED:
                     if (ms := fields.get("waited_ms")) is not None:
-                        waits.note(at_ms // 60_000, fields["kind"], ms, 1 + len(also))
-                elif type in _OF_ENDS and (ms := fields.get("ran_ms")) is not None:
-                    runs.note(at_ms // 60_000, fields["kind"], ms, 1 + len(also))
+                        waits.note(minute, fields["kind"], ms, event.many)
+                elif event.type in _OF_ENDS and (ms := fields.get("ran_ms")) is not None:
+                    runs.note(minute, fields["kind"], ms, event.many)
             if batch:
                 self._note_depth(batch[-1][1].at_ms // 60_000)
 

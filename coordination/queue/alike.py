@@ -16,7 +16,7 @@ from coordination.queue.job import MAX_JOB_BYTES, JobSpec
 
 MAX_CHARS = 64 << 10  # of a command; a longer one may be too long
 MAX_ARGUMENTS, MAX_NAME_CHARS = 1_000, 200
-_NOT_OWN = {"command": None, "name": None}
+_OWN_BLANKED = {"command": None, "name": None}
 _SPEC = NewJob._fields.index("spec")
 
 
@@ -59,7 +59,7 @@ def pattern_of(body: Any, spec: JobSpec, job: NewJob) -> Pattern | None:
 def _others(body: dict[str, Any]) -> bytes | None:
     """Other than ``==``, this tells 1 from 1.0 and from true."""
     try:
-        return orjson.dumps(body | _NOT_OWN)
+        return orjson.dumps(body | _OWN_BLANKED)
     except TypeError:
         return None
 

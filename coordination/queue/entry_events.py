@@ -18,7 +18,7 @@ _JOB, _VALUES = itemgetter(0), itemgetter(slice(1, None))
 
 
 class EntryEvents:
-    """The three ways to tell gather, `take` ends the entry."""
+    """Gathers what it is told, until `take` ends the entry."""
 
     def __init__(self) -> None:
         self._told: list[tuple[EventType, dict[str, Any], list[str]]] = []

@@ -841,7 +841,7 @@ class QueueState:
         self._count_attempt(worker, 2, len(jobs.seq))
         for seq in jobs.seq if self._arrays else ():
             self._arrays.moved(seq, "pending", "claimed")
-        for seq, moves in _rows(jobs.seq, jobs.moves) if max(jobs.moves) > MAX_HISTORY else ():
+        for seq, moves in _rows(jobs.seq, jobs.moves):
             if moves > MAX_HISTORY:
                 self._run(self._q["trim_history"], (seq, moves - MAX_HISTORY + 10))
         held = _rows(

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import secrets
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import cached_property, lru_cache
 from types import MappingProxyType
 from typing import Any
@@ -37,13 +37,12 @@ _CARRIED = {  # fields that the queue only carries, and in which most jobs have 
 }  # fmt: skip
 RANDOM_DIGITS = 12  # of an id
 _DIGIT_OF_BYTE = 8 * _ALPHABET.encode()
-_PAIRS = [first + second for first in _ALPHABET for second in _ALPHABET]
 
 
-def new_id(now_ms: int, random_bits: int | None = None) -> str:
-    """A job id: 9 characters of time (so ids sort by age and index well), then 60 random bits, base 32."""
-    bits = secrets.randbits(60) if random_bits is None else random_bits
-    return _time_digits(now_ms) + "".join([_PAIRS[(bits >> shift) & 1023] for shift in range(50, -1, -10)])
+def new_ids(now_ms: int, many: int, draw: Callable[[int], bytes] = secrets.token_bytes) -> list[str]:
+    """Job ids: 9 characters of time (so ids sort by age and index well), then 60 random bits, base 32."""
+    time, digits = _time_digits(now_ms), draw(RANDOM_DIGITS * many).translate(_DIGIT_OF_BYTE).decode()
+    return [time + digits[at : at + RANDOM_DIGITS] for at in range(0, len(digits), RANDOM_DIGITS)]
 
 
 @lru_cache(maxsize=4)
@@ -52,7 +51,7 @@ def _time_digits(now_ms: int) -> str:
 
 
 def id_time_ms(id: str) -> int | None:
-    """When `new_id` made this id; None for an id of another kind, such as that of an array's member."""
+    """When `new_ids` made this id; None for an id of another kind, such as that of an array's member."""
     if len(id) != 21 or not set(id) <= set(_ALPHABET):
         return None
     number = 0
@@ -90,12 +89,10 @@ class Submission:
         self._lanes: dict[tuple[Any, ...], str] = {}  # texts of lanes: most jobs of a batch have one in common
 
     def _new_id(self) -> str:
-        """As `new_id`. The random digits are drawn for as many jobs as have come so far: one system call for each id
-        took a quarter of the leader's time for a job."""
+        """Ids are drawn for as many jobs as have come so far: one system call for each took a quarter of the leader's
+        time for a job."""
         if not self._ids_ahead:
-            time, many = _time_digits(self._now_ms), min(max(len(self._jobs), 1), 512)
-            digits = secrets.token_bytes(RANDOM_DIGITS * many).translate(_DIGIT_OF_BYTE).decode()
-            self._ids_ahead = [time + digits[at : at + RANDOM_DIGITS] for at in range(0, len(digits), RANDOM_DIGITS)]
+            self._ids_ahead = new_ids(self._now_ms, min(max(len(self._jobs), 1), 512))
         return self._ids_ahead.pop()
 
     @cached_property

@@ -19,7 +19,6 @@ import os
 import re
 import socket
 import weakref
-from functools import lru_cache
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -50,7 +49,6 @@ class Gate:
         self._tls = tls
         self._token = token.encode() if token is not None else None
         self._names = {name.lower() for name in names} | {"localhost"}
-        self._is_ours = lru_cache(maxsize=64)(self._names_us)  # clients send the same with each request
         self._owners: weakref.WeakKeyDictionary[Any, int | None] = weakref.WeakKeyDictionary()
 
     async def check(self, request: web.Request) -> None:
@@ -83,7 +81,7 @@ class Gate:
         if len(hosts) != 1 or not self._is_ours(hosts[0]):
             raise Problem(403, "this node does not answer to that host name; use its address", field="Host")
 
-    def _names_us(self, host: str) -> bool:
+    def _is_ours(self, host: str) -> bool:
         try:
             name = urlsplit(f"//{host}").hostname or ""
         except ValueError:

@@ -4,7 +4,6 @@ the dispatcher directly."""
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Sequence
 from typing import Annotated, Any
 
@@ -28,7 +27,6 @@ from p2p.worker.allocations import MAX_CHECKPOINT_BYTES, MAX_PROGRESS_BYTES, MAX
 routes = web.RouteTableDef()
 
 MAX_ITEMS = 10_000
-_MAYBE_NAN = re.compile(rb"N|null").search
 JobId = Annotated[Text, Field(min_length=1, max_length=64)]
 Attempt = Annotated[Whole, Field(ge=1, le=1 << 31)]
 
@@ -179,7 +177,7 @@ def _json_bytes(name: str, value: Any, limit: int) -> bytes | None:
         return None
     try:
         encoded = json_text.compact(value)
-        if _MAYBE_NAN(encoded):
+        if b"N" in encoded or b"null" in encoded:  # it may have been NaN
             encoded = json.dumps(value, separators=(",", ":"), allow_nan=False).encode("ascii")
     except (TypeError, ValueError) as error:
         raise InvalidInput(name, f"is not JSON: {error}") from None

@@ -31,7 +31,9 @@ class GangPorts:
 
     def refill(self, promised: Collection[int]) -> None:
         """Takes new ports, but none of `promised`: those of gangs that have started here and may not listen yet."""
-        for port in random.sample(PORTS, min(TRIES, len(PORTS))) if len(self._held) < AT_ONCE else ():
+        if len(self._held) >= AT_ONCE:  # as nearly always: no ports need be drawn
+            return
+        for port in random.sample(PORTS, min(TRIES, len(PORTS))):
             if len(self._held) >= AT_ONCE:
                 return
             if port not in promised and port not in self._held and (found := _bound(port)) is not None:

@@ -51,14 +51,14 @@ class EventCounts:
         self.failed: dict[tuple[str, str], int] = {}  # (kind, reason)
 
     def on_events(self, batch: list[tuple[int, Event]]) -> None:
-        for _, (type, _at, fields, _entry, also) in batch:
-            step = _STEPS.get(type)
+        for _, event in batch:
+            step = _STEPS.get(event.type)
             if step is not None:
-                key = (step, self._kinds(fields["kind"]))
-                self.attempts[key] = self.attempts.get(key, 0) + 1 + len(also)
-            elif type is E.WORK_FAILED or type is E.WORK_RETRIED:
-                key = (self._kinds(fields["kind"]), reason_of(fields["cause"]))
-                self.failed[key] = self.failed.get(key, 0) + 1 + len(also)
+                key = (step, self._kinds(event.fields["kind"]))
+                self.attempts[key] = self.attempts.get(key, 0) + event.many
+            elif event.type is E.WORK_FAILED or event.type is E.WORK_RETRIED:
+                key = (self._kinds(event.fields["kind"]), reason_of(event.fields["cause"]))
+                self.failed[key] = self.failed.get(key, 0) + event.many
 
 
 class AskReader(Protocol):

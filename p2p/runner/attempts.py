@@ -151,8 +151,11 @@ class Attempt:
             )
         usage = {}
         if self.user_seconds is not None and self.system_seconds is not None and self.max_rss_mb is not None:
-            usage = {"user_seconds": self.user_seconds, "system_seconds": self.system_seconds}
-            usage["max_rss_mb"] = self.max_rss_mb
+            usage = {
+                "user_seconds": self.user_seconds,
+                "system_seconds": self.system_seconds,
+                "max_rss_mb": self.max_rss_mb,
+            }
         if self.over_memory_mb:
             usage["over_memory_mb"] = round(self.over_memory_mb, 1)
         return AttemptReport(

@@ -136,7 +136,8 @@ class AttemptReport(NamedTuple):
 
     @classmethod
     def from_wire(cls, item: Mapping[str, Any]) -> AttemptReport:
-        return cls._make(map({**cls._field_defaults, **item}.__getitem__, cls._fields))
+        known = {**cls._field_defaults, **item}
+        return cls._make([known[name] for name in cls._fields])
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

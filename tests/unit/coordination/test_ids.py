@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from coordination.queue.reads import QueueReader
-from coordination.queue.submission import new_id
+from coordination.queue.submission import new_ids
 from tests.unit.coordination.drive import Queue, new_job
 
 
@@ -29,7 +29,7 @@ def reader(queue: Queue) -> Iterator[QueueReader]:
 
 def test_ids_are_found_by_their_beginning_and_by_nothing_else(queue: Queue, reader: QueueReader) -> None:
     draw = random.Random(5)
-    jobs = [new_id(draw.randrange(1 << 45), draw.getrandbits(60)) for _ in range(200)]
+    jobs = [new_ids(draw.randrange(1 << 45), 1, draw.randbytes)[0] for _ in range(200)]
     arrays = jobs[::10]
     for id in jobs:
         more = {"array": "0-3"} if id in arrays else {}

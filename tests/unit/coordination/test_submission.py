@@ -12,7 +12,7 @@ from coordination.queue.commands import NewJob, Submit, decode
 from coordination.queue.job import MAX_BATCH_JOBS, MAX_JOB_BYTES
 from coordination.queue.kinds import Kind, Kinds
 from coordination.queue.lane import LaneKey, lane_key, shown_requires
-from coordination.queue.submission import Submission, id_time_ms, new_id
+from coordination.queue.submission import Submission, id_time_ms, new_ids
 from coordination.scheduling.fit import need_of
 
 NOW = 1_700_000_000_000
@@ -300,10 +300,10 @@ def test_batch_is_bounded() -> None:
 
 
 def test_ids_are_unique_and_sort_by_age() -> None:
-    ids = [new_id(NOW + n) for n in range(100)]
+    ids = [new_ids(NOW + n, 1)[0] for n in range(100)]
     assert ids == sorted(set(ids))
     assert {len(id) for id in ids} == {21}
-    assert new_id(NOW) != new_id(NOW)
+    assert new_ids(NOW, 1) != new_ids(NOW, 1)
     batches = [submit(*[{"command": ["a"]}] * 1_500) for _ in range(2)]
     assert len({job.id for jobs in batches for job in jobs}) == 3_000
     assert {id_time_ms(job.id) for job in batches[0]} == {NOW}

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import random
 from typing import Any
 
 import pytest
 
 from coordination.queue import trace
-from coordination.queue.submission import id_time_ms, new_id
+from coordination.queue.submission import id_time_ms, new_ids
 
-JOB = new_id(999_000, 7)
+JOB, OTHER_JOB = new_ids(999_000, 2, random.Random(7).randbytes)
 PARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 Row = tuple[float, str, int] | tuple[float, str, int, str]
 
@@ -103,7 +104,7 @@ def test_ids_are_the_same_whoever_asks_and_never_twice() -> None:
     assert spans == trace.spans_of(record(*ALL))
     assert len({span.id for span in spans}) == len(spans)
     assert all(len(span.id) == 16 and int(span.id, 16) for span in spans)
-    other = trace.spans_of(record(*ALL, job=new_id(999_000, 8)))
+    other = trace.spans_of(record(*ALL, job=OTHER_JOB))
     assert not {span.id for span in spans} & {span.id for span in other}
     assert trace.for_process(JOB, 1, {}) == f"00-{trace.context_of(JOB, {}).trace}-{spans[-1].id}-01"
 
@@ -156,7 +157,7 @@ def test_traceparent(text: str, sampled: bool | None) -> None:
 
 @pytest.mark.parametrize("ms", [0, 1_700_000_000_123])
 def test_when_an_id_was_drawn(ms: int) -> None:
-    assert id_time_ms(new_id(ms)) == ms
+    assert id_time_ms(new_ids(ms, 1)[0]) == ms
 
 
 @pytest.mark.parametrize("id", ["x", f"{JOB}.1", "u" * 21, "é" * 21, ""])

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from config.units import InvalidValue
-from coordination.queue.submission import id_time_ms, new_id
+from coordination.queue.submission import id_time_ms, new_ids
 from p2p.cli.slurm import values
 from p2p.cli.slurm.file_names import as_shell_word
 from p2p.cli.slurm.job_numbers import id_of, number_of
@@ -115,7 +115,7 @@ def test_a_shell_finds_the_file_that_is_meant(pattern: str, name: str) -> None:
 
 def test_a_jobs_number_leads_back_to_its_id() -> None:
     """So does that of an array's member, in each way that Slurm has to write it, and 64 bits have room for it."""
-    id = new_id(1_797_887_258_123)
+    (id,) = new_ids(1_797_887_258_123, 1)
     number = number_of(id)
     assert int(number) // 32 == id_time_ms(id)
     assert id_of(number) == id[:10]
