@@ -19,8 +19,8 @@ import pytest
 from coordination.queue.database import found_no_room
 from p2p.ids import Index, NodeId, Term
 from p2p.raft.effects import Entry, HardState
-from p2p.raft.storage import CorruptLog, DiskFull, StorageError
-from p2p.raft.storage.disk import DiskLog
+from p2p.raft.storage import CorruptLog, DiskFull, StorageError, wal
+from p2p.raft.storage.disk import KEPT_LOG_BYTES, DiskLog
 from tests.conformance.stores import NODE, VOTER, append, entries, entry, load, voters
 from tests.mounts import mounted
 
@@ -131,7 +131,7 @@ def test_a_power_cut_at_any_sector_of_a_reset_leaves_the_old_log_or_the_new_base
 ) -> None:
     log, acked = acked_log(tmp_path / "data")
     before = wal_of(tmp_path / "data").stat().st_size
-    monkeypatch.setattr(log, "_checkpoint", lambda: False)
+    monkeypatch.setattr(log, "_checkpoint", lambda mode: False)
     log.reset(Index(1_000), Term(7), b"c" * 16, voters("n1@d1"))
     whole = wal_of(tmp_path / "data").stat().st_size
     found = set()
@@ -318,6 +318,68 @@ def test_checkpoints_keep_the_write_ahead_log_short(tmp_path: Path, monkeypatch:
         largest = max(largest, wal_of(tmp_path).stat().st_size)
     assert largest < 100 * 4_200
     assert opened(copy(tmp_path, tmp_path.parent / "copy"))[1] == log.read(Index(1), Index(400))
+
+
+def written_over(folder: Path) -> tuple[DiskLog, list[Entry]]:
+    """As `acked_log`, with a write-ahead log that has begun anew, and has hundreds of old frames behind its end."""
+    log, acked = acked_log(folder)
+    size = 0
+    while size < (size := wal_of(folder).stat().st_size):
+        acked.append(entry(len(acked) + 1))
+        log.append(acked[-1:], None, Index(len(acked) - 1))
+    return log, acked
+
+
+def test_small_appends_come_to_write_over_the_file_instead_of_adding_to_it(tmp_path: Path) -> None:
+    log, acked = written_over(tmp_path / "data")
+    size = wal_of(tmp_path / "data").stat().st_size
+    append(log, len(acked) + 1, len(acked) + 20)
+    assert wal_of(tmp_path / "data").stat().st_size == size > 1 << 20
+
+
+def test_what_a_large_append_has_added_to_the_file_is_given_back(tmp_path: Path) -> None:
+    log, acked = acked_log(tmp_path / "data")
+    log.append((entry(len(acked) + 1, body=bytes(3 * KEPT_LOG_BYTES)),), None, Index(0))
+    append(log, len(acked) + 2, len(acked) + 2)
+    assert wal_of(tmp_path / "data").stat().st_size <= KEPT_LOG_BYTES
+
+
+def test_old_frames_that_a_power_cut_has_left_among_new_ones_are_not_taken_for_damage(tmp_path: Path) -> None:
+    """The header of a frame may lie in two sectors, of which only one was written."""
+    log, acked = written_over(tmp_path / "data")
+    old = wal_of(tmp_path / "data").read_bytes()
+    last = entry(len(acked) + 1, body=random.Random(0).randbytes(600_000))
+    log.append((last,), None, Index(len(acked)))
+    new = wal_of(tmp_path / "data").read_bytes()
+    changed = [at for at in range(0, len(new), SECTOR) if new[at : at + SECTOR] != old[at : at + SECTOR]]
+    headers = range(wal.HEADER_BYTES, len(new), wal.FRAME_HEADER_BYTES + 4096)
+    across = [at // SECTOR * SECTOR for at in headers if at % SECTOR + wal.FRAME_HEADER_BYTES > SECTOR]
+    losses = [[at + side] for at in across if at in changed for side in (0, SECTOR)]
+    assert len(losses) >= 8
+    losses += [random.Random(seed).sample(changed, len(changed) // 2) for seed in range(20)]
+    for lost in losses:
+        torn = bytearray(new)
+        for at in lost:
+            torn[at : at + SECTOR] = old[at : at + SECTOR]
+        folder = copy(tmp_path / "data", tmp_path / "cut")
+        wal_of(folder).write_bytes(torn)
+        assert opened(folder)[1] == acked, f"without the sectors at {lost[:5]}"
+
+
+def test_damage_is_found_in_every_frame_of_a_file_that_is_written_over(tmp_path: Path) -> None:
+    log, acked = written_over(tmp_path / "data")
+    for _ in range(40):
+        acked.append(entry(len(acked) + 1))
+        log.append(acked[-1:], None, Index(len(acked) - 1))
+    frames = log._pages
+    log.append((), None, Index(len(acked)))
+    for frame in range(frames):
+        folder = copy(tmp_path / "data", tmp_path / "flip")
+        body = bytearray(wal_of(folder).read_bytes())
+        body[wal.HEADER_BYTES + frame * (wal.FRAME_HEADER_BYTES + 4096) + 100] ^= 1
+        wal_of(folder).write_bytes(body)
+        with pytest.raises(CorruptLog):
+            opened(folder)
 
 
 def test_an_append_that_fails_is_told_and_leaves_nothing(tmp_path: Path) -> None:

@@ -46,7 +46,10 @@ from p2p.raft.storage import (
 from p2p.raft.storage.identity import place_of
 from p2p.raft.storage.verify import verify
 
-CHECKPOINT_PAGES = 4_000  # 16 MiB of write-ahead log
+# After so many pages (2 MiB) the write-ahead log is written over from its beginning. A sync of a file that does not
+# grow has no size and no new blocks to record, and takes two thirds of the time.
+CHECKPOINT_PAGES = 500
+KEPT_LOG_BYTES = 4 << 20  # of the log's file; what a large write has added to that is cut off
 
 
 class DiskLog:
@@ -96,6 +99,7 @@ class DiskLog:
             "journal_mode=WAL",
             "synchronous=FULL",
             "wal_autocheckpoint=0",
+            f"journal_size_limit={KEPT_LOG_BYTES}",
             "mmap_size=0",
             "cache_size=-4000",
         ):
@@ -277,7 +281,7 @@ class DiskLog:
         self._configs += [(entry.index, entry.body) for entry in entries if entry.kind == CONFIG]
         self._chain, self._end, self._floor = running, end + len(rows), max(self._floor, acked_floor)
         if self._pages >= self._checkpoint_at:
-            self._checkpoint_if_there_is_room()
+            self._checkpoint_if_there_is_room(apsw.SQLITE_CHECKPOINT_RESTART)
 
     def compact(self, upto: Index) -> int:
         """See `p2p.raft.storage.LogStore.compact`."""
@@ -376,19 +380,19 @@ class DiskLog:
         self._pages = pages
         return apsw.SQLITE_OK
 
-    def _checkpoint(self) -> bool:
+    def _checkpoint(self, mode: int = apsw.SQLITE_CHECKPOINT_TRUNCATE) -> bool:
         try:
-            self._db.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_TRUNCATE)
+            self._db.wal_checkpoint(mode=mode)
         except apsw.BusyError:  # another program reads the file: try again later
             self._checkpoint_at = self._pages + CHECKPOINT_PAGES
             return False
         self._pages, self._checkpoint_at = 0, CHECKPOINT_PAGES
         return True
 
-    def _checkpoint_if_there_is_room(self) -> None:
+    def _checkpoint_if_there_is_room(self, mode: int = apsw.SQLITE_CHECKPOINT_TRUNCATE) -> None:
         """Makes a checkpoint, and ignores a full disk: the write is already durable in the write-ahead log."""
         try:
-            self._checkpoint()
+            self._checkpoint(mode)
         except apsw.Error as error:
             if not found_no_room(error, self._db.system_errno):
                 raise

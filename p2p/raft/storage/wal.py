@@ -3,7 +3,8 @@
 SQLite ends the log at its first bad frame and silently ignores the rest. That is right for a write that a power cut
 interrupted. It is wrong for a flipped bit among transactions whose fsync had returned: acknowledged entries would be
 lost. The journal syncs every transaction before it writes the next one, so the two can be told apart: behind a torn
-write there is at most the rest of its own transaction.
+write there is at most the rest of its own transaction. The file is written over again and again; frames of earlier
+rounds have other salts.
 
 File format: https://sqlite.org/fileformat2.html#the_write_ahead_log. Decides nothing about entries.
 """
@@ -15,6 +16,8 @@ from pathlib import Path
 
 HEADER_BYTES = 32
 FRAME_HEADER_BYTES = 24
+SALTS_AT = 8  # in the header of a frame
+SECTOR_BYTES = 512  # the least that a disk writes whole
 _MAGIC = 0x377F0682  # the lowest bit tells the byte order of the checksums
 
 
@@ -37,10 +40,13 @@ def damaged(path: Path, accepted_frames: int) -> str | None:
                 return None
             page, size_after_commit, *theirs = struct.unpack(">IIII", frame[:16])
             if theirs[0] == salts[0] or theirs[1] == salts[1]:
-                if committed or page in seen:  # a transaction writes a page once
+                # Where a sector ends before the salts, a power cut may have left the rest as an old frame had it.
+                whole = (at + SALTS_AT) % SECTOR_BYTES != 0
+                if committed or (whole and page in seen):  # a transaction writes a page once
                     return "its write-ahead log is damaged before its last transaction"
-                seen.add(page)
-                committed = size_after_commit != 0
+                if whole:
+                    seen.add(page)
+                    committed = size_after_commit != 0
             at += FRAME_HEADER_BYTES + page_bytes
 
 
