@@ -67,7 +67,7 @@ class Applier:
         self._work.put((work, future))
         return future
 
-    def propose(self, body: bytes, *, more: bool = False) -> Future[Any]:
+    def propose(self, body: bytes, *, more: bool = False, committed: Any = None) -> Future[Any]:
         def apply() -> Any:
             ((result, events),) = self._state.apply_batch([(self._state.applied_index + 1, 1, body)])
             self._bus.publish(events)

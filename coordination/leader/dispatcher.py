@@ -1,8 +1,8 @@
 """The dispatcher of the leader: takes submissions, places jobs on workers, keeps leases, records results.
 
-It decides which requests wait and which commands are proposed to the journal. The rules of the queue are in
-`state_machine`, the choice of jobs is in `coordination.scheduling`, lost attempts are found by `leases`, and operators'
-orders are in `operator_orders`. One event loop owns it.
+It decides which requests wait and which commands are proposed to the journal; `proposals` sends them. The rules of the
+queue are in `state_machine`, the choice of jobs is in `coordination.scheduling`, lost attempts are found by `leases`,
+and operators' orders are in `operator_orders`. One event loop owns it.
 
 What it knows beyond the queue is in memory only: `begin_term` gives every attempt in progress a full lease, and
 `end_term` forgets everything. While this node does not lead, whatever would propose or place is refused with 503, and
@@ -13,9 +13,8 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import AsyncIterable, Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import AsyncIterable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
-from contextvars import ContextVar
 from dataclasses import replace
 from functools import partial
 from itertools import product
@@ -26,12 +25,14 @@ from coordination.errors import InvalidInput, OutcomeUnknown, Refused
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
 from coordination.leader.another_try import decide_retries
+from coordination.leader.at_once import AtOnce
 from coordination.leader.batches import MOST_ENDS, MOST_ITEMS, entry_slices, laid_out, parts_of
 from coordination.leader.endings import Ending
 from coordination.leader.file_holders import FileHolders, FilesReport
 from coordination.leader.leases import ActivityReport, AttemptId, Lease, LeaseTable, Notice, Verdict, lost_after_ms
 from coordination.leader.node_maintenance import NodeMaintenance
 from coordination.leader.operator_orders import OperatorOrders
+from coordination.leader.proposals import Journal, Proposals
 from coordination.leader.rounds import ENDS_SLACK_MS, PlacementRounds, WorkerCapacity
 from coordination.queue import commands as c
 from coordination.queue.arrays import parse
@@ -43,8 +44,8 @@ from coordination.queue.job import FILE_FIELDS
 from coordination.queue.kinds import Kinds
 from coordination.queue.parts import is_blind
 from coordination.queue.reads import HeldRow, QueueReader
-from coordination.queue.state_machine import ChangedLanes, GivenUp, QueueState
-from coordination.queue.submission import Submission
+from coordination.queue.state_machine import ChangedLanes, Claimed, GivenUp, QueueState
+from coordination.queue.submission import Precedent, Submission
 from coordination.scheduling.candidates import Candidates
 from coordination.scheduling.fair_share import FairShares
 from coordination.scheduling.pending_reasons import PendingReasons, nobody_asks
@@ -53,19 +54,8 @@ from coordination.scheduling.scoring import RoomScoring
 
 T = TypeVar("T")
 
-
-class RequestName(NamedTuple):
-    """Identifies a request that may arrive more than once: its name, and when its caller made it, if with a key of its
-    own."""
-
-    name: str = ""
-    at_ms: int = 0
-
-
-REQUEST_NAME: ContextVar[RequestName] = ContextVar("ask", default=RequestName())  # noqa: B039 - nobody can change it
-
-PROPOSE_SECONDS = 10.0
 LAY_TRIES = 3  # of a large batch, if its unique keys change hands meanwhile; then its entry does all the work
+TOGETHER = 2  # large entries in one write: the apply thread does nothing else between them
 FEW = 16  # pending jobs
 VALIDATE_SLICE = 100  # jobs validated between two turns of the event loop
 MAX_WORKERS = 10_000
@@ -78,13 +68,6 @@ LONGEST_ENDING_MS = 3_600_000 + ENDS_SLACK_MS  # a job may ask for an hour of gr
 NODES_FAULT = frozenset({"exit", "spawn_failed"})  # ends that may be the node's fault
 AWAY = "lease_lapsed"  # its attempt may go on once its worker is back: see `Dispatcher._resume`
 LAPSES = frozenset({AWAY, "timeout", "never_started", "no_sign_of_life"})
-
-
-class Journal(Protocol):
-    """What the dispatcher needs of `p2p.raft.driver`: both answer on another thread, through a future."""
-
-    def propose(self, body: bytes, *, more: bool = False) -> Future[Any]: ...
-    def query(self, question: Callable[[], T]) -> Future[T]: ...
 
 
 class ReadQueue(Protocol):
@@ -133,7 +116,8 @@ class Dispatcher:
         self.leases = LeaseTable(lease_ms=lease_ms)
         self.disk_low = False  # kept by the health loop; submits get 507 while it is set
         self._max_unfinished = max_unfinished
-        self._translate = translate  # turns the journal's errors into those of `coordination.errors`
+        self._proposals = Proposals(journal, level=lambda: self.level(), translate=translate)  # noqa: PLW0108 - it is set later
+        self._at_once = AtOnce(self._proposals, journal, state, self._grant_early)
         self.leads = False
         self.claims = {"jobs": 0, "nothing": 0}  # answered since the start: with jobs, or without
         self.jobs_handed_out = 0
@@ -146,7 +130,7 @@ class Dispatcher:
         self._steady_offset = clock.now_ms() - clock.mono_ms()
         self._began_at = clock.mono_ms()
         self._took_over_ms = 0  # the queue's time when the term began
-        self._under_way: set[Future[Any]] = set()  # entries that are not applied yet
+        self._precedent: Precedent | None = None  # the job that was submitted last
         self._answers: dict[Callable[..., Any], tuple[int, Any]] = {}  # see `ask_again`: as of which entry, and what
         self._forgetting = asyncio.Lock()  # held while finished jobs are deleted, and while none may be
         self._ended: set[AttemptId] = set()  # attempts that workers still list, though they are over for good
@@ -301,38 +285,19 @@ class Dispatcher:
     async def propose(self, command: Command) -> Any:
         """Journals a command and returns the state machine's result. Raises Refused if that is the result, or if
         nothing was done, and OutcomeUnknown if no result came in time."""
+        (sent,) = await self._send_together([command])
+        return await self._proposals.answer(sent)
+
+    async def _send_together(self, commands: Sequence[Command]) -> list[Future[Any]]:
+        """See `Proposals.send_together`. All commands but the first must be `is_blind`."""
         self.check_leads()
-        if self._state.parts.left and not is_blind(command):
+        if self._state.parts.left and not is_blind(commands[0]):
             await self._finish_batches()  # else this entry would have to create their jobs
-        return await self._answer(self._send(command))
-
-    def _send(self, command: Command, *, more: bool = False) -> Future[Any]:
-        """`more`: another follows at once, and is to be written together with this one."""
-        request = REQUEST_NAME.get()
-        if any(request) and isinstance(command, c.Submit | c.Lay | c.Release | c.Cancel | c.Retry):
-            command = replace(command, ask=request.name, asked_ms=request.at_ms)
-        future = self._journal.propose(c.encode(command, self.level()), more=more)
-        self._under_way.add(future)
-        future.add_done_callback(self._under_way.discard)
-        return future
-
-    async def _answer(self, future: Future[Any]) -> Any:
-        try:
-            # Not wait_for: in Python 3.11 it loses a cancellation that comes together with the answer.
-            async with asyncio.timeout(PROPOSE_SECONDS):
-                result = await asyncio.wrap_future(future)
-        except TimeoutError:
-            if future.cancelled():
-                raise Refused(503, "the journal is too slow; nothing was done") from None
-            raise OutcomeUnknown("no answer from the journal in time: it may have been done") from None
-        except Exception as error:
-            raise self._translate(error) from error
-        if isinstance(result, Refused):
-            raise result
-        return result
+        return self._proposals.send_together(commands)
 
     async def ask(self, question: Callable[[QueueReader], T]) -> T:
         """Reads the queue off the event loop."""
+        await self._at_once.caught_up()
         return await asyncio.wrap_future(self._read(question))
 
     async def ask_again(self, question: Callable[[QueueReader], T]) -> T:
@@ -372,6 +337,7 @@ class Dispatcher:
         if self.disk_low:
             raise Refused(507, "the disk is nearly full; submits wait, running work goes on")
         submission = Submission(self.kinds, self._clock.now_ms(), batch=batch, env=env, nodes=self.nodes(), user=user)
+        submission.follow(self._precedent)
         n = 0
         if isinstance(bodies, AsyncIterable):
             async for body in bodies:
@@ -383,9 +349,10 @@ class Dispatcher:
                 n += 1
                 if n % VALIDATE_SLICE == 0:
                     await asyncio.sleep(0)
-        bounded = self.level() >= c.BOUNDED
+        self._precedent, level = submission.precedent, self.level()
+        bounded = level >= c.BOUNDED
         jobs, lists = submission.finish(lists=bounded, files=await self.versions_of(submission))
-        if self.level() < c.FILES and any(job.files for job in jobs):
+        if level < c.FILES and any(job.files for job in jobs):
             raise Refused(503, "a voter of an earlier version knows no files of jobs; upgrade it first")
         if not bounded and any(":" in dep for job in jobs for dep in job.depends_on):
             raise Refused(503, "a voter of an earlier version knows no :ended and :failed; upgrade it first")
@@ -421,26 +388,16 @@ class Dispatcher:
         return {name: version for name, version in found.items() if version is not None}
 
     async def _submit_small(self, command: c.Submit) -> Any:
-        """Submits a batch that is made at once. One job that a waiting worker can take is claimed by the very next
-        entry, which is written and applied together with its own."""
-        state, job = self._state, command.jobs[0]
-        # Then its number is known, and no other job could come first.
-        alone = len(command.jobs) == 1 and not (self._under_way or state.pending_total or state.is_behind)
-        placed = self.rounds.place_new(state.next_number, job) if alone and c.is_plain(job) else None
-        if placed is None:
-            return await self.propose(command)
-        try:
-            submitted = self._send(command, more=True)
-        except Exception as error:
-            placed.settle(_failed(error))
-            raise
-        try:
-            told = placed.settle(self._answer(self._send(placed.claim)))
-        except Exception as error:
-            told = placed.settle(_failed(error))
-        result = await self._answer(submitted)
-        await asyncio.wait({told})  # a process takes longer to start than a response to travel
-        return result
+        """Submits a batch that is made at once."""
+        placed = self._at_once.place(command, self.rounds)
+        return await (self.propose(command) if placed is None else self._at_once.submit(command, placed))
+
+    def _grant_early(self, job: Claimed, claim: c.Claim) -> bool:
+        """See `AtOnce`."""
+        if self.leads:
+            fields = {"job": job.id, "kind": job.kind, "attempt": job.attempt, "timeout_ms": job.timeout_ms}
+            self._grant(Event(E.WORK_CLAIMED, 0, fields | {"worker": claim.worker}), self.mono_ms(), self.steady_ms())
+        return self.leads
 
     async def _submit_large(self, command: c.Submit) -> Any:
         """Submits a batch that is cut into parts: see `batches`."""
@@ -448,7 +405,9 @@ class Dispatcher:
             async with self._forgetting:
                 for _ in range(LAY_TRIES):
                     lay, made = await laid_out(command, self.ask)
-                    result = await self.propose(lay)
+                    making = [c.Wake(self._clock.now_ms(), 0)] * min(len(lay.parts), TOGETHER)
+                    laid, *_ = await self._send_together([lay, *making])
+                    result = await self._proposals.answer(laid)
                     if result is True:
                         return {**made.remembered(), "created": made.created}
                     if result is not False:
@@ -672,16 +631,21 @@ class Dispatcher:
         _check_trees(items)
         items = await decide_retries(self, items)
         refusals: list[Refused | None] = []
-        for part in entry_slices(items, MOST_ENDS):
-            results: list[Refused | None] = await self.propose(c.Finish(self._clock.now_ms(), part, inherits=True))
-            if self.rounds.endings:
-                ended = [self.rounds.endings.ended(Ending(item.id, item.attempt, item.worker)) for item in part]
-                self._wake_if(any(ended))
-            for item, refusal in zip(part, results, strict=True) if self.leases.gangs else ():
-                if item.ok and refusal is None:
-                    self.leases.drop_member(item.id, item.attempt, item.worker)  # of a gang: the others go on
-            refusals += results
+        for some in entry_slices(items, TOGETHER * MOST_ENDS):
+            parts = [c.Finish(self._clock.now_ms(), part, inherits=True) for part in entry_slices(some, MOST_ENDS)]
+            for part, sent in zip(parts, await self._send_together(parts), strict=True):
+                results: list[Refused | None] = await self._proposals.answer(sent)
+                self._note_ends(part.items, results)
+                refusals += results
         return refusals
+
+    def _note_ends(self, items: Sequence[c.AttemptDone], refusals: list[Refused | None]) -> None:
+        if self.rounds.endings:
+            ended = [self.rounds.endings.ended(Ending(item.id, item.attempt, item.worker)) for item in items]
+            self._wake_if(any(ended))
+        for item, refusal in zip(items, refusals, strict=True) if self.leases.gangs else ():
+            if item.ok and refusal is None:
+                self.leases.drop_member(item.id, item.attempt, item.worker)  # of a gang: the others go on
 
     # -- leases that run out, and jobs whose time comes ----------------------------------------------------------
 
@@ -824,7 +788,8 @@ class Dispatcher:
                 if fields["state"] == "waiting":
                     self.on_waiting()
             elif type is E.WORK_CLAIMED:
-                self._grant(event, now, steady)
+                if not 0 < event.entry == self._at_once.ahead_at:  # that has its lease
+                    self._grant(event, now, steady)
             elif type is E.WORK_STARTED:
                 for job in event.jobs:
                     self.leases.started(job, fields["attempt"], steady, now)
@@ -913,10 +878,6 @@ def _check_trees(items: Iterable[c.Began | c.AttemptDone]) -> None:
                 Outputs.unpacked(item.outputs)
         except ValueError as error:
             raise Refused(422, f"the files of job {item.id}: {error}", field="items") from None
-
-
-async def _failed(error: Exception) -> Any:
-    raise error
 
 
 def _grace_ms(job: Mapping[str, Any]) -> int:

@@ -1,4 +1,4 @@
-"""Jobs of a batch that differ from the one before in their command and name only, as those of a sweep do. Such a job is
+"""Jobs that differ from the one before in their command and name only, as those of a sweep do. Such a job is
 made from that one, at a seventh of the price of a new one.
 
 Decides nothing: what is not certain to come out the same is left to `submission`.
@@ -26,6 +26,7 @@ class Pattern(NamedTuple):
     job: NewJob
     others: bytes
     tail: bytes
+    lasts: bool  # beyond its request: it does not depend on the time, on the nodes that there are, or on other jobs
 
     def with_own(self, body: dict[str, Any], new_id: Callable[[], str]) -> NewJob | None:
         """The job of this body; None if it differs in more, or if its command or name must be looked at closely."""
@@ -53,7 +54,8 @@ def pattern_of(body: Any, spec: JobSpec, job: NewJob) -> Pattern | None:
         return None
     own = {"command": spec.command} if spec.name is None else {"command": spec.command, "name": spec.name}
     head = orjson.dumps(own)[:-1]
-    return Pattern(job, others, job.spec[len(head) :]) if job.spec.startswith(head) else None
+    lasts = spec.not_before is None and not spec.depends_on and (spec.requires is None or spec.requires.node is None)
+    return Pattern(job, others, job.spec[len(head) :], lasts) if job.spec.startswith(head) else None
 
 
 def _others(body: dict[str, Any]) -> bytes | None:

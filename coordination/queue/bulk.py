@@ -7,7 +7,7 @@ Decides nothing: `state_machine` says which jobs, and keeps the sums.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import cache
 from itertools import chain
 from operator import attrgetter
@@ -19,6 +19,7 @@ import orjson
 from coordination.queue.commands import NewJob, Pick, is_plain
 
 ROWS = (100, 10, 1)  # new jobs that one statement writes: each number is a statement that SQLite keeps compiled
+_AMONG = "IN (SELECT value FROM json_each(?))"
 _SHARED = attrgetter(*(name for name in NewJob._fields if name not in ("id", "spec")))
 
 
@@ -83,8 +84,8 @@ class Bulk:
         for seq, gpus in zip(claims.seq, claims.gpus, strict=True):
             alike[gpus].append(seq)
         for gpus, numbers in alike.items():
-            self._run(self._q["claim_jobs"], (token, worker, gpus, now_ms, _json(numbers)))
-        self._run(self._q["insert_moves"], (0, now_ms, "claimed", _json(claims.seq)))
+            self._run_for(numbers, "claim_jobs", token, worker, gpus, now_ms)
+        self._run_for(claims.seq, "insert_moves", 0, now_ms, "claimed")
         return claims
 
     def complete(self, ends: Iterable[tuple[int, bool, int | None, int, bytes | None]], now_ms: int) -> None:
@@ -94,11 +95,18 @@ class Bulk:
         for seq, begins, exit_code, started_ms, result in ends:
             alike[begins, exit_code][seq] = (started_ms, None if result is None else result.decode())
         for (begins, exit_code), jobs in alike.items():
-            numbers = _json(list(jobs))
             self._run(self._q["complete_jobs"], (now_ms, exit_code, 1 + begins, _json(jobs)))
             if begins:
-                self._run(self._q["insert_moves"], (1, now_ms, "running", numbers))
-            self._run(self._q["insert_moves"], (0, now_ms, "completed", numbers))
+                self._run_for(jobs, "insert_moves", 1, now_ms, "running")
+            self._run_for(jobs, "insert_moves", 0, now_ms, "completed")
+
+    def _run_for(self, numbers: Collection[int], statement: str, *values: Any) -> None:
+        """Runs a statement that ends with `_AMONG`. Jobs in a row, as most are, are found without a search for each."""
+        first, last = min(numbers), max(numbers)
+        if last - first + 1 == len(numbers):
+            self._run(self._q[statement].removesuffix(_AMONG) + "BETWEEN ? AND ?", (*values, first, last))
+        else:
+            self._run(self._q[statement], (*values, _json(list(numbers))))
 
 
 def are_alike(jobs: Sequence[NewJob]) -> bool:

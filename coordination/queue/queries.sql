@@ -107,8 +107,8 @@ UPDATE jobs SET state = 'completed', finished_ms = ?1, started_ms = coalesce(sta
 FROM json_each(?4) e WHERE jobs.seq = CAST(e.key AS INTEGER)
 
 -- name: insert_moves | the transitions that these jobs have just made, or one before the last
-INSERT INTO history SELECT seq, moves - ?1, ?2, ?3, attempt, worker, NULL FROM jobs
-WHERE seq IN (SELECT value FROM json_each(?4))
+INSERT INTO history SELECT seq, moves - ?, ?, ?, attempt, worker, NULL FROM jobs
+WHERE seq IN (SELECT value FROM json_each(?))
 
 -- name: insert_member | one rank of a gang's new attempt
 INSERT INTO members VALUES (?, ?, ?, ?, ?, 'claimed', NULL, NULL)

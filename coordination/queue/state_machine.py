@@ -309,9 +309,7 @@ class QueueState:
         recognized by its name, or by its key, if a later request with that key was refused."""
         ask, asked_ms = getattr(command, "ask", ""), getattr(command, "asked_ms", 0)
         key = getattr(command, "key", "") if asked_ms else ""
-        names = [REFUSED + ask] if ask else []
-        names += [2 * REFUSED + key] if key else []
-        for name in names:
+        for name in _refused_as(ask, key):
             row = self._run("SELECT answer FROM keys WHERE key = ?", (name,)).fetchone()
             if row is not None:
                 status, detail, field, *asked_again_ms = json.loads(cast(str, row[0]))
@@ -828,6 +826,22 @@ class QueueState:
     def given_up(self, lanes: Iterable[ReadyLane], since_ms: int, upto_ms: int) -> list[GivenUp]:
         """See `PendingLanes.given_up`."""
         return self._lanes.given_up(lanes, since_ms, upto_ms)
+
+    def foresee(self, submit: c.Submit, claim: c.Command) -> Claimed | None:
+        """What `claim` will have claimed if these two are the next entries; its token is the index that the claim then
+        has. None unless that is certain: it is for one plain job, whose request has never come before."""
+        job = submit.jobs[0]
+        if len(submit.jobs) > 1 or submit.lists or not c.is_plain(job) or self.is_behind:
+            return None
+        if not isinstance(claim, c.Claim) or [pick.seq for pick in claim.picks] != [self.next_number]:
+            return None
+        for name in (submit.key, *_refused_as(submit.ask, submit.key)):
+            if self._run("SELECT 1 FROM keys WHERE key = ?", (name,)).fetchone():
+                return None
+        (seq, gpus), token = claim.picks[0], self.applied_index + 2
+        return Claimed(
+            job.id, job.kind, 1, token, job.timeout_ms, gpus, job.spec, job.requires, None, seq, job.priority, 0
+        )
 
     # -- claim, begin, finish ----------------------------------------------------------------------------------------
 
@@ -1438,6 +1452,11 @@ class QueueState:
             self._run(self._q["mark_node"], (command.node, *marks, self.now_ms, command.reason))
         else:
             self._run("DELETE FROM nodes WHERE node = ?", (command.node,))
+
+
+def _refused_as(ask: str, key: str) -> list[str]:
+    """Under which keys the refusal of a request with this name and this key is kept."""
+    return [prefix + name for prefix, name in ((REFUSED, ask), (2 * REFUSED, key)) if name]
 
 
 def _single(cursor: apsw.Cursor) -> Any:

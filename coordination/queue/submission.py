@@ -9,9 +9,9 @@ from __future__ import annotations
 import json
 import secrets
 from collections.abc import Callable, Iterable, Mapping
-from functools import cached_property, lru_cache
+from functools import cached_property
 from types import MappingProxyType
-from typing import Any
+from typing import Any, NamedTuple
 
 from pydantic import ValidationError
 
@@ -45,9 +45,8 @@ def new_ids(now_ms: int, many: int, draw: Callable[[int], bytes] = secrets.token
     return [time + digits[at : at + RANDOM_DIGITS] for at in range(0, len(digits), RANDOM_DIGITS)]
 
 
-@lru_cache(maxsize=4)
 def _time_digits(now_ms: int) -> str:
-    return "".join(_ALPHABET[(now_ms >> shift) & 31] for shift in range(40, -1, -5))
+    return "".join([_ALPHABET[(now_ms >> shift) & 31] for shift in range(40, -1, -5)])
 
 
 def id_time_ms(id: str) -> int | None:
@@ -58,6 +57,13 @@ def id_time_ms(id: str) -> int | None:
     for digit in id[:9]:
         number = number << 5 | _ALPHABET.index(digit)
     return number
+
+
+class Precedent(NamedTuple):
+    """A job that those of a later request may be made from (`alike`), and all else that has gone into it."""
+
+    pattern: Pattern
+    given: tuple[Kinds, Mapping[str, str], str | None]
 
 
 class Submission:
@@ -87,6 +93,18 @@ class Submission:
         self._inputs: dict[int, dict[str, str]] = {}  # place of a job -> its inputs, by path
         self._pattern: Pattern | None = None  # the job before this one
         self._lanes: dict[tuple[Any, ...], str] = {}  # texts of lanes: most jobs of a batch have one in common
+
+    def follow(self, precedent: Precedent | None) -> None:
+        """Takes the last job of an earlier request for the one before the first: a shell's loop submits one by one."""
+        if precedent is not None and precedent.given == (self._kinds, self._env, self._user):
+            self._pattern = precedent.pattern
+
+    @property
+    def precedent(self) -> Precedent | None:
+        """For `follow`."""
+        if self._pattern is None or not self._pattern.lasts:
+            return None
+        return Precedent(self._pattern, (self._kinds, self._env, self._user))
 
     def _new_id(self) -> str:
         """Ids are drawn for as many jobs as have come so far: one system call for each took a quarter of the leader's
@@ -127,8 +145,7 @@ class Submission:
             self._jobs.append(self._resolve(spec))
         except InvalidInput as error:
             raise InvalidInput(join(self._prefix(n), error.field), error.detail) from None
-        if self._batch:
-            self._pattern = pattern_of(body, spec, self._jobs[-1])
+        self._pattern = pattern_of(body, spec, self._jobs[-1])
 
     def _prefix(self, n: int) -> str:
         return join("jobs", n) if self._batch else ""

@@ -30,7 +30,7 @@ from tenacity import AsyncRetrying, retry_if_exception_type, stop_before_delay, 
 from yarl import URL
 
 from coordination.errors import CoordinationError
-from coordination.leader.dispatcher import REQUEST_NAME, RequestName
+from coordination.leader.proposals import REQUEST_NAME, RequestName
 from coordination.queue.keys import new_key
 from coordination.queue.reads import ENTRIES_READ
 from p2p import tls

@@ -80,6 +80,7 @@ from p2p.raft.replica import (
     Unreachable,
     can_wait,
 )
+from p2p.raft.shifts import seconds_to_shift
 from p2p.raft.state_applier import Batch, SnapshotPolicy, StateApplier, StateMachine, Stopped, Unknown, Waiter
 from p2p.raft.storage import LogStore
 from p2p.raft.storage.room import FULL, is_full
@@ -174,6 +175,7 @@ class _Proposal(NamedTuple):
     body: bytes
     future: Future[Any]
     proposed_at: float  # seconds of the performance counter
+    committed: Callable[[int], object] | None = None
 
 
 class Driver:
@@ -232,10 +234,11 @@ class Driver:
         self._open = False  # whether turns are taken: from the start on, until the end or a failure
         self._due = self._rings_at = NEVER  # when a turn is due, and when the timer thread will wake up, if it sleeps
         # The rest is for turns only.
-        self._unanswered: dict[int, tuple[Term, Future[Any], float]] = {}  # index -> (term, who waits, since when)
+        self._unanswered: dict[int, tuple[Term, _Proposal]] = {}  # by index
         self._writing: int | None = None  # the write that holds the newest proposals
         self._committed = Index(replica.journal.applied_index)  # `upto` of the newest Apply
         self._applying = self._committed  # the last entry that the apply thread was given
+        self._shift_at = ALREADY  # until then committed entries gather, see `shifts`
         self._reading_back = False  # entries to apply are being read from the store
         self._no_room = False  # there is no room for a snapshot that this node needs
         self._floor_requested = Index(0)
@@ -277,10 +280,13 @@ class Driver:
         self._timer.start()
         return self._elected
 
-    def propose(self, body: bytes, *, more: bool = False) -> Future[Any]:
+    def propose(
+        self, body: bytes, *, more: bool = False, committed: Callable[[int], object] | None = None
+    ) -> Future[Any]:
         """Proposes an entry. The future has the state machine's result, once the entry is applied. Overloaded, Stopped
         and NotLeader, raised here or by the future, mean that nothing was done; Unknown, that the entry may be kept.
-        `more`: another follows at once, to be written with it."""
+        `more`: another follows at once, to be written with it. `committed` is given its index once it is committed,
+        before it is applied: in a turn, on any thread, so it must not block."""
         future: Future[Any] = Future()
         with self._wake:
             if self._stopping:
@@ -288,7 +294,7 @@ class Driver:
             if len(self._waiting) >= MAX_WAITING_ENTRIES or self._waiting_bytes + len(body) > MAX_WAITING_BYTES:
                 self._refused += 1
                 raise Overloaded("too much is waiting for the journal")
-            self._waiting.append(_Proposal(body, future, time.perf_counter()))
+            self._waiting.append(_Proposal(body, future, time.perf_counter(), committed))
             self._waiting_bytes += len(body)
         if not more:
             self._work()
@@ -456,6 +462,8 @@ class Driver:
     def _set_timer(self) -> None:
         deadline = self._replica.next_deadline()
         due = NEVER if deadline is None else deadline
+        if self._applying < self._committed and self._shift_at > ALREADY:
+            due = min(due, self._shift_at)
         if self._stopping:
             due = min(due, self._clock() + STOP_LOOK_SECONDS)
         with self._wake:
@@ -564,7 +572,7 @@ class Driver:
             self._step(Tick())
             return
         for n, proposal in enumerate(batch):
-            self._unanswered[first + n] = (replica.term, proposal.future, proposal.proposed_at)
+            self._unanswered[first + n] = (replica.term, proposal)
         self._writing = next(effect.seq for effect in effects if isinstance(effect, Persist))
         self._carry_out(effects)
 
@@ -581,7 +589,7 @@ class Driver:
                 future.set_exception(error)
                 return
             if answered_at_commit and self._replica.journal.last_index > before:
-                self._unanswered[before + 1] = (self._replica.term, future, proposed_at)
+                self._unanswered[before + 1] = (self._replica.term, _Proposal(b"", future, proposed_at))
             else:
                 future.set_result(None)
             self._carry_out(effects)
@@ -632,7 +640,7 @@ class Driver:
             committed = self._replica.journal.commit_index
             unknown = [index for index in self._unanswered if index > committed]
             for index in unknown:
-                _fail(self._unanswered.pop(index)[1], Unknown("this node was deposed before it could tell"))
+                _fail(self._unanswered.pop(index)[1].future, Unknown("this node was deposed before it could tell"))
         self.view = self._make_view()
         self._on_role(change)
 
@@ -641,6 +649,10 @@ class Driver:
     def _apply_committed(self) -> None:
         """Gives committed entries to the apply thread, never more than a few batches ahead. Those that are not in
         memory, such as what the last run left unapplied, are first read from the store."""
+        gathered = self._committed - self._applying
+        if self._is_following() and gathered < MAX_BATCH_ENTRIES and self._clock() < self._shift_at:
+            return
+        self._shift_at = ALREADY
         while self._applying < self._committed and self._batches < MAX_UNAPPLIED_BATCHES and not self._reading_back:
             first = Index(self._applying + 1)
             last = Index(min(self._applying + MAX_BATCH_ENTRIES, self._committed))
@@ -650,6 +662,10 @@ class Driver:
                 self._writer.do(lambda store, first=first, last=last: self._read_back(store.read(first, last)))  # type: ignore[misc]
                 return
             self._apply(entries)
+
+    def _is_following(self) -> bool:
+        """Whether another node leads, and nobody here waits for an entry."""
+        return self._replica.leader not in (None, self._replica.me) and not (self._unanswered or self._stopping)
 
     def _read_back(self, entries: list[Entry]) -> None:
         def hand() -> None:
@@ -662,20 +678,25 @@ class Driver:
     def _apply(self, entries: Sequence[Entry]) -> None:
         waiting: list[Waiter | None] = []
         for entry in entries:
-            proposed = self._unanswered.pop(entry.index, None)
-            if proposed is None:
+            term, proposal = self._unanswered.pop(entry.index, (None, None))
+            if proposal is None:
                 waiting.append(None)
-            elif proposed[0] != entry.term:
-                _fail(proposed[1], NotLeader("another leader's entry took its place"))
+            elif term != entry.term:
+                _fail(proposal.future, NotLeader("another leader's entry took its place"))
                 waiting.append(None)
             else:
-                waiting.append((proposed[1], proposed[2]))
+                waiting.append((proposal.future, proposal.proposed_at))
+                if proposal.committed is not None:
+                    proposal.committed(entry.index)
         replica = self._replica
         start = replica.journal.term_start
         if not self._elected.done() and replica.role == "leader" and entries[0].index <= start <= entries[-1].index:
             waiting[start - entries[0].index] = (self._elected, None)
         self._applying = entries[-1].index
         self._applier.apply(Batch(entries, waiting))
+        if self._is_following():
+            wait = seconds_to_shift(replica.me, replica.leader, replica.config.voters, time.time())
+            self._shift_at = self._clock() + wait
 
     def _answer_reads(self, applied: Index) -> None:
         if self._ready_reads:
@@ -705,8 +726,8 @@ class Driver:
             self._waiting.clear()
         for proposal in waiting:
             _fail(proposal.future, error)
-        for _, future, _ in self._unanswered.values():
-            _fail(future, Unknown("the node stopped before it could tell"))
+        for _, proposal in self._unanswered.values():
+            _fail(proposal.future, Unknown("the node stopped before it could tell"))
         for _, read in self._ready_reads:
             _fail(read, error)
         for read in self._reads.values():

@@ -5,7 +5,10 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
+import pytest
+
 from coordination.errors import InvalidInput
+from coordination.queue.job import JobSpec
 from coordination.queue.kinds import Kinds
 from coordination.queue.submission import Submission
 
@@ -52,6 +55,45 @@ def test_no_job_is_another_for_the_one_before_it() -> None:
         some = {name: dice.choice(VALUES[name]) for name in {"command", *names}}
         bodies = [{**some, **{name: dice.choice(VALUES[name]) for name in dice.sample(names, 1)}} for _ in range(6)]
         assert made(bodies) == [made([body])[0] for body in bodies]
+
+
+def one_by_one(requests: list[tuple[Any, dict[str, Any]]], *, follows: bool) -> list[Any]:
+    found, precedent = [], None
+    for n, (body, given) in enumerate(requests):
+        submission = Submission(given["kinds"], NOW + 1_000 * n, batch=False, **given["more"])
+        submission.follow(precedent if follows else None)
+        try:
+            submission.add(body)
+            found.append(submission.finish()[0][0]._replace(id=""))
+        except InvalidInput as error:
+            found.append((error.field, error.detail))
+        precedent = submission.precedent
+    return found
+
+
+def test_no_job_is_another_for_the_request_before_it() -> None:
+    dice = Random(5)
+    values = VALUES | {"not_before": ["+1h"], "depends_on": [["a"], ["#0"]], "requires": [{"node": "BOX"}, {"cpus": 2}]}
+    slow = Kinds({}, {"RINGRIFT_COMMAND_TIMEOUT": "77"})
+    choices = {"user": [None, "ann"], "env": [None, {"TRACEPARENT": "t"}], "nodes": [["box"], ["Box"]]}
+    for _ in range(300):
+        body = {name: dice.choice(values[name]) for name in dice.sample(sorted(values), dice.choice([0, 1]))}
+        varies = dice.choice([*choices, "kinds"])
+        requests = []
+        for n in range(5):
+            more = {name: dice.choice(some) if name == varies else some[0] for name, some in choices.items()}
+            kinds = dice.choice([KINDS, slow]) if varies == "kinds" else KINDS
+            requests.append(({**body, "command": ["play", str(n)]}, {"kinds": kinds, "more": more}))
+        assert one_by_one(requests, follows=True) == one_by_one(requests, follows=False)
+
+
+def test_a_loop_of_single_submits_is_validated_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    first, second = (Submission(KINDS, NOW, batch=False) for _ in range(2))
+    first.add({"command": ["play", "1"], "priority": 7})
+    monkeypatch.setattr(JobSpec, "model_validate", None)
+    second.follow(first.precedent)
+    second.add({"command": ["play", "2"], "priority": 7})
+    assert second.finish()[0][0].priority == 7
 
 
 def test_each_has_an_id_of_its_own() -> None:

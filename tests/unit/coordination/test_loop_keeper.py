@@ -140,7 +140,7 @@ async def test_whenever_a_leader_dies_the_next_one_goes_on(site: Site) -> None:
     while site.tags[:1] != ["iteration-4 done"]:
         proposed, propose = [], site.propose
 
-        def once(body: bytes, more: bool = False, proposed: list[bytes] = proposed, propose: Any = propose) -> Any:
+        def once(body: bytes, proposed: list[bytes] = proposed, propose: Any = propose, **how: bool) -> Any:
             if proposed:
                 raise ConnectionError("the leader is dead")
             proposed.append(body)

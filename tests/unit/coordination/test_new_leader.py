@@ -62,7 +62,7 @@ class LocalLeader:
             lease_ms=LEASE,
         )
 
-    def propose(self, body: bytes, *, more: bool = False) -> Future[Any]:
+    def propose(self, body: bytes, *, more: bool = False, committed: Any = None) -> Future[Any]:
         ((result, events),) = self.state.apply_batch([(self.state.applied_index + 1, 1, body)])
         self.bus.publish(events)
         return done(lambda: result)

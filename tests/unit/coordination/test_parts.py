@@ -14,6 +14,7 @@ import pytest
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader import batches
 from coordination.leader.batches import MOST_ITEMS
+from coordination.leader.dispatcher import TOGETHER
 from coordination.queue import commands as c
 from coordination.queue.reads import QueueReader
 from coordination.queue.state_machine import QueueState
@@ -169,7 +170,7 @@ class Counting(LeaderWithWorkers):
         super().__init__(path)
         self.made: list[int] = []
 
-    def propose(self, body: bytes, *, more: bool = False) -> object:  # type: ignore[override]
+    def propose(self, body: bytes, *, more: bool = False, committed: object = None) -> object:  # type: ignore[override]
         before = self.state.unfinished_total
         answer = super().propose(body)
         self.made.append(self.state.unfinished_total - before)
@@ -194,7 +195,7 @@ async def test_who_submits_is_answered_when_all_jobs_are_there(leader: Counting)
 
 
 async def test_a_leader_that_is_deposed_meanwhile_does_not_say_that_nothing_was_done(leader: Counting) -> None:
-    bodies, propose = [{"command": ["true"]}] * (2 * MOST_ITEMS), leader.propose
+    bodies, propose = [{"command": ["true"]}] * ((TOGETHER + 1) * MOST_ITEMS), leader.propose
 
     def once(body: bytes, **more: bool) -> object:
         leader.dispatcher.leads = False

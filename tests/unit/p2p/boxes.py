@@ -225,7 +225,7 @@ class Box:
 
     # -- the journal -------------------------------------------------------------------------------------------
 
-    def propose(self, body: bytes, *, more: bool = False) -> Future[Any]:
+    def propose(self, body: bytes, *, more: bool = False, committed: Any = None) -> Future[Any]:
         if self.ills:
             return self.ills.popleft()(self, body)
         return done(self.queue.commit(body))

@@ -82,6 +82,7 @@ class WatchedMachine:
         self.log_bytes = 0
         self.bodies: list[bytes] = []
         self.poison: bytes | None = None
+        self.batches: list[int] = []  # how many entries each had
 
     def apply_batch(self, entries: Iterable[tuple[int, int, bytes]]) -> list[tuple[Any, list[Any]]]:
         self.gate.passing()
@@ -95,6 +96,7 @@ class WatchedMachine:
             if body:
                 self.bodies.append(body)
             answers.append(((index, body), [body] if body else []))
+        self.batches.append(len(answers))
         return answers
 
     def fold_in(self) -> bool:
@@ -150,7 +152,7 @@ class Rig:
         self.elected.result(SECONDS)
         return self
 
-    def propose(self, body: bytes, *, more: bool = False) -> Future[Any]:
+    def propose(self, body: bytes, *, more: bool = False, committed: Any = None) -> Future[Any]:
         future = self.driver.propose(body)
         future.add_done_callback(lambda done: done.exception() or self.story.append(("answered", done.result()[0])))
         return future

@@ -54,6 +54,16 @@ def test_nothing_is_answered_before_it_is_on_disk_and_applied(rig: Rig) -> None:
         assert position["persisted", index] < position["applied", index] < position["answered", index]
 
 
+def test_a_commit_is_told_when_the_entry_is_on_disk_and_before_it_is_applied(rig: Rig) -> None:
+    rig.machine.gate.shut()
+    future = rig.driver.propose(b"a", committed=lambda index: rig.story.append(("committed", index)))
+    rig.machine.gate.arrived()
+    index = rig.replica.journal.last_index
+    assert rig.story[-2:] == [("persisted", index), ("committed", index)]
+    rig.machine.gate.open()
+    assert future.result(SECONDS) == (index, b"a")
+
+
 def test_answers_come_in_the_order_of_the_journal(rig: Rig) -> None:
     rig.proposed(*(b"%d" % n for n in range(300)))
     answered = [index for step, index in rig.story if step == "answered"]
