@@ -85,28 +85,30 @@ def kernel_alone(count: int) -> float:
     no queue, no journal, no record. No node can be faster."""
     root, env = new_folder(), dict(os.environ)
     specs = [StartSpec("job", 1, ["/bin/true"], env, f"{root}/{n}", folders=("a", "b")) for n in range(count)]
-    with Path(os.devnull).open() as null, ThreadPoolExecutor(THREADS) as threads:
+    with Path(os.devnull).open("r+") as null, ThreadPoolExecutor(THREADS) as threads:
         starts = [Start(spec, null.fileno()) for spec in specs]
         began = time.perf_counter()
         for pids in threads.map(lambda n: [start.begin() for start in starts[n::THREADS]], range(THREADS)):
             for pid in pids:
                 os.waitpid(pid, 0)
         seconds = time.perf_counter() - began
-    for start in starts:
-        start.close()
     return count / seconds
 
 
-async def real(url: str, jobs: int, batch: int) -> float:
+async def real(url: str, jobs: int, batch: int, *, folder: bool = True) -> float:
     """Real processes a second from the first submit to the last recorded completion."""
     async with aiohttp.ClientSession(url) as session:
-        body = {"jobs": [{"command": ["/bin/true"], "requires": {"cpus": 0.005}} for _ in range(batch)]}
+        job = {"command": ["/bin/true"], "requires": {"cpus": 0.005}} | ({} if folder else {"folder": False})
+        body = {"jobs": [job] * batch}
         before = await _completed(session)
         began = time.perf_counter()
         for _ in range(jobs // batch):
             await _post(session, "/jobs", body)
         while (left := jobs - (await _completed(session) - before)) > 0:
-            await asyncio.sleep(max(left / FASTEST, 0.01))  # the page takes the node as long as several jobs
+            # The page takes the node as long as several jobs, so it is asked for when most of the rest should be done.
+            done, seconds = jobs - left, time.perf_counter() - began
+            rate = 1.5 * done / seconds if done > jobs / 4 else FASTEST
+            await asyncio.sleep(max(left / rate, 0.01))
         return jobs / (time.perf_counter() - began)
 
 

@@ -397,6 +397,11 @@ class JobSpec(StrictModel):
     stdin: Annotated[Text, Field(max_length=MAX_STDIN_CHARS)] | None = Field(
         None, description="what its process reads from standard input; without it there is nothing to read"
     )
+    folder: bool = Field(
+        True,
+        description="false: for great numbers of short commands; no folder is made for it, what it prints is dropped, "
+        "and without `cwd` it begins in the home of its node's user",
+    )
     preemptible: bool | None = Field(None, description="whether more urgent work may take its place")
     no_retry_exit_codes: ExitCodes | None = Field(
         None,
@@ -437,6 +442,8 @@ class JobSpec(StrictModel):
             raise ValueError("cwd: must be an absolute path, or begin with ~/, the home of its node's user")
         if self.setup is not None and self.working_dir is None:
             raise ValueError("setup: prepares a working_dir, and there is none")
+        if not self.folder and (self.working_dir or self.inputs or self.stdin is not None):
+            raise ValueError("folder: working_dir, inputs and stdin are put into the job's folder, so they need one")
         if self.array is not None and "array_index" in self.params:
             raise ValueError("params: array_index is set by the array and cannot be given")
         if self.kind == "command" and self.command is None:

@@ -618,6 +618,7 @@ def _record(row: tuple[Any, ...]) -> dict[str, Any]:
         "signal": carried.get("signal", "main"),
         "cuda_devices": carried.get("cuda_devices", "uuid"),
         "stdin": carried.get("stdin"),
+        "folder": carried.get("folder", True),
         "preemptible": carried.get("preemptible", True),
         "array": carried.get("array"),
         "no_retry_exit_codes": no_retry.split(",") if no_retry else [],

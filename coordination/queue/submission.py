@@ -33,7 +33,7 @@ ID_BYTES = 24  # of an id among others in JSON
 _ALPHABET = "0123456789abcdefghjkmnpqrstvwxyz"  # Crockford's base 32: no i, l, o, u to misread over the phone
 _CARRIED = {  # fields that the queue only carries, and in which most jobs have these values
     "lost_after_seconds": None, "fence": "attempt", "signal": "main", "cuda_devices": "uuid", "stdin": None,
-    "working_dir": None, "setup": None,
+    "working_dir": None, "setup": None, "folder": True,
 }  # fmt: skip
 RANDOM_DIGITS = 12  # of an id
 _DIGIT_OF_BYTE = 8 * _ALPHABET.encode()

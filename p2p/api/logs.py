@@ -152,6 +152,8 @@ async def logs(request: web.Request) -> web.StreamResponse:
         job = await find_job(node_context, job_id)
         if "counts" in job:
             raise Refused(409, f"{job_id} is an array; ask for a member's log: /jobs/{job_id}.INDEX/logs", field="id")
+        if not job.get("folder", True):  # a leader of an earlier build does not say
+            raise Refused(404, f"job {job['id']} has no logs: it was submitted without a folder", field="id")
         if wanted.follow and number is None and job["attempt"] == 0:
             job = await _first_attempt(request, job)
         job_id, attempt = job["id"], number or job["attempt"]

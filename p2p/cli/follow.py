@@ -202,6 +202,8 @@ class Output:
         if "counts" in self._record:
             raise Failed(f"{self._id} is an array", f"follow a member: p2pctl logs -f {self._id}.INDEX")
         self._first = max(int(self._record["attempt"]), 1)
+        if not strict and not self._record.get("folder", True):
+            self._sinks = {}  # there is nothing to be had, and whoever has submitted it knows
         threads = [
             threading.Thread(target=self._stream, args=(source,), daemon=True, name=str(source))
             for source in self._sinks

@@ -156,6 +156,9 @@ def submit(
         str | None, _flag("cwd", "DIR", "Where its process begins; without it the folder you are in.", PLACE)
     ] = None,
     no_cwd: Annotated[bool, _switch("--no-cwd", "Begins in the job's own folder on its node.", PLACE)] = False,
+    no_folder: Annotated[
+        bool, _switch("--no-folder", "For many short commands: no folder and no logs, only the exit code.", PLACE)
+    ] = False,
     working_dir: Annotated[
         str | None,
         _flag("working-dir", "DIR", "Sends this folder along; each job starts in a copy of its own.", PLACE),
@@ -204,7 +207,7 @@ def submit(
     """
     flags = {key.replace("_", "-"): value for key, value in locals().items() if key not in ("call", "command")}
     flags = {key: value for key, value in flags.items() if key in submission.FIELDS}
-    flags["stdin"] = stdin or None
+    flags["stdin"], flags["no-folder"] = stdin or None, no_folder or None
     from p2p.cli.orders_output import time_of
 
     seconds = time_of("within", within)  # refused, if it is wrong, before anything is submitted

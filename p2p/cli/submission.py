@@ -7,6 +7,7 @@ what must be parsed here (units, pairs, times) is refused here.
 
 from __future__ import annotations
 
+import operator
 import re
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -58,6 +59,7 @@ FIELDS: dict[str, tuple[str, Reading | None]] = {
     "setup": ("setup", None),
     "input": ("inputs", units.inputs),
     "cuda-devices": ("cuda_devices", None),
+    "no-folder": ("folder", operator.not_),
 }
 MAX_STDIN_BYTES = 256 << 10
 SHELLS = ("sh", "bash", "dash", "ksh", "zsh", "fish")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections import Counter
 
 from coordination.queue.commands import UNSPENT, AttemptDone
@@ -60,7 +61,9 @@ class ResultOutbox:
         """Those that have left files which are not kept yet, and the results of the others. Blocks."""
         files = self._files
         ended = list(zip(batch, jobs, strict=True))
-        left = [report for report, job in ended if files is not None and files.has_left(job, report)]
+        for job in jobs:
+            job.has_folder = job.gets_folder or os.access(job.directory, os.F_OK)
+        left = [report for report, job in ended if files is not None and job.has_folder and files.has_left(job, report)]
         later = {report.key for report in left}
         others = [(report, job) for report, job in ended if report.key not in later]
         return left, collect_results(self._allocations, [report for report, _ in others], [job for _, job in others])
@@ -114,7 +117,7 @@ def result_of(allocations: Allocations, report: AttemptReport, job: LocalJob) ->
     result: bytes | None = None
     checkpoint: bytes | None = None
     notes: list[str] = []
-    if report.started_ms is not None:
+    if report.started_ms is not None and job.has_folder:
         try:
             result = read_json(f"{job.directory}/result.json", MAX_RESULT_BYTES, notes)
         except ValueError as problem:
@@ -126,6 +129,8 @@ def result_of(allocations: Allocations, report: AttemptReport, job: LocalJob) ->
             error = f"{error}; {problem}" if error else f"its checkpoint was not taken: {problem}"
     if not ok and error is None:
         error = f"it ended with {report.reason}"
+    if not ok and report.reason == "exit" and not job.gets_folder:
+        notes.append("submit it with a folder to see what it prints")
     error = "; ".join(filter(None, [error, *notes, job.outputs_problem, job.saved_problem])) or None
     if report.reason == "timeout" and python_stack.kept(job.folder):
         error = f"{error}; where it was in its code: p2pctl logs ID --stack"
@@ -138,7 +143,8 @@ def result_of(allocations: Allocations, report: AttemptReport, job: LocalJob) ->
     cause = report.reason or "exit"
     if cause == "exit" and not ok and _ran_out_of_gpu_memory(job, error or ""):
         cause = "cuda_oom"
-    note_end(job.directory, failed=not ok and cause not in NO_FAILURE)
+    if job.has_folder:
+        note_end(job.directory, failed=not ok and cause not in NO_FAILURE)
     code = report.exit_code if report.exit_code is not None else (-report.signal if report.signal else None)
     return AttemptDone(
         id=report.job,

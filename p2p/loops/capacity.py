@@ -8,7 +8,7 @@ from p2p.loops.dispatcher_client import LeaderDispatcher
 from p2p.loops.gang_ports import GangPorts
 from p2p.worker.allocations import Allocations
 
-CLAIM_BATCH = 128
+CLAIM_BATCH = 256
 LITTLE_GPU_MEMORY_MB = 256  # of change: not worth waking the leader for
 
 

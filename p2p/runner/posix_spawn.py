@@ -12,6 +12,7 @@ import os
 import threading
 from array import array
 from collections.abc import Iterator, Mapping, Sequence
+from functools import lru_cache
 from itertools import accumulate
 
 from p2p.runner.environment import NOTHING, layers
@@ -27,6 +28,7 @@ _init, _destroy = _quick.posix_spawn_file_actions_init, _quick.posix_spawn_file_
 _add_dup2, _add_open = _quick.posix_spawn_file_actions_adddup2, _quick.posix_spawn_file_actions_addopen
 _add_chdir = getattr(_quick, "posix_spawn_file_actions_addchdir_np", None)  # glibc has it since 2.29
 _working_directory = threading.Lock()
+_NULL = array("Q", [0])
 
 
 def _attributes() -> ctypes.Array[ctypes.c_uint64]:
@@ -46,27 +48,24 @@ _ATTRIBUTES = _attributes()
 
 
 class Process:
-    """A process that is about to begin, in a session of its own. It reads from `stdin`, and opens the two `logs`
-    itself: whatever the runner has open, every child has to copy and to close. Raises ValueError for text that cannot
-    be passed on. To be closed in the end."""
+    """A process that is about to begin, in a session of its own. It reads from `null`, and opens the two `logs` itself:
+    whatever the runner has open, every child has to copy and to close. Without any it writes to `null`. Raises
+    ValueError for text that cannot be passed on."""
 
-    __slots__ = ("_actions", "_argv", "_directory", "_env", "_pointers", "_shared")
+    __slots__ = ("_actions", "_directory", "_pointers", "_shared", "_strings")
 
     def __init__(
-        self, argv: Sequence[str], env: Mapping[str, str], stdin: int, logs: Sequence[str], directory: str
+        self, argv: Sequence[str], env: Mapping[str, str], null: int, logs: Sequence[str], directory: str
     ) -> None:
         shared, own = layers(env)
-        self._directory, *paths = _encoded([directory, *logs])
-        self._argv, self._env, self._shared = _Strings(argv), _Strings(_entries(own)), _Shared.of(shared)
-        self._env.addresses[:0] = self._shared.without(own)
-        self._pointers = (self._argv.pointer(), self._env.pointer())
-        self._actions = _Structure()
-        _init(self._actions)
-        _check(_add_dup2(self._actions, stdin, 0))
-        for number, path in enumerate(paths, 1):
-            _check(_add_open(self._actions, number, path, LOG_FLAGS, 0o666))
-        if _add_chdir is not None:
-            _check(_add_chdir(self._actions, self._directory))
+        self._directory, self._shared = directory, _Shared.of(shared)
+        self._actions = _Actions(null, directory, *logs) if logs else _actions_without_logs(null, directory)
+        # One array has both lists: the arguments, a null pointer, the environment, another one.
+        self._strings = _Strings([*argv, *_entries(own)])
+        addresses = self._strings.addresses
+        addresses[len(argv) : len(argv)] = _NULL + self._shared.without(own)
+        first, _ = addresses.buffer_info()
+        self._pointers = (ctypes.c_void_p(first), ctypes.c_void_p(first + (len(argv) + 1) * addresses.itemsize))
 
     def begin(self, program: str) -> int:
         """The pid. To be called once, on any thread. Raises OSError if a log cannot be opened, the directory not be
@@ -77,12 +76,32 @@ class Process:
             return self._begin(program)
 
     def _begin(self, program: str) -> int:
-        pid = ctypes.c_int()
-        _check(_spawn(ctypes.byref(pid), os.fsencode(program), self._actions, _ATTRIBUTES, *self._pointers))
+        pid, actions = ctypes.c_int(), self._actions.structure
+        _check(_spawn(ctypes.byref(pid), os.fsencode(program), actions, _ATTRIBUTES, *self._pointers))
         return pid.value
 
-    def close(self) -> None:
-        _destroy(self._actions)
+
+class _Actions:
+    """What a child does before it begins its program. Any number of them may use it."""
+
+    __slots__ = ("structure",)
+
+    def __init__(self, null: int, directory: str, *logs: str) -> None:
+        self.structure = structure = _Structure()
+        _init(structure)
+        place, *paths = _encoded([directory, *logs])
+        for number in (0,) if paths else (0, 1, 2):
+            _check(_add_dup2(structure, null, number))
+        for number, path in enumerate(paths, 1):
+            _check(_add_open(structure, number, path, LOG_FLAGS, 0o666))
+        if _add_chdir is not None:
+            _check(_add_chdir(structure, place))
+
+    def __del__(self) -> None:
+        _destroy(self.structure)
+
+
+_actions_without_logs = lru_cache(maxsize=8)(_Actions)
 
 
 def _check(code: int) -> None:
@@ -115,9 +134,6 @@ class _Strings:
         first, _ = self._characters.buffer_info()
         self.addresses = array("Q", accumulate([len(text) + 1 for text in encoded], initial=first))
         self.addresses[-1] = 0
-
-    def pointer(self) -> ctypes.c_void_p:
-        return ctypes.c_void_p(self.addresses.buffer_info()[0])
 
 
 class _Shared:

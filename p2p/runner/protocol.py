@@ -22,7 +22,7 @@ import msgpack
 from p2p.runner.environment import NOTHING, Environment
 
 PROTOCOL = 1  # to be raised when an older peer could misunderstand a newer one
-VERSION = "0.6.0"  # of the runner's code; the orchestrator may replace an idle runner whose version is not its own
+VERSION = "0.7.0"  # of the runner's code; the orchestrator may replace an idle runner whose version is not its own
 
 MAX_FRAME_BYTES = 32 * 1024 * 1024
 MAX_REPORTS_PER_FRAME = 1_000  # with 5 KB of error each, 5 MB: far below a frame
@@ -69,6 +69,7 @@ class StartSpec(NamedTuple):
     memory_group: bool = True  # a cgroup may enforce the limit; False: the runner measures
     signal_group: bool = False  # SIGTERM goes to all of its processes at once; False: to the main process first
     folders: Sequence[str] = ()  # names of folders that are made in the directory
+    bare: bool = False  # the directory is not made, and what the process prints is dropped
 
     @property
     def key(self) -> Key:
@@ -89,6 +90,7 @@ class StartSpec(NamedTuple):
         # From here on: fields that older clients do not send.
         limit, folders = get("memory_limit_mb", 0), get("folders", [])
         flags = (get("memory_kill", True), get("memory_group", True), get("signal_group", False))
+        bare = get("bare", False)
         _check_key(job, attempt)
         _check(type(argv) is list and {*map(type, argv)} == _TEXT, "argv: a list of strings")
         check_env(env)
@@ -100,9 +102,10 @@ class StartSpec(NamedTuple):
         _check(type(limit) is int and 0 <= limit < 2**40, "memory_limit_mb: an integer >= 0")
         are_texts = type(folders) in (list, tuple) and {*map(type, folders)} <= _TEXT
         _check(are_texts and all(folders) and "/" not in "".join(folders), "folders: names")
-        _check({*map(type, flags)} == {bool}, "memory_kill, memory_group, signal_group: true or false")
+        _check({type(bare), *map(type, flags)} == {bool}, "memory_kill, memory_group, signal_group, bare: booleans")
         env = Environment(shared, env) if shared else env
-        return cls._make((job, attempt, argv, env, directory, cwd, timeout, grace, cap, limit, *flags, tuple(folders)))
+        named = tuple(folders)
+        return cls._make((job, attempt, argv, env, directory, cwd, timeout, grace, cap, limit, *flags, named, bare))
 
 
 class AttemptReport(NamedTuple):
@@ -166,7 +169,11 @@ _SAMPLE_FIELDS = tuple(ActivitySample.__dataclass_fields__)
 
 def pack(kind: str, **body: Any) -> bytes:
     """One frame. Strings keep bytes that are not UTF-8 (argv and environments may have them)."""
-    payload: bytes = msgpack.packb({"kind": kind, **body}, unicode_errors="surrogateescape")
+    message = {"kind": kind, **body}
+    try:
+        payload: bytes = msgpack.packb(message)  # in half the time
+    except UnicodeEncodeError:
+        payload = msgpack.packb(message, unicode_errors="surrogateescape")
     if len(payload) > MAX_FRAME_BYTES:
         raise ProtocolError(f"a {kind} frame of {len(payload)} bytes is over the limit of {MAX_FRAME_BYTES}")
     return len(payload).to_bytes(4, "big") + payload

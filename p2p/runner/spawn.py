@@ -1,7 +1,8 @@
 """Prepares the main process of a job, begins it, and says why one could not be started.
 
 The child gets its own session and group, an empty stdin, its two log files opened for appending (so that truncating
-them later is safe), default signal dispositions, no descriptor of ours, and exactly the environment it was given.
+them later is safe) or /dev/null in their place, default signal dispositions, no descriptor of ours, and exactly the
+environment it was given.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from pathlib import Path
 from p2p.runner import scripts
 from p2p.runner.posix_spawn import LOG_FLAGS, Process, inside
 from p2p.runner.protocol import StartSpec
+from p2p.runner.spare import SpareFolder
 
 NOT_FOUND = 127  # as shells have it
 NOT_RUNNABLE = 126
@@ -37,18 +39,22 @@ class Start:
 
     def __init__(self, spec: StartSpec, null_fd: int) -> None:
         self._spec, directory = spec, spec.directory
-        self._folders = (directory, *[f"{directory}/{name}" for name in spec.folders])
-        self._logs = (f"{directory}/stdout", f"{directory}/stderr")
+        self._folders = () if spec.bare else (directory, *[f"{directory}/{name}" for name in spec.folders])
+        self._logs = () if spec.bare else (f"{directory}/stdout", f"{directory}/stderr")
         self._process: Process | OSError | ValueError
         try:
             self._process = Process(spec.argv, spec.env, null_fd, self._logs, _directory(spec))
         except (OSError, ValueError) as error:  # no memory; a NUL byte, or "=" in a variable's name
             self._process = error
 
-    def begin(self) -> int:
-        """Makes the attempt's folder, and returns the pid. Blocks for as long as a disk does; any thread may call it,
-        once. Raises ``SpawnFailed`` with a sentence that a user can act on."""
-        self._make_folders()
+    def begin(self, spare: SpareFolder | None = None) -> int:
+        """Makes the attempt's folder, or takes the `spare` one, and returns the pid. Blocks for as long as a disk does;
+        any thread may call it, once. Raises ``SpawnFailed`` with a sentence that a user can act on."""
+        spec = self._spec
+        if not spec.directory.startswith("/"):
+            raise SpawnFailed(NOT_RUNNABLE, f"the attempt directory {spec.directory!r} is not an absolute path")
+        if spec.bare or spare is None or not spare.become(spec.directory, spec.folders):
+            self._make_folders()
         try:
             return self._begin()
         except SpawnFailed:
@@ -66,14 +72,7 @@ class Start:
             with _entered(spec):
                 raise SpawnFailed(_exit_code(error), f"cannot run {program!r}: {_why(error, program)}") from error
 
-    def close(self) -> None:
-        """To be called in the end."""
-        if isinstance(self._process, Process):
-            self._process.close()
-
     def _make_folders(self) -> None:
-        if not self._spec.directory.startswith("/"):
-            raise SpawnFailed(NOT_RUNNABLE, f"the attempt directory {self._spec.directory!r} is not an absolute path")
         try:
             for folder in self._folders:
                 try:

@@ -19,11 +19,13 @@ from queue import SimpleQueue
 from typing import NamedTuple
 
 from p2p.runner.attempts import Attempt
+from p2p.runner.spare import SpareFolder
 from p2p.runner.spawn import NOT_RUNNABLE, SpawnFailed, Start
 
 THREADS = 2  # with one, a core may be idle while a process begins; more gain nothing
 PREPARED_AT_ONCE = 128  # then the event loop handles messages, and all that have ended since
 FEW = 8  # prepared ones: it is time for more
+LOW = 64  # starts that are left: they last while the node hears of ends, and gets jobs in their place
 
 
 class Death(NamedTuple):
@@ -58,14 +60,19 @@ _Begun = tuple[_Prepared, int | Exception | None, float, int]
 class Starts:
     """Attempts wait here until they are started. `prepare` is called with each just before. `told` is called when there
     are outcomes to be taken, with whether that is urgent: it is not while there are others to be started. Without
-    `threads` the event loop itself starts them."""
+    `threads` the event loop itself starts them. With them, `spare` is renewed whenever the last one has begun."""
 
     def __init__(
-        self, *, prepare: Callable[[Attempt], None], told: Callable[[bool], None], threads: int = THREADS
+        self,
+        *,
+        prepare: Callable[[Attempt], None],
+        told: Callable[[bool], None],
+        threads: int = THREADS,
+        spare: SpareFolder | None = None,
     ) -> None:
-        self._prepare, self._told, self._threads = prepare, told, threads
+        self._prepare, self._told, self._threads, self._spare = prepare, told, threads, spare
         self._loop = asyncio.get_running_loop()
-        self._null_fd = os.open("/dev/null", os.O_RDONLY | os.O_CLOEXEC)
+        self._null_fd = os.open("/dev/null", os.O_RDWR | os.O_CLOEXEC)
         self._waiting: deque[Attempt] = deque()
         self._prepared: SimpleQueue[_Prepared] = SimpleQueue()
         self._begun: deque[_Begun] = deque()
@@ -90,9 +97,8 @@ class Starts:
         while self._stopped:
             yield self._stopped.popleft()
         while self._begun:
-            (attempt, start, _), result, began, started_ns = self._begun.popleft()
+            (attempt, _, _), result, began, started_ns = self._begun.popleft()
             self.under_way -= 1
-            start.close()
             if isinstance(result, int):
                 death = self._deaths.pop(result, None)
                 if death is not None and death.at < began:
@@ -131,17 +137,23 @@ class Starts:
         """Runs on each of the threads."""
         while True:
             prepared = self._prepared.get()
+            spec = prepared.attempt.spec  # the event loop drops it once it knows of the start
             self._begin(prepared)
             # A memory cgroup has yet to be entered.
-            urgent = self._prepared.empty() or prepared.attempt.group is not None
+            urgent = self._prepared.empty() or prepared.attempt.group is not None or self._runs_low()
             if urgent or prepared.refills:
                 self._loop.call_soon_threadsafe(self._on_told, urgent)
+            if self._spare and spec and not spec.bare and self._prepared.empty() and not self._waiting:
+                self._spare.renew(spec.folders)
+
+    def _runs_low(self) -> bool:
+        return len(self._begun) >= LOW and len(self._waiting) + self._prepared.qsize() <= LOW
 
     def _begin(self, prepared: _Prepared) -> None:
         began, result = time.monotonic(), None  # type: float, int | Exception | None
         if prepared.attempt.ending is None:
             try:
-                result = prepared.start.begin()
+                result = prepared.start.begin(self._spare)
             except Exception as error:  # whatever it is, the attempt ends with it, and the thread goes on
                 result = error
         self._begun.append((prepared, result, began, time.time_ns()))

@@ -36,12 +36,13 @@ from p2p.runner import processes
 from p2p.runner.attempts import EXITED, MAIN_SHARE, RUNNING, STARTING, Attempt, failure_sentence, memory_sentence
 from p2p.runner.groups import Group, Groups
 from p2p.runner.kernel_log import WRITE_SECONDS, KernelLog
-from p2p.runner.logs import LogPair, tail
+from p2p.runner.logs import LogPair, cap_once, tail
 from p2p.runner.processes import JobMark
 from p2p.runner.protocol import Key, StartSpec
+from p2p.runner.spare import SpareFolder
 from p2p.runner.starts import THREADS, Starts
 
-TOGETHER_SECONDS = 0.05  # for so long ends may wait for others while processes are started
+TOGETHER_SECONDS = 0.1  # for so long ends may wait for others while processes are started
 LOOK_SECONDS = 0.5  # a process that saves its work uses some CPU within that, or waits for a disk
 LEFTOVER_GRACE_SECONDS = 5.0  # for the processes that are left when the main process has ended
 CLOCKS_APART_US = 2_000_000  # the kernel's log has a clock of its own
@@ -58,12 +59,13 @@ class ProcessSupervisor:
         log: Callable[[str], None],
         find_groups: Callable[[], Groups | None],
         kernel_log: KernelLog | None,
+        spare: SpareFolder | None = None,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         # What a thread starts is listed as the child of that thread, strays as those of the first one. Where the kernel
         # has no such lists, nothing is started but when this looks at all children.
         threads = THREADS if processes.lists_children() else 0
-        self._starts = Starts(prepare=self._prepare, told=self._reap_soon, threads=threads)
+        self._starts = Starts(prepare=self._prepare, told=self._reap_soon, threads=threads, spare=spare)
         self._changed = changed
         self._log = log
         self.boot_id = processes.boot_id()
@@ -110,12 +112,16 @@ class ProcessSupervisor:
         for outcome in self._starts.take():
             attempt, failure = outcome.attempt, outcome.failure
             if outcome.pid is not None:
-                self._on_started(attempt, outcome.pid, outcome.started_ms)
-                if outcome.death is not None:
-                    self._on_main_death(outcome.pid, outcome.death.status, outcome.death.usage)
-                    ended.add(attempt)
-                elif attempt.ending is not None:  # it was stopped while it was being started
-                    self._end_within(attempt, attempt.grace_seconds)
+                spec = self._on_started(attempt, outcome.pid, outcome.started_ms)
+                if outcome.death is None:
+                    self._watch(attempt, spec.timeout_seconds)
+                    if attempt.ending is not None:  # it was stopped while it was being started
+                        self._end_within(attempt, attempt.grace_seconds)
+                    continue
+                self._on_main_death(outcome.pid, outcome.death.status, outcome.death.usage)
+                ended.add(attempt)
+                if not spec.bare:
+                    cap_once(attempt.directory, attempt.log_cap_bytes)
                 continue
             attempt.spec = None
             if failure is not None:
@@ -126,19 +132,22 @@ class ProcessSupervisor:
             self._finish(attempt)
         return ended
 
-    def _on_started(self, attempt: Attempt, pid: int, started_ms: int) -> None:
+    def _on_started(self, attempt: Attempt, pid: int, started_ms: int) -> StartSpec:
+        """Returns its spec, which the attempt drops."""
         spec, attempt.spec = attempt.spec, None
         assert spec is not None
         if attempt.group is not None and self.groups is not None:
             self.groups.enter_soon(attempt.group, pid)
         attempt.pid, attempt.spawned_at = pid, time.clock_gettime(time.CLOCK_BOOTTIME)
         attempt.state, attempt.started_ms = RUNNING, started_ms
-        attempt.logs = LogPair(attempt.directory, attempt.log_cap_bytes)
-        if spec.timeout_seconds is not None:
-            attempt.timeout = self._loop.call_later(
-                spec.timeout_seconds, self._timed_out, attempt, spec.timeout_seconds
-            )
         self._main_processes[pid] = self._sessions[pid] = attempt
+        return spec
+
+    def _watch(self, attempt: Attempt, timeout_seconds: float | None) -> None:
+        """Has the limits of an attempt enforced, and its start told. Most short ones are over before that."""
+        attempt.logs = LogPair(attempt.directory, attempt.log_cap_bytes)
+        if timeout_seconds is not None:
+            attempt.timeout = self._loop.call_later(timeout_seconds, self._timed_out, attempt, timeout_seconds)
         self.busy.set()
         if attempt.memory_limit_mb:
             self.limited.set()
@@ -292,7 +301,7 @@ class ProcessSupervisor:
             self._reaping.cancel()
             self._reaping = None
             self.set_listening(True)
-        touched = self._take_started()
+        touched = set()
         while (dead := _next_dead()) is not None:
             pid, status, usage = dead
             if pid in self._main_processes:
@@ -305,10 +314,13 @@ class ProcessSupervisor:
                 continue
             if attempt is not None:
                 touched.add(attempt)
+        touched |= self._take_started()
         if touched:
             touched |= self._adopt()
         for attempt in touched:
             self._after_death(attempt)
+            if attempt.state == RUNNING and attempt.logs is None:  # what it has left behind runs on
+                self._watch(attempt, None)
 
     def _on_main_death(self, pid: int, status: int, usage: resource.struct_rusage) -> Attempt:
         attempt = self._main_processes.pop(pid)

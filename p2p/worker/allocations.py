@@ -71,6 +71,7 @@ class LocalJob:
     progress_bad_mtime_ms: int = 0  # of a file that could not be read
     checkpoint_problem: str = ""  # why the present file is not accepted
     reported_checkpoint_problem: str = ""  # the one that the leader knows
+    has_folder: bool = True  # False: it was given none, and had made none when it ended
     prepared: bool = False  # its files are in its folder
     unprepared_cause: str = "files_missing"  # of its end, if they cannot be
     moves_files: bool = False  # it has not started, or not quite ended, because its files are on their way
@@ -90,6 +91,11 @@ class LocalJob:
     @property
     def folder(self) -> Path:
         return Path(self.directory)
+
+    @property
+    def gets_folder(self) -> bool:
+        """Whether its folder is made for it. If not, its process may make it, and then it counts as any other."""
+        return bool(self.description.get("folder", True))
 
     @property
     def work(self) -> Path:
@@ -144,6 +150,7 @@ class Allocations:
         self.tls_ca: str | None = None  # the certificate authority that a job must trust to talk to this node
         self.traces = False  # whether jobs get the trace context in their environment
         self._environment = job_environment.environment(os.environ, commands)
+        self._home = job_environment.home()
         for name in ("PWD", "CUDA_VISIBLE_DEVICES"):  # each job has its own
             self._environment.pop(name, None)
 
@@ -256,6 +263,8 @@ class Allocations:
             cwd = str(job.work / (cwd or ""))
         elif description.get("inputs") and cwd is None:
             cwd = str(job.work)
+        elif cwd is None and not job.gets_folder:
+            cwd = self._home
         return StartSpec(
             job=job.id,
             attempt=job.attempt,
@@ -271,6 +280,7 @@ class Allocations:
             memory_group=settings.memory_cgroup,
             signal_group=description.get("signal") == "group",
             folders=(OUTPUTS, CHECKPOINTS),
+            bare=not job.gets_folder,
         )
 
     def _own_environment(self, job: LocalJob, cwd: str) -> dict[str, str]:

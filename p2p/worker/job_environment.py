@@ -152,3 +152,9 @@ def can_run(jobs_file: Path | None) -> bool:
 def folder(cwd: str | None) -> str | None:
     """The working directory of a job. ``~`` is the home of the node's user, as in a shell."""
     return os.path.expanduser(cwd) if cwd is not None else None  # noqa: PTH111 - a path is a text to the runner
+
+
+def home() -> str:
+    """Where a job without a folder begins: the home of the node's user, or ``/`` if there is none, as with ssh."""
+    found = folder("~") or ""
+    return found if Path(found).is_absolute() and Path(found).is_dir() else "/"

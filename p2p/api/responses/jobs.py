@@ -131,6 +131,7 @@ class JobRecord(TypedDict):
     signal: Literal["main", "group"]
     cuda_devices: Literal["uuid", "index"]
     stdin: str | None
+    folder: bool
     preemptible: bool
     array: ArrayPlace | None
     no_retry_exit_codes: list[str]

@@ -35,6 +35,7 @@ class ClaimedJob(TypedDict):
     checkpoint: Any
     checkpoints: NotRequired[Annotated[list[SavedTree], says("what it has saved with weights, the newest first")]]
     array: ArrayPlace | None
+    folder: NotRequired[Annotated[bool, says("false: it needs no folder and no logs")]]
     working_dir: NotRequired[Annotated[str, says("it runs in a copy of this tree")]]
     setup: NotRequired[str]
     inputs: NotRequired[dict[str, Input]]

@@ -17,6 +17,7 @@ import pytest
 from p2p.runner import posix_spawn
 from p2p.runner.attempts import Attempt
 from p2p.runner.starts import Outcome, Starts
+from p2p.runner.stream import Stream
 from tests.patience import HUNG
 from tests.unit.p2p.runner.altered import altered
 
@@ -30,6 +31,9 @@ def begin_late(process, program):
         lines.readline()
     return pid
 posix_spawn.Process.begin = begin_late
+"""
+LEFTOVERS_MAY_STAY = """
+sys.modules["p2p.runner.supervisor"].LEFTOVER_GRACE_SECONDS = 1e6
 """
 PASSED_OVER_ONCE = """
 identify, answers = daemon.ProcessSupervisor.identify, [False]
@@ -89,6 +93,45 @@ async def test_what_a_job_left_behind_before_its_start_was_known_ends_with_it(no
         report = await node.exited("job")
     assert not Path(f"/proc/{stray}").exists()
     assert report.exit_code == 0 and "still ran in the background" in report.error
+
+
+async def test_the_log_of_a_job_that_ended_before_its_start_was_known_is_capped(node, new_signal):
+    pids, gate = new_signal("pids"), new_signal("gate")
+    with altered(node.directory, FIRST_IS_LATE.format(gate=str(gate.path))):
+        await node.connect()
+        spec = await node.start("job", f"head -c 4000000 /dev/zero; echo $$ > {pids.path}", log_cap_bytes=100_000)
+        await node.gone(int(await pids.line()))
+        gate.path.write_text("go on\n")
+        await node.exited("job")
+    kept = Stream(f"{spec.directory}/stdout").look()
+    assert kept.size == 4_000_000 and kept.size - kept.start <= 100_000
+
+
+async def test_what_outlives_a_job_that_ended_before_its_start_was_known_is_watched(node, new_signal):
+    pids, gate, goes = new_signal("pids"), new_signal("gate"), new_signal("goes")
+    with altered(node.directory, FIRST_IS_LATE.format(gate=str(gate.path)) + LEFTOVERS_MAY_STAY):
+        await node.connect()
+        await node.start("job", f"trap '' TERM; read line < {goes.path} & echo $$ > {pids.path}", grace_seconds=HUNG)
+        await node.gone(int(await pids.line()))
+        gate.path.write_text("go on\n")
+        await node.reported("job", "running")
+        assert [sample.job for sample in await node.client.sample()] == ["job"]
+        goes.path.write_text("now\n")
+        assert (await node.exited("job")).exit_code == 0
+
+
+async def test_bare_processes_begin_each_in_its_own_place_and_make_nothing(running):
+    places = [running.root / f"place{number}" for number in range(20)]  # more than are remembered
+    for place in places:
+        place.mkdir()
+    specs = [
+        running.spec(f"job{n}", "echo out && echo err >&2 && echo >> seen", cwd=str(place), bare=True, folders=["a"])
+        for n, place in enumerate(places * 3)
+    ]
+    await running.client.start(specs)
+    assert {(await running.exited(spec.job)).exit_code for spec in specs} == {0}
+    assert {(place / "seen").read_text() for place in places} == {"\n\n\n"}
+    assert not (running.root / "jobs").exists()
 
 
 async def test_hundreds_that_are_stopped_at_once_leave_nothing(running):
