@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 import uv
 
-from bench.harness import node, quantile, report
+from bench.harness import BenchNode, node, quantile, report
 from bench.latency import submit_to_start
 from bench.peers import measured
 from bench.ray_head import ray_head
@@ -32,7 +32,8 @@ from bench.throughput import bare_spawn, kernel_alone, noop, real
 from tests.nodes import free_port
 
 HERE = Path(__file__).parent
-OURS, BARE, KERNEL = "ours, fsynced", "bare asyncio spawn loop", "folders, logs and no queue"
+OURS, LEAN = "ours, fsynced", "ours, without folders"
+BARE, KERNEL = "bare asyncio spawn loop", "folders, logs and no queue"
 BATCH = 1_000
 MOST_SECONDS = 60.0  # for one of them to start and to be measured
 Measures = dict[str, float | None]
@@ -60,10 +61,20 @@ def ours() -> Measures:
         asyncio.run(noop(quiet.url, 2 * BATCH, BATCH))
         empty = asyncio.run(noop(quiet.url, 5 * measured.EMPTY, BATCH))
     with node() as working:
-        asyncio.run(real(working.url, BATCH, BATCH))
-        processes = asyncio.run(real(working.url, 2 * measured.PROCESSES, BATCH))
+        processes = _processes(working, folder=True)
         starts = submit_to_start(working.port, measured.STARTS)
     return {"empty": empty, "processes": processes, "start_ms": quantile(starts, 0.5)}
+
+
+def lean() -> Measures:
+    """As the others are measured: a task has no folder and no logs."""
+    with node() as working:
+        return {"empty": None, "processes": _processes(working, folder=False), "start_ms": None}
+
+
+def _processes(working: BenchNode, *, folder: bool) -> float:
+    asyncio.run(real(working.url, BATCH, BATCH, folder=folder))
+    return asyncio.run(real(working.url, measured.PROCESSES, BATCH, folder=folder))
 
 
 def bare() -> Measures:
@@ -142,7 +153,7 @@ def main() -> None:
     flags.add_argument("names", nargs="*", metavar="NAME", help=f"only these: {', '.join(PEERS)}")
     asked = flags.parse_args()
     names = asked.names or [name for name in PEERS if not PEERS[name].redis or shutil.which("redis-server")]
-    measures: dict[str, Callable[[], Measures]] = {OURS: ours, BARE: bare, KERNEL: kernel}
+    measures: dict[str, Callable[[], Measures]] = {BARE: bare, KERNEL: kernel, OURS: ours, LEAN: lean}
     with tempfile.TemporaryDirectory() as folder:
         for name in names:
             python = environment_of(name, Path(folder))

@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable
 from statistics import median
 
-EMPTY, PROCESSES, STARTS = 4_000, 1_000, 50  # tasks that do nothing, that run /bin/true, that come one at a time
+EMPTY, PROCESSES, STARTS = 4_000, 4_000, 50  # tasks that do nothing, that run /bin/true, that come one at a time
 WARM_UP = 10  # so many times fewer, before anything is measured
 IDLE_SECONDS = 0.01
 _pipe: int | None = None

@@ -22,7 +22,7 @@ class EntryEvents:
 
     def __init__(self) -> None:
         self._told: list[tuple[EventType, dict[str, Any], list[str]]] = []
-        self._pack = msgpack.Packer(unicode_errors="surrogatepass").pack
+        self._pack, self._pack_any = msgpack.Packer().pack, msgpack.Packer(unicode_errors="surrogatepass").pack
 
     def tell(self, type: EventType, job: str, kind: str, **fields: Any) -> None:
         """An event of one job."""
@@ -45,4 +45,7 @@ class EntryEvents:
         if not told:
             return [], digest
         events = [Event(type, now_ms, fields, entry, also or ()) for type, fields, also in told]
-        return events, crc32(self._pack(told), digest)
+        try:
+            return events, crc32(self._pack(told), digest)
+        except UnicodeEncodeError:  # half a surrogate pair: the other packer takes it, and twice as long
+            return events, crc32(self._pack_any(told), digest)

@@ -106,9 +106,9 @@ class ProcessSupervisor:
         assert attempt.spec is not None and attempt.state == STARTING
         attempt.group = self._group_for(attempt.spec)
 
-    def _take_started(self) -> set[Attempt]:
-        """Returns those that have ended already."""
-        ended = set()
+    def _take_started(self) -> list[Attempt]:
+        """Returns those that have ended already, in the order of their starts."""
+        ended = []
         for outcome in self._starts.take():
             attempt, failure = outcome.attempt, outcome.failure
             if outcome.pid is not None:
@@ -119,7 +119,7 @@ class ProcessSupervisor:
                         self._end_within(attempt, attempt.grace_seconds)
                     continue
                 self._on_main_death(outcome.pid, outcome.death.status, outcome.death.usage)
-                ended.add(attempt)
+                ended.append(attempt)
                 if not spec.bare:
                     cap_once(attempt.directory, attempt.log_cap_bytes)
                 continue
@@ -301,7 +301,7 @@ class ProcessSupervisor:
             self._reaping.cancel()
             self._reaping = None
             self.set_listening(True)
-        touched = set()
+        touched = []  # in order: the leader has less work with the ends of jobs that follow each other
         while (dead := _next_dead()) is not None:
             pid, status, usage = dead
             if pid in self._main_processes:
@@ -313,11 +313,11 @@ class ProcessSupervisor:
                 self._starts.note_death(pid, status, usage)
                 continue
             if attempt is not None:
-                touched.add(attempt)
-        touched |= self._take_started()
+                touched.append(attempt)
+        touched += self._take_started()
         if touched:
-            touched |= self._adopt()
-        for attempt in touched:
+            touched += self._adopt()
+        for attempt in dict.fromkeys(touched):
             self._after_death(attempt)
             if attempt.state == RUNNING and attempt.logs is None:  # what it has left behind runs on
                 self._watch(attempt, None)

@@ -20,7 +20,7 @@ from coordination.queue.database import found_no_room
 from p2p.ids import Index, NodeId, Term
 from p2p.raft.effects import Entry, HardState
 from p2p.raft.storage import CorruptLog, DiskFull, StorageError, wal
-from p2p.raft.storage.disk import KEPT_LOG_BYTES, DiskLog
+from p2p.raft.storage.disk import CHECKPOINT_PAGES, KEPT_LOG_BYTES, DiskLog
 from tests.conformance.stores import NODE, VOTER, append, entries, entry, load, voters
 from tests.mounts import mounted
 
@@ -318,6 +318,24 @@ def test_checkpoints_keep_the_write_ahead_log_short(tmp_path: Path, monkeypatch:
         largest = max(largest, wal_of(tmp_path).stat().st_size)
     assert largest < 100 * 4_200
     assert opened(copy(tmp_path, tmp_path.parent / "copy"))[1] == log.read(Index(1), Index(400))
+
+
+def test_appends_beside_a_reader_wait_for_nothing_and_try_seldom(tmp_path: Path) -> None:
+    log, acked = acked_log(tmp_path / "data")
+    reader = apsw.Connection(str(tmp_path / "data/raft.db"), flags=apsw.SQLITE_OPEN_READONLY)
+    reader.execute("BEGIN; SELECT count(*) FROM log").fetchall()
+    waits: list[int] = []
+    log._db.set_busy_handler(lambda tries: bool(waits.append(tries)))
+    last = len(acked)
+    while log._pages < 2 * CHECKPOINT_PAGES:
+        append(log, last := last + 1, last)
+        assert log._checkpoint_at > log._pages
+    reader.close()
+    assert not waits
+    append(log, last + 1, last + 1)
+    log.append((entry(last + 2, body=bytes(4096 * CHECKPOINT_PAGES)),), None, Index(0))
+    append(log, last + 3, last + 3)
+    assert log._pages < 10, "it has begun anew"
 
 
 def written_over(folder: Path) -> tuple[DiskLog, list[Entry]]:

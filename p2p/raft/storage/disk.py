@@ -281,7 +281,7 @@ class DiskLog:
         self._configs += [(entry.index, entry.body) for entry in entries if entry.kind == CONFIG]
         self._chain, self._end, self._floor = running, end + len(rows), max(self._floor, acked_floor)
         if self._pages >= self._checkpoint_at:
-            self._checkpoint_if_there_is_room(apsw.SQLITE_CHECKPOINT_RESTART)
+            self._checkpoint_if_there_is_room(apsw.SQLITE_CHECKPOINT_PASSIVE)  # which waits for no reader
 
     def compact(self, upto: Index) -> int:
         """See `p2p.raft.storage.LogStore.compact`."""
@@ -382,8 +382,10 @@ class DiskLog:
 
     def _checkpoint(self, mode: int = apsw.SQLITE_CHECKPOINT_TRUNCATE) -> bool:
         try:
-            self._db.wal_checkpoint(mode=mode)
-        except apsw.BusyError:  # another program reads the file: try again later
+            in_log, folded = self._db.wal_checkpoint(mode=mode)
+        except apsw.BusyError:
+            in_log, folded = 1, 0
+        if folded < in_log:  # another program reads the file: try again later
             self._checkpoint_at = self._pages + CHECKPOINT_PAGES
             return False
         self._pages, self._checkpoint_at = 0, CHECKPOINT_PAGES

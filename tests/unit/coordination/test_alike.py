@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import product
 from random import Random
 from typing import Any
 
@@ -76,9 +77,8 @@ def test_no_job_is_another_for_the_request_before_it() -> None:
     values = VALUES | {"not_before": ["+1h"], "depends_on": [["a"], ["#0"]], "requires": [{"node": "BOX"}, {"cpus": 2}]}
     slow = Kinds({}, {"RINGRIFT_COMMAND_TIMEOUT": "77"})
     choices = {"user": [None, "ann"], "env": [None, {"TRACEPARENT": "t"}], "nodes": [["box"], ["Box"]]}
-    for _ in range(300):
-        body = {name: dice.choice(values[name]) for name in dice.sample(sorted(values), dice.choice([0, 1]))}
-        varies = dice.choice([*choices, "kinds"])
+    bodies = [{}, *({name: value} for name, some in values.items() for value in some)]
+    for body, varies in product(bodies, [*choices, "kinds"]):
         requests = []
         for n in range(5):
             more = {name: dice.choice(some) if name == varies else some[0] for name, some in choices.items()}

@@ -285,6 +285,9 @@ def test_what_is_foreseen_is_what_comes(seed: int) -> None:
     """Among requests that come again, were refused, wait for others, or leave work to later entries."""
     draw, state, foreseen = random.Random(seed), QueueState(":memory:"), 0
     for n in range(150):
+        if draw.random() < 0.05:
+            batch = c.Submit(T0 + n, tuple(new_job(f"b{n}.{k}") for k in range(4)), "", "", bounded=True, at_once=2)
+            state.apply_batch([(state.applied_index + 1, 1, c.encode(batch))])
         fields = {"priority": draw.randrange(100), "timeout_ms": draw.choice([0, 5]), "kind": draw.choice("ab")}
         odd = [{"depends_on": ("none",)}, {"unique_key": "u"}, {"not_before_ms": T0 + 999}, {"array": "1-1200"}]
         fields |= draw.choice([*odd, *[{}] * 12, {"requires": '{"gpus":1}'}])

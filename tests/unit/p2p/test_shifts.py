@@ -34,7 +34,7 @@ class Follower(Rig):
     """Follows A, and has just applied what makes it do so. It stands for no election."""
 
     def __init__(self) -> None:
-        super().__init__(timers=Timers(election=3_600.0))
+        super().__init__(timers=Timers(election=3_600.0, longest_election=3_600.0))
         self.start()
         self.last = (self.replica.journal.last_index, self.replica.term)
         self.append(Config((A, self.replica.me)).encode(), kind=CONFIG)
