@@ -1,4 +1,4 @@
-"""Starts the main processes of attempts, two at a time, on threads of their own.
+"""Starts the main processes of attempts, three at a time, on threads of their own.
 
 Who starts a process sleeps until it has begun its program: longer than the runner works for a short job, and for ever
 if the program lies on a network disk that hangs. Meanwhile the event loop prepares others, and handles those that end.
@@ -22,10 +22,10 @@ from p2p.runner.attempts import Attempt
 from p2p.runner.spare import SpareFolder
 from p2p.runner.spawn import NOT_RUNNABLE, SpawnFailed, Start
 
-THREADS = 2  # with one, a core may be idle while a process begins; more gain nothing
+THREADS = 3  # with fewer, a core may be idle while a process begins; more gain nothing
 PREPARED_AT_ONCE = 128  # then the event loop handles messages, and all that have ended since
-FEW = 8  # prepared ones: it is time for more
-LOW = 64  # starts that are left: they last while the node hears of ends, and gets jobs in their place
+FEW = 48  # prepared ones: it is time for more
+LOW = 120  # starts that are left: they last while the node hears of ends, and gets jobs in their place
 
 
 class Death(NamedTuple):
