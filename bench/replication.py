@@ -26,7 +26,7 @@ from bench.throughput import noop
 from bench.voters import Caller, voters
 from tests.nodes import ClusterProcesses, NodeProcess
 
-BATCH, TURNS = 1_000, 7
+BATCH, TURNS = 1_000, 15
 
 
 def by_turns(alone: NodeProcess, leader: NodeProcess, jobs: int) -> tuple[float, float, float]:
