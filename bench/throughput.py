@@ -85,14 +85,13 @@ def kernel_alone(count: int) -> float:
     no queue, no journal, no record. No node can be faster."""
     root, env = new_folder(), dict(os.environ)
     specs = [StartSpec("job", 1, ["/bin/true"], env, f"{root}/{n}", folders=("a", "b")) for n in range(count)]
-    with Path(os.devnull).open("r+") as null, ThreadPoolExecutor(THREADS) as threads:
+    with Path(os.devnull).open() as null, ThreadPoolExecutor(THREADS) as threads:
         starts = [Start(spec, null.fileno()) for spec in specs]
         began = time.perf_counter()
         for pids in threads.map(lambda n: [start.begin() for start in starts[n::THREADS]], range(THREADS)):
             for pid in pids:
                 os.waitpid(pid, 0)
-        seconds = time.perf_counter() - began
-    return count / seconds
+        return count / (time.perf_counter() - began)
 
 
 async def real(url: str, jobs: int, batch: int, *, folder: bool = True) -> float:

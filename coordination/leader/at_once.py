@@ -12,7 +12,6 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
-from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -21,7 +20,7 @@ from coordination.leader.rounds import Placed, PlacementRounds
 from coordination.queue import commands as c
 from coordination.queue.state_machine import Claimed, QueueState
 
-CATCH_UP_SECONDS, LOOK_SECONDS = 1.0, 0.001  # reads wait no longer for the queue: its disk may be full
+CATCH_UP_SECONDS, LOOK_SECONDS = 1.0, 0.001  # reads wait for the queue so long at most: its disk may be full
 
 
 class AtOnce:
@@ -31,7 +30,7 @@ class AtOnce:
         self, proposals: Proposals, journal: Journal, state: QueueState, grant: Callable[[Claimed, c.Claim], bool]
     ) -> None:
         self._proposals, self._journal, self._state, self._grant = proposals, journal, state, grant
-        self.ahead_at = 0  # the index of the newest claim that was given out before it was applied
+        self.ahead_at = -1  # the index of the newest claim that was given out before it was applied; -1: none
         self._ahead_since = 0.0
 
     async def caught_up(self) -> None:
@@ -67,13 +66,10 @@ class AtOnce:
             return self._proposals.answer(self._proposals.send(claim))
         loop = asyncio.get_running_loop()
         early: asyncio.Future[list[Claimed]] = loop.create_future()
-        foreseen: list[Claimed | None] = [None]
-
-        def foresee(submit: c.Submit) -> None:
-            foreseen[0] = self._state.foresee(submit, claim)
+        foreseen = self._journal.query(partial(self._state.foresee, named(submit), claim))
 
         def hand_over(index: int) -> None:
-            (job,) = foreseen
+            job = foreseen.result() if foreseen.done() else None
             # With that index the claim is the second entry after what the queue had seen. The first is the submit,
             # which is still on its way: a submit that had failed would have left its place to another entry.
             if job is None or job.token != index or submitted.done():
@@ -82,17 +78,11 @@ class AtOnce:
                 self.ahead_at, self._ahead_since = index, time.monotonic()
                 early.set_result([job])
 
-        async def result() -> Any:
-            with suppress(Exception):  # the node stops, and the answer will say so
-                self._journal.query(partial(foresee, named(submit)))
-            return await self._proposals.answer(sent, early=early)
-
         def committed(index: int) -> None:
             if not loop.is_closed():
                 loop.call_soon_threadsafe(hand_over, index)
 
-        sent = self._proposals.send(claim, committed=committed)
-        return result()
+        return self._proposals.answer(self._proposals.send(claim, committed=committed), early=early)
 
 
 async def _failed(error: Exception) -> Any:

@@ -788,7 +788,7 @@ class Dispatcher:
                 if fields["state"] == "waiting":
                     self.on_waiting()
             elif type is E.WORK_CLAIMED:
-                if not 0 < event.entry == self._at_once.ahead_at:  # that has its lease
+                if event.entry != self._at_once.ahead_at:  # that has its lease
                     self._grant(event, now, steady)
             elif type is E.WORK_STARTED:
                 for job in event.jobs:

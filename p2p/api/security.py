@@ -49,7 +49,6 @@ class Gate:
         self._tls = tls
         self._token = token.encode() if token is not None else None
         self._names = {name.lower() for name in names} | {"localhost"}
-        self._last_host = "localhost"  # that was found to be ours: most requests name the same
         self._owners: weakref.WeakKeyDictionary[Any, int | None] = weakref.WeakKeyDictionary()
 
     async def check(self, request: web.Request) -> None:
@@ -79,9 +78,8 @@ class Gate:
 
     def _check_host(self, request: web.Request) -> None:
         hosts = request.headers.getall("Host", [])
-        if len(hosts) != 1 or not (hosts[0] == self._last_host or self._is_ours(hosts[0])):
+        if len(hosts) != 1 or not self._is_ours(hosts[0]):
             raise Problem(403, "this node does not answer to that host name; use its address", field="Host")
-        self._last_host = hosts[0]
 
     def _is_ours(self, host: str) -> bool:
         try:

@@ -664,7 +664,7 @@ class Driver:
             self._apply(entries)
 
     def _is_following(self) -> bool:
-        """Whether another node leads, and nobody here waits for an entry."""
+        """Whether another node leads, and neither a proposer here nor a stop waits for an entry."""
         return self._replica.leader not in (None, self._replica.me) and not (self._unanswered or self._stopping)
 
     def _read_back(self, entries: list[Entry]) -> None:

@@ -36,7 +36,7 @@ from p2p.runner import processes
 from p2p.runner.attempts import EXITED, MAIN_SHARE, RUNNING, STARTING, Attempt, failure_sentence, memory_sentence
 from p2p.runner.groups import Group, Groups
 from p2p.runner.kernel_log import WRITE_SECONDS, KernelLog
-from p2p.runner.logs import LogPair, cap_once, tail
+from p2p.runner.logs import LogPair, tail
 from p2p.runner.processes import JobMark
 from p2p.runner.protocol import Key, StartSpec
 from p2p.runner.spare import SpareFolder
@@ -121,7 +121,7 @@ class ProcessSupervisor:
                 self._on_main_death(outcome.pid, outcome.death.status, outcome.death.usage)
                 ended.append(attempt)
                 if not spec.bare:
-                    cap_once(attempt.directory, attempt.log_cap_bytes)
+                    LogPair(attempt.directory, attempt.log_cap_bytes).enforce()
                 continue
             attempt.spec = None
             if failure is not None:
