@@ -78,6 +78,9 @@ class Applier:
     def query(self, question: Callable[[], Any]) -> Future[Any]:
         return self._do(question)
 
+    def pause(self, until: threading.Event, seconds: float) -> None:
+        """It tells of no commit, so nothing would be gained."""
+
     def read(self, question: Callable[[QueueReader], Any]) -> Future[Any]:
         return self._do(lambda: question(self._reader))
 

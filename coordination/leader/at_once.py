@@ -2,13 +2,15 @@
 and given to the worker as soon as both are committed.
 
 Nobody waits until they are applied, if the queue foresees the result (`QueueState.foresee`): what is committed is
-applied by every copy, whoever leads then, and the same entries give the same result. Where anything is in doubt, the
-worker waits for the real result, as for that of any claim. One event loop owns it.
+applied by every copy, whoever leads then, and the same entries give the same result. They are applied once the worker
+has the job, since both would take turns at one interpreter. Where anything is in doubt, the worker waits for the real
+result, as for that of any claim. One event loop owns it.
 """
 
 from __future__ import annotations
 
 import asyncio
+import threading
 import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
@@ -20,6 +22,7 @@ from coordination.leader.rounds import Placed, PlacementRounds
 from coordination.queue import commands as c
 from coordination.queue.state_machine import Claimed, QueueState
 
+PAUSE_SECONDS = 0.02  # where a commit takes longer, nothing is gained that anybody would notice
 CATCH_UP_SECONDS, LOOK_SECONDS = 1.0, 0.001  # reads wait for the queue so long at most: its disk may be full
 
 
@@ -52,31 +55,39 @@ class AtOnce:
         except Exception as error:
             placed.settle(_failed(error))
             raise
+        may_apply = threading.Event()
         try:
-            told = placed.settle(self._claim(placed.claim, submit, submitted))
+            told = placed.settle(self._claim(placed.claim, submit, submitted, may_apply))
         except Exception as error:
             told = placed.settle(_failed(error))
         since = time.monotonic()
-        await asyncio.wait({told})  # a process takes longer to start than a response to travel
+        try:
+            await asyncio.wait({told})  # a process takes longer to start than a response to travel
+        finally:
+            may_apply.set()
         return await self._proposals.answer(submitted, waited=0.0 if submitted.done() else time.monotonic() - since)
 
-    def _claim(self, claim: c.Command, submit: c.Submit, submitted: Future[Any]) -> Awaitable[Any]:
-        """Sends the claim, and returns what will be its result."""
+    def _claim(
+        self, claim: c.Command, submit: c.Submit, submitted: Future[Any], may_apply: threading.Event
+    ) -> Awaitable[Any]:
+        """Sends the claim, and returns what will be its result. Nothing is applied until `may_apply` is set; this sets
+        it if the result cannot be had otherwise."""
         if not isinstance(claim, c.Claim):
             return self._proposals.answer(self._proposals.send(claim))
         loop = asyncio.get_running_loop()
         early: asyncio.Future[list[Claimed]] = loop.create_future()
         foreseen = self._journal.query(partial(self._state.foresee, named(submit), claim))
+        self._journal.pause(may_apply, PAUSE_SECONDS)
 
         def hand_over(index: int) -> None:
             job = foreseen.result() if foreseen.done() else None
             # With that index the claim is the second entry after what the queue had seen. The first is the submit,
             # which is still on its way: a submit that had failed would have left its place to another entry.
-            if job is None or job.token != index or submitted.done():
+            if job is None or job.token != index or submitted.done() or early.done() or not self._grant(job, claim):
+                may_apply.set()
                 return
-            if not early.done() and self._grant(job, claim):
-                self.ahead_at, self._ahead_since = index, time.monotonic()
-                early.set_result([job])
+            self.ahead_at, self._ahead_since = index, time.monotonic()
+            early.set_result([job])
 
         def committed(index: int) -> None:
             if not loop.is_closed():

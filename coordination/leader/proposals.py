@@ -7,6 +7,7 @@ decided by `dispatcher`. One event loop owns it.
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextvars import ContextVar
@@ -35,10 +36,11 @@ REQUEST_NAME: ContextVar[RequestName] = ContextVar("ask", default=RequestName())
 
 
 class Journal(Protocol):
-    """What a leader needs of `p2p.raft.driver`: both answer on another thread, through a future."""
+    """What a leader needs of `p2p.raft.driver`. Futures are answered on another thread."""
 
     def propose(self, body: bytes, *, more: bool = False, committed: OnCommit | None = None) -> Future[Any]: ...
     def query(self, question: Callable[[], T]) -> Future[T]: ...
+    def pause(self, until: threading.Event, seconds: float) -> None: ...
 
 
 class Proposals:

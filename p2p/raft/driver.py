@@ -304,6 +304,10 @@ class Driver:
         """Runs `question` on the apply thread, between batches: it sees whole batches only."""
         return self._applier.query(question)
 
+    def pause(self, until: threading.Event, seconds: float) -> None:
+        """What the apply thread is given from now on waits until that is set, so long at most. Raises Stopped."""
+        self._applier.do(lambda: until.wait(seconds))
+
     def read_index(self) -> Future[int]:
         """Done once everything that was committed at the call is applied here, and a majority has confirmed that this
         node led then. Fails with NotLeader."""

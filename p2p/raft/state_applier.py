@@ -96,7 +96,7 @@ class StateApplier:
         self._on_events, self._applied, self._fatal = on_events, applied, fatal
         self._snapshots = snapshots
         self._work = threading.Condition()
-        self._jobs: deque[Batch | Callable[[], None]] = deque()
+        self._jobs: deque[Batch | Callable[[], object]] = deque()
         self.batches = 0  # waiting or being applied
         self._stopping = False
         self._retry = FullDiskRetry(self._wait_for_stop, on_trouble=on_trouble)
@@ -124,7 +124,7 @@ class StateApplier:
             self._jobs.append(batch)
             self._work.notify()
 
-    def do(self, job: Callable[[], None]) -> None:
+    def do(self, job: Callable[[], object]) -> None:
         """Runs `job` between batches, after all that were given before. Raises Stopped."""
         with self._work:
             if self._stopping:

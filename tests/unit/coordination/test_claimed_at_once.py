@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import threading
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Future
 from pathlib import Path
@@ -33,6 +34,14 @@ class Leader(LocalLeader):
         self.holds, self.waiting = False, list[tuple[bytes, Future[Any]]]()
         self.to_tell: dict[Future[Any], Callable[[int], object]] = {}
         self.refuses = ""  # a kind of command
+        self.pauses: list[threading.Event] = []
+
+    def pause(self, until: threading.Event, seconds: float) -> None:
+        self.pauses.append(until)
+
+    @property
+    def is_paused(self) -> bool:
+        return not all(until.is_set() for until in self.pauses)
 
     def propose(self, body: bytes, *, more: bool = False, committed: Any = None) -> Future[Any]:
         kind = type(c.decode(body)).__name__
@@ -105,6 +114,8 @@ async def turns() -> None:
 async def leader(tmp_path: Path) -> AsyncIterator[Leader]:
     async with leading(Leader(str(tmp_path / "state.db"))) as made:
         yield made
+        await turns()
+        assert not made.is_paused or made.waiting, "however it went, entries are applied again"
 
 
 async def test_both_entries_are_written_together(leader: Leader) -> None:
@@ -210,6 +221,35 @@ async def test_the_worker_has_it_once_it_is_committed_and_keeps_its_lease(leader
     assert list(leader.dispatcher.rounds.planner.running["w"]) == [job]
 
 
+async def test_it_is_applied_once_the_worker_has_it(leader: Leader) -> None:
+    async def work() -> bool:
+        await leader.dispatcher.claim("w", wait_seconds=60)
+        return leader.is_paused
+
+    leader.dispatcher.update_capacity(WorkerCapacity(offer := Offer(node="w", cpus=4), offer, 8))
+    working = asyncio.ensure_future(work())
+    await leader.settled(parked=1)
+    leader.holds = True
+    submitting = asyncio.ensure_future(leader.submit({}))
+    await turns()
+    leader.commit(2)
+    assert await working
+    await turns()
+    assert not leader.is_paused
+    leader.write(2)
+    await submitting
+
+
+async def test_it_is_applied_if_its_submitter_has_hung_up(leader: Leader) -> None:
+    claiming, submitting = await leader.held()
+    assert leader.is_paused
+    submitting.cancel()
+    await turns()
+    assert not leader.is_paused
+    leader.write(2)
+    assert len(await claiming) == 1
+
+
 async def test_who_reads_meanwhile_finds_the_job(leader: Leader, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(at_once, "CATCH_UP_SECONDS", HUNG)
     claiming, submitting = await leader.held()
@@ -250,7 +290,7 @@ async def test_nothing_is_given_out_if_another_entry_has_come_between(leader: Le
     leader.apply_now(c.Submit(0, (new_job("between"),), "", ""))
     leader.commit(2)
     await turns()
-    assert not claiming.done()
+    assert not claiming.done() and not leader.is_paused
     leader.write(2)
     assert await claiming == ["between"]
     await submitting

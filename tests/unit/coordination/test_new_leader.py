@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Future
 from contextlib import asynccontextmanager
@@ -69,6 +70,9 @@ class LocalLeader:
 
     def query(self, question: Callable[[], Any]) -> Future[Any]:
         return done(question)
+
+    def pause(self, until: threading.Event, seconds: float) -> None:
+        """It has no thread that could."""
 
     def read(self, question: Callable[[QueueReader], Any]) -> Future[Any]:
         answer = done(lambda: question(self.reader))

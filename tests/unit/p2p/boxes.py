@@ -4,6 +4,7 @@ them have applied and a journal that commits at once, or goes wrong as told. Who
 from __future__ import annotations
 
 import asyncio
+import threading
 import io
 import os
 import socket
@@ -232,6 +233,9 @@ class Box:
 
     def query(self, question: Callable[[], Any]) -> Future[Any]:
         return done(question())
+
+    def pause(self, until: threading.Event, seconds: float) -> None:
+        """It has no thread that could."""
 
     def read(self, question: Callable[[QueueReader], Any]) -> Future[Any]:
         return done(self.queue.reader.asked(question)())

@@ -64,6 +64,22 @@ def test_a_commit_is_told_when_the_entry_is_on_disk_and_before_it_is_applied(rig
     assert future.result(SECONDS) == (index, b"a")
 
 
+def test_a_pause_keeps_what_is_committed_from_being_applied(rig: Rig) -> None:
+    until, committed = threading.Event(), threading.Event()
+    rig.driver.pause(until, 3_600)
+    future = rig.driver.propose(b"a", committed=lambda index: committed.set())
+    assert committed.wait(SECONDS)
+    with pytest.raises(TimeoutError):
+        future.result(0.05)
+    until.set()
+    assert future.result(SECONDS)[1] == b"a"
+
+
+def test_a_pause_that_nobody_ends_is_over_in_its_time(rig: Rig) -> None:
+    rig.driver.pause(threading.Event(), 0.01)
+    assert rig.propose(b"a").result(SECONDS)[1] == b"a"
+
+
 def test_answers_come_in_the_order_of_the_journal(rig: Rig) -> None:
     rig.proposed(*(b"%d" % n for n in range(300)))
     answered = [index for step, index in rig.story if step == "answered"]
