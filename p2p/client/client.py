@@ -81,12 +81,15 @@ class Client:
     def submit(self, what: Sequence[str], /, **fields: Unpack[Fields]) -> Job[Any]: ...
     def submit(self, what: Any, /, *arguments: Any, **fields: Unpack[Fields]) -> Job[Any]:
         """Submits a function with its arguments, or a command such as ``["python", "train.py"]``. For arguments with
-        names use `functools.partial`: names here are those of the job's fields, as in ``gpus=1``."""
+        names use `functools.partial`: names here are those of the job's fields, as in ``gpus=1``. A command
+        with ``folder=False`` goes without the working folder."""
         if callable(what):
             return self.send_call(PackedCall.of(what, arguments, {}), self.root(), fields)
         if isinstance(what, str) or arguments:
             raise InvalidInput("command", 'is a list: ["python", "train.py"]; for a line of shell ["sh", "-c", "…"]')
-        body = {**body_of({**self._fields, **fields}), **self._in_folder(self.root()), "command": [*map(str, what)]}
+        body = {**body_of({**self._fields, **fields}), "command": [*map(str, what)]}
+        if body.get("folder", True):
+            body |= self._in_folder(self.root())
         return self._followed(self.connection.post("/jobs", body)["id"], is_call=False)
 
     def map(
@@ -140,6 +143,8 @@ class Client:
     def _send(
         self, members: Sequence[Sequence[PackedCall]], root: str | None, fields: Fields, *, array: bool = False
     ) -> Record:
+        if not {**self._fields, **fields}.get("folder", True):
+            raise InvalidInput("folder", "a function needs one, for its arguments and its result; a command does not")
         paths = import_paths(self.working_dir) if self.working_dir is not None and root is not None else []
         travels = packed(members, paths)
         function = members[0][0].function

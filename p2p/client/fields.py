@@ -45,6 +45,7 @@ class Fields(Needs, total=False):
     env: Mapping[str, str]
     inputs: Mapping[str, str]
     setup: str
+    folder: bool
     grace_seconds: float | str
     lost_after_seconds: float | str
     fence: str

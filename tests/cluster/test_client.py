@@ -134,6 +134,15 @@ def test_a_command_gives_its_result_and_its_output(client: Client) -> None:
     assert caught.value.record["exit_code"] == 3
 
 
+def test_a_command_does_without_a_folder_and_a_function_cannot(node: NodeProcess, tmp_path: Path) -> None:
+    client = Client(node.url, working_dir=tmp_path, folder=False)
+    job = client.submit(["sh", "-c", 'test ! -e "$P2P_JOB_DIR"'], max_attempts=1)
+    assert job.result(NEVER) is None
+    with pytest.raises(InvalidInput, match="folder: a function needs one"):
+        client.submit(divided, 1)
+    assert client.submit(divided, 6, 3, folder=True).result(NEVER) == 2
+
+
 def test_what_was_submitted_is_there_for_another_program(client: Client, node: NodeProcess) -> None:
     one, many = client.submit(divided, 9, 3), client.map(divided, range(30), calls_per_job=8)
     command = client.submit(["true"])

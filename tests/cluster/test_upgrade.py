@@ -73,9 +73,12 @@ def test_a_cluster_is_upgraded_box_by_box(cluster: ClusterProcesses) -> None:
     upgrade(cluster, third)
     lead(cluster, third)
     works(cluster)
+    has_one = {"command": ["sh", "-c", 'test -d "$P2P_JOB_DIR"'], "folder": False, "requires": {"node": first.node_id}}
+    third.wait_for(third.submit(**has_one, max_attempts=1), "completed")
     lead(cluster, first)
+    assert third.request("POST", "/jobs", has_one)[0] == 422
     works(cluster)
     upgrade(cluster, second)
     upgrade(cluster, first)
     works(cluster)
-    assert len(cluster.wait_equal()) == 28
+    assert len(cluster.wait_equal()) == 29

@@ -9,7 +9,6 @@ from coordination.queue.job import JobSpec, Requires
 from p2p.client.fields import Fields, Needs, body_of
 
 OURS = {"command", "requires", "working_dir", "cwd", "stdin", "array", "kind", "params"}  # the client fills these
-OURS |= {"folder"}  # calls and their results pass through it
 
 
 def test_there_is_a_keyword_for_each_field() -> None:
