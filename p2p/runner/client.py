@@ -17,10 +17,11 @@ from pathlib import Path
 from typing import Any, cast
 
 from p2p.runner.address import SocketAddress
-from p2p.runner.environment import NOTHING, layers
+from p2p.runner.environment import NOTHING, as_text, layers
 from p2p.runner.launch import launch
 from p2p.runner.protocol import (
     MAX_START_BYTES_PER_FRAME,
+    OWN_FIELDS,
     PROTOCOL,
     ActivitySample,
     AttemptReport,
@@ -102,7 +103,7 @@ class RunnerClient:
         """Starts attempts. Idempotent by (job, attempt). The outcome of each arrives as reports. All are on their way
         before this waits for anything."""
         link = self._linked()
-        for shared, some in _by_frame(specs, shares_env=link.shares_env):
+        for shared, some in _by_frame(specs, shares_env=link.shares_env, rows=link.reads_rows):
             link.write("start", specs=some, **({} if shared is link.shared_env else {"env": shared}))
             link.shared_env = shared
         await link.drain()
@@ -115,7 +116,7 @@ class RunnerClient:
         """Says that these ends are stored elsewhere: the runner forgets the attempts, but will not start them again."""
         link = self._linked()
         for start in range(0, len(items), _MAX_ACKS_PER_FRAME):
-            await link.send("ack", items=[list(item) for item in items[start : start + _MAX_ACKS_PER_FRAME]])
+            await link.send("ack", items=items[start : start + _MAX_ACKS_PER_FRAME])
 
     async def sample(self) -> list[ActivitySample]:
         """Signs of life of each running attempt. One that is not reported as running yet may be missing."""
@@ -145,7 +146,7 @@ class RunnerClient:
         connection = SocketAddress(self._directory).connect()
         await asyncio.get_running_loop().create_unix_connection(lambda: link, sock=connection)
         try:
-            await link.send("hello", protocol=PROTOCOL)
+            await link.send("hello", protocol=PROTOCOL, rows=True)
             known = await link.greeting()
         except BaseException:
             link.close()
@@ -175,7 +176,7 @@ class _Link(asyncio.Protocol):
         self.on_lost: Callable[[], None] | None = None
         self.pid: int | None = None
         self.version: str | None = None
-        self.shares_env = False
+        self.shares_env = self.reads_rows = False
         self.shared_env = NOTHING  # as the runner was told last
         self.lost_reason: str | None = None
         self.gone = asyncio.Event()
@@ -260,7 +261,7 @@ class _Link(asyncio.Protocol):
     def _on_message(self, message: dict[str, Any]) -> None:
         kind = message["kind"]
         if kind in ("known", "reports"):
-            reports = [AttemptReport.from_wire(item) for item in message["items"]]
+            reports = list(map(AttemptReport.from_wire, message["items"]))
             if self.on_report is None:
                 self._known.update((report.key, report) for report in reports)
             elif reports:
@@ -269,7 +270,7 @@ class _Link(asyncio.Protocol):
                 self._resolve(("known", None), message)
         elif kind == "hello":
             self.pid, self.version = message["pid"], message["version"]
-            self.shares_env = message.get("shares_env", False)
+            self.shares_env, self.reads_rows = message.get("shares_env", False), message.get("rows", False)
         elif kind == "displaced":
             self.lost_reason = "a newer orchestrator took over the runner"
         elif kind == "error":
@@ -288,20 +289,28 @@ class _Link(asyncio.Protocol):
             waiting.set_result(message)
 
 
-def _by_frame(specs: Sequence[StartSpec], *, shares_env: bool) -> Iterator[tuple[Mapping[str, str], list[Any]]]:
+def _by_frame(
+    specs: Sequence[StartSpec], *, shares_env: bool, rows: bool
+) -> Iterator[tuple[Mapping[str, str], list[Any]]]:
     """Splits the specs into batches that fit a frame, by the number of characters in them. Each comes with the part of
-    the environment that its specs have in common."""
-    batch: list[dict[str, Any]] = []
-    common, size = NOTHING, 0
+    the environment that its specs have in common. `shares_env` and `rows`: what the runner's hello has said."""
+    batch: list[Any] = []
+    common, size, others = NOTHING, 0, tuple[Any, ...]()
     for spec in specs:
-        shared, own = layers(spec.env) if shares_env else (NOTHING, dict(spec.env))
-        cost = 500 + sum(map(len, spec.argv)) + _characters(own)
+        shared, own = layers(spec.env) if shares_env else (NOTHING, spec.env)
+        text = as_text(shared, own) if rows else None
+        cost = 500 + sum(map(len, spec.argv)) + (_characters(own) if text is None else len(text))
         if batch and (size + cost > MAX_START_BYTES_PER_FRAME or shared is not common):
             yield common, batch
             batch = []
         if not batch:
-            common, size = shared, 0
-        batch.append(spec.to_wire(own))
+            common, size, others = shared, 0, ()
+        env = dict(own) if text is None else text
+        if rows and spec[OWN_FIELDS:] == others:
+            batch.append((spec.job, spec.attempt, spec.argv, env, spec.directory))
+        else:
+            batch.append(spec.to_wire(env))
+            others = spec[OWN_FIELDS:]
         size += cost
     if batch:
         yield common, batch

@@ -1,6 +1,7 @@
 """The environment of a process, in two layers: what all jobs of a node have, and what is one job's own.
 
-The first is most of it. Kept apart, it is sent, checked and encoded once, not for each start.
+The first is most of it. Kept apart, it is sent, checked and encoded once, not for each start. The second travels
+as one text where it can: to take a dozen variables apart and to put them together again is a sixth of a runner's work.
 """
 
 from __future__ import annotations
@@ -26,9 +27,37 @@ class Environment(Mapping[str, str]):
         return len(self.shared.keys() | self.own.keys())
 
 
+class Added(Mapping[str, str]):
+    """Variables of which the shared layer has none, as a process gets them: ``NAME=value``, with NUL between two."""
+
+    __slots__ = ("text",)
+
+    def __init__(self, text: str) -> None:
+        self.text = text
+
+    def __getitem__(self, name: str) -> str:
+        return self._parsed()[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._parsed())
+
+    def __len__(self) -> int:
+        return len(self._parsed())
+
+    def _parsed(self) -> dict[str, str]:
+        return dict(entry.partition("=")[::2] for entry in self.text.split("\0"))
+
+
 NOTHING: Mapping[str, str] = {}
 
 
 def layers(env: Mapping[str, str]) -> tuple[Mapping[str, str], Mapping[str, str]]:
     """What an environment shares with others, and what is its own."""
     return (env.shared, env.own) if type(env) is Environment else (NOTHING, env)
+
+
+def as_text(shared: Mapping[str, str], own: Mapping[str, str]) -> str | None:
+    """The text of `Added`; None unless that stands for just these variables."""
+    text = "\0".join(map("=".join, own.items()))
+    is_plain = text.count("\0") == len(own) - 1 and "" not in own and "=" not in "".join(own)
+    return text if is_plain and shared.keys().isdisjoint(own) else None

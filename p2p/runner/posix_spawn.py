@@ -15,7 +15,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from functools import lru_cache
 from itertools import accumulate
 
-from p2p.runner.environment import NOTHING, layers
+from p2p.runner.environment import NOTHING, Added, layers
 
 # <spawn.h>, the same in glibc and musl.
 _SETSIGDEF, _SETSIGMASK, _SETSID = 0x04, 0x08, 0x80
@@ -61,9 +61,12 @@ class Process:
         self._directory, self._shared = directory, _Shared.of(shared)
         self._actions = _Actions(null, directory, *logs) if logs else _actions_without_logs(null, directory)
         # One array has both lists: the arguments, a null pointer, the environment, another one.
-        self._strings = _Strings([*argv, *_entries(own)])
+        if type(own) is Added:
+            self._strings, inherited = _Strings(_joined(argv) + os.fsencode(own.text) + b"\0"), self._shared.all
+        else:
+            self._strings, inherited = _Strings(_joined([*argv, *_entries(own)])), self._shared.without(own)
         addresses = self._strings.addresses
-        addresses[len(argv) : len(argv)] = _NULL + self._shared.without(own)
+        addresses[len(argv) : len(argv)] = _NULL + inherited
         first, _ = addresses.buffer_info()
         self._pointers = (ctypes.c_void_p(first), ctypes.c_void_p(first + (len(argv) + 1) * addresses.itemsize))
 
@@ -89,7 +92,7 @@ class _Actions:
     def __init__(self, null: int, directory: str, *logs: str) -> None:
         self.structure = structure = _Structure()
         _init(structure)
-        place, *paths = _encoded([directory, *logs])
+        place, *paths, _ = _joined([directory, *logs]).split(b"\0")
         for number in (0,) if paths else (0, 1, 2):
             _check(_add_dup2(structure, null, number))
         for number, path in enumerate(paths, 1):
@@ -116,11 +119,12 @@ def _entries(env: Mapping[str, str]) -> list[str]:
     return list(map("=".join, env.items()))
 
 
-def _encoded(texts: Sequence[str]) -> list[bytes]:
-    encoded = os.fsencode("\0".join([*texts, ""])).split(b"\0")[:-1]
-    if len(encoded) != len(texts):
+def _joined(texts: Sequence[str]) -> bytes:
+    """Each with a NUL behind it."""
+    joined = os.fsencode("\0".join([*texts, ""]))
+    if joined.count(0) != len(texts):
         raise ValueError("embedded null byte")
-    return encoded
+    return joined
 
 
 class _Strings:
@@ -128,22 +132,23 @@ class _Strings:
 
     __slots__ = ("_characters", "addresses")
 
-    def __init__(self, texts: Sequence[str]) -> None:
-        encoded = _encoded(texts)
-        self._characters = array("B", b"\0".join([*encoded, b""]))
+    def __init__(self, joined: bytes) -> None:
+        self._characters = array("B", joined)
         first, _ = self._characters.buffer_info()
-        self.addresses = array("Q", accumulate([len(text) + 1 for text in encoded], initial=first))
+        sizes = [len(text) + 1 for text in joined.split(b"\0")[:-1]]
+        self.addresses = array("Q", list(accumulate(sizes, initial=first)))
         self.addresses[-1] = 0
 
 
 class _Shared:
     """The shared layer of environments as C has it."""
 
-    __slots__ = ("_env", "_strings")
+    __slots__ = ("_env", "_strings", "all")
     _newest: _Shared
 
     def __init__(self, env: Mapping[str, str]) -> None:
-        self._env, self._strings = env, _Strings(_entries(env))
+        self._env, self._strings = env, _Strings(_joined(_entries(env)))
+        self.all = self._strings.addresses[:-1]
 
     @classmethod
     def of(cls, env: Mapping[str, str]) -> _Shared:
@@ -154,10 +159,9 @@ class _Shared:
 
     def without(self, own: Mapping[str, str]) -> array[int]:
         """The addresses of the variables that a process does not set itself."""
-        addresses = self._strings.addresses[:-1]
         if self._env.keys().isdisjoint(own):
-            return addresses
-        return array("Q", [at for name, at in zip(self._env, addresses, strict=True) if name not in own])
+            return self.all
+        return array("Q", [at for name, at in zip(self._env, self.all, strict=True) if name not in own])
 
 
 _Shared._newest = _Shared(NOTHING)

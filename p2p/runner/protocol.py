@@ -6,6 +6,10 @@ the runner sends ``reports`` whenever something changed. Anything else is a ``Pr
 the runner and its jobs go on. If its ``hello`` says ``shares_env``, a ``start`` may have an ``env`` of its own: what
 its specs, and those of the following ones, have in common (``environment.py``).
 
+Many short jobs are cheaper in ``rows``, which a side gets only if its ``hello`` says so. A report is then the list of
+its fields. A spec is the list of its first five if the others are those of the spec before it in the frame, and its
+``env`` may be a text (`Added`).
+
 Decides: frames, the shapes of messages, limits, errors. Does not decide: what a message does (``daemon.py``,
 ``client.py``).
 """
@@ -19,10 +23,10 @@ from typing import Any, NamedTuple, Self
 
 import msgpack
 
-from p2p.runner.environment import NOTHING, Environment
+from p2p.runner.environment import NOTHING, Added, Environment
 
 PROTOCOL = 1  # to be raised when an older peer could misunderstand a newer one
-VERSION = "0.7.0"  # of the runner's code; the orchestrator may replace an idle runner whose version is not its own
+VERSION = "0.8.0"  # of the runner's code; the orchestrator may replace an idle runner whose version is not its own
 
 MAX_FRAME_BYTES = 32 * 1024 * 1024
 MAX_REPORTS_PER_FRAME = 1_000  # with 5 KB of error each, 5 MB: far below a frame
@@ -30,6 +34,8 @@ MAX_START_BYTES_PER_FRAME = 8 * 1024 * 1024  # the client splits larger batches
 MAX_KNOWN_ATTEMPTS = 20_000  # running, or ended and not yet acknowledged
 MAX_FORGOTTEN = 10_000  # acknowledged attempts whose late duplicate start is still refused
 MAX_NAME_CHARACTERS = 512
+
+OWN_FIELDS = 5  # of a spec in a row
 
 _TEXT = {str}
 
@@ -75,26 +81,22 @@ class StartSpec(NamedTuple):
     def key(self) -> Key:
         return (self.job, self.attempt)
 
-    def to_wire(self, env: Mapping[str, str] | None = None) -> dict[str, Any]:
+    def to_wire(self, env: Mapping[str, str] | str | None = None) -> dict[str, Any]:
         """`env`: that part of its environment which it does not share."""
-        return dict(zip(self._fields, self, strict=True), env=dict(self.env if env is None else env))
+        return dict(zip(self._fields, self, strict=True), env=dict(self.env) if env is None else env)
 
     @classmethod
     def from_wire(cls, item: Mapping[str, Any], shared: Mapping[str, str] = NOTHING) -> StartSpec:
         """`shared`: the rest of its environment. Raises ``ProtocolError`` for a shape that no correct client sends."""
         _check(type(item) is dict, "a start is a map")
         get = item.get
-        job, attempt, argv, env = get("job", ""), get("attempt", -1), get("argv", ()), get("env", ())
-        directory, cwd, timeout, grace = get("directory"), get("cwd"), get("timeout_seconds"), get("grace_seconds", -1)
-        cap = get("log_cap_bytes", -1)
+        own = _own_fields(list(map(get, cls._fields[:OWN_FIELDS])), shared)
+        cwd, timeout = get("cwd"), get("timeout_seconds")
+        grace, cap = get("grace_seconds", -1), get("log_cap_bytes", -1)
         # From here on: fields that older clients do not send.
         limit, folders = get("memory_limit_mb", 0), get("folders", [])
         flags = (get("memory_kill", True), get("memory_group", True), get("signal_group", False))
         bare = get("bare", False)
-        _check_key(job, attempt)
-        _check(type(argv) is list and {*map(type, argv)} == _TEXT, "argv: a list of strings")
-        check_env(env)
-        _check(type(directory) is str, "directory: a path")
         _check(cwd is None or type(cwd) is str, "cwd: a path or nothing")
         _check(timeout is None or _is_seconds(timeout), "timeout_seconds: a number >= 0 or nothing")
         _check(_is_seconds(grace), "grace_seconds: a number >= 0")
@@ -103,9 +105,32 @@ class StartSpec(NamedTuple):
         are_texts = type(folders) in (list, tuple) and {*map(type, folders)} <= _TEXT
         _check(are_texts and all(folders) and "/" not in "".join(folders), "folders: names")
         _check({type(bare), *map(type, flags)} == {bool}, "memory_kill, memory_group, signal_group, bare: booleans")
-        env = Environment(shared, env) if shared else env
-        named = tuple(folders)
-        return cls._make((job, attempt, argv, env, directory, cwd, timeout, grace, cap, limit, *flags, named, bare))
+        return cls._make((*own, cwd, timeout, grace, cap, limit, *flags, tuple(folders), bare))
+
+
+def specs_from_wire(items: Any, shared: Mapping[str, str]) -> list[StartSpec]:
+    """Those of one frame. Raises ``ProtocolError``."""
+    _check(type(items) is list, "specs: a list")
+    specs: list[StartSpec] = []
+    others: tuple[Any, ...] = ()
+    for item in items:
+        if others and type(item) is list and len(item) == OWN_FIELDS:
+            specs.append(StartSpec._make(_own_fields(item, shared) + others))
+        else:
+            specs.append(StartSpec.from_wire(item, shared))
+            others = specs[-1][OWN_FIELDS:]
+    return specs
+
+
+def _own_fields(row: list[Any], shared: Mapping[str, str]) -> tuple[Any, ...]:
+    job, attempt, argv, env, directory = row
+    _check_key(job, attempt)
+    _check(type(argv) is list and {*map(type, argv)} == _TEXT, "argv: a list of strings")
+    _check(type(directory) is str, "directory: a path")
+    if type(env) is str:
+        return job, attempt, argv, Environment(shared, Added(env)), directory
+    check_env(env)
+    return job, attempt, argv, Environment(shared, env) if shared else env, directory
 
 
 class AttemptReport(NamedTuple):
@@ -137,8 +162,14 @@ class AttemptReport(NamedTuple):
     def to_wire(self) -> dict[str, Any]:
         return dict(zip(self._fields, self, strict=True), usage=dict(self.usage))
 
+    def to_row(self) -> tuple[Any, ...]:
+        return (*self[:-1], dict(self.usage))
+
     @classmethod
-    def from_wire(cls, item: Mapping[str, Any]) -> AttemptReport:
+    def from_wire(cls, item: Mapping[str, Any] | list[Any]) -> AttemptReport:
+        """A later runner may know more fields."""
+        if isinstance(item, list):
+            return cls._make(item[: len(cls._fields)])
         known = {**cls._field_defaults, **item}
         return cls._make([known[name] for name in cls._fields])
 

@@ -27,6 +27,7 @@ from p2p.runner.protocol import (
     check_env,
     check_keys,
     pack,
+    specs_from_wire,
 )
 
 MAX_UNSENT_BYTES = 256 * 1024 * 1024  # twice the reports of 20,000 failed attempts; then the client is dropped
@@ -51,7 +52,7 @@ class Session(asyncio.Protocol):
     def __init__(self, host: Host) -> None:
         self._host = host
         self._reader = FrameReader()
-        self._greeted = False
+        self._greeted = self._reads_rows = False
         self._shared_env = NOTHING
         self._transport: asyncio.Transport
 
@@ -90,21 +91,18 @@ class Session(asyncio.Protocol):
         handler(self, message)
 
     def _on_hello(self, message: dict[str, Any]) -> None:
-        self._send("hello", protocol=PROTOCOL, version=VERSION, pid=os.getpid(), shares_env=True)
+        self._send("hello", protocol=PROTOCOL, version=VERSION, pid=os.getpid(), shares_env=True, rows=True)
         if message.get("protocol") != PROTOCOL:
             raise ProtocolError(f"this runner speaks protocol {PROTOCOL}, the client {message.get('protocol')!r}")
-        self._greeted = True
+        self._greeted, self._reads_rows = True, message.get("rows") is True
         self.send_reports("known", self._host.on_hello(self))
         self._send("known", items=[], last=True)
 
     def _on_start(self, message: dict[str, Any]) -> None:
-        items = message.get("specs")
-        if not isinstance(items, list):
-            raise ProtocolError("specs: a list")
         if "env" in message:
             check_env(message["env"])
             self._shared_env = message["env"]
-        self._host.on_start([StartSpec.from_wire(item, self._shared_env) for item in items])
+        self._host.on_start(specs_from_wire(message.get("specs"), self._shared_env))
 
     def _on_stop(self, message: dict[str, Any]) -> None:
         (key,) = check_keys([message.get("key")])
@@ -134,9 +132,9 @@ class Session(asyncio.Protocol):
     # -- out
 
     def send_reports(self, kind: str, reports: Sequence[AttemptReport]) -> None:
+        to_wire = AttemptReport.to_row if self._reads_rows else AttemptReport.to_wire
         for start in range(0, len(reports), MAX_REPORTS_PER_FRAME):
-            some = reports[start : start + MAX_REPORTS_PER_FRAME]
-            self._send(kind, items=[report.to_wire() for report in some])
+            self._send(kind, items=list(map(to_wire, reports[start : start + MAX_REPORTS_PER_FRAME])))
 
     def send_sample(self, number: Any, samples: Sequence[ActivitySample]) -> None:
         self._send("sample", number=number, items=[sample.to_wire() for sample in samples])

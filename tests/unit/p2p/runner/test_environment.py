@@ -61,6 +61,12 @@ async def test_the_runner_of_the_first_release_is_sent_whole_environments(node, 
     await assert_each_has_its_own(node, started)
 
 
+@pytest.mark.parametrize("own", [{"A=B": "c"}, {"": "c"}, {"A": "1\0B=2"}], ids=repr)
+async def test_what_no_process_can_be_given_ends_the_attempt_whose_own_it_is(running, own):
+    report = await running.run("job", "/bin/true", env=Environment(SHARED, own))
+    assert (report.reason, report.exit_code) == ("spawn_failed", 126)
+
+
 @pytest.mark.parametrize("shared", [{"A=B": "c"}, {"": "c"}, {"A": "nul\0"}], ids=repr)
 async def test_what_no_process_can_be_given_ends_each_attempt_that_shares_it(running, shared):
     for job in ("first", "second"):

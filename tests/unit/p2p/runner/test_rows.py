@@ -1,0 +1,117 @@
+"""Starts and reports travel as rows between sides that know them, and mean what they would as maps."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from p2p.runner import client
+from p2p.runner.address import SocketAddress
+from p2p.runner.environment import Environment
+from p2p.runner.protocol import PROTOCOL, AttemptReport, FrameReader, ProtocolError, StartSpec, pack, specs_from_wire
+from tests.builds import unpack
+from tests.patience import HUNG
+
+WITHOUT_ROWS = "9b09d8d5"  # the last build that shares environments and knows no rows
+SHARED = {"PATH": "/bin", "HOME": "/root"}
+WHOLE = StartSpec("j", 1, ["true"], {}, "/tmp/x").to_wire()
+OTHERS = {
+    "cwd": "/", "timeout_seconds": 2.0, "grace_seconds": 1.0, "log_cap_bytes": 5, "memory_limit_mb": 7,
+    "memory_kill": False, "memory_group": False, "signal_group": True, "folders": ("outputs",), "bare": True,
+}  # fmt: skip
+OWN = [
+    {}, {"A": "1"}, {"A": "", "B": "x=y"}, {"PATH": "mine"}, {"A": "caf\udce9 \n"}, {"A": "1\0B=2"}, {"A=B": "c"},
+    {"": "c"}, {"A\0B": "c"},
+]  # fmt: skip
+
+
+def sent(specs: list[StartSpec]) -> list[tuple[dict[str, str], list[object]]]:
+    """The shared environment and the specs of each frame, as the runner reads them."""
+    frames = (pack("start", env=env, specs=some) for env, some in client._by_frame(specs, shares_env=True, rows=True))
+    return [(message["env"], message["specs"]) for message in FrameReader().feed(b"".join(frames))]
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_the_runner_reads_what_the_node_has_meant(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(client, "MAX_START_BYTES_PER_FRAME", 5_000)
+    draw, specs = random.Random(seed), []
+    for n in range(200):
+        others = dict(draw.sample(sorted(OTHERS.items()), draw.choice([0, 0, 0, 1])))
+        env = Environment(SHARED, draw.choice(OWN)) if draw.random() < 0.9 else draw.choice(OWN)
+        specs.append(StartSpec(f"j{n}", n, ["echo", str(n)], env, f"/jobs/{n}", **others))
+    frames = sent(specs)
+    assert [spec for env, items in frames for spec in specs_from_wire(items, env)] == specs
+    assert sum(type(item) is list for _, items in frames for item in items) > 50
+
+
+def test_jobs_that_are_alike_take_only_what_is_their_own() -> None:
+    specs = [StartSpec(job, 1, ["true"], Environment(SHARED, {"A": job, "B": ""}), f"/{job}") for job in "xy"]
+    ((_, (_, second)),) = sent(specs)
+    assert second == ["y", 1, ["true"], "A=y\0B=", "/y"]
+
+
+@pytest.mark.parametrize(
+    "items",
+    [
+        [["j", 1, ["true"], "A=1", "/x"]],
+        [WHOLE, ["j", 1, ["true"], "A=1"]],
+        [WHOLE, ["j", 1, ["true"], "A=1", "/x", None]],
+        [WHOLE, ["", 1, ["true"], "A=1", "/x"]],
+        [WHOLE, ["j", "1", ["true"], "A=1", "/x"]],
+        [WHOLE, ["j", 1, [], "A=1", "/x"]],
+        [WHOLE, ["j", 1, ["true"], b"A=1", "/x"]],
+        [WHOLE, ["j", 1, ["true"], {"A": 1}, "/x"]],
+        [WHOLE, ["j", 1, ["true"], "A=1", None]],
+    ],
+    ids=lambda items: str(items[-1]),
+)
+def test_an_illegal_row_is_refused(items: list[object]) -> None:
+    with pytest.raises(ProtocolError):
+        specs_from_wire(items, {})
+
+
+def test_a_report_survives_as_a_row_also_with_fields_of_the_future() -> None:
+    report = AttemptReport("j", 2, "exited", 3, 4, 5, 6, 7, "exit", "why", {"max_rss_mb": 8.0})
+    (message,) = FrameReader().feed(pack("reports", items=[report.to_row(), (*report.to_row(), "new")]))
+    assert list(map(AttemptReport.from_wire, message["items"])) == [report, report]
+
+
+async def test_a_program_is_looked_for_in_the_path_of_a_row(running, tmp_path: Path) -> None:
+    (tmp_path / "mine").symlink_to("/usr/bin/env")
+    envs = {"first": {"PATH": "/nowhere", "A": "1"}, "second": {"A": "a=b", "PATH": str(tmp_path)}}
+    specs = [running.spec(job, "mine", env=Environment({"B": "2"}, env)) for job, env in envs.items()]
+    await running.client.start(specs)
+    assert [(await running.exited(job)).exit_code for job in envs] == [127, 0]
+    assert running.stream(specs[1]).decode().split() == ["B=2", "A=a=b", f"PATH={tmp_path}"]
+
+
+@pytest.mark.parametrize(("hello", "shape"), [({}, dict), ({"rows": True}, list)])
+async def test_only_a_client_that_asks_for_rows_gets_them(running, hello: dict[str, bool], shape: type) -> None:
+    await running.run("job", "true")
+    reader, writer = await asyncio.open_unix_connection(sock=SocketAddress(running.directory).connect())
+    writer.write(pack("hello", protocol=PROTOCOL, **hello))
+    writer.write_eof()
+    async with asyncio.timeout(HUNG):
+        _, known, _ = FrameReader().feed(await reader.read())
+    writer.close()
+    await writer.wait_closed()
+    assert list(map(type, known["items"])) == [shape]
+
+
+async def test_a_runner_that_knows_no_rows_gets_none(node, tmp_path: Path) -> None:
+    """It outlives the upgrade of its node for as long as it has jobs."""
+    build = unpack(WITHOUT_ROWS, tmp_path / "build")
+    node.directory.mkdir(mode=0o700)
+    subprocess.run([sys.executable, "-m", "p2p.runner"], cwd=build, env={"P2P_RUNNER_DIR": node.directory}, check=True)
+    await node.client.connect(spawn=False)
+    assert node.client.runner_version == "0.7.0"
+    specs = [node.spec(job, "/usr/bin/env", env=Environment(SHARED, {"A": job})) for job in "xy"]
+    await node.client.start(specs)
+    for spec in specs:
+        assert (await node.exited(spec.job)).exit_code == 0
+        assert node.stream(spec).decode().split() == ["PATH=/bin", "HOME=/root", f"A={spec.job}"]
