@@ -29,7 +29,7 @@ CLAIMERS = 3
 CLAIM_JOBS = 500
 FASTEST = 5_000  # processes a second, which no node reaches
 LOOK_SECONDS = 0.2
-NEWEST = 1_000  # jobs: the one that ends last is among them, as a node runs a quarter as many at a time
+NEWEST = 1_000  # jobs: the one that ends last is among them, as they begin in their order
 
 
 async def _post(session: aiohttp.ClientSession, path: str, body: Any) -> Any:
@@ -100,13 +100,13 @@ async def real(url: str, jobs: int, batch: int, *, folder: bool = True) -> float
     """Real processes a second from the first submit to the last end, by the queue's record of it: a client that asked
     often enough to see that moment would take its time from the node's cores."""
     async with aiohttp.ClientSession(url) as session:
-        job = {"command": ["/bin/true"], "requires": {"cpus": 0.005}} | ({} if folder else {"folder": False})
+        job = {"command": ["/bin/true"], "requires": {"cpus": 0.001}} | ({} if folder else {"folder": False})
         body = {"jobs": [job] * batch}
         before = await _completed(session)
         began = time.time()
         for _ in range(jobs // batch):
             await _post(session, "/jobs", body)
-        while (left := jobs - (await _completed(session) - before)) > 0:  # noqa: ASYNC110 - in another process
+        while (left := jobs - (await _completed(session) - before)) > 0:
             await asyncio.sleep(max(left / FASTEST, LOOK_SECONDS))
         async with session.get("/jobs", params={"limit": NEWEST}) as answer:
             ended: float = max(record["finished_at"] for record in (await answer.json())["jobs"])

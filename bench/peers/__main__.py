@@ -35,6 +35,7 @@ HERE = Path(__file__).parent
 OURS, LEAN = "ours, fsynced", "ours, without folders"
 BARE, KERNEL = "bare asyncio spawn loop", "folders, logs and no queue"
 BATCH = 1_000
+STRONGEST = {"work": {"max_jobs": 1_000}}  # of our settings, for short processes
 MOST_SECONDS = 60.0  # for one of them to start and to be measured
 Measures = dict[str, float | None]
 
@@ -60,7 +61,7 @@ def ours() -> Measures:
     with node("--no-worker") as quiet:
         asyncio.run(noop(quiet.url, 2 * BATCH, BATCH))
         empty = asyncio.run(noop(quiet.url, 5 * measured.EMPTY, BATCH))
-    with node() as working:
+    with node(settings=STRONGEST) as working:
         processes = _processes(working, folder=True)
         starts = submit_to_start(working.port, measured.STARTS)
     return {"empty": empty, "processes": processes, "start_ms": quantile(starts, 0.5)}
@@ -68,7 +69,7 @@ def ours() -> Measures:
 
 def lean() -> Measures:
     """As the others are measured: a task has no folder and no logs."""
-    with node() as working:
+    with node(settings=STRONGEST) as working:
         return {"empty": None, "processes": _processes(working, folder=False), "start_ms": None}
 
 

@@ -529,10 +529,16 @@ def _sent_requires(text: str) -> dict[str, Any]:
     return {name: value for name, value in json.loads(text).items() if name not in ("lane", "files")}
 
 
+@lru_cache(maxsize=1)
+def _sent_of_spec(spec: bytes) -> dict[str, Any]:
+    """Jobs in a row often have the same."""
+    return _SENT_DEFAULTS | {name: value for name, value in json_text.read(spec).items() if name in _SENT_OF_SPEC}
+
+
 def for_worker(job: Claimed, gpus: Iterable[str]) -> dict[str, Any]:
     """A claimed job as it is sent to its worker."""
     sent = {
-        **_SENT_DEFAULTS,
+        **_sent_of_spec(job.spec),
         "id": job.id,
         "attempt": job.attempt,
         "token": job.token,
@@ -543,9 +549,6 @@ def for_worker(job: Claimed, gpus: Iterable[str]) -> dict[str, Any]:
         "timeout_seconds": job.timeout_ms / 1000 if job.timeout_ms else None,
         "checkpoint": json.loads(job.checkpoint) if job.checkpoint is not None else None,
     }
-    for name, value in json_text.read(job.spec).items():
-        if name in _SENT_OF_SPEC:
-            sent[name] = value
     if job.saved:
         sent["checkpoints"] = [saved._asdict() for saved in job.saved]
     return sent

@@ -60,50 +60,50 @@ class ResultOutbox:
     ) -> tuple[list[AttemptReport], tuple[AttemptDone, ...]]:
         """Those that have left files which are not kept yet, and the results of the others. Blocks."""
         files = self._files
-        ended = list(zip(batch, jobs, strict=True))
-        for job in jobs:
+        left: list[AttemptReport] = []
+        others: list[tuple[AttemptReport, LocalJob]] = []
+        for report, job in zip(batch, jobs, strict=True):
             job.has_folder = job.gets_folder or os.access(job.directory, os.F_OK)
-        left = [report for report, job in ended if files is not None and job.has_folder and files.has_left(job, report)]
-        later = {report.key for report in left}
-        others = [(report, job) for report, job in ended if report.key not in later]
-        return left, collect_results(self._allocations, [report for report, _ in others], [job for _, job in others])
+            if files is not None and job.has_folder and files.has_left(job, report):
+                left.append(report)
+            else:
+                others.append((report, job))
+        return left, collect_results(self._allocations, others)
 
     async def deliver(self, runner: RunnerClient) -> None:
         """Reports a batch to the leader, then acknowledges it to the runner. If either raises, the batch stays in the
         outbox."""
-        batch = list(self._reports.values())[:REPORT_BATCH]
-        jobs = [self._allocations.jobs[report.key] for report in batch]
+        keys = list(self._reports)[:REPORT_BATCH]
+        batch, jobs = [self._reports[key] for key in keys], [self._allocations.jobs[key] for key in keys]
         files = self._files
         left, items = await asyncio.to_thread(self._look, batch, jobs)
         if files is not None:
             for report in left:
                 self._save_files(files, report)
-        batch = [report for report in batch if report.key in self._reports][: len(items)]
-        if not batch:
+        keys = [key for key in keys if key in self._reports][: len(items)]
+        if not keys:
             return
         answers = await self._dispatcher.finish(items)
         refused = sum(answer is not None for answer in answers)
-        self._stats["jobs_reported"] += len(batch) - refused
+        self._stats["jobs_reported"] += len(keys) - refused
         self._stats["reports_refused"] += refused  # of stale attempts: another worker has the job, or it was cancelled
-        await runner.ack([report.key for report in batch])
-        for report, item in zip(batch, items, strict=True):
-            self.ended["completed" if item.ok else item.cause] += 1
+        await runner.ack(keys)
+        self.ended.update(["completed" if item.ok else item.cause for item in items])
+        for key, item in zip(keys, items, strict=True):
             if files is not None:
-                files.saves.reported(self._allocations.jobs[report.key], completed=item.ok)
-            del self._reports[report.key]
-            del self._allocations.jobs[report.key]
+                files.saves.reported(self._allocations.jobs[key], completed=item.ok)
+            del self._reports[key]
+            del self._allocations.jobs[key]
         self.delivered.set()
 
 
-def collect_results(
-    allocations: Allocations, batch: list[AttemptReport], jobs: list[LocalJob]
-) -> tuple[AttemptDone, ...]:
+def collect_results(allocations: Allocations, ended: list[tuple[AttemptReport, LocalJob]]) -> tuple[AttemptDone, ...]:
     """As many results as one journal entry should carry; at least one. Blocks."""
     items: list[AttemptDone] = []
     size = 0
-    for report, job in zip(batch, jobs, strict=True):
-        items.append(result_of(allocations, report, job))
-        size += len(items[-1].result or b"") + len(items[-1].checkpoint or b"")
+    for report, job in ended:
+        items.append(item := result_of(allocations, report, job))
+        size += len(item.result or b"") + len(item.checkpoint or b"")
         if size >= REPORT_BYTES:
             break
     return tuple(items)

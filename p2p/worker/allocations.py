@@ -79,23 +79,21 @@ class LocalJob:
     outputs_problem: str = ""
     saved: bytes | None = None  # its last checkpoint with weights, if that is told together with its end
     saved_problem: str = ""  # why it did not find the one before
+    # What is read of each job whenever another one comes or goes.
+    key: Key = field(init=False)
     shape: Shape = field(init=False)
+    gpus: tuple[str, ...] = field(init=False)
+    gang: dict[str, Any] | None = field(init=False)
+    gets_folder: bool = field(init=False)  # if not, its process may make one, and then it counts as any other
 
     def __post_init__(self) -> None:
-        self.shape = with_defaults(self.description.get("requires", {}))
-
-    @property
-    def key(self) -> Key:
-        return (self.id, self.attempt)
+        get = self.description.get
+        self.key, self.gpus, self.gang = (self.id, self.attempt), tuple(get("gpus", ())), get("gang")
+        self.shape, self.gets_folder = with_defaults(get("requires", {})), bool(get("folder", True))
 
     @property
     def folder(self) -> Path:
         return Path(self.directory)
-
-    @property
-    def gets_folder(self) -> bool:
-        """Whether its folder is made for it. If not, its process may make it, and then it counts as any other."""
-        return bool(self.description.get("folder", True))
 
     @property
     def work(self) -> Path:
@@ -109,10 +107,6 @@ class LocalJob:
     @property
     def checkpoints_folder(self) -> Path:
         return self.folder / CHECKPOINTS
-
-    @property
-    def gpus(self) -> tuple[str, ...]:
-        return tuple(self.description.get("gpus", ()))
 
     @property
     def since_ms(self) -> int | None:
@@ -163,12 +157,18 @@ class Allocations:
     def free(self) -> Offer:
         """The total less what runs here, and less the GPU memory that other processes hold."""
         on_gpus: list[LocalJob] = []
-        others: list[LocalJob] = []  # most jobs: what they have is added up first
+        cpus, memory_mb, disk_mb = 0.0, 0, 0  # of most jobs, which have no GPUs
         for job in self.jobs.values():
-            if not job.ended:
-                (on_gpus if job.description.get("gpus") else others).append(job)
-        sums = {name: sum([job.shape[name] for job in others]) for name in ("cpus", "memory_mb", "disk_mb")}
-        left = take(self.total, sums, ())
+            if job.ended:
+                continue
+            if job.gpus:
+                on_gpus.append(job)
+            else:
+                shape = job.shape
+                cpus += shape["cpus"]
+                memory_mb += shape["memory_mb"]
+                disk_mb += shape["disk_mb"]
+        left = take(self.total, {"cpus": cpus, "memory_mb": memory_mb, "disk_mb": disk_mb}, ())
         for job in on_gpus:
             left = take(left, job.shape, job.gpus)
         left = replace(left, disk_mb=min(left.disk_mb, self.disk_free_mb))
@@ -203,8 +203,7 @@ class Allocations:
 
     def gang_ports(self) -> set[int]:
         """The ports of gangs whose first member runs here."""
-        gangs = [gang for job in self.jobs.values() if (gang := job.description.get("gang")) is not None]
-        return {gang["master_port"] for gang in gangs if gang["rank"] == 0}
+        return {job.gang["master_port"] for job in self.jobs.values() if job.gang and job.gang["rank"] == 0}
 
     def measure_disk(self) -> int:
         """Measures the free MiB under the job folders. Blocks."""
@@ -223,7 +222,7 @@ class Allocations:
 
     def free_slots(self) -> int:
         """How many more jobs may run, whatever they ask for. None on a full disk, where each would fail at once."""
-        return 0 if self.disk_full else max(self.max_jobs - sum(not job.ended for job in self.jobs.values()), 0)
+        return 0 if self.disk_full else max(self.max_jobs - sum([not job.ended for job in self.jobs.values()]), 0)
 
     def attempt_folder(self, job: str, attempt: int) -> Path:
         return attempt_folder(self.folder, job, attempt)

@@ -4,10 +4,10 @@ them have applied and a journal that commits at once, or goes wrong as told. Who
 from __future__ import annotations
 
 import asyncio
-import threading
 import io
 import os
 import socket
+import threading
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from concurrent.futures import Future
