@@ -1,8 +1,8 @@
 """How soon does a submitted job start on an idle node, and does the node answer while it is saturated?
 
 *Submit to start*: one /bin/true at a time; from just before the POST to the start the runner records (wall clock of one
-machine, millisecond resolution). *Health under load*: GET /health every 20 ms from a process of its own while the
-no-op load of `bench.throughput` runs flat out.
+machine). *Health under load*: GET /health every 20 ms from a process of its own while the no-op load of
+`bench.throughput` runs flat out.
 
 Usage: python -m bench.latency [--jobs N] [--load N]
 """
@@ -21,6 +21,7 @@ from bench.harness import node, quantile, report
 from bench.throughput import noop
 
 PING_SECONDS = 0.02
+CUT_OFF_MS = 0.5  # on average: a start is recorded in whole milliseconds
 
 
 def submit_to_start(port: int, jobs: int) -> list[float]:
@@ -44,7 +45,7 @@ def submit_to_start(port: int, jobs: int) -> list[float]:
             time.sleep(0.002)
         started = record["started_at"]
         assert isinstance(started, float)
-        taken.append((started - began) * 1000)
+        taken.append((started - began) * 1000 + CUT_OFF_MS)
         time.sleep(0.01)  # idle again before the next one
     return taken
 
