@@ -168,4 +168,4 @@ def _ran_out_of_gpu_memory(job: LocalJob, error: str) -> bool:
     """Looks in the last lines that the runner kept and, if the job had a GPU, further back in its stderr."""
     if is_cuda_oom(error):
         return True
-    return bool(job.description.get("gpus")) and is_cuda_oom(read_end(job.folder / "stderr", TAIL_BYTES))
+    return bool(job.gpus) and is_cuda_oom(read_end(job.folder / "stderr", TAIL_BYTES))

@@ -56,8 +56,18 @@ def layers(env: Mapping[str, str]) -> tuple[Mapping[str, str], Mapping[str, str]
     return (env.shared, env.own) if type(env) is Environment else (NOTHING, env)
 
 
+def entries(env: Mapping[str, str]) -> list[str]:
+    """``NAME=value`` of each variable. Raises ValueError for a name that no process can be given."""
+    if "" in env or "=" in "".join(env):
+        name = next(name for name in env if not name or "=" in name)
+        raise ValueError(f"illegal environment variable name {name!r}")
+    return list(map("=".join, env.items()))
+
+
 def as_text(shared: Mapping[str, str], own: Mapping[str, str]) -> str | None:
     """The text of `Added`; None unless that stands for just these variables."""
-    text = "\0".join(map("=".join, own.items()))
-    is_plain = text.count("\0") == len(own) - 1 and "" not in own and "=" not in "".join(own)
-    return text if is_plain and shared.keys().isdisjoint(own) else None
+    try:
+        text = "\0".join(entries(own))
+    except ValueError:
+        return None  # the runner says so, as the end of that attempt
+    return text if text.count("\0") == len(own) - 1 and shared.keys().isdisjoint(own) else None

@@ -15,7 +15,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from functools import lru_cache
 from itertools import accumulate
 
-from p2p.runner.environment import NOTHING, Added, layers
+from p2p.runner.environment import NOTHING, Added, entries, layers
 
 # <spawn.h>, the same in glibc and musl.
 _SETSIGDEF, _SETSIGMASK, _SETSID = 0x04, 0x08, 0x80
@@ -64,7 +64,7 @@ class Process:
         if type(own) is Added:
             self._strings, inherited = _Strings(_joined(argv) + os.fsencode(own.text) + b"\0"), self._shared.all
         else:
-            self._strings, inherited = _Strings(_joined([*argv, *_entries(own)])), self._shared.without(own)
+            self._strings, inherited = _Strings(_joined([*argv, *entries(own)])), self._shared.without(own)
         addresses = self._strings.addresses
         addresses[len(argv) : len(argv)] = _NULL + inherited
         first, _ = addresses.buffer_info()
@@ -112,13 +112,6 @@ def _check(code: int) -> None:
         raise OSError(code, os.strerror(code))
 
 
-def _entries(env: Mapping[str, str]) -> list[str]:
-    if "" in env or "=" in "".join(env):
-        name = next(name for name in env if not name or "=" in name)
-        raise ValueError(f"illegal environment variable name {name!r}")
-    return list(map("=".join, env.items()))
-
-
 def _joined(texts: Sequence[str]) -> bytes:
     """Each with a NUL behind it."""
     joined = os.fsencode("\0".join([*texts, ""]))
@@ -147,7 +140,7 @@ class _Shared:
     _newest: _Shared
 
     def __init__(self, env: Mapping[str, str]) -> None:
-        self._env, self._strings = env, _Strings(_joined(_entries(env)))
+        self._env, self._strings = env, _Strings(_joined(entries(env)))
         self.all = self._strings.addresses[:-1]
 
     @classmethod

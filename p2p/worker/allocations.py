@@ -116,7 +116,7 @@ class LocalJob:
     @property
     def rank(self) -> int:
         """The rank among the members of a gang; 0 for any other job."""
-        return int(self.description.get("gang", self.description).get("rank", 0))
+        return int((self.gang or self.description).get("rank", 0))
 
 
 class Allocations:
@@ -290,7 +290,7 @@ class Allocations:
             **{name: value for name, value in trackers.items() if name not in self._environment},
             **description.get("env", {}),
             **self._gpu_environment(job.gpus, by_index=description.get("cuda_devices") == "index"),
-            **_gang_environment(description),
+            **_gang_environment(job.gang),
             "PWD": cwd,
             "P2P_JOB_ID": job.id,
             "P2P_JOB_GROUP": description.get("group", "default"),
@@ -365,10 +365,9 @@ def _folder_name(job: str, attempt: int) -> str:
     return f"{job}.{attempt}"
 
 
-def _gang_environment(description: Mapping[str, Any]) -> dict[str, str]:
+def _gang_environment(gang: Mapping[str, Any] | None) -> dict[str, str]:
     """How the members of a gang find each other, in the variables that torchrun and similar programs read. There is one
     process for each node, so its rank is the rank of its node."""
-    gang = description.get("gang")
     if gang is None:
         return {}
     rank = str(gang["rank"])

@@ -67,11 +67,13 @@ def test_a_commit_is_told_when_the_entry_is_on_disk_and_before_it_is_applied(rig
 def test_a_pause_keeps_what_is_committed_from_being_applied(rig: Rig) -> None:
     until, committed = threading.Event(), threading.Event()
     rig.driver.pause(until, 3_600)
-    future = rig.driver.propose(b"a", committed=lambda index: committed.set())
-    assert committed.wait(SECONDS)
-    with pytest.raises(TimeoutError):
-        future.result(0.05)
-    until.set()
+    try:
+        future = rig.driver.propose(b"a", committed=lambda index: committed.set())
+        assert committed.wait(SECONDS)
+        with pytest.raises(TimeoutError):
+            future.result(0.05)
+    finally:
+        until.set()  # else a failure would keep the stop waiting for an hour
     assert future.result(SECONDS)[1] == b"a"
 
 

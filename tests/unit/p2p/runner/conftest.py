@@ -6,6 +6,7 @@ import asyncio
 import os
 import select
 import signal
+import sys
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
@@ -13,6 +14,7 @@ import pytest
 
 from p2p.runner.client import AttemptReport, RunnerClient, StartSpec
 from p2p.runner.orphans import PROCESS_NAME
+from tests.builds import unpack
 from tests.patience import patient
 from tests.unit.p2p.runner import starting
 
@@ -41,6 +43,16 @@ class Node:
         known = await self.client.connect()
         self._on_report(known)
         return known
+
+    async def connect_to_build(self, commit: str) -> None:
+        """To a runner as it was at that commit."""
+        build = unpack(commit, self.root / "build")
+        self.directory.mkdir(mode=0o700)
+        runner = await asyncio.create_subprocess_exec(
+            sys.executable, "-m", "p2p.runner", cwd=build, env={"P2P_RUNNER_DIR": str(self.directory)}
+        )
+        assert await runner.wait() == 0
+        await self.client.connect(spawn=False)
 
     def spec(self, job: str, *argv: str, attempt: int = 1, **more: object) -> StartSpec:
         """``argv`` of one word with spaces is a shell script."""

@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
-from pathlib import Path
-
 import pytest
 
 from p2p.runner.client import StartSpec
 from p2p.runner.environment import Environment
-from tests.builds import unpack
 
 SHARED = {"COMMON": "of all", "MINE": "of all", "ODD": "caf\udce9"}
 
@@ -50,12 +45,9 @@ async def test_a_new_connection_begins_with_nothing_shared(running):
         await assert_each_has_its_own(running, [spec])
 
 
-async def test_the_runner_of_the_first_release_is_sent_whole_environments(node, tmp_path: Path):
+async def test_the_runner_of_the_first_release_is_sent_whole_environments(node):
     """It outlives the upgrade of its node for as long as it has jobs."""
-    build = unpack("0afae84", tmp_path / "build")
-    node.directory.mkdir(mode=0o700)
-    subprocess.run([sys.executable, "-m", "p2p.runner"], cwd=build, env={"P2P_RUNNER_DIR": node.directory}, check=True)
-    await node.client.connect(spawn=False)
+    await node.connect_to_build("0afae84")
     assert node.client.runner_version < "0.6"
     await node.client.start(started := specs(node))
     await assert_each_has_its_own(node, started)

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -14,7 +12,6 @@ from p2p.runner import client
 from p2p.runner.address import SocketAddress
 from p2p.runner.environment import Environment
 from p2p.runner.protocol import PROTOCOL, AttemptReport, FrameReader, ProtocolError, StartSpec, pack, specs_from_wire
-from tests.builds import unpack
 from tests.patience import HUNG
 
 WITHOUT_ROWS = "9b09d8d5"  # the last build that shares environments and knows no rows
@@ -103,12 +100,9 @@ async def test_only_a_client_that_asks_for_rows_gets_them(running, hello: dict[s
     assert list(map(type, known["items"])) == [shape]
 
 
-async def test_a_runner_that_knows_no_rows_gets_none(node, tmp_path: Path) -> None:
+async def test_a_runner_that_knows_no_rows_gets_none(node) -> None:
     """It outlives the upgrade of its node for as long as it has jobs."""
-    build = unpack(WITHOUT_ROWS, tmp_path / "build")
-    node.directory.mkdir(mode=0o700)
-    subprocess.run([sys.executable, "-m", "p2p.runner"], cwd=build, env={"P2P_RUNNER_DIR": node.directory}, check=True)
-    await node.client.connect(spawn=False)
+    await node.connect_to_build(WITHOUT_ROWS)
     assert node.client.runner_version == "0.7.0"
     specs = [node.spec(job, "/usr/bin/env", env=Environment(SHARED, {"A": job})) for job in "xy"]
     await node.client.start(specs)
