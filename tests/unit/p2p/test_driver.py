@@ -55,8 +55,12 @@ def test_nothing_is_answered_before_it_is_on_disk_and_applied(rig: Rig) -> None:
 
 
 def test_a_commit_is_told_when_the_entry_is_on_disk_and_before_it_is_applied(rig: Rig) -> None:
+    rig.log.gate.shut()
     rig.machine.gate.shut()
     future = rig.driver.propose(b"a", committed=lambda index: rig.story.append(("committed", index)))
+    rig.log.gate.arrived()
+    assert "committed" not in dict(rig.story)
+    rig.log.gate.open()
     rig.machine.gate.arrived()
     index = rig.replica.journal.last_index
     assert rig.story[-2:] == [("persisted", index), ("committed", index)]
