@@ -84,12 +84,12 @@ class Client:
         names use `functools.partial`: names here are those of the job's fields, as in ``gpus=1``. A command
         with ``folder=False`` goes without the working folder."""
         if callable(what):
-            return self.send_call(PackedCall.of(what, arguments, {}), self.root(), fields)
+            return self.send_call(PackedCall.of(what, arguments, {}), self.root(fields), fields)
         if isinstance(what, str) or arguments:
             raise InvalidInput("command", 'is a list: ["python", "train.py"]; for a line of shell ["sh", "-c", "…"]')
         body = {**body_of({**self._fields, **fields}), "command": [*map(str, what)]}
         if body.get("folder", True):
-            body |= self._in_folder(self.root())
+            body |= self._in_folder(self.root(fields))
         return self._followed(self.connection.post("/jobs", body)["id"], is_call=False)
 
     def map(
@@ -107,7 +107,7 @@ class Client:
         calls = [PackedCall(function, list(row), {}) for row in rows]
         if not calls:
             return Map(self, "", [])
-        return self.send_calls(calls, self.root(), fields, calls_per_job)
+        return self.send_calls(calls, self.root(fields), fields, calls_per_job)
 
     def executor(self, **fields: Unpack[Fields]) -> Executor:
         """A `concurrent.futures.Executor`, each of whose calls gets what the fields say: ``executor(cpus=0.5)``."""
@@ -116,8 +116,10 @@ class Client:
 
     # -- what the executor uses too ----------------------------------------------------------------------------------
 
-    def root(self) -> str | None:
-        """Sends the working folder; returns the root of its tree."""
+    def root(self, fields: Fields) -> str | None:
+        """Sends the working folder for jobs with these fields; returns the root of its tree."""
+        if not body_of({**self._fields, **fields}).get("folder", True):
+            raise InvalidInput("folder", "a function needs one, for its arguments and its result; a command does not")
         return send_folder(self.connection, self.working_dir) if self.working_dir is not None else None
 
     def send_call(self, call: PackedCall, root: str | None, fields: Fields) -> Job[Any]:
@@ -144,8 +146,6 @@ class Client:
         self, members: Sequence[Sequence[PackedCall]], root: str | None, fields: Fields, *, array: bool = False
     ) -> Record:
         given = body_of({**self._fields, **fields})
-        if not given.get("folder", True):
-            raise InvalidInput("folder", "a function needs one, for its arguments and its result; a command does not")
         paths = import_paths(self.working_dir) if self.working_dir is not None and root is not None else []
         travels = packed(members, paths)
         function = members[0][0].function

@@ -82,7 +82,7 @@ class Executor(futures.Executor):
 
     def _send(self, batch: list[tuple[PackedCall, Call[Any]]]) -> None:
         if time.monotonic() - self._sent_at > ROOT_SECONDS:
-            self._root, self._sent_at = self._client.root(), time.monotonic()
+            self._root, self._sent_at = self._client.root(self._fields), time.monotonic()
         wanted = [(packed, call) for packed, call in batch if not call.cancelled()]
         if len(wanted) == 1:
             ((packed, call),) = wanted

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import tempfile
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 
 from coordination.errors import InvalidInput, NodeUnreachable, Refused
@@ -13,9 +14,10 @@ from p2p.files.link import Link, LinkBroken, LinkRefused
 from p2p.files.remembered import RememberedFolder, usual_place
 from p2p.files.scan import Scanned, scan
 from p2p.files.tree import BadTree, Tree
-from p2p.files.upload import await_copies, upload
+from p2p.files.upload import Changed, await_copies, upload
 
 MOST_BYTES = 1 << 30
+TRIES = 3  # a program may write into its folder while it submits, as Optuna does into its database
 
 
 def send_folder(connection: Connection, folder: Path) -> str:
@@ -26,16 +28,24 @@ def send_folder(connection: Connection, folder: Path) -> str:
             f"{folder.resolve()} is too much to travel: go to the folder of your work, name it, or give None",
         )
     try:
-        chosen = choose(folder)
-        if chosen.size > MOST_BYTES:
-            raise BadTree(
-                f"has {chosen.size / (1 << 30):.1f} GiB, and at most 1 travels by itself: a file .p2pignore there "
-                "names what stays; p2pctl files put takes large data"
-            )
-        scanned = scan(folder, chosen.sizes, remembered=RememberedFolder(folder, usual_place()))
-        return _send(connection, scanned).root
+        for _ in range(TRIES - 1):
+            with suppress(Changed):
+                return _send(connection, _read(folder)).root
+        return _send(connection, _read(folder)).root
+    except Changed as error:
+        raise InvalidInput("working_dir", f"{error} (what a file .p2pignore in {folder} names stays here)") from None
     except BadTree as error:
         raise InvalidInput("working_dir", f"{folder}: {error}") from None
+
+
+def _read(folder: Path) -> Scanned:
+    chosen = choose(folder)
+    if chosen.size > MOST_BYTES:
+        raise BadTree(
+            f"has {chosen.size / (1 << 30):.1f} GiB, and at most 1 travels by itself: a file .p2pignore there "
+            "names what stays; p2pctl files put takes large data"
+        )
+    return scan(folder, chosen.sizes, remembered=RememberedFolder(folder, usual_place()))
 
 
 def send_files(connection: Connection, files: Mapping[str, bytes]) -> Tree:

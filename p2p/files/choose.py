@@ -5,6 +5,7 @@
 - ``.p2pignore`` files have the last word: they leave out more, and take back with ``!``, also from a folder that is
   left out.
 - What is made anew anywhere never travels: the history of a version control system, Python environments, caches.
+  Nor does the data folder of a node, which changes all the time and holds what everybody has submitted.
 
 The rules of git are git's (`git`), those of ignore files are in `ignore_files`.
 """
@@ -28,6 +29,7 @@ MADE_ANEW = frozenset({
 })  # fmt: skip
 # A folder with one of these is a Python environment, one of conda, or a cache (bford.info/cachedir).
 MARKS = frozenset({"pyvenv.cfg", "conda-meta", "CACHEDIR.TAG"})
+OF_A_NODE = frozenset({"node.lock", "raft.db"})  # a data folder has both
 
 
 @dataclass
@@ -161,6 +163,9 @@ class _Choice:
             self._note(f"{shown(os.fsencode(path))} cannot be read, and stays here: {error.strerror}")
             return []
         if path and not MARKS.isdisjoint(entries):
+            return []
+        if path and entries.keys() >= OF_A_NODE:
+            self._note(f"{shown(os.fsencode(path))} is the data folder of a node, and stays here")
             return []
         if not entries and isinstance(folder.judge, _Listing) and path[folder.judge.length : -1] in folder.judge.paths:
             self._note(f"{path} is a submodule without its files: git submodule update --init brings them")

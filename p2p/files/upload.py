@@ -21,12 +21,16 @@ TRIES, PAUSE_SECONDS = 6, 0.2  # a node that starts anew is back within some ten
 MOST_REFUSALS = 3  # in a row, some eight seconds each
 
 
+class Changed(BadTree):
+    """A file is not what it was when its folder was read."""
+
+
 def upload(
     link: Link, folder: Scanned, begin: Callable[[int], Callable[[int], None]] = lambda size: lambda n: None
 ) -> int:
     """Returns how many bytes were sent. `begin` is told how many it will be, and returns what is told of each part.
     A connection that breaks is made again, and what had come is not sent again. Raises LinkBroken, LinkRefused, and
-    BadTree for a file that has changed since it was read."""
+    Changed."""
     tree, parts = folder.tree, Parts(folder.tree)
 
     def lacks(answer: Mapping[str, str]) -> list[int]:
@@ -79,11 +83,11 @@ def _read(files: Mapping[str, Path], parts: Parts, batch: list[int], done: Calla
                 handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
             data = read_fully(handle, part.length, part.offset)
             if digest_of(data) != part.digest:
-                raise BadTree(f"{path} has changed while it was sent; try again")
+                raise Changed(f"{path} has changed while it was sent; try again")
             yield data
             done(len(data))
     except OSError as error:
-        raise BadTree(f"{path} cannot be read any more: {error.strerror}") from None
+        raise Changed(f"{path} cannot be read any more: {error.strerror}") from None
     finally:
         if handle >= 0:
             os.close(handle)

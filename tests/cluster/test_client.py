@@ -20,6 +20,7 @@ import pytest
 
 from coordination.errors import InvalidInput, NodeUnreachable, Refused
 from p2p import AsyncClient, Client
+from p2p.client import folder as travelling
 from p2p.client.calls import RemoteTraceback
 from p2p.client.futures import JobFailed
 from tests.nodes import NEVER, ROOT, ClusterProcesses, NodeProcess, free_port, node_offering
@@ -134,13 +135,52 @@ def test_a_command_gives_its_result_and_its_output(client: Client) -> None:
     assert caught.value.record["exit_code"] == 3
 
 
+def test_a_node_that_runs_in_the_working_folder_does_not_go_along(tmp_path: Path) -> None:
+    (tmp_path / ".p2pignore").write_text("logs/\n")
+    with node_offering(tmp_path, {"cpus": 1}) as inside:
+        job = Client(inside.url, working_dir=tmp_path).submit(os.listdir)
+        assert {"resources.yaml", "data"} & set(job.result(NEVER)) == {"resources.yaml"}
+
+
+def rewrite_after_reading(monkeypatch: pytest.MonkeyPatch, file: Path, times: int) -> None:
+    """So many times the file gets another content between the reading of its folder and the sending."""
+    upload, versions = travelling.upload, iter(range(1, times + 1))
+    file.write_text(f"{file} 0")
+
+    def late(*arguments: Any) -> int:
+        if version := next(versions, None):
+            file.write_text(f"{file} {version}")
+        return upload(*arguments)
+
+    monkeypatch.setattr(travelling, "upload", late)
+
+
+def test_a_file_that_changes_on_its_way_is_read_again(
+    node: NodeProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rewrite_after_reading(monkeypatch, tmp_path / "study.db", 2)
+    job = Client(node.url, working_dir=tmp_path).submit(Path("study.db").read_text)
+    assert job.result(NEVER) == f"{tmp_path}/study.db 2"
+
+
+def test_a_file_that_never_rests_is_named_with_what_to_do(
+    node: NodeProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rewrite_after_reading(monkeypatch, tmp_path / "study.db", 100)
+    with pytest.raises(InvalidInput, match=r"study\.db has changed while it was sent.*\.p2pignore"):
+        Client(node.url, working_dir=tmp_path).submit(["true"])
+
+
 def test_a_command_does_without_a_folder_and_a_function_cannot(node: NodeProcess, tmp_path: Path) -> None:
     client = Client(node.url, working_dir=tmp_path, folder=False)
     job = client.submit(["sh", "-c", 'test ! -e "$P2P_JOB_DIR"'], max_attempts=1)
     assert job.result(NEVER) is None
+    assert client.submit(divided, 6, 3, folder=True).result(NEVER) == 2
+    client.working_dir = tmp_path / "cannot be sent"
     with pytest.raises(InvalidInput, match="folder: a function needs one"):
         client.submit(divided, 1)
-    assert client.submit(divided, 6, 3, folder=True).result(NEVER) == 2
+    with pytest.raises(InvalidInput, match="folder: a function needs one"):
+        client.map(divided, [1])
 
 
 def test_what_was_submitted_is_there_for_another_program(client: Client, node: NodeProcess) -> None:

@@ -75,6 +75,7 @@ def test_each_block_is_a_program(tmp_path: Path, python: Path) -> None:
 
 @pytest.mark.campaign("libraries")
 def test_a_function_of_submitit_goes_on_from_its_checkpoint(tmp_path: Path, python: Path) -> None:
+    (tmp_path / "work").mkdir()
+    (tmp_path / "work/steps.py").write_text(CHECKPOINT)
     with node_offering(tmp_path, {"cpus": 1}) as node:
-        (tmp_path / "steps.py").write_text(CHECKPOINT)
-        assert run(f"{python} steps.py", tmp_path, P2P_URL=node.url) == "True\n"
+        assert run(f"{python} steps.py", tmp_path / "work", P2P_URL=node.url) == "True\n"

@@ -219,6 +219,14 @@ def test_what_is_made_anew_never_travels(folder: Path) -> None:
     assert names(choose(folder)) == expected - {"a"}
 
 
+def test_the_data_of_a_node_never_travel(folder: Path) -> None:
+    write(folder, "code", "nodes/n1/node.lock", "nodes/n1/raft.db", "nodes/n1/jobs/x", "own/raft.db", "web/node.lock")
+    git(folder, "init")
+    chosen = choose(folder)
+    assert names(chosen) == {"code", "own/raft.db", "web/node.lock"}
+    assert chosen.notes == ["'nodes/n1/' is the data folder of a node, and stays here"]
+
+
 def test_a_folder_with_nothing_that_travels_is_there_all_the_same(folder: Path) -> None:
     write(folder, "logs/a.log", "code/x", "out/deep/a.log", git="*.log\n/gone/\n")
     (folder / "empty/inner").mkdir(parents=True)
