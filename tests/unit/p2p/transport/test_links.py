@@ -223,8 +223,10 @@ async def test_a_dead_address_is_not_dialled_in_a_hot_loop(network: OverSockets)
     network.addresses[B] = "127.0.0.1:1"
     loop = asyncio.get_running_loop()
     began = loop.time()
-    await persist(lambda: a.send("b@1", b"x"), lambda: loop.time() - began > 0.5, every=0.001)
-    assert 3 <= a.transport.counts["dials"] <= 20
+    await persist(lambda: a.send("b@1", b"x"), lambda: a.transport.counts["dials"] >= 7, every=0.001)
+    assert loop.time() - began >= sum((0.02, 0.04, 0.08, 0.1, 0.1, 0.1)) / 2, (
+        "six pauses, each of half its time at least"
+    )
 
 
 async def test_dialling_ends_with_the_last_send(network: OverSockets) -> None:
