@@ -5,8 +5,9 @@ from __future__ import annotations
 import contextlib
 import gc
 import importlib
+import inspect
 import signal
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +18,7 @@ from xdist.scheduler import LoadFileScheduling
 
 from tests.campaigns import CAMPAIGNS, changed_since, watching
 from tests.nodes import NodeProcess
+from tests.steady import steady_clock
 
 # How long an example takes is the machine's affair.
 PATIENT = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -103,6 +105,19 @@ def _leave_out(config: pytest.Config, items: list[pytest.Item]) -> None:
     if left:
         config.hook.pytest_deselected(items=left)
         items[:] = kept
+
+
+@pytest.fixture
+async def _steady_clock() -> AsyncIterator[None]:
+    with steady_clock():
+        yield
+
+
+@pytest.fixture(autouse=True)
+def _clock(request: pytest.FixtureRequest) -> None:
+    """The event loop of a test has the clock of `tests.steady`."""
+    if inspect.iscoroutinefunction(request.function) and not request.node.get_closest_marker("wall_clock"):
+        request.getfixturevalue("_steady_clock")
 
 
 @pytest.fixture

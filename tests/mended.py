@@ -65,6 +65,13 @@ FAULTS: dict[str, Fault] = {
         "        except OSError:\n            if True:\n",
         "tests/unit/files/test_store.py::test_two_that_take_the_same_file_do_not_disturb_each_other",
     ),
+    "the data of a node travel with the folder that they lie in": Fault(
+        "8c4f1cd",
+        "p2p/files/choose.py",
+        "if path and entries.keys() >= OF_A_NODE:",
+        "if False:",
+        "tests/unit/files/test_choose.py::test_the_data_of_a_node_never_travel",
+    ),
     # Leases
     "a leader that was frozen gives up everybody's jobs": Fault(
         "badc694",

@@ -11,6 +11,7 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -188,9 +189,13 @@ def test_an_order_in_this_process_ends_as_one_in_a_process_of_its_own(words: lis
 
 
 def test_an_order_that_may_be_asked_again_is_for_as_long_as_it_has_patience() -> None:
-    with answering(None) as (url, asked):
+    with answering(None) as (url, _):
+        began = time.monotonic()
         p2pctl("submit", "--", "true", P2P_URL=url, patience=1.2).refused(UNKNOWN, "it may have been done")
-    assert len(asked) >= 3
+        assert time.monotonic() - began >= 1.2
+    with answering(None, None, http_answer(b'{"status": 409, "detail": "no"}', "409 Conflict")) as (url, asked):
+        assert p2pctl("submit", "--", "true", P2P_URL=url).code not in (0, UNKNOWN)
+    assert len(asked) == 3
     assert client.PATIENCE_SECONDS == 30
 
 

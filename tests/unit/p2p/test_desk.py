@@ -137,7 +137,7 @@ async def test_room_that_is_made_while_a_claim_is_parked_reaches_the_leader(led:
     assert [told["id"] for told in jobs] == [job]
     assert led.a.dispatcher.capacities[WORKER].max_jobs == 1
     await asyncio.sleep(0)
-    assert not [task for task in asyncio.all_tasks() if "_tell_room" in repr(task)]
+    assert not [task for task in asyncio.all_tasks() if "_send_capacity" in repr(task)]
 
 
 async def test_nobody_leads(led: Boxes, desk: DispatcherClient) -> None:

@@ -268,24 +268,23 @@ async def test_a_stop_ends_what_is_being_made(only: dict[str, Any], monkeypatch:
             await asking
 
 
+@pytest.mark.wall_clock
 async def test_a_loop_that_stands_still_is_seen() -> None:
     lag = LoopLag()
     lag.start()
     try:
         async with asyncio.timeout(HUNG):
-            while not lag.lags.look().cumulative[-1]:
+            threading.Event().wait(0.7)  # on the event loop, on purpose
+            while not lag.worst_seconds():
                 await asyncio.sleep(0.01)
-            before = lag.lags.look()
-            threading.Event().wait(0.5)  # on the event loop, on purpose
-            while lag.worst_seconds() < 0.25:
-                await asyncio.sleep(0.01)
-        late = before.bounds.index(0.25)
-        after = lag.lags.look()
-        assert after.cumulative[-1] - after.cumulative[late] > before.cumulative[-1] - before.cumulative[late]
+        seen = lag.lags.look()
+        assert lag.worst_seconds() > 0.25
+        assert seen.cumulative[-1] > seen.cumulative[seen.bounds.index(0.25)]
     finally:
         lag.stop()
 
 
+@pytest.mark.wall_clock
 async def test_what_came_while_the_loop_stood_still_is_known_to_be_old(monkeypatch: pytest.MonkeyPatch) -> None:
     """Told by the first request that is read once it goes on, over a real socket."""
     told: asyncio.Future[float] = asyncio.get_running_loop().create_future()

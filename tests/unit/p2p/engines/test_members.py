@@ -7,7 +7,7 @@ import signal
 import socket
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import psutil
@@ -51,8 +51,8 @@ class Gang:
         (folder / "joined").mkdir()
         self.members: list[subprocess.Popen[str]] = []
 
-    def start(self, driver: str, *, head: str = WAIT, worker: str = WAIT) -> None:
-        for rank in range(3):
+    def start(self, driver: str, *, head: str = WAIT, worker: str = WAIT, ranks: Iterable[int] = range(3)) -> None:
+        for rank in ranks:
             told = {
                 **{"P2P_JOB_ID": str(self.folder), "P2P_ATTEMPT": "1", "P2P_NODE_ID": f"n{rank}"},
                 **{"P2P_JOB_DIR": str(self.folder), "RANK": str(rank), "WORLD_SIZE": "3"},
@@ -127,7 +127,7 @@ def test_an_engine_that_does_not_start_fails_the_job(gang: Gang) -> None:
 
 
 def test_a_stranger_at_the_door_is_sent_away(gang: Gang) -> None:
-    gang.start("exit 0", head=f"until [ -e asked ]; {LOOK}; {WAIT}")
+    gang.start("exit 0", ranks=[0])  # the door is open until all are in
 
     def door() -> socket.socket | None:
         try:
@@ -136,10 +136,10 @@ def test_a_stranger_at_the_door_is_sent_away(gang: Gang) -> None:
             return None  # not open yet
 
     with wait_until(door) as connection:
-        (gang.folder / "asked").touch()
         try:
             connection.sendall(b'["another job", "1"]\n')
             assert connection.recv(100) == b""
         except ConnectionError:
             pass  # it was closed before our word was read
+    gang.start("exit 0", ranks=[1, 2])
     assert gang.codes() == [0, 0, 0]
