@@ -10,8 +10,10 @@ from __future__ import annotations
 import json
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
-from itertools import takewhile
+from itertools import repeat, takewhile
 from typing import Any, NamedTuple
+
+import orjson
 
 from coordination.queue.lane import Head
 from coordination.queue.rows import rows_as
@@ -143,7 +145,9 @@ class PendingLanes:
 
     def heads(self, shape: int, limit: int) -> list[Head]:
         """The best `limit` pending jobs of a shape: priority, then first come first served."""
-        return rows_as(Head, self._run(self._q["ready_heads"], (shape, limit)).fetchall())
+        # As one row: each would let go of the interpreter, and wait to get it back from a busy event loop.
+        ((numbers, priorities),) = self._run(self._q["ready_heads"], (shape, limit)).fetchall()
+        return rows_as(Head, zip(orjson.loads(numbers), orjson.loads(priorities), repeat(shape)))
 
     def given_up(self, lanes: Iterable[ReadyLane], since_ms: int, upto_ms: int) -> list[GivenUp]:
         """Attempts that may still be ending: the last attempts of these lanes' first jobs, as far as they were given up
