@@ -161,31 +161,41 @@ def test_a_voter_that_lost_its_disk_is_another_one_and_is_sent_a_snapshot(cluste
     assert "fetched snapshot" in lost.log_text
 
 
+@pytest.fixture
+def without_snapshots(tmp_path: Path) -> Iterator[ClusterProcesses]:
+    """One that is sent to a voter who has fallen behind would mend its queue."""
+    settings = {**SETTINGS, "cluster": {**SETTINGS["cluster"], "snapshot_entries": 100_000}}
+    with ClusterProcesses(tmp_path, 3, settings=settings) as cluster:
+        yield cluster.start(voters=3)
+
+
 @pytest.mark.campaign("crashes")
-def test_a_voter_whose_queue_went_wrong_is_noticed(cluster: ClusterProcesses) -> None:
+def test_a_voter_whose_queue_went_wrong_is_noticed(without_snapshots: ClusterProcesses) -> None:
     """A value in its tables was flipped: its journal is whole, its answers are not. Queues are
     compared every 1,024 entries."""
+    cluster = without_snapshots
     cluster["n1"].submit(**JOB)
     cluster.wait_equal()
     odd = a_follower(cluster)
+    sound = next(node for node in cluster.all if node is not odd)
     odd.kill()
     with contextlib.closing(sqlite3.connect(odd.data / "state.db")) as db, db:
         assert db.execute("UPDATE counts SET n = n + 1 WHERE state = 'pending'").rowcount > 0
     odd.start()
-    leader = cluster.leader()
-    for _ in range(3 * 1_024 // 64):  # it has to see a whole window after its start
-        for _ in range(64):
-            leader.submit(**JOB)
-        if diverged(cluster):
-            break
-    wait_until(lambda: diverged(cluster) == [odd.node_id])
 
     def alerted() -> str:
-        alerts = leader.request("GET", "/work_queue_status")[1]["alerts"]
+        alerts = cluster.leader().request("GET", "/work_queue_status?consistency=stale")[1]["alerts"]
         return "".join(alert["message"] for alert in alerts if alert["alert"] == "diverged")
 
-    wait_until(alerted)
-    wait_until(lambda: f"{odd.node_id} went wrong" in alerted())
+    for _ in range(8 * 1_024 // 64):  # it has to see a whole window after its start
+        for _ in range(64):
+            sound.submit(**JOB)
+        if cluster.leader() is odd:  # there are elections on a busy machine
+            odd.request("POST", "/admin/leadership/transfer", {"to": sound.node_id})
+        elif diverged(cluster) == [odd.node_id] and f"{odd.node_id} went wrong" in alerted():
+            break
+    else:
+        pytest.fail(f"not noticed: {diverged(cluster)} {alerted()}")
     odd.kill()  # what the runbook says
     shutil.rmtree(odd.data)
     odd.start(wait=False)
