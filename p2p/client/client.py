@@ -116,9 +116,9 @@ class Client:
 
     # -- what the executor uses too ----------------------------------------------------------------------------------
 
-    def root(self, fields: Fields) -> str | None:
+    def root(self, fields: Fields | None = None) -> str | None:
         """Sends the working folder for jobs with these fields; returns the root of its tree."""
-        if not body_of({**self._fields, **fields}).get("folder", True):
+        if not body_of({**self._fields, **(fields or {})}).get("folder", True):
             raise InvalidInput("folder", "a function needs one, for its arguments and its result; a command does not")
         return send_folder(self.connection, self.working_dir) if self.working_dir is not None else None
 
