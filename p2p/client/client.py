@@ -145,11 +145,10 @@ class Client:
     def _send(
         self, members: Sequence[Sequence[PackedCall]], root: str | None, fields: Fields, *, array: bool = False
     ) -> Record:
-        given = body_of({**self._fields, **fields})
         paths = import_paths(self.working_dir) if self.working_dir is not None and root is not None else []
         travels = packed(members, paths)
         function = members[0][0].function
-        body = {"name": name_of(function), "no_retry_exit_codes": [RAISED], **given}
+        body = {"name": name_of(function), "no_retry_exit_codes": [RAISED], **body_of({**self._fields, **fields})}
         body |= {**self._in_folder(root), "command": ["p2p-call", *self._python], "stdin": travels.stdin}
         if array:
             body["array"] = f"0-{len(members) - 1}"
