@@ -275,7 +275,7 @@ async def test_a_loop_that_stands_still_is_seen() -> None:
     try:
         async with asyncio.timeout(HUNG):
             threading.Event().wait(0.7)  # on the event loop, on purpose
-            while not lag.worst_seconds():
+            while lag.lags.look().cumulative[-1] < 2:  # it goes on measuring
                 await asyncio.sleep(0.01)
         seen = lag.lags.look()
         assert lag.worst_seconds() > 0.25
