@@ -67,7 +67,7 @@ class BackgroundTasks:
                 self._supervisor.busy.clear()
                 await self._supervisor.busy.wait()
                 continue
-            await loop.run_in_executor(self._log_thread, _cap_for_a_turn, some)
+            await loop.run_in_executor(self._log_thread, _cap_for_a_turn, some, self._supervisor.starting)
 
     async def end_orphans(self) -> None:
         while not self._orphans.done:
@@ -121,9 +121,10 @@ class BackgroundTasks:
         return await asyncio.get_running_loop().run_in_executor(self._thread, look)
 
 
-def _cap_for_a_turn(attempts: list[Attempt]) -> None:
-    """Enforces the log caps of these attempts for one turn: files that grow fast are checked more often."""
-    quiet = min(max(LOG_LOOK_SECONDS, LOG_LOOK_EACH_SECONDS * len(attempts)), LOG_TURN_SECONDS)
+def _cap_for_a_turn(attempts: list[Attempt], starting: int) -> None:
+    """Enforces the log caps of these attempts for one turn: files that grow fast are checked more often, and quiet ones
+    less often if there are many attempts, or so many more are `starting`."""
+    quiet = min(max(LOG_LOOK_SECONDS, LOG_LOOK_EACH_SECONDS * (len(attempts) + starting)), LOG_TURN_SECONDS)
     now = time.monotonic()
     end, due = now + LOG_TURN_SECONDS, {attempt.key: now for attempt in attempts}
     while now < end:

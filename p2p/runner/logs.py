@@ -160,6 +160,13 @@ class LogPair:
         return min(self.stdout.look()[1], self.stderr.look()[1])
 
 
+def cap_once(directory: str, cap_bytes: int) -> None:
+    """For an attempt that has ended before anybody looked at its logs."""
+    for path in (directory + "/stdout", directory + "/stderr"):
+        if size_of(path) > cap_bytes // 4:  # see `StreamCap`
+            StreamCap(path, cap_bytes).enforce()
+
+
 def tail(directory: str) -> str:
     """The last lines of stderr, as text, whatever bytes they are; at most 20 lines and 4 KB."""
     stream = Stream(directory + "/stderr")

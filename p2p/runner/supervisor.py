@@ -36,7 +36,7 @@ from p2p.runner import processes
 from p2p.runner.attempts import EXITED, MAIN_SHARE, RUNNING, STARTING, Attempt, failure_sentence, memory_sentence
 from p2p.runner.groups import Group, Groups
 from p2p.runner.kernel_log import WRITE_SECONDS, KernelLog
-from p2p.runner.logs import LogPair, tail
+from p2p.runner.logs import LogPair, cap_once, tail
 from p2p.runner.processes import JobMark
 from p2p.runner.protocol import Key, StartSpec
 from p2p.runner.spare import SpareFolder
@@ -85,6 +85,11 @@ class ProcessSupervisor:
     def running(self) -> list[Attempt]:
         return list(self._sessions.values())
 
+    @property
+    def starting(self) -> int:
+        """How many attempts are being started, and are not among the `running` ones yet."""
+        return self._starts.under_way
+
     def watched(self) -> list[Attempt]:
         """Running attempts whose memory limit is not enforced by a cgroup."""
         return [a for a in self._sessions.values() if a.memory_limit_mb and (a.group is None or not a.group.holds)]
@@ -121,7 +126,7 @@ class ProcessSupervisor:
                 self._on_main_death(outcome.pid, outcome.death.status, outcome.death.usage)
                 ended.append(attempt)
                 if not spec.bare:
-                    LogPair(attempt.directory, attempt.log_cap_bytes).enforce()
+                    cap_once(attempt.directory, attempt.log_cap_bytes)
                 continue
             attempt.spec = None
             if failure is not None:
