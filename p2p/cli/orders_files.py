@@ -141,8 +141,7 @@ def put(
     scanned = travel.read(client, path)
     for left_out in scanned.skipped:
         say(f"left out: {left_out}")
-    sent = travel.send(client, scanned, copies=max(copies, 0))
-    tree = scanned.tree
+    tree, sent = travel.send_newest(client, scanned, lambda: travel.read(client, path), copies=max(copies, 0))
     body = {"name": name, "root": tree.root, "size": tree.size, "files": tree.files, "kind": kind, "tags": tag or []}
     response = client.post_once("/files", {**body, "copies": copies, "keep": keep})
     what = f"{files_of(tree.files)}, {size_of(tree.size)}"

@@ -27,10 +27,10 @@ from p2p.files.download import Unavailable
 from p2p.files.link import Address, Link, LinkBroken, LinkRefused
 from p2p.files.remembered import RememberedFolder, usual_place
 from p2p.files.scan import Scanned, scan
-from p2p.files.tree import BadTree
-from p2p.files.upload import await_copies, upload
+from p2p.files.tree import BadTree, Tree
+from p2p.files.upload import READS, Changed, await_copies, upload
 
-__all__ = ["Wanted", "fetch", "fetch_all", "read", "send", "size_of"]
+__all__ = ["Wanted", "fetch", "fetch_all", "read", "send", "send_newest", "size_of"]
 AT_ONCE = 6  # transfers; most results are many small files, and a transfer of those waits for the disks
 LARGE_BYTES = 1 << 30  # so much is announced before it is sent
 MOST_NAMED = 3
@@ -50,10 +50,16 @@ class Stopped(Exception):
     """A person has pressed Ctrl-C."""
 
 
+class _Outdated(Usage):
+    """A file is not what it was when it was read."""
+
+
 @contextmanager
 def _errors() -> Iterator[None]:
     try:
         yield
+    except Changed as error:
+        raise _Outdated(str(error)) from None
     except BadTree as error:
         raise Usage(str(error)) from None
     except LinkRefused as error:
@@ -68,6 +74,19 @@ def read(client: Client, folder: Path, paths: Iterable[bytes] | None = None) -> 
     client.check_listens()
     with _errors(), counting("reading", quiet=client.quiet) as bar:
         return scan(folder, paths, bar.add, remembered=RememberedFolder(folder, usual_place()))
+
+
+def send_newest(
+    client: Client, folder: Scanned, read_again: Callable[[], Scanned], *, copies: int = 0
+) -> tuple[Tree, int]:
+    """As `send`, but a folder of which a file has changed on its way is read again. Also returns what has arrived."""
+    for _ in range(READS - 1):
+        with suppress(_Outdated):
+            return folder.tree, send(client, folder, copies=copies)
+        if not client.quiet:
+            terminal.err("p2pctl: a file has changed on its way; reading it again")
+        folder = read_again()
+    return folder.tree, send(client, folder, copies=copies)
 
 
 def send(client: Client, folder: Scanned, *, copies: int = 0) -> int:

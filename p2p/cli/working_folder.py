@@ -10,7 +10,7 @@ import heapq
 import os
 import sys
 from collections.abc import Iterator
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 
 import typer
@@ -94,16 +94,17 @@ class WorkingFolder:
         terminal.err(terminal.plain(f"p2pctl: {self._folder.resolve()}: {_described(chosen)}"))
         if chosen.size > ASK_BYTES and not yes:
             _ask(chosen.size)
+        read = partial(travel.read, client, self._folder, chosen.sizes)
         try:
-            scanned = travel.read(client, self._folder, chosen.sizes)
+            scanned = read()
+            _tell([f"{one}, and stays here" for one in scanned.skipped])
+            _tell(list(self._links_to_what_stays(scanned.tree)))
+            tree, sent = travel.send_newest(client, scanned, read)
         except Usage as error:
             raise Usage(error.sentence, error.hint or "what is named in a file .p2pignore stays here") from None
-        _tell([f"{one}, and stays here" for one in scanned.skipped])
-        _tell(list(self._links_to_what_stays(scanned.tree)))
-        sent = travel.send(client, scanned)
-        if sent < scanned.tree.size:
+        if sent < tree.size:
             terminal.err(f"p2pctl: {travel.size_of(sent)} sent; the cluster had the rest")
-        return scanned.tree.root
+        return tree.root
 
     def _links_to_what_stays(self, tree: Tree) -> Iterator[str]:
         """They lead nowhere on the node of the job, which is hard to see from there."""

@@ -14,10 +14,9 @@ from p2p.files.link import Link, LinkBroken, LinkRefused
 from p2p.files.remembered import RememberedFolder, usual_place
 from p2p.files.scan import Scanned, scan
 from p2p.files.tree import BadTree, Tree
-from p2p.files.upload import Changed, await_copies, upload
+from p2p.files.upload import READS, Changed, await_copies, upload
 
 MOST_BYTES = 1 << 30
-TRIES = 3  # a program may write into its folder while it submits, as Optuna does into its database
 
 
 def send_folder(connection: Connection, folder: Path) -> str:
@@ -28,7 +27,7 @@ def send_folder(connection: Connection, folder: Path) -> str:
             f"{folder.resolve()} is too much to travel: go to the folder of your work, name it, or give None",
         )
     try:
-        for _ in range(TRIES - 1):
+        for _ in range(READS - 1):
             with suppress(Changed):
                 return _send(connection, _read(folder)).root
         return _send(connection, _read(folder)).root

@@ -26,6 +26,7 @@ OWN, GITS = ".p2pignore", ".gitignore"
 MADE_ANEW = frozenset({
     ".git", ".hg", ".svn", ".jj", ".bzr", "__pycache__", ".mypy_cache", ".ruff_cache", ".pytest_cache", ".tox", ".nox",
     ".venv", ".ipynb_checkpoints", ".DS_Store",
+    ".coordination.log.written", ".work_queue.log.written",  # a node rewrites these with every line of its logs
 })  # fmt: skip
 # A folder with one of these is a Python environment, one of conda, or a cache (bford.info/cachedir).
 MARKS = frozenset({"pyvenv.cfg", "conda-meta", "CACHEDIR.TAG"})

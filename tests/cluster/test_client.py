@@ -23,6 +23,7 @@ from p2p import AsyncClient, Client
 from p2p.client import folder as travelling
 from p2p.client.calls import RemoteTraceback
 from p2p.client.futures import JobFailed
+from tests.changing_files import rewrite_after_reading
 from tests.nodes import NEVER, ROOT, ClusterProcesses, NodeProcess, free_port, node_offering
 
 
@@ -142,23 +143,10 @@ def test_a_node_that_runs_in_the_working_folder_does_not_go_along(tmp_path: Path
         assert {"resources.yaml", "data"} & set(job.result(NEVER)) == {"resources.yaml"}
 
 
-def rewrite_after_reading(monkeypatch: pytest.MonkeyPatch, file: Path, times: int) -> None:
-    """So many times the file gets another content between the reading of its folder and the sending."""
-    upload, versions = travelling.upload, iter(range(1, times + 1))
-    file.write_text(f"{file} 0")
-
-    def late(*arguments: Any) -> int:
-        if version := next(versions, None):
-            file.write_text(f"{file} {version}")
-        return upload(*arguments)
-
-    monkeypatch.setattr(travelling, "upload", late)
-
-
 def test_a_file_that_changes_on_its_way_is_read_again(
     node: NodeProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    rewrite_after_reading(monkeypatch, tmp_path / "study.db", 2)
+    rewrite_after_reading(monkeypatch, travelling, tmp_path / "study.db", 2)
     job = Client(node.url, working_dir=tmp_path).submit(Path("study.db").read_text)
     assert job.result(NEVER) == f"{tmp_path}/study.db 2"
 
@@ -166,7 +154,7 @@ def test_a_file_that_changes_on_its_way_is_read_again(
 def test_a_file_that_never_rests_is_named_with_what_to_do(
     node: NodeProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    rewrite_after_reading(monkeypatch, tmp_path / "study.db", 100)
+    rewrite_after_reading(monkeypatch, travelling, tmp_path / "study.db", 100)
     with pytest.raises(InvalidInput, match=r"study\.db has changed while it was sent.*\.p2pignore"):
         Client(node.url, working_dir=tmp_path).submit(["true"])
 

@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from p2p.cli import working_folder
+from p2p.cli import travel, working_folder
+from tests.changing_files import rewrite_after_reading
 from tests.inside import p2pctl
 from tests.nodes import ROOT, NodeProcess, wait_until
 from tests.orders import DONE, USAGE, Said, command, environment
@@ -46,6 +47,31 @@ def test_each_job_has_a_copy_and_starts_where_the_person_is(running_node: NodePr
     assert "p2pctl: 0 B sent; the cluster had the rest" in said.err.splitlines()
     said = run(running_node, project / "sub", "--working-dir", "..", "--no-cwd", script="cat train.py")
     assert said.out == "print(2)\n"
+
+
+def test_a_file_that_changes_on_its_way_is_read_again(
+    running_node: NodeProcess, project: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rewrite_after_reading(monkeypatch, travel, project / "study.db", 2)
+    said = run(running_node, project, "--working-dir", ".", script="cat study.db")
+    assert (said.code, said.out) == (DONE, f"{project}/study.db 2"), said.err
+    assert said.err.count("p2pctl: a file has changed on its way; reading it again\n") == 2
+
+
+def test_so_it_is_by_files_put(running_node: NodeProcess, project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    rewrite_after_reading(monkeypatch, travel, project / "study.db", 2)
+    assert p2pctl("files", "put", "study.db", "study", via=running_node, cwd=project).code == DONE
+    assert p2pctl("files", "get", "study", "back", via=running_node, cwd=project).code == DONE
+    assert (project / "back").read_text() == f"{project}/study.db 2"
+
+
+def test_a_file_that_never_rests_is_named_with_what_to_do(
+    running_node: NodeProcess, project: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rewrite_after_reading(monkeypatch, travel, project / "study.db", 100)
+    said = run(running_node, project, "--working-dir", ".", script="true")
+    assert said.code == USAGE
+    assert "study.db has changed while it was sent" in said.err and ".p2pignore" in said.err
 
 
 def test_a_folder_that_cannot_be_sent_is_refused_with_its_reason(

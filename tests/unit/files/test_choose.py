@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from coordination.event_log import EventLog
 from p2p.files.choose import Chosen, choose
 from p2p.files.tree import BadTree
 
@@ -225,6 +226,12 @@ def test_the_data_of_a_node_never_travel(folder: Path) -> None:
     chosen = choose(folder)
     assert names(chosen) == {"code", "own/raft.db", "web/node.lock"}
     assert chosen.notes == ["'nodes/n1/' is the data folder of a node, and stays here"]
+
+
+def test_what_nodes_keep_beside_their_logs_never_travels(folder: Path) -> None:
+    EventLog(folder / "logs").close()
+    assert len(list((folder / "logs").iterdir())) == 4
+    assert names(choose(folder)) == {"logs/coordination.log", "logs/work_queue.log"}
 
 
 def test_a_folder_with_nothing_that_travels_is_there_all_the_same(folder: Path) -> None:
