@@ -72,6 +72,13 @@ FAULTS: dict[str, Fault] = {
         "if False:",
         "tests/unit/files/test_choose.py::test_the_data_of_a_node_never_travel",
     ),
+    "p2pctl gives up on a folder of which a file changes on its way": Fault(
+        "45ba8c3",
+        "p2p/cli/travel.py",
+        "for _ in range(READS - 1):",
+        "for _ in range(0):",
+        "tests/cluster/test_working_folder.py::test_a_file_that_changes_on_its_way_is_read_again",
+    ),
     # Leases
     "a leader that was frozen gives up everybody's jobs": Fault(
         "badc694",
