@@ -126,10 +126,11 @@ def _cap_for_a_turn(attempts: list[Attempt], starting: int) -> None:
     less often if there are many attempts, or so many more are `starting`."""
     quiet = min(max(LOG_LOOK_SECONDS, LOG_LOOK_EACH_SECONDS * (len(attempts) + starting)), LOG_TURN_SECONDS)
     now = time.monotonic()
-    end, due = now + LOG_TURN_SECONDS, {attempt.key: now for attempt in attempts}
+    end, due = now + LOG_TURN_SECONDS, dict.fromkeys(attempts, now)
     while now < end:
-        for attempt in attempts:
-            if due[attempt.key] <= now and (logs := attempt.logs) is not None:
-                due[attempt.key] = now + min(logs.enforce(), quiet)
+        for attempt, at in due.items():
+            if at <= now:
+                logs = attempt.logs  # None: it has ended
+                due[attempt] = end if logs is None else now + min(logs.enforce(), quiet)
         time.sleep(max(min(*due.values(), end) - time.monotonic(), LEAST_SECONDS))
         now = time.monotonic()

@@ -11,11 +11,14 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
-from p2p.runner import logs
+from p2p.runner import background_tasks, logs
+from p2p.runner.attempts import Attempt
 from p2p.runner.logs import StreamCap, tail
+from p2p.runner.protocol import StartSpec
 from p2p.runner.stream import CHUNK, Cut, Stream
 from tests.patience import HUNG
 
@@ -243,6 +246,19 @@ def test_what_an_earlier_version_cut_is_read(tmp_path):
     kept = stream.look()
     assert kept.size == 5000 + len(b"older\nnewer\n")
     assert b"".join(piece for _, piece in stream.chunks(5000, kept.size)) == b"older\nnewer\n"
+
+
+@pytest.mark.parametrize(
+    ("has_ended", "starting", "wakes"), [(False, 0, 5), (True, 0, 1), (False, 100, 1)], ids=["quiet", "ended", "crowd"]
+)
+def test_how_often_the_thread_of_the_caps_wakes_up_in_a_turn(tmp_path, monkeypatch, has_ended, starting, wakes):
+    slept: list[float] = []
+    clock = SimpleNamespace(sleep=slept.append, monotonic=lambda: sum(slept) * 1.001)  # no sleep is exact
+    monkeypatch.setattr(background_tasks, "time", clock)
+    attempt = Attempt.from_spec(StartSpec("job", 1, ["true"], {}, str(tmp_path)), "")
+    attempt.logs = None if has_ended else logs.LogPair(attempt.directory, CAP)
+    background_tasks._cap_for_a_turn([attempt], starting)
+    assert len(slept) == wakes
 
 
 def test_stream_that_is_not_a_plain_file_is_left_alone(tmp_path):
