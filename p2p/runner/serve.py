@@ -19,6 +19,8 @@ from p2p.runner.daemon import Daemon, write_log
 from p2p.runner.orphans import PROCESS_NAME
 from p2p.runner.store import Store
 
+OBJECTS_A_COLLECTION = 20_000  # are made before Python looks for cycles; by itself 700, which a few dozen starts make
+
 
 def run(directory: Path, ready: Callable[[], None]) -> int:
     """Runs until the daemon ends. Returns the exit code: 0, also if another runner already serves this directory."""
@@ -38,6 +40,7 @@ def run(directory: Path, ready: Callable[[], None]) -> int:
     processes.adopt_orphans()
     store = Store(directory)
     gc.freeze()
+    gc.set_threshold(OBJECTS_A_COLLECTION)
     asyncio.run(_serve(directory, store, ready, umask))
     return 0
 

@@ -1,4 +1,4 @@
-"""Starts the main processes of attempts, three at a time, on threads of their own.
+"""Starts the main processes of attempts, five at a time, on threads of their own.
 
 Who starts a process sleeps until it has begun its program: longer than the runner works for a short job, and for ever
 if the program lies on a network disk that hangs. Meanwhile the event loop prepares others, and handles those that end.
@@ -15,14 +15,14 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from queue import SimpleQueue
 from typing import NamedTuple
 
 from p2p.runner.attempts import Attempt
 from p2p.runner.spare import SpareFolder
 from p2p.runner.spawn import NOT_RUNNABLE, SpawnFailed, Start
+from p2p.runner.warm_queue import WarmQueue
 
-THREADS = 3  # with fewer, a core may be idle while a process begins; more gain nothing
+THREADS = 5  # with fewer, a core may be idle while a process begins; more gain nothing
 PREPARED_AT_ONCE = 128  # then the event loop handles messages, and all that have ended since
 FEW = 48  # prepared ones: it is time for more
 LOW = 120  # starts that are left: they last while the node hears of ends, and gets jobs in their place
@@ -74,7 +74,7 @@ class Starts:
         self._loop = asyncio.get_running_loop()
         self._null_fd = os.open("/dev/null", os.O_RDWR | os.O_CLOEXEC)
         self._waiting: deque[Attempt] = deque()
-        self._prepared: SimpleQueue[_Prepared] = SimpleQueue()
+        self._prepared: WarmQueue[_Prepared] = WarmQueue()
         self._begun: deque[_Begun] = deque()
         self._stopped: deque[Outcome] = deque()  # before it was their turn
         self._deaths: dict[int, Death] = {}  # by pid, of children that nobody knew
@@ -84,7 +84,7 @@ class Starts:
 
     def add(self, attempts: Iterable[Attempt]) -> None:
         self._waiting.extend(attempts)
-        if self._prepared.qsize() <= FEW:
+        if len(self._prepared) <= FEW:
             self._prepare_some()
 
     def note_death(self, pid: int, status: int, usage: resource.struct_rusage) -> None:
@@ -129,25 +129,24 @@ class Starts:
             self._loop.call_soon(self._on_told, True)
 
     def _on_told(self, urgent: bool) -> None:
-        if self._prepared.qsize() <= FEW:
+        if len(self._prepared) <= FEW:
             self._prepare_some()
         self._told(urgent)
 
     def _begin_all(self) -> None:
         """Runs on each of the threads."""
-        while True:
-            prepared = self._prepared.get()
+        for prepared in self._prepared.take_all():
             spec = prepared.attempt.spec  # the event loop drops it once it knows of the start
             self._begin(prepared)
             # A memory cgroup has yet to be entered.
-            urgent = self._prepared.empty() or prepared.attempt.group is not None or self._runs_low()
+            urgent = not self._prepared or prepared.attempt.group is not None or self._runs_low()
             if urgent or prepared.refills:
                 self._loop.call_soon_threadsafe(self._on_told, urgent)
-            if self._spare and spec and not spec.bare and self._prepared.empty() and not self._waiting:
+            if self._spare and spec and not spec.bare and not self._prepared and not self._waiting:
                 self._spare.renew(spec.folders)
 
     def _runs_low(self) -> bool:
-        return len(self._begun) >= LOW and len(self._waiting) + self._prepared.qsize() <= LOW
+        return len(self._begun) >= LOW and len(self._waiting) + len(self._prepared) <= LOW
 
     def _begin(self, prepared: _Prepared) -> None:
         began, result = time.monotonic(), None  # type: float, int | Exception | None
