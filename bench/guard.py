@@ -30,7 +30,7 @@ from tests.builds import unpacked
 RELEASE, LEAST = "0afae84", 0.9
 ROUNDS, TRIES = 3, 5
 BATCH = 1_000
-STARTS = 100
+STARTS, START_ROUNDS = 10, 60  # short turns: the speed of a shared machine changes within a second
 REST_SECONDS = 10
 PACKAGES = ("p2p", "coordination", "config")
 
@@ -63,27 +63,27 @@ def rest(one: BenchNode) -> float:
 def resident_mb(tree: Path) -> float:
     """Of a node and its runner, after a few jobs."""
     with node(tree=tree) as one:
-        submit_to_start(one.port, STARTS)
+        submit_to_start(one.port, 10 * STARTS)
         return sum(psutil.Process(pid).memory_info().rss for pid in _pids(one)) / (1 << 20)
 
 
-# What is measured, and the flags of the nodes.
-MEASURES: dict[str, tuple[Callable[[BenchNode], float], tuple[str, ...]]] = {
-    "jobs that start nothing": (noops, ("--no-worker",)),
-    "jobs that run /bin/true": (processes, ()),
-    "the start of a single job": (starts, ()),
-    "nodes at rest, by processor time": (rest, ()),
+# What is measured, the flags of the nodes, and how many turns each has.
+MEASURES: dict[str, tuple[Callable[[BenchNode], float], tuple[str, ...], int]] = {
+    "jobs that start nothing": (noops, ("--no-worker",), ROUNDS),
+    "jobs that run /bin/true": (processes, (), ROUNDS),
+    "the start of a single job": (starts, (), START_ROUNDS),
+    "nodes at rest, by processor time": (rest, (), ROUNDS),
 }
 
 
-def ratio(measure: Callable[[BenchNode], float], flags: tuple[str, ...], other: Path) -> float:
+def ratio(measure: Callable[[BenchNode], float], flags: tuple[str, ...], rounds: int, other: Path) -> float:
     """How many times as fast this build is."""
     with node(*flags) as ours, node(*flags, tree=other) as theirs:
         for one in (ours, theirs):
             measure(one)  # warm up
         found = 0.0
         for _ in range(TRIES):
-            rates = [[measure(one) for one in (ours, theirs)] for _ in range(ROUNDS)]
+            rates = [[measure(one) for one in (ours, theirs)] for _ in range(rounds)]
             mine, its = (median(column) for column in zip(*rates, strict=True))
             found = max(found, mine / its)
             if found >= LEAST:
