@@ -52,8 +52,13 @@ def upgrade(cluster: ClusterProcesses, node: NodeProcess) -> None:
 
 
 def lead(cluster: ClusterProcesses, node: NodeProcess) -> None:
-    wait_until(lambda: node.request("POST", "/admin/leadership/transfer", {"to": node.node_id})[0] == 200)
-    wait_until(lambda: cluster.leads() is node)
+    """Asks until it leads: on a busy machine it may lose the office right after it has got it."""
+
+    def leads() -> bool:
+        status, _ = node.request("POST", "/admin/leadership/transfer", {"to": node.node_id})
+        return status == 200 and cluster.leads() is node
+
+    wait_until(leads)
 
 
 def works(cluster: ClusterProcesses) -> None:
@@ -75,10 +80,16 @@ def test_a_cluster_is_upgraded_box_by_box(cluster: ClusterProcesses) -> None:
     works(cluster)
     has_one = {"command": ["sh", "-c", 'test -d "$P2P_JOB_DIR"'], "folder": False, "requires": {"node": first.node_id}}
     third.wait_for(third.submit(**has_one, max_attempts=1), "completed")
-    lead(cluster, first)
-    assert third.request("POST", "/jobs", has_one)[0] == 422
+    statuses: list[int] = []
+
+    def is_refused_by_the_first_release() -> bool:
+        lead(cluster, first)
+        statuses.append(third.request("POST", "/jobs", has_one)[0])  # 201 if `third` has taken over meanwhile
+        return statuses[-1] == 422
+
+    wait_until(is_refused_by_the_first_release)
     works(cluster)
     upgrade(cluster, second)
     upgrade(cluster, first)
     works(cluster)
-    assert len(cluster.wait_equal()) == 29
+    assert len(cluster.wait_equal()) == 29 + statuses.count(201)

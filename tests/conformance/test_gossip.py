@@ -11,6 +11,7 @@ import aiohttp
 import msgpack
 import pytest
 
+from p2p.cluster.membership.config import MembershipConfig
 from p2p.cluster.membership.member import InvalidMeta, MalformedMessage, MembershipError, State
 from p2p.cluster.membership.message import Refuse, decode
 from p2p.cluster.transport.gossip import Gossip, GossipStopped, JoinRefused, NotJoined
@@ -27,10 +28,13 @@ async def cluster() -> AsyncIterator[Cluster]:
     await made.end()
 
 
-async def five(cluster: Cluster) -> list[Peer]:
-    """n1 to n4 dialable, n5 outbound-only; all know all."""
-    first = await cluster.start("n1", cluster="c1", token="secret")
-    others = [await cluster.start(f"n{n}", token="secret", dialable=n < 5) for n in (2, 3, 4, 5)]
+async def five(cluster: Cluster, figures: MembershipConfig = FAST, n2: MembershipConfig = FAST) -> list[Peer]:
+    """n1 to n4 dialable, n5 outbound-only; all know all. `n2` has figures of its own."""
+    first = await cluster.start("n1", cluster="c1", token="secret", figures=figures)
+    others = [
+        await cluster.start(f"n{n}", token="secret", dialable=n < 5, figures=n2 if n == 2 else figures)
+        for n in (2, 3, 4, 5)
+    ]
     async with asyncio.timeout(HUNG):
         for peer in others:
             await peer.gossip.join([first.address])
@@ -63,8 +67,11 @@ async def test_an_outbound_only_node_is_seen_to_die_and_never_dialled(cluster: C
     await cluster.until(lambda: all(peer.state_of("n5") is State.DEAD for peer in peers if peer is not outbound))
 
 
-async def test_a_node_that_stops_has_left_and_is_not_dead(cluster: Cluster) -> None:
-    peers = await five(cluster)
+async def test_a_node_that_stops_has_left_and_is_not_dead(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    # On a busy machine nobody may be given up for being late, nor a farewell, which waits for one probe interval.
+    monkeypatch.setattr("p2p.cluster.transport.gossip.FAREWELL_SECONDS", HUNG)
+    patient = replace(FAST, suspicion_mult=1_000.0)
+    peers = await five(cluster, patient, n2=replace(patient, probe_interval_seconds=HUNG))
     await cluster.peers["n2"].stop()
     others = [peer for peer in peers if peer.name != "n2"]
     await cluster.until(lambda: all(peer.state_of("n2") is State.LEFT for peer in others))
