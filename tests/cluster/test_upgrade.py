@@ -84,8 +84,10 @@ def test_a_cluster_is_upgraded_box_by_box(cluster: ClusterProcesses) -> None:
 
     def is_refused_by_the_first_release() -> bool:
         lead(cluster, first)
-        statuses.append(third.request("POST", "/jobs", has_one)[0])  # 201 if `third` has taken over meanwhile
-        return statuses[-1] == 422
+        status, body = third.request("POST", "/jobs", has_one)
+        assert status == 422 or (status == 201 and cluster.leads() is not first), body  # `third` may have taken over
+        statuses.append(status)
+        return status == 422
 
     wait_until(is_refused_by_the_first_release)
     works(cluster)
