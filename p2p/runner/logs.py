@@ -30,6 +30,11 @@ _fallocate = ctypes.CDLL(None, use_errno=True).fallocate
 _fallocate.argtypes = [ctypes.c_int, ctypes.c_int, ctypes.c_longlong, ctypes.c_longlong]
 
 
+def _certain_room(cap_bytes: int, size: int) -> int:
+    """By how much a file of this size may grow, whatever earlier cuts have left: see `StreamCap`."""
+    return cap_bytes // 4 - size
+
+
 class StreamCap:
     """The cap of one stream of one attempt. ``enforce`` may be called from any thread. ``holes``: whether a hole may be
     made in the file; not in one that people read with ``cat``.
@@ -70,9 +75,9 @@ class StreamCap:
     def look(self) -> tuple[bool, float]:
         """Checks the size once. Returns whether something was dropped, and in how many seconds to check again."""
         size = size_of(self._stream.path)
-        if self._cut is None and size <= self._cap_bytes // 4:
+        if self._cut is None and (room := _certain_room(self._cap_bytes, size)) >= 0:
             self._interval.seen(size)
-            return False, self._interval.pause(self._cap_bytes // 4 - size)
+            return False, self._interval.pause(room)
         self._interval.seen(self._known_cut().live_from + size)
         dropped = self._room(size) < 0 and self._drop()
         return dropped, self._interval.pause(self._room(size))
@@ -163,7 +168,7 @@ class LogPair:
 def cap_once(directory: str, cap_bytes: int) -> None:
     """For an attempt that has ended before anybody looked at its logs."""
     for path in (directory + "/stdout", directory + "/stderr"):
-        if size_of(path) > cap_bytes // 4:  # see `StreamCap`
+        if _certain_room(cap_bytes, size_of(path)) < 0:
             StreamCap(path, cap_bytes).enforce()
 
 
