@@ -182,7 +182,7 @@ def soak(folder: Path, seconds: float, seed: int) -> tuple[list[Row], Clients, T
     ):
         small = cluster[SMALL]
         small.logs = small.data / "logs"
-        (small.folder / "p2p.log").symlink_to(small.data / "p2p.log")
+        (small.folder / "p2p.log").symlink_to(small.data.parent / "p2p.log")
         cluster.start(voters=3)
         clients = Clients(
             cluster.all, folder / "ledger", seed=seed, full=SMALL, kept=SETTINGS["queue"]["keep_finished"]

@@ -38,7 +38,19 @@ FLAGS = (
 )  # fmt: skip
 
 
-OwnPath = Annotated[Path, AfterValidator(with_home)]
+def _absolute(path: Path, *, follow_links: bool = False) -> Path:
+    """Expands a path and anchors it at the current directory. Raises ValueError."""
+    try:
+        full = with_home(path).absolute()
+    except FileNotFoundError:
+        raise ValueError("is a relative path, and the current directory has been deleted") from None
+    return Path(os.path.realpath(full)) if follow_links else full
+
+
+# Every path of a node is absolute from here on: links, jobs and the runner use them from other directories. A file may
+# be a link that is later pointed elsewhere, as when a certificate is renewed, so only folders are followed.
+OwnPath = Annotated[Path, AfterValidator(_absolute)]
+OwnFolder = Annotated[Path, AfterValidator(lambda path: _absolute(path, follow_links=True))]
 
 
 class Section(BaseModel):
@@ -250,8 +262,8 @@ class Settings(Section):
     voter: bool | None = Field(None, description="true: asks to vote; false: never votes; null: the autopilot decides")
     priority: int = Field(0, ge=-1_000, le=1_000, description="bully priority; the higher leads")
     adopt: bool = Field(False, description="this start may use a copied data directory, under a new disk id")
-    data_dir: OwnPath = Field(description="journal, queue and job folders; default: data/<node_id>")
-    log_dir: OwnPath = Field(Path("logs"), description="coordination.log and work_queue.log")
+    data_dir: OwnFolder = Field(description="journal, queue and job folders; default: data/<node_id>")
+    log_dir: OwnFolder = Field(Path("logs"), validate_default=True, description="coordination.log and work_queue.log")
     journal: str = Field("raft:", description="without effect, and may be left out: there is one kind of journal")
     jobs_file: OwnPath | None = Field(None, description="the kinds of jobs; default: config/jobs.yaml")
     resources: OwnPath | None = Field(None, description="YAML that overrides what is detected of this machine")

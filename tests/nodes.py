@@ -101,7 +101,7 @@ class NodeProcess:
         self.folder = folder
         self.node_id = node_id
         self.host, self.prefix = host, list(prefix)
-        self.data = folder / "data"
+        self.data = folder / "data" / node_id
         self.logs = folder / "logs"
         self.port = free_port()
         self.flags = list(flags)
@@ -150,7 +150,7 @@ class NodeProcess:
         config.write_text(yaml.safe_dump(self.settings))
         words = [
             *("--node-id", self.node_id, "--port", str(self.port), "--config", str(config)),
-            *("--data-dir", str(self.data), "--log-dir", str(self.logs)),
+            *self._folder_flags(),
             *self.flags,
         ]
         env = {k: v for k, v in os.environ.items() if not k.startswith(("P2P_", "RINGRIFT_"))} | self.environment
@@ -165,6 +165,15 @@ class NodeProcess:
                 )
         if wait:
             self.wait_ready()
+
+    def _folder_flags(self) -> Iterator[str]:
+        """Names only the folders that a test has moved: users start nodes with the relative defaults."""
+        for flag, folder, default in (
+            ("--data-dir", self.data, f"data/{self.node_id}"),
+            ("--log-dir", self.logs, "logs"),
+        ):
+            if folder != self.folder / default:
+                yield from (flag, str(folder))
 
     def wait_ready(self) -> None:
         def ready() -> bool:

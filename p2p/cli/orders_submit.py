@@ -224,8 +224,10 @@ def submit(
         flags["stdin"] = submission.standard_input(command or [], wanted=stdin, source=sys.stdin.buffer)
         flags["depends-on"] = _full_ids(client, depends_on)
         if working_dir is None:
-            flags["cwd"] = submission.folder_of(cwd, no_cwd=no_cwd, has_command=bool(command))
+            flags["cwd"] = submission.folder_of(cwd, no_cwd=no_cwd, has_command=bool(command) and not input)
             body = submission.job_of(flags, started)
+            if not no_cwd and (note := submission.note_on_inputs(body)):
+                terminal.err(terminal.plain(f"p2pctl: {note}"))
         else:
             body = with_folder(client, flags, started, working_dir, no_cwd=no_cwd, yes=yes)
         ids, response = _submit_one(client, body)

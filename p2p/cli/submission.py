@@ -8,6 +8,7 @@ what must be parsed here (units, pairs, times) is refused here.
 from __future__ import annotations
 
 import operator
+import os
 import re
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -151,6 +152,24 @@ def folder_of(cwd: str | None, *, no_cwd: bool, has_command: bool) -> str | None
         return str(Path.cwd() / cwd) if cwd else str(Path.cwd())
     except FileNotFoundError:
         raise Usage("--cwd: the current folder is gone", "go to another, or give --no-cwd") from None
+
+
+def note_on_inputs(body: Mapping[str, Any]) -> str | None:
+    """A warning for a job that has inputs and no working directory, if it may miss files where it starts."""
+    inputs = body.get("inputs")
+    if not inputs:
+        return None
+    if "cwd" in body:
+        return f"the job starts in {body['cwd']}; its inputs are not there, but in $P2P_INPUT_DIR"
+    provided = {path.partition("/")[0] for path in inputs}
+    for word in body.get("command", ()):
+        path = os.path.normpath(word)
+        if not path.startswith("/") and path.partition("/")[0] not in provided and os.path.isfile(path):  # noqa: PTH113 - accepts any text
+            return (
+                f"the job starts in a folder with only its inputs, so {word} will not be there; "
+                "add --working-dir . to upload the current directory"
+            )
+    return None
 
 
 def in_flags(error: Failed) -> Failed:

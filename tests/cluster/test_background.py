@@ -103,7 +103,7 @@ def test_a_node_that_ends_at_once_is_told_with_its_last_words(
     assert background.main(flags(inside)) == 1
     told = capsys.readouterr().err
     assert "the node ended at once" in told
-    assert "the folder data/n1 cannot be made" in told
+    assert f"the folder {inside.folder}/data/n1 cannot be made" in told
 
 
 def test_a_port_that_something_else_has_is_told(inside: NodeProcess, capsys: pytest.CaptureFixture[str]) -> None:

@@ -160,7 +160,9 @@ def test_a_lost_journal_beside_its_queue_is_refused(node: NodeProcess, tmp_path:
 
 def test_another_nodes_data_directory_is_refused(node: NodeProcess) -> None:
     node.kill(signal.SIGTERM)
-    assert "belongs to node 'n1', not to 'somebody-else'" in refused(node, "--node-id", "somebody-else")
+    assert "belongs to node 'n1', not to 'somebody-else'" in refused(
+        node, "--node-id", "somebody-else", "--data-dir", str(node.data)
+    )
 
 
 def test_a_copy_taken_at_a_kill_is_a_whole_node(node: NodeProcess, tmp_path: Path) -> None:

@@ -323,7 +323,6 @@ def test_without_a_node_it_says_how_to_start_one(tmp_path: Path) -> None:
 
 def test_a_node_that_was_killed_is_told_with_the_end_of_its_log(tmp_path: Path) -> None:
     node = NodeProcess(tmp_path, ["--no-populate"], node_id="n1")
-    node.data, node.logs = tmp_path / "data/n1", tmp_path / "logs"
     try:
         node.start()
         node.kill()

@@ -38,7 +38,8 @@ def config(folder: Path, **values: Any) -> str:
 def test_no_flags_is_one_node_on_loopback() -> None:
     settings = load(["--node-id", "n1"], {})
     assert (settings.host, settings.port, settings.worker, settings.auth_token) == ("127.0.0.1", 8770, True, None)
-    assert (settings.data_dir, settings.log_dir, settings.journal) == (Path("data/n1"), Path("logs"), "raft:")
+    assert (settings.data_dir, settings.log_dir) == (Path.cwd() / "data/n1", Path.cwd() / "logs")
+    assert settings.journal == "raft:"
     assert (settings.queue.lease_seconds, settings.queue.heartbeat_seconds) == (30, 5)
     assert settings.jobs_file is not None and settings.jobs_file.name == "jobs.yaml"
 
@@ -53,7 +54,7 @@ def test_flags_win_over_environment_and_environment_over_file(tmp_path: Path) ->
     assert load(["--config", file], {}).node_id == "from-file"
     assert load(["--config", file], {"P2P_NODE_ID": "from-env"}).node_id == "from-env"
     settings = load(["--config", file, "--node-id", "from-flag", "--port", "2222"], {"P2P_NODE_ID": "from-env"})
-    assert (settings.node_id, settings.port, settings.log_dir) == ("from-flag", 2222, Path("from-file"))
+    assert (settings.node_id, settings.port, settings.log_dir) == ("from-flag", 2222, Path.cwd() / "from-file")
 
 
 def test_cluster_yaml_of_the_working_folder_is_the_default(tmp_path: Path) -> None:
@@ -143,7 +144,7 @@ def test_empty_file_is_no_settings(tmp_path: Path) -> None:
         ("queue: {lease_seconds: '6'}", lambda s: s.queue.heartbeat_seconds == 1),
         ("queue: {keep_finished_hours: 2d}", lambda s: s.queue.keep_finished_hours == 48),
         ("queue: {min_free_disk_mb: 2G}", lambda s: s.queue.min_free_disk_mb == 2048),
-        ("node_id: 010", lambda s: (s.node_id, s.data_dir) == ("010", Path("data/010"))),
+        ("node_id: 010", lambda s: (s.node_id, s.data_dir) == ("010", Path.cwd() / "data/010")),
         ("placement: {group_weights: {NO: 2, 12:30: 3}}", lambda s: s.placement.group_weights == {"NO": 2, "12:30": 3}),
         ("alerts: {command: [a, 007, NO, 5, 1.50]}", lambda s: s.alerts.command == ("a", "007", "NO", "5", "1.50")),
         ("x-small: &small {max_jobs: 2}\nwork: {<<: *small, x-why: a laptop}", lambda s: s.work.max_jobs == 2),
@@ -172,6 +173,15 @@ def test_what_the_first_release_read_is_read_the_same(
 ) -> None:
     (tmp_path / "cluster.yaml").write_text(text)
     assert found(load(["--config", str(tmp_path / "cluster.yaml")], {}))
+
+
+def test_every_path_is_absolute_and_only_folders_follow_links(tmp_path: Path) -> None:
+    (tmp_path / "link").symlink_to("target")
+    paths = [name for name, field in Settings.model_fields.items() if field.annotation in (Path, Path | None)]
+    settings = load(["--config", config(tmp_path, **dict.fromkeys(paths, "link"))], {})
+    assert {name: getattr(settings, name) for name in paths} == {
+        name: tmp_path / ("target" if name.endswith("_dir") else "link") for name in paths
+    }
 
 
 def test_paths_know_the_home_and_variables(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

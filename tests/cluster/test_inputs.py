@@ -1,0 +1,45 @@
+"""Jobs find their inputs on a node that has the default, relative data folder."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from p2p import Client
+from tests.inside import p2pctl
+from tests.nodes import NEVER, NodeProcess
+from tests.orders import DONE
+
+SUBMIT = ("submit", "--wait", "--max-attempts", "1", "--input", "m")
+
+
+@pytest.fixture(scope="module")
+def node(running_node: NodeProcess, tmp_path_factory: pytest.TempPathFactory) -> NodeProcess:
+    folder = tmp_path_factory.mktemp("m")
+    (folder / "f").write_text("weights")
+    assert p2pctl("files", "put", folder, "m", via=running_node).code == DONE
+    return running_node
+
+
+@pytest.mark.parametrize("flags", [(), ("--no-cwd",), ("--working-dir", ".")], ids=" ".join)
+def test_job_starts_in_a_folder_with_its_input(node: NodeProcess, tmp_path: Path, flags: tuple[str, ...]) -> None:
+    (tmp_path / "train.py").touch()
+    said = p2pctl(*SUBMIT, *flags, "--", "cat", "m/f", via=node, cwd=tmp_path)
+    assert (said.code, said.out) == (DONE, "weights"), said.err
+
+
+def test_explicit_cwd_is_kept_and_submit_says_where_the_inputs_are(node: NodeProcess, tmp_path: Path) -> None:
+    said = p2pctl(*SUBMIT, "--cwd", ".", "--", "sh", "-c", 'pwd; cat "$P2P_INPUT_DIR/m/f"', via=node, cwd=tmp_path)
+    assert (said.code, said.out) == (DONE, f"{tmp_path}\nweights"), said.err
+    assert "$P2P_INPUT_DIR" in said.err
+
+
+def test_submit_warns_that_a_local_script_is_not_beside_the_inputs(node: NodeProcess, tmp_path: Path) -> None:
+    (tmp_path / "train.sh").write_text("cat m/f")
+    said = p2pctl(*SUBMIT, "--", "sh", "train.sh", via=node, cwd=tmp_path)
+    assert "train.sh will not be there" in said.err and "--working-dir ." in said.err
+
+
+def test_large_argument_of_a_function_reaches_its_job(node: NodeProcess) -> None:
+    assert Client(node.url).submit(len, b"x" * 200_000).result(NEVER) == 200_000
