@@ -331,7 +331,7 @@ class Node:
         try:
             from p2p.tracing import Tracer
         except ImportError:
-            install = "pip install 'p2p-orchestrator[traces]'"
+            install = "pip install opentelemetry-sdk opentelemetry-exporter-otlp-proto-http"
             if self.settings.tracing.otlp_endpoint == os.environ.get("OTEL_EXPORTER_OTLP_ENDPOINT"):
                 # OpenTelemetry's own variable, which machines often set for every program that runs on them.
                 log.warning("OTEL_EXPORTER_OTLP_ENDPOINT is set, and no traces are written: %s", install)

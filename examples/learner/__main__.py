@@ -86,7 +86,7 @@ def run(args: argparse.Namespace) -> None:
 
         from . import earlier, iteration
     except ModuleNotFoundError as error:
-        raise ExampleError(f"{error.name} is not installed: pip install 'p2p-orchestrator[examples]'") from None
+        raise ExampleError(f"{error.name} is not installed: pip install numpy threadpoolctl") from None
     with tempfile.TemporaryDirectory() as fetched, threadpool_limits(1):
         if args.earlier is None:
             earlier.fetch(Path(fetched))

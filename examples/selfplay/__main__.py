@@ -191,7 +191,7 @@ def _train(args: argparse.Namespace, seed: int, folder: Path, stop: StopRequest)
     try:
         from ..learner import train
     except ModuleNotFoundError as error:  # the other steps do without
-        raise ExampleError(f"{error.name} is not installed: pip install 'p2p-orchestrator[examples]'") from None
+        raise ExampleError(f"{error.name} is not installed: pip install numpy threadpoolctl") from None
     given = {name: os.environ.get(f"P2P_{name}_DIR") for name in ("CHECKPOINT", "OUTPUT")}
     train.run(
         train.TrainOptions(

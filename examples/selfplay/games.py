@@ -77,7 +77,7 @@ def load_pyspiel() -> Any:
         bring("pyspiel")
         import pyspiel
     except (ModuleNotFoundError, ValueError):  # ValueError: a module that was taken out of sys.modules
-        raise ExampleError("OpenSpiel is not installed: pip install 'p2p-orchestrator[examples]'") from None
+        raise ExampleError("OpenSpiel is not installed: pip install open_spiel") from None
     except ImportError as error:
         raise ExampleError(f"OpenSpiel is installed but does not load on this machine: {error}") from error
     return pyspiel

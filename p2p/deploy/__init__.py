@@ -2,7 +2,7 @@
 changed, when, and whether at all. How it is done is decided on the host.
 
     p2pctl fleet up ── cli.py ── orders.py ── inventory.py     config/hosts.yaml: who the hosts are
-                                    │    ├─── package.py       what is installed there: the checkout, as a wheel
+                                    │    ├─── package.py       what is installed there: this p2pctl, as a wheel
                                     │    └─── certificates.py  the cluster's own CA, and whose certificate is due
                                     │
                                     ├── rolling.py             which node restarts next: a pure function of the state

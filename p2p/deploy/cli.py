@@ -43,9 +43,7 @@ Wait = Annotated[
 ]
 PackageName = Annotated[
     str | None,
-    typer.Option(
-        "--package", metavar="WHAT", help="A wheel, a checkout, or p2p-orchestrator==VERSION; default: this checkout."
-    ),
+    typer.Option("--package", metavar="WHAT", help="Wheel or checkout to install (default: the running p2pctl)."),
 ]
 Wheelhouse = Annotated[
     Path | None,

@@ -1,9 +1,11 @@
-"""The package that is installed on the hosts: the checkout that the order is given from, or what ``--package`` names.
-Decides the name of the release and which files are part of it. `onhost` installs it.
+"""The package that is installed on the hosts: what ``--package`` names, or else the running ``p2pctl`` itself, whether
+that is a checkout or an installed distribution (`repack`). Decides the name of the release and which files are part of
+it. `onhost` installs it.
 
 A release is named by version and content, ``0.1.0-1f2e3d4c5b``. So the same tree is the same release on every host and
-on every day, and a host that has it is left alone; two trees of one version have different names. A requirement
-(``p2p-orchestrator==0.2.0``) is named by its version alone and fetched by each host.
+on every day, and a host that has it is left alone; two trees of one version have different names. An exact
+requirement is named by its version alone, and each host fetches it. The project is not on any public index, so that is
+only for users with a private one, and no message suggests it.
 
 The wheel is built from a copy of the files that are part of it. The user's own files beside them, such as
 ``config/hosts.yaml`` or a token, are sent to nobody.
@@ -11,6 +13,7 @@ The wheel is built from a copy of the files that are part of it. The user's own 
 
 from __future__ import annotations
 
+import atexit
 import hashlib
 import re
 import shutil
@@ -24,6 +27,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from p2p.cli.client import Failed, Usage
+from p2p.deploy.repack import repack
 
 ROOT = Path(__file__).resolve().parents[2]
 NAME = "p2p-orchestrator"
@@ -31,6 +35,7 @@ FOLDERS = ("p2p", "coordination", "config", "scripts", "examples")
 FILES = ("pyproject.toml", "README.md", "app.py")
 SHIPPED_CONFIG = re.compile(r"^(.*\.py|jobs\.yaml|.*\.example\.yaml|systemd/.*|monitoring/.*)$")
 BUILD_SECONDS = 300.0
+_PACKAGE_HINT = "give the path of a wheel or a checkout, or omit --package to install the running version"
 _EXACT = re.compile(rf"^{NAME}\s*==\s*([A-Za-z0-9][A-Za-z0-9.+!_-]*)$", re.IGNORECASE)
 _WHEEL = re.compile(r"^p2p_orchestrator-([^-]+)-.*\.whl$")
 
@@ -57,13 +62,9 @@ class Package:
 
 
 def find(named: str | None) -> Package:
-    """The package that ``--package`` names, or this checkout. Raises Usage, Failed."""
+    """The package that ``--package`` names, or the one that is running. Raises Usage, Failed."""
     if named is None:
-        if not (ROOT / "pyproject.toml").exists():
-            raise Usage(
-                "this p2pctl was not started from a checkout", f"name what is to be installed: --package {NAME}==…"
-            )
-        return of_tree(ROOT)
+        return of_tree(ROOT) if (ROOT / "pyproject.toml").exists() else of_installation(ROOT.parent)
     exact = _EXACT.fullmatch(named.strip())
     if exact:
         return Package(release=exact[1], version=exact[1], requirement=f"{NAME}=={exact[1]}")
@@ -74,8 +75,8 @@ def find(named: str | None) -> Package:
         return of_wheel(path.resolve())
     if path.exists() or "/" in named or named.endswith(".whl"):
         why = "is neither a wheel nor a checkout" if path.exists() else "does not exist"
-        raise Usage(f"--package: {named} {why}", "a wheel, a checkout's folder, or p2p-orchestrator==VERSION")
-    raise Usage(f"--package: {named!r} is no exact requirement", f"{NAME}==VERSION: every host must get the same")
+        raise Usage(f"--package: {named} {why}", _PACKAGE_HINT)
+    raise Usage(f"--package: {named!r} is no exact requirement", _PACKAGE_HINT)
 
 
 def of_tree(root: Path) -> Package:
@@ -89,6 +90,17 @@ def of_tree(root: Path) -> Package:
     return Package(release=f"{version}-{digest.hexdigest()[:10]}", version=version, root=root)
 
 
+def of_installation(site_packages: Path) -> Package:
+    """The installed distribution, as a wheel. Its release name is that of the wheel it was installed from."""
+    try:
+        return of_wheel(repack(site_packages, _temporary_folder()))
+    except OSError as error:
+        raise Failed(
+            f"cannot build a wheel from the installed p2pctl: {error}",
+            "reinstall it, or pass a wheel or a checkout with --package",
+        ) from None
+
+
 def of_wheel(path: Path) -> Package:
     named = _WHEEL.fullmatch(path.name)
     if named is None:
@@ -97,7 +109,8 @@ def of_wheel(path: Path) -> Package:
     try:
         with zipfile.ZipFile(path) as wheel:  # only its content counts: the dates in it differ with each build
             for entry in sorted(wheel.namelist()):
-                digest.update(f"{entry}\0".encode() + hashlib.sha256(wheel.read(entry)).digest())
+                if not entry.endswith(".dist-info/RECORD"):  # it lists the other files, in any order
+                    digest.update(f"{entry}\0".encode() + hashlib.sha256(wheel.read(entry)).digest())
     except (OSError, zipfile.BadZipFile) as error:
         raise Usage(f"--package: {path} cannot be read: {error}") from None
     return Package(release=f"{named[1]}-{digest.hexdigest()[:10]}", version=named[1], file=path)
@@ -123,13 +136,16 @@ def wheelhouse(folder: Path) -> list[Path]:
     return found
 
 
-def _build(root: Path) -> Path:
-    """Builds the wheel in a temporary folder, which is deleted when this process ends. Needs no network if this Python
-    has the build system."""
+def _temporary_folder() -> Path:
+    """A new folder that is deleted when this process exits."""
     folder = Path(tempfile.mkdtemp(prefix="p2p-fleet-"))
-    import atexit
-
     atexit.register(shutil.rmtree, folder, ignore_errors=True)
+    return folder
+
+
+def _build(root: Path) -> Path:
+    """Builds the wheel in a temporary folder. Needs no network if this Python has the build system."""
+    folder = _temporary_folder()
     tree = folder / "tree"
     for name in sources(root):
         (tree / name).parent.mkdir(parents=True, exist_ok=True)

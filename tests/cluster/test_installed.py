@@ -139,3 +139,17 @@ def test_somebody_elses_modules_were_there_before_ours(place: Environment, ours:
     said = place.run(*p2pctl, "submit", "--wait", "--", "sh", "-c", tools)
     assert "Usage: p2pctl" in said and "tournament" in said
     place.run("p2pctl", "node", "stop", "--port", port)
+
+
+def test_installed_package_ships_itself(place: Environment, ours: Path, tmp_path: Path) -> None:
+    """The rebuilt wheel is the same release as the original, and a host can install it."""
+    program = "from p2p.deploy.package import find; import shutil; p = find(None); shutil.copy(p.wheel(), '.')"
+    place.uv("install", ours)
+    (place.packages / "p2porchestrator/config/token").write_text("a secret")
+    release = place.run("python", "-c", f"{program}; print(p.release)").strip()
+    assert release == package.of_wheel(ours).release
+    (tmp_path / "host").mkdir()
+    host = Environment(tmp_path / "host")
+    host.uv("install", place.project / ours.name)
+    assert host.files() == place.files()
+    assert "Usage: p2pctl" in host.run("p2pctl", "--help")

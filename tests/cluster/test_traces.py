@@ -24,6 +24,7 @@ from tests.documents import Page, run
 from tests.nodes import NodeProcess, wait_until
 from tests.patience import HUNG
 
+INSTALL = "pip install opentelemetry-sdk opentelemetry-exporter-otlp-proto-http"
 PARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 
 
@@ -205,7 +206,7 @@ def test_asking_for_traces_without_the_package_is_a_clear_error(without_package:
     node.start(wait=False)
     assert node.process is not None
     assert node.process.wait(HUNG) == 1
-    assert "pip install 'p2p-orchestrator[traces]'" in node.log_text.splitlines()[-1]
+    assert INSTALL in node.log_text.splitlines()[-1]
     assert "Traceback" not in node.log_text
 
 
@@ -214,7 +215,7 @@ def test_a_collector_that_the_machine_has_for_everybody_stops_no_node_without_th
 ) -> None:
     without_package.environment["OTEL_EXPORTER_OTLP_ENDPOINT"] = "http://127.0.0.1:4318"
     without_package.start()
-    assert "no traces are written: pip install 'p2p-orchestrator[traces]'" in without_package.log_text
+    assert f"no traces are written: {INSTALL}" in without_package.log_text
 
 
 def test_the_page_is_true(node: NodeProcess, tmp_path: Path, collector: Collector, page: Page) -> None:
@@ -222,7 +223,7 @@ def test_the_page_is_true(node: NodeProcess, tmp_path: Path, collector: Collecto
     with page:
         install, submit = page.take("bash")
         [python] = page.take("python")
-    assert install == "pip install 'p2p-orchestrator[traces]'\n"  # what it brings is here already
+    assert install == f"{INSTALL}\n"  # already installed
     job = json.loads(run(submit, tmp_path, P2P_URL=node.url).splitlines()[0])["id"]
     code = python.replace("    ...", '    print(format(trace.get_current_span().get_span_context().trace_id, "032x"))')
     continued = subprocess.run(

@@ -54,7 +54,7 @@ def test_a_wrong_flag_is_named(argv: str, words: list[str], refused: Refused) ->
 @pytest.mark.parametrize("step", ["play", "evaluate", "tournament"])
 def test_missing_openspiel_says_how_to_get_it(step: str, refused: Refused, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "pyspiel", None)
-    assert "OpenSpiel is not installed: pip install 'p2p-orchestrator[examples]'" in refused(step)
+    assert "OpenSpiel is not installed: pip install open_spiel" in refused(step)
 
 
 def test_a_folder_that_cannot_be_used_is_named(refused: Refused, tmp_path: Path) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from p2p.cli.client import Usage
+from p2p.cli.client import Failed, Usage
 from p2p.deploy import package
 
 
@@ -80,3 +80,44 @@ def test_an_exact_requirement_is_left_to_the_hosts() -> None:
 def test_a_wheelhouse_without_wheels_is_refused(tmp_path: Path) -> None:
     with pytest.raises(Usage, match="no wheels"):
         package.wheelhouse(tmp_path)
+
+
+@pytest.mark.parametrize("named", ["p2p-orchestrator", "./nowhere.whl"])
+def test_errors_do_not_suggest_an_index_name(named: str) -> None:
+    with pytest.raises(Usage) as caught:
+        package.find(named)
+    assert package.NAME not in caught.value.hint
+
+
+@pytest.fixture
+def site_packages(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """An installation as pip leaves it, with compiled files, a script and the installer's own metadata."""
+    site, info = tmp_path / "site-packages", "p2p_orchestrator-1.2.3.dist-info"
+    files = {
+        "p2porchestrator/app.py": "x = 1\n",
+        "p2porchestrator/__pycache__/app.cpython-311.pyc": "compiled",
+        "../bin/p2pctl": "#!/bin/python\n",
+        f"{info}/METADATA": "Name: p2p-orchestrator\nVersion: 1.2.3\n",
+        f"{info}/WHEEL": "Tag: py3-none-any\n",
+        f"{info}/INSTALLER": "pip\n",
+        f"{info}/direct_url.json": "{}",
+    }
+    files[f"{info}/RECORD"] = "".join(f"{name},,\n" for name in (*files, f"{info}/RECORD"))
+    for name, text in files.items():
+        (site / name).parent.mkdir(parents=True, exist_ok=True)
+        (site / name).write_text(text)
+    monkeypatch.setattr(package, "ROOT", site / "p2porchestrator")
+    return site
+
+
+@pytest.mark.usefixtures("site_packages")
+def test_rebuilt_wheel_omits_what_the_installer_added() -> None:
+    with zipfile.ZipFile(package.find(None).wheel()) as wheel:
+        assert sorted(Path(name).name for name in wheel.namelist()) == ["METADATA", "RECORD", "WHEEL", "app.py"]
+
+
+@pytest.mark.parametrize("missing", ["p2porchestrator/app.py", "p2p_orchestrator-1.2.3.dist-info/RECORD"])
+def test_incomplete_installation_is_not_shipped(site_packages: Path, missing: str) -> None:
+    (site_packages / missing).unlink()
+    with pytest.raises(Failed, match=Path(missing).name):
+        package.find(None)
