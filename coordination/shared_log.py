@@ -73,36 +73,38 @@ class WrittenEvents:
         self._locked = True  # False: the last turn went on without the lock
         self._record, self._text = _Record({}, []), b""
 
-    def _open(self) -> FileIO:
-        """Opens the file beside the log. If none can be made, this node keeps a record of its own, and writes all
-        events."""
+    def _open(self) -> FileIO | None:
+        """Opens the file beside the log. Returns None if it cannot be created: then this node writes all events."""
         try:
-            file = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o666)
+            return FileIO(os.open(self._path, os.O_RDWR | os.O_CREAT, 0o666), "r+")
         except OSError:
-            file = os.memfd_create(self._path.name)
-        return FileIO(file, "r+")
+            return None
 
     def close(self) -> None:
-        self._file.close()
+        if self._file is not None:
+            self._file.close()
 
     @contextlib.contextmanager
     def turn(self) -> Iterator[None]:
         """Keeps other nodes from writing meanwhile, unless the file system has no locks or the holder is frozen."""
-        if not os.fstat(self._file.fileno()).st_nlink:  # somebody has removed it, or none could be made
-            self._file.close()
+        if self._file is None or not os.fstat(self._file.fileno()).st_nlink:  # the file may have been deleted
+            self.close()
             self._file = self._open()
-        self._locked = self._lock(PATIENCE_SECONDS if self._locked else 0)
+        if self._file is None:
+            yield
+            return
+        self._locked = self._lock(self._file, PATIENCE_SECONDS if self._locked else 0)
         try:
             yield
         finally:
             if self._locked:
                 fcntl.flock(self._file, fcntl.LOCK_UN)
 
-    def _lock(self, seconds: float) -> bool:
+    def _lock(self, file: FileIO, seconds: float) -> bool:
         until = time.monotonic() + seconds
         while True:
             try:
-                fcntl.flock(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
                 if time.monotonic() >= until:
                     return False
@@ -115,7 +117,7 @@ class WrittenEvents:
     def complete_size(self, end: LogEnd) -> int:
         """Reads what other nodes have recorded. Returns the size of the log without a batch that was cut short because
         its writer was killed."""
-        text = os.pread(self._file.fileno(), PAGE_BYTES, 0).partition(b"\n")[0]
+        text = b"" if self._file is None else os.pread(self._file.fileno(), PAGE_BYTES, 0).partition(b"\n")[0]
         if text != self._text:
             self._record, self._text = _read(text), text
         record = self._record
@@ -153,7 +155,8 @@ class WrittenEvents:
         """Records that the new lines are about to be written there, `size` bytes of them."""
         self._record = self._record._replace(file=end.file, offset=end.size, size=size)
         self._text = json.dumps(self._record).encode()
-        os.pwrite(self._file.fileno(), self._text + b"\n", 0)
+        if self._file is not None:
+            os.pwrite(self._file.fileno(), self._text + b"\n", 0)
 
 
 def _read(text: bytes) -> _Record:

@@ -18,7 +18,7 @@ from pathlib import Path
 
 from config.access import SettingsError
 from config.settings import ROOT, Settings, load, log_file
-from p2p.startup import respawn
+from p2p.startup.import_path import isolated_command
 from p2p.startup.other_data import new_cluster_warning
 
 START_SECONDS = 60.0
@@ -76,7 +76,7 @@ def _start_respawn(pid: int, flags: Sequence[str], settings: Settings, log: Path
     """Starts the process that stays beside the node and starts it again if it dies."""
     task = {"pid": pid, "lock": str(settings.data_dir / "node.lock"), "log": str(log), "command": _command(flags)}
     process = subprocess.Popen(
-        [sys.executable, "-I", str(Path(respawn.__file__))],
+        isolated_command("p2p.startup.respawn"),
         stdin=subprocess.PIPE,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,

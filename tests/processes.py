@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-import os
-import select
 import time
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
 import psutil
 
+from p2p.syscalls import ProcessHandle
 from tests.patience import HUNG
 
 
@@ -19,18 +18,9 @@ def wait_ended(processes: Iterable[psutil.Process], *, seconds: float = HUNG) ->
     container may take seconds for that, or never do it."""
     until = time.monotonic() + seconds
     for process in processes:
-        try:
-            ended = os.pidfd_open(process.pid)
-        except ProcessLookupError:
-            continue
-        try:
-            with contextlib.suppress(psutil.NoSuchProcess):
-                if process.is_running():  # and the number is not another's by now
-                    poll = select.poll()
-                    poll.register(ended, select.POLLIN)
-                    assert poll.poll(max(until - time.monotonic(), 0) * 1000), f"it still runs: {process}"
-        finally:
-            os.close(ended)
+        with contextlib.suppress(ProcessLookupError, psutil.NoSuchProcess), ProcessHandle(process.pid) as handle:
+            if process.is_running():  # and the number is not another's by now
+                assert handle.wait(max(until - time.monotonic(), 0)), f"it still runs: {process}"
 
 
 def words_of(pid: int | str) -> bytes:

@@ -22,6 +22,7 @@ from typing import IO, NamedTuple
 
 from aiohttp import web
 
+from p2p import syscalls
 from p2p.files.content import read_fully
 from p2p.files.node_files import NodeFiles
 
@@ -137,18 +138,11 @@ def _read(path_of: Callable[[str], Path], pieces: list[Piece]) -> bytes:
 
 def _is_cached(handle: int, offset: int, length: int) -> bool:
     """Whether these bytes can be had without waiting for the disk, as far as samples tell."""
-    byte = bytearray(1)
-    try:
-        return all(
-            os.preadv(handle, [byte], at, os.RWF_NOWAIT) for at in range(offset, offset + length, READAHEAD_BYTES)
-        )
-    except OSError:  # they are not, or this file system cannot say
-        return False
+    return all(syscalls.is_cached(handle, at) for at in range(offset, offset + length, READAHEAD_BYTES))
 
 
 def _read_ahead(handle: int, offset: int, length: int) -> None:
     """Has the kernel put these bytes into its cache. Blocks."""
-    scratch = memoryview(bytearray(min(length, SMALL_BYTES)))
     end = offset + length
-    while offset < end and (count := os.preadv(handle, [scratch[: end - offset]], offset)):
-        offset += count
+    while offset < end and (data := os.pread(handle, min(end - offset, SMALL_BYTES), offset)):
+        offset += len(data)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import http.client
 import os
-import select
 import signal
 import subprocess
 from collections.abc import Sequence
@@ -21,6 +20,7 @@ from config.settings import Settings, load, log_file, parser
 from p2p.cli.call import Answer, Call, order
 from p2p.cli.client import CliError, Usage
 from p2p.startup.import_path import isolated_command
+from p2p.syscalls import ProcessHandle
 
 app = typer.Typer(help="Starts, shows and stops the node of this machine.")
 Flags = Annotated[
@@ -56,14 +56,13 @@ def stop(call: Call, flags: Flags = None) -> Answer:
     settings = _settings(flags)
     pid = _pid(settings)
     try:
-        process = os.pidfd_open(pid)
-        signal.pidfd_send_signal(process, signal.SIGTERM)
+        with ProcessHandle(pid) as process:
+            process.send_signal(signal.SIGTERM)
+            ended = process.wait(STOP_SECONDS)
     except ProcessLookupError:
         return Answer({"pid": pid}, [f"node {settings.node_id} has ended"])
     except PermissionError:
         raise NotHere(f"node {settings.node_id} is another user's (process {pid})", "ask them, or root") from None
-    ended, _, _ = select.select([process], [], [], STOP_SECONDS)
-    os.close(process)
     if not ended:
         raise CliError(
             f"node {settings.node_id} (process {pid}) is still ending", f"see {log_file(settings, flags or ())}"

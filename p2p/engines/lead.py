@@ -16,6 +16,7 @@ from p2p.engines.driver import NOT_FOUND
 from p2p.engines.job import Member
 from p2p.engines.meeting import Door
 from p2p.engines.processes import Processes, exit_code
+from p2p.syscalls import ProcessHandle
 
 LOOK_SECONDS = 0.05
 
@@ -35,7 +36,7 @@ class DriverEnded(Exception):
 def lead(member: Member, cluster: Cluster, command: Sequence[str]) -> int:
     """Becomes the driver as soon as all members are there. Returns only if that fails, with the exit code."""
     reading, writing = os.pipe()
-    driver = os.pidfd_open(os.getpid())
+    driver = ProcessHandle(os.getpid())
     # The guardian is a child of a child that ends at once: the driver must not have a child that it does not know.
     if (child := os.fork()) == 0:
         os.close(reading)
@@ -55,7 +56,7 @@ def lead(member: Member, cluster: Cluster, command: Sequence[str]) -> int:
         return NOT_FOUND
 
 
-def _guard(member: Member, cluster: Cluster, driver: int, writing: int) -> NoReturn:
+def _guard(member: Member, cluster: Cluster, driver: ProcessHandle, writing: int) -> NoReturn:
     """The life of the guardian. When the driver has ended it ends the engine, on all nodes."""
     signal.signal(signal.SIGTERM, lambda *_: None)  # the driver is told first, and may need the engine to save its work
     try:
@@ -77,7 +78,7 @@ def _guard(member: Member, cluster: Cluster, driver: int, writing: int) -> NoRet
         os._exit(0)
 
 
-def _start(member: Member, cluster: Cluster, door: Door, processes: Processes, driver: int) -> dict[str, Any]:
+def _start(member: Member, cluster: Cluster, door: Door, processes: Processes, driver: ProcessHandle) -> dict[str, Any]:
     """Starts the engine, and returns what its members are told once all of them have joined."""
 
     def wait(*others: int, seconds: float | None = None, expected: subprocess.Popen[bytes] | None = None) -> None:
@@ -100,13 +101,13 @@ def _start(member: Member, cluster: Cluster, door: Door, processes: Processes, d
     return welcome
 
 
-def _watch(cluster: Cluster, processes: Processes, driver: int) -> None:
+def _watch(cluster: Cluster, processes: Processes, driver: ProcessHandle) -> None:
     """Returns when the driver has ended. It is told to end if a part of the engine has failed."""
     failed = processes.watch(driver)
     if failed is not None:
         code = exit_code(failed)
         print(f"p2p-engine: {cluster.title} ended here with code {code}, and so ends the driver", file=sys.stderr)
-        signal.pidfd_send_signal(driver, signal.SIGTERM)
+        driver.send_signal(signal.SIGTERM)
         while processes.wait(driver) != driver:
             pass
 

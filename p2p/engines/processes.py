@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import os
-import select
 import signal
 import subprocess
 import time
 from collections.abc import Mapping, Sequence
 from typing import Self
+
+from p2p.syscalls import ProcessHandle, first_ready
 
 LAST_WORD_SECONDS = 5.0  # within which the end of the driver explains that of the engine
 STOP_SECONDS = 3.0  # the runner kills what is left five seconds after the main process has ended
@@ -18,7 +19,7 @@ class Processes:
     """Ends them when it is left."""
 
     def __init__(self) -> None:
-        self._running: dict[int, subprocess.Popen[bytes]] = {}  # by pidfd
+        self._running: dict[ProcessHandle, subprocess.Popen[bytes]] = {}
 
     def __enter__(self) -> Self:
         return self
@@ -41,28 +42,24 @@ class Processes:
         process = subprocess.Popen(
             command, stdin=subprocess.DEVNULL, env={**os.environ, **environment}, process_group=0
         )
-        self._running[os.pidfd_open(process.pid)] = process
+        self._running[ProcessHandle(process.pid)] = process
         return process
 
-    def wait(self, *others: int, seconds: float | None = None) -> subprocess.Popen[bytes] | int | None:
-        """The first of them to end, which is then no longer watched, or the first of `others` (file descriptors) that
-        has something to read; None after so many seconds."""
-        poll = select.poll()
-        for descriptor in (*others, *self._running):  # in this order they are answered, if several are ready
-            poll.register(descriptor, select.POLLIN)
-        ready = poll.poll(None if seconds is None else seconds * 1000)
-        if not ready:
-            return None
-        first = ready[0][0]
-        process = self._running.pop(first, None)
-        if process is None:
+    def wait(
+        self, *others: int | ProcessHandle, seconds: float | None = None
+    ) -> subprocess.Popen[bytes] | int | ProcessHandle | None:
+        """Returns the first of `others` that is ready (a readable file descriptor, or a process that has exited), or
+        else the first engine process to exit, which is not watched afterwards. Returns None on a timeout."""
+        first = first_ready([*others, *self._running], seconds)
+        if not isinstance(first, ProcessHandle) or first not in self._running:
             return first
-        os.close(first)
+        process = self._running.pop(first)
+        first.close()
         process.wait()
         return process
 
-    def watch(self, end: int) -> subprocess.Popen[bytes] | None:
-        """Waits until `end` (a file descriptor) has something to read. Returns a process that has failed, unless `end`
+    def watch(self, end: int | ProcessHandle) -> subprocess.Popen[bytes] | None:
+        """Waits until `end` is ready, as in `wait`. Returns a process that has failed, unless `end`
         follows soon: then the process ended because all does. One that ends well is not missed: drivers may shut an
         engine down before they end."""
         while (ended := self.wait(end)) != end:

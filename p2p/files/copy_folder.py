@@ -12,6 +12,8 @@ import os
 import shutil
 from pathlib import Path
 
+from p2p.syscalls import copy_in_kernel
+
 OF_ENVIRONMENT = "pyvenv.cfg"  # is in the folder of every environment
 _WITH_PATHS = (".pth", "direct_url.json", OF_ENVIRONMENT)
 MOST_TEXT = 1 << 20  # bytes; what is larger is a program, and no script
@@ -67,10 +69,6 @@ def _link(path: Path, copy: Path) -> bool:
 def _copy_content(path: Path, copy: Path) -> None:
     """On file systems that can, the two share their blocks."""
     with path.open("rb") as read, copy.open("xb") as written:
-        try:
-            while os.copy_file_range(read.fileno(), written.fileno(), 1 << 30):
-                pass
+        if copy_in_kernel(read.fileno(), written.fileno()):
             return
-        except OSError:
-            pass  # this file system has no such call
     shutil.copyfile(path, copy)

@@ -11,6 +11,8 @@ from functools import cache
 from itertools import chain
 from pathlib import Path
 
+from p2p import syscalls
+
 WINDOW_BYTES = 8 << 20  # of a file that is being written may wait for the disk
 LEAST_BYTES = 1 << 20  # smaller writes are left to the kernel
 _WAIT_BEFORE, _WRITE, _WAIT_AFTER = 1, 2, 4  # flags of sync_file_range(2)
@@ -66,13 +68,12 @@ def sync_names(folders: Collection[Path], near: Path) -> None:
 
 
 def _sync_file_system(folder: Path) -> None:
-    """syncfs(2), which Python has not; sync(2) where the C library has not either."""
     handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        if ctypes.CDLL(None, use_errno=True).syncfs(handle) != 0:
-            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), str(folder))
-    except AttributeError:
-        os.sync()
+        syscalls.sync_file_system(handle)
+    except OSError as error:
+        error.filename = str(folder)
+        raise
     finally:
         os.close(handle)
 

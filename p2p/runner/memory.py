@@ -7,6 +7,8 @@ upper bounds are read first. It is only needed for a job that is near its limit,
 
     resident, from the scan        >= private and shared, process by process        >= each page counted once
 
+Kernels before 5.3 and gVisor lack the lines that sum this up, so there the mappings in ``smaps`` are added one by one.
+
 Not counted: files in /dev/shm that no process maps, what grows and shrinks between two measurements, and swap. A cgroup
 counts all of it (``groups.py``). Decides: how much memory a job uses, and when to measure again. Does not decide: what
 follows.
@@ -28,7 +30,8 @@ from p2p.runner.protocol import Key
 
 LEAST_SECONDS, MOST_SECONDS = 0.05, 0.5  # between two measurements
 MOST_SHARE = 0.05  # of one core's time, for measuring
-_ROLLUP = Path("/proc/self/smaps_rollup").exists()  # a kernel may be built without
+PROC = Path("/proc")
+_SHARED_MEMORY = (b"/dev/shm/", b"/dev/zero", b"/memfd:", b"/SYSV", b"[anon_shmem:")  # names of mappings in smaps
 
 
 class MemoryWatch:
@@ -78,26 +81,50 @@ def used_mb(processes: Sequence[Stat], limit_mb: float) -> float:
 
 def _resident_mb(pid: int, rss_mb: float) -> float:
     """Private and shared memory that is resident, without mapped files (man 5 proc_pid_status)."""
-    found = _sum_mb(f"/proc/{pid}/status", (b"RssAnon:", b"RssShmem:"))
+    found = _sum_mb(f"{PROC}/{pid}/status", (b"RssAnon:", b"RssShmem:"))
     return rss_mb if found is None else found
 
 
 def _proportional_mb(pid: int, at_most: float) -> float:
     """The same, but a page that n processes share counts as 1/n (man 5 proc_pid_smaps)."""
-    found = _sum_mb(f"/proc/{pid}/smaps_rollup", (b"Pss_Anon:", b"Pss_Shmem:")) if _ROLLUP else None
+    found = _sum_mb(f"{PROC}/{pid}/smaps_rollup", (b"Pss_Anon:", b"Pss_Shmem:"))
+    if found is None:
+        found = _sum_of_mappings_mb(pid)
     return at_most if found is None else found
 
 
+def _sum_of_mappings_mb(pid: int) -> float | None:
+    """The proportional size of all shared memory, and of the anonymous pages in other mappings. None if unknown."""
+    total_kb, proportional_kb, shared = 0, 0, False
+    try:
+        with (PROC / str(pid) / "smaps").open("rb") as lines:
+            for line in lines:
+                fields = line.split(maxsplit=5)
+                if not fields[0].endswith(b":"):  # the first line of a mapping: addresses, permissions, ..., name
+                    shared = fields[1].endswith(b"s") and (len(fields) < 6 or fields[5].startswith(_SHARED_MEMORY))
+                elif fields[0] == b"Pss:":
+                    proportional_kb = int(fields[1])
+                elif fields[0] == b"Anonymous:":
+                    total_kb += proportional_kb if shared else min(proportional_kb, int(fields[1]))
+    except OSError as error:
+        return _unreadable_mb(error, PROC / str(pid))
+    return total_kb / 1024
+
+
 def _sum_mb(path: str, names: tuple[bytes, ...]) -> float | None:
-    """The sum of these lines; 0 for a process that has ended, None for one that this user may not read."""
+    """The sum of these lines; 0 for a process that has exited. None if the file or one of the lines is missing."""
     try:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
             text = os.read(fd, 1 << 14)
         finally:
             os.close(fd)
-    except (FileNotFoundError, ProcessLookupError):
-        return 0.0
-    except OSError:
-        return None
-    return sum(int(line.split()[1]) for line in text.splitlines() if line.startswith(names)) / 1024
+    except OSError as error:
+        return _unreadable_mb(error, Path(path).parent)
+    found = [int(line.split()[1]) for line in text.splitlines() if line.startswith(names)]
+    return sum(found) / 1024 if len(found) == len(names) else None
+
+
+def _unreadable_mb(error: OSError, process: Path) -> float | None:
+    """0 if a file could not be read because its process has exited. None if the kernel lacks it or denies access."""
+    return 0.0 if isinstance(error, ProcessLookupError) or not process.exists() else None

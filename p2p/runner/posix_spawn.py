@@ -40,7 +40,8 @@ def _attributes() -> ctypes.Array[ctypes.c_uint64]:
     # Of a signal that is not named, glibc's child first asks how it is handled: two system calls instead of one.
     _quick.posix_spawnattr_setsigdefault(attributes, every)
     _quick.posix_spawnattr_setsigmask(attributes, none)
-    _quick.posix_spawnattr_setflags(attributes, ctypes.c_short(_SETSIGDEF | _SETSIGMASK | _SETSID))
+    if _quick.posix_spawnattr_setflags(attributes, ctypes.c_short(_SETSIGDEF | _SETSIGMASK | _SETSID)) != 0:
+        raise OSError("the C library cannot start a job in its own session: glibc 2.26 or newer is required")
     return attributes
 
 

@@ -2,25 +2,26 @@
 
 A pid does not identify a process for long, as the kernel uses it again. (pid, start time, boot id) does. Two rules keep
 signals safe. Our own child keeps its pid, and its group keeps its id, until we have reaped it, so both may be signalled
-before that. For the child of another process: open a pidfd, *then* compare the start time, then signal through the
-pidfd.
+before that. For the child of another process: open a `ProcessHandle`, *then* compare the start time, then signal
+through the handle.
 """
 
 from __future__ import annotations
 
 import ctypes
 import os
-import signal
 import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+from p2p.syscalls import ProcessHandle
+
 TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 PAGE_MB = os.sysconf("SC_PAGE_SIZE") / 1024 / 1024
 COMMAND_BYTES = 80  # of a command line, for people
 EXEC_LOOKS, EXEC_SECONDS = 20, 0.002  # an exec takes far less than all of them together
-_PR_SET_CHILD_SUBREAPER = 36  # <linux/prctl.h>
+_PR_SET_NAME, _PR_SET_CHILD_SUBREAPER = 15, 36  # <linux/prctl.h>
 
 
 class Stat(NamedTuple):
@@ -149,19 +150,14 @@ def command_of(pid: int, most_bytes: int = COMMAND_BYTES) -> str:
 def signal_exactly(pid: int, start: int, number: int) -> bool:
     """Signals the process that started at ``start``, and no later one with its pid. False if it has ended."""
     try:
-        pidfd = os.pidfd_open(pid)
+        with ProcessHandle(pid) as process:
+            stat = read_stat(pid)
+            if stat is None or stat.start != start:
+                return False
+            process.send_signal(number)
+            return True
     except OSError:
         return False
-    try:
-        stat = read_stat(pid)
-        if stat is None or stat.start != start:
-            return False
-        signal.pidfd_send_signal(pidfd, number)
-        return True
-    except OSError:
-        return False
-    finally:
-        os.close(pidfd)
 
 
 def signal_group(group: int, number: int) -> None:
@@ -195,6 +191,11 @@ def adopt_orphans() -> None:
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) != 0:
         raise OSError(ctypes.get_errno(), "prctl(PR_SET_CHILD_SUBREAPER)")
+
+
+def set_name(name: str) -> None:
+    """Sets the short name of this process. Writing to ``/proc/self/comm`` would do the same, but not in gVisor."""
+    ctypes.CDLL(None).prctl(_PR_SET_NAME, name.encode(), 0, 0, 0)
 
 
 def boot_id() -> str:

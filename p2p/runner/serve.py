@@ -33,7 +33,7 @@ def run(directory: Path, ready: Callable[[], None]) -> int:
         write_log(f"another runner serves {directory}; nothing to do")
         ready()
         return 0
-    Path("/proc/self/comm").write_text(PROCESS_NAME)
+    processes.set_name(PROCESS_NAME)
     signals.hold()
     for number in (signal.SIGHUP, signal.SIGINT):
         signal.signal(number, signal.SIG_IGN)

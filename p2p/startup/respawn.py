@@ -4,7 +4,7 @@ Decides whether the node's end was intended: a node that stops cleanly takes its
 and exits with 0; one that cannot start says why and exits with 1 or 2. Any other end (the kernel for want of memory, a
 crash, ``kill -9``, a disk that failed) was not what its user wanted, and the node's jobs run on and wait for it.
 
-Imports only the standard library, to stay small, since it lives as long as the node. It reads its task from stdin.
+It lives as long as the node, so it imports only the standard library and `p2p.syscalls`. It reads its task from stdin.
 """
 
 from __future__ import annotations
@@ -12,14 +12,14 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import json
-import os
-import select
 import signal
 import subprocess
 import sys
 import time
 from collections.abc import Sequence
 from pathlib import Path
+
+from p2p.syscalls import ProcessHandle
 
 FATAL = 70  # the exit code of a node that cannot trust its disk or itself any more
 STEADY_SECONDS = 60.0
@@ -45,13 +45,8 @@ def watch(pid: int, lock: Path, log: Path, command: Sequence[str]) -> None:
 def _died(pid: int, lock: Path) -> bool:
     """Waits until a process ends that is not a child of this one. True if it left its number in the lock file, and no
     other node has taken the lock since."""
-    try:
-        watched = os.pidfd_open(pid)
-    except ProcessLookupError:
-        pass
-    else:
-        select.select([watched], [], [])
-        os.close(watched)
+    with contextlib.suppress(ProcessLookupError), ProcessHandle(pid) as node:
+        node.wait()
     try:
         with lock.open() as file:
             fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
@@ -65,7 +60,7 @@ def _say(log: Path, text: str) -> None:
         out.write(f"{time.strftime('%Y-%m-%d %H:%M:%S')} scripts/start: {text}\n".encode())
 
 
-if __name__ == "__main__":
+def main() -> None:
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     task = json.load(sys.stdin)
     watch(task["pid"], Path(task["lock"]), Path(task["log"]), task["command"])

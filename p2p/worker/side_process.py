@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import select
 import signal
 import subprocess
 import sys
@@ -18,6 +17,7 @@ from pathlib import Path
 
 from p2p.runner import processes
 from p2p.startup import import_path
+from p2p.syscalls import ProcessHandle, first_ready
 
 NOT_FOUND, NOT_RUNNABLE = 127, 126  # as shells have them
 
@@ -52,9 +52,8 @@ def main() -> int:
     except OSError as error:
         sys.stderr.write(f"cannot run {sys.argv[1]!r}: {error.strerror}\n")
         return NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_RUNNABLE
-    ended = os.pidfd_open(child.pid)
-    ready, _, _ = select.select([0, ended], [], [])
-    code = child.wait() if ended in ready else -signal.SIGKILL
+    with ProcessHandle(child.pid) as process:
+        code = child.wait() if first_ready([process, 0]) is process else -signal.SIGKILL
     _end_all()
     return code if code >= 0 else 128 - code
 

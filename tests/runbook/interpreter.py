@@ -17,7 +17,6 @@ import gc
 import marshal
 import os
 import runpy
-import select
 import shutil
 import signal
 import socket
@@ -27,6 +26,7 @@ import time
 from pathlib import Path
 from typing import Any
 
+from p2p.syscalls import ProcessHandle, first_ready
 from tests import forked
 from tests.patience import HUNG
 
@@ -127,17 +127,17 @@ def _take_time() -> None:
     asking.CONNECT_SECONDS = asking.ANSWER_SECONDS = asking.WHOLE_SECONDS = HUNG
 
 
-def _serve(listener: socket.socket, until: int) -> list[str] | None:
+def _serve(listener: socket.socket, until: ProcessHandle) -> list[str] | None:
     """Returns in each fork with its words, and at last with None: the process behind `until` has ended."""
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # nobody waits for those who wait for the forks
     while True:
-        if until in select.select([listener, until], [], [])[0]:
+        if first_ready([until, listener.fileno()]) is until:
             return None
         door, _ = listener.accept()
         with door:
             if not os.fork():
                 listener.close()
-                os.close(until)
+                until.close()
                 return _begun(door)
 
 
@@ -194,7 +194,7 @@ def _run(words: list[str]) -> int:
 
 
 def main() -> int:
-    until = os.pidfd_open(int(sys.argv[2]))
+    until = ProcessHandle(int(sys.argv[2]))
     listener = forked.listen(sys.argv[1])
     if listener is None:
         return 0

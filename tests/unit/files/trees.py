@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import os
 import stat
+import tempfile
 from pathlib import Path
 
 from p2p.files.content import CHUNK_BYTES, hash_file
@@ -15,12 +15,9 @@ LARGE = bytes(range(256)) * (CHUNK_BYTES // 128) + b"the third chunk"  # of thre
 
 
 def file(path: bytes, data: bytes = b"x", mode: int = 0o644) -> Entry:
-    handle = os.memfd_create("content")
-    try:
-        os.write(handle, data)
-        size, chunks = hash_file(handle)
-    finally:
-        os.close(handle)
+    with tempfile.TemporaryFile(buffering=0) as content:
+        content.write(data)
+        size, chunks = hash_file(content.fileno())
     return Entry(path, stat.S_IFREG | mode, size, chunks)
 
 

@@ -13,6 +13,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from tests import old_kernel
 from tests.nodes import ROOT, free_port, wait_until
 from tests.patience import HUNG
 
@@ -48,6 +49,7 @@ class Gang:
 
     def __init__(self, folder: Path) -> None:
         self.folder, self.port = folder, free_port()
+        self.prefix: list[str] = []
         (folder / "joined").mkdir()
         self.members: list[subprocess.Popen[str]] = []
 
@@ -59,7 +61,7 @@ class Gang:
                 **{"MASTER_ADDR": "127.0.0.1", "MASTER_PORT": str(self.port)},
                 **{"HEAD": f"touch head; {head}", "WORKER": f"touch joined/$RANK; {worker}"},
             }
-            command = [sys.executable, "-c", ENGINE.format(root=str(ROOT), look=LOOK), "sh", "-c", driver]
+            command = [*self.prefix, sys.executable, "-c", ENGINE.format(root=str(ROOT), look=LOOK), "sh", "-c", driver]
             streams = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
             self.members.append(
                 subprocess.Popen(command, cwd=self.folder, env={**os.environ, **told}, **streams)  # type: ignore[call-overload]
@@ -95,6 +97,13 @@ def test_the_driver_runs_once_all_are_there_and_its_exit_code_is_the_jobs(gang: 
     wait_until(lambda: not gang.left())
     assert "found there with 3" in (gang.members[0].stdout or sys.stdin).read()
     assert len(list(gang.folder.glob("cleaned.*"))) == 3
+
+
+def test_engine_starts_and_stops_without_pidfds(gang: Gang) -> None:
+    gang.prefix = old_kernel.command("ENOSYS")
+    gang.start("exit 7")
+    assert gang.codes() == [7, 0, 0]
+    wait_until(lambda: not gang.left())
 
 
 def test_a_driver_that_is_killed_takes_the_engine_along(gang: Gang) -> None:

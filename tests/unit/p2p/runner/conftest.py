@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import select
 import signal
 import sys
 from collections.abc import AsyncIterator, Callable
@@ -14,6 +13,7 @@ import pytest
 
 from p2p.runner.client import AttemptReport, RunnerClient, StartSpec
 from p2p.runner.orphans import PROCESS_NAME
+from p2p.syscalls import ProcessHandle
 from tests.builds import unpack
 from tests.patience import patient
 from tests.unit.p2p.runner import starting
@@ -186,14 +186,11 @@ def new_signal(tmp_path: Path) -> AsyncIterator[Callable[[str], Signal]]:
 
 def _wait_gone(pid: int) -> None:
     try:
-        pidfd = os.pidfd_open(pid)
+        process = ProcessHandle(pid)
     except ProcessLookupError:
         return
-    try:
-        ended, _, _ = select.select([pidfd], [], [], patient(DEADLINE_SECONDS))
-        assert ended, f"pid {pid} is still there"
-    finally:
-        os.close(pidfd)
+    with process:
+        assert process.wait(patient(DEADLINE_SECONDS)), f"pid {pid} is still there"
 
 
 def _end_everything(root: Path) -> list[str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+import subprocess
 import sys
 from pathlib import Path
 
@@ -152,8 +153,49 @@ def test_what_cannot_be_read_counts_as_what_is_resident(monkeypatch):
     stat = processes.read_stat(os.getpid())
     assert used_mb([stat], 1.0) < stat.rss_mb + 1
     monkeypatch.setattr(memory, "_sum_mb", lambda path, names: None)
+    monkeypatch.setattr(memory, "_sum_of_mappings_mb", lambda pid: None)
     assert used_mb([stat], 1.0) == stat.rss_mb
     assert used_mb([stat], stat.rss_mb + 1) == stat.rss_mb
+
+
+# Lines of /proc that each kernel lacks. None stands for a missing file.
+OLD_KERNELS = {
+    "4.18": {"status": (), "smaps_rollup": (b"Pss_",), "smaps": ()},
+    "4.9": {"status": (), "smaps_rollup": None, "smaps": ()},
+    "4.4-or-gvisor": {"status": (b"Rss",), "smaps_rollup": None, "smaps": ()},
+}
+MIXED = """
+import mmap, os, sys
+private = bytearray(b"x") * (40 << 20)
+shared = mmap.mmap(-1, 20 << 20)
+shared.write(b"x" * (20 << 20))
+with open(sys.argv[1], "r+b") as file:
+    mapped = mmap.mmap(file.fileno(), 0)
+mapped.find(b"x")
+if os.fork():
+    print("ready", flush=True)
+sys.stdin.read()
+"""
+
+
+@pytest.mark.parametrize("missing", OLD_KERNELS.values(), ids=OLD_KERNELS)
+def test_memory_is_measured_on_kernels_without_summary_lines(tmp_path, monkeypatch, missing):
+    """Two processes share 60 MB, and one of them maps a file of 100 MB that does not count."""
+    with (tmp_path / "data").open("wb") as file:
+        file.truncate(100 * MB)
+    command = [sys.executable, "-c", MIXED, tmp_path / "data"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as job:
+        job.stdout.readline()
+        stats = [processes.read_stat(pid) for pid in (job.pid, *processes.children(job.pid))]
+        for stat in stats:
+            (tmp_path / str(stat.pid)).mkdir()
+            for name, prefixes in missing.items():
+                if prefixes is not None:
+                    lines = Path(f"/proc/{stat.pid}/{name}").read_bytes().splitlines(keepends=True)
+                    kept = b"".join(line for line in lines if not line.startswith(prefixes))
+                    (tmp_path / str(stat.pid) / name).write_bytes(kept)
+    monkeypatch.setattr(memory, "PROC", tmp_path)
+    assert 60 <= used_mb(stats, 1.0) < 95
 
 
 def test_a_process_that_has_gone_counts_nothing():
