@@ -12,11 +12,12 @@ A lane that is passed over certainly fits nowhere; one that is found may still n
 
 from __future__ import annotations
 
-import re
 from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterator, Sequence
+from dataclasses import fields
 from functools import lru_cache
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 from coordination.queue.lane import Head
@@ -60,36 +61,26 @@ Place = tuple[int, int]  # in that order
 START: Place = (-ALL, 0)
 
 
-@lru_cache(maxsize=MAX_KNOWN_NEEDS)
+# The fields of `Need` that a family leaves out: amounts, which `Ask` holds, and hints and preferences, which exclude no
+# node for certain. Every other field is copied unchanged.
+_NOT_OF_FAMILY = frozenset(
+    {"cpu_milli", "memory_mb", "disk_mb", "gpus", "share", "gpu_memory_mb", "nodes"}
+    | {"avoid", "gpu_memory_above_mb", "prefer", "files", "shape"}
+)
+_OF_FAMILY = tuple(field.name for field in fields(Need) if field.name not in _NOT_OF_FAMILY)
+_family_values = attrgetter(*_OF_FAMILY)
+
+
 def family_of(need: Need) -> Need:
     """The need without its amounts and hints: which nodes and GPUs may serve it. Returns the same object for equal
     ones."""
     gpus = min(need.gpus, 2)  # one or several: several must be visible to one process, see `Gpu.alone`
-    model = need.model.pattern if need.model is not None else None
-    return _family(gpus, model, need.capability, need.labels, need.not_labels, need.node, need.anti_affinity)
+    return _family(gpus, _family_values(need))
 
 
 @lru_cache(maxsize=MAX_KNOWN_NEEDS)
-def _family(
-    gpus: int,
-    model: str | None,
-    capability: tuple[int, ...],
-    labels: tuple[tuple[str, str], ...],
-    not_labels: tuple[tuple[str, str], ...],
-    node: str | None,
-    anti_affinity: str | None,
-) -> Need:
-    return Need(
-        cpu_milli=0,
-        gpus=gpus,
-        share=1,
-        model=re.compile(model) if model is not None else None,
-        capability=capability,
-        labels=labels,
-        not_labels=not_labels,
-        node=node,
-        anti_affinity=anti_affinity,
-    )
+def _family(gpus: int, values: tuple[Any, ...]) -> Need:
+    return Need(cpu_milli=0, gpus=gpus, share=1, **dict(zip(_OF_FAMILY, values, strict=True)))
 
 
 ANYTHING, NOTHING = Need(gpus=1), Need()  # needs that every node with GPUs serves, and every node

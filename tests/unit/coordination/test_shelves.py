@@ -110,3 +110,13 @@ def test_what_fits_is_found_in_order_and_what_has_gone_is_not(
     ]
     assert sorted(found) == sorted(fitting)
     assert len(shelves) == sum(stays for _, _, stays in lanes)
+
+
+@pytest.mark.parametrize("model", ["a100", "A100", "a100-sxm4", "h100|a100", "^nvidia a1"])
+def test_job_that_waited_for_a_gpu_model_is_placed_when_the_gpu_is_free(model: str) -> None:
+    cluster = PlannedCluster(box("n", gpus=1, model="NVIDIA A100-SXM4-40GB"))
+    (running,) = cluster.runs("n", need(gpus=1))
+    (waiting,) = cluster.jobs(need(gpus=1, gpu_model=model))
+    assert cluster.places() == {}
+    cluster.ends(running)
+    assert cluster.places() == {waiting: "n"}
