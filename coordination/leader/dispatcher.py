@@ -24,6 +24,7 @@ from coordination.clock import Clock
 from coordination.errors import InvalidInput, OutcomeUnknown, Refused
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
+from coordination.leader import older_voters
 from coordination.leader.another_try import decide_retries
 from coordination.leader.at_once import AtOnce
 from coordination.leader.batches import MOST_ENDS, MOST_ITEMS, entry_slices, laid_out, parts_of
@@ -33,7 +34,7 @@ from coordination.leader.leases import ActivityReport, AttemptId, Lease, LeaseTa
 from coordination.leader.node_maintenance import NodeMaintenance
 from coordination.leader.operator_orders import OperatorOrders
 from coordination.leader.proposals import Journal, Proposals
-from coordination.leader.rounds import ENDS_SLACK_MS, PlacementRounds, WorkerCapacity
+from coordination.leader.rounds import ENDS_SLACK_MS, HUNG_UP, PlacementRounds, WorkerCapacity
 from coordination.queue import commands as c
 from coordination.queue.arrays import parse
 from coordination.queue.commands import Command
@@ -124,6 +125,7 @@ class Dispatcher:
         self._unsubscribe: Callable[[], None] = lambda: None
         self.address_of: Callable[[str], str] = lambda node: node  # where a node's processes can be reached
         self.level: Callable[[], int] = lambda: c.LEVEL  # of entries that every voter reads, see `commands.LATER`
+        self.voters_below: Callable[[int], Sequence[str]] = lambda level: ()  # those known to read a lower level
         self.members: Callable[[], Iterable[str]] = lambda: ()  # nodes that may have asked nobody for work yet
         self.on_waiting: Callable[[], None] = lambda: None  # called when a job starts to wait: see `wake_due`
         self.on_completed: Callable[[str], None] = lambda job: None
@@ -163,7 +165,7 @@ class Dispatcher:
             self.leases,
             lanes=self._changed_lanes,
             propose=self.propose,
-            give_back=lambda jobs: self.release_in_progress(jobs, "its worker hung up before it was told"),
+            give_back=lambda jobs, reason: self.release_in_progress(jobs, reason),  # noqa: PLW0108 - it is set later
             mono_ms=self._clock.mono_ms,
             now_ms=self._clock.now_ms,
             arrived=self._scoring.arrived,
@@ -352,8 +354,8 @@ class Dispatcher:
         self._precedent, level = submission.precedent, self.level()
         bounded = level >= c.BOUNDED
         jobs, lists = submission.finish(lists=bounded, files=await self.versions_of(submission))
-        if level < c.FILES and any(job.files for job in jobs):
-            raise Refused(503, "a voter of an earlier version knows no files of jobs; upgrade it first")
+        if level < c.LEVEL:
+            older_voters.check_jobs(jobs, level, self.voters_below)
         if not bounded and any(":" in dep for job in jobs for dep in job.depends_on):
             raise Refused(503, "a voter of an earlier version knows no :ended and :failed; upgrade it first")
         unfinished = self._state.unfinished_total + self._state.array_backlog
@@ -456,7 +458,7 @@ class Dispatcher:
             # Notices cannot wait until there is work. What work there is now is sent along.
             jobs = await self.rounds.wait(worker, now if notices else until, gone)
             if jobs and gone():
-                await self.release_in_progress([job["id"] for job in jobs], "its worker hung up before it was told")
+                await self.release_in_progress([job["id"] for job in jobs], HUNG_UP)
                 return [], notices
             if not jobs:
                 self.check_leads()  # its notices, and whether its node is cordoned, are for the next leader to send
@@ -626,9 +628,17 @@ class Dispatcher:
         return found
 
     async def finish(self, items: tuple[c.AttemptDone, ...]) -> list[Refused | None]:
-        """Records the ends of attempts; returns for each None, or why it was refused (a stale attempt: 409)."""
+        """Records the ends of attempts; returns for each None, or why it was refused (a stale attempt: 409).
+
+        While a voter cannot read results with files, only the others are recorded, and OutcomeUnknown is raised. The
+        worker then keeps all of them and reports them again."""
         self.check_leads()
         _check_trees(items)
+        if self.level() < c.FILES and (held := [item for item in items if older_voters.has_files(item)]):
+            await self.finish(tuple(item for item in items if not older_voters.has_files(item)))
+            self._show_held(held)
+            raise OutcomeUnknown("results with files are recorded once every voter is upgraded")
+        items = tuple(map(self._warn_of_no_outputs, items))
         items = await decide_retries(self, items)
         refusals: list[Refused | None] = []
         for some in entry_slices(items, TOGETHER * MOST_ENDS):
@@ -638,6 +648,22 @@ class Dispatcher:
                 self._note_ends(part.items, results)
                 refusals += results
         return refusals
+
+    def _show_held(self, items: Iterable[c.AttemptDone]) -> None:
+        progress = older_voters.held_progress(self.voters_below(c.FILES))
+        for item in items:
+            lease = self.leases.of(item.worker, item.id)
+            if lease is not None and lease.attempt == item.attempt:
+                lease.progress, lease.moves_files, lease.alive_at = progress, True, self._clock.mono_ms()
+
+    def _warn_of_no_outputs(self, item: c.AttemptDone) -> c.AttemptDone:
+        """Adds a warning to a job that completed on a node without outputs: its program may have tried to write
+        some."""
+        capacity = self.capacities.get(item.worker)
+        if not item.ok or capacity is None or "outputs" in capacity.free.features:
+            return item
+        warning = f"{item.worker} runs an older release, which sets no $P2P_OUTPUT_DIR and keeps no outputs"
+        return item._replace(error="; ".join(filter(None, [item.error, warning])))
 
     def _note_ends(self, items: Sequence[c.AttemptDone], refusals: list[Refused | None]) -> None:
         if self.rounds.endings:
@@ -709,7 +735,8 @@ class Dispatcher:
                 len(self.capacities),
                 any(map(self._is_present, self.capacities)),
             )
-        reasons = PendingReasons(planner, present, len(self.maintenance.marked(self.capacities)), self._clock.mono_ms())
+        excluded = len(self.maintenance.marked(self.capacities))
+        reasons = PendingReasons(planner, present, excluded, self._clock.mono_ms(), self.rounds.late_features)
         return reasons.why(record, ahead, {} if cache is None else cache)
 
     def _is_present(self, worker: str) -> bool:

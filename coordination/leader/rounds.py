@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from functools import lru_cache
 from typing import Any, NamedTuple
 
@@ -22,16 +22,19 @@ from config import json_text
 from coordination.leader.endings import Endings
 from coordination.leader.leases import Lease, LeaseTable, lost_after_ms
 from coordination.queue import commands as c
+from coordination.queue.features import FEATURES, needed_by
 from coordination.queue.job import FILE_FIELDS
 from coordination.queue.lane import Head, lane_key
 from coordination.queue.reads import HeldRow
 from coordination.queue.state_machine import ChangedLanes, Claimed, ReadyLane
 from coordination.scheduling.fit import Need, Offer, need_of
+from coordination.scheduling.late_features import LateFeatures
 from coordination.scheduling.planner import Assignment, Lane, Plan, Planner, spared_until
 from coordination.scheduling.running_usage import NEVER, Running, StartedAttempt
 
 LEAST_HEADS, MOST_HEADS = 16, 1_000  # of a lane, read at a time: no fewer than one worker could take
 NEW = -1  # the lane of a job that is still to be submitted
+HUNG_UP = "its worker hung up before it was told"
 ENDS_SLACK_MS = 5_000  # what ending takes beyond the time limit and the grace
 # What a worker is sent of a job's spec, where that does not have it. Jobs share these values: nobody may change them.
 _SENT_DEFAULTS: dict[str, Any] = {
@@ -88,7 +91,7 @@ class PlacementRounds:
         *,
         lanes: Callable[[int, int], Awaitable[ChangedLanes]],
         propose: Callable[[c.Command], Awaitable[Any]],
-        give_back: Callable[[list[str]], Awaitable[Any]],
+        give_back: Callable[[list[str], str], Awaitable[Any]],
         mono_ms: Callable[[], int],
         now_ms: Callable[[], int],
         arrived: Callable[[Need, int], None] = lambda need, nodes: None,
@@ -107,6 +110,7 @@ class PlacementRounds:
         self._wanted = self._all = True  # whether a round is wanted, and one that looks at every lane
         self._lanes_upto = 0  # up to which change the lanes are known; 0: not at all
         self.endings = Endings()
+        self.late_features = LateFeatures()
         # By number, as the queue has them: lanes of which jobs were left out, as their last attempt is still ending.
         self._thinned: dict[int, ReadyLane] = {}
         self._tasks: set[asyncio.Task[None]] = set()
@@ -278,6 +282,8 @@ class PlacementRounds:
         thorough, self._all = self._all, False
         everything = thorough or bool(self._stale)
         self._set_nodes()
+        if not self.planner.lanes and not self._tasks:
+            self.late_features.clear()
         lanes = None if everything else [lane.shape for lane in changed]
         plan = self.planner.plan(self._mono_ms(), lanes, thorough=thorough)
         self._carry_out(plan)
@@ -311,7 +317,7 @@ class PlacementRounds:
         self.planner.set_lane(
             Lane(
                 number=lane.shape,
-                need=need_of(lane.requires),
+                need=need_of(self.late_features.added_to(lane.requires)),
                 group=key.group,
                 kind=key.kind,
                 bound_ms=key.bound_ms + ENDS_SLACK_MS if key.bound_ms else 0,
@@ -421,9 +427,29 @@ class PlacementRounds:
                 planner.settled(assignment, began, now)
                 if not began:
                     self._lanes_upto = 0  # it may be pending all the same
+        unsupported = self._unsupported(jobs)
+        if unsupported:
+            self._own(self._take_back(unsupported, "its worker needs an upgrade to run it"))
+            ids = {job["id"] for job in unsupported}
+            jobs.update({worker: [job for job in its if job["id"] not in ids] for worker, its in jobs.items()})
         for worker, claim in decided.claims.items():
             self._answer(claim, jobs[worker], failed.get(worker))
         self.wake()
+
+    def _unsupported(self, jobs: Mapping[str, list[dict[str, Any]]]) -> list[dict[str, Any]]:
+        """Of the claimed jobs, by worker, those that need a feature which their worker lacks. Their lanes did not list
+        it, and require it from now on (`late_features`)."""
+        found = {}
+        for worker, its in jobs.items():
+            capacity = self.capacities.get(worker)
+            if capacity is None or capacity.free.features.issuperset(FEATURES):
+                continue
+            for job in its:
+                if missing := needed_by(job) - capacity.free.features:
+                    self.late_features.add(job, missing)
+                    self._lanes_upto = 0
+                    found[job["id"]] = job
+        return list(found.values())
 
     def _meeting_port(self, decision: Assignment, claimed: Claimed) -> int:
         """The port at which rank 0 of a gang is to listen: one that its node keeps free, if it has reported any."""
@@ -468,9 +494,9 @@ class PlacementRounds:
         else:
             claim.future.set_exception(error)
 
-    async def _take_back(self, jobs: list[dict[str, Any]]) -> None:
+    async def _take_back(self, jobs: list[dict[str, Any]], reason: str = HUNG_UP) -> None:
         try:
-            await self._give_back([job["id"] for job in jobs])
+            await self._give_back([job["id"] for job in jobs], reason)
         except Exception:  # noqa: S110 - its worker does not list them, so its next heartbeat gives them back
             pass
 
@@ -526,7 +552,7 @@ def master_port(token: int) -> int:
 @lru_cache(maxsize=4_096)
 def _sent_requires(text: str) -> dict[str, Any]:
     """The requirements that a worker is sent with a job: how much its process may have."""
-    return {name: value for name, value in json.loads(text).items() if name not in ("lane", "files")}
+    return {name: value for name, value in json.loads(text).items() if name not in ("lane", "files", "features")}
 
 
 @lru_cache(maxsize=1)

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 import orjson
 
 from coordination.queue.commands import NewJob
+from coordination.queue.features import of_command
 from coordination.queue.job import MAX_JOB_BYTES, JobSpec
 
 MAX_CHARS = 64 << 10  # of a command; a longer one may be too long
@@ -27,6 +28,7 @@ class Pattern(NamedTuple):
     others: bytes
     tail: bytes
     lasts: bool  # beyond its request: it does not depend on the time, on the nodes that there are, or on other jobs
+    features: set[str]  # that its command needs; they are part of its lane
 
     def with_own(self, body: dict[str, Any], new_id: Callable[[], str]) -> NewJob | None:
         """The job of this body; None if it differs in more, or if its command or name must be looked at closely."""
@@ -38,7 +40,7 @@ class Pattern(NamedTuple):
             return None
         if "name" in body and not _is_plain_name(name):
             return None
-        if _others(body) != self.others:
+        if _others(body) != self.others or of_command(command) != self.features:
             return None
         own = {"command": command} if name is None else {"command": command, "name": name}
         spec = orjson.dumps(own)[:-1] + self.tail
@@ -55,7 +57,9 @@ def pattern_of(body: Any, spec: JobSpec, job: NewJob) -> Pattern | None:
     own = {"command": spec.command} if spec.name is None else {"command": spec.command, "name": spec.name}
     head = orjson.dumps(own)[:-1]
     lasts = spec.not_before is None and not spec.depends_on and (spec.requires is None or spec.requires.node is None)
-    return Pattern(job, others, job.spec[len(head) :], lasts) if job.spec.startswith(head) else None
+    if not job.spec.startswith(head):
+        return None
+    return Pattern(job, others, job.spec[len(head) :], lasts, of_command(spec.command))
 
 
 def _others(body: dict[str, Any]) -> bytes | None:

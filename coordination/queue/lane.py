@@ -1,8 +1,9 @@
 """The identity of a lane: what placement must know of a job, as one canonical text. Pure.
 
 The queue keeps equal texts once (`shapes`) and does not look inside. In it are the requirements as their author gave
-them, the hints of failed attempts (`avoid`, `gpu_memory_above_mb`), and under ``lane`` what else makes jobs equal to
-placement: their group, their kind, how long one may run, and whether it may be asked to make way.
+them, the `features` that its node must have, the hints of failed attempts (`avoid`, `gpu_memory_above_mb`), and under
+``lane`` what else makes jobs equal to placement: their group, their kind, how long one may run, and whether it may be
+preempted.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 HINTS = ("avoid", "gpu_memory_above_mb")
-_OWN = ("lane", "nodes", "prefer", "files", *HINTS)  # not the author's requirements of one node
+_OWN = ("lane", "nodes", "prefer", "files", "features", *HINTS)  # not the author's requirements of one node
 
 
 class LaneKey(NamedTuple):
@@ -46,6 +47,15 @@ def lane_text(requires: Mapping[str, Any], key: LaneKey, *, nodes: int = 1, pref
 def beside_files(text: str, roots: Collection[str]) -> str:
     """The lane of jobs that are better placed where these trees of files are."""
     return json.dumps({**json.loads(text), "files": sorted(roots)}, sort_keys=True, separators=(",", ":"))
+
+
+def with_features(text: str, features: Collection[str]) -> str:
+    """The lane of jobs that also need these features (`coordination.queue.features`)."""
+    if not features:
+        return text
+    lane = json.loads(text)
+    lane["features"] = sorted({*lane.get("features", ()), *features})
+    return json.dumps(lane, sort_keys=True, separators=(",", ":"))
 
 
 @lru_cache(maxsize=32_768)

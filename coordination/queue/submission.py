@@ -20,10 +20,11 @@ from coordination.errors import InvalidInput
 from coordination.queue.alike import Pattern, pattern_of
 from coordination.queue.arrays import MAX_ARRAY_BYTES, parse
 from coordination.queue.commands import Needs, NewJob
+from coordination.queue.features import needed_by
 from coordination.queue.file_reads import Version
 from coordination.queue.job import MAX_BATCH_JOBS, MAX_JOB_BYTES, JobSpec, exit_codes
 from coordination.queue.kinds import Kinds
-from coordination.queue.lane import LaneKey, beside_files, lane_text
+from coordination.queue.lane import LaneKey, beside_files, lane_text, with_features
 from coordination.queue.names import NameIndex
 from coordination.queue.validation import first_problem, join
 
@@ -183,13 +184,15 @@ class Submission:
         timeout_ms = max(round(timeout * 1000), 1) if timeout is not None else 0  # 0 means: none
         bound_ms = timeout_ms + round(carried["grace_seconds"] * 1000) if timeout_ms else 0
         key = LaneKey(spec.group, name, bound_ms, preemptible)
-        same = (*key, spec.nodes, *requires.amounts())
+        features = needed_by({**vars(spec), "command": carried["command"], "requires": vars(requires)})
+        same = (*key, spec.nodes, features, *requires.amounts())
         shape = self._lanes.get(same)
         if shape is None:
             demands = requires.demands()
             if requires.node is not None:
                 demands["node"] = self._known_nodes[requires.node]
-            shape = self._lanes[same] = lane_text(demands, key, nodes=spec.nodes, prefer=kind.prefer)
+            text = lane_text(demands, key, nodes=spec.nodes, prefer=kind.prefer)
+            shape = self._lanes[same] = with_features(text, features)
         encoded = json_text.compact(carried)
         size = len(encoded) + ID_BYTES * len(spec.depends_on)
         if size > MAX_JOB_BYTES:

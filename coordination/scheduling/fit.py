@@ -18,6 +18,7 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Any, Protocol
 
+from coordination.queue.features import SECOND_RELEASE
 from coordination.queue.names import model_pattern
 
 WHOLE = 1000  # thousandths of one GPU, and of one core
@@ -52,6 +53,7 @@ class Offer:
     disk_mb: int = 0
     gpus: tuple[GpuOffer, ...] = ()
     labels: dict[str, str] = field(default_factory=dict)
+    features: frozenset[str] = SECOND_RELEASE  # see `coordination.queue.features`
 
 
 Shape = dict[str, Any]
@@ -87,6 +89,7 @@ class Need:
     capability: tuple[int, ...] = ()
     labels: tuple[tuple[str, str], ...] = ()
     not_labels: tuple[tuple[str, str], ...] = ()
+    features: frozenset[str] = frozenset()  # that the node must have
     node: str | None = None
     anti_affinity: str | None = None  # at most one running job with this value on a node
     nodes: int = 1  # a gang: this much of each of so many nodes
@@ -116,6 +119,7 @@ def compile_need(shape: Mapping[str, Any]) -> Need:
         capability=_version(least) if least is not None else (),
         labels=tuple(sorted(shape.get("labels", {}).items())),
         not_labels=tuple(sorted(shape.get("not_labels", {}).items())),
+        features=frozenset(shape.get("features", ())),
         node=shape.get("node"),
         anti_affinity=shape.get("anti_affinity"),
         nodes=shape.get("nodes", 1),
@@ -197,6 +201,7 @@ class Node:
     version: int = 0  # one more whenever what is free changes: see `Candidates`
     _admitted: dict[Need, tuple[int, ...] | None] = field(default_factory=dict)
     _number: dict[str, int] = field(default_factory=dict)  # of each GPU, by uuid
+    features: frozenset[str] = SECOND_RELEASE
 
     @classmethod
     def of(cls, free: Offer, total: Offer | None = None) -> Node:
@@ -231,12 +236,14 @@ class Node:
             total_memory_mb=total.memory_mb,
             total_disk_mb=total.disk_mb,
             _number={gpu.uuid: n for n, gpu in enumerate(gpus)},
+            features=free.features,
         )
 
     def same_kind(self, other: Node) -> bool:
         """Whether the two differ in nothing but what is free."""
         return (
             self.labels == other.labels
+            and self.features == other.features
             and self.total_cpu_milli == other.total_cpu_milli
             and self.total_memory_mb == other.total_memory_mb
             and len(self.gpus) == len(other.gpus)
@@ -274,6 +281,7 @@ class Node:
             self.version,
             self._admitted,
             self._number,
+            self.features,
         )
 
     # -- does it fit ------------------------------------------------------------------------------------------------
@@ -294,6 +302,8 @@ class Node:
         if need.cpu_milli > self.total_cpu_milli or need.memory_mb > self.total_memory_mb:
             return None
         if need.node is not None and need.node != self.name:
+            return None
+        if not need.features <= self.features:
             return None
         labels = self.labels
         if self.name in need.avoid or any(labels.get(name) != value for name, value in need.labels):

@@ -8,8 +8,10 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
+from coordination.queue.features import needed_by
 from coordination.queue.reads import NodeMark
 from coordination.scheduling.fit import Node, need_of, without_hints
+from coordination.scheduling.late_features import LateFeatures
 from coordination.scheduling.planner import NEVER, SPARED_AFTER, Planner
 from coordination.scheduling.reasons import tally
 from coordination.wording import count, span
@@ -34,11 +36,14 @@ class PendingReasons(NamedTuple):
     nodes: Sequence[Node]
     excluded: int
     now_ms: int
+    late_features: LateFeatures
 
     def why(self, record: Mapping[str, Any], ahead: int | None, cache: dict[str, list[Any]]) -> str:
         """Explains this of one job, by its record; see `Dispatcher.why_pending`."""
         hints = record.get("placement_hints", {})
-        text = json.dumps({**record["requires"], **hints, "nodes": record.get("nodes", 1)}, sort_keys=True)
+        features = sorted(needed_by(record) | self.late_features.of_job(record))
+        shape = {**record["requires"], **hints, "nodes": record.get("nodes", 1), "features": features}
+        text = json.dumps(shape, sort_keys=True)
         need = need_of(text)  # not a new one each time: nodes remember of each need whether they could serve it
         need = self.planner.candidates.could(need) or without_hints(need)[-1]
         if text not in cache:

@@ -7,9 +7,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from coordination.queue.features import describe
 from coordination.queue.names import shortened_list
 from coordination.scheduling.fit import WHOLE, Need, Node
 from coordination.wording import size
+
+SUPPORT = "needs support for "  # starts the reason of a job that waits for an upgrade
 
 
 class Miss(NamedTuple):
@@ -18,6 +21,7 @@ class Miss(NamedTuple):
     wants: str
     near: float
     has: str  # what the node has instead; "" if the requirement has no amounts
+    outdated: str = ""  # the name of the node, if an upgrade would make it meet the requirement
 
 
 def misses(need: Need, node: Node, *, idle: bool) -> dict[str, Miss]:
@@ -37,6 +41,9 @@ def misses(need: Need, node: Node, *, idle: bool) -> dict[str, Miss]:
             found[name] = Miss(f"needs {amount} {of}", there, has)
     if need.node is not None and need.node != node.name:
         found["node"] = Miss(f"asks for node {need.node}", 0, "")
+    else:
+        for feature in sorted(need.features - node.features):
+            found[f"feature {feature}"] = Miss(f"{SUPPORT}{describe(feature)}", 0, "", node.name)
     for label, value in need.labels:
         if node.labels.get(label) != value:
             there_is = node.labels.get(label)
@@ -121,9 +128,11 @@ def tally(need: Need, nodes: Iterable[Node], *, idle: bool) -> tuple[str, int, i
         for name, miss in found.items():
             failing.setdefault(name, []).append(miss)
     sentences = []
-    for missed in failing.values():
+    for missed in sorted(failing.values(), key=lambda missed: not missed[0].outdated):
         nearest = max(missed, key=lambda miss: miss.near)
         has = f"; {nearest.has}" if nearest.has else ""
+        if nearest.outdated:
+            has = f"; waits for an upgrade of {shortened_list(miss.outdated for miss in missed)}"
         times = f" (fails on {len(missed)} of {total} nodes)" if total > 1 else ""
         sentences.append(f"{nearest.wants}{has}{times}")
     if models and model is not None and not any(map(model.search, models)):

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Annotated, Any
 
 from aiohttp import web
@@ -15,6 +16,7 @@ from coordination.errors import InvalidInput, Refused
 from coordination.leader.dispatcher import Beat, WorkerCapacity
 from coordination.leader.leases import ActivityReport, Notice
 from coordination.queue.commands import AttemptDone, Began
+from coordination.queue.features import SECOND_RELEASE
 from coordination.queue.job import Number, ShortWord, StrictModel, Text, Whole
 from coordination.scheduling.fit import GpuOffer, Offer
 from p2p.api.bodies import read_object, validate
@@ -80,6 +82,11 @@ class ClaimBody(StrictModel):
     capacity: RoomBody | None = Field(None, description="what would be free with nothing running")
     max_jobs: Whole = Field(1, ge=0, le=1_000, description="at most this many")
     wait_seconds: Number = Field(0.0, ge=0, le=60, description="how long the answer may wait for a job")
+    features: list[ShortWord] = Field(
+        sorted(SECOND_RELEASE),
+        max_length=256,
+        description="what it supports; it gets no job that needs another feature",
+    )
 
 
 class BeatBody(StrictModel):
@@ -202,7 +209,7 @@ async def claim(request: web.Request, body: ClaimBody) -> web.Response:
     """Requests jobs for a worker. The answer comes when there is a job, or one to cancel, or the wait is over:
     ``{"jobs": […], "cancel": [{"id", "attempt", "reason"}]}``."""
     dispatcher = context(request).dispatcher
-    free = body.resources.offer(body.worker)
+    free = replace(body.resources.offer(body.worker), features=frozenset(body.features))
     total = body.capacity.offer(body.worker) if body.capacity else None
     dispatcher.update_capacity(WorkerCapacity(free, total, body.max_jobs))
     transport = request.transport

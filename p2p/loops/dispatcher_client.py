@@ -19,6 +19,7 @@ from coordination.leader.dispatcher import Beat, Dispatcher, WorkerCapacity
 from coordination.leader.file_holders import FilesReport
 from coordination.leader.leases import ActivityReport, AttemptId, Notice
 from coordination.queue.commands import AttemptDone, Began
+from coordination.queue.features import FIRST_RELEASE, SECOND_RELEASE
 from coordination.scheduling.fit import GpuOffer, Offer
 from p2p.cluster.leader_tracker import Deposed, LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
@@ -197,15 +198,19 @@ def capacity_message(capacity: WorkerCapacity) -> dict[str, Any]:
     read more fields inside it."""
     offers = [offer for offer in (capacity.free, capacity.total) if offer is not None]
     alone = sorted({gpu.uuid for offer in offers for gpu in offer.gpus if gpu.alone})
-    return {"room": pack_capacity(capacity), "alone": alone, "ports": capacity.ports}
+    features = sorted(capacity.free.features)
+    return {"room": pack_capacity(capacity), "alone": alone, "ports": capacity.ports, "features": features}
 
 
 def capacity_of(body: dict[str, Any]) -> WorkerCapacity:
     """Raises KeyError, TypeError or ValueError for what `capacity_message` does not make."""
     capacity, alone = unpack_capacity(body["room"]), frozenset(body.get("alone", ()))
+    # The first two releases send no features. Only the second one sends ports.
+    features = frozenset(map(str, body.get("features", SECOND_RELEASE if "ports" in body else FIRST_RELEASE)))
 
     def marked(offer: Offer) -> Offer:
-        return replace(offer, gpus=tuple(replace(gpu, alone=gpu.uuid in alone) for gpu in offer.gpus))
+        gpus = tuple(replace(gpu, alone=gpu.uuid in alone) for gpu in offer.gpus)
+        return replace(offer, gpus=gpus, features=features)
 
     ports = tuple(int(port) for port in body.get("ports", ()))
     total = marked(capacity.total) if capacity.total is not None else None
@@ -213,12 +218,13 @@ def capacity_of(body: dict[str, Any]) -> WorkerCapacity:
 
 
 def pack_capacity(capacity: WorkerCapacity) -> Any:
-    """The capacity in its first wire format, which has neither `GpuOffer.alone` nor ports."""
+    """The capacity in its first wire format, which lacks `GpuOffer.alone`, ports and features."""
     return [_packed(capacity.free), _packed(capacity.total) if capacity.total is not None else None, capacity.max_jobs]
 
 
 def _packed(offer: Offer) -> dict[str, Any]:
     packed = asdict(offer)
+    del packed["features"]
     for gpu in packed["gpus"]:
         del gpu["alone"]
     return packed

@@ -245,7 +245,9 @@ OFFERS = st.builds(
 @given(st.builds(WorkerCapacity, OFFERS, OFFERS, st.integers(0, 1 << 31), st.just(())))
 def test_a_room_travels_whole(room: WorkerCapacity) -> None:
     assert unpack_capacity(pack_capacity(room)) == room
-    assert {field.name for field in dataclasses.fields(Offer)} == set(pack_capacity(room)[0])
+    beside = {"features"}  # released leaders reject unknown fields inside the room
+    assert {field.name for field in dataclasses.fields(Offer)} == set(pack_capacity(room)[0]) | beside
+    assert beside <= capacity_message(room).keys()
 
 
 @given(st.builds(WorkerCapacity, OFFERS, OFFERS, st.integers(0, 1 << 31)))
