@@ -13,6 +13,7 @@ from collections.abc import AsyncIterable, Awaitable, Callable, Collection, Iter
 from typing import Any, cast
 
 from config.settings import HealthSettings
+from config.urls import without_passwords
 from coordination.alerts import AlertBook
 from coordination.daemon_manager import Supervisor
 from coordination.daemon_types import DaemonState, DaemonType
@@ -313,9 +314,7 @@ class Operations:
         record = await self._dispatcher.ask(lambda reader: reader.array(id) or reader.member_to_come(id))
         if record is None:
             raise Refused(404, f"there is no job {id[:80]!r}", field="id")
-        if "env" in record:
-            record["env"] = _without_secrets(record["env"])
-        return record
+        return _hide_secrets(record)
 
     async def ids(self, prefix: str, limit: int) -> dict[str, Any]:
         """``{"ids": [{id, name, kind, state}], "more"}``: the jobs and arrays whose id begins so, the newest first."""
@@ -387,7 +386,7 @@ class Operations:
         await self._annotate_all([row for row in found if "counts" not in row] + list(heads.values()))
         for row in found:
             if "counts" in row:
-                row["env"] = _without_secrets(row["env"])
+                _hide_secrets(row)
             if row["id"] in heads:
                 row["why_pending"] = heads[row["id"]]["why_pending"]
         return {"jobs": found, "cursor": str(next_) if next_ else None}
@@ -404,7 +403,7 @@ class Operations:
         self, record: dict[str, Any], ahead: int | None = None, known_reasons: dict[str, list[Any]] | None = None
     ) -> dict[str, Any]:
         """Adds what only the leader's memory knows: why it waits, its progress, its last sign of life."""
-        record["env"] = _without_secrets(record["env"])
+        _hide_secrets(record)
         for step in record.get("history", ()):
             step["says"] = in_words(step["reason"]) if step["reason"] else None
         state = record["state"]
@@ -627,15 +626,26 @@ def _how_far(lease: Lease, progress: Any, now: int) -> dict[str, Any] | None:
     return {**far._asdict(), "seconds_left": left}
 
 
-def _without_secrets(env: dict[str, str]) -> dict[str, str]:
-    return {name: "***" if _SECRET.search(name) else value for name, value in env.items()}
+def _hide_secrets(job: dict[str, Any]) -> dict[str, Any]:
+    """Masks the credentials in a job's environment and input URLs, and returns the job. Nested values are replaced, not
+    modified, because several records may share them."""
+    if "env" in job:
+        job["env"] = {name: "***" if _SECRET.search(name) else value for name, value in job["env"].items()}
+    if job.get("inputs"):
+        job["inputs"] = _without_passwords(job["inputs"])
+    return job
+
+
+def _without_passwords(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {name: _without_passwords(item) for name, item in value.items()}
+    return without_passwords(value) if isinstance(value, str) else value
 
 
 def _shown_schedule(row: dict[str, Any]) -> dict[str, Any]:
     """The schedule as everybody may see it: without the credentials of its job."""
     body = row["schedule"]
-    job = {**body["job"], "env": _without_secrets(body["job"]["env"])} if "env" in body["job"] else body["job"]
-    return {**row, "schedule": {**body, "job": job}}
+    return {**row, "schedule": {**body, "job": _hide_secrets({**body["job"]})}}
 
 
 def _nest(totals: dict[tuple[str, str], int]) -> dict[str, dict[str, int]]:

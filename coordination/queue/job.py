@@ -27,6 +27,7 @@ from pydantic import (
 
 from config.submitter import MAX_CHARS as MAX_USER_CHARS
 from config.units import LATEST, listed, mib, moment, seconds
+from config.urls import check_http_url
 from coordination.queue.arrays import parse
 from coordination.queue.file_names import split_version
 
@@ -221,6 +222,7 @@ def _path_inside(path: str) -> str:
 def _input_name(text: str) -> str:
     if "://" not in text:
         split_version(text)
+    check_http_url(text)
     return text
 
 

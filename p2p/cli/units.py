@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping
 
 from config.documents import plain
 from config.units import InvalidValue, listed, mib, moment, seconds
+from config.urls import without_passwords
 
 __all__ = ["InvalidValue", "environment", "listed", "mib", "moment", "pairs", "scalars", "seconds"]
 
@@ -32,11 +33,12 @@ def inputs(words: Iterable[str]) -> dict[str, str]:
         if equals and "://" in url and "://" not in path:
             place, name = path, url
         elif "://" in word:
-            raise InvalidValue(f"{word!r}: a URL needs a path: data/images={word}")
+            shown = without_passwords(word)
+            raise InvalidValue(f"{shown!r}: a URL needs a path: data/images={shown}")
         elif not colon:
             place = name.partition("@")[0]
         if found.setdefault(place, name) != name:
-            raise InvalidValue(f"{place!r} would be both {found[place]} and {name}")
+            raise InvalidValue(without_passwords(f"{place!r} would be both {found[place]} and {name}"))
     return found
 
 

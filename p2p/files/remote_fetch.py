@@ -1,17 +1,21 @@
 """Fetches what a URL names into a folder: a program of its own, so that the drivers of cloud stores are no part of the
 node, and can be ended at any time.
 
-``https://`` and ``http://`` name a single file, and need nothing else. All other URLs go through fsspec, and may name
-folders. What has not changed is not fetched again: a *mark* tells one state of it from another.
+``https://`` and ``http://`` name a single file, and need nothing else; ``user:password@`` is sent as basic
+authentication. All other URLs go through fsspec, and may name folders.
+
+What has not changed is not fetched again: a *mark* tells one state of it from another.
 """
 
 from __future__ import annotations
 
+import base64
 import errno
 import hashlib
 import http.client
 import json
 import shutil
+import string
 import sys
 import time
 import urllib.error
@@ -19,7 +23,9 @@ import urllib.request
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
+from urllib.parse import quote, unquote_to_bytes, urlsplit
+
+from config.urls import without_passwords
 
 ORDER, CONTENT, ANSWER = "order.json", "content", "answer.json"
 TRIES = 5  # of a download that breaks off; each goes on where the last one was
@@ -46,16 +52,45 @@ def fetch(url: str, target: Path, mark: str) -> str | None:
     return (_fetch_file if urlsplit(url).scheme in ("http", "https") else _fetch_by_driver)(url, target, mark)
 
 
+class _BasicAuth(urllib.request.BaseHandler):
+    """Sends the credentials of a URL to its server. After a redirect to another server, or from HTTPS to HTTP, they are
+    not sent."""
+
+    def __init__(self, url: str) -> None:
+        given, server = urlsplit(url), urlsplit(_encoded(url))
+        self._origins = {(scheme, server.netloc.lower()) for scheme in (server.scheme, "https")}
+        self._credentials = b""
+        if given.username or given.password:
+            self._credentials = unquote_to_bytes(f"{given.username}:{given.password or ''}")
+
+    def http_request(self, request: urllib.request.Request) -> urllib.request.Request:
+        target = urlsplit(request.full_url)
+        if self._credentials and (target.scheme, target.netloc.lower()) in self._origins:
+            request.add_unredirected_header("Authorization", f"Basic {base64.b64encode(self._credentials).decode()}")
+        return request
+
+    https_request = http_request
+
+
+def _encoded(url: str) -> str:
+    """The URL as urllib needs it: ASCII, without spaces and without credentials. Existing escapes are kept."""
+    parts = urlsplit(url)
+    host, colon, port = parts.netloc.rpartition("@")[2].partition(":")
+    netloc = (host if host.isascii() else host.encode("idna").decode()) + colon + port
+    return quote(parts._replace(netloc=netloc, fragment="").geturl(), safe=string.punctuation)
+
+
 def _fetch_file(url: str, target: Path, mark: str) -> str | None:
     headers: dict[str, str] = json.loads(mark) if mark else {}
     problem: Exception | None = None
+    opener, encoded = urllib.request.build_opener(_BasicAuth(url)), _encoded(url)
     target.touch()
     for number in range(TRIES):
         time.sleep(number)
         have = target.stat().st_size
         try:
-            request = urllib.request.Request(url, headers={"Accept-Encoding": "identity", **headers})  # noqa: S310
-            with urllib.request.urlopen(request, timeout=SILENCE_SECONDS) as answer:  # noqa: S310 - http or https
+            request = urllib.request.Request(encoded, headers={"Accept-Encoding": "identity", **headers})  # noqa: S310
+            with opener.open(request, timeout=SILENCE_SECONDS) as answer:
                 have = have if answer.status == 206 else 0
                 with target.open("ab" if have else "wb") as file:
                     mark, headers = _read(answer.headers)
@@ -141,8 +176,8 @@ def main() -> int:
         new = fetch(url, folder / CONTENT, mark)
         answer = {"changed": new is not None, "mark": new or mark}
     except CannotFetch as error:
-        answer = {"problem": str(error)}
+        answer = {"problem": without_passwords(str(error))}
     except Exception as error:  # drivers raise what they like
-        answer = {"problem": f"{shown(url)}: {type(error).__name__}: {error}"}
+        answer = {"problem": without_passwords(f"{shown(url)}: {type(error).__name__}: {error}")}
     (folder / ANSWER).write_text(json.dumps(answer), encoding="utf-8")
     return 0

@@ -9,7 +9,9 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import shutil
+import sys
 import sysconfig
 import time
 from asyncio.subprocess import DEVNULL, PIPE, STDOUT
@@ -26,7 +28,8 @@ SECONDS = 3.0  # for all of them: they are read at the same time
 SCOPE = Path("/proc/sys/kernel/yama/ptrace_scope")
 _DENIED = ("Permission Denied", "Operation not permitted", "EPERM")
 NO_PYTHON = "none of its processes is Python"
-_NOT_PYTHON = "Failed to find python version"
+_UNRECOGNIZED = "Failed to find python version"  # for another program, but also for a Python newer than py-spy
+_INTERPRETER = re.compile(rb"/(lib)?python\d[^/\n]*$", re.MULTILINE)  # among the files that a process maps
 
 
 async def stacks(pids: Sequence[int]) -> str:
@@ -38,7 +41,7 @@ async def stacks(pids: Sequence[int]) -> str:
     told = await asyncio.gather(*(_stack(program, pid) for pid in pids[:MOST_PROCESSES]))
     if any(word in text for text in told for word in _DENIED):
         return may_not_look()
-    return "\n".join(text for text in told if _NOT_PYTHON not in text)[:MOST_BYTES] or NO_PYTHON
+    return "\n".join(text for text in told if text)[:MOST_BYTES] or NO_PYTHON
 
 
 def _program() -> str | None:
@@ -47,6 +50,26 @@ def _program() -> str | None:
 
 
 async def _stack(program: str, pid: int) -> str:
+    """Returns an empty string for a process that does not run Python."""
+    text = await _dump(program, pid)
+    if _UNRECOGNIZED not in text:
+        return text
+    if not await asyncio.to_thread(_runs_python, pid):
+        return ""
+    return (
+        f"Process {pid} runs Python, but py-spy does not recognize its version. "
+        f"Try a newer py-spy on this node: uv pip install --python {sys.executable} --upgrade py-spy\n"
+    )
+
+
+def _runs_python(pid: int) -> bool:
+    try:
+        return _INTERPRETER.search(Path(f"/proc/{pid}/maps").read_bytes()) is not None
+    except OSError:
+        return False
+
+
+async def _dump(program: str, pid: int) -> str:
     process = await asyncio.create_subprocess_exec(
         program, "dump", "--nonblocking", "--pid", str(pid), stdin=DEVNULL, stdout=PIPE, stderr=STDOUT
     )

@@ -99,6 +99,29 @@ async def test_the_credentials_of_a_recurring_job_are_not_shown(desk: LocalLeade
     assert [row["schedule"]["job"]["env"] for row in told] == [{"API_KEY": "***", "MODE": "fast"}] * 3
 
 
+async def test_password_of_an_input_url_is_shown_only_to_the_worker(desk: LocalLeader, operations: Operations) -> None:
+    job = {"command": ["true"], "inputs": {"data": "https://ann:hunter2@host.example/x"}}
+    await operations.put_schedule(name="s", cron="* * * * *", job=job)
+    spec = b'{"command":["true"],"inputs":{"data":{"url":"https://ann:hunter2@host.example/x"}}}'
+    desk.apply(c.Submit(T0, (new_job("j", spec=spec), new_job("a", spec=spec, array="1-2")), "", ""))
+    for shown in (
+        await operations.job("j"),
+        await operations.job("a"),
+        await operations.jobs(filters={}, limit=10, before=None),
+        await operations.schedule("s"),
+    ):
+        assert "https://ann:***@host.example/x" in repr(shown)
+        assert "hunter2" not in repr(shown)
+    assert "hunter2" in repr(await desk.dispatcher.describe([("j", 0)]))
+
+
+@pytest.mark.parametrize("url", ["https://ann:hun/ter2@host.example/x", "http://ann:hun#ter2@h/x", "https:///x"])
+async def test_malformed_input_url_is_rejected_without_showing_it(operations: Operations, url: str) -> None:
+    with pytest.raises(InvalidInput, match="invalid host or port") as caught:
+        await operations.put_schedule(name="s", cron="* * * * *", job={"command": ["true"], "inputs": {"data": url}})
+    assert "hun" not in str(caught.value)
+
+
 async def test_a_schedule_may_not_be_given_what_python_calls_self(operations: Operations) -> None:
     with pytest.raises(InvalidInput) as error:
         await operations.put_schedule(**{"name": "s", "cron": "* * * * *", "job": {"command": ["true"]}, "self": 1})

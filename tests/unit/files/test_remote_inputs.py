@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import sys
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator
@@ -16,6 +17,7 @@ import pytest
 from p2p.files import remote_fetch, remote_inputs
 from p2p.files.download import Unavailable
 from p2p.files.remote_inputs import RemoteInputs
+from tests.patience import HUNG
 from tests.unit.files.on_threads import FilesOnThreads
 
 
@@ -27,12 +29,19 @@ class Server(ThreadingHTTPServer):
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.content, self.breaks_after = b"first", 0
         self.answered = Counter[int]()
+        self.requests: list[tuple[str, str | None]] = []  # the path and the Authorization header of each
 
 
 class _Handler(BaseHTTPRequestHandler):
     server: Server
 
     def do_GET(self) -> None:
+        self.server.requests.append((self.path, self.headers.get("Authorization")))
+        if self.path.startswith("/redirect?"):
+            self.send_response(302)
+            self.send_header("Location", self.path.partition("?")[2])
+            self.end_headers()
+            return
         content, tag = self.server.content, f'"{hash(self.server.content)}"'
         begin, status = 0, 200
         if self.path.startswith("/gone"):
@@ -103,6 +112,66 @@ async def test_what_is_not_there_is_named_without_its_password(files: FilesOnThr
     with pytest.raises(Unavailable) as caught:
         await bring(files, f"{server.url}/gone?signature=secret")
     assert str(caught.value) == f"{server.url}/gone: 404 Not Found"
+
+
+def with_credentials(url: str, credentials: str) -> str:
+    return url.replace("://", f"://{credentials}@", 1)
+
+
+def basic(credentials: str) -> str:
+    return f"Basic {base64.b64encode(credentials.encode()).decode()}"
+
+
+@pytest.mark.parametrize(
+    ("written", "sent"),
+    [("ann:s3cret", "ann:s3cret"), ("ann:a%2Fb@c:é", "ann:a/b@c:é"), ("token", "token:")],
+    ids=["plain", "special-characters", "token"],
+)
+def test_credentials_in_a_url_are_sent_as_basic_authentication(
+    server: Server, tmp_path: Path, written: str, sent: str
+) -> None:
+    server.breaks_after = 2 if written == "token" else 0  # the request that resumes a download needs them too
+    remote_fetch.fetch(with_credentials(f"{server.url}/x", written), tmp_path / "content", "")
+    assert (tmp_path / "content").read_bytes() == b"first"
+    assert set(server.requests) == {("/x", basic(sent))}
+
+
+def test_credentials_follow_a_redirect_only_to_the_same_server(server: Server, tmp_path: Path) -> None:
+    with Server() as other:
+        other.timeout = HUNG
+        thread = Thread(target=other.handle_request)
+        thread.start()
+        url = with_credentials(f"{server.url}/redirect?/redirect?{other.url}/x", "ann:s3cret")
+        remote_fetch.fetch(url, tmp_path / "content", "")
+        thread.join()
+    assert [header for _, header in server.requests] == [basic("ann:s3cret")] * 2
+    assert other.requests == [("/x", None)]
+
+
+def test_non_ascii_characters_and_spaces_are_encoded_once(server: Server, tmp_path: Path) -> None:
+    remote_fetch.fetch(f"{server.url}/café 1/a%20b?q=é&sig=a%2Bb+c=#part", tmp_path / "content", "")
+    assert server.requests == [("/caf%C3%A9%201/a%20b?q=%C3%A9&sig=a%2Bb+c=", None)]
+
+
+def test_non_ascii_host_name_is_encoded_as_idna() -> None:
+    assert remote_fetch._encoded("https://ann:x@bücher.example:8443/") == "https://xn--bcher-kva.example:8443/"
+
+
+async def test_http_error_does_not_show_the_password(files: FilesOnThreads, server: Server) -> None:
+    with pytest.raises(Unavailable) as caught:
+        await bring(files, with_credentials(f"{server.url}/gone", "ann:s3cret"))
+    assert str(caught.value) == f"{server.url}/gone: 404 Not Found"
+
+
+def test_error_of_a_driver_does_not_show_the_password(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(url: str, *_: object) -> None:
+        raise OSError(f"cannot open {url}")
+
+    monkeypatch.setattr(remote_fetch, "_fetch_by_driver", fail)
+    monkeypatch.setattr(sys, "argv", ["fetch", str(tmp_path)])
+    (tmp_path / remote_fetch.ORDER).write_text('["ftp://ann:s3cret@host.example/x", ""]')
+    remote_fetch.main()
+    assert "cannot open ftp://ann:***@host.example/x" in (tmp_path / remote_fetch.ANSWER).read_text()
 
 
 async def test_a_server_that_is_away_leaves_jobs_the_copy_that_is_here(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import os
 import subprocess
 import sys
 import time
@@ -40,6 +41,17 @@ async def test_the_line_in_which_a_process_waits_is_told_and_the_process_goes_on
             pytest.skip(told)
         assert "train (<string>:2)" in told
         assert child.communicate(b"\n")[0] == b"done\n"
+
+
+async def test_python_that_py_spy_cannot_read_is_not_reported_as_another_program(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pretend(monkeypatch, tmp_path, "echo 'Error: Failed to find python version from target process'; exit 1")
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as other:
+        assert await python_stack.stacks([other.pid]) == python_stack.NO_PYTHON
+        text = await python_stack.stacks([other.pid, os.getpid()])
+    assert text.startswith(f"Process {os.getpid()} runs Python, but py-spy does not recognize")
+    assert "--upgrade py-spy" in text
 
 
 async def test_where_the_node_may_not_look_a_line_says_what_to_do(

@@ -137,3 +137,10 @@ def test_inputs_are_names_with_the_paths_that_they_get() -> None:
 def test_inputs_that_would_take_each_others_place_or_have_none_are_refused(words: list[str]) -> None:
     with pytest.raises(units.InvalidValue, match=r"would be both|needs a path"):
         units.inputs(words)
+
+
+@pytest.mark.parametrize("words", [["https://ann:s3cret@h/x"], ["x=https://ann:s3cret@h/x", "x=ftp://bo:s3cret@h/y"]])
+def test_errors_about_inputs_do_not_show_passwords(words: list[str]) -> None:
+    with pytest.raises(units.InvalidValue) as caught:
+        units.inputs(words)
+    assert "s3cret" not in str(caught.value)

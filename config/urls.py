@@ -1,0 +1,28 @@
+"""URLs that users write, which may contain credentials."""
+
+from __future__ import annotations
+
+import re
+from urllib.parse import urlsplit
+
+_PASSWORD = re.compile(r"(://[^/?#:]*:)[^/?#]*@")
+_TOKEN = re.compile(r"(https?://)[^/?#:]+@", re.IGNORECASE)  # in other schemes, a name alone is a user or a container
+
+
+def without_passwords(text: str) -> str:
+    """Replaces the password of each URL in the text with ``***``."""
+    return _TOKEN.sub(r"\1***@", _PASSWORD.sub(r"\1***@", text))
+
+
+def check_http_url(url: str) -> None:
+    """Raises ValueError for an HTTP URL without a valid host and port. The message does not quote the URL: in a
+    malformed one, the password cannot be identified. URLs of other schemes are left to their drivers."""
+    if not url.lower().startswith(("http://", "https://")):
+        return
+    try:
+        parts = urlsplit(url)
+        valid = bool(parts.hostname) and parts.port != 0
+    except ValueError:
+        valid = False
+    if not valid:
+        raise ValueError("the URL has an invalid host or port; in a password, write / as %2F, ? as %3F and # as %23")
