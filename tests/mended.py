@@ -121,7 +121,7 @@ FAULTS: dict[str, Fault] = {
     "anybody can read the credentials of a recurring job": Fault(
         "903a1be",
         "coordination/operations.py",
-        '{**body["job"], "env": _without_secrets(body["job"]["env"])} if "env" in body["job"] else body["job"]',
+        '_hide_secrets({**body["job"]})',
         'body["job"]',
         "tests/unit/coordination/test_pages_of_many.py::test_the_credentials_of_a_recurring_job_are_not_shown",
     ),
