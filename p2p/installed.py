@@ -7,7 +7,7 @@ other module has its name.
 
 Every Python process of the environment imports this module as it starts, so it does next to nothing. The folder is not
 called ``p2p_orchestrator``: people end nodes with ``pkill -f`` and that name, which must not end other programs that
-run from here.
+run from here. In a job it also stops pip from changing the environment that the job's node runs in.
 """
 
 import os
@@ -24,6 +24,8 @@ PACKAGES: dict[str, tuple[str, ...]] = {
 }
 _HERE = os.path.dirname(__file__)
 _REUSED = f"{os.path.dirname(_HERE)}/p2p_reused_packages.pth"
+_NODE_PREFIX = "P2P_NODE_PREFIX"
+_PIP_ELSEWHERE = ("--target", "-t", "--prefix", "--root", "--python", "--dry-run", "--help", "-h")
 _IS_WHOLE = os.path.exists(f"{_HERE}/p2p")  # `pip install -e` leaves the project where it is, at the end of `sys.path`
 
 
@@ -42,10 +44,36 @@ def find_last() -> None:
     In an environment that `p2pctl fleet` has made for this project alone, our modules come first: with
     ``reuse_packages`` it also sees the packages of another Python, which may contain an older release
     (`p2p.deploy.onhost`)."""
+    _guard_node()
     if _IS_WHOLE and os.path.exists(_REUSED):
         sys.path.insert(0, _HERE)
     elif _IS_WHOLE and _Last not in sys.meta_path:
         sys.meta_path.append(_Last)
+
+
+def _guard_node() -> None:
+    """Exits if this process is a job's pip that is about to change the node's environment. The node names its
+    environment in `_NODE_PREFIX`; `p2p.worker.uv_guard` does the same for uv."""
+    prefix = os.environ.get(_NODE_PREFIX)
+    if prefix and _is_pip_install() and os.path.realpath(prefix) == os.path.realpath(sys.prefix):
+        sys.stderr.write(
+            f"p2p: this pip command would change the Python environment that the node runs in ({prefix}).\n"
+            "Give the job its own: p2pctl submit --working-dir . --setup 'uv pip install -r requirements.txt' -- ...\n"
+            f"To change the node's environment on purpose, run: env -u {_NODE_PREFIX} pip ...\n"
+        )
+        sys.stderr.flush()
+        os._exit(2)  # Python reports SystemExit during its start as a fatal error
+
+
+def _is_pip_install() -> bool:
+    """Whether this process is pip, and installs into or uninstalls from the environment of its interpreter."""
+    program, *words = sys.argv or [""]
+    if program == "-m":
+        program = sys.orig_argv[-len(sys.argv)].removeprefix("-m")
+    if os.path.basename(program).rstrip("0123456789.") != "pip":
+        return False
+    options = {word.partition("=")[0] for word in words}
+    return not options.isdisjoint(("install", "uninstall")) and options.isdisjoint(_PIP_ELSEWHERE)
 
 
 class _Last:

@@ -56,6 +56,7 @@ from p2p.api.listener import listen
 from p2p.cluster.cluster import Cluster, ClusterCallbacks
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.peer_client import PeerClient
+from p2p.files import job_storage
 from p2p.files.node_files import NodeFiles
 from p2p.files.store import Store
 from p2p.histograms import Traffic
@@ -312,6 +313,12 @@ class Node:
     async def _open_files(self) -> None:
         token = self.settings.auth_token
         host = self.settings.host_here
+        try:
+            await asyncio.to_thread(job_storage.prepare, self.settings.data_dir, self.settings.node_id, os.environ)
+        except OSError as error:
+            if is_full(error):
+                raise
+            raise StartError(f"cannot set up the job folders of {self.settings.data_dir}: {error}") from None
         self.files = NodeFiles(
             await asyncio.to_thread(Store, self.settings.data_dir / "files"),
             self.cluster,
@@ -760,9 +767,9 @@ class Node:
             self.url,
             settings.work.max_jobs,
             gpus=gpu_reading,
-            commands=job_environment.make_commands((settings.data_dir / "bin").resolve(), os.environ),
+            commands=job_environment.make_commands(settings.data_dir / "bin", os.environ),
         )
-        allocations.tls_ca = str(settings.tls_ca.resolve()) if settings.tls_ca is not None else None
+        allocations.tls_ca = str(settings.tls_ca) if settings.tls_ca is not None else None
         allocations.traces = settings.tracing.otlp_endpoint is not None
         setup = JobSetup(
             self.files,

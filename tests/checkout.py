@@ -44,14 +44,16 @@ def checkout(folder: Path) -> Iterator[Path]:
 
 
 def end(home: Path) -> list[int]:
-    """Kills every process that works in the checkout; answers which there were."""
+    """Kills every process that works in the checkout or in its nodes' job folders; answers which there were."""
     found = []
+    links = (Path(folder, "jobs") for folder, _, _ in os.walk(home / "data"))
+    folders = (f"{home}/", *(f"{link.readlink().parent}/" for link in links if link.is_symlink()))
     for process in Path("/proc").glob("[0-9]*"):
         try:
             here = str((process / "cwd").readlink())
         except OSError:
             continue  # it has gone, or is somebody else's
-        if here == str(home) or here.startswith(f"{home}/"):
+        if f"{here}/".startswith(folders):
             found.append(int(process.name))
             os.kill(found[-1], signal.SIGKILL)
     return found

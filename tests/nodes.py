@@ -316,7 +316,7 @@ class NodeProcess:
 def destroy(nodes: Iterable[NodeProcess]) -> None:
     """Ends orchestrators, their runners and every job of theirs, whatever state they are in; none is left behind."""
     nodes = list(nodes)
-    folders = tuple(f"{node.data}/" for node in nodes)
+    folders = tuple(f"{folder}/" for node in nodes for folder in (node.data, os.path.realpath(node.data / "jobs")))
     for node in nodes:
         if node.running:
             assert node.process is not None

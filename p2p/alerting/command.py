@@ -25,7 +25,8 @@ class Command:
 
     def __init__(self, command: Sequence[str], *, timeout_seconds: float) -> None:
         self.name = f"command {command[0]}"
-        self._command, self._timeout_seconds = list(command), timeout_seconds
+        program = os.path.expanduser(command[0])  # noqa: PTH111 - a Path would drop the dot of ./program
+        self._command, self._timeout_seconds = [program, *command[1:]], timeout_seconds
 
     async def send(self, notice: Notice) -> None:
         """Raises DeliveryFailed."""

@@ -21,6 +21,7 @@ PROBE_SECONDS = 20.0  # after the login: a host that needs longer for this hangs
 _SCRIPT = r"""
 echo "home=$HOME"; echo "user=$(id -un)"; echo "uid=$(id -u)"
 for name in @; do
+  case $name in "~/"*) name=$HOME/${name#"~/"} ;; esac
   found=$(command -v "$name" 2>/dev/null) || continue
   ask='import sys; print("%d.%d" % sys.version_info[:2]); sys.exit(sys.version_info < (3, 11))'
   if version=$("$found" -S -c "$ask" 2>/dev/null </dev/null); then

@@ -81,7 +81,7 @@ class HealthMonitorLoop(Loop):
         low = (
             f"the disk of {self._node} is nearly full: {free_mb} MB are free under {self._data_dir}, and below "
             f"{self._min_free_disk_mb} MB jobs are refused. Look what takes most with "
-            f"du -xhd2 {self._data_dir}; delete what ended jobs have left there: p2pctl clean {self._node}"
+            f"du -shD {self._data_dir}/*; delete what ended jobs have left there: p2pctl clean {self._node}"
         )
         self._alerts.reconcile(
             "disk", {"disk_low": low} if self._dispatcher.disk_low else {}, now_ms, severity="critical"

@@ -4,6 +4,8 @@ The line runs in a copy of the folder, in the environment of the job that comes 
 it leaves. Jobs that begin meanwhile wait for the same run. It ends with all its processes when the last job that waits
 for it is cancelled, when the time limit of the job that began it has passed, and when the node stops. A failure is
 remembered, so that the next jobs fail at once and with the same sentence.
+
+A line that starts with ``uv pip install`` first gets a virtual environment (`job_environment.venv_variables`).
 """
 
 from __future__ import annotations
@@ -22,8 +24,9 @@ from p2p.files.durable import delete
 from p2p.files.node_files import NodeFiles
 from p2p.files.shared_work import SharedWork
 from p2p.files.unpack import unpack
-from p2p.worker import side_process
+from p2p.worker import side_process, uv_guard
 from p2p.worker.allocations import LocalJob, read_end
+from p2p.worker.job_environment import VENV
 
 REMEMBERED_SECONDS = 600.0  # a failure; then the line is tried again
 KEPT, KEPT_SECONDS = 10, 7 * 86_400.0  # folders that were set up: so many, and so long after their last use
@@ -32,7 +35,8 @@ TAIL_BYTES = 2_000  # of the output, in the error of a job
 MOST_SHOWN = 200  # characters of the line there
 WORK, DONE, LOG = "work", "done", "log"  # in the folder of a line; without DONE it is running, or was interrupted
 # Other variables that begin with P2P_ belong to an attempt, and what is set up is not for one attempt.
-_OF_NODE = ("P2P_NODE_ID", "P2P_URL", "P2P_TLS_CA")
+_OF_NODE = ("P2P_NODE_ID", "P2P_URL", "P2P_TLS_CA", uv_guard.VARIABLE)
+_MAKE_VENV = f"unset VIRTUAL_ENV; uv venv --quiet --allow-existing {VENV} && . {VENV}/bin/activate || exit\n"
 
 
 class SetupFailed(Exception):
@@ -60,10 +64,12 @@ class JobSetup:
         root, line = job.description.get("working_dir"), job.description.get("setup")
         if root is None or line is None:
             return None
-        key = _key(root, line)
+        has_venv = self._environment(job).get("VIRTUAL_ENV") == str(job.work / VENV)
+        script = _MAKE_VENV + line if has_venv else line
+        key = _key(root, script, str(self._folder))  # what a line makes may contain its own path
         folder = self._folder / key
         if not self._has_failed(key) and not await self._files.run(self._is_done, folder):
-            await self._runs.result(key, partial(self._set_up, key, root, line, job))
+            await self._runs.result(key, partial(self._set_up, key, root, script, job))
         if self._has_failed(key):
             await self._files.run(_show, folder / LOG, job.folder)
             raise SetupFailed(self._failures[key].sentence)
@@ -73,10 +79,10 @@ class JobSetup:
         failure = self._failures.get(key)
         return failure is not None and time.monotonic() - failure.at < REMEMBERED_SECONDS
 
-    async def _set_up(self, key: str, root: str, line: str, job: LocalJob) -> None:
-        folder = self._folder / key
+    async def _set_up(self, key: str, root: str, script: str, job: LocalJob) -> None:
+        folder, line = self._folder / key, job.description["setup"]
         await self._files.run(self._lay_out, folder, root)
-        problem = await self._run(["/bin/sh", "-c", line], folder, job)
+        problem = await self._run(["/bin/sh", "-c", script], folder, job)
         if not problem:
             await self._files.run((folder / DONE).touch)
             return

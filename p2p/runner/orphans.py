@@ -71,13 +71,9 @@ class Orphans:
         stats = {stat.pid: stat for stat in processes.scan() if stat.alive}
         known = {orphan.mark for orphan in self._orphans}
         found: dict[JobMark, Attempt] = {}
+        own = (data_directory, (data_directory / "jobs").resolve())  # the second may be a link to another place
         for (pid, _), mark in self._read_marks(stats).items():
-            if (
-                mark is None
-                or mark in known
-                or mark in found
-                or not Path(mark.directory).is_relative_to(data_directory)
-            ):
+            if mark is None or mark in known or mark in found or not any(map(Path(mark.directory).is_relative_to, own)):
                 continue
             main = stats.get(stats[pid].session, stats[pid])
             if processes.name_of(main.parent) == PROCESS_NAME:

@@ -9,6 +9,7 @@ Only `identify` does I/O: it reads `/proc`, and may block for a moment.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -73,7 +74,9 @@ def identify(pid: int) -> ProcessInfo | None:
     mark = processes.mark_of(pid)
     if mark is None:
         return ProcessInfo(stat.start, stat.session, processes.name_of(pid))
-    return ProcessInfo(stat.start, stat.session, processes.name_of(pid), mark.job, mark.attempt, mark.directory)
+    folder, name = os.path.split(mark.directory)
+    directory = os.path.join(os.path.realpath(folder), name)  # noqa: PTH118 - job folders may have moved under the job
+    return ProcessInfo(stat.start, stat.session, processes.name_of(pid), mark.job, mark.attempt, directory)
 
 
 def ownership(grants: Iterable[GpuGrant]) -> Callable[[Holder], Key | None]:

@@ -2,11 +2,11 @@
 
 A node usually runs in a Python environment that was made for it. Jobs must not use its packages or install into it, so
 its folder is removed from ``PATH``. The last folder in ``PATH`` holds `COMMANDS`, which a job can rely on wherever it
-runs.
+runs. If the user has installed the node into an environment that they work in, jobs can use its packages, but
+`p2p.worker.uv_guard` and `p2p.installed` stop uv and pip from changing them.
 
-Among them is uv, which builds the Python environment of a project. Its cache is one for the whole node and lies beside
-the folders of the jobs, so that it can link packages into them. Who starts the node with ``UV_CACHE_DIR`` decides
-otherwise.
+One of the commands is uv, which builds the Python environment of a project. The node has one uv cache, beside the job
+folders, so that uv can link packages into them. ``UV_CACHE_DIR`` in the node's environment selects another place.
 """
 
 from __future__ import annotations
@@ -18,10 +18,12 @@ import re
 import shlex
 import shutil
 import sys
+import sysconfig
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from p2p.startup import import_path
+from p2p.worker import uv_guard
 
 log = logging.getLogger(__name__)
 
@@ -41,6 +43,11 @@ UV_CACHE = "uv-cache"  # in the node's data folder
 UV_LOCK_SECONDS = "3600"  # while one job downloads PyTorch the others wait; by default uv gives up after 300
 OWN_PROGRAM = "examples.selfplay"
 STDIN_FILE = "stdin"
+GUARDS = "guards"  # beside the folder of `COMMANDS`; the first folder in ``PATH``
+VENV = ".venv"
+_SEARCH_PATHS = ("PATH", "PYTHONPATH", "LD_LIBRARY_PATH")
+_UV_INSTALL = re.compile(r"\s*uv\s+pip\s+(install|sync)\s")
+_UV_DESTINATION = re.compile(r"\s(--system|--python|-p|--target|-t|--prefix)(\s|=|$)")
 
 
 def environment(node: Mapping[str, str], commands: Path | None = None) -> dict[str, str]:
@@ -51,16 +58,40 @@ def environment(node: Mapping[str, str], commands: Path | None = None) -> dict[s
     own = _own_environment(node)
     if own is not None:
         folders = [folder for folder in folders if not folder or _real(folder) != _real(own / "bin")]
-        if _real(env.get("VIRTUAL_ENV", "/")) == _real(own):
-            env = {name: value for name, value in env.items() if name not in _ENVIRONMENT_VARIABLES}
+    if _real(env.get("VIRTUAL_ENV", "/")) == _real(sys.prefix):  # uv, Poetry and others install into what this names
+        env = {name: value for name, value in env.items() if name not in _ENVIRONMENT_VARIABLES}
     if commands is not None:
-        folders.append(str(commands))
+        folders = [str(commands.parent / GUARDS), *folders, str(commands)]
+        env |= _protection(env, commands.parent)
         env.setdefault("UV_CACHE_DIR", str(commands.parent / UV_CACHE))
         env.setdefault("UV_LOCK_TIMEOUT", UV_LOCK_SECONDS)
     env["PATH"] = os.pathsep.join(folders)
     env.pop("OLDPWD", None)
     env.setdefault("PYTHONUNBUFFERED", "1")
     return env
+
+
+def _protection(env: Mapping[str, str], data_dir: Path) -> dict[str, str]:
+    """The variables that keep git, pip and uv away from the node. git also ignores a repository in the home folder."""
+    ceilings = [os.path.dirname(_real(data_dir / "jobs")), env.get("GIT_CEILING_DIRECTORIES", "")]  # noqa: PTH120
+    added = {uv_guard.VARIABLE: sys.prefix, "GIT_CEILING_DIRECTORIES": os.pathsep.join(filter(None, ceilings))}
+    if _borrows_from_base():
+        added["PIP_REQUIRE_VIRTUALENV"] = env.get("PIP_REQUIRE_VIRTUALENV", "1")
+    return added
+
+
+def _sites() -> list[str]:
+    """The ``site-packages`` folders that the node needs: its own, and the one with its dependencies."""
+    spec = importlib.util.find_spec("pydantic")
+    assert spec is not None and spec.origin is not None
+    return [sysconfig.get_path("purelib"), str(Path(spec.origin).parents[1])]
+
+
+def _borrows_from_base() -> bool:
+    """Whether the node's virtual environment takes its dependencies from a Python that is not a virtual environment, as
+    with ``reuse_packages``. The check of `p2p.installed` does not run in that Python."""
+    dependencies = Path(_sites()[1])
+    return sys.prefix != sys.base_prefix and not any((up / "pyvenv.cfg").exists() for up in dependencies.parents)
 
 
 def _own_environment(node: Mapping[str, str]) -> Path | None:
@@ -91,22 +122,26 @@ def make_commands(folder: Path, node: Mapping[str, str]) -> Path | None:
         **_uv_scripts(),
     }
     try:
-        folder.mkdir(parents=True, exist_ok=True)
         for name in COMMANDS:
-            script, draft = folder / name, folder / f"{name}.new"
-            if name not in scripts:
-                script.unlink(missing_ok=True)
-                continue
-            text = f"#!/bin/sh\n{scripts[name]}\n"
-            if script.exists() and script.read_text(encoding="utf-8", errors="replace") == text:
-                continue
-            draft.write_text(text, encoding="utf-8")
-            draft.chmod(0o755)
-            draft.rename(script)
+            if name in scripts:
+                _write_script(folder / name, scripts[name])
+            else:
+                (folder / name).unlink(missing_ok=True)
+        _write_script(folder.parent / GUARDS / "uv", uv_guard.script(_sites()))
     except OSError as error:
         log.warning("jobs do without %s: %s", ", ".join(COMMANDS), error)
         return None
     return folder
+
+
+def _write_script(script: Path, body: str) -> None:
+    text, draft = f"#!/bin/sh\n{body}\n", script.with_name(f"{script.name}.new")
+    if script.exists() and script.read_text(encoding="utf-8", errors="replace") == text:
+        return
+    script.parent.mkdir(parents=True, exist_ok=True)
+    draft.write_text(text, encoding="utf-8")
+    draft.chmod(0o755)
+    draft.rename(script)
 
 
 def _cloudpickle() -> str:
@@ -132,14 +167,41 @@ def command_line(command: Sequence[str], *, stdin: bool = False) -> list[str]:
     input, and is then replaced by the command.
 
     The kinds of ``config/jobs.yaml`` run a program of this project, ``python -m examples.selfplay``, so the node's
-    Python runs it.
+    Python runs it. A ``~`` at the start of the program is the home of the node's user; arguments stay as they are.
     """
     arguments = list(command)
+    for at in _programs(arguments):
+        arguments[at] = _with_home(arguments[at])
     if arguments[:3] == ["python", "-m", OWN_PROGRAM]:
         arguments[0] = OWN_PYTHON
     if stdin:
         arguments = ["/bin/sh", "-c", f'exec "$@" < "$P2P_JOB_DIR/{STDIN_FILE}"', "sh", *arguments]
     return arguments
+
+
+def _programs(command: Sequence[str]) -> list[int]:
+    """The positions of programs in a command: the first word, and the program that `CALLS` or `ENGINE` starts."""
+    inner = command.index("--") + 1 if command[0] == ENGINE and "--" in command else int(command[0] == CALLS)
+    return [0, inner] if 0 < inner < len(command) else [0]
+
+
+def given_variables(given: Mapping[str, str]) -> dict[str, str]:
+    """A job's ``env``, with ``~`` expanded in the entries of search paths such as ``PATH``."""
+    variables = dict(given)
+    for name in _SEARCH_PATHS:
+        if name in variables:
+            variables[name] = os.pathsep.join(map(_with_home, variables[name].split(os.pathsep)))
+    return variables
+
+
+def venv_variables(setup: str, work: Path, env: Mapping[str, str]) -> dict[str, str]:
+    """The variables that activate `VENV` in `work`, if the `setup` line needs that environment: it starts with ``uv pip
+    install``, and neither the line nor the job's `env` says where to install. `p2p.loops.job_setup` creates it."""
+    conda = env.get("CONDA_DEFAULT_ENV", "base") != "base" and _real(env.get("CONDA_PREFIX", "/")) != _real(sys.prefix)
+    chosen = conda or any(env.get(name) for name in ("VIRTUAL_ENV", "UV_SYSTEM_PYTHON"))
+    if chosen or not _UV_INSTALL.match(setup) or _UV_DESTINATION.search(setup):
+        return {}
+    return {"VIRTUAL_ENV": str(work / VENV), "PATH": f"{work / VENV}/bin{os.pathsep}{env['PATH']}"}
 
 
 def can_run(jobs_file: Path | None) -> bool:
@@ -151,7 +213,11 @@ def can_run(jobs_file: Path | None) -> bool:
 
 def folder(cwd: str | None) -> str | None:
     """The working directory of a job. ``~`` is the home of the node's user, as in a shell."""
-    return os.path.expanduser(cwd) if cwd is not None else None  # noqa: PTH111 - a path is a text to the runner
+    return _with_home(cwd) if cwd is not None else None
+
+
+def _with_home(path: str) -> str:
+    return os.path.expanduser(path)  # noqa: PTH111 - a path is a text to the runner
 
 
 def home() -> str:

@@ -52,7 +52,7 @@ class JobFolders:
         kept = self._within([ended for ended in found[:keep] if ended.at >= cutoff], disk_share)
         expired = [ended.name for ended in found if ended not in kept]
         for name in expired:
-            shutil.rmtree(self._root / name, ignore_errors=True)
+            _delete(self._root / name)
         return len(expired)
 
     def make_room(self, busy: Collection[str], free_bytes: int) -> int:
@@ -63,7 +63,7 @@ class JobFolders:
         kept = self._without(found, free_bytes - disk.f_bavail * disk.f_frsize)
         doomed = [ended.name for ended in found if ended not in kept]
         for name in doomed:
-            shutil.rmtree(self._root / name, ignore_errors=True)
+            _delete(self._root / name)
         return len(doomed)
 
     def _ended(self, busy: Collection[str], *, youngest_seconds: float = YOUNGEST_SECONDS) -> list[Ended]:
@@ -106,6 +106,17 @@ class JobFolders:
             too_much -= sizes[folder]
             del kept[folder]
         return kept
+
+
+def _delete(folder: Path) -> None:
+    """An attempt that `p2p.files.job_storage` could not move is a link to a folder of the same name."""
+    with suppress(OSError):
+        if folder.is_symlink():
+            link, folder = folder, folder.readlink()
+            link.unlink()
+            if folder.name != link.name:
+                return
+        shutil.rmtree(folder, ignore_errors=True)
 
 
 def _bytes_in(folder: Path) -> int:

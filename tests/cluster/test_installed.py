@@ -153,3 +153,32 @@ def test_installed_package_ships_itself(place: Environment, ours: Path, tmp_path
     host.uv("install", place.project / ours.name)
     assert host.files() == place.files()
     assert "Usage: p2pctl" in host.run("p2pctl", "--help")
+
+
+def test_jobs_cannot_install_into_the_environment_of_their_node(place: Environment, ours: Path, theirs: Path) -> None:
+    """The node runs in the environment that its user has activated, so that is the first on the PATH of its jobs."""
+    place.uv("install", ours)
+    (place.bin / "pip").write_text(f"#!{place.bin}/python\nimport runpy; runpy.run_module('pip', run_name='__main__')")
+    (place.bin / "pip").chmod(0o755)
+    before, port = place.files(), str(free_port())
+    place.run("p2pctl", "node", "start", "--no-populate", "--port", port)
+    submit = ("p2pctl", "--url", f"localhost:{port}", "submit", "--wait", "--max-attempts", "1", "--working-dir", ".")
+    install = f"install -q --no-index {theirs}"
+    accidents = "".join(
+        f"{installer} {install} 2>&1; "
+        for installer in (
+            "pip",
+            "python -m pip",
+            "python -I -mpip",
+            "uv pip",
+            f"UV_PYTHON={place.bin}/python uv -q pip",
+        )
+    )
+    said = place.run(*submit, "--setup", f"({accidents}) > said; true", "--", "sh", "-c", f"cat said; {accidents} true")
+    assert said.count("would change the Python environment that the node runs in") == 10, said
+    own = f"uv venv -q && uv pip {install} && uv pip {install} --target lib && ls lib/app.py .venv/lib/*/*/app.py"
+    assert len(place.run(*submit, "--", "sh", "-c", own).split()) == 2
+    assert place.files() == before
+    place.run(*submit, "--", "sh", "-c", f"env -u P2P_NODE_PREFIX uv pip {install}")
+    assert place.files() == before | THEIRS
+    place.run("p2pctl", "node", "stop", "--port", port)

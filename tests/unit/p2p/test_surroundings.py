@@ -29,7 +29,7 @@ OWN = f"{job_environment.ROOT}/.venv"
         (
             "/home/ann/torch",
             {"PATH": "/home/ann/torch/bin:/usr/bin", "VIRTUAL_ENV": "/home/ann/torch"},
-            {"PATH": "/home/ann/torch/bin:/usr/bin", "VIRTUAL_ENV": "/home/ann/torch"},
+            {"PATH": "/home/ann/torch/bin:/usr/bin"},
         ),
         ("/opt/pipx/p2p", {"PATH": "/opt/pipx/p2p/bin:/usr/bin"}, {"PATH": "/usr/bin"}),
         (OWN, {"PATH": "/bin", "PYTHONPATH": "/home/ann/lib"}, {"PATH": "/bin", "PYTHONPATH": "/home/ann/lib"}),
@@ -103,6 +103,62 @@ def test_the_demos_program_is_run_by_the_nodes_python() -> None:
     play = ["python", "-m", "examples.selfplay", "play"]
     assert job_environment.command_line(play) == ["p2p-python", *play[1:]]
     assert job_environment.command_line(["python", "-m", "examples.train"])[0] == "python"
+
+
+@pytest.mark.parametrize(
+    ("given", "started"),
+    [
+        ("~/venv/bin/python ~/as-typed", "/home/ann/venv/bin/python ~/as-typed"),
+        ("p2p-call ~/venv/bin/python", "p2p-call /home/ann/venv/bin/python"),
+        ("p2p-engine torchrun -- ~/python ~", "p2p-engine torchrun -- /home/ann/python ~"),
+        ("p2p-engine dask --", "p2p-engine dask --"),
+        ("./~/program -- ~", "./~/program -- ~"),
+    ],
+)
+def test_tilde_is_expanded_in_programs_only(given: str, started: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", "/home/ann")
+    assert job_environment.command_line(given.split()) == started.split()
+
+
+def test_tilde_is_expanded_in_search_paths_only(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", "/home/ann")
+    given = {"PATH": "~/bin:/bin::~", "SEPARATOR": "~"}
+    assert job_environment.given_variables(given) == {"PATH": "/home/ann/bin:/bin::/home/ann", "SEPARATOR": "~"}
+
+
+@pytest.mark.parametrize(
+    ("line", "env", "expected"),
+    [
+        ("uv pip install -r requirements.txt && make", {}, True),
+        ("uv pip sync requirements.txt", {"CONDA_DEFAULT_ENV": "base"}, True),
+        ("uv venv && uv pip install torch", {}, False),
+        ("uv pip install --target lib torch", {}, False),
+        ("uv pip install torch", {"VIRTUAL_ENV": "/home/ann/torch"}, False),
+        ("uv pip install torch", {"CONDA_DEFAULT_ENV": "torch", "CONDA_PREFIX": "/opt/conda/envs/torch"}, False),
+    ],
+)
+def test_setup_gets_a_venv_if_uv_has_nowhere_to_install(line: str, env: dict[str, str], expected: bool) -> None:
+    active = {"VIRTUAL_ENV": "/work/.venv", "PATH": "/work/.venv/bin:/bin"}
+    assert job_environment.venv_variables(line, Path("/work"), {"PATH": "/bin", **env}) == (active if expected else {})
+
+
+def test_git_does_not_search_above_the_job_folders(tmp_path: Path) -> None:
+    subprocess.run(["git", "init", "-q", tmp_path], check=True)  # dotfiles in the home folder of a fleet host
+    (folder := tmp_path / "data/jobs/a.1").mkdir(parents=True)
+    env = job_environment.environment({"PATH": os.environ["PATH"]}, tmp_path / "data/bin")
+    assert run("git rev-parse --show-toplevel || echo none", env, folder) == "none\n"
+    assert run("git rev-parse --show-toplevel", env, tmp_path) == f"{tmp_path}\n"
+
+
+@pytest.mark.parametrize("is_venv", [False, True])
+def test_pip_needs_a_venv_if_the_node_reuses_packages_of_a_base_python(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_venv: bool
+) -> None:
+    if is_venv:
+        (tmp_path / "pyvenv.cfg").touch()
+    monkeypatch.setattr(job_environment, "_sites", lambda: [OWN, f"{tmp_path}/lib/python3/site-packages"])
+    monkeypatch.setattr(sys, "base_prefix", str(tmp_path))
+    assert ("PIP_REQUIRE_VIRTUALENV" in job_environment.environment({}, tmp_path / "bin")) is not is_venv
 
 
 def test_a_folder_may_be_given_from_home_on(monkeypatch: pytest.MonkeyPatch) -> None:

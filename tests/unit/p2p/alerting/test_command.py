@@ -31,6 +31,13 @@ def script(folder: Path, text: str) -> list[str]:
     return [str(file), "an argument; not two"]
 
 
+async def test_program_may_start_with_a_tilde(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    script(tmp_path, "touch ran")
+    await Command(["~/tell me"], timeout_seconds=HUNG).send(NOTICE)
+    assert (tmp_path / "ran").exists()
+
+
 async def test_command_is_told_by_environment_and_standard_input(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -48,6 +48,12 @@ async def test_a_python_that_is_fit_is_taken() -> None:
     assert machine.python == sys.executable and machine.lacks_venv is None and machine.home
 
 
+async def test_python_may_start_with_the_home_of_the_host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    python = pretend(tmp_path / "my python", f'exec {sys.executable} "$@"')
+    assert (await machine_of(plan("~/my python"), Shell())).python == str(python)  # type: ignore[arg-type]
+
+
 @pytest.mark.parametrize(
     ("version", "package"), [("3.8", "uv's or conda's"), ("3.10", "apt-get install -y python3.11-venv")]
 )
