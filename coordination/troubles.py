@@ -27,6 +27,7 @@ CAUSES_FIRST = (
     ("daemon_failed", "daemons"),
     ("gpu_error", "gpus"),
     ("fits_nowhere", "pending"),
+    ("slow_placement",),
     ("silent_jobs", "stuck_jobs"),
     ("failure_rate",),
     ("time_since_completion", "queue_depth", "queue"),

@@ -47,6 +47,7 @@ from coordination.queue.parts import is_blind
 from coordination.queue.reads import HeldRow, QueueReader
 from coordination.queue.state_machine import ChangedLanes, Claimed, GivenUp, QueueState
 from coordination.queue.submission import Precedent, Submission
+from coordination.scheduling.absent_nodes import AbsentNode
 from coordination.scheduling.candidates import Candidates
 from coordination.scheduling.fair_share import FairShares
 from coordination.scheduling.pending_reasons import PendingReasons, nobody_asks
@@ -736,8 +737,17 @@ class Dispatcher:
                 any(map(self._is_present, self.capacities)),
             )
         excluded = len(self.maintenance.marked(self.capacities))
-        reasons = PendingReasons(planner, present, excluded, self._clock.mono_ms(), self.rounds.late_features)
+        reasons = PendingReasons(planner, present, excluded, self.mono_ms(), self.rounds.late_features, self._absent)
         return reasons.why(record, ahead, {} if cache is None else cache)
+
+    def _absent(self) -> Iterator[AbsentNode]:
+        """The known nodes on which placement does not count at the moment."""
+        for name in sorted(set(self.nodes())):
+            present, capacity = self._is_present(name), self.capacities.get(name)
+            if not present or name not in self.rounds.planner.candidates.nodes:
+                total = (capacity.total or capacity.free) if capacity is not None else None
+                silent_ms = 0 if present else self.mono_ms() - self.last_heard_at(name)
+                yield AbsentNode(name, total, silent_ms, self.maintenance.marks.get(name))
 
     def _is_present(self, worker: str) -> bool:
         """Whether a worker waits for work now, or was heard of within a lease."""

@@ -424,6 +424,8 @@ class PlacementRounds:
                     port = self._meeting_port(assignment, job) if _is_gang(assignment) else 0
                     for rank, (worker, _) in enumerate(assignment.members):
                         jobs[worker].append(self._job_to_send(job, assignment, rank, began, now, port))
+                    if assignment.slow:
+                        planner.safety_net.record(job.id, assignment.members[0][0], now)
                 planner.settled(assignment, began, now)
                 if not began:
                     self._lanes_upto = 0  # it may be pending all the same

@@ -1,7 +1,8 @@
-"""What the leader tells of single jobs: those that fit on no node, and those that show no sign of life. Pure.
+"""Alerts about single jobs: those that fit on no node, that placement overlooked, or that are stalled. Pure.
 
 `coordination.health` judges the queue by its sums, so one forgotten job that holds all GPUs is no breach there. These
-alerts begin as `info`, which only the pages show, and grow if they last (`p2p.loops.health_loops`).
+alerts begin as `info`, which only the pages show, and grow if they last (`p2p.loops.health_loops`). Only
+`SLOW_PLACEMENT` is a warning from the start, because it reports a bug.
 """
 
 from __future__ import annotations
@@ -14,10 +15,12 @@ from typing import Any
 from coordination.leader.leases import Verdict
 from coordination.leader.stalls import GPUS_IDLE
 from coordination.scheduling.pending_reasons import NEVER_FITS
+from coordination.scheduling.safety_net import OVERDUE_MS, SlowPlacements
 from coordination.wording import count
 
 SOURCE = "work"
 FITS_NOWHERE, SILENT, NO_WORKER = "fits_nowhere", "silent_jobs", "no_worker"
+SLOW_PLACEMENT = "slow_placement"
 NODE_LACKS = "node_lacks:"
 MOST_NAME = 60
 PATIENCE_SECONDS = 600.0
@@ -31,9 +34,11 @@ def work_alerts(
     workers: int,
     name: str = "",
     lacking: Mapping[str, str] = MappingProxyType({}),
+    slow: SlowPlacements | None = None,
 ) -> dict[str, str]:
     """Name -> message. `pending`: why jobs wait, as `Operations.pending_reasons` has it; `stalled`: the longest silent
-    first, whose name is `name`; `workers`: how many nodes ask for work; `lacking`: what jobs do not find on a node."""
+    first, whose name is `name`; `workers`: how many nodes ask for work; `lacking`: what jobs do not find on a node;
+    `slow`: the jobs that the slow path has placed recently."""
     found = {}
     never = [row for row in pending if NEVER_FITS in row["why"]]
     if pending and not workers:
@@ -45,6 +50,12 @@ def work_alerts(
         found[FITS_NOWHERE] = (
             f"{count(many, 'job')} fit{'s' * (many == 1)} on no node: {job} {_nearest(never[0]['why'])}. Add one that "
             f"it fits, or ask for less: p2pctl cancel {job}"
+        )
+    if slow is not None:
+        found[SLOW_PLACEMENT] = (
+            f"the scheduler overlooked {count(slow.jobs, 'job')} for {OVERDUE_MS // 1000} s although a node had the "
+            f"capacity. A fallback has started {'it' if slow.jobs == 1 else 'them, most recently'} on {slow.node}. "
+            f"This is a bug that delays jobs; please report it with the output of: p2pctl job {slow.job} --json"
         )
     if stalled:
         lease, reason = stalled[0].lease, stalled[0].reason

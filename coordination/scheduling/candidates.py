@@ -10,12 +10,12 @@ from __future__ import annotations
 
 import heapq
 from collections import OrderedDict
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import NamedTuple
 
-from coordination.scheduling.fit import Need, Node, Scoring, without_hints
+from coordination.scheduling.fit import MAX_KNOWN_NEEDS, Need, Node, Scoring, without_hints
 
 MAX_RANKS = 2_048  # needs remembered; the one longest unused goes
 
@@ -50,6 +50,8 @@ class Candidates:
         self.open: set[str] = set()
         self._ranks: OrderedDict[Need, _Rank] = OrderedDict()
         self._could: dict[Need, Need | None] = {}
+        self._by_disk: set[Need] = set()  # needs with hints, whose variant depends on the total disk of the nodes
+        self.keep_ranks = False  # while set, no rank is evicted: see `Planner.plan`
         self._changes = 0
         self._changed: dict[str, int] = {}  # node -> number of its last change, in that order
         self.scored = 0  # how often a node was scored
@@ -67,6 +69,10 @@ class Candidates:
         """Adds a node, or updates it. Returns the object that represents it from now on."""
         known = self.nodes.get(node.name)
         if known is not None and known.same_kind(node):
+            low, high = sorted((known.total_disk_mb, node.total_disk_mb))
+            crossed = low < high and any(low < need.disk_mb <= high for need in self._by_disk)
+            if crossed or len(self._by_disk) > MAX_KNOWN_NEEDS:
+                self._forget_derived()
             known.become(node)
             self._touch(node.name)
             self.news.add(node.name)
@@ -87,6 +93,7 @@ class Candidates:
         hints of failed attempts can be followed."""
         self._ranks.clear()
         self._could.clear()
+        self._by_disk.clear()
         self.news.update(self.nodes)
 
     def set_open(self, name: str, on: bool) -> None:
@@ -128,12 +135,17 @@ class Candidates:
         them. None if no node could ever serve it, even without the hints."""
         if need in self._could:
             return self._could[need]
-        found = next((variant for variant in without_hints(need) if self._any_admits(variant)), None)
+        found = self._first_variant(need)
         if not need.disk_mb:  # the total disk of a node changes all the time
             if len(self._could) >= 4 * MAX_RANKS:
                 self._could.clear()
             self._could[need] = found
+        elif need.avoid or need.gpu_memory_above_mb:
+            self._by_disk.add(need)
         return found
+
+    def _first_variant(self, need: Need) -> Need | None:
+        return next((variant for variant in without_hints(need) if self._any_admits(variant)), None)
 
     def _any_admits(self, need: Need) -> bool:
         found = (True for node in self.nodes.values() if node.admits(need) is not None)
@@ -144,7 +156,7 @@ class Candidates:
         if rank is None:
             rank = self._ranks[need] = _Rank(self.could(need) or need)
             self._score_all(rank)
-            if len(self._ranks) > MAX_RANKS:
+            while len(self._ranks) > MAX_RANKS and not self.keep_ranks:
                 self._ranks.popitem(last=False)
         else:
             self._ranks.move_to_end(need)
@@ -169,16 +181,19 @@ class Candidates:
         rank.upto = self._changes
 
     def _score(self, rank: _Rank, node: Node) -> None:
-        need = rank.need
+        found = self._candidate(rank.need, node)
+        if found is not None:
+            heapq.heappush(rank.heap, found)
+
+    def _candidate(self, need: Need, node: Node) -> Candidate | None:
         free = node.fitting(need)
         if free is None:
-            return
+            return None
         cost, gpus = self._scoring.cost(need, node, free)
         if need.prefer == "memory":
             cost = -float(node.total_memory_mb)
         lacks_files = any(not self.has_files(node.name, root) for root in need.files)
-        found = Candidate(_detour(need, node), lacks_files, cost, node.name, node.version, gpus, self._scoring.epoch)
-        heapq.heappush(rank.heap, found)
+        return Candidate(_detour(need, node), lacks_files, cost, node.name, node.version, gpus, self._scoring.epoch)
 
     def _top(self, rank: _Rank) -> Candidate | None:
         """The best entry that is still valid. Costs of an older epoch only order the entries: the best of them is
@@ -219,6 +234,12 @@ class Candidates:
         if rank.upto < self._changes:
             self._score_changed(rank)
         return self._top(rank)
+
+    def scan(self, need: Need, names: Iterable[str]) -> tuple[Need, list[Candidate]]:
+        """Like `could` and `candidates`, but checks each of these nodes and uses neither the ranks nor their caches."""
+        if need.avoid or need.gpu_memory_above_mb:
+            need = self._first_variant(need) or need
+        return need, sorted(filter(None, (self._candidate(need, self.nodes[name]) for name in names)))
 
 
 def _detour(need: Need, node: Node) -> int:

@@ -5,11 +5,12 @@ what is reserved for it. Reads the leader's planner and changes nothing; `reason
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from coordination.queue.features import needed_by
 from coordination.queue.reads import NodeMark
+from coordination.scheduling.absent_nodes import AbsentNode, waits_for
 from coordination.scheduling.fit import Node, need_of, without_hints
 from coordination.scheduling.late_features import LateFeatures
 from coordination.scheduling.planner import NEVER, SPARED_AFTER, Planner
@@ -30,13 +31,14 @@ def nobody_asks(marked: Sequence[NodeMark], known: int, any_there: bool) -> str:
 
 class PendingReasons(NamedTuple):
     """The planner, the nodes that ask for work now, how many others are cordoned or draining, and the time in monotonic
-    ms."""
+    ms. `absent` lists the known nodes that are not among `nodes`."""
 
     planner: Planner
     nodes: Sequence[Node]
     excluded: int
     now_ms: int
     late_features: LateFeatures
+    absent: Callable[[], Iterable[AbsentNode]]
 
     def why(self, record: Mapping[str, Any], ahead: int | None, cache: dict[str, list[Any]]) -> str:
         """Explains this of one job, by its record; see `Dispatcher.why_pending`."""
@@ -52,6 +54,10 @@ class PendingReasons(NamedTuple):
         excluded = excluded if self.excluded else ""
         words, failed, total = cache[text][0]
         if total - failed < need.nodes:
+            if len(cache[text]) == 2:
+                cache[text].append(waits_for(need, need.nodes - (total - failed), self.absent()))
+            if awaited := cache[text][2]:
+                return str(awaited)
             many = f"needs {need.nodes} nodes at once; " if need.nodes > 1 else ""
             fits = "none" if failed == total else f"{total - failed}"
             where = "no node" if failed == total == 1 else f"{fits} of {count(total, 'node')}"

@@ -23,6 +23,8 @@ that has had more than its own; nor if it was started before more urgent work be
 Otherwise those rules would start work and this one end it, for ever. Work that has been stopped again and again is left
 alone for longer each time (`spared_until`), so that whatever has an end comes to it. The dispatcher and the worker do
 the stopping: the attempts get SIGTERM and their grace, keep their checkpoints, and none is spent.
+
+If an index overlooks a job that fits, `coordination.scheduling.safety_net` detects that, and the job is placed anyway.
 """
 
 from __future__ import annotations
@@ -37,9 +39,10 @@ from typing import NamedTuple
 from coordination.queue.lane import Head
 from coordination.scheduling.candidates import Candidate, Candidates
 from coordination.scheduling.fair_share import FairShares
-from coordination.scheduling.fit import WHOLE, Need, Node, Offer
+from coordination.scheduling.fit import MAX_KNOWN_NEEDS, WHOLE, Need, Node, Offer
 from coordination.scheduling.reservations import Reservation, Reservations
 from coordination.scheduling.running_usage import NEVER, Running, RunningUsage, StartedAttempt
+from coordination.scheduling.safety_net import SafetyNet
 from coordination.scheduling.shelves import START, Ask, Place, Shelf, Shelves
 
 MAX_RESERVATIONS = 8
@@ -48,6 +51,7 @@ SETTLE_MS = 5_000  # from an end until the node should have reported it; then ca
 MAX_LOOKED = 500  # nodes searched for reservations in one round: what is beyond that waits for the next
 MAX_SCORED = 4_000  # nodes scored in one round, and jobs placed: a round must not keep the event loop from others
 MAX_PLACED = 512
+MAX_SLOW = 64  # lanes that take the slow path in one round
 MOST_LIMITS = 8  # sets of limits; of more, the largest amounts are taken
 MOST_URGENT = 100  # the highest priority
 SPARED_AFTER, SPARED_MS = 3, 600_000  # a job that has made way so often is first left alone for so long
@@ -76,12 +80,14 @@ class Assignment(NamedTuple):
     """A decision: this job goes to these nodes, to these GPUs (uuids) of each. More than one node: a gang, by rank.
 
     `owed`: it came before more urgent work because its kind was below its floor, and must not be stopped for that work.
+    `slow`: the slow path has found it (`coordination.scheduling.safety_net`).
     """
 
     seq: int
     lane: int
     members: tuple[tuple[str, tuple[str, ...]], ...]
     owed: bool = False
+    slow: bool = False
 
 
 class Preemption(NamedTuple):
@@ -133,6 +139,7 @@ class TurnKind(IntEnum):
     ANY_NODE = 1  # all open nodes are considered for it
     URGENT = 2  # it fits nowhere, but others could make way for it
     GROUP = 3  # not a lane but a group, whose lanes get their turns then
+    SLOW = 4  # the indexes have overlooked it, so the nodes are searched without them
 
 
 class Turn(NamedTuple):
@@ -154,6 +161,7 @@ class _Round:
     thorough: bool
     all_lanes: bool
     news: set[str]  # nodes that may take now what they could not
+    may_preempt: bool = False  # decided when the round starts, so that the first lane in the order gets the chance
     nodes_to_look_at: int = MAX_LOOKED
     passed_over: bool = False  # for some head every node was reserved for another
     groups: list[str | None] = field(default_factory=list)  # whose lanes have got turns
@@ -200,6 +208,7 @@ class Planner:
         self._waiting: dict[int, _Waiting] = {}
         self._fresh: dict[int, None] = {}  # lanes that have been set since the last round
         self.shelves = Shelves()
+        self.safety_net = SafetyNet()
         self._order: list[str] = []  # groups by what they have had, as it was in the last thorough round
         self._moved: dict[str, None] = {}  # groups whose use has changed since, or that are new
         self._totals: tuple[int, int, int] = (0, 0, 0)
@@ -260,6 +269,8 @@ class Planner:
         """The part of the cluster that this need takes of one node: of the resource it takes most of."""
         part = self._part.get(need)
         if part is None:
+            if len(self._part) >= MAX_KNOWN_NEEDS:
+                self._part.clear()
             asked = (need.cpu_milli, need.memory_mb, need.gpu_milli)
             parts = [mine / total for mine, total in zip(asked, self._totals, strict=True) if total > 0]
             part = self._part[need] = max(parts, default=0.0)
@@ -309,6 +320,7 @@ class Planner:
             self.reserved.drop(lane.number)
             self.shelves.drop(lane.number)
             self._fresh.pop(lane.number, None)
+            self.safety_net.forget(lane.number)
         if lane.heads:
             self.lanes[lane.number] = lane
             self._fresh[lane.number] = None
@@ -356,6 +368,7 @@ class Planner:
         Only those lanes have a turn for which something may have changed: see `TurnKind`.
         """
         this = _Round(now, self._below(now), Plan([], []), thorough, lanes is None, set())
+        this.may_preempt = thorough and not any(r.preempts for r in self.reservations.values())
         for number in self._fresh:
             self._note_waiting(self.lanes[number], now)
         turns: list[Turn] = []
@@ -367,23 +380,51 @@ class Planner:
         else:
             lanes = list(lanes)
             self._add_turns(turns, lanes, TurnKind.ANY_NODE, this)
-        heapq.heapify(turns)
-        most = self.candidates.scored + MAX_SCORED
-        while turns and (thorough or self.candidates.open):
-            if self.candidates.scored > most or len(this.plan.assignments) >= MAX_PLACED:
-                self.candidates.news |= this.news
-                return this.plan._replace(unfinished=True)
-            turn = heapq.heappop(turns)
-            released = self.reserved.released
-            self._take_turn(turn, turns, this)
-            if this.all_lanes and self.reserved.released > released:
-                self._add_again(turns, turn.key, this)
+        finished = self._take_turns(turns, this)
+        if finished and thorough and this.all_lanes and self.candidates.open:
+            finished = self._take_turns(self._slow_turns(this), this)
+        # The next round starts from the first lane again. It gets further only if the ranks of this round still exist.
+        self.candidates.keep_ranks = not finished and not this.plan.assignments
+        if not finished:
+            self.candidates.news |= this.news
+            return this.plan._replace(unfinished=True)
         if lanes is None:
             self._fresh.clear()  # a node that was not open will have news when it is
         else:
             for number in lanes:
                 self._fresh.pop(number, None)
         return this.plan
+
+    def _take_turns(self, turns: list[Turn], this: _Round) -> bool:
+        """Takes these turns, and those that follow from them. Returns False if the round's budget ran out first."""
+        heapq.heapify(turns)
+        most = self.candidates.scored + MAX_SCORED
+        while turns and (this.thorough or self.candidates.open):
+            if self.candidates.scored > most or len(this.plan.assignments) >= MAX_PLACED:
+                return False
+            turn = heapq.heappop(turns)
+            released = self.reserved.released
+            self._take_turn(turn, turns, this)
+            if this.all_lanes and self.reserved.released > released:
+                self._add_again(turns, turn.key, this)
+        return True
+
+    def _slow_turns(self, this: _Round) -> list[Turn]:
+        """Has the safety net check some lanes, and returns turns for the first of those that are overdue."""
+        # A node is closed for a moment between two claims. That must not restart the time for which a job has fitted.
+        with_places = [name for name, places in self.places.items() if places > 0]
+
+        def fitting(number: int, suspected: bool) -> int | None:
+            lane, names = self.lanes[number], with_places if suspected else self.candidates.open
+            head = self._head(lane)
+            return head.seq if head is not None and self._find_among(names, lane, head, this) else None
+
+        self.safety_net.check(self.lanes, len(with_places), fitting, this.now)
+        turns: list[Turn] = []
+        self._add_turns(turns, self.safety_net.overdue(this.now), TurnKind.SLOW, this)
+        for turn in turns:
+            this.blocked.pop(turn.lane, None)
+        return heapq.nsmallest(MAX_SLOW, turns)
 
     def _note_waiting(self, lane: Lane, now: int) -> None:
         head, waits = self._head(lane), self._waiting.get(lane.number)
@@ -432,7 +473,7 @@ class Planner:
         """Adds the lanes that have waited, and are so much more important than some running work that it could make
         way."""
         least = max(self.policy.preempt_gap, self.usage.least_priority() + self.policy.preempt_gap)
-        if this.thorough and least <= MOST_URGENT and not any(r.preempts for r in self.reservations.values()):
+        if this.may_preempt and least <= MOST_URGENT:
             urgent = [entry[2] for shelf in self.shelves for entry in shelf.upto(-least)]
             self._add_turns(turns, [n for n in urgent if self._has_waited(n, this)], TurnKind.URGENT, this)
 
@@ -445,11 +486,6 @@ class Planner:
             its = (self._share(shelf.group, this), shelf.kind not in this.below)
             if its >= key[:2]:
                 self._add_next_lane(turns, shelf, key[2:] if its == key[:2] else START, this)
-        urgent: list[Turn] = []
-        self._add_urgent(urgent, this)
-        for turn in urgent:
-            if turn.key > key:
-                heapq.heappush(turns, turn)
 
     def _add_next_lane(self, turns: list[Turn], shelf: Shelf, after: Place, this: _Round) -> None:
         """Adds the next lane of the shelf that may fit a node that has news. It is the only turn of the shelf from now
@@ -506,9 +542,9 @@ class Planner:
             self._add_next_lane(turns, shelf, (key[2], key[3]), this)
 
     def _decide(self, lane: Lane, head: Head, key: Key, kind: TurnKind, turns: list[Turn], this: _Round) -> None:
-        members = self._find(lane, head, key, this) if kind is not TurnKind.URGENT else None
+        members = self._find(lane, head, kind, this)
         if members is not None and self._reserve_for_earlier(lane, key, members, this):
-            members = self._find(lane, head, key, this)
+            members = self._find(lane, head, kind, this)
         if members is None:
             this.blocked[lane.number] = head.seq
             this.misses += 1
@@ -517,8 +553,9 @@ class Planner:
                 this.misses = 0
             self._handle_blocked(lane, head, this)
             return
-        this.plan.assignments.append(self._assign(lane, head, members, this))
-        self._fill(lane, members[0].name, this)
+        this.plan.assignments.append(self._assign(lane, head, members, this, slow=kind is TurnKind.SLOW))
+        if kind is not TurnKind.SLOW:
+            self._fill(lane, members[0].name, this)
         if len(this.news) <= MOST_LIMITS:
             this.limits.clear()
         self._shelve(lane)
@@ -529,7 +566,8 @@ class Planner:
         following = self._head(lane)
         if following is not None:
             self._note_waiting(lane, this.now)
-            heapq.heappush(turns, Turn(self._key(lane, following, this), lane.number, TurnKind.ANY_NODE))
+            kind = kind if kind is TurnKind.SLOW else TurnKind.ANY_NODE
+            heapq.heappush(turns, Turn(self._key(lane, following, this), lane.number, kind))
 
     def _fill(self, lane: Lane, name: str, this: _Round) -> None:
         """Gives the node further jobs of this lane while they fit, if there is nothing to choose between: no other lane
@@ -562,8 +600,12 @@ class Planner:
         moved = [self._shelve(self.lanes[number]) for number in self.shelves.lanes_without_use(group)]
         return list({id(shelf): shelf for shelf in moved if shelf is not None}.values())
 
-    def _find(self, lane: Lane, head: Head, key: Key, this: _Round) -> list[Candidate] | None:
+    def _find(self, lane: Lane, head: Head, kind: TurnKind, this: _Round) -> list[Candidate] | None:
         """The best open node that this lane may use now, or as many as a gang needs."""
+        if kind is TurnKind.URGENT:
+            return None
+        if kind is TurnKind.SLOW:  # nodes with news are left to the next round, which uses the indexes
+            return self._find_among(self.candidates.open - self.candidates.news, lane, head, this)
         need = lane.need
         best = self.candidates.best(need)
         if best is None:
@@ -571,18 +613,30 @@ class Planner:
         if need.nodes == 1 and best.name not in self.reserved.by_node:
             return [best]
         wanted = self.candidates.could(need) or need
+        with closing(self.candidates.candidates(need)) as candidates:
+            return self._first_usable(wanted, candidates, lane, head, this)
+
+    def _find_among(self, names: Iterable[str], lane: Lane, head: Head, this: _Round) -> list[Candidate] | None:
+        """Like `_find`, but checks each of these nodes instead of using the index."""
+        need, candidates = self.candidates.scan(lane.need, names)
+        return self._first_usable(need, candidates, lane, head, this) if candidates else None
+
+    def _first_usable(
+        self, need: Need, candidates: Iterable[Candidate], lane: Lane, head: Head, this: _Round
+    ) -> list[Candidate] | None:
+        """The first `need.nodes` candidates on which the head delays no reserved job; None if there are fewer."""
+        key = self._key(lane, head, this)
 
         def may_ignore(reservation: Reservation) -> bool:
             return self._may_ignore(head, key, reservation, this)
 
         found: list[Candidate] = []
-        with closing(self.candidates.candidates(need)) as candidates:
-            for candidate in candidates:
-                usable = self.reserved.usable(candidate, wanted, lane.number, this.now, lane.bound_ms, may_ignore)
-                if usable is not None:
-                    found.append(usable)
-                    if len(found) == need.nodes:
-                        return found
+        for candidate in candidates:
+            usable = self.reserved.usable(candidate, need, lane.number, this.now, lane.bound_ms, may_ignore)
+            if usable is not None:
+                found.append(usable)
+                if len(found) == need.nodes:
+                    return found
         return None
 
     def _may_ignore(self, head: Head, key: Key, reservation: Reservation, this: _Round) -> bool:
@@ -595,7 +649,7 @@ class Planner:
             return False
         return key < self._key(other, theirs, this)
 
-    def _assign(self, lane: Lane, head: Head, members: list[Candidate], this: _Round) -> Assignment:
+    def _assign(self, lane: Lane, head: Head, members: list[Candidate], this: _Round, *, slow: bool) -> Assignment:
         placed, attempts = [], []
         for member in members:
             gpus = self.candidates.nodes[member.name].uuids(member.gpus)
@@ -612,7 +666,8 @@ class Planner:
         self.in_flight.add(head.seq)
         self.reserved.started(lane.number, attempts)
         self._waiting.pop(lane.number, None)
-        return Assignment(head.seq, lane.number, tuple(placed), owed)
+        self.safety_net.forget(lane.number)
+        return Assignment(head.seq, lane.number, tuple(placed), owed, slow)
 
     def _fill_places(self, name: str, many: int) -> None:
         self.places[name] -= many
@@ -652,13 +707,13 @@ class Planner:
             reservation.seq = head.seq  # the jobs of a lane are equal; another may be the first now
             if reservation.preempts and reservation.awaited:
                 return
-        waited = this.thorough and self._has_waited(lane.number, this)
+        waited = this.may_preempt and self._has_waited(lane.number, this)
         if waited and (reservation is None or not reservation.preempts) and self._preempt(lane, head, this):
             return
         if reservation is None:
             return
         if reservation.until_ms == NEVER and not reservation.awaited:
-            reservation.until_ms = this.now  # the time was unknown, and has come
+            self.reserved.set_due(reservation, this.now)
         if this.now >= reservation.until_ms + SETTLE_MS:
             self._reserve(lane, head, this)
 

@@ -102,6 +102,11 @@ class Reservations:
         self._candidates.news.update(nodes)
         self.released += 1
 
+    def set_due(self, reservation: Reservation, now: int) -> None:
+        """The start time of a reservation was unknown, and has come. That changes which jobs fit beside it."""
+        reservation.until_ms = now
+        self._release(reservation.members)
+
     def started(self, lane: int, attempts: Iterable[Running]) -> None:
         """The job of a reservation has started. Reservations that waited for it to start and end now wait for its
         attempts to end."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
+from dataclasses import replace
 from types import FrameType
 from typing import Any
 
@@ -120,3 +121,25 @@ def test_job_that_waited_for_a_gpu_model_is_placed_when_the_gpu_is_free(model: s
     assert cluster.places() == {}
     cluster.ends(running)
     assert cluster.places() == {waiting: "n"}
+
+
+def test_job_behind_more_unplaceable_lanes_than_the_cache_holds_is_reached(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("coordination.scheduling.candidates.MAX_RANKS", 4)
+    monkeypatch.setattr("coordination.scheduling.planner.MAX_SCORED", 8)
+    cluster = PlannedCluster(box("n"))
+    for n in range(30):
+        cluster.jobs(need(nodes=2, memory_mb=1 + n))
+    (last,) = cluster.jobs(need())
+    plans = [cluster.plan() for _ in range(10)]
+    assert [decision.seq for plan in plans for decision in plan.assignments] == [last]
+    assert not plans[-1].unfinished
+
+
+def test_job_returns_to_the_node_it_avoids_when_the_disk_of_the_other_fills_up() -> None:
+    cluster = PlannedCluster(box("avoided"), box("other", cpus=1))
+    cluster.runs("other", need())
+    (job,) = cluster.jobs(need(disk_mb=600, avoid=["avoided"]))
+    assert cluster.places() == {}
+    cluster.offers["other"] = replace(cluster.offers["other"], disk_mb=500)
+    cluster.free("other")
+    assert cluster.places() == {job: "avoided"}

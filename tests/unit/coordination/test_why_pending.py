@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -10,8 +11,10 @@ from typing import Any
 import pytest
 
 from coordination.leader.dispatcher import WorkerCapacity
+from coordination.leader.work_alerts import FITS_NOWHERE, work_alerts
 from coordination.operations import Operations
 from coordination.queue import commands as c
+from coordination.scheduling.absent_nodes import ABSENT_MS
 from coordination.scheduling.fit import Offer
 from coordination.scheduling.planner import SPARED_AFTER
 from tests.patience import HUNG
@@ -124,3 +127,62 @@ async def test_a_job_that_has_made_way_too_often_to_be_asked_again_is_named(lead
     words = "1 job of lower priority has made way 3 times or more, and is left alone for another 10 min"
     assert words in why(leader, "urgent")
     assert "made way" not in why(leader, "calm"), "it is not so much more important"
+
+
+async def frozen_beside_a_small_node(leader: LeaderWithWorkers) -> None:
+    leader.hire("frozen", cpus=16)
+    leader.hire("small")
+    await looked_round(leader)
+    leader.clock.advance(LEASE + 15_000)
+    leader.hire("small")
+    await leader.turn()
+
+
+async def alerts(leader: LeaderWithWorkers) -> set[str]:
+    missing: Any = None
+    operations = Operations(leader.dispatcher, *[missing] * 6, queue_stats=missing)
+    return set(work_alerts(await operations.pending_reasons(), [], workers=1))
+
+
+@pytest.mark.parametrize("requires", ['{"node":"frozen"}', '{"cpus":8.0}', '{"nodes":2}'])
+async def test_job_that_needs_an_unresponsive_node_waits_for_it(leader: LeaderWithWorkers, requires: str) -> None:
+    await frozen_beside_a_small_node(leader)
+    spec = {"command": ["true"], "nodes": json.loads(requires).get("nodes", 1)}
+    leader.submit("job", requires=requires, spec=json.dumps(spec).encode())
+    assert why(leader, "job") == "waits for node frozen, which has not responded for 45 s"
+    assert await alerts(leader) == set()
+
+
+async def test_job_that_would_not_fit_the_absent_node_either_fits_nowhere(leader: LeaderWithWorkers) -> None:
+    await frozen_beside_a_small_node(leader)
+    leader.submit("job", requires='{"cpus":32.0,"node":"frozen"}')
+    assert "even when idle: needs 32 cores" in why(leader, "job")
+    assert await alerts(leader) == {FITS_NOWHERE}
+
+
+async def test_node_that_is_absent_for_an_hour_counts_as_gone(leader: LeaderWithWorkers) -> None:
+    await frozen_beside_a_small_node(leader)
+    leader.submit("job", requires='{"node":"frozen"}')
+    leader.clock.advance(ABSENT_MS)
+    leader.hire("small")
+    assert await alerts(leader) == {FITS_NOWHERE}
+
+
+@pytest.mark.parametrize("mark", ["cordoned", "draining"])
+async def test_job_pinned_to_a_marked_node_waits_for_it(leader: LeaderWithWorkers, mark: str) -> None:
+    leader.hire("v", "w")
+    marked: Any = {mark: True}
+    await leader.dispatcher.maintenance.mark("w", reason="x", **marked)
+    await looked_round(leader)
+    leader.submit("job", requires='{"node":"w"}')
+    assert why(leader, "job") == f"waits for node w, which is {mark}"
+
+
+async def test_new_leader_tells_a_member_it_has_not_heard_from_and_a_typo_apart(leader: LeaderWithWorkers) -> None:
+    leader.dispatcher.members = lambda: ["v", "w"]
+    leader.hire("v")
+    await looked_round(leader)
+    leader.submit("member", requires='{"node":"w"}')
+    leader.submit("typo", requires='{"node":"ww"}')
+    assert why(leader, "member") == "waits for node w, which has not asked the leader for work yet"
+    assert why(leader, "typo") == "fits on no node, even when idle: asks for node ww"
