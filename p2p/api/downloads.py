@@ -55,7 +55,7 @@ async def download(request: web.Request, root: str, path: bytes) -> web.StreamRe
     """Answers with one file of a tree, from this node or another. Raises Refused (404) and Problem (404, 416)."""
     files = context(request).files
     try:
-        entry = find(await files.run(files.store.tree, root), path)
+        entry = find(await files.run(files.listed, root), path)
         await files.run(_check_content, files.store, entry)
     except Missing:
         return await from_elsewhere(request, root, f"/trees/{root}/files/{quote(path)}")

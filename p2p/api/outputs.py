@@ -19,9 +19,8 @@ from p2p.api.downloads import download, path_in
 from p2p.api.logs import JOB, find_job, id_in_path
 from p2p.api.operation import DeclaredAnswer, Header, integer, operation
 from p2p.api.responses.files import JobFiles
-from p2p.files.download import Unavailable, fetch_tree
+from p2p.files.download import Unavailable
 from p2p.files.link import BYTES
-from p2p.files.store import Missing
 from p2p.files.tree import Entry, Tree
 
 routes = web.RouteTableDef()
@@ -126,13 +125,8 @@ async def holders(node_context: Context, roots: Iterable[str]) -> dict[str, list
 
 async def _tree(node_context: Context, root: str) -> Tree:
     """The list of a tree, from this node or another. Raises Refused (404)."""
-    files = node_context.files
     try:
-        return await files.run(files.store.tree, root)
-    except Missing:
-        pass
-    try:
-        return await files.run(fetch_tree, root, files.addresses(await files.holders(root)))
+        return await node_context.files.listed_anywhere(root)
     except Unavailable as error:
         raise Refused(404, f"no node that can be reached has these files: {error}", field="id") from None
 

@@ -225,7 +225,8 @@ class Download:
                 self._done(size)
             if not self._missing:
                 self._finish()
-            if batch.parts and self._missing.isdisjoint(batch.parts):
+            # A faster source delivers the same batch from the front, so a missing part is found soonest from the end.
+            if batch.parts and self._missing.isdisjoint(reversed(batch.parts)):
                 raise _Enough
 
     def _finish(self, failure: Exception | None = None) -> None:

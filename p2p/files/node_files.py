@@ -12,6 +12,9 @@ import random
 import ssl
 from collections.abc import Callable, Collection, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import cached_property
 from typing import Any, Protocol, TypeVar
 from urllib.parse import quote
 
@@ -19,12 +22,13 @@ from config.settings import FileSettings
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.file_holders import FilesReport
 from p2p.cluster.cluster import Cluster
-from p2p.files.download import Pace, Unavailable
+from p2p.files.download import Pace, Unavailable, fetch_tree
 from p2p.files.fetches import Fetch, Fetches
 from p2p.files.link import Address, LinkBroken, LinkRefused, Links
 from p2p.files.old_trees import OldTrees
 from p2p.files.parts import Parts
-from p2p.files.store import Store
+from p2p.files.store import Missing, Store
+from p2p.files.tree import Tree
 from p2p.files.ways import Ways
 
 log = logging.getLogger(__name__)
@@ -33,7 +37,7 @@ T = TypeVar("T")
 THREADS = 16  # that read for others, and hash
 HOLD_SECONDS = 4.0  # a request that takes longer is answered with how far it is; tunnels wait five seconds
 HEARD_SECONDS = 60.0  # for so long the result of reading a copy waits for whoever asked
-KNOWN_PARTS = 8
+KNOWN_TREES = 8
 
 
 class LeaderFiles(Protocol):
@@ -42,6 +46,18 @@ class LeaderFiles(Protocol):
     async def report_files(self, report: FilesReport) -> bool: ...
     async def holders(self, roots: Sequence[str]) -> dict[str, list[str]]: ...
     async def needed_files(self, roots: Sequence[str]) -> set[str]: ...
+
+
+@dataclass
+class _Known:
+    """A decoded tree. Decoding takes time in proportion to its files, and a client requests them one page, one batch or
+    one file at a time."""
+
+    tree: Tree
+
+    @cached_property
+    def parts(self) -> Parts:
+        return Parts(self.tree)
 
 
 class NodeFiles:
@@ -74,7 +90,7 @@ class NodeFiles:
         )
         self._soon: set[asyncio.Task[None]] = set()
         self._checks: dict[str, asyncio.Task[bool]] = {}  # copies that are read, or whose result nobody has heard yet
-        self._parts: dict[str, Parts] = {}  # of trees that were asked for lately: one request follows another
+        self._known: dict[str, _Known] = {}  # recently requested trees
         self.make_room: Callable[[int], None] = lambda size: None  # raises OSError if there is none; see `keeper`
         self.on_change: Callable[[], None] = lambda: None  # called when a tree has come
         self.old = OldTrees(self)
@@ -142,12 +158,28 @@ class NodeFiles:
 
     def numbered(self, root: str) -> Parts:
         """The parts of a tree that is here. Blocks. Raises Missing."""
-        known = self._parts.get(root)
-        if known is None or not self.store.has(root):
-            known = Parts(self.store.tree(root))
-            while len(self._parts) >= KNOWN_PARTS:
-                self._parts.pop(next(iter(self._parts)), None)
-            self._parts[root] = known
+        return self._local(root).parts
+
+    def listed(self, root: str) -> Tree:
+        """The file list of a tree that is here. Blocks. Raises Missing."""
+        return self._local(root).tree
+
+    async def listed_anywhere(self, root: str) -> Tree:
+        """The file list of a tree, from this node or another. Raises Unavailable."""
+        if (known := self._known.get(root)) is not None:
+            return known.tree
+        with suppress(Missing):
+            return await self.run(self.listed, root)
+        return self._remember(await self.run(fetch_tree, root, self.addresses(await self.holders(root)))).tree
+
+    def _local(self, root: str) -> _Known:
+        known = self._known.get(root)
+        return known if known is not None and self.store.has(root) else self._remember(self.store.tree(root))
+
+    def _remember(self, tree: Tree) -> _Known:
+        for root in list(self._known)[: 1 - KNOWN_TREES]:
+            self._known.pop(root, None)
+        known = self._known[tree.root] = _Known(tree)
         return known
 
     def fetch_soon(self, root: str) -> None:

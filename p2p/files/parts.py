@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
-from itertools import pairwise
+from functools import cached_property
 from typing import NamedTuple
 
 from p2p.files.content import CHUNK_BYTES, DIGEST_BYTES, chunk_length, count_chunks
@@ -55,11 +55,13 @@ class Parts:
         return Part(self.objects[at], chunk * CHUNK_BYTES, chunk_length(entry.size, chunk), digest)
 
     def of_objects(self, ids: Iterable[str]) -> Iterator[int]:
-        """The numbers of all chunks of these files, in order."""
-        wanted = set(ids)
-        for id, (first, after) in zip(self.objects, pairwise(self._firsts), strict=True):
-            if id in wanted:
-                yield from range(first, after)
+        """The numbers of all chunks of these files, in order. The cost does not depend on the size of the tree."""
+        for at in sorted({self._positions[id] for id in ids}):
+            yield from range(self._firsts[at], self._firsts[at + 1])
+
+    @cached_property
+    def _positions(self) -> dict[str, int]:
+        return {id: at for at, id in enumerate(self.objects)}
 
     def sizes(self) -> dict[str, int]:
         """The size of each file that has content, by id."""

@@ -13,7 +13,7 @@ from coordination.errors import Refused
 from p2p.cluster.membership.member import State
 from p2p.files.node_files import NodeFiles
 from p2p.files.scan import scan
-from p2p.files.store import Store
+from p2p.files.store import Missing, Store
 from tests.unit.files.sources import folder_of
 from tests.unit.p2p.test_dead_nodes import Gossip
 
@@ -106,3 +106,18 @@ async def test_a_node_that_only_dials_out_is_reached_through_each_of_its_anchors
         ("hidden", "n2", "/peer/tunnel/hidden"),
         ("n3", "n3", ""),
     ]
+
+
+async def test_file_list_is_decoded_once_for_consecutive_requests(
+    here: SimpleNamespace, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store, reads = here.files.store, list[str]()
+    read = store.tree
+    monkeypatch.setattr(store, "tree", lambda root: reads.append(root) or read(root))
+    for _ in range(3):
+        assert here.files.listed(here.root).root == here.root
+        assert len(here.files.numbered(here.root)) == 2
+    assert reads == [here.root]
+    store.drop(here.root)
+    with pytest.raises(Missing):
+        here.files.listed(here.root)
