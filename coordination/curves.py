@@ -16,7 +16,7 @@ STEPS = ("step", "global_step", "iteration", "epoch", "turn", "done")  # the fir
 TOTALS = frozenset({"of", "steps", "total", "epochs"})  # what goes with them
 TIME, INDEX, JOB = "time", "index", "job"
 WHOLE = "progress"  # the name of a value that is nothing but a number
-MOST_NUMBERS = 100  # of one job
+MOST_NUMBERS = 100  # of one report
 LONGEST_NAME = 200
 GREATEST = 1e300
 Point = tuple[float, float]
@@ -55,6 +55,11 @@ class Chart(NamedTuple):
 def numbers_of(value: Any) -> dict[str, float]:
     """The numbers in a JSON value by their names. Those in lists are left out: see `lists_of`."""
     return dict(islice(_numbers("", value), MOST_NUMBERS))
+
+
+def has_too_many(value: Any) -> bool:
+    """Whether `numbers_of` leaves out numbers because of `MOST_NUMBERS`."""
+    return next(islice(_numbers("", value), MOST_NUMBERS, None), None) is not None
 
 
 def _numbers(name: str, value: Any) -> Iterator[tuple[str, float]]:

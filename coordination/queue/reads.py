@@ -19,6 +19,7 @@ from typing import Any, NamedTuple, TypeVar, cast
 import apsw
 import msgpack
 
+from coordination import job_warnings
 from coordination.queue.arrays import PLACEHOLDER, STATES, parse, standing
 from coordination.queue.commands import NewJob
 from coordination.queue.dependencies import LIST
@@ -234,7 +235,18 @@ class QueueReader:
     def array(self, id: str) -> dict[str, Any] | None:
         """The summary of an array, or None."""
         record = self.array_row(id)
-        return record and {**record, "left": self.files.left_between(*self._members(id))}
+        if record is None:
+            return None
+        members = self._members(id)
+        return {**record, "left": self.files.left_between(*members), "warnings": self._member_warnings(id, *members)}
+
+    def _member_warnings(self, array: str, first: int, last: int) -> list[str]:
+        """The warnings of the first completed members that have some, and the number of the other such members."""
+        rows = self._all("members_with_warnings", (first, last, job_warnings.MOST_NAMED))
+        warnings = [f"{id}: {one}" for id, error in rows for one in job_warnings.split(error, completed=True).warnings]
+        if rows and (total := self._all("count_members_with_warnings", (first, last))[0][0]) > len(rows):
+            warnings.append(f"{total:,} members have warnings; to list them: p2pctl jobs --array {array} --limit 0")
+        return warnings
 
     def array_row(self, id: str) -> dict[str, Any] | None:
         """The same without what its members have left, which takes the longer the more there are."""
@@ -640,6 +652,7 @@ def _record(row: tuple[Any, ...]) -> dict[str, Any]:
         "finished_at": _seconds(finished),
         "reason": reason,
         "error": error,
+        "warnings": job_warnings.split(error, completed=state == "completed").warnings if error else [],
         "exit_code": exit_code,
         "result": _json(result),
         "checkpoint": _json(checkpoint),

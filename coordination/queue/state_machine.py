@@ -22,6 +22,7 @@ from zlib import crc32
 
 import apsw
 
+from coordination import job_warnings
 from coordination.errors import Refused
 from coordination.events import Event
 from coordination.events import EventType as E
@@ -1020,8 +1021,12 @@ class QueueState:
             return None
         self._count_attempt(item.worker, 0 if item.ok else 1)
         self._files.publish(row.seq, item, rank, self.now_ms)
-        result = item.result
+        result, warnings = item.result, item.error
         if item.ok and rank >= 0:
+            stored = _single(self._run(self._q["job_error"], (row.seq,)))
+            warnings = job_warnings.of_gang(stored, row.attempt, rank, item.error)
+            if item.error:
+                self._run(self._q["set_job_error"], (warnings, row.seq))
             # Only rank 0's result is the job's; a thousand members with a megabyte each would be a gigabyte of rows.
             self._run(self._q["end_member"], (result if rank == 0 else None, row.seq, rank))
             if _single(self._run(self._q["members_left"], (row.seq, row.attempt))):
@@ -1036,7 +1041,7 @@ class QueueState:
                 row,
                 S.COMPLETED,
                 result=result,
-                error=item.error,
+                error=warnings,
                 exit_code=item.exit_code,
                 failures=row.failures,
             )

@@ -35,6 +35,7 @@ from p2p.loops.process_watch import JobView
 from p2p.raft.driver import View
 from p2p.worker.gpu_record import GpuRecord
 from p2p.worker.job_ports import Connection
+from p2p.worker.report_file import ReportFiles
 from p2p.worker.usage_history import UsageHistory
 
 MIN_INDEX_SECONDS = 2.0
@@ -75,6 +76,7 @@ class Context:
     gpus: Callable[[], list[dict[str, Any]]] = list  # of this node, and who has them
     stopping: asyncio.Event = field(default_factory=asyncio.Event)
     traffic: Traffic = field(default_factory=Traffic)
+    report_files: ReportFiles = field(default_factory=ReportFiles)
     port_connections: dict[str, Connection] = field(default_factory=dict)  # by name (`p2p.api.ports`)
 
     def alone(self) -> bool:

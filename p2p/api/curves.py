@@ -10,11 +10,11 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
 from aiohttp import web
 
-from coordination.curves import Chart, Curve, Sample, laid_over, of_job, thinned
+from coordination.curves import Chart, Curve, Sample, has_too_many, laid_over, of_job, thinned
 from coordination.errors import InvalidInput, Refused
 from p2p.api.bodies import ids_in
 from p2p.api.context import Context, answer, context
@@ -25,6 +25,7 @@ from p2p.api.responses.curves import Curves
 from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
 from p2p.worker import progress_log
 from p2p.worker.progress_log import Reported
+from p2p.worker.report_file import TOO_MANY, Window
 
 routes = web.RouteTableDef()
 
@@ -58,10 +59,12 @@ async def curves(request: web.Request) -> web.Response:
     wanted = [(job, attempt, node) for job in jobs for attempt, node in attempts_of(job)]
     found = await asyncio.gather(*(reported(node_context, job["id"], attempt, node) for job, attempt, node in wanted))
     missing: list[dict[str, Any]] = []
+    warnings = [f"{job['id']}, result.json: {TOO_MANY}" for job in jobs if has_too_many(job.get("result"))]
     by_job: dict[str, list[Reported]] = {job["id"]: [] for job in jobs}
     for (job, attempt, node), one in zip(wanted, found, strict=True):
         if isinstance(one, Reported):
             by_job[job["id"]].append(one)
+            warnings += [f"{job['id']}, attempt {attempt}: {gap}" for gap in one.gaps]
         else:
             missing.append({"job": job["id"], "attempt": attempt, "node": node, "why": one})
     charts = await asyncio.to_thread(_charts, jobs, by_job, name, over)
@@ -69,6 +72,7 @@ async def curves(request: web.Request) -> web.Response:
         "jobs": [{"id": job["id"], "name": job["name"], "state": job["state"]} for job in jobs],
         "charts": charts,
         "missing": missing,
+        "warnings": warnings,
         "as_of": as_of,
     }
     return answer(request, body, as_of=as_of)
@@ -107,21 +111,37 @@ def attempts_of(job: dict[str, Any]) -> list[tuple[int, str]]:
     return [(number, node) for number in numbers if (node := attempt_worker(job, number, None)) is not None]
 
 
-async def reported(node_context: Context, job: str, attempt: int, node: str) -> Reported | str:
-    """What an attempt has reported, or why that is not known."""
+async def reported(
+    node_context: Context, job: str, attempt: int, node: str, wanted: Window | None = None
+) -> Reported | str:
+    """What an attempt has reported, or why that is not known. Without a window, the samples may be thinned to as many
+    as a chart needs. A node of an earlier release returns all samples in both cases."""
     if node == node_context.settings.node_id:
-        found = await asyncio.to_thread(progress_log.read, node_context.attempt_folder(job, attempt))
+        folder = node_context.attempt_folder(job, attempt)
+        found = await asyncio.to_thread(progress_log.read, folder, node_context.report_files, wanted)
         return found or "it is not kept any more"
     if not node_context.cluster.knows(node):
         return "the node has gone"
     try:
         path = f"/peer/progress/{quote(job, safe='')}/{attempt}"
-        told = await ask(node_context, node, path, seconds=ASK_SECONDS)
-        return Reported([Sample(at, numbers) for at, numbers in told["samples"]], told["last"])
+        try:
+            told = await ask(node_context, node, f"{path}?{_query(wanted)}", seconds=ASK_SECONDS)
+        except PeerRefused as error:
+            if error.status != 400:
+                raise
+            told = await ask(node_context, node, path, seconds=ASK_SECONDS)  # an earlier release takes no query
+        samples = [Sample(at, numbers) for at, numbers in told["samples"]]
+        return Reported(samples, told["last"], tuple(told.get("gaps", ())))
     except PeerRefused:
         return "it is not kept any more"
     except (PeerUnreachable, Refused):
         return "the node cannot be asked now"
+
+
+def _query(wanted: Window | None) -> str:
+    if wanted is None:
+        return "thinned=1"
+    return urlencode({"limit": wanted.limit} | ({"after": repr(wanted.after)} if wanted.after >= 0 else {}))
 
 
 def _began_at(job: dict[str, Any]) -> float:

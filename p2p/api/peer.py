@@ -6,8 +6,9 @@ import asyncio
 
 from aiohttp import web
 
+from config.units import LATEST
 from coordination.leader.leader_events import HeardUpTo
-from p2p.api.bodies import check_query, query_int, read_object, read_raw
+from p2p.api.bodies import check_query, query_int, query_number, read_object, read_raw
 from p2p.api.context import answer, context
 from p2p.api.errors import Problem
 from p2p.api.logs import JOB_ID
@@ -21,6 +22,7 @@ from p2p.cluster.refused_nodes import MOST
 from p2p.loops import dispatcher_client
 from p2p.raft.journal import snapshot
 from p2p.worker import progress_log
+from p2p.worker.report_file import Window
 
 routes = web.RouteTableDef()
 
@@ -121,12 +123,16 @@ async def capabilities(request: web.Request) -> web.Response:
 
 @routes.get("/peer/progress/{job}/{attempt:[0-9]{1,9}}")
 async def progress(request: web.Request) -> web.Response:
-    """What an attempt on this node has reported over time, see `p2p.worker.progress_log`."""
-    check_query(request)
+    """What an attempt on this node has reported over time, see `p2p.worker.progress_log`: the first ?limit= samples
+    ?after= a time, or with ?thinned=1 as many as a chart needs."""
+    check_query(request, "after", "limit", "thinned")
+    after, limit = query_number(request, "after", most=LATEST), query_int(request, "limit", least=1, most=1 << 30)
+    wanted = None if "thinned" in request.query else Window.of(after, limit)
     job, attempt = request.match_info["job"], int(request.match_info["attempt"])
     if not JOB_ID.fullmatch(job):
         raise Problem(404, f"there is no job {job[:80]!r}", field="job")  # it must not become the name of a folder
-    found = await asyncio.to_thread(progress_log.read, context(request).attempt_folder(job, attempt))
+    folder = context(request).attempt_folder(job, attempt)
+    found = await asyncio.to_thread(progress_log.read, folder, context(request).report_files, wanted)
     if found is None:
         raise Problem(404, f"attempt {attempt} of job {job} is not kept any more", field="attempt")
     return answer(request, found._asdict())

@@ -15,6 +15,7 @@ from p2p.api.logs import JOB, find_one, id_in_path
 from p2p.api.operation import integer, number, operation
 from p2p.api.responses.curves import Reports
 from p2p.worker.progress_log import Reported
+from p2p.worker.report_file import Window
 
 routes = web.RouteTableDef()
 
@@ -29,16 +30,16 @@ async def reports(request: web.Request) -> web.Response:
     node_context, id = context(request), id_in_path(request)
     job = await find_one(node_context, id, "reports")
     attempts = attempts_of(job)
-    found = await asyncio.gather(*(reported(node_context, id, attempt, node) for attempt, node in attempts))
+    limit = LIMIT.of(request)
+    wanted = Window.of(AFTER.of(request), limit + 1)  # one more shows whether there are more
+    found = await asyncio.gather(*(reported(node_context, id, attempt, node, wanted) for attempt, node in attempts))
     rows: list[dict[str, Any]] = []
     missing: list[dict[str, Any]] = []
-    after = AFTER.of(request) or 0.0
     for (attempt, node), one in zip(attempts, found, strict=True):
         if isinstance(one, Reported):
-            new = (sample for sample in one.samples if sample.at > after)
+            new = (sample for sample in one.samples if sample.at > wanted.after)
             rows += ({"at": sample.at, "attempt": attempt, "numbers": sample.numbers} for sample in new)
         else:
             missing.append({"job": id, "attempt": attempt, "node": node, "why": one})
-    limit = LIMIT.of(request)
     body = {"job": id, "state": job["state"], "reports": rows[:limit], "more": len(rows) > limit, "missing": missing}
     return answer(request, body)

@@ -10,6 +10,7 @@ from urllib.parse import quote
 
 import typer
 
+from coordination.job_warnings import drops_results
 from p2p.cli import outcome, terminal, travel
 from p2p.cli.call import Answer, Call, JsonObject, order
 from p2p.cli.client import CliError, Failed, Usage
@@ -27,6 +28,7 @@ app = typer.Typer()
 LOOK_SECONDS = 0.5
 NOT_FOUND = 404
 MOST_NAMED = 3
+MOST_WARNED = 10  # jobs whose warnings are printed
 
 Ask = Callable[[str], JsonObject]
 Choose = Callable[[JsonObject, Path], list[Left]]
@@ -62,6 +64,8 @@ def fetch(
 
     What is there already is never changed, so the same order, repeated, brings only what is new, and after Ctrl-C or a
     broken connection goes on where it was. The exit code is 1 if there is nothing to fetch or not everything came.
+    That includes results that the node dropped, such as a link that leads out of $P2P_OUTPUT_DIR or an invalid
+    result.json: the other files are fetched, and a warning names what is missing.
     """
     client = call.client()
     contact = Contact(say)
@@ -110,6 +114,7 @@ class _Fetching:
         self._counts: dict[str, JsonObject] = {}  # array -> its members by state, when they were last looked at
         self._known: set[tuple[str, int, int]] = set()
         self._nothing: dict[str, Nothing] = {}
+        self._warnings: dict[str, list[str]] = {}  # by job
         self._brought: list[JsonObject] = []
         self._there = 0
         self._problems: list[JsonObject] = []
@@ -143,6 +148,10 @@ class _Fetching:
 
     def _new(self, record: JsonObject, folder: Path) -> list[Left]:
         chosen = self._choose(record, folder)
+        # The warnings are those of the newest attempt. They do not concern the files of another one.
+        is_result = record["state"] == "completed" and not chosen
+        if is_result or any(left.attempt == record["attempt"] for left in chosen):
+            self._warn(record)
         if chosen:
             self._nothing.pop(record["id"], None)
         else:
@@ -150,6 +159,13 @@ class _Fetching:
         found = [left for left in chosen if left[:3] not in self._known]
         self._known.update(left[:3] for left in found)
         return found
+
+    def _warn(self, record: JsonObject) -> None:
+        if record["id"] in self._warnings or not (warnings := outcome.warnings(record)):
+            return
+        self._warnings[record["id"]] = warnings
+        for line in outcome.warning_lines(record) if len(self._warnings) <= MOST_WARNED else ():
+            say(line)
 
     def _members(self, array: str) -> Iterator[JsonObject]:
         for jobs, _ in pages(self._ask, {"array": array}, 0):
@@ -182,6 +198,8 @@ class _Fetching:
     def answer(self) -> Answer:
         """Raises Failed if there was nothing to fetch."""
         reasons = why_nothing(sorted(self._nothing.values(), key=lambda job: (len(job.id), job.id)))
+        if len(self._warnings) > MOST_WARNED:
+            say(f"warning: {len(self._warnings):,} jobs have warnings; --json lists all of them")
         if not self._brought and not self._problems:
             sentence, hint = reasons[0] if reasons else ("there is nothing to fetch", "")
             raise Failed("; ".join([sentence, *(more for more, _ in reasons[1:])]), hint)
@@ -191,14 +209,16 @@ class _Fetching:
             if self._problems:
                 say("the same order again brings what is missing")
         differs = any(one["differing"] for one in self._brought)
+        dropped = any(drops_results(warning) for warnings in self._warnings.values() for warning in warnings)
         return Answer(
             {
                 "fetched": self._brought,
                 "nothing": [job._asdict() for job in self._nothing.values()],
                 "problems": self._problems,
+                "warnings": [{"job": job, "warning": one} for job, some in self._warnings.items() for one in some],
             },
             [f"{self._there} {'was' if self._there == 1 else 'were'} there already"] if self._there else [],
-            self._problems[0]["exit_code"] if self._problems else int(differs),
+            self._problems[0]["exit_code"] if self._problems else int(differs or dropped),
         )
 
 

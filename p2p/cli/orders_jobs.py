@@ -135,6 +135,10 @@ def why(call: Call, id: Id) -> Answer:
     why = show_jobs.why(record, time.time()) + (f"; but {trouble}" if trouble else "")
     data: JsonObject = {"id": record["id"], "state": record["state"], "user": record.get("user"), "why": why}
     lines: list[str | Table] = [show_jobs.line(f"{data['id']} is {data['state']}: {data['why']}")]
+    data["warnings"] = outcome.warnings(record)
+    lines += [show_jobs.line(f"  warning: {warning}") for warning in data["warnings"]]
+    if hint := show_jobs.stderr_hint(record):
+        lines.append(show_jobs.line(f"  details: {hint}"))
     if record["state"] == "running" and "counts" not in record and not trouble:
         data["processes"] = doing = processes.ask(client, record)
         lines += processes.show(record["id"], doing)

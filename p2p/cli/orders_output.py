@@ -178,7 +178,8 @@ def wait_for(
     0 completed; the job's own code if it failed with one; 128 + N if signal N ended it (143 is SIGTERM, which is what a
     time limit sends); 120 failed without a code, and an array of which members failed; 121 cancelled; 124 not within
     the time given. Of several the first, in the order given, that has not completed decides. Without a node that
-    answers for two minutes it ends with 3: the jobs go on.
+    answers for two minutes it ends with 3: the jobs go on. Warnings about dropped results are printed, and do not
+    change the exit code.
     """
     client, contact, given = call.client(), Contact(say), time_of("within", within)
     until = None if given is None else time.monotonic() + given
@@ -214,10 +215,11 @@ def until_over(client: Client, ids: Sequence[str], within: float | None = None) 
         raise _interrupted(ids) from None
     late = [record["id"] for record in records if not outcome.is_over(record)]
     codes = [outcome.TOO_LATE if not outcome.is_over(record) else outcome.exit_code(record) for record in records]
-    lines = [
-        outcome.sentence(record) if outcome.is_over(record) else f"{record['id']} is still {record['state']}"
-        for record in records
-    ]
+    lines: list[str] = []
+    for record in records:
+        ended = outcome.is_over(record)
+        lines.append(outcome.sentence(record) if ended else f"{record['id']} is still {record['state']}")
+        lines += outcome.warning_lines(record)
     code = next((code for code in codes if code), 0)
     return Answer({"jobs": records, "unfinished": late, "exit_code": code}, lines, code)
 
@@ -252,6 +254,8 @@ def show_to_the_end(client: Client, id: str, within: float | None = None) -> Ans
         return Answer({"jobs": [record], "exit_code": outcome.TOO_LATE}, (), outcome.TOO_LATE)
     if record["state"] != "completed":
         say(outcome.sentence(record))
+    for warning in outcome.warning_lines(record):
+        say(warning)
     for files in show_jobs.files_left(record):
         say(f"{id} has left {files}")
     return Answer({"jobs": [record], "exit_code": outcome.exit_code(record)}, (), outcome.exit_code(record))

@@ -23,6 +23,7 @@ app = typer.Typer()
 Json = dict[str, Any]
 
 MOST_CHARTS = 4  # unless some are named
+MOST_WARNINGS = 5
 MOST_LINES = len(LETTERS)
 TALL, LOW = 12, 7  # rows of a single chart, and of each of several
 WIDEST = 110
@@ -50,6 +51,11 @@ def plot(
     client = call.client()
     query = {"jobs": ",".join(full_ids(client, ids)), **({"over": over} if over is not None else {})}
     answer = client.read(f"/curves?{urlencode(query)}")
+    warnings = [] if call.as_json else answer.get("warnings", [])
+    for warning in warnings[:MOST_WARNINGS]:
+        terminal.err(terminal.plain(f"p2pctl: warning: {warning}"))
+    if len(warnings) > MOST_WARNINGS:
+        terminal.err(f"p2pctl: and {count(len(warnings) - MOST_WARNINGS, 'more warning')}; --json lists all of them")
     if metric:
         answer["charts"] = _named(answer["charts"], metric)
     if call.as_json:

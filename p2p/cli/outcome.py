@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import re
 import signal
 from typing import Any
 
-from p2p.cli.show import span
+from coordination import job_warnings
+from p2p.cli.show import last_line, span
 from p2p.cli.terminal import plain
 
 NO_CODE, CANCELLED, TOO_LATE = 120, 121, 124
 FINISHED = ("completed", "failed", "cancelled")
+MOST_SHOWN = 500  # characters of the line that explains a failure
+# The start of an error that continues with the end of the job's stderr (`p2p.runner.attempts.failure_sentence`).
+_HOW_IT_ENDED = re.compile(r"(?:rank \d+ on \S+: )?(?:exit code \d+|killed by [^\n]{1,200}?): ")
 
 JsonObject = dict[str, Any]
 
@@ -46,13 +51,48 @@ def sentence(record: JsonObject) -> str:
 
 
 def why(record: JsonObject) -> str:
-    """Why a job has not completed."""
-    code, error, reason = record.get("exit_code"), record.get("error"), record.get("reason")
+    """Why a job has not completed. Of a traceback, only the exception line is shown."""
+    code, error, reason = record.get("exit_code"), cause(record), record.get("reason")
     if record["state"] == "cancelled":
         return str(reason or "by hand")
-    detail = str(error or reason or "no reason was given").strip()
+    detail = _in_one_line(str(error or reason or "no reason was given").strip())
     name = code_name(code)
     return detail if name is None or name in detail else f"{name}: {detail}"
+
+
+def _in_one_line(error: str) -> str:
+    """How the process ended, and the last line of its stderr. Other errors stay whole, because no log has them."""
+    if (how := _HOW_IT_ENDED.match(error)) is None:
+        return error
+    line = last_line(error[how.end() :])
+    return how.group() + (line if len(line) <= MOST_SHOWN else f"{line[:MOST_SHOWN]}…")
+
+
+def is_shortened(record: JsonObject) -> bool:
+    """Whether `why` shows only a part of the job's error."""
+    error = cause(record).strip()
+    return _in_one_line(error) != error
+
+
+def cause(record: JsonObject) -> str:
+    """The error of the job's newest failed attempt, without warnings; empty if there is none."""
+    return _split(record).cause
+
+
+def warnings(record: JsonObject) -> list[str]:
+    """What was dropped or changed of the results of a job, or of an array's members."""
+    # A leader of an earlier release sends no "warnings", but has them in "error".
+    return list(record.get("warnings") or _split(record).warnings)
+
+
+def warning_lines(record: JsonObject) -> list[str]:
+    """``warning: ID: …`` for each warning. Those of an array name their member already."""
+    whose = "" if "counts" in record else f"{record['id']}: "
+    return [plain(f"warning: {whose}{warning}") for warning in warnings(record)]
+
+
+def _split(record: JsonObject) -> job_warnings.Split:
+    return job_warnings.split(record.get("error"), completed=record.get("state") == "completed")
 
 
 def code_name(code: int | None) -> str | None:

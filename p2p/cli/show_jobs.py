@@ -59,7 +59,7 @@ def details(record: JsonObject) -> str:
     """What a list says of a job or an array beside its state: how far it is, why it waits, why it has failed."""
     all_ = members(record)
     if all_ is None:
-        return far(record) or short_why(record)
+        return far(record) or short_why(record) or "; ".join(f"warning: {one}" for one in outcome.warnings(record))
     waits = short_why({**record, "state": "pending"}) if record.get("why_pending") else ""
     if waits and not any(all_.counts[state] for state in ("completed", "failed", "running")):
         return f"{waits}; array of {all_.size}"
@@ -81,7 +81,8 @@ def short_why(record: JsonObject) -> str:
     if state in ("running", "claimed", "completed"):
         return ""
     order = {"pending": ("why_pending", "error"), "cancelled": ("reason",)}.get(str(state), ("error", "why_pending"))
-    text = next((str(record[name]) for name in order if record.get(name)), "")
+    texts = (outcome.cause(record) if name == "error" else record.get(name) for name in order)
+    text = str(next(filter(None, texts), ""))
     return _NOWHERE.sub("fits nowhere: ", last_line(text))
 
 
@@ -96,8 +97,11 @@ def job(record: JsonObject, now: float, node_trouble: str = "") -> list[str | Ta
         lines.append(_fact("why", outcome.why(record)))
     elif record.get("why_pending"):
         lines.append(_fact("why", record["why_pending"]))
-    if not over and record.get("error"):
+    if not over and outcome.cause(record):
         lines.append(_fact("last error", outcome.why(record)))
+    if hint := stderr_hint(record):
+        lines.append(_fact("details", hint))
+    lines += [_fact("warning", warning) for warning in outcome.warnings(record)]
     if node_trouble:
         lines.append(_fact("but", node_trouble))
     for name in ("progress", "checkpoint", "result"):
@@ -187,13 +191,22 @@ def _inputs(inputs: JsonObject) -> str:
 def why(record: JsonObject, now: float) -> str:
     """Why the job is in its state; for one that is tried again, also the previous error."""
     reason = _why(record, now)
-    return reason if outcome.is_over(record) or not record.get("error") else f"{reason}; before: {outcome.why(record)}"
+    return (
+        reason if outcome.is_over(record) or not outcome.cause(record) else f"{reason}; before: {outcome.why(record)}"
+    )
+
+
+def stderr_hint(record: JsonObject) -> str:
+    """The command that shows the rest of a failed job's error, if `why` shows only its last line."""
+    shortened = record["state"] == "failed" and outcome.is_shortened(record)
+    return f"p2pctl logs {record['id']} --stream stderr" if shortened else ""
 
 
 def _why(record: JsonObject, now: float) -> str:
     match record["state"]:
-        case "completed":
-            return f"it ended well on {record.get('worker') or 'its node'}, {age(now - (record['finished_at'] or now))}"
+        case "completed" if "counts" not in record:
+            how = "it exited with code 0, but with warnings," if outcome.warnings(record) else "it ended well"
+            return f"{how} on {record.get('worker') or 'its node'}, {age(now - (record['finished_at'] or now))}"
         case "failed" | "cancelled":
             return outcome.counts(record) if "counts" in record else outcome.why(record)
         case "claimed":

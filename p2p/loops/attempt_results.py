@@ -6,12 +6,13 @@ import asyncio
 import os
 from collections import Counter
 
+from coordination import job_warnings
 from coordination.queue.commands import UNSPENT, AttemptDone
 from coordination.scheduling.cuda_oom import TAIL_BYTES, is_cuda_oom
 from p2p.loops.dispatcher_client import LeaderDispatcher
 from p2p.loops.job_files import JobFiles, completed
 from p2p.runner.client import AttemptReport, RunnerClient
-from p2p.worker import python_stack
+from p2p.worker import progress_log, python_stack
 from p2p.worker.allocations import (
     CHECKPOINT_FILE,
     MAX_CHECKPOINT_BYTES,
@@ -116,22 +117,24 @@ def result_of(allocations: Allocations, report: AttemptReport, job: LocalJob) ->
     error = report.error
     result: bytes | None = None
     checkpoint: bytes | None = None
-    notes: list[str] = []
+    warnings: list[str] = []
     if report.started_ms is not None and job.has_folder:
         try:
-            result = read_json(f"{job.directory}/result.json", MAX_RESULT_BYTES, notes)
+            result = read_json(f"{job.directory}/result.json", MAX_RESULT_BYTES, warnings)
         except ValueError as problem:
             # Exit 0 completes whatever its files hold: a day's training is not repeated for an unreadable result.
-            error = f"{error}; {problem}" if error else f"its result was not taken: {problem}"
+            warnings.append(f"{job_warnings.RESULT_DROPPED}{problem}")
         try:
-            checkpoint = None if ok else read_json(f"{job.directory}/{CHECKPOINT_FILE}", MAX_CHECKPOINT_BYTES, notes)
+            if not ok:
+                checkpoint = read_json(f"{job.directory}/{CHECKPOINT_FILE}", MAX_CHECKPOINT_BYTES, warnings)
         except ValueError as problem:
-            error = f"{error}; {problem}" if error else f"its checkpoint was not taken: {problem}"
+            warnings.append(f"{job_warnings.CHECKPOINT_DROPPED}{problem}")
+        if ok and (gaps := progress_log.gaps(job.directory)):
+            warnings.append(job_warnings.CURVES_INCOMPLETE + ", ".join(gaps))
     if not ok and error is None:
         error = f"it ended with {report.reason}"
     if not ok and report.reason == "exit" and not job.gets_folder:
-        notes.append("submit it with a folder to see what it prints")
-    error = "; ".join(filter(None, [error, *notes, job.outputs_problem, job.saved_problem])) or None
+        error = f"{error}; submit it with a folder to see what it prints"
     if report.reason == "timeout" and python_stack.kept(job.folder):
         error = f"{error}; where it was in its code: p2pctl logs ID --stack"
     if job.stop_reason is not None and report.reason != "exit":
@@ -143,6 +146,7 @@ def result_of(allocations: Allocations, report: AttemptReport, job: LocalJob) ->
     cause = report.reason or "exit"
     if cause == "exit" and not ok and _ran_out_of_gpu_memory(job, error or ""):
         cause = "cuda_oom"
+    error = job_warnings.joined([error, *warnings, job.outputs_problem, job.saved_problem])
     if job.has_folder:
         note_end(job.directory, failed=not ok and cause not in NO_FAILURE)
     code = report.exit_code if report.exit_code is not None else (-report.signal if report.signal else None)

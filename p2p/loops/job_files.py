@@ -12,11 +12,11 @@ import asyncio
 import logging
 import os
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
 from pathlib import Path
 from signal import SIGKILL
 from typing import Any
 
+from coordination import job_warnings
 from coordination.queue.commands import SETUP_FAILED, UNSPENT
 from coordination.queue.file_table import Outputs
 from p2p.files.copy_folder import copy_folder
@@ -25,7 +25,7 @@ from p2p.files.durable import delete
 from p2p.files.node_files import NodeFiles
 from p2p.files.remote_inputs import RemoteInputs
 from p2p.files.scan import scan
-from p2p.files.store import Missing
+from p2p.files.store import BadPart, Missing
 from p2p.files.tree import BadTree
 from p2p.files.unpack import unpack
 from p2p.loops.job_setup import JobSetup, SetupFailed
@@ -157,8 +157,8 @@ class JobFiles:
             try:
                 outputs = await self._files.run(self._take, job)
                 break
-            except BadTree as error:
-                outputs, job.outputs_problem = None, f"its outputs were not taken: {error}"
+            except (BadTree, BadPart) as error:
+                outputs, job.outputs_problem = None, f"{job_warnings.OUTPUTS_DROPPED}{error}"
                 break
             except OSError as error:  # they are safe where they are, and nobody deletes them
                 log.warning("the outputs of job %s wait: %s", job.id, error.strerror)
@@ -169,10 +169,12 @@ class JobFiles:
         job.outputs = outputs.packed() if outputs is not None else b""
 
     def _take(self, job: LocalJob) -> Outputs:
-        """Blocks. Raises BadTree, and OSError if there is no room."""
+        """Blocks. Raises BadTree, BadPart if a file changes meanwhile, and OSError if there is no room."""
+        if not os.access(f"{job.outputs_folder}/.", os.R_OK):
+            raise BadTree("$P2P_OUTPUT_DIR is not a readable directory")
         scanned = scan(job.outputs_folder, lenient=True)
         if scanned.skipped:
-            job.outputs_problem = f"left out of its outputs: {', '.join(scanned.skipped[:3])}"
+            job.outputs_problem = job_warnings.SOME_OUTPUTS_DROPPED + job_warnings.first_of(scanned.skipped)
         self._files.store.add(scanned.tree, scanned.files, link=True)
         return Outputs(scanned.tree.root, scanned.tree.size, scanned.tree.files)
 
@@ -199,6 +201,9 @@ def _has_outputs(job: LocalJob, report: AttemptReport) -> bool:
     others is not kept: the next one writes it anew. Blocks."""
     if job.outputs is not None or report.reason in UNSPENT:
         return False
-    with suppress(OSError), os.scandir(f"{job.directory}/{OUTPUTS}") as entries:
-        return next(entries, None) is not None
-    return False
+    folder = f"{job.directory}/{OUTPUTS}"
+    try:
+        with os.scandir(folder) as entries:
+            return next(entries, None) is not None
+    except OSError:
+        return os.path.lexists(folder)  # the job has replaced it or made it unreadable, which `_take` reports

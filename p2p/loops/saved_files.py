@@ -20,6 +20,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from coordination.job_warnings import CHECKPOINT_LOST
 from coordination.queue.commands import Began
 from coordination.queue.file_table import KEPT, Saved
 from p2p.files.download import Unavailable
@@ -99,7 +100,7 @@ class SavedFiles:
             except (Unavailable, Missing) as error:
                 log.warning("job %s, attempt %d: no node has its checkpoint %s: %s", *job.key, saved["name"], error)
         if inherited:
-            job.saved_problem = "it began anew, because no node had its checkpoints any more"
+            job.saved_problem = f"{CHECKPOINT_LOST}because no node had its checkpoints any more"
 
     async def _bring(self, root: str, folder: Path) -> frozenset[Stamp]:
         await self._files.ensure(root)

@@ -454,4 +454,10 @@ def read_json(path: str | Path, limit: int, notes: list[str] | None = None) -> b
             notes.append(f"{Path(path).name} has {lost[0]}, which JSON has not: null stands in its place")
     if nested_deeper(value, MAX_DEPTH):
         raise ValueError(f"{Path(path).name} is nested more than {MAX_DEPTH} levels deep")
-    return json.dumps(value, separators=(",", ":"), allow_nan=False).encode()
+    try:
+        return json.dumps(value, separators=(",", ":"), allow_nan=False).encode()
+    except ValueError:  # a number such as 1e999 was read as infinity
+        if notes is not None:
+            notes.append(f"{Path(path).name} has a number beyond the range of a float, which was replaced with null")
+        finite = json.loads(json.dumps(value), parse_constant=lambda _: None)
+        return json.dumps(finite, separators=(",", ":")).encode()

@@ -4,7 +4,7 @@ Only the numbers are kept, for `coordination.curves`. The file has at most `MOST
 that a month of training takes no more room than a day, and its curve keeps its shape.
 
 Between two heartbeats a job may report many times. One that wants every report to be kept writes them itself, a JSON
-object a line, into ``reports.jsonl`` (`p2p.client.in_job`). Then that file counts alone.
+object a line, into ``reports.jsonl`` (`p2p.client.in_job`). Then that file counts alone; `report_file` reads it.
 """
 
 from __future__ import annotations
@@ -15,22 +15,21 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from coordination.curves import Sample, numbers_of
+from coordination.curves import Sample, has_too_many, numbers_of
 from p2p.worker.allocations import MAX_PROGRESS_BYTES, read_json
+from p2p.worker.report_file import FLAGS, TICK_SECONDS, TOO_MANY, ReportFiles, Window, gaps_in
 
 FILE = ".progress.jsonl"
 MOST_BYTES = 1 << 20
-REPORTS = "reports.jsonl"
-MOST_REPORTS_BYTES = 16 << 20  # of that file's end
-TICK_SECONDS = 0.001
-_FLAGS = os.O_NONBLOCK | os.O_NOFOLLOW | os.O_CLOEXEC  # a job may have put anything there
+PROGRESS = "progress.json"
 
 
 class Reported(NamedTuple):
-    """What an attempt has reported: its numbers over time, and the whole of what it reported last."""
+    """What an attempt has reported: its numbers over time, the whole of what it reported last, and what was skipped."""
 
     samples: list[Sample]
     last: Any = None
+    gaps: tuple[str, ...] = ()
 
 
 def add(folder: Path, at_ms: int, progress: bytes) -> None:
@@ -40,7 +39,7 @@ def add(folder: Path, at_ms: int, progress: bytes) -> None:
         return
     line = json.dumps([at_ms, numbers], separators=(",", ":")).encode() + b"\n"
     with suppress(OSError):
-        handle = os.open(folder / FILE, os.O_WRONLY | os.O_APPEND | os.O_CREAT | _FLAGS, 0o644)
+        handle = os.open(folder / FILE, os.O_WRONLY | os.O_APPEND | os.O_CREAT | FLAGS, 0o644)
         try:
             os.write(handle, line)
             size = os.fstat(handle).st_size
@@ -64,37 +63,45 @@ def _thin_out(file: Path) -> None:
     draft.replace(file)
 
 
-def read(folder: Path) -> Reported | None:
-    """What is known of the attempt in that folder; None if there is no such folder. Blocks."""
+def read(folder: Path, files: ReportFiles | None = None, wanted: Window | None = None) -> Reported | None:
+    """What is known of the attempt in that folder; None if there is no such folder. `files` remembers what was read
+    before. Without a window, the samples may be thinned to as many as a chart needs. Blocks."""
     if not folder.is_dir():
         return None
-    if samples := _own_reports(folder / REPORTS):
-        return Reported(samples, samples[-1].numbers)
-    samples, file, last = _samples(folder / FILE), folder / "progress.json", None
-    with suppress(OSError, ValueError):  # it is being written, or is not JSON
+    samples, skipped = (files or ReportFiles()).read(folder, wanted)
+    if samples is not None:
+        return Reported(samples, samples[-1].numbers if samples else None, tuple(skipped))
+    samples, file = _samples(folder / FILE), folder / PROGRESS
+    last, problems = _last_progress(file)
+    with suppress(OSError):
         at = file.stat().st_mtime
-        body = read_json(file, MAX_PROGRESS_BYTES)
-        last = json.loads(body) if body is not None else None
         if (numbers := numbers_of(last)) and (not samples or at > samples[-1].at + TICK_SECONDS):
             samples.append(Sample(at, numbers))  # since the last heartbeat
-    return Reported(samples, last)
+    if wanted is not None:
+        samples = [sample for sample in samples if sample.at > wanted.after][: wanted.limit]
+    return Reported(samples, last, (*skipped, *problems))
 
 
-def _own_reports(file: Path) -> list[Sample]:
-    """What the job has written. A line without an ``at`` (unix seconds) was written a moment after the one before."""
-    samples: list[Sample] = []
-    for line in _end_of(file, MOST_REPORTS_BYTES).splitlines():
-        with suppress(ValueError):  # half a line
-            if numbers := numbers_of(json.loads(line)):
-                least = samples[-1].at + TICK_SECONDS if samples else 0.0
-                samples.append(Sample(max(numbers.pop("at", least), least), numbers))
-    return samples
+def gaps(folder: str) -> list[str]:
+    """What the curves of a finished attempt lack of what it has reported. Blocks."""
+    found = gaps_in(folder)
+    return found if found is not None else _last_progress(f"{folder}/{PROGRESS}")[1]
+
+
+def _last_progress(file: str | Path) -> tuple[Any, list[str]]:
+    """The content of ``progress.json``, and what of it cannot be drawn."""
+    try:
+        body = read_json(file, MAX_PROGRESS_BYTES)
+    except (OSError, ValueError) as problem:
+        return None, [str(problem)]
+    last = json.loads(body) if body is not None else None
+    return last, [TOO_MANY] if has_too_many(last) else []
 
 
 def _end_of(file: Path, most: int) -> bytes:
     """The last so many bytes of a file; none if it cannot be read."""
     try:
-        handle = os.open(file, os.O_RDONLY | _FLAGS)
+        handle = os.open(file, os.O_RDONLY | FLAGS)
         with open(handle, "rb") as lines:  # noqa: PTH123 - a handle
             lines.seek(max(os.fstat(handle).st_size - most, 0))
             return lines.read(most)

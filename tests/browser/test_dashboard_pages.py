@@ -169,6 +169,15 @@ def test_files_that_a_job_left_are_shown_and_saved_under_their_names(tab: Watche
     node.request("DELETE", "/files/models/best")
 
 
+def test_dropped_results_are_shown_as_warnings(tab: Watched, node: NodeProcess) -> None:
+    for code, state in ((0, "completed"), (3, "failed")):
+        job = node.submit(command=["sh", "-c", f"mkfifo $P2P_OUTPUT_DIR/pipe; exit {code}"], max_attempts=1)
+        node.wait_for(job, state)
+        page = tab.go(f"#/jobs/{job}")
+        expect(page.get_by_role("region", name="Warnings")).to_contain_text("'pipe' is neither a file nor a folder")
+        expect(page.get_by_role("region", name="Error")).to_have_text(["exit code 3"] if code else [])
+
+
 def test_a_failed_job_says_why_and_a_pending_one_what_it_waits_for(tab: Watched, ids: dict[str, str]) -> None:
     page = tab.go(f"#/jobs/{ids['failed']}")
     expect(page.get_by_role("region", name="Error")).to_contain_text("exit code 3")

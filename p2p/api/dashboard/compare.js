@@ -55,8 +55,9 @@ export function mount(root, { query }) {
     const again = new Set(jobs.filter(({ name }) => called.size === called.add(name).size).map(({ name }) => name));
     const names = new Map(jobs.map(({ id, name }) => [id, !name ? id : again.has(name) ? `${name} · ${id.split(".")[1] ?? id.slice(-6)}` : name]));
     say(told, some.length ? `${plural(jobs.length, "job")}, ${plural(some.length, "number")} that changed` : "No numbers were reported yet: a job writes them to progress.json.");
-    say(missing, answer.missing.map((one) => `${names.get(one.job)}, attempt ${one.attempt} on ${one.node}: ${one.why}`).join("; "));
-    missing.hidden = !answer.missing.length;
+    const notes = [...answer.missing.map((one) => `${names.get(one.job)}, attempt ${one.attempt} on ${one.node}: ${one.why}`), ...(answer.warnings ?? [])];
+    say(missing, notes.join("; "));
+    missing.hidden = !notes.length;
     choices([...new Set(charts.map((chart) => chart.over))].filter((name) => !["time", "index", "job"].includes(name)));
     card.hidden = !jobs.length;
     if (changed(card, jobs, some)) place(card, jobs.length ? [rows(jobs, some, names)] : []);

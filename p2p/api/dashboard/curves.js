@@ -46,10 +46,11 @@ export function curvesOf(job, signal) {
     async update({ progress, result, state, attempt }) {
       if (!attempt || (progress ?? result ?? null) === null || !changed(node, progress, result, state)) return;
       try {
-        const { charts, missing } = (await answered(curvePaths([job]), signal)).body;
+        const { charts, missing, warnings = [] } = (await answered(curvePaths([job]), signal)).body;
         const some = telling(charts);
         node.hidden = !some.length;
-        say(told, missing.length ? `without ${missing.map((one) => `attempt ${one.attempt} on ${one.node}: ${one.why}`).join("; ")}` : "");
+        const without = missing.length ? [`without ${missing.map((one) => `attempt ${one.attempt} on ${one.node}: ${one.why}`).join("; ")}`] : [];
+        say(told, [...without, ...warnings].join("; "));
         drawn.update(some, () => "", () => 0);
       } catch {
         // the page says by itself that the node does not answer; what was drawn stays

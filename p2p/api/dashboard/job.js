@@ -32,6 +32,7 @@ export function mount(root, { id }) {
   const cause = h("strong");
   const words = h("pre", { tabindex: "0", role: "region", "aria-label": "The last words" });
   const error = h("div", { class: "note bad", role: "region", "aria-label": "Error" }, cause, words);
+  const warnings = h("div", { class: "note warn", role: "region", "aria-label": "Warnings", hidden: true });
   const facts = h("dl", { class: "facts-list" });
   const showFacts = list(facts, ([name]) => name, fact);
   const story = h("ol", { class: "story" });
@@ -56,7 +57,7 @@ export function mount(root, { id }) {
   const left = outputs(id, going.signal);
   const curves = curvesOf(id, going.signal);
   const doings = doing(id, going.signal);
-  const head = [h("p", { class: "crumbs" }, h("a", { href: "#/jobs" }, "Jobs"), " / ", id), h("div", { class: "row" }, title, badge, h("span", { class: "push" }), actions), why, error, array, doings.node];
+  const head = [h("p", { class: "crumbs" }, h("a", { href: "#/jobs" }, "Jobs"), " / ", id), h("div", { class: "row" }, title, badge, h("span", { class: "push" }), actions), why, error, warnings, array, doings.node];
   const both = h("div", { class: "two" }, facing, h("div", { class: "stack" }, telling, outcome));
   /** Of what has failed one asks why: the log stands before the rest. */
   const arrange = (failed) => place(root, failed ? [...head, logCard, both, curves.node, gang, left.node] : [...head, both, curves.node, gang, left.node, logCard]);
@@ -110,6 +111,7 @@ export function mount(root, { id }) {
     say(why, stale + words);
     why.hidden = !(stale + words);
     drawError(job);
+    drawWarnings(job.warnings ?? []);
     if (changed(logCard, job.state === "failed")) {
       arrange(job.state === "failed");
       logCard.classList.toggle("brief", job.state === "failed");
@@ -128,15 +130,23 @@ export function mount(root, { id }) {
 
   /** How it ended, and the last lines of what it said of that: of a traceback the last one counts. */
   function drawError(job) {
-    error.hidden = !job.error;
+    // The text of the error also contains the warnings, which are shown separately.
+    const warned = (job.warnings ?? []).join("; ");
+    const failure = (warned ? job.error?.replace(`; ${warned}`, "").replace(warned, "") : job.error) ?? "";
+    error.hidden = !failure;
     if (error.hidden || !changed(words, job.error, job.reason)) return;
-    const { how, rest } = ending(job.error);
+    const { how, rest } = ending(failure);
     const of = job.reason && !job.error.includes(job.reason) ? job.reason : "";
     say(cause, [how, inWords(of)].filter(Boolean).join(" · "));
     cause.hidden = !cause.textContent;
     say(words, rest);
     words.hidden = !rest;
     words.scrollTop = words.scrollHeight;
+  }
+
+  function drawWarnings(texts) {
+    warnings.hidden = !texts.length;
+    if (changed(warnings, texts)) place(warnings, texts.map((text) => h("p", {}, h("strong", {}, "Warning: "), text)));
   }
 
   function buttons(job) {

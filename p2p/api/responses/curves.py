@@ -44,6 +44,7 @@ class Curves(TypedDict):
     jobs: list[DrawnJob]
     charts: Annotated[list[DrawnNumber], says("those that say most first")]
     missing: Annotated[list[MissingAttempt], says("attempts of which nothing is known now")]
+    warnings: Annotated[list[str], says("what was reported but is not drawn, such as numbers beyond the first 100")]
     as_of: AsOf
 
 

@@ -6,6 +6,7 @@ import json
 import os
 from itertools import pairwise
 from pathlib import Path
+from unittest.mock import ANY
 
 import pytest
 
@@ -72,7 +73,7 @@ def test_what_a_job_has_put_there_harms_nobody(tmp_path: Path) -> None:
     (tmp_path / FILE).unlink()
     os.mkfifo(tmp_path / FILE)
     add(tmp_path, 1_000, told(step=1))
-    assert read(tmp_path) == ([], None)
+    assert read(tmp_path) == ([], None, (ANY,))  # with a warning about progress.json
 
 
 def test_a_job_that_keeps_every_report_itself_is_taken_at_its_word(

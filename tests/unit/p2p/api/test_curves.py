@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import AsyncIterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -108,3 +109,38 @@ async def test_a_folder_is_read_only_by_the_name_of_a_job(led: Boxes) -> None:
     (led.a.folder / "secret.1").mkdir()
     assert (await led.a.ask("GET", "/peer/progress/x%2F..%2Fsecret/1")).status == 404
     assert (await led.a.ask("GET", "/peer/progress/..%2Fa%2Fsecret/1")).status == 404
+
+
+@pytest.mark.parametrize("worker", ["a", "b"])
+async def test_repeated_requests_parse_only_new_reports(
+    led: Boxes, monkeypatch: pytest.MonkeyPatch, worker: str
+) -> None:
+    job = await ran(led, worker)
+    file = getattr(led, worker).folder / f"{job}.1" / "reports.jsonl"
+    file.write_text("".join(f'{{"step": {step}, "loss": 1, "at": {step}}}\n' for step in range(3_010)))
+    await led.a.ask("GET", f"/curves?jobs={job}")
+    with file.open("a") as lines:
+        lines.write('{"step": 9000, "loss": 0, "at": 9000}\n')
+    parsed, loads = list[bytes](), json.loads
+
+    def counting(text: Any, **options: Any) -> Any:
+        if isinstance(text, bytes) and text.startswith(b'{"step"'):
+            parsed.append(text)
+        return loads(text, **options)
+
+    monkeypatch.setattr(json, "loads", counting)
+    (chart,) = (await led.a.ask("GET", f"/curves?jobs={job}&name=loss")).body["charts"]
+    assert (chart["lines"][0]["points"][-1], len(parsed)) == ([9000, 0], 1)
+    page = (await led.a.ask("GET", f"/jobs/{job}/reports?after=3007&limit=2")).body
+    assert ([row["at"] for row in page["reports"]], page["more"]) == ([3008, 3009], True)
+    assert len(parsed) < 20
+    assert (await led.a.ask("GET", f"/jobs/{job}/reports?limit=1")).body["reports"][0]["numbers"]["step"] == 0
+
+
+async def test_numbers_beyond_the_limit_give_a_warning(led: Boxes) -> None:
+    wide = {f"m{n}": n for n in range(101)}
+    job = await ran(led, "b", result=wide)
+    (led.b.folder / f"{job}.1" / "progress.json").write_text(json.dumps(wide))
+    assert (await led.a.ask("GET", f"/curves?jobs={job}")).body["warnings"] == [
+        f"{job}, {where}: only the first 100 numbers of a report are drawn" for where in ("result.json", "attempt 1")
+    ]

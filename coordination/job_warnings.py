@@ -1,0 +1,83 @@
+"""Warnings about a job: results that were dropped or changed, although its process did not fail because of them. Pure.
+
+A worker appends its warnings to the ``error`` text of the attempt, so the journal has no field for them and every
+release stores them. Each warning starts with one of the prefixes below, by which `split` finds it again. The ``error``
+of a completed job consists of warnings only.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+# These prefixes are in stored jobs: add to them, but do not reword them.
+RESULT_DROPPED = "its result was not taken: "
+OUTPUTS_DROPPED = "its outputs were not taken: "
+SOME_OUTPUTS_DROPPED = "left out of its outputs: "
+CHECKPOINT_DROPPED = "its checkpoint was not taken: "
+CHECKPOINT_LOST = "it began anew, "
+CURVES_INCOMPLETE = "its curves are incomplete: "
+_DROPPED = (RESULT_DROPPED, OUTPUTS_DROPPED, SOME_OUTPUTS_DROPPED)
+_OTHERS = (CHECKPOINT_DROPPED, CHECKPOINT_LOST, CURVES_INCOMPLETE)
+
+SEPARATOR = "; "
+MOST_NAMED = 3  # problems in one warning
+MOST_OF_GANG = 20  # warnings of all members together
+MORE_OF_GANG = "more members have warnings"
+_RANK = r"rank \d+ of attempt \d+: "
+_PREFIXES = "|".join(map(re.escape, (*_DROPPED, *_OTHERS)))
+_START = re.compile(rf"(?:^|{SEPARATOR})(?={_RANK}|{_PREFIXES}|(?:result|checkpoint)\.json (?:is|has|cannot) )")
+_IS_DROPPED = re.compile(rf"(?:{_RANK})?(?:{'|'.join(map(re.escape, _DROPPED))})")
+_NOT_RETRIED = re.compile(r" \(exit code -?\d+ is one of no_retry_exit_codes\)$")  # the queue appends this
+
+
+class Split(NamedTuple):
+    """The ``error`` of a job. `cause` is why an attempt failed; it is empty if none did."""
+
+    cause: str
+    warnings: list[str]
+
+
+def split(error: str | None, *, completed: bool = False) -> Split:
+    """Separates the warnings from the cause of a failure."""
+    if not error:
+        return Split("", [])
+    if completed:
+        return Split("", [part for part in _START.split(error) if part])
+    # Warnings follow the last line of the job's stderr. A line that only looks like one belongs to the cause.
+    ending = found.group() if (found := _NOT_RETRIED.search(error)) else ""
+    text = error.removesuffix(ending)
+    first = _START.search(text, text.rfind("\n") + 1)  # "^" matches only at the start of the whole text
+    if first is None:
+        return Split(error, [])
+    return Split(text[: first.start()] + ending, _START.split(text[first.start() :])[1:])
+
+
+def drops_results(warning: str) -> bool:
+    """Whether the warning says that output files or ``result.json`` were dropped."""
+    return _IS_DROPPED.match(warning) is not None
+
+
+def joined(parts: Iterable[str | None]) -> str | None:
+    """The ``error`` text made of these parts; None if all are empty."""
+    return SEPARATOR.join(filter(None, parts)) or None
+
+
+def first_of(problems: Sequence[str]) -> str:
+    """The first few problems, and the number of the others."""
+    more = len(problems) - MOST_NAMED
+    return ", ".join(problems[:MOST_NAMED]) + (f", and {more:,} more" if more > 0 else "")
+
+
+def of_gang(stored: str | None, attempt: int, rank: int, error: str | None) -> str | None:
+    """The warnings of a gang's attempt after another member has completed with `error`. `stored` is the job's ``error``
+    so far, which may be that of an earlier attempt."""
+    is_current = stored is not None and re.match(rf"rank \d+ of attempt {attempt}: ", stored)
+    warnings = split(stored, completed=True).warnings if is_current else []
+    prefix = f"rank {rank} of attempt {attempt}: "
+    warnings += [prefix + warning for warning in split(error, completed=True).warnings]
+    if len(warnings) > MOST_OF_GANG:
+        warnings.sort(key=lambda warning: not drops_results(warning))  # these decide the exit code of `fetch`
+        warnings[MOST_OF_GANG:] = [prefix + MORE_OF_GANG]
+    return joined(warnings)
