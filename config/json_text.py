@@ -45,7 +45,7 @@ def compact(value: Any) -> bytes:
     return text if text.isascii() else json.dumps(value, separators=(",", ":")).encode("ascii")
 
 
-def read(text: bytes) -> Any:
+def read(text: bytes | str) -> Any:
     """What `compact` wrote, or an earlier release."""
     try:
         return orjson.loads(text)

@@ -276,7 +276,7 @@ class PlacementRounds:
         self._lanes_upto = update.upto
         if update.whole:
             for gone in sorted(set(self.planner.lanes) - {lane.shape for lane in changed}):
-                self.planner.set_lane(Lane(number=gone, need=need_of("{}")))
+                self.planner.drop_lane(gone)
         for lane in changed:
             self._set_lane(lane)
         thorough, self._all = self._all, False
@@ -298,7 +298,7 @@ class PlacementRounds:
         self._set_nodes()
         self._set_lane(ReadyLane(NEW, 1, job.requires, (Head(seq, job.priority, NEW),)))
         decided = self._take_claims(self.planner.plan(self._mono_ms(), [NEW], thorough=False).assignments)
-        self.planner.set_lane(Lane(number=NEW, need=need_of("{}")))
+        self.planner.drop_lane(NEW)
         if not decided.entries:
             return None
         (command,) = self._commands(decided)
@@ -310,6 +310,9 @@ class PlacementRounds:
             claim.future.set_result([])
 
     def _set_lane(self, lane: ReadyLane) -> None:
+        if not lane.heads:
+            self.planner.drop_lane(lane.shape)
+            return
         key = lane_key(lane.requires)
         heads = tuple(head for head in lane.heads if head.seq not in self.endings) if self.endings else lane.heads
         if len(heads) < len(lane.heads):
@@ -554,7 +557,7 @@ def master_port(token: int) -> int:
 @lru_cache(maxsize=4_096)
 def _sent_requires(text: str) -> dict[str, Any]:
     """The requirements that a worker is sent with a job: how much its process may have."""
-    return {name: value for name, value in json.loads(text).items() if name not in ("lane", "files", "features")}
+    return {name: value for name, value in json_text.read(text).items() if name not in ("lane", "files", "features")}
 
 
 @lru_cache(maxsize=1)

@@ -13,6 +13,8 @@ from collections.abc import Collection, Mapping
 from functools import lru_cache
 from typing import Any, NamedTuple
 
+from config import json_text
+
 HINTS = ("avoid", "gpu_memory_above_mb")
 _OWN = ("lane", "nodes", "prefer", "files", "features", *HINTS)  # not the author's requirements of one node
 
@@ -61,7 +63,7 @@ def with_features(text: str, features: Collection[str]) -> str:
 @lru_cache(maxsize=32_768)
 def lane_key(text: str) -> LaneKey:
     """The key that `lane_text` was given; defaults for a text from before there were lanes."""
-    return LaneKey(*json.loads(text).get("lane", ()))
+    return LaneKey(*json_text.read(text).get("lane", ()))
 
 
 def shown_requires(text: str) -> dict[str, Any]:

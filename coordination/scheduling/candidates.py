@@ -140,7 +140,7 @@ class Candidates:
             if len(self._could) >= 4 * MAX_RANKS:
                 self._could.clear()
             self._could[need] = found
-        elif need.avoid or need.gpu_memory_above_mb:
+        elif need.has_hints:
             self._by_disk.add(need)
         return found
 
@@ -154,7 +154,7 @@ class Candidates:
     def _rank(self, need: Need) -> _Rank:
         rank = self._ranks.get(need)
         if rank is None:
-            rank = self._ranks[need] = _Rank(self.could(need) or need)
+            rank = self._ranks[need] = _Rank((self.could(need) or need) if need.has_hints else need)
             self._score_all(rank)
             while len(self._ranks) > MAX_RANKS and not self.keep_ranks:
                 self._ranks.popitem(last=False)
@@ -237,7 +237,7 @@ class Candidates:
 
     def scan(self, need: Need, names: Iterable[str]) -> tuple[Need, list[Candidate]]:
         """Like `could` and `candidates`, but checks each of these nodes and uses neither the ranks nor their caches."""
-        if need.avoid or need.gpu_memory_above_mb:
+        if need.has_hints:
             need = self._first_variant(need) or need
         return need, sorted(filter(None, (self._candidate(need, self.nodes[name]) for name in names)))
 

@@ -10,7 +10,6 @@ whom, and which jobs must make way is decided by `coordination.scheduling.planne
 
 from __future__ import annotations
 
-import json
 import math
 import re
 from collections.abc import Iterable, Mapping, Sequence
@@ -18,6 +17,7 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Any, Protocol
 
+from config import json_text
 from coordination.queue.features import SECOND_RELEASE
 from coordination.queue.names import model_pattern
 
@@ -62,7 +62,7 @@ _DEFAULTS: Shape = {"cpus": 1.0, "memory_mb": 0, "disk_mb": 0, "gpus": 0, "gpu_m
 
 def read_shape(requires: str) -> Shape:
     """The requirements of a shape from their canonical JSON, completed with the defaults of `Requires`."""
-    return with_defaults(json.loads(requires))
+    return with_defaults(json_text.read(requires))
 
 
 def with_defaults(requires: Mapping[str, Any]) -> Shape:
@@ -104,6 +104,11 @@ class Need:
         """GPU time it takes of one node, in thousandths of a GPU."""
         return self.gpus * self.share
 
+    @property
+    def has_hints(self) -> bool:
+        """Whether failed attempts have added to the requirements."""
+        return bool(self.avoid or self.gpu_memory_above_mb)
+
 
 def compile_need(shape: Mapping[str, Any]) -> Need:
     """A need from requirements with `with_defaults` in place."""
@@ -135,8 +140,9 @@ def compile_need(shape: Mapping[str, Any]) -> Need:
 def need_of(requires: str) -> Need:
     """The need of a lane's canonical JSON, whatever its group, kind and time limit; the same object for the same need
     while it is remembered."""
-    requirements = json.loads(requires)
-    return _need_of(requires if requirements.pop("lane", None) is None else json.dumps(requirements, sort_keys=True))
+    requirements = json_text.read(requires)
+    requirements.pop("lane", None)
+    return _need_of(json_text.compact(requirements).decode())
 
 
 @lru_cache(maxsize=MAX_KNOWN_NEEDS)
@@ -147,7 +153,7 @@ def _need_of(requires: str) -> Need:
 @lru_cache(maxsize=MAX_KNOWN_NEEDS)
 def without_hints(need: Need) -> tuple[Need, ...]:
     """The need, then with fewer and fewer of the hints of failed attempts, for when no node could satisfy them."""
-    if not need.avoid and not need.gpu_memory_above_mb:
+    if not need.has_hints:
         return (need,)
     larger, elsewhere = replace(need, avoid=frozenset()), replace(need, gpu_memory_above_mb=0)
     return (need, larger, elsewhere, replace(larger, gpu_memory_above_mb=0))

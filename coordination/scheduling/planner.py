@@ -315,16 +315,20 @@ class Planner:
         """Sets the first jobs of a lane; without any it is gone."""
         known = self.lanes.get(lane.number)
         if not lane.heads or (known is not None and not _are_alike(known, lane)):  # the number may be reused
-            self.lanes.pop(lane.number, None)
-            self._waiting.pop(lane.number, None)
-            self.reserved.drop(lane.number)
-            self.shelves.drop(lane.number)
-            self._fresh.pop(lane.number, None)
-            self.safety_net.forget(lane.number)
+            self.drop_lane(lane.number)
         if lane.heads:
             self.lanes[lane.number] = lane
             self._fresh[lane.number] = None
             self._shelve(lane)
+
+    def drop_lane(self, number: int) -> None:
+        """The lane has no pending jobs."""
+        self.lanes.pop(number, None)
+        self._waiting.pop(number, None)
+        self.reserved.drop(number)
+        self.shelves.drop(number)
+        self._fresh.pop(number, None)
+        self.safety_net.forget(number)
 
     def _shelve(self, lane: Lane) -> Shelf | None:
         """Puts the lane where its head belongs."""

@@ -159,6 +159,10 @@ class Shelf:
             looked += 1
             least = self._least[at]
             if least is None:
+                first = blocks[at][0]
+                if first >= behind and any(map(first[3].fits, limits)):  # usual when lanes are placed one after another
+                    count(looked)
+                    return first
                 least = self._least[at] = _least_of([entry[3] for entry in blocks[at]])
             if not any(map(least.fits, limits)):
                 continue

@@ -13,7 +13,7 @@ from coordination.events import EventType as E
 from coordination.health import NODE_DEAD
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.leases import Verdict
-from coordination.leader.work_alerts import PATIENCE_SECONDS, SOURCE, work_alerts
+from coordination.leader.work_alerts import PATIENCE_SECONDS, SLOW_PLACEMENT, SOURCE, work_alerts
 from coordination.operations import Operations
 from p2p.loops.base import Loop
 from p2p.loops.dead_nodes import DeadNodes
@@ -93,9 +93,12 @@ class HealthMonitorLoop(Loop):
         waiting = await self._operations.pending_reasons() if status["pending"] else []
         if self._dispatcher.leads:
             name = await self._name_of(stalled[0].lease.job) if stalled else ""
+            slow = self._dispatcher.rounds.planner.safety_net.recent(self._dispatcher.mono_ms())
             breaches = work_alerts(
-                waiting, stalled, workers=status["active_workers"], name=name, lacking=self._lacking()
+                waiting, stalled, workers=status["active_workers"], name=name, lacking=self._lacking(), slow=slow
             )
+            if SLOW_PLACEMENT in breaches:
+                self._alerts.raise_alert(SLOW_PLACEMENT, breaches[SLOW_PLACEMENT], now_ms, source=SOURCE)
             self._alerts.reconcile(SOURCE, breaches, now_ms, severity="info", worse_after_seconds=PATIENCE_SECONDS)
         self._report(stalled, now_ms)
 

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-import asyncio
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from coordination.leader.work_alerts import SLOW_PLACEMENT, work_alerts
+from coordination.alerts import AlertBook
+from coordination.operations import Operations
 from coordination.scheduling.candidates import Candidates
 from coordination.scheduling.safety_net import OVERDUE_MS, REPORTED_MS
 from coordination.scheduling.shelves import Shelf
+from p2p.loops.health_loops import HealthMonitorLoop
 from tests.unit.coordination.scheduling import SECOND, box, need
 from tests.unit.coordination.test_matching import Workers
 from tests.unit.coordination.test_new_leader import leading
@@ -81,20 +82,26 @@ def test_slow_path_respects_reservations() -> None:
 @pytest.mark.usefixtures("faulty_index")
 async def test_slow_placement_raises_an_alert_for_an_hour(tmp_path: Path) -> None:
     async with leading(Workers(str(tmp_path / "state.db"))) as leader:
+        dispatcher, book = leader.dispatcher, AlertBook(leader.bus)
+        unused: Any = None
+        operations = Operations(dispatcher, *[unused] * 6, queue_stats=unused)
+        settings: Any = {"data_dir": tmp_path, "min_free_disk_mb": 0, "stuck_seconds": 9_999, "interval_seconds": 1}
+        health = HealthMonitorLoop(operations, dispatcher, book, leader.bus, *[unused] * 3, node="n", **settings)
 
-        def alerts() -> dict[str, str]:
-            slow = leader.dispatcher.rounds.planner.safety_net.recent(leader.clock.mono)
-            return work_alerts([], [], workers=1, slow=slow)
+        async def alerts() -> list[dict[str, Any]]:
+            await health._look_at_jobs({"pending": 0, "active_workers": 1}, leader.clock.now)
+            return book.standing()
 
         leader.submit("hidden")
         claim = leader.claim(box("w"), wait=3_600)
         await leader.parked(1)
-        assert alerts() == {}
+        assert await alerts() == []
         leader.clock.advance(OVERDUE_MS)
-        await leader.dispatcher.tick()
+        await dispatcher.tick()
         assert await leader.given(claim) == ["hidden"]
-        await asyncio.sleep(0)
-        assert alerts()[SLOW_PLACEMENT].startswith("the scheduler overlooked 1 job for 30 s")
-        assert "p2pctl job hidden --json" in alerts()[SLOW_PLACEMENT]
+        (alert,) = await alerts()
+        assert (alert["alert"], alert["severity"]) == ("slow_placement", "warning")
+        assert alert["message"].startswith("the scheduler overlooked 1 job for 30 s")
+        assert alert["message"].endswith("p2pctl job hidden --json")
         leader.clock.advance(REPORTED_MS)
-        assert alerts() == {}
+        assert await alerts() == []
