@@ -237,7 +237,9 @@ class ClusterSettings(Section):
     preempt: bool = Field(True, description="a voter of higher priority gets the leadership back once it is steady")
     preempt_after_seconds: float = Field(30, ge=1, description="how long it must have been well; doubles each time")
     steady_seconds: float = Field(30, ge=0, description="how long a member must have been well to become a voter")
-    young_steady_seconds: float = Field(5, ge=0, description="the same, while there are fewer voters than voter_target")
+    young_steady_seconds: float = Field(
+        5, ge=0, description="the same, with fewer voters than voter_target; nodes started together do not wait"
+    )
     replace_dead_after_seconds: float = Field(600, ge=5, description="a dead voter is replaced after this")
     max_clock_skew_seconds: float = Field(30, gt=0, description="whose clock is further off is refused at join")
     snapshot_entries: int = Field(50_000, ge=10, description="a snapshot is made after this many entries")

@@ -2,19 +2,23 @@
 about it. If its process dies, `p2p.startup.respawn` starts it again.
 
 It takes the node's own flags and returns as soon as the node answers. A node that is to join others may still wait for
-them then; that is printed. A node that already runs there is left alone.
+them then; that is printed. If the node completes a cluster of three, this waits a few seconds for all three to vote,
+and prints a warning if the cluster cannot survive a failure. A node that already runs there is left alone.
 """
 
 from __future__ import annotations
 
+import contextlib
 import http.client
 import json
 import shutil
+import ssl
 import subprocess
 import sys
 import time
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
 
 from config.access import SettingsError
 from config.settings import ROOT, Settings, load, log_file
@@ -23,11 +27,12 @@ from p2p.startup.other_data import new_cluster_warning
 
 START_SECONDS = 60.0
 READY_SECONDS = 5.0  # the longest that a node without peers needs, apart from replaying its journal
+VOTERS_SECONDS = 15.0  # the longest wait for nodes that are about to become voters
 LOOK_SECONDS = 0.1
 LAST_LINES = 5
 FULL_BYTES = 1 << 20
-# The reasons that a node gives before it knows which nodes it waits for, or who leads.
-PASSING_REASONS = ("asks its peers", "no leader")
+# The reasons that a node gives before it knows which nodes it waits for or who leads, and once all nodes are there.
+PASSING_REASONS = ("asks its peers", "no leader", "to found the cluster", "catching up")
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -40,9 +45,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if settings.port == 0:
         return _fail(2, "--port 0: nobody would know where to ask; name a port")
     host = settings.host_here
-    health = _ask(host, settings.port, "/health")
+    health = _ask(settings, "/health")
     if health is not None:
-        node_id = (_ask(host, settings.port, "/status?brief=1") or (0, {}))[1].get("node_id")
+        node_id = (_ask(settings, "/status?brief=1") or (0, {}))[1].get("node_id")
         who = f"node {node_id}" if node_id else "something"
         print(f"{who} answers on {host}:{settings.port} already; to start it anew, end it first")  # noqa: T201
         return 0 if health[0] == 200 else 1
@@ -60,7 +65,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _wait(node: subprocess.Popen[bytes], flags: Sequence[str], settings: Settings, host: str, log: Path) -> int:
-    if not _answers(node, host, settings.port):
+    if not _answers(node, settings):
         if node.poll() is None:
             # A node that waits for disk space logs that, but the full disk may not have taken the line.
             full = shutil.disk_usage(log.parent).free < FULL_BYTES
@@ -104,11 +109,11 @@ def _start(flags: Sequence[str], log: Path) -> subprocess.Popen[bytes]:
         )
 
 
-def _answers(node: subprocess.Popen[bytes], host: str, port: int) -> bool:
+def _answers(node: subprocess.Popen[bytes], settings: Settings) -> bool:
     """Waits until the node answers; False if it has ended, or does not answer in time."""
     deadline = time.monotonic() + START_SECONDS
     while time.monotonic() < deadline and node.poll() is None:
-        if _ask(host, port, "/health") is not None:
+        if _ask(settings, "/health") is not None:
             return node.poll() is None
         time.sleep(LOOK_SECONDS)
     return False
@@ -116,32 +121,56 @@ def _answers(node: subprocess.Popen[bytes], host: str, port: int) -> bool:
 
 def _print_state(settings: Settings, host: str, log: Path, pid: int) -> None:
     deadline = time.monotonic() + READY_SECONDS
-    ready = _ask(host, settings.port, "/ready")
+    ready = _ask(settings, "/ready")
     while ready is not None and ready[0] == 503 and time.monotonic() < deadline:
         if settings.peers and not any(words in str(ready[1].get("reason")) for words in PASSING_REASONS):
             break  # the reason names the nodes that it waits for: that will not pass soon
         time.sleep(LOOK_SECONDS)
-        ready = _ask(host, settings.port, "/ready")
+        ready = _ask(settings, "/ready")
     # A cluster with a token opens only /health to other machines, but all reads to this one.
     state = "is ready" if ready and ready[0] == 200 else f"runs: {ready[1].get('reason', '') if ready else ''}"
     print(f"node {settings.node_id} {state}")  # noqa: T201
     print(f"  http://{host}:{settings.port}/  log {log}  process {pid}; to stop it: kill {pid}")  # noqa: T201
+    if ready and str(ready[1].get("reason")).startswith("waiting"):
+        print("  the cluster cannot survive a failure until three nodes vote: see p2pctl status")  # noqa: T201
+    elif ready and ready[0] == 200 and (warning := _wait_for_voters(settings)):
+        print(f"  {warning}")  # noqa: T201
 
 
-def _ask(host: str, port: int, path: str) -> tuple[int, dict[str, object]] | None:
+def _wait_for_voters(settings: Settings) -> str | None:
+    """Waits while voters are being added. Returns the leader's warning if the cluster cannot survive a failure."""
+    sys.stdout.flush()
+    deadline = time.monotonic() + VOTERS_SECONDS
+    tolerance: dict[str, Any] = {"pending": True, "warning": "the leader does not respond: see p2pctl status"}
+    while tolerance.get("pending") and time.monotonic() < deadline:
+        response = _ask(settings, "/admin/voters")
+        if response is not None and response[0] == 200:
+            tolerance = response[1].get("fault_tolerance", {})  # leaders of older releases do not report it
+        if tolerance.get("pending"):
+            time.sleep(LOOK_SECONDS)
+    return tolerance.get("warning")
+
+
+def _ask(settings: Settings, path: str) -> tuple[int, dict[str, Any]] | None:
     """The status and the body of the response; None if nothing answers."""
-    connection = http.client.HTTPConnection(host, port, timeout=2)
     try:
-        connection.request("GET", path)
-        response = connection.getresponse()
-        body = json.loads(response.read())
+        with contextlib.closing(_connection(settings)) as connection:
+            connection.request("GET", path)
+            response = connection.getresponse()
+            body = json.loads(response.read())
     except (OSError, http.client.HTTPException):
         return None
     except ValueError:
         body = {}
-    finally:
-        connection.close()
     return response.status, body if isinstance(body, dict) else {}
+
+
+def _connection(settings: Settings) -> http.client.HTTPConnection:
+    if settings.tls_ca is None:
+        return http.client.HTTPConnection(settings.host_here, settings.port, timeout=2)
+    context = ssl.create_default_context(cafile=settings.tls_ca)
+    context.check_hostname = False  # the node's certificate need not name the loopback address
+    return http.client.HTTPSConnection(settings.host_here, settings.port, timeout=2, context=context)
 
 
 def _tail(log: Path) -> str:

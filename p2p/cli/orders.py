@@ -119,6 +119,7 @@ def status(node: Client) -> JsonObject:
         "leader": node_status.get("leader_id"),
         "term": node_status["term"],
         "voters": node_status.get("voters") or [],
+        "fault_tolerance": voters_page.get("fault_tolerance"),
         "not_ready": node_status.get("not_ready"),
         "cut_off": cut_off(node_status) or None,
         "alerts": alerts,

@@ -41,6 +41,7 @@ def voters(data: JsonObject) -> list[str | Table]:
         f"{count} voter{'s' * (count != 1)} of {data['voter_target']} wanted; term {data['term']}; "
         f"autopilot: {data['autopilot']}",
         *_warnings(count),
+        *fault_tolerance(data),
     ]
 
 
@@ -56,6 +57,12 @@ def _warnings(voters: int) -> list[str]:
     if voters and voters % 2 == 0:
         return [f"{voters} voters survive no more failures than {voters - 1}: add one, or remove one"]
     return []
+
+
+def fault_tolerance(data: JsonObject) -> list[str]:
+    """The leader's warning if the cluster cannot survive a failure. Leaders of older releases send none."""
+    warning = (data.get("fault_tolerance") or {}).get("warning")
+    return [plain(warning)] if warning else []
 
 
 def leader(data: JsonObject) -> list[str]:
@@ -93,6 +100,7 @@ def status(data: JsonObject) -> list[str | Table]:
         shown.append(plain(f"{data['asked']} is cut off: {data['cut_off']}"))
     elif data["not_ready"]:
         shown.append(plain(f"{data['asked']} is not ready: {data['not_ready']}"))
+    shown += fault_tolerance(data)
     return [*shown, *(_queue(data["queue"]) if data["queue"] else ["queue: nothing is known of it here"])]
 
 

@@ -8,6 +8,9 @@ without it, one may. Healthy voters are never removed: only an operator orders t
 
 With two voters no failure is survived, just as with one. So a voter that makes the number even is added only when the
 next one is ready too. A cluster of two machines has one voter and one learner, which holds a copy.
+
+A member must have been alive for a while before it becomes a learner, so that one that flaps gets no vote. Members that
+started together with the cluster are exempt (`p2p.cluster.formation`).
 """
 
 from __future__ import annotations
@@ -18,9 +21,9 @@ from typing import NamedTuple
 
 from p2p.ids import VoterId, node_of
 from p2p.raft.effects import Config
+from p2p.raft.election.rank import Timers
 from p2p.raft.quorum import majority
 
-CATCH_UP_SECONDS = 0.6  # a learner is promoted when its last round of replication took less than an election timeout
 LEARNER_GAP = 64
 
 
@@ -32,7 +35,14 @@ class Policy:
     steady: float = 30.0
     young_steady: float = 5.0
     replace_dead_after: float = 600.0
-    round_seconds: float = CATCH_UP_SECONDS
+    # A learner is promoted when its last round of replication took less than the election timeout. In an idle cluster
+    # a round lasts one heartbeat, so this must be the timeout of the profile in use.
+    round_seconds: float = Timers().election
+
+    @property
+    def contact_seconds(self) -> float:
+        """A follower that has been silent for longer is out of contact."""
+        return max(self.young_steady, self.round_seconds)
 
 
 class Member(NamedTuple):
@@ -45,6 +55,7 @@ class Member(NamedTuple):
     wish: bool | None  # True: asks to vote; False: never votes
     priority: int
     zone: str
+    started_together: bool = False
 
 
 class Follower(NamedTuple):
@@ -86,7 +97,8 @@ def _finish_learners(
         if member is not None and member.wish is False:
             return Change(_without(config, learner), f"{node_of(learner)} is not to vote any more")
         gone = member is None or member.alive_for <= 0
-        if _other_disk(learner, known) or (gone and (follower is None or follower.contact_age > policy.young_steady)):
+        silent = follower is None or follower.contact_age > policy.contact_seconds
+        if _other_disk(learner, known) or (gone and silent):
             return Change(_without(config, learner), f"{node_of(learner)} is gone before it had caught up")
         if follower is None or follower.regressed or gone:
             continue
@@ -94,7 +106,11 @@ def _finish_learners(
             ready.append(learner)
     makes_odd = len(config.voters) % 2 == 0
     asked = [learner for learner in ready if known[learner].wish is True]
-    if not ready or len(config.voters) >= _wanted(config, known, policy) or not (makes_odd or len(ready) > 1 or asked):
+    if (
+        not ready
+        or len(config.voters) >= wanted_voters(config, known, policy)
+        or not (makes_odd or len(ready) > 1 or asked)
+    ):
         return None
     first = (asked or ready)[0]
     voters = tuple(sorted((*config.voters, first)))
@@ -121,7 +137,7 @@ def _remove_broken(
         else:
             continue
         left = [v for v in config.voters if v != voter]
-        well = sum(v == me or (v in seen and seen[v].contact_age < policy.young_steady) for v in left)
+        well = sum(v == me or (v in seen and seen[v].contact_age < policy.contact_seconds) for v in left)
         if left and well >= majority(len(left)):
             return Change(_without(config, voter), f"{node_of(voter)} {why}")
     return None
@@ -134,7 +150,7 @@ def _dead_for(member: Member | None, follower: Follower | None) -> float:
     return min(silent, member.dead_for if member is not None else float("inf"))
 
 
-def _wanted(config: Config, known: dict[VoterId, Member], policy: Policy) -> int:
+def wanted_voters(config: Config, known: dict[VoterId, Member], policy: Policy) -> int:
     """The wanted number of voters: the target, or as many as ask to vote, but an odd number and at most seven."""
     asking = min(sum(m.wish is True and (m.alive_for > 0 or v in config.voters) for v, m in known.items()), 7)
     return max(policy.target, asking if asking % 2 else asking - 1)
@@ -142,7 +158,7 @@ def _wanted(config: Config, known: dict[VoterId, Member], policy: Policy) -> int
 
 def _grow(config: Config, known: dict[VoterId, Member], policy: Policy) -> Change | None:
     found = _candidates(config, known, policy)
-    if not found or len(config.everyone) >= _wanted(config, known, policy):
+    if not found or len(config.everyone) >= wanted_voters(config, known, policy):
         return None
     zones = {known[v].zone for v in config.everyone if v in known and known[v].zone}
     best = max(found, key=lambda m: (m.wish is True, bool(m.zone) and m.zone not in zones, m.priority, m.alive_for))
@@ -151,15 +167,20 @@ def _grow(config: Config, known: dict[VoterId, Member], policy: Policy) -> Chang
 
 
 def _candidates(config: Config, known: dict[VoterId, Member], policy: Policy) -> list[Member]:
-    """Steady members that may become voters. At most one voter may be undiallable."""
+    """The eligible members that have been alive for long enough."""
     steady = policy.young_steady if len(config.voters) < policy.target else policy.steady
+    return [member for member in eligible(config, known) if member.started_together or member.alive_for >= steady]
+
+
+def eligible(config: Config, known: dict[VoterId, Member]) -> list[Member]:
+    """Live members without a copy that may become voters. At most one voter may be undiallable."""
     hidden = any(not known[v].dialable for v in config.everyone if v in known)
     return [
         member
         for voter, member in known.items()
         if voter not in config.everyone
         and member.wish is not False
-        and member.alive_for >= steady
+        and member.alive_for > 0
         and (member.dialable or (member.wish is True and not hidden))
     ]
 

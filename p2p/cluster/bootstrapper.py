@@ -50,13 +50,14 @@ class Bootstrapper:
         self.waiting_for: str | None = None if hello().cluster else "asks its peers"  # why it is in no cluster yet
         self._agreed_at = float("-inf")  # monotonic
         self._founding = False
+        self.founders: tuple[NodeId, ...] = ()  # if this process founded the cluster: this node and those that agreed
 
     async def run(self) -> None:
         """Returns when this node belongs to a cluster, however long that takes."""
         logged, logged_at = "", 0.0
         while not self._hello().cluster:
             if not self._hello().addresses:
-                await self._found()
+                await self._found([self._hello().node])
                 break
             why = await self.attempt()
             self.waiting_for = why
@@ -108,12 +109,13 @@ class Bootstrapper:
                 return f"to found the cluster all must agree: {why}"
         if time.monotonic() - began > FOUNDING_SECONDS:
             return "it took too long to agree"
-        await self._found()
+        await self._found([node for node, _ in members])
         return ""
 
-    async def _found(self) -> None:
+    async def _found(self, founders: Sequence[NodeId]) -> None:
         me, cluster = self._hello(), new_cluster_id()
         await asyncio.wrap_future(self._driver().found(cluster, Config((voter_id(me.node, me.disk),))))
+        self.founders = tuple(founders)
         self._on_member(cluster)
         log.info("founded cluster %s", cluster)
 

@@ -362,6 +362,7 @@ class Cluster:
 
     def _on_member_changed(self, member: Member, old: Member | None) -> None:
         self._durations.changed(member)
+        self._voter_admin.formation.changed(member, old)
         if member.state is State.ALIVE:
             self.refused.admit(member.node)
         if (old is None or old.state is not member.state) and member.node != node_of(self.me):
@@ -498,6 +499,8 @@ class Cluster:
 
     def _belong(self, cluster: ClusterId) -> None:
         self.cluster = cluster
+        if self._bootstrapper.founders:
+            self._voter_admin.formation.begin(self._bootstrapper.founders)
         self.links.adopt(cluster)
         self.gossip.set_cluster(cluster)
 

@@ -16,7 +16,8 @@ from typing import Any, TypeVar
 from config.settings import ClusterSettings
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.events import EventType as E
-from p2p.cluster import autopilot
+from p2p.cluster import autopilot, fault_tolerance
+from p2p.cluster.formation import Formation
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.membership.member import Member, State
 from p2p.cluster.state_durations import StateDurations
@@ -24,6 +25,7 @@ from p2p.cluster.transport.gossip import Gossip
 from p2p.ids import NodeId, VoterId, disk_of, node_of, voter_id
 from p2p.raft.driver import Driver, Unknown, View
 from p2p.raft.effects import Config
+from p2p.raft.election.rank import WAN, Timers
 from p2p.raft.replica import ConfigRefused, NotLeader
 
 log = logging.getLogger(__name__)
@@ -32,6 +34,7 @@ T = TypeVar("T")
 OPERATOR_SECONDS = 10.0  # the autopilot waits so long, until all members have heard of an operator's change
 CHANGES_A_TURN = 4  # one after the other, each committed before the next is decided
 CATCH_UP_SECONDS = 60.0
+SILENT_SECONDS = Timers().longest_election  # a voter that has not responded for this long does not count as healthy
 TRANSFER_SECONDS = 2.0
 SUCCESSION_SECONDS = 6.0  # an election after the leader was removed, on machines that have other things to do
 
@@ -61,6 +64,14 @@ class VoterAdmin:
         self._ordered_at = float("-inf")  # monotonic: when an operator last changed the voters
         self.given_up: set[tuple[str, str]] = set()  # (node, boot) whose vote an operator took when they were dead
         self.autopilot_status = "not leading"
+        self.formation = Formation()
+        self._policy = autopilot.Policy(
+            target=settings.voter_target,
+            steady=settings.steady_seconds,
+            young_steady=settings.young_steady_seconds,
+            replace_dead_after=settings.replace_dead_after_seconds,
+            round_seconds=(WAN if settings.profile == "wan" else Timers()).election,
+        )
 
     @property
     def _view(self) -> View:
@@ -156,8 +167,16 @@ class VoterAdmin:
 
     def next_change(self) -> autopilot.Change | None:
         """The autopilot's decision on what gossip and the replica know now."""
-        view, settings = self._view, self._settings
+        view = self._view
+        followers = [
+            autopilot.Follower(f.voter, view.last_index - f.match, f.contact_age, f.round_seconds, f.regressed)
+            for f in view.followers
+        ]
+        return autopilot.decide(self._me, view.config, self._members(), followers, self._policy)
+
+    def _members(self) -> list[autopilot.Member]:
         known = list(self._gossip.members().values())
+        started_together = self.formation.started_together(known)
         self._durations.keep_only(known)
         written = self.least_announced("entries", announced_number(self._gossip.member(node_of(self._me)), "entries"))
         members = []
@@ -175,24 +194,10 @@ class VoterAdmin:
                     wish if isinstance(wish, bool) else None,
                     _int(meta.get("priority")),
                     str(meta.get("zone") or ""),
+                    member.node in started_together,
                 )
             )
-        followers = [
-            autopilot.Follower(f.voter, view.last_index - f.match, f.contact_age, f.round_seconds, f.regressed)
-            for f in view.followers
-        ]
-        return autopilot.decide(
-            self._me,
-            view.config,
-            members,
-            followers,
-            autopilot.Policy(
-                target=settings.voter_target,
-                steady=settings.steady_seconds,
-                young_steady=settings.young_steady_seconds,
-                replace_dead_after=settings.replace_dead_after_seconds,
-            ),
-        )
+        return members
 
     def least_announced(self, key: str, own: int) -> int:
         """The least number that the nodes with a copy of the queue announce under `key`, `own` among them. A node that
@@ -215,7 +220,23 @@ class VoterAdmin:
             "learners": [self._row(view, voter) for voter in view.config.learners],
             "voter_target": self._settings.voter_target,
             "autopilot": self.autopilot_status,
+            "fault_tolerance": self._fault_tolerance(view)._asdict(),
         }
+
+    def _fault_tolerance(self, view: View) -> fault_tolerance.FaultTolerance:
+        config, known = view.config, {member.voter: member for member in self._members()}
+        responsive = [f for f in view.followers if f.contact_age < SILENT_SECONDS and f.ready and not f.regressed]
+        # A new voter counts only once it has stored the entry that makes it one. Until then, the loss of the leader
+        # could leave the other nodes with a configuration in which they have no majority.
+        current = {f.voter for f in responsive if f.match >= view.config_index}
+        joining = {f.voter for f in responsive} | {member.voter for member in autopilot.eligible(config, known)}
+        joining |= {learner for learner in config.learners if learner in known and known[learner].alive_for > 0}
+        return fault_tolerance.assess(
+            voters={node_of(voter) for voter in config.voters},
+            healthy={node_of(voter) for voter in config.voters if voter == self._me or voter in current},
+            joining={*map(node_of, joining), *self.formation.awaited(self._gossip.members().values())},
+            wanted=autopilot.wanted_voters(config, known, self._policy),
+        )
 
     def _row(self, view: View, voter: VoterId) -> dict[str, Any]:
         row: dict[str, Any] = {

@@ -18,7 +18,7 @@ from typing import Annotated, Any
 
 import typer
 
-from p2p.cli import terminal
+from p2p.cli import show, terminal
 from p2p.cli.call import Answer, Call, order
 from p2p.cli.client import Usage
 from p2p.cli.terminal import Table
@@ -92,7 +92,8 @@ def up(
     lines = [f"{name}: {', '.join(did)}" for name, did in sorted(result["hosts"].items()) if did]
     if not result["changed"] and not result["notes"]:
         lines.append("nothing to do: every host is as it should be")
-    return Answer(result, [*lines, *result["notes"], _table(result), *_next_steps(hosts)])
+    lines += result["notes"]
+    return Answer(result, [*lines, _table(result), *show.fault_tolerance(result), *_next_steps(hosts)])
 
 
 @order(app, "status", remote=False)
@@ -110,7 +111,7 @@ def status(
     failed = [row for row in result["nodes"] if row["ssh"] != "ok"]
     reasons = [*(row["ssh"] for row in failed), *dict.fromkeys(f"  {row['hint']}" for row in failed if row["hint"])]
     leads = f"{result['leader']} leads" if result["leader"] else "no leader that all agree on"
-    return Answer(result, [_table(result), *reasons, leads], 0 if well else 1)
+    return Answer(result, [_table(result), *reasons, leads, *show.fault_tolerance(result)], 0 if well else 1)
 
 
 @order(app, "restart", remote=False)

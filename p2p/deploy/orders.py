@@ -15,6 +15,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from p2p.cli import show
 from p2p.cli.client import CliError, Failed
 from p2p.deploy import package as packages
 from p2p.deploy.certificates import authority_of
@@ -242,26 +243,26 @@ def wanted_voters(inventory: Inventory, leaving: frozenset[str] = frozenset()) -
 
 
 async def _wait_for_voters(fleet: Fleet, pool: HostPool) -> None:
-    """Waits until as many voters are alive as the inventory should have. Not if only a part of the fleet was chosen:
-    then the right number is not known."""
-    if len(pool.hosts) < len(fleet.inventory.hosts):
-        return
-    wanted, host = wanted_voters(fleet.inventory), next(iter(pool.hosts.values()))
+    """Waits until as many voters are alive as the inventory should have, and the leader is adding no more. If only a
+    part of the fleet was chosen, the right number is not known, and only the second condition applies."""
+    wanted = wanted_voters(fleet.inventory) if len(pool.hosts) == len(fleet.inventory.hosts) else 0
+    host = next(iter(pool.hosts.values()))
     until, reported = time.monotonic() + VOTERS_SECONDS, -1
     while True:
         try:
-            rows = (await host.ask("GET", "/admin/voters"))["voters"]
+            table = await host.ask("GET", "/admin/voters")
         except CliError:
-            rows = []  # between two leaders
-        alive = sum(row["state"] == "alive" for row in rows)
-        if alive >= wanted:
+            table = {"voters": []}  # between two leaders
+        alive, late = sum(row["state"] == "alive" for row in table["voters"]), time.monotonic() > until
+        if alive >= wanted and (late or not table.get("fault_tolerance", {}).get("pending")):
             return
         if alive != reported:
             reported = alive
-            fleet.say("", f"{alive} of {wanted} voters")
-        if time.monotonic() > until:
+            fleet.say("", f"{alive} of {wanted} voters" if wanted else "waiting for more voters")
+        if late:
             raise Failed(
-                f"all nodes are ready, but after {VOTERS_SECONDS:g} s {alive} of {wanted} voters are alive",
+                f"all nodes are ready, but after {VOTERS_SECONDS:g} s {alive} of {wanted} voters are alive"
+                + "".join(f"; {warning}" for warning in show.fault_tolerance(table)),
                 "see p2pctl fleet status, and p2pctl voters list on one of them",
             )
         await asyncio.sleep(POLL_SECONDS)
@@ -271,7 +272,7 @@ async def _wait_for_voters(fleet: Fleet, pool: HostPool) -> None:
 
 
 async def status(fleet: Fleet) -> JsonObject:
-    """``{"nodes": [row…], "leader", "absent"}``. A host that cannot be reached has a row that says so."""
+    """``{"nodes": [row…], "leader", "absent", "fault_tolerance"}``. An unreachable host has a row that says so."""
     async with fleet.pool() as pool:
         return await _status_table(pool)
 
@@ -286,7 +287,21 @@ async def _status_table(pool: HostPool) -> JsonObject:
         else:
             rows.append({"host": name, "ssh": str(errors[name]), "hint": errors[name].hint})
     leaders = {row["leader"] for row in rows if row.get("leader")}
-    return {"nodes": rows, "leader": leaders.pop() if len(leaders) == 1 else None, "absent": sorted(errors)}
+    return {
+        "nodes": rows,
+        "leader": leaders.pop() if len(leaders) == 1 else None,
+        "absent": sorted(errors),
+        "fault_tolerance": await _fault_tolerance(pool.hosts[row["host"]] for row in rows if row.get("leader")),
+    }
+
+
+async def _fault_tolerance(hosts: Iterable[Host]) -> JsonObject | None:
+    """The leader's assessment, requested through the first of `hosts`. None if it is not available."""
+    host = next(iter(hosts), None)
+    try:
+        return (await host.ask("GET", "/admin/voters", seconds=5.0)).get("fault_tolerance") if host else None
+    except CliError:
+        return None
 
 
 def _row(host: Host, look: JsonObject) -> JsonObject:

@@ -17,7 +17,7 @@ import pytest
 
 from p2p import background
 from tests import forked
-from tests.nodes import NodeProcess, wait_until
+from tests.nodes import ClusterProcesses, NodeProcess, wait_until
 from tests.orders import environment
 from tests.patience import HUNG
 from tests.processes import wait_ended
@@ -141,3 +141,30 @@ def test_ctrl_c_while_it_waits_leaves_the_node_and_says_which_it_is(
     assert background.main(flags(inside)) == 130
     assert f"kill {lock.read_text().strip()}" in capsys.readouterr().err
     wait_until(lambda: answers(inside))
+
+
+def test_start_warns_that_a_single_node_survives_no_failure(
+    inside: NodeProcess, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(background, "READY_SECONDS", HUNG)
+    assert background.main(flags(inside)) == 0
+    assert "the cluster cannot survive a failure: only n1 votes" in capsys.readouterr().out
+
+
+def test_start_of_the_last_node_returns_once_all_three_vote(
+    inside: NodeProcess, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The node that is started last is not the founder, so it first has to wait for that one."""
+    monkeypatch.setattr(background, "READY_SECONDS", HUNG)
+    monkeypatch.setattr(background, "VOTERS_SECONDS", HUNG)
+    with ClusterProcesses(inside.folder / "others", 0) as others:
+        nodes = [others.make("n2"), others.make("n3")]
+        peers = ["--peers", f"{inside.address},{others.peers()}"]
+        for node in nodes:
+            node.flags += peers
+            node.start(wait=False)
+        wait_until(lambda: all(node.status() for node in nodes))
+        assert background.main([*flags(inside), "--no-worker", *peers]) == 0
+        assert inside.status()["voters"] == ["n1", "n2", "n3"]
+    printed = capsys.readouterr().out
+    assert "node n1 is ready" in printed and "cannot survive" not in printed

@@ -142,3 +142,16 @@ def test_two_clusters_that_meet_never_merge_and_whoever_joins_one_is_its_copy(tm
         wait_until(lambda: one.status().get("learners") == ["n3"])
         assert set(nodes.wait_equal()) == {jobs[0]}
         assert one.status()["voters"] == ["n1"]
+
+
+def test_idle_wan_nodes_started_together_vote_without_a_stabilization_wait(tmp_path: Path) -> None:
+    settings = {"cluster": {"profile": "wan", "young_steady_seconds": 3600}}
+    with ClusterProcesses(tmp_path, 3, settings=settings) as nodes:
+        leader = nodes.start().wait_voters(3)
+        wait_until(lambda: leader.request("GET", "/admin/voters")[1]["fault_tolerance"]["failures"] == 1)
+        leader.kill()
+        survivor = nodes.leader(other_than=leader, seconds=NEVER)
+        assert survivor.submit(command=["true"])
+        tolerance = survivor.request("GET", "/admin/voters")[1]["fault_tolerance"]
+        assert tolerance["failures"] == 0
+        assert tolerance["warning"].startswith("the cluster cannot survive another failure")

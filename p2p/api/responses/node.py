@@ -247,6 +247,14 @@ class VoterRecord(TypedDict):
     diverged: NotRequired[bool]
 
 
+class FaultTolerance(TypedDict):
+    """Whether the cluster survives the failure of a voter."""
+
+    failures: Annotated[int, says("how many more voters may fail before the queue stops")]
+    pending: Annotated[bool, says("true: failures is 0 only until the nodes that are joining become voters")]
+    warning: Annotated[str | None, says("why the cluster cannot survive a failure; null if it can")]
+
+
 class Voters(TypedDict):
     cluster: str
     leader: str | None
@@ -258,6 +266,7 @@ class Voters(TypedDict):
     learners: list[VoterRecord]
     voter_target: int
     autopilot: Annotated[str, says("what the autopilot does now, or why it does nothing")]
+    fault_tolerance: NotRequired[Annotated[FaultTolerance, says("absent if the leader runs an older release")]]
 
 
 class Led(TypedDict):

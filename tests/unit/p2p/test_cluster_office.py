@@ -19,7 +19,7 @@ from coordination.clock import SystemClock
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.events import EventBus
 from p2p.cluster import cluster as module
-from p2p.cluster import voter_admin
+from p2p.cluster import formation, voter_admin
 from p2p.cluster.cluster import OWN_CONFLICT_SECONDS, Cluster, ClusterCallbacks
 from p2p.cluster.leader_tracker import Leader, LeaderTracker
 from p2p.cluster.membership.events import Joined
@@ -31,6 +31,7 @@ from p2p.cluster.voter_admin import VoterAdmin
 from p2p.cluster.voter_alerts import VoterAlerts, queues_differ
 from p2p.ids import ClusterId, DiskId, NodeId, Term, VoterId, voter_id
 from p2p.raft.effects import Config, RoleChanged
+from p2p.raft.election.rank import WAN
 from p2p.raft.replica import ConfigRefused, NotLeader
 from tests.patience import HUNG
 
@@ -47,7 +48,7 @@ class FakeDriver:
 
     def __init__(self, config: Config) -> None:
         self.view = SimpleNamespace(
-            config=config, term=Term(1), followers=(), last_index=0, commit_index=0, leader=None
+            config=config, term=Term(1), followers=(), last_index=0, commit_index=0, config_index=0, leader=None
         )
         self.refusals: list[Exception] = []
         self.configs: list[Config] = []
@@ -120,8 +121,8 @@ class FakeGossip:
 class Here(Cluster):
     """Node a. `leads` is what it was called back with: True for a leadership gained, False for one lost."""
 
-    def __init__(self, voters: str = "a b c", learners: str = "", members: str = "abcd") -> None:
-        self.settings = build({"node_id": "a", "host": "127.0.0.1", "data_dir": "d"})
+    def __init__(self, voters: str = "a b c", learners: str = "", members: str = "abcd", **cluster: Any) -> None:
+        self.settings = build({"node_id": "a", "host": "127.0.0.1", "data_dir": "d", "cluster": cluster})
         self.me, self.cluster, self.address = A, ClusterId("C"), "a:1"
         self.leadership, self._bus, self._clock = LeaderTracker(), EventBus(), SystemClock()
         config = Config(tuple(map(v, voters.split())), tuple(map(v, learners.split())))
@@ -403,6 +404,77 @@ async def test_who_cannot_be_removed(voters: str, node: str, status: int) -> Non
     with pytest.raises(Refused) as refused:
         await here.remove_voter(node)
     assert refused.value.status == status
+
+
+async def test_idle_wan_learners_are_promoted() -> None:
+    """In an idle cluster, a round of replication lasts from one heartbeat to the next."""
+    here = Here("a", "b c", "abc", profile="wan")
+    for name in "bc":
+        here.heard(name).round_seconds = WAN.resting_heartbeat + 0.01
+    await here._voter_admin.run_autopilot()
+    assert here.driver.view.config == Config((A, B, C))
+
+
+async def test_a_broken_voter_is_removed_even_without_a_stabilization_wait() -> None:
+    here = Here(members="abc", young_steady_seconds=0)
+    here.heard("b").contact_age = 0.2
+    here.heard("c").regressed = True
+    await here._voter_admin.run_autopilot()
+    assert here.driver.configs[0] == Config((A, B))
+
+
+def founded(founders: str, members: str) -> Here:
+    """Node a has just founded a cluster with `founders`, and gossip knows `members`."""
+    here = Here("a", "", members, young_steady_seconds=3600)
+    here._voter_admin.formation.begin(map(NodeId, founders))
+    for name in members[1:]:
+        here.heard(name)
+    return here
+
+
+@pytest.mark.parametrize("founders", ["abc", "a"], ids=["all name each other", "the others name a seed"])
+async def test_nodes_started_together_vote_in_the_first_turn(founders: str) -> None:
+    here = founded(founders, "abc")
+    await here._voter_admin.run_autopilot()
+    assert here.driver.view.config == Config((A, B, C))
+
+
+async def test_voters_are_chosen_from_all_founders_and_not_from_the_first_to_join() -> None:
+    here = founded("abcd", "abc")
+    assert here._voter_admin.next_change() is None
+    here.gossip.records["d"] = FakeGossip._record("d")
+    here.heard("d", wish=True)
+    await here._voter_admin.run_autopilot()
+    assert D in here.driver.view.config.voters
+
+
+async def test_a_founder_that_has_flapped_must_be_stable_first() -> None:
+    here = founded("ab", "ab")
+    assert here._voter_admin.next_change() is not None
+    suspect = SimpleNamespace(**{**vars(here.gossip.records["b"]), "state": State.SUSPECT})
+    here._on_member_changed(suspect, here.gossip.records["b"])  # type: ignore[arg-type]
+    assert here._voter_admin.next_change() is None
+
+
+async def test_a_node_that_joins_an_established_cluster_must_be_stable_first(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(formation, "FORMING_SECONDS", 0.0)
+    assert founded("a", "abc")._voter_admin.next_change() is None
+
+
+def test_a_voter_counts_towards_fault_tolerance_once_it_has_stored_the_configuration() -> None:
+    here = Here()
+    here.driver.view.config_index = here.heard("b").match = 7
+    late = here.heard("c")
+    assert here._voter_admin.status()["fault_tolerance"]["failures"] == 0
+    late.match = 7
+    assert here._voter_admin.status()["fault_tolerance"]["failures"] == 1
+    late.contact_age = voter_admin.SILENT_SECONDS
+    assert here._voter_admin.status()["fault_tolerance"]["failures"] == 0
+
+
+def test_founders_that_have_not_joined_yet_count_as_future_voters() -> None:
+    assert founded("abc", "a")._voter_admin.status()["fault_tolerance"]["pending"]
+    assert not founded("a", "a")._voter_admin.status()["fault_tolerance"]["pending"]
 
 
 async def test_the_autopilot_keeps_still_while_an_operators_order_spreads() -> None:

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from p2p.cli import show, terminal
+from p2p.cli import orders, show, terminal
 
 ROW = {"node": "b", "disk": "d" * 32, "state": "alive", "leads": False, "match_index": 90, "contact_age_seconds": 0.1}
 
@@ -36,3 +36,14 @@ def test_what_is_wrong_with_a_voter_is_in_its_line(told: dict[str, Any], said: s
     assert said in line
     assert "10" in line.split()
     assert any("2 voters survive no more failures than 1" in line for line in lines)
+
+
+@pytest.mark.parametrize("tolerance", [{"failures": 0, "pending": True, "warning": "cannot survive yet"}, None])
+def test_status_shows_the_leaders_fault_tolerance_warning(tolerance: dict[str, Any] | None) -> None:
+    """A leader of an older release reports no fault tolerance."""
+    pages = {
+        "/status?consistency=stale": {"node_id": "a", "leader_id": "a", "term": 1},
+        "/admin/voters": {"fault_tolerance": tolerance} if tolerance else {},
+        "/alerts": {"alerts": []},
+    }
+    assert ("cannot survive yet" in show.status(orders.status(pages))) == bool(tolerance)  # type: ignore[arg-type]

@@ -35,6 +35,7 @@ from tests.nodes import ROOT
 NO_PROCESS = 1 << 23  # more than any process has here, so that a signal that slips out meets nobody
 ROUTE = re.compile(r"^@routes\.(get|post)\(\"(/[^\"]*)\"", re.MULTILINE)
 Told = dict[str, Any]
+TOLERANT: Told = {"failures": 1, "pending": False, "warning": None}
 
 
 @cache
@@ -88,6 +89,7 @@ class Boxes:
         }
         self.voters: set[str] = set()
         self.leader: str | None = None
+        self.tolerance = TOLERANT
         self.did: list[tuple[str, str]] = []  # (host, what it was told to do), but for looks
         self.commands: list[str] = []  # for everybody on the hosts to see
         self.during: Callable[[str, str], Any] = lambda host, op: None
@@ -307,7 +309,13 @@ class Boxes:
             }
             for name in sorted(self.voters)
         ]
-        return {"leader": self.leader, "last_index": 7, "voters": rows, "learners": []}
+        return {
+            "leader": self.leader,
+            "last_index": 7,
+            "voters": rows,
+            "learners": [],
+            "fault_tolerance": self.tolerance,
+        }
 
 
 class Service:

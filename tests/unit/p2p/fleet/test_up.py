@@ -8,8 +8,9 @@ import subprocess
 import pytest
 
 from config.settings import load
+from p2p.deploy import orders
 from p2p.deploy.onhost import installation
-from tests.unit.p2p.fleet.boxes import Boxes
+from tests.unit.p2p.fleet.boxes import TOLERANT, Boxes
 
 EACH = ["h1", "h2", "h3"]
 
@@ -158,3 +159,26 @@ def test_a_box_that_comes_or_goes_restarts_no_other(fleet: Boxes) -> None:
     assert told["hosts"] == {"h1": ["wrote peers"], "h2": ["wrote peers"]} and told["notes"] == []
     fleet.body["hosts"]["h3"] = gone
     assert fleet.json("up")["notes"] == [] and fleet.pids() == pids
+
+
+@pytest.mark.parametrize("words", [("up",), ("up", "--limit", "h1"), ("status",)], ids=" ".join)
+def test_fleet_warns_when_the_cluster_cannot_survive_a_failure(
+    bare: Boxes, words: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The voters never arrive here, so this also shows that the wait for them is bounded."""
+    assert "cannot survive" not in bare("up")
+    monkeypatch.setattr(orders, "VOTERS_SECONDS", 0.0)
+    bare.tolerance = {"failures": 0, "pending": True, "warning": "the cluster cannot survive a failure yet"}
+    assert "the cluster cannot survive a failure yet" in bare(*words)
+
+
+def test_up_of_some_hosts_waits_for_pending_voters(bare: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
+    bare("up")
+    monkeypatch.setattr(orders, "POLL_SECONDS", 0.0)
+    states = iter([{"failures": 0, "pending": True, "warning": "not yet"}] * 5)
+
+    def during(host: str, op: str) -> None:
+        bare.tolerance = next(states, TOLERANT) if op == "ask" else bare.tolerance
+
+    bare.during = during
+    assert bare.json("up", "--limit", "h1")["fault_tolerance"] == TOLERANT
