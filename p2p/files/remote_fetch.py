@@ -4,7 +4,7 @@ node, and can be ended at any time.
 ``https://`` and ``http://`` name a single file, and need nothing else; ``user:password@`` is sent as basic
 authentication. All other URLs go through fsspec, and may name folders.
 
-What has not changed is not fetched again: a *mark* tells one state of it from another.
+Unchanged content is not fetched again: a *mark* identifies each version of it.
 """
 
 from __future__ import annotations

@@ -21,6 +21,7 @@ TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 PAGE_MB = os.sysconf("SC_PAGE_SIZE") / 1024 / 1024
 COMMAND_BYTES = 80  # of a command line, for people
 EXEC_LOOKS, EXEC_SECONDS = 20, 0.002  # an exec takes far less than all of them together
+BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 _PR_SET_NAME, _PR_SET_CHILD_SUBREAPER = 15, 36  # <linux/prctl.h>
 
 
@@ -185,12 +186,10 @@ def signal_rest(main: int, number: int) -> None:
             signal_exactly(stat.pid, stat.start, number)
 
 
-def adopt_orphans() -> None:
+def adopt_orphans() -> bool:
     """Makes this process the subreaper of its descendants: from now on those whose parent dies become its children, so
-    that it sees them and their end."""
-    libc = ctypes.CDLL(None, use_errno=True)
-    if libc.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) != 0:
-        raise OSError(ctypes.get_errno(), "prctl(PR_SET_CHILD_SUBREAPER)")
+    that it sees them and their end. Returns False if the kernel has no subreapers, as in older releases of gVisor."""
+    return bool(ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) == 0)
 
 
 def set_name(name: str) -> None:
@@ -199,4 +198,8 @@ def set_name(name: str) -> None:
 
 
 def boot_id() -> str:
-    return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    """Identifies this boot of the machine. Older releases of gVisor have no boot id, so the boot time is used there."""
+    try:
+        return BOOT_ID.read_text().strip()
+    except FileNotFoundError:
+        return next(line for line in Path("/proc/stat").read_text().splitlines() if line.startswith("btime "))

@@ -37,7 +37,8 @@ def run(directory: Path, ready: Callable[[], None]) -> int:
     signals.hold()
     for number in (signal.SIGHUP, signal.SIGINT):
         signal.signal(number, signal.SIG_IGN)
-    processes.adopt_orphans()
+    if not processes.adopt_orphans():
+        write_log("this kernel has no subreapers: a process whose parent has exited may outlive its job")
     store = Store(directory)
     gc.freeze()
     gc.set_threshold(OBJECTS_A_COLLECTION)

@@ -53,7 +53,9 @@ def main() -> int:
         sys.stderr.write(f"cannot run {sys.argv[1]!r}: {error.strerror}\n")
         return NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_RUNNABLE
     with ProcessHandle(child.pid) as process:
-        code = child.wait() if first_ready([process, 0]) is process else -signal.SIGKILL
+        exited = first_ready([process, 0]) is process
+    processes.signal_group(child.pid, signal.SIGKILL)  # without a subreaper, `_end_all` finds only the child itself
+    code = child.wait() if exited else -signal.SIGKILL
     _end_all()
     return code if code >= 0 else 128 - code
 
