@@ -10,12 +10,14 @@ What the values of a file mean is decided by its model.
 from __future__ import annotations
 
 import codecs
+import os
 import re
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 MOST_REPEATED = 1_000_000  # values that anchors may add to those that are written out
 MOST_LEVELS = 64
+MOST_BYTES = 16 << 20  # of a file, unless its reader sets another limit
 _MARKS = (  # UTF-32 before UTF-16, whose mark is the beginning of UTF-32's
     (codecs.BOM_UTF8, "utf-8"),
     (codecs.BOM_UTF32_LE, "utf-32"),
@@ -75,9 +77,33 @@ class Document:
         return line, node
 
 
-def read(path: Path) -> str:
-    """The text of a file. Raises OSError and Unreadable."""
-    return decode(path.read_bytes())
+def read(path: Path, limit: int = MOST_BYTES) -> str:
+    """The text of a file of at most `limit` bytes. Raises OSError and Unreadable."""
+    return decode(read_bytes(path, limit))
+
+
+def read_bytes(path: Path, limit: int = MOST_BYTES) -> bytes:
+    """The content of a file, pipe or device of at most `limit` bytes. Raises OSError and Unreadable."""
+    with path.open("rb") as file:
+        if os.fstat(file.fileno()).st_size > limit:
+            raise _too_large(limit)
+        return read_stream(file, limit)
+
+
+def read_stream(stream: BinaryIO, limit: int) -> bytes:
+    """The content of a stream, which may be endless. Raises Unreadable as soon as it exceeds `limit` bytes."""
+    blocks, room = [], limit + 1
+    while room and (block := stream.read(min(room, 1 << 20))):
+        blocks.append(block)
+        room -= len(block)
+    if not room:
+        raise _too_large(limit)
+    return b"".join(blocks)
+
+
+def _too_large(limit: int) -> Unreadable:
+    size = f"{limit >> 20} MiB" if limit >= 1 << 20 else f"{limit >> 10} KiB"
+    return Unreadable(f"is too large: a file of this kind has at most {size}")
 
 
 def decode(raw: bytes) -> str:

@@ -29,6 +29,7 @@ from p2p.cli.submission import folder_of
 from p2p.files.tree import ROOT
 
 NOT_SENT = "0" * 64  # stands for the root of a folder until that is known
+MOST_BYTES = 256 << 20  # of a file: about a million jobs
 BATCH_JOBS = 10_000
 BATCH_BYTES = 8 << 20  # half of what a node takes in one request
 OF_COMMANDS = ("", ".txt", ".cmds", ".commands", ".jobs", ".list", ".lst")  # suffixes of files with a command a line
@@ -55,7 +56,7 @@ class FileJob(NamedTuple):
 def read(path: Path) -> list[FileJob]:
     """Every job of the file, checked. Raises Usage naming file and line."""
     try:
-        found = _jobs(documents.read(path), path.suffix.lower())
+        found = _jobs(documents.read(path, MOST_BYTES), path.suffix.lower())
         if not found:
             raise Unreadable("there is no job in it")
         return _checked(found, Path() if path.is_relative_to("/dev") or path.is_relative_to("/proc") else path.parent)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import tempfile
+import warnings
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -39,6 +40,8 @@ def send_folder(connection: Connection, folder: Path) -> str:
 
 def _read(folder: Path) -> Scanned:
     chosen = choose(folder)
+    for warning in chosen.warnings:
+        warnings.warn(f"{folder}/{warning}", stacklevel=1)
     if chosen.size > MOST_BYTES:
         raise BadTree(
             f"has {chosen.size / (1 << 30):.1f} GiB, and at most 1 travels by itself: a file .p2pignore there "

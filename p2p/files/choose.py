@@ -36,11 +36,12 @@ OF_A_NODE = frozenset({"node.lock", "raft.db"})  # a data folder has both
 @dataclass
 class Chosen:
     """What travels: files, links and empty folders with their sizes. `files`: how many are files. `notes`: what a
-    person should know about it."""
+    person should know about it. `warnings`: the notes about doubtful lines of ignore files."""
 
     sizes: dict[bytes, int] = field(default_factory=dict)
     files: int = 0
     notes: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
 
     @property
     def size(self) -> int:
@@ -115,6 +116,11 @@ class _Choice:
 
     def _note(self, *notes: str) -> None:
         self._chosen.notes += notes
+
+    def _warn_of(self, path: str, file: IgnoreFile) -> None:
+        warnings = [f"{path}:{warning}" for warning in file.warnings]
+        self._chosen.warnings += warnings
+        self._note(*warnings)
 
     # -- who decides -------------------------------------------------------------------------------------------------
 
@@ -198,11 +204,13 @@ class _Choice:
         if GITS in entries and entries[GITS].is_file():
             file = ignore_files.read(self._top / path / GITS, path + GITS)
             if isinstance(judge, _Rules):
+                self._warn_of(path + GITS, file)  # in a checkout, `git status` shows what its lines do
                 judge = judge._replace(level=Level(file, len(judge.before + path), judge.level))
             elif judge is not NOTHING and not file.is_known_to_git:
                 level = Level(file, len(path), level)
         if OWN in entries and entries[OWN].is_file():
-            file = ignore_files.read(self._top / path / OWN, path + OWN)
+            file = ignore_files.read(self._top / path / OWN, path + OWN, is_lenient=True)
+            self._warn_of(path + OWN, file)
             self._own.append((path + OWN, file))
             level = Level(file, len(path), level)
         return folder._replace(judge=judge, level=level)

@@ -1,7 +1,8 @@
 """Ignore files: ``.gitignore`` and ``.p2pignore``, whose lines say what is left out and, after a ``!``, what is not.
 
 `pathspec` translates the lines. They are matched as git matches them: against a path itself, after the folders above
-it.
+it. A ``.gitignore`` means exactly what it means to git. A ``.p2pignore`` also accepts what people often type and git
+would silently never match: CR line ends, indentation, a leading ``./`` and a comment after the pattern.
 """
 
 from __future__ import annotations
@@ -18,6 +19,14 @@ from config import documents
 from p2p.files.tree import BadTree, shown
 
 _NAMED = re.compile(r"\(\?P<\w+>")
+_COMMENT = re.compile(r"(?<!\\)(?:\s\s+#|\t#|\s#(?=\s|$)).*")
+_POSSIBLE_COMMENT = re.compile(r"(?<!\\)\s#.*")  # or a part of a name, such as "take #1"
+_DOT_SLASH = re.compile(r"^(!?)(?:\./)+")
+_MISTAKES = (
+    (re.compile(r"!?(?:~|\.\.)/"), "matches nothing: patterns are relative to this file's folder and stay inside it"),
+    (re.compile(r".*(?<!\\)\\(?:\w|$)"), "has a backslash, which is an escape character; separate folders with /"),
+    (re.compile(r"""!?(["']).*\1$"""), "has quotes, which count as part of the name; remove them"),
+)
 
 
 class Line(NamedTuple):
@@ -33,16 +42,23 @@ class Line(NamedTuple):
 class IgnoreFile:
     """What one file says. Git reads none in UTF-16, as some editors and shells of Windows write it."""
 
-    def __init__(self, text: str, *, is_known_to_git: bool = True) -> None:
+    def __init__(self, text: str, *, is_known_to_git: bool = True, is_lenient: bool = False) -> None:
         self.is_known_to_git = is_known_to_git
-        self._text = text
+        self._rows = re.split(r"\r\n|\r|\n" if is_lenient else r"\r?\n", text.removesuffix("\r"))
+        self._is_lenient = is_lenient
         self._used: set[Line] = set()
 
     @cached_property
     def _lines(self) -> list[Line]:
         """The last one first."""
-        rows = (row.removesuffix("\r") for row in self._text.split("\n"))
+        rows = [one for row in self._rows for one in _readings(row)] if self._is_lenient else self._rows
         return [line for row in rows if (line := _line(row)) is not None][::-1]
+
+    @property
+    def warnings(self) -> list[str]:
+        """``LINE: message`` for each line that probably does not do what its author meant."""
+        doubts = ((number, row, _doubt(row, self._is_lenient)) for number, row in enumerate(self._rows, 1))
+        return [f"{number}: {row[:80]!r} {doubt}" for number, row, doubt in doubts if doubt]
 
     @cached_property
     def _names(self) -> re.Pattern[str]:
@@ -78,6 +94,34 @@ class IgnoreFile:
         return [line.text for line in reversed(self._lines) if not line.leaves_out and line not in self._used]
 
 
+def _as_meant(row: str) -> str:
+    """The pattern without surrounding white space and a comment, and with ``./`` written as ``/``."""
+    pattern = _COMMENT.sub("", row.lstrip())
+    return _DOT_SLASH.sub(r"\1/", pattern if pattern.endswith("\\ ") else pattern.rstrip())
+
+
+def _readings(row: str) -> list[str]:
+    """The patterns of a lenient line. If it may or may not end in a comment, both readings are left out: a missing file
+    does less harm than an uploaded secret."""
+    pattern = _as_meant(row)
+    shorter = _POSSIBLE_COMMENT.sub("", pattern)
+    return [pattern] if shorter == pattern or pattern.startswith("!") else [shorter, pattern]
+
+
+def _doubt(row: str, is_lenient: bool) -> str:
+    """What is probably wrong with a line; empty if nothing is."""
+    if "\r" in row:
+        return "has CR line ends, which git does not recognize; save the file with LF line ends"
+    pattern = _as_meant(row)
+    if not pattern or pattern.startswith("#"):
+        return ""
+    if not is_lenient and pattern != row.rstrip(" ") and not pattern.endswith("\\ "):
+        return f"is taken literally, as by git; did you mean {pattern[:80]!r}?"
+    if is_lenient and _POSSIBLE_COMMENT.search(pattern):
+        return "is ambiguous: write \\# in a name, or put a space after the # of a comment"
+    return next((message for mistake, message in _MISTAKES if mistake.match(pattern)), "")
+
+
 def _line(row: str) -> Line | None:
     """None for a comment, and for what git ignores too because it means nothing."""
     import pathspec  # most orders of `p2pctl` need none
@@ -108,11 +152,13 @@ def _any_of(lines: Iterable[Line]) -> re.Pattern[str]:
         return re.compile("|".join(f"(?:{one})" for one in plain) or "(?!)")
 
 
-def read(path: Path, name: str) -> IgnoreFile:
+def read(path: Path, name: str, *, is_lenient: bool = False) -> IgnoreFile:
     """An ignore file in any Unicode encoding. Lines in an older one are compared byte by byte, as git does. Raises
     BadTree with the `name` if it is no text: whoever wrote it wants something left out."""
     try:
-        raw = path.read_bytes()
+        raw = documents.read_bytes(path)
+    except documents.Unreadable as error:
+        raise BadTree(f"{shown(os.fsencode(name))} {error.sentence}") from None
     except OSError as error:
         raise BadTree(f"{shown(os.fsencode(name))} cannot be read: {error.strerror}") from None
     try:
@@ -121,7 +167,7 @@ def read(path: Path, name: str) -> IgnoreFile:
         if b"\0" in raw:
             raise BadTree(f"{shown(os.fsencode(name))} {error.sentence}") from None
         text = os.fsdecode(raw)
-    return IgnoreFile(text, is_known_to_git=b"\0" not in raw)
+    return IgnoreFile(text, is_known_to_git=b"\0" not in raw, is_lenient=is_lenient)
 
 
 class Level(NamedTuple):

@@ -21,6 +21,7 @@ from p2p.cli.slurm.job_numbers import number_of
 from p2p.cli.slurm.options import Given
 from p2p.cli.slurm.request import Options, request_of
 from p2p.cli.slurm.submit import Source, body_of, say, submit
+from p2p.cli.submission import MAX_STDIN_BYTES
 
 app = typer.Typer()
 AS_WRITTEN = {"ignore_unknown_options": True, "allow_interspersed_args": False, "help_option_names": ["--help"]}
@@ -116,9 +117,11 @@ def _source(line: Given, rest: Sequence[str]) -> Source:
     shown = rest[0] if rest else "stdin"
     try:
         if not rest:
-            return Source(script.read(documents.decode(sys.stdin.buffer.read())), "sbatch", shown)
+            return Source(script.from_bytes(documents.read_stream(sys.stdin.buffer, MAX_STDIN_BYTES)), "sbatch", shown)
         file = Path(shown)
-        return Source(script.read(documents.read(file)), file.name, shown, str(file.absolute()))
+        return Source(
+            script.from_bytes(documents.read_bytes(file, MAX_STDIN_BYTES)), file.name, shown, str(file.absolute())
+        )
     except Unreadable as error:
         raise Usage(error.at(shown)) from None
     except OSError as error:
@@ -130,8 +133,14 @@ def _without_meaning(given: Sequence[Given], source: Source) -> list[str]:
     notes = [f"without a meaning here: {', '.join(names)}"] if names else []
     if source.script.loads_modules:
         notes.append("module load works on nodes that have environment modules, and does nothing on others")
-    if late := ", ".join(map(str, source.script.late[:5])):
-        notes.append(f"{source.shown}:{late}: #SBATCH behind the first command is ignored, as by Slurm")
+    for numbers, note in (
+        (source.script.late, "#SBATCH behind the first command is ignored, as by Slurm"),
+        (source.script.mistyped, "ignored, as by Slurm: #SBATCH must be in capitals at the very start of the line"),
+        (source.script.foreign, "#PBS and #BSUB lines are ignored; write them as #SBATCH"),
+        (source.script.recoded, "a comment is not UTF-8; its invalid bytes were replaced"),
+    ):
+        if numbers:
+            notes.append(f"{source.shown}:{', '.join(map(str, numbers[:5]))}: {note}")
     return notes
 
 

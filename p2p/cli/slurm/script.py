@@ -8,11 +8,16 @@ from __future__ import annotations
 
 import re
 import shlex
+from collections.abc import Sequence
+from itertools import takewhile
 from typing import NamedTuple
 
-from config.documents import Unreadable
+from config.documents import Unreadable, decode
 
 MARK = "#SBATCH"
+_MISTYPED_MARK = re.compile(r"\s*#SBATCH\s+-", re.IGNORECASE)
+_FOREIGN_MARK = re.compile(r"#(?:PBS|BSUB)\s")
+_COMMENT = re.compile(rb"\s*#(?!!|SBATCH)")
 _MODULES = re.compile(r"^\s*(?:module|ml)\s", re.MULTILINE)
 _VARIABLE = re.compile(r"\$\{?([A-Za-z_][A-Za-z0-9_]*)")
 _TYPED_DASH = re.compile("[\u2010-\u2015\u2212]")
@@ -26,11 +31,15 @@ class Line(NamedTuple):
 
 
 class Script(NamedTuple):
-    """`late` are the numbers of ``#SBATCH`` lines behind the first command, which Slurm ignores."""
+    """`late` are the numbers of ``#SBATCH`` lines behind the first command, which Slurm ignores. `mistyped` lines
+    are indented or not in capitals, and `foreign` ones are for another scheduler. `recoded` comments were not UTF-8."""
 
     text: str
     lines: list[Line]
     late: list[int]
+    mistyped: Sequence[int] = ()
+    foreign: Sequence[int] = ()
+    recoded: Sequence[int] = ()
 
     @property
     def is_login_shell(self) -> bool:
@@ -47,13 +56,30 @@ class Script(NamedTuple):
         return set(_VARIABLE.findall(self.text))
 
 
+def from_bytes(raw: bytes) -> Script:
+    """Like `read`. Comment lines may be in any encoding, because a shell does not read them."""
+    try:
+        text = decode(raw)
+    except Unreadable:
+        if b"\0" in raw:
+            raise
+    else:
+        return read(text)
+    rows = raw.splitlines(keepends=True)
+    valid = [row.decode(errors="replace").encode() if _COMMENT.match(row) else row for row in rows]
+    recoded = [number for number, (row, new) in enumerate(zip(rows, valid, strict=True), 1) if row != new]
+    return read(decode(b"".join(valid)))._replace(recoded=recoded)
+
+
 def read(text: str) -> Script:
     """Raises Unreadable, with the line."""
-    text = text.replace("\r\n", "\n")
+    text = _with_line_feeds(text)
     if re.match(r"#![^\S\n]*[^\s]", text) is None:
         raise Unreadable("is no batch script: its first line must name its interpreter, as #!/bin/bash does", 1)
     lines: list[Line] = []
     late: list[int] = []
+    mistyped: list[int] = []
+    foreign: list[int] = []
     has_begun = False
     for number, row in enumerate(text.split("\n"), 1):
         if row.startswith(MARK):
@@ -61,8 +87,23 @@ def read(text: str) -> Script:
                 late.append(number)
             else:
                 lines.append(Line(number, _words(row.removeprefix(MARK), number)))
-        has_begun = has_begun or bool(row.strip() and not row.lstrip().startswith("#"))
-    return Script(text, lines, late)
+        elif _MISTYPED_MARK.match(row):
+            (late if has_begun else mistyped).append(number)
+        elif _FOREIGN_MARK.match(row) and not has_begun:
+            foreign.append(number)
+        has_begun = has_begun or _is_command(row)
+    return Script(text, lines, late, mistyped, foreign)
+
+
+def _with_line_feeds(text: str) -> str:
+    """A lone CR before the first command shows that the file uses it as a line end. Elsewhere it may be data."""
+    text = text.replace("\r\n", "\n")
+    header = takewhile(lambda row: not _is_command(row), text.split("\n"))
+    return text.replace("\r", "\n") if any("\r" in row for row in header) else text
+
+
+def _is_command(row: str) -> bool:
+    return bool(row.strip()) and not row.lstrip().startswith("#")
 
 
 def _words(text: str, number: int) -> list[str]:
