@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import stat
 import sys
 import threading
@@ -35,6 +36,8 @@ TICK_SECONDS = 0.001
 TOO_MANY = f"only the first {MOST_NUMBERS} numbers of a report are drawn"
 TOO_LARGE = f"{REPORTS} is larger than {MOST_BYTES >> 20} MiB, so its beginning may be missing"
 NOT_JSON = f"lines of {REPORTS} that are not JSON were skipped"
+NOT_FINITE = f"values in {REPORTS} that are NaN or infinite were skipped"
+_NOT_FINITE = re.compile(rb'": ?(?:NaN|-?Infinity)')  # as Python's json module writes them
 FLAGS = os.O_NONBLOCK | os.O_NOFOLLOW | os.O_CLOEXEC  # a job may have put anything there
 
 
@@ -137,6 +140,8 @@ class ReportFile:
             if line.strip() and not is_cut:
                 self.gaps.add(NOT_JSON)
             return
+        if _NOT_FINITE.search(line):
+            self.gaps.add(NOT_FINITE)
         if (sample := _sample(report, self._at)) is None:
             return
         if len(sample.numbers) == MOST_NUMBERS and has_too_many(report):
@@ -186,6 +191,8 @@ def gaps_in(folder: str) -> list[str] | None:
         start = max(os.fstat(handle).st_size - MOST_BYTES, 0)
         gaps = {TOO_LARGE} if start else set()
         for line in map(bytes.strip, islice(_lines(handle, start), 1 if start else 0, None)):
+            if _NOT_FINITE.search(line):
+                gaps.add(NOT_FINITE)
             is_wide = TOO_MANY not in gaps and line.count(b":") > MOST_NUMBERS
             is_odd = NOT_JSON not in gaps and line and not (line.startswith(b'{"') and line.endswith(b"}"))
             try:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from p2p.worker import report_file
-from p2p.worker.report_file import NOT_JSON, REPORTS, TOO_LARGE, TOO_MANY, ReportFiles, Window, gaps_in
+from p2p.worker.report_file import NOT_FINITE, NOT_JSON, REPORTS, TOO_LARGE, TOO_MANY, ReportFiles, Window, gaps_in
 
 
 def lines(steps: range, **numbers: float) -> bytes:
@@ -63,8 +63,9 @@ def test_thinning_keeps_the_ends_and_rare_reports(tmp_path: Path) -> None:
         (b"{'step': 1}\n", [NOT_JSON]),
         (b'{"a":' * 900 + b"1" + b"}" * 900 + b"\n", [NOT_JSON]),
         (lines(range(1_000)), [TOO_LARGE]),
+        (lines(range(3), loss=float("nan")), [NOT_FINITE]),
     ],
-    ids=["at the limit", "too many numbers", "not JSON", "too deep", "too large"],
+    ids=["at the limit", "too many numbers", "not JSON", "too deep", "too large", "NaN"],
 )
 def test_skipped_content_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, content: bytes, gaps: list[str]
