@@ -127,7 +127,7 @@ async def reported(
         try:
             told = await ask(node_context, node, f"{path}?{_query(wanted)}", seconds=ASK_SECONDS)
         except PeerRefused as error:
-            if error.status != 400:
+            if error.status != 422:
                 raise
             told = await ask(node_context, node, path, seconds=ASK_SECONDS)  # an earlier release takes no query
         samples = [Sample(at, numbers) for at, numbers in told["samples"]]
