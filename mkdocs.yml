@@ -17,6 +17,7 @@ nav:
   - Tutorial: tutorial.md
   - How to:
       - Five boxes in ten minutes: how-to/fleet.md
+      - Mixed versions during an upgrade: how-to/upgrade.md
       - A sweep from your laptop: how-to/sweep.md
       - Files: how-to/files.md
       - Scripts for Slurm: how-to/slurm.md

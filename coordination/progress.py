@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+WAITS_FOR_UPGRADE = "waits_for_upgrade"  # replaces the progress of an attempt whose files cannot be recorded yet
+
 # What counts, and what says of how many: the first pair that a job reports.
 COUNTED = (
     ("step", ("of", "steps", "total", "total_steps")),

@@ -56,6 +56,7 @@ from p2p.api.listener import listen
 from p2p.cluster.cluster import Cluster, ClusterCallbacks
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.peer_client import PeerClient
+from p2p.cluster.releases import voters_below
 from p2p.files import job_storage
 from p2p.files.node_files import NodeFiles
 from p2p.files.store import Store
@@ -261,6 +262,7 @@ class Node:
         self.dispatcher.address_of = self._host_of
         self.dispatcher.members = self.cluster.names
         self.dispatcher.level = lambda: self.cluster.least_announced("entries", LEVEL)
+        self.dispatcher.voters_below = lambda level: voters_below(self.cluster, level)
         self._leadership_change = LeadershipChange(
             self.driver, self.dispatcher, self.leadership, self._alerts, self.teller, self.clock.now_ms
         )

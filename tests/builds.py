@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import shlex
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
 from tests.campaigns import GIT
+
+FIRST_RELEASE, SECOND_RELEASE = "0afae84", "cbc1c88c"
 
 
 def unpack(commit: str, into: Path) -> Path:
@@ -15,6 +19,17 @@ def unpack(commit: str, into: Path) -> Path:
     if not unpacked(commit, into):
         pytest.skip(f"this clone does not have {commit}")
     return into
+
+
+def node_prefix(commit: str, into: Path) -> list[str]:
+    """A `NodeProcess.prefix` that runs the node of this commit instead of the present one."""
+    there = unpack(commit, into)
+    script, python = there / "run", shlex.quote(sys.executable)
+    script.write_text(
+        f'#!/bin/sh\nshift 2\nexport PYTHONPATH="{there}"\nexec {python} "{there}/scripts/p2p_orchestrator.py" "$@"\n'
+    )
+    script.chmod(0o755)
+    return [str(script)]
 
 
 def unpacked(commit: str, into: Path) -> bool:

@@ -6,12 +6,11 @@ import json
 from collections.abc import Callable, Iterable, Sequence
 
 from coordination.errors import Refused
+from coordination.progress import WAITS_FOR_UPGRADE
 from coordination.queue import commands as c
 from coordination.queue import features
 from coordination.queue.names import shortened_list
 from coordination.scheduling.fit import need_of
-
-WAITS_FOR_UPGRADE = "waits_for_upgrade"  # a key in the progress of an attempt whose files cannot be recorded yet
 
 
 def check_jobs(jobs: Iterable[c.NewJob], level: int, voters_below: Callable[[int], Sequence[str]]) -> None:

@@ -15,6 +15,7 @@ from typing import Any
 from coordination.leader.leases import Verdict
 from coordination.leader.stalls import GPUS_IDLE
 from coordination.scheduling.pending_reasons import NEVER_FITS
+from coordination.scheduling.reasons import UPGRADE
 from coordination.scheduling.safety_net import OVERDUE_MS, SlowPlacements
 from coordination.wording import count
 
@@ -47,10 +48,10 @@ def work_alerts(
         )
     elif never:
         job, many = never[0]["next"], sum(row["jobs"] for row in never)
-        found[FITS_NOWHERE] = (
-            f"{count(many, 'job')} fit{'s' * (many == 1)} on no node: {job} {_nearest(never[0]['why'])}. Add one that "
-            f"it fits, or ask for less: p2pctl cancel {job}"
-        )
+        reason, fix = _nearest(never[0]["why"]), f"Add one that it fits, or ask for less: p2pctl cancel {job}"
+        if UPGRADE in reason:
+            fix = "Finish the upgrade: p2pctl fleet upgrade"
+        found[FITS_NOWHERE] = f"{count(many, 'job')} fit{'s' * (many == 1)} on no node: {job} {reason}. {fix}"
     if slow is not None:
         found[SLOW_PLACEMENT] = (
             f"the scheduler overlooked {count(slow.jobs, 'job')} for {OVERDUE_MS // 1000} s although a node had the "

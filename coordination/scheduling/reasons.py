@@ -12,7 +12,7 @@ from coordination.queue.names import shortened_list
 from coordination.scheduling.fit import WHOLE, Need, Node
 from coordination.wording import size
 
-SUPPORT = "needs support for "  # starts the reason of a job that waits for an upgrade
+UPGRADE = "waits for an upgrade of"  # is in the reason of a job that needs a feature which some nodes lack
 
 
 class Miss(NamedTuple):
@@ -43,7 +43,7 @@ def misses(need: Need, node: Node, *, idle: bool) -> dict[str, Miss]:
         found["node"] = Miss(f"asks for node {need.node}", 0, "")
     else:
         for feature in sorted(need.features - node.features):
-            found[f"feature {feature}"] = Miss(f"{SUPPORT}{describe(feature)}", 0, "", node.name)
+            found[f"feature {feature}"] = Miss(f"needs support for {describe(feature)}", 0, "", node.name)
     for label, value in need.labels:
         if node.labels.get(label) != value:
             there_is = node.labels.get(label)
@@ -132,7 +132,7 @@ def tally(need: Need, nodes: Iterable[Node], *, idle: bool) -> tuple[str, int, i
         nearest = max(missed, key=lambda miss: miss.near)
         has = f"; {nearest.has}" if nearest.has else ""
         if nearest.outdated:
-            has = f"; waits for an upgrade of {shortened_list(miss.outdated for miss in missed)}"
+            has = f"; {UPGRADE} {shortened_list(miss.outdated for miss in missed)}"
         times = f" (fails on {len(missed)} of {total} nodes)" if total > 1 else ""
         sentences.append(f"{nearest.wants}{has}{times}")
     if models and model is not None and not any(map(model.search, models)):

@@ -37,6 +37,7 @@ from p2p import tls
 from p2p.api.bodies import read_raw
 from p2p.api.context import MADE_KEY, Context
 from p2p.api.errors import Defect, Problem, problem_of
+from p2p.api.older_releases import check_request
 from p2p.api.operation import WAIT
 from p2p.cluster.leader_tracker import AskerGone, Deposed, Leader
 from p2p.cluster.transport.headers import HOP_BY_HOP, without
@@ -158,6 +159,7 @@ class Forwarder:
         """The handler's answer or the leader's. Raises what the handler raises, and Problem."""
         ENTRIES_READ.set([])  # one task answers all requests of a connection
         REQUEST_NAME.set(RequestName())
+        await check_request(self._context, request)
         kind = where(request.path, request.method)
         if kind == LOCAL or request.match_info.http_exception is not None:
             return await handler(request)  # a wrong path or method is refused without the leader

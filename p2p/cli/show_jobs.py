@@ -9,6 +9,7 @@ import shlex
 from collections.abc import Iterator
 from typing import Any
 
+from coordination.progress import WAITS_FOR_UPGRADE
 from p2p.cli import outcome
 from p2p.cli.members import members, name_of, time_left
 from p2p.cli.show import age, clock, files_of, last_line, size_of, span
@@ -59,11 +60,22 @@ def details(record: JsonObject) -> str:
     """What a list says of a job or an array beside its state: how far it is, why it waits, why it has failed."""
     all_ = members(record)
     if all_ is None:
-        return far(record) or short_why(record) or "; ".join(f"warning: {one}" for one in outcome.warnings(record))
+        return (
+            _held(record)
+            or far(record)
+            or short_why(record)
+            or "; ".join(f"warning: {one}" for one in outcome.warnings(record))
+        )
     waits = short_why({**record, "state": "pending"}) if record.get("why_pending") else ""
     if waits and not any(all_.counts[state] for state in ("completed", "failed", "running")):
         return f"{waits}; array of {all_.size}"
     return f"{all_.bar()} {all_.in_words()}{waits and f'; {waits}'}"
+
+
+def _held(record: JsonObject) -> str:
+    """Why the result of a job waits for an upgrade; empty if it does not."""
+    progress = record.get("progress")
+    return str(progress.get(WAITS_FOR_UPGRADE, "")) if isinstance(progress, dict) else ""
 
 
 def far(record: JsonObject) -> str:
@@ -209,6 +221,8 @@ def _why(record: JsonObject, now: float) -> str:
             return f"{how} on {record.get('worker') or 'its node'}, {age(now - (record['finished_at'] or now))}"
         case "failed" | "cancelled":
             return outcome.counts(record) if "counts" in record else outcome.why(record)
+        case "claimed" | "running" if held := _held(record):
+            return held
         case "claimed":
             return f"{record['worker']} has taken it and is about to start it"
         case "running" if "counts" not in record:

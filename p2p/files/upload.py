@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from p2p.files.content import digest_of, read_fully
-from p2p.files.link import Link, LinkBroken
+from p2p.files.link import Link, LinkBroken, LinkRefused
 from p2p.files.parts import Parts, batches, ranges
 from p2p.files.scan import Scanned
 from p2p.files.tree import BadTree
@@ -20,6 +20,8 @@ BATCH_SPANS = 300
 TRIES, PAUSE_SECONDS = 6, 0.2  # a node that starts anew is back within some ten seconds
 READS = 3  # of a folder: a program may write into it while it submits, as Optuna does into its database
 MOST_REFUSALS = 3  # in a row, some eight seconds each
+NO_SUCH_ROUTE = (404, 415)  # how the first release responds to a request about files
+NO_FILES = "runs an older release without support for working directories and inputs; finish the upgrade first"
 
 
 class Changed(BadTree):
@@ -37,7 +39,12 @@ def upload(
     def lacks(answer: Mapping[str, str]) -> list[int]:
         return parts.parse(answer["missing"]) if answer["missing"] else []
 
-    missing = lacks(link.post("/trees", tree.raw))
+    try:
+        missing = lacks(link.post("/trees", tree.raw))
+    except LinkRefused as error:
+        if error.status in NO_SUCH_ROUTE:
+            raise LinkRefused(409, f"the node at {link.address.node} {NO_FILES}") from None
+        raise
     done = begin(sum(parts[number].length for number in missing)) if missing else None
     sent = failures = 0
     while missing:
@@ -70,6 +77,20 @@ def await_copies(link: Link, root: str, *, copies: int = 0) -> dict[str, Any]:
         refusals = refusals + 1 if answer["refused"] else 0
         if answer["done"] or refusals == MOST_REFUSALS:
             return answer
+        _check_leader(link)
+
+
+def _check_leader(link: Link) -> None:
+    """Raises LinkRefused if the leader's release has no files. A node of the second release waits forever for such a
+    leader to learn of its copy."""
+    try:
+        with link.get("/files?limit=1") as response:
+            response.read()
+    except LinkBroken:
+        pass  # the next request finds out whether the node is back
+    except LinkRefused as error:
+        if error.status in NO_SUCH_ROUTE:
+            raise LinkRefused(409, f"the leader {NO_FILES}") from None
 
 
 def _read(files: Mapping[str, Path], parts: Parts, batch: list[int], done: Callable[[int], None]) -> Iterator[bytes]:

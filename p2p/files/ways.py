@@ -7,8 +7,10 @@ import ssl
 from collections.abc import Iterable
 from urllib.parse import quote
 
+from coordination.queue.commands import FILES
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.member import State
+from p2p.cluster.releases import level_of, voters_below
 from p2p.files.link import Address, address
 from p2p.ids import NodeId
 
@@ -22,8 +24,13 @@ class Ways:
         self._cluster, self._node, self._here, self._token, self._tls = cluster, node, here, token, tls
 
     def others(self) -> list[str]:
-        """The other nodes that are alive."""
-        return [str(m.node) for m in self._cluster.members() if m.state is State.ALIVE and m.node != self._node]
+        """The other nodes that are alive, and whose release stores files."""
+        alive = (member for member in self._cluster.members() if member.state is State.ALIVE)
+        return [str(member.node) for member in alive if member.node != self._node and level_of(member) >= FILES]
+
+    def voters_without_files(self) -> list[str]:
+        """The voters whose release cannot record files. While there are any, the queue records none."""
+        return voters_below(self._cluster, FILES)
 
     def to(self, nodes: Iterable[str]) -> list[Address]:
         """The ways to those of these nodes that are not dead, without this one. Several to a node follow each other."""

@@ -1,8 +1,12 @@
-"""Reports to the leader how much room for further jobs this node has: free resources, and ports for gangs."""
+"""Reports to the leader how much room for further jobs this node has: free resources, features and gang ports."""
 
 from __future__ import annotations
 
+from collections.abc import Collection
+from dataclasses import replace
+
 from coordination.leader.dispatcher import WorkerCapacity
+from coordination.queue import features
 from coordination.scheduling.fit import GpuOffer
 from p2p.loops.dispatcher_client import LeaderDispatcher
 from p2p.loops.gang_ports import GangPorts
@@ -18,9 +22,16 @@ class CapacityReporter:
     def __init__(self, dispatcher: LeaderDispatcher, allocations: Allocations, ports: GangPorts) -> None:
         self._dispatcher, self._allocations, self._ports = dispatcher, allocations, ports
         self._reported_gpus: tuple[GpuOffer, ...] = ()
+        self._features = features.of_node(())
+
+    def set_runner(self, start_fields: Collection[str]) -> None:
+        """Advertises the features that this node has with a runner that knows these fields of `StartSpec`."""
+        self._features = features.of_node(start_fields)
 
     def report(self) -> None:
         free, total = self._allocations.free(), self._allocations.total
+        if free.features != self._features:
+            free = replace(free, features=self._features)
         max_jobs = min(self._allocations.free_slots(), CLAIM_BATCH)
         self._reported_gpus = free.gpus
         self._dispatcher.update_capacity(WorkerCapacity(free, total, max_jobs, self._ports.free))

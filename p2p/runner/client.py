@@ -10,6 +10,7 @@ Decides: how a batch is split into frames, when a connection counts as lost. Doe
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -23,6 +24,7 @@ from p2p.runner.protocol import (
     MAX_START_BYTES_PER_FRAME,
     OWN_FIELDS,
     PROTOCOL,
+    VERSION,
     ActivitySample,
     AttemptReport,
     FrameReader,
@@ -32,6 +34,7 @@ from p2p.runner.protocol import (
     RunnerUnavailable,
     StartSpec,
     pack,
+    start_fields,
 )
 
 REQUEST_SECONDS = 30.0
@@ -59,6 +62,7 @@ class RunnerClient:
         self._on_lost = on_lost
         self._link: _Link | None = None
         self._numbers = itertools.count(1)
+        self._launched = False  # whether this client has started a runner
 
     @property
     def connected(self) -> bool:
@@ -71,6 +75,20 @@ class RunnerClient:
     @property
     def runner_version(self) -> str | None:
         return self._link.version if self._link else None
+
+    @property
+    def start_fields(self) -> frozenset[str]:
+        """The fields of `StartSpec` that the connected runner knows."""
+        return self._link.start_fields if self._link else frozenset()
+
+    @property
+    def outdated(self) -> bool:
+        """Whether the connected runner is left over from another build. One that this client has started never is,
+        even if the code on disk has changed meanwhile: its replacement would be the same."""
+        link = self._link
+        if link is None or self._launched:
+            return False
+        return link.version != VERSION or link.start_fields != set(StartSpec._fields)
 
     @property
     def lost_reason(self) -> str | None:
@@ -94,6 +112,7 @@ class RunnerClient:
                         if not spawn:
                             raise RunnerUnavailable(f"no runner answers in {self._directory}: {error}") from error
                     await launch(self._directory, timeout_seconds=max(0.1, end - loop.time()))
+                    self._launched = True
                     await asyncio.sleep(0 if self._answers() else _RETRY_SECONDS)
         except TimeoutError:
             await self.close()
@@ -103,6 +122,8 @@ class RunnerClient:
         """Starts attempts. Idempotent by (job, attempt). The outcome of each arrives as reports. All are on their way
         before this waits for anything."""
         link = self._linked()
+        if "folders" not in link.start_fields:
+            _make_folders(specs)
         for shared, some in _by_frame(specs, shares_env=link.shares_env, rows=link.reads_rows):
             link.write("start", specs=some, **({} if shared is link.shared_env else {"env": shared}))
             link.shared_env = shared
@@ -177,6 +198,7 @@ class _Link(asyncio.Protocol):
         self.pid: int | None = None
         self.version: str | None = None
         self.shares_env = self.reads_rows = False
+        self.start_fields: frozenset[str] = frozenset()
         self.shared_env = NOTHING  # as the runner was told last
         self.lost_reason: str | None = None
         self.gone = asyncio.Event()
@@ -271,6 +293,7 @@ class _Link(asyncio.Protocol):
         elif kind == "hello":
             self.pid, self.version = message["pid"], message["version"]
             self.shares_env, self.reads_rows = message.get("shares_env", False), message.get("rows", False)
+            self.start_fields = start_fields(message)
         elif kind == "displaced":
             self.lost_reason = "a newer orchestrator took over the runner"
         elif kind == "error":
@@ -287,6 +310,16 @@ class _Link(asyncio.Protocol):
         waiting = self._waiting.get(key)
         if waiting is not None and not waiting.done():
             waiting.set_result(message)
+
+
+def _make_folders(specs: Sequence[StartSpec]) -> None:
+    """Creates the folders of attempts for a runner of the first release, which creates only their directories. This
+    blocks, because a stop must not overtake the start. The runner reports a directory that cannot be written."""
+    for spec in specs:
+        with contextlib.suppress(OSError):
+            Path(spec.directory).mkdir(mode=0o700, parents=True, exist_ok=True)
+            for name in spec.folders:
+                Path(spec.directory, name).mkdir(mode=0o700, exist_ok=True)
 
 
 def _by_frame(

@@ -10,6 +10,8 @@ Many short jobs are cheaper in ``rows``, which a side gets only if its ``hello``
 its fields. A spec is the list of its first five if the others are those of the spec before it in the frame, and its
 ``env`` may be a text (`Added`).
 
+The runner's ``hello`` lists the ``fields`` of `StartSpec` that it knows. It ignores all others.
+
 Decides: frames, the shapes of messages, limits, errors. Does not decide: what a message does (``daemon.py``,
 ``client.py``).
 """
@@ -26,7 +28,7 @@ import msgpack
 from p2p.runner.environment import NOTHING, Added, Environment
 
 PROTOCOL = 1  # to be raised when an older peer could misunderstand a newer one
-VERSION = "0.8.0"  # of the runner's code; the orchestrator may replace an idle runner whose version is not its own
+VERSION = "0.9.0"  # of the runner's code; the orchestrator replaces a runner of another version once that is idle
 
 MAX_FRAME_BYTES = 32 * 1024 * 1024
 MAX_REPORTS_PER_FRAME = 1_000  # with 5 KB of error each, 5 MB: far below a frame
@@ -106,6 +108,15 @@ class StartSpec(NamedTuple):
         _check(are_texts and all(folders) and "/" not in "".join(folders), "folders: names")
         _check({type(bare), *map(type, flags)} == {bool}, "memory_kill, memory_group, signal_group, bare: booleans")
         return cls._make((*own, cwd, timeout, grace, cap, limit, *flags, tuple(folders), bare))
+
+
+def start_fields(hello: Mapping[str, Any]) -> frozenset[str]:
+    """The fields of `StartSpec` that a runner knows. Released runners list none: that of the second release reads rows
+    and knows those up to ``bare``, that of the first knows those up to ``memory_group``."""
+    if "fields" in hello:
+        return frozenset(hello["fields"])
+    last = "bare" if hello.get("rows") else "memory_group"
+    return frozenset(StartSpec._fields[: StartSpec._fields.index(last) + 1])
 
 
 def specs_from_wire(items: Any, shared: Mapping[str, str]) -> list[StartSpec]:

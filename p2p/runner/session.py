@@ -91,7 +91,8 @@ class Session(asyncio.Protocol):
         handler(self, message)
 
     def _on_hello(self, message: dict[str, Any]) -> None:
-        self._send("hello", protocol=PROTOCOL, version=VERSION, pid=os.getpid(), shares_env=True, rows=True)
+        supported = {"shares_env": True, "rows": True, "fields": StartSpec._fields}
+        self._send("hello", protocol=PROTOCOL, version=VERSION, pid=os.getpid(), **supported)
         if message.get("protocol") != PROTOCOL:
             raise ProtocolError(f"this runner speaks protocol {PROTOCOL}, the client {message.get('protocol')!r}")
         self._greeted, self._reads_rows = True, message.get("rows") is True

@@ -165,6 +165,8 @@ def pending(c: ClusterFacts) -> list[Finding] | None:
         jobs = f"job {example} fits" if count == 1 else f"{count} jobs (such as {example}) fit"
         says = f"{jobs} on no node: {why}"
         fix = f"add such a node, or cancel it and ask for less: p2pctl cancel {example}; docs/placement.md"
+        if "waits for an upgrade of" in why:
+            fix = "finish the upgrade: p2pctl fleet upgrade; docs/how-to/upgrade.md"
         found.append(problem("pending", says, fix))
     return found
 

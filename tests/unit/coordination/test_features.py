@@ -12,6 +12,7 @@ import pytest
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.dispatcher import WorkerCapacity
+from coordination.leader.work_alerts import work_alerts
 from coordination.queue import commands as c
 from coordination.queue import features
 from coordination.queue.features import FEATURES, FIRST_RELEASE, NEEDS, SECOND_RELEASE, Feature
@@ -102,6 +103,8 @@ async def test_a_gang_waits_until_enough_workers_have_its_feature(leader: Leader
     (gang,) = await leader.post({"nodes": 2, "stdin": "x"})
     assert await asyncio.gather(leader.claim("old", FIRST_RELEASE), leader.claim("new", SECOND_RELEASE)) == [[], []]
     assert "waits for an upgrade of old" in leader.why(gang)
+    (alert,) = work_alerts([{"why": leader.why(gang), "next": gang, "jobs": 1}], [], workers=2).values()
+    assert alert.endswith("waits for an upgrade of old. Finish the upgrade: p2pctl fleet upgrade")
 
 
 async def test_a_job_from_an_older_leader_is_not_sent_to_a_worker_that_lacks_its_feature(leader: Leader) -> None:

@@ -1,0 +1,28 @@
+"""Which members run an older release, judged by the journal level (`commands.LEVEL`) that they announce."""
+
+from __future__ import annotations
+
+from p2p.cluster.cluster import Cluster
+from p2p.cluster.membership.member import Member
+from p2p.cluster.voter_admin import announced_number
+from p2p.ids import NodeId, node_of
+
+
+def level_of(member: Member) -> int:
+    return announced_number(member, "entries")
+
+
+def is_below(cluster: Cluster, node: str | None, level: int) -> bool:
+    """Whether this node is known to announce a lower level."""
+    member = cluster.gossip.member(NodeId(node)) if node is not None else None
+    return member is not None and level_of(member) < level
+
+
+def voters_below(cluster: Cluster, level: int) -> list[str]:
+    """The voters and learners that are known to announce a lower level. A node that has no copy of the queue knows only
+    those that are running."""
+    if cluster.has_copy():
+        voters = [node_of(voter) for voter in cluster.view().config.everyone if voter != cluster.me]
+    else:
+        voters = [member.node for member in cluster.members() if member.state.here and member.meta.get("copy")]
+    return sorted(node for node in voters if is_below(cluster, node, level))
