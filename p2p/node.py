@@ -261,7 +261,7 @@ class Node:
         )
         self.dispatcher.address_of = self._host_of
         self.dispatcher.members = self.cluster.names
-        self.dispatcher.level = lambda: self.cluster.least_announced("entries", LEVEL)
+        self.dispatcher.level = lambda: self.cluster.least_level(LEVEL)
         self.dispatcher.voters_below = lambda level: voters_below(self.cluster, level)
         self._leadership_change = LeadershipChange(
             self.driver, self.dispatcher, self.leadership, self._alerts, self.teller, self.clock.now_ms

@@ -45,6 +45,7 @@ from p2p.cluster.transport.tunnel import CHANNEL as TUNNEL
 from p2p.cluster.transport.tunnel import Tunnel
 from p2p.cluster.voter_admin import TRANSFER_SECONDS, VoterAdmin
 from p2p.cluster.voter_alerts import VoterAlerts
+from p2p.cluster.voter_levels import VoterLevels
 from p2p.ids import ClusterId, NodeId, Term, VoterId, disk_of, node_of, voter_id
 from p2p.raft.driver import Driver, View
 from p2p.raft.effects import RoleChanged, SnapshotMeta
@@ -154,6 +155,7 @@ class Cluster:
             leadership=leadership,
             durations=self._durations,
             set_wish=self._set_wish,
+            levels=VoterLevels(settings.data_dir / "voter_levels.json"),
             publish=self._publish,
         )
         self.links.on_receive = self._on_payload
@@ -598,6 +600,7 @@ class Cluster:
         addresses = {m.node: m.address for m in self.members() if m.state.here and m.address is not None}
         if not self._book.knows(addresses):
             await asyncio.to_thread(self._book.note, addresses)
+        await self._voter_admin.note_levels()
         self._hold_links()
         self._follow_gossip()
         self._alerts.check_votes(self.leadership.leader.node, self.view().config.voters, self.members())
@@ -658,9 +661,9 @@ class Cluster:
         """(node, boot) of those whose vote an operator took when they were dead."""
         return self._voter_admin.given_up
 
-    def least_announced(self, key: str, own: int) -> int:
-        """See `VoterAdmin.least_announced`."""
-        return self._voter_admin.least_announced(key, own)
+    def least_level(self, own: int) -> int:
+        """See `VoterAdmin.least_level`."""
+        return self._voter_admin.least_level(own)
 
     async def transfer(self, to: str | None) -> dict[str, Any]:
         """Hands the leadership over; returns when another node leads."""

@@ -22,6 +22,7 @@ from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.membership.member import Member, State
 from p2p.cluster.state_durations import StateDurations
 from p2p.cluster.transport.gossip import Gossip
+from p2p.cluster.voter_levels import VoterLevels
 from p2p.ids import NodeId, VoterId, disk_of, node_of, voter_id
 from p2p.raft.driver import Driver, Unknown, View
 from p2p.raft.effects import Config
@@ -57,10 +58,11 @@ class VoterAdmin:
         durations: StateDurations,
         set_wish: Callable[[Member, bool], Coroutine[Any, Any, None]],
         publish: Callable[..., None],
+        levels: VoterLevels,
     ) -> None:
         self._me, self._settings = me, settings
         self._driver, self._gossip, self._leadership, self._durations = driver, gossip, leadership, durations
-        self._set_wish, self._publish = set_wish, publish
+        self._set_wish, self._publish, self._levels = set_wish, publish, levels
         self._ordered_at = float("-inf")  # monotonic: when an operator last changed the voters
         self.given_up: set[tuple[str, str]] = set()  # (node, boot) whose vote an operator took when they were dead
         self.autopilot_status = "not leading"
@@ -178,7 +180,7 @@ class VoterAdmin:
         known = list(self._gossip.members().values())
         started_together = self.formation.started_together(known)
         self._durations.keep_only(known)
-        written = self.least_announced("entries", announced_number(self._gossip.member(node_of(self._me)), "entries"))
+        written = self.least_level(announced_number(self._gossip.member(node_of(self._me)), "entries"))
         members = []
         for member in known:
             alive_for, dead_for = self._durations.seconds(member)
@@ -199,11 +201,23 @@ class VoterAdmin:
             )
         return members
 
-    def least_announced(self, key: str, own: int) -> int:
-        """The least number that the nodes with a copy of the queue announce under `key`, `own` among them. A node that
-        announces none counts as 1: those of the first release do not."""
-        others = (self._gossip.member(node_of(voter)) for voter in self._view.config.everyone if voter != self._me)
-        return min([own, *(announced_number(member, key) for member in others)])
+    def least_level(self, own: int) -> int:
+        """The lowest journal level of the nodes with a copy of the queue, `own` among them."""
+        return min([own, *self._levels_of_others().values()])
+
+    async def note_levels(self) -> None:
+        """Stores the levels of the other nodes with a copy, if they have changed. Raises OSError."""
+        if not self._levels.knows(levels := self._levels_of_others()):
+            await asyncio.to_thread(self._levels.note, levels)
+
+    def _levels_of_others(self) -> dict[NodeId, int]:
+        """A node of the first release announces no level and counts as 1. A node that gossip does not know counts with
+        the level that it announced last."""
+        levels = {}
+        for node in (node_of(voter) for voter in self._view.config.everyone if voter != self._me):
+            member = self._gossip.member(node)
+            levels[node] = announced_number(member, "entries") if member is not None else self._levels.last(node)
+        return levels
 
     # -- the status ----------------------------------------------------------------------------------------------
 

@@ -9,6 +9,7 @@ import logging
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -29,6 +30,7 @@ from p2p.cluster.state_durations import StateDurations
 from p2p.cluster.transport.gossip import JoinRefused
 from p2p.cluster.voter_admin import VoterAdmin
 from p2p.cluster.voter_alerts import VoterAlerts, queues_differ
+from p2p.cluster.voter_levels import VoterLevels
 from p2p.ids import ClusterId, DiskId, NodeId, Term, VoterId, voter_id
 from p2p.raft.effects import Config, RoleChanged
 from p2p.raft.election.rank import WAN
@@ -158,6 +160,7 @@ class Here(Cluster):
             leadership=self.leadership,
             durations=self._durations,
             set_wish=self._set_wish,
+            levels=VoterLevels(None),
             publish=self._publish,
         )
 
@@ -663,13 +666,22 @@ def test_nobody_is_called_wrong_but_by_more_than_half_of_the_copies(
 
 def test_the_least_that_nodes_with_a_copy_tell_counts_and_silence_is_the_first_release() -> None:
     here = Here(voters="a b", learners="c")
-    assert here.least_announced("entries", 3) == 1
+    assert here.least_level(3) == 1
     here.gossip.records["b"].meta, here.gossip.records["c"].meta = {"entries": 4}, {"entries": 2}
-    assert here.least_announced("entries", 3) == 2  # and what d tells, which has none, does not matter
+    assert here.least_level(3) == 2  # and what d tells, which has none, does not matter
     here.gossip.records["c"].meta = {"entries": 4}
-    assert here.least_announced("entries", 3) == 3
+    assert here.least_level(3) == 3
     del here.gossip.records["c"]
-    assert here.least_announced("entries", 3) == 1
+    assert here.least_level(3) == 1
+
+
+async def test_a_voter_that_is_unknown_after_a_restart_counts_with_its_last_level(tmp_path: Path) -> None:
+    before, after = Here(voters="a b"), Here(voters="a b", members="a")
+    before._voter_admin._levels = VoterLevels(tmp_path / "levels.json")
+    before.gossip.records["b"].meta = {"entries": 2}
+    await before._voter_admin.note_levels()
+    after._voter_admin._levels = VoterLevels(tmp_path / "levels.json")
+    assert after.least_level(3) == 2
 
 
 async def test_who_has_a_copy_and_does_not_belong_is_told_by_who_leads() -> None:

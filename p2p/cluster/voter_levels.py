@@ -1,0 +1,40 @@
+"""A file with the journal level (`commands.LEVEL`) that each voter announced last.
+
+Gossip knows nothing of a voter that has been down since this node started. Without the file such a voter would count as
+one of the first release, and the cluster could not record files until it returned.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from p2p.ids import NodeId
+
+
+class VoterLevels:
+    """A missing or unreadable file counts as empty. Without a `path` the levels are kept in memory only."""
+
+    def __init__(self, path: Path | None) -> None:
+        self._path = path
+        self._levels: dict[NodeId, int] = {}
+        if path is not None:
+            with suppress(OSError, ValueError, TypeError, AttributeError):
+                self._levels = {NodeId(node): int(level) for node, level in json.loads(path.read_bytes()).items()}
+
+    def last(self, node: NodeId) -> int:
+        """The level that a voter announced last; 1, that of the first release, if it was never seen."""
+        return self._levels.get(node, 1)
+
+    def knows(self, levels: Mapping[NodeId, int]) -> bool:
+        return levels.items() <= self._levels.items()
+
+    def note(self, levels: Mapping[NodeId, int]) -> None:
+        """Adds these levels to the file. Blocks."""
+        self._levels = {**self._levels, **levels}
+        if self._path is not None:
+            unfinished = self._path.with_suffix(".unfinished")
+            unfinished.write_text(json.dumps(self._levels), encoding="utf-8")
+            unfinished.replace(self._path)
