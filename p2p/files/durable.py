@@ -47,7 +47,7 @@ def _sync_file_range() -> Callable[[int, int, int, int], int] | None:
 def sync_files(paths: Collection[Path], near: Path) -> None:
     """Puts the content of these files on the disk; `near`: a folder of the same file system."""
     if len(paths) > FEW:
-        _sync_file_system(near)
+        sync_file_system(near)
         return
     for path in paths:
         with path.open("rb") as file:
@@ -57,7 +57,7 @@ def sync_files(paths: Collection[Path], near: Path) -> None:
 def sync_names(folders: Collection[Path], near: Path) -> None:
     """Puts the names in these folders on the disk."""
     if len(folders) > FEW:
-        _sync_file_system(near)
+        sync_file_system(near)
         return
     for folder in folders:
         handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -67,7 +67,8 @@ def sync_names(folders: Collection[Path], near: Path) -> None:
             os.close(handle)
 
 
-def _sync_file_system(folder: Path) -> None:
+def sync_file_system(folder: Path) -> None:
+    """Flushes everything on the file system that holds this folder."""
     handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         syscalls.sync_file_system(handle)

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from p2p.files.content import digest_of
-from p2p.files.durable import delete
+from p2p.files.durable import delete, sync_file_system
 from p2p.files.node_files import NodeFiles
 from p2p.files.shared_work import SharedWork
 from p2p.files.unpack import unpack
@@ -84,6 +84,7 @@ class JobSetup:
         await self._files.run(self._lay_out, folder, root)
         problem = await self._run(["/bin/sh", "-c", script], folder, job)
         if not problem:
+            await self._files.run(sync_file_system, folder)  # or a power cut could leave DONE beside empty files
             await self._files.run((folder / DONE).touch)
             return
         output = await self._files.run(read_end, folder / LOG, TAIL_BYTES)

@@ -68,11 +68,20 @@ def install(
         shutil.rmtree(folder, ignore_errors=True)  # of an order that broke off
         try:
             _make_environment(folder, requirement, extras, reuse, wheelhouse)
+            _flush(folder)
             (folder / ".complete").write_text(json.dumps({"requirement": requirement, "at": time.time()}))
         except BaseException:
             shutil.rmtree(folder, ignore_errors=True)
             raise
     return {"changed": True}
+
+
+def _flush(folder: Path) -> None:
+    """pip does not flush its files, so a power cut could leave a release that is marked complete with empty files."""
+    with contextlib.suppress(OSError):
+        if subprocess.run(["sync", "-f", str(folder)], capture_output=True, check=False).returncode == 0:
+            return
+    os.sync()  # all file systems, which takes longer
 
 
 @contextlib.contextmanager
