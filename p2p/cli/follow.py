@@ -213,19 +213,21 @@ class Output:
         self._watch(threads, strict=strict, until=until)
         if _is_past(until) and not outcome.is_over(self._record):
             return self._record
-        self._finish_streams(threads)
+        # The process of a cancelled job runs on during its grace period, and may print nothing while it saves.
+        grace = self._record.get("grace_seconds", 0) if strict and self._record["state"] == "cancelled" else 0
+        self._finish_streams(threads, LAST_WORDS_SECONDS + grace)
         if self._error is not None and (strict or not isinstance(self._error, CliError)):
             raise self._error
         if self._error is not None or any(thread.is_alive() for thread in threads):
             self._say(f"not all of its output could be had: {self._error or 'its node does not answer'}")
         return self._record
 
-    def _finish_streams(self, threads: list[threading.Thread]) -> None:
+    def _finish_streams(self, threads: list[threading.Thread], seconds: float) -> None:
         """Waits for the rest of the output after the job has ended. It may be long, and our reader slow. Gives up after
-        LAST_WORDS_SECONDS without new output."""
+        so many seconds without new output."""
         self._last_output = time.monotonic()
         for thread in threads:
-            while thread.is_alive() and (self._writing or time.monotonic() - self._last_output < LAST_WORDS_SECONDS):
+            while thread.is_alive() and (self._writing or time.monotonic() - self._last_output < seconds):
                 thread.join(AGAIN_SECONDS)
 
     def _watch(self, threads: list[threading.Thread], *, strict: bool, until: float | None) -> None:
