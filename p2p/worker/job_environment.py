@@ -48,6 +48,18 @@ VENV = ".venv"
 _SEARCH_PATHS = ("PATH", "PYTHONPATH", "LD_LIBRARY_PATH")
 _UV_INSTALL = re.compile(r"\s*uv\s+pip\s+(install|sync)\s")
 _UV_DESTINATION = re.compile(r"\s(--system|--python|-p|--target|-t|--prefix)(\s|=|$)")
+# A client names its own Python. Homes differ between machines, so the same place in this home is tried too.
+_FIND_CALLERS_PYTHON = """\
+if ! command -v "$1" > /dev/null; then
+  case $1 in /home/*/* | /Users/*/*) here=~/${1#/*/*/} ;; /root/*) here=~/${1#/*/} ;; *) here=$1 ;; esac
+  if [ ! -x "$here" ]; then
+    printf 'p2p-call: %s: not found; install it on the nodes, or choose another with Client(python=...)\\n' "$here" >&2
+    exit 127
+  fi
+  shift
+  set -- "$here" "$@"
+fi
+"""
 
 
 def environment(node: Mapping[str, str], commands: Path | None = None) -> dict[str, str]:
@@ -113,10 +125,11 @@ def make_commands(folder: Path, node: Mapping[str, str]) -> Path | None:
     path = environment(node)["PATH"]
     system_python = shutil.which("python3", path=path) or str(getattr(sys, "_base_executable", sys.executable))
     own, root = shlex.quote(sys.executable), shlex.quote(str(ROOT))
+    run_calls = shlex.quote(str(ROOT / "p2p/client/run_calls.py"))
     scripts = {
         "p2pctl": f'exec {shlex.join(import_path.isolated_command("p2p.p2pctl"))} "$@"',
         OWN_PYTHON: f'PYTHONPATH={root}${{PYTHONPATH:+:$PYTHONPATH}} exec {own} "$@"',
-        CALLS: f'P2P_CLOUDPICKLE={_cloudpickle()} exec "$@" {shlex.quote(str(ROOT / "p2p/client/run_calls.py"))}',
+        CALLS: f'{_FIND_CALLERS_PYTHON}P2P_CLOUDPICKLE={_cloudpickle()} exec "$@" {run_calls}',
         ENGINE: f'exec {shlex.join(import_path.isolated_command("p2p.engines.main"))} "$@"',
         "python": f'exec {shlex.quote(system_python)} "$@"',  # for machines that have python3 alone
         **_uv_scripts(),
