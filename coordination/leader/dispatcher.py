@@ -474,10 +474,11 @@ class Dispatcher:
                 return jobs, notices
 
     def _complete_gang(self, job: dict[str, Any]) -> None:
-        """Adds where the members of a gang meet: the address of rank 0, as far as it is known."""
+        """Adds where the members of a gang meet: the address of each, rank 0 first, as far as they are known."""
         gang = job.get("gang")
         if gang is not None:
-            gang["master_addr"] = self.address_of(gang["members"][0])
+            gang["addresses"] = [self.address_of(member) for member in gang["members"]]
+            gang["master_addr"] = gang["addresses"][0]
 
     def wake_parked(self) -> None:
         """Answers every parked claim, so that its worker claims again."""

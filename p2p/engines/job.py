@@ -23,6 +23,7 @@ class Member:
     cpus: int = 1
     memory_mb: int = 0  # 0: the job has asked for none in particular
     gpus: int = 0
+    grace_seconds: float = 30.0
 
     @property
     def on_loopback(self) -> bool:
@@ -47,4 +48,5 @@ def member_of(environment: Mapping[str, str]) -> Member:
         cpus=max(int(float(environment.get("P2P_CPUS", "1"))), 1),
         memory_mb=int(environment.get("P2P_MEMORY_MB", "0")),
         gpus=len([gpu for gpu in environment.get("CUDA_VISIBLE_DEVICES", "").split(",") if gpu]),
+        grace_seconds=float(environment.get("P2P_GRACE_SECONDS", "30")),
     )

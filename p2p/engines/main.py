@@ -53,7 +53,7 @@ def _parser() -> argparse.ArgumentParser:
 def _torchrun(member: Member, command: Sequence[str], asked: int | None) -> int:
     """Becomes torchrun. Returns only if that fails."""
     driver = taken_apart(command)
-    if (lacking := lacks(driver.python, torchrun.MODULE.partition(".")[0], torchrun.PACKAGE)) is not None:
+    if (lacking := lacks(driver.python, torchrun.PACKAGE, torchrun.PACKAGE)) is not None:
         return _refuse(lacking)
     per_node = asked or max(member.gpus, 1)
     starts = torchrun.command(member, driver, per_node)

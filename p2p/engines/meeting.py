@@ -10,6 +10,7 @@ import contextlib
 import json
 import socket
 import time
+from ipaddress import ip_address
 from typing import Any, Self
 
 from p2p.engines.job import Member
@@ -32,7 +33,7 @@ class Door:
         self.listener: socket.socket | None = None
         self.host = member.address
         if member.size > 1:
-            self.listener = _listen(member.address, member.port)
+            self.listener = _listen(member)
             self.host = self.listener.getsockname()[0]
 
     def __enter__(self) -> Self:
@@ -63,14 +64,15 @@ class Door:
         return False
 
 
-def _listen(address: str, port: int) -> socket.socket:
-    """A listening socket at this address. At all of this machine if it has no such address, as behind a cloud's public
-    ones."""
-    for host in (address, EVERYWHERE):
+def _listen(member: Member) -> socket.socket:
+    """Listen at the address of rank 0. Listen on all addresses if that is not one of this machine (a cloud's public
+    address), or is the host's own name, which Debian and Ubuntu resolve to 127.0.1.1."""
+    for host in (member.address, EVERYWHERE):
         with contextlib.suppress(OSError):
-            family = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0][0]
-            return socket.create_server((host, port), family=family, backlog=128)
-    raise ConnectionError(f"rank 0 cannot listen at port {port}")
+            family, _, _, _, address = socket.getaddrinfo(host, member.port, type=socket.SOCK_STREAM)[0]
+            if member.on_loopback or not ip_address(address[0]).is_loopback:
+                return socket.create_server((host, member.port), family=family, backlog=128)
+    raise ConnectionError(f"rank 0 cannot listen at port {member.port}")
 
 
 def knock(member: Member) -> tuple[socket.socket, dict[str, Any]]:

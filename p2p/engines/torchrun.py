@@ -3,10 +3,13 @@ program on every rank."""
 
 from __future__ import annotations
 
+from pathlib import Path
+
 from p2p.engines.driver import Driver
 from p2p.engines.job import Member
 
-MODULE, PACKAGE = "torch.distributed.run", "torch"
+PACKAGE = "torch"
+_START = Path(__file__).with_name("start_torchrun.py")
 
 
 def command(member: Member, driver: Driver, per_node: int) -> list[str]:
@@ -19,11 +22,12 @@ def command(member: Member, driver: Driver, per_node: int) -> list[str]:
             *("--master-addr", member.address, "--master-port", str(member.port)),
         ]
     processes = ["--nproc-per-node", str(per_node)]
-    return [*driver.python, "-m", MODULE, *meet, *processes, "--no-python", *driver.program]
+    start = [*driver.python, str(_START), f"{member.grace_seconds:g}"]
+    return [*start, *meet, *processes, "--no-python", *driver.program]
 
 
 def environment(member: Member, per_node: int) -> dict[str, str]:
-    """What its processes are told unless the job says otherwise: to share the job's cores and, if all of them are on
-    this machine, to find each other there, whatever its name stands for."""
+    """Defaults for its processes: share the job's cores and, on a single node, communicate over loopback. For a gang,
+    the node has already chosen the interface."""
     told = {"OMP_NUM_THREADS": str(max(member.cpus // per_node, 1))}
-    return told | ({"GLOO_SOCKET_IFNAME": "lo", "NCCL_SOCKET_IFNAME": "lo"} if member.on_loopback else {})
+    return told | ({"GLOO_SOCKET_IFNAME": "lo", "NCCL_SOCKET_IFNAME": "lo"} if member.size == 1 else {})

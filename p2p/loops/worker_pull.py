@@ -33,6 +33,7 @@ from p2p.raft.driver import Overloaded
 from p2p.runner.client import ActivitySample, AttemptReport, RunnerBusy, RunnerClient, RunnerUnavailable
 from p2p.runner.protocol import VERSION as RUNNER_VERSION
 from p2p.runner.protocol import RunnerError
+from p2p.worker import gang_interface
 from p2p.worker.allocations import Allocations, Key, LocalJob, write_input_files
 
 log = logging.getLogger(__name__)
@@ -353,6 +354,9 @@ class WorkerPullLoop(Loop):
             jobs = [job for job in jobs if not has_files(job)]
         if not jobs:
             return
+        for job in jobs:
+            if job.gang is not None:
+                job.gang_interface = await asyncio.to_thread(gang_interface.variables, job.gang)
         for port in self.allocations.gang_ports():
             self._ports.give(port)
         with_input = list(filter(_has_input, jobs))

@@ -79,6 +79,7 @@ class LocalJob:
     outputs_problem: str = ""
     saved: bytes | None = None  # its last checkpoint with weights, if that is told together with its end
     saved_problem: str = ""  # why it did not find the one before
+    gang_interface: dict[str, str] = field(default_factory=dict)  # see `p2p.worker.gang_interface`
     # What is read of each job whenever another one comes or goes.
     key: Key = field(init=False)
     shape: Shape = field(init=False)
@@ -285,9 +286,9 @@ class Allocations:
     def _own_environment(self, job: LocalJob, cwd: str) -> dict[str, str]:
         """What an attempt has beyond the environment of all jobs here, or in its place."""
         description, folder = job.description, job.directory
-        trackers = experiment_trackers.variables(description)
+        defaults = experiment_trackers.variables(description) | job.gang_interface
         env = {
-            **{name: value for name, value in trackers.items() if name not in self._environment},
+            **{name: value for name, value in defaults.items() if name not in self._environment},
             **description.get("env", {}),
             **self._gpu_environment(job.gpus, by_index=description.get("cuda_devices") == "index"),
             **_gang_environment(job.gang),
@@ -298,6 +299,7 @@ class Allocations:
             "P2P_FENCE_TOKEN": str(description.get("token", 0)),
             "P2P_NODE_ID": self.node,
             "P2P_CPUS": f"{job.shape['cpus']:g}",
+            "P2P_GRACE_SECONDS": f"{description.get('grace_seconds', 30.0):g}",
             "P2P_JOB_DIR": folder,
             "P2P_OUTPUT_DIR": f"{folder}/{OUTPUTS}",
             "P2P_CHECKPOINT_DIR": f"{folder}/{CHECKPOINTS}",

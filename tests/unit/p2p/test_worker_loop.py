@@ -193,7 +193,7 @@ async def test_the_port_where_a_gang_meets_is_kept_free_until_its_first_member_s
     port = worker.dispatcher.room.ports[0]
     with socket.socket() as somebody, pytest.raises(OSError, match="in use"):
         somebody.bind(("127.0.0.1", port))
-    gang = {"rank": 0, "members": ["n1", "n2"], "master_addr": "n1", "master_port": port}
+    gang = {"rank": 0, "members": ["n1", "n2"], "master_addr": "127.0.0.1", "master_port": port}
     told = {"id": "g", "attempt": 1, "command": ["true"], "requires": {}, "gang": gang}
     worker.dispatcher.claims.put_nowait(([told], []))
     await worker.until(lambda: ("g", 1) in worker.runner.started)

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import uv
 
-from p2p.engines import ray_cluster, torchrun
+from p2p.engines import ray_cluster, start_torchrun, torchrun
 from p2p.engines.dask_cluster import DaskCluster
 from p2p.engines.driver import UV_OPTIONS, Driver, lacks, taken_apart
 from p2p.engines.job import Member, member_of
@@ -99,11 +99,18 @@ def test_torchrun_starts_a_process_for_each_gpu_and_shares_the_cores() -> None:
     driver = taken_apart(["uv", "run", "train.py"])
     command = torchrun.command(MEMBER, driver, 2)
     told = options(command)
-    assert command[:5] == ["uv", "run", "python", "-m", "torch.distributed.run"]
+    assert command[:5] == ["uv", "run", "python", start_torchrun.__file__, "30"]
     assert command[-3:] == ["--no-python", "python", "train.py"]
     assert (told["--nnodes"], told["--node-rank"], told["--nproc-per-node"]) == ("3", "1", "2")
     assert (told["--master-addr"], told["--master-port"]) == ("10.0.0.3", "32001")
     assert torchrun.environment(MEMBER, 2) == {"OMP_NUM_THREADS": "1"}
+
+
+@pytest.mark.parametrize(
+    ("codes", "code"), [([42], 42), ([1, -15, 42], 42), ([-15, 1], 1), ([1, -11], 139), ([-15, -9], 137)]
+)
+def test_torchrun_exits_with_the_code_of_the_cause_and_not_of_a_consequence(codes: list[int], code: int) -> None:
+    assert start_torchrun.exit_code(codes) == code
 
 
 def test_a_job_that_is_no_gang_needs_no_port() -> None:
