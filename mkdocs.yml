@@ -56,6 +56,7 @@ nav:
       - The runner: internals/runner.md
       - The file plane: internals/files.md
       - Testing a change: testing.md
+      - The lab: lab.md
       - "0001. The journal is Raft's from the first day, with one voter": decisions/0001-the-journal-is-raft-from-the-first-day.md
       - "0002. Jobs belong to the runner, another process": decisions/0002-the-runner-is-another-process.md
       - "0003. A claim's entry names the jobs; it does not ask for them": decisions/0003-placement-decides-before-the-entry.md

@@ -103,7 +103,7 @@ CAMPAIGNS = {
     ),
     "engines": Campaign(
         "Dask and Ray run on the nodes of a gang, and nothing is left of them, with packages from PyPI",
-        ("p2p/engines/*", "docs/how-to/engines.md", "tests/cluster/test_engines_page.py"),
+        ("p2p/engines/*", "tests/cluster/test_engines.py"),
     ),
     "scale": Campaign(
         "arrays, graphs and queues of thousands of jobs; long runs of the property tests",

@@ -25,7 +25,7 @@ PATIENT = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.register_profile("new", PATIENT, derandomize=False)
 settings.register_profile("same", PATIENT, derandomize=True)
 
-BROWSER = "tests/browser/"
+BROWSER, LAB = "tests/browser/", "tests/lab/"
 NodeProcess.fork = True
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # a shell does that to what it starts with &; it is inherited
     signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -49,12 +49,12 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 class TogetherByFile(LoadFileScheduling):
-    """Gives each worker whole files, and all files with a browser to one: the first page of a browser costs more than
-    the tests of a file."""
+    """Gives each worker whole files. All tests with a browser go to one worker, and so do all tests in the lab, because
+    starting either costs more than the tests of a file."""
 
     def _split_scope(self, nodeid: str) -> str:
         file: str = super()._split_scope(nodeid)
-        return BROWSER if file.startswith(BROWSER) else file
+        return next((folder for folder in (BROWSER, LAB) if file.startswith(folder)), file)
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -92,7 +92,7 @@ def pytest_collection_finish() -> None:
 
 
 def _leave_out(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Who names a file, or a test in it, gets all of it."""
+    """Deselect campaigns unless their file is named, and the lab's tests unless their folder or file is."""
     if config.option.all_campaigns:
         return
     chosen = watching(changed_since(config.option.changed)) if config.option.changed else set()
@@ -101,7 +101,8 @@ def _leave_out(config: pytest.Config, items: list[pytest.Item]) -> None:
     for item in items:
         names = {mark.args[0] for mark in item.iter_markers("campaign")}
         assert names <= CAMPAIGNS.keys(), f"{item.nodeid}: no such campaign: {names}"
-        (kept if not names or names & chosen or item.path in named else left).append(item)
+        wanted = config.rootpath / LAB in named if item.nodeid.startswith(LAB) else not names or names & chosen
+        (kept if wanted or item.path in named else left).append(item)
     if left:
         config.hook.pytest_deselected(items=left)
         items[:] = kept

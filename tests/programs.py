@@ -24,7 +24,7 @@ def needs(program: str) -> str:
     found = shutil.which(program, path=f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin")
     if found is not None:
         return found
-    _lack(f"{program} is not installed (Debian: apt install {PACKAGES.get(program, program)})")
+    lack(f"{program} is not installed (Debian: apt install {PACKAGES.get(program, program)})")
 
 
 def needs_packages(*names: str) -> None:
@@ -33,10 +33,11 @@ def needs_packages(*names: str) -> None:
     command = [uv.find_uv_bin(), "run", "--quiet", "--no-project", *wanted, "python", "-c", ""]
     done = subprocess.run(command, capture_output=True, text=True)
     if done.returncode != 0:
-        _lack(f"uv cannot install {', '.join(names)}, for which it needs PyPI:\n{done.stderr}")
+        lack(f"uv cannot install {', '.join(names)}, for which it needs PyPI:\n{done.stderr}")
 
 
-def _lack(why: str) -> NoReturn:
+def lack(why: str) -> NoReturn:
+    """Skip the test because this machine lacks something. Under CI, fail it."""
     if os.environ.get("CI"):
         pytest.fail(why)
     pytest.skip(why)

@@ -39,12 +39,15 @@ MAX_PACKET = 65_536
 
 def why_not() -> str:
     """Why this machine cannot do it; empty if it can."""
+    return why_no_namespaces() or ("" if Path("/dev/net/tun").exists() else "there is no /dev/net/tun")
+
+
+def why_no_namespaces() -> str:
+    """Why this process cannot create network namespaces; empty if it can."""
     if os.geteuid() != 0:
         return "network namespaces need root"
     if shutil.which("ip") is None:
         return "network namespaces need iproute2"
-    if not Path("/dev/net/tun").exists():
-        return "there is no /dev/net/tun"
     name = f"p2p-probe-{os.getpid()}"
     tried = subprocess.run(["ip", "netns", "add", name], capture_output=True, text=True)
     subprocess.run(["ip", "netns", "del", name], capture_output=True)

@@ -59,7 +59,7 @@ def test_the_page_is_true(fleet: FleetOfHosts, said: str, tmp_path: Path) -> Non
 
     ssh = f"ssh -F {os.devnull} -o UserKnownHostsFile={fleet.known_hosts} -i {fleet.user_key}"
     ssh += f" -p {fleet.servers['h1'].port}"
-    run(re.sub("for box in .*; do ssh ubuntu@.box", f"for box in 127.0.0.1; do {ssh} $box", login), reader)
+    run(re.sub("for box in .*; do ssh ssh://ubuntu@.box", f"for box in 127.0.0.1; do {ssh} $box", login), reader)
     assert up.strip() == "p2pctl fleet up" and re.search(r"^h1 +ok +nohup +h1 +alive +leader +yes ", said, re.MULTILINE)
     # As every runbook begins, on such a box.
     box = fleet.servers["h1"].folder

@@ -39,7 +39,7 @@ def test_the_readme_does_what_it_says(tmp_path: Path) -> None:
         *starts, status = three.splitlines()
         assert "\n".join(starts) in Page("docs/tutorial.md").text, "the tutorial has them run"
         assert "p2pctl fleet up" in fleet  # test_fleet has that, on hosts to ssh to
-        sweep = Page("docs/how-to/sweep.md").text  # test_files_pages has that
+        sweep = Page("docs/how-to/sweep.md").text  # tests/lab runs that
         assert all(line.partition("  ")[0].replace("scripts/", "") in sweep for line in fleet.splitlines()[-2:])
         script, url = on_free_ports(first + more + status.replace("9101", "8770"))
         script = script.replace("scripts/test ", "scripts/test -n 0 tests/unit/p2p/test_quorum.py ")

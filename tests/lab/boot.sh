@@ -1,0 +1,40 @@
+#!/bin/bash
+# Process 1 of a lab machine, started in new namespaces. Usage: boot.sh IMAGE [SOURCE TARGET]...
+# Mounts the disk and the read-only folders, starts sshd, and prints "ready". The machine stops when standard input closes.
+set -euo pipefail
+umask 022
+image=$1 root=$1.mount
+shift
+mkdir -p "$root"
+mount -o loop,noinit_itable "$image" "$root"
+cd "$root"
+
+mount --bind -o ro /usr usr
+mount --bind local usr/local
+while [ $# -gt 0 ]; do
+  mkdir -p ".$2"
+  mount --bind -o ro "$1" ".$2"
+  shift 2
+done
+
+mount -t proc proc proc
+mount -t sysfs -o ro sysfs sys
+mount -t tmpfs -o mode=755 run run
+mount -t tmpfs -o mode=755 dev dev
+mkdir dev/pts dev/shm run/sshd
+mount -t tmpfs shm dev/shm
+mount -t devpts -o newinstance,ptmxmode=666,gid=5,mode=620 devpts dev/pts
+cp -a /dev/{null,zero,full,random,urandom,tty,fd,stdin,stdout,stderr} dev
+ln -s pts/ptmx dev/ptmx
+
+# The kernel is shared, but programs recognize a reboot by this file.
+cat /proc/sys/kernel/random/uuid > run/boot_id
+mount --bind run/boot_id proc/sys/kernel/random/boot_id
+
+pivot_root . .
+umount --lazy .
+cd /
+hostname --file /etc/hostname
+/usr/sbin/sshd -E /var/log/sshd.log
+echo ready
+read -r _ || true # while it waits, bash reaps orphans as init does

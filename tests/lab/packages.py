@@ -1,0 +1,91 @@
+"""Software for the lab's machines, which have no internet: downloaded once, and mounted read-only on each machine."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import hashlib
+import os
+import shutil
+import subprocess
+import sys
+import tomllib
+from collections.abc import Iterator
+from functools import cache
+from pathlib import Path
+
+from tests.nodes import ROOT
+
+CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "p2p-lab"
+WHEELS = CACHE / "wheels"
+SYSTEM_PYTHON = "/usr/bin/python3"
+CONDA_PREFIX = "/opt/conda"
+PYTORCH = ("torch==2.13.0", "numpy")
+
+
+def download(*requirements: str) -> None:
+    """Make these packages and their dependencies installable on every machine, including running ones."""
+    key = hashlib.sha256(" ".join([python_version(), *requirements]).encode()).hexdigest()[:16]
+    done = WHEELS / f".downloaded-{key}"
+    with _locked():
+        if not done.exists():
+            pip = [sys.executable, "-m", "pip", "--python", SYSTEM_PYTHON, "--disable-pip-version-check"]
+            _run(*pip, "download", "--only-binary", ":all:", "--dest", str(WHEELS), *requirements)
+            done.touch()
+
+
+def download_dependencies() -> None:
+    """Download the packages that this project needs to be built, to run, and to run its examples."""
+    pyproject = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    project, build = pyproject["project"], pyproject["build-system"]["requires"]
+    download(
+        "pip",
+        "setuptools",
+        "wheel",
+        "editables",
+        *build,
+        *project["dependencies"],
+        *project["optional-dependencies"]["examples"],
+    )
+
+
+def build_wheel(folder: Path) -> Path:
+    """Build a wheel of the checkout as it is now."""
+    _run(sys.executable, "-m", "hatchling", "build", "--target", "wheel", "--directory", str(folder))
+    return next(folder.glob("*.whl"))
+
+
+def conda() -> Path:
+    """Return conda-forge's Python, to be mounted at `CONDA_PREFIX`. It has the system's minor version, so the same
+    wheels and pickles work on every machine."""
+    folder = CACHE / f"conda-{python_version()}"
+    with _locked():
+        if not (folder / ".complete").exists():
+            shutil.rmtree(folder, ignore_errors=True)
+            _run(
+                *("micromamba", "create", "--yes", "--prefix", str(folder), "--relocate-prefix", CONDA_PREFIX),
+                *("--override-channels", "--channel", "conda-forge", f"python={python_version()}", "pip"),
+            )
+            (folder / ".complete").touch()
+    return folder
+
+
+@cache
+def python_version() -> str:
+    return _run(SYSTEM_PYTHON, "-c", "import sys; print('%d.%d' % sys.version_info[:2])").strip()
+
+
+@contextlib.contextmanager
+def _locked() -> Iterator[None]:
+    WHEELS.mkdir(parents=True, exist_ok=True)
+    WHEELS.chmod(0o755)
+    with (CACHE / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
+def _run(*command: str) -> str:
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, umask=0o022)
+    if done.returncode:
+        raise RuntimeError(f"{' '.join(command)} failed:\n{done.stdout[-2_000:]}{done.stderr[-2_000:]}")
+    return done.stdout

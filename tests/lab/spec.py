@@ -1,0 +1,47 @@
+"""The description of a machine, and the machines of the default lab."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+SUBNET = "203.0.113"  # reserved for documentation, so the addresses in the how-to pages work unchanged
+H100, RTX_4090, A100 = (
+    {"model": "NVIDIA H100 80GB HBM3", "memory_mb": 81_559},
+    {"model": "NVIDIA GeForce RTX 4090", "memory_mb": 24_564},
+    {"model": "NVIDIA A100-SXM4-40GB", "memory_mb": 40_960},
+)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Spec:
+    name: str
+    number: int  # the last part of its address
+    user: str = "ubuntu"
+    interface: str = "eth0"
+    conda: bool = False  # whether conda-forge's Python comes first on PATH, as in PyTorch's container images
+    gpus: tuple[Mapping[str, Any], ...] = ()
+    ssh_port: int = 22
+    mapped_ports: Mapping[int, int] = field(default_factory=dict)  # outside to inside, as on a rented container
+    disk_gb: int = 20
+
+    @property
+    def address(self) -> str:
+        return f"{SUBNET}.{self.number}"
+
+    @property
+    def uid(self) -> int:
+        return 20_000 + self.number
+
+    @property
+    def home(self) -> str:
+        return f"/home/{self.user}"
+
+
+LAPTOP = Spec(name="laptop", number=2, user="dev", interface="wlan0")
+HOSTS = (
+    Spec(name="box-1", number=11, user="ubuntu", interface="eth0", gpus=(H100, H100)),
+    Spec(name="box-2", number=12, user="admin", interface="enp5s0", gpus=(RTX_4090,)),
+    Spec(name="box-3", number=13, user="ml", interface="ens3", gpus=(A100,), conda=True),
+)

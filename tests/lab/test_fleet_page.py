@@ -1,0 +1,68 @@
+"""The pages that need a checkout on the laptop, on five new hosts: fleet.md, then training.md, then tls.md."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+from collections.abc import Iterator
+
+import pytest
+
+from tests.campaigns import GIT
+from tests.documents import Page
+from tests.lab.lab import Lab, eventually
+from tests.lab.spec import H100, Spec
+from tests.nodes import ROOT
+
+RENTED = (
+    Spec(name="box-1", number=11),
+    Spec(name="box-2", number=12),
+    Spec(name="box-3", number=13, conda=True),
+    Spec(name="gpu-1", number=14, gpus=(H100,)),
+    Spec(name="gpu-2", number=15, ssh_port=40022, mapped_ports={40770: 8770}),
+)
+SHELL = "cd checkout; . .venv/bin/activate"
+TOKEN = "export RINGRIFT_CLUSTER_AUTH_TOKEN_FILE=config/token"
+
+
+@pytest.fixture(scope="module")
+def rented() -> Iterator[Lab]:
+    """The laptop has what the page asks for: a checkout in which ``scripts/setup`` has run."""
+    with Lab(RENTED) as lab:
+        listed = subprocess.check_output([*GIT, "ls-files", "-z", "--cached", "--others", "--exclude-standard"])
+        names = [name for name in listed.decode().split("\0") if (ROOT / name).is_file()]
+        lab.laptop.write({f"checkout/{name}": (ROOT / name).read_bytes() for name in names})
+        lab.laptop.run("checkout/scripts/setup examples")
+        yield lab
+
+
+def test_fleet_page_then_training_page_then_tls(rented):
+    def run(script):
+        return rented.laptop.run(f"{SHELL}\n{script}")
+
+    with Page("docs/how-to/fleet.md") as page:
+        hosts, _ = page.take("yaml")  # tests/cluster/test_fleet.py runs the blocks about hosts without internet
+        login, up, tunnel, use, _ = page.take("bash")
+    hosts = hosts.replace("defaults:\n", "defaults:\n  extras: [examples]\n")  # as the training page asks
+    rented.laptop.write({"checkout/config/hosts.yaml": hosts})
+    run(login)
+    assert len(re.findall(r"^(box|gpu)-\d +ok +nohup .* yes ", run(up), re.MULTILINE)) == 5
+    assert "nothing to do" in run(f"{up.strip()} 2>&1")
+
+    pid = run(f"{tunnel.partition('#')[0]} > ~/tunnel.log 2>&1 & echo $!").strip()
+    eventually(lambda: "/dashboard" in rented.laptop.path("tunnel.log").read_text())
+    assert "GPU 0: NVIDIA H100" in run(use)
+    assert run(f"{TOKEN}; p2pctl submit --wait --no-cwd --node gpu-2 -- hostname") == "gpu-2\n"
+
+    trained = run("\n".join([TOKEN, *Page("docs/how-to/training.md").take("bash")]))
+    assert "network.npz" in trained and "newest_against_first" in trained
+
+    rented["gpu-1"].run("mkfifo gate")
+    job = run(f"{TOKEN}; p2pctl submit --no-cwd --max-attempts 1 --node gpu-1 -- sh -c 'cat ~/gate'").strip()
+    eventually(lambda: rented["gpu-1"].attempt("pgrep -x cat").returncode == 0)
+    run(f"kill {pid}")
+    rented.laptop.write({"checkout/config/hosts.yaml": Page("docs/how-to/tls.md").take("yaml")[0] + hosts})
+    run("p2pctl fleet down --keep-jobs; p2pctl fleet up")
+    rented["gpu-1"].run("echo survived > gate")
+    secure = f"{TOKEN} P2P_URL=https://203.0.113.12:8770 P2P_TLS_CA=config/tls/ca.pem"
+    assert run(f"{secure}; p2pctl wait {job} >&2; p2pctl logs {job}") == "survived\n"

@@ -1,0 +1,88 @@
+"""The how-to pages about several machines, typed on the laptop as they are written."""
+
+from __future__ import annotations
+
+from tests.cluster.test_python_page import LIBRARIES, SAID
+from tests.documents import Page
+from tests.lab import packages
+
+PICK = """
+import os, pathlib, socket, sys
+lines = pathlib.Path("data/words/list.txt").read_text().split()
+pathlib.Path(os.environ["P2P_OUTPUT_DIR"], "word").write_text(f"{socket.gethostname()} {lines[int(sys.argv[1])]}")
+"""
+
+
+def test_a_sweep_with_an_input_runs_on_every_host_and_is_fetched(lab, project):
+    """There is one member for each GPU, and each waits until all have started, so every host gets one."""
+    project.write({"pick.py": PICK, "run.sh": 'python pick.py "$1"\nuntil [ -e ~/go ]; do sleep 0.1; done\n'})
+    lab.laptop.write({"words/list.txt": "zero one two three\n"})
+    sweep = project.run(
+        "p2pctl files put ~/words data/words >&2\n"
+        "p2pctl submit --working-dir . --input data/words --gpus 1 --array 0-3 -- sh -e run.sh {array_index}"
+    ).strip()
+    for index in range(4):
+        lab.wait_for(f"{sweep}.{index}", "running")
+    for host in lab.hosts.values():
+        host.run("touch go")
+    project.run(f"p2pctl fetch --watch {sweep} results")
+    hosts, words = zip(*(project.path(f"results/{index}/word").read_text().split() for index in range(4)), strict=True)
+    assert words == ("zero", "one", "two", "three")
+    assert sorted(hosts) == ["box-1", "box-1", "box-2", "box-3"]
+
+
+def test_sweep_page(lab, project):
+    lab.laptop.write({"images/1.png": "1", "images/2.png": "2"})
+    with Page("docs/how-to/sweep.md") as page:
+        project.write({"train.py": page.take("python")[0], "pyproject.toml": page.take("toml")[0]})
+        output = project.run("\n".join(page.take("bash")))
+    assert "weights.bin\n" in output and "seed 31: epoch 5 of 5\n" in output and "1.png\n2.png\n" in output
+    weights = {path.name: (path / "weights.bin").read_bytes() for path in project.path("results").iterdir()}
+    assert set(weights) == {str(n) for n in range(1, 31)}
+    assert len(set(weights.values())) == 30 and {len(one) for one in weights.values()} == {1_000}
+
+
+def test_files_page(project):
+    project.write({"hex5/weights.bin": "weights\n", "hex5/config.json": "{}\n"})
+    with Page("docs/how-to/files.md") as page:
+        assert "models/hex5@1: 2 files" in project.run("\n".join(page.take("bash")))
+    assert project.path("copy/weights.bin").read_text() == "weights\n"
+
+
+def test_engines_page(project):
+    packages.download("dask[distributed]", "ray")
+    packages.download(*packages.PYTORCH)
+    with Page("docs/how-to/engines.md") as page:
+        dask, ray, torchrun = page.take("bash")
+    assert "0 | 328350 with 3 workers" in project.run(dask)
+    assert "0 | 328350 with 2 nodes" in project.run(ray)
+    ranks = sorted(project.run(torchrun).splitlines())
+    assert ranks == ["0 | rank 0 of 4", "0 | rank 1 of 4", "1 | rank 2 of 4", "1 | rank 3 of 4"]
+
+
+def test_python_page(lab, project):
+    """The user has made the same environment on every machine, each in a home of another name."""
+    packages.download(*LIBRARIES)
+    install = f"pip install --python venv {' '.join(LIBRARIES)}"
+    lab.laptop.run(f"uv {install}")
+    missing = project.attempt("python -c 'import p2p; p2p.Client(max_attempts=1).submit(int).result()'").stderr
+    assert "venv/bin/python: not found" in missing and "Client(python=" in missing
+    uv = "p2p-fleet/current/bin/uv"
+    lab.laptop.run(f"p2pctl fleet run -- '{uv} venv venv && {uv} {install} p2p-fleet/wheels/*.whl'")
+    with Page("docs/how-to/python.md") as page:
+        *programs, hydra = page.take("python")
+        (multirun,) = page.take("bash")
+    for program, expected in zip(programs, SAID, strict=True):
+        project.write({"train.py": program})
+        assert expected in project.run("python train.py")
+    project.write({"train.py": hydra})
+    assert "train.log" in project.run(multirun)
+    project.write({"train.py": "import p2p\nprint(p2p.Client().submit(len, b'x' * 200_000).result())"})
+    assert project.run("python train.py") == "200000\n"
+
+
+def test_slurm_script_runs_with_a_working_directory(project):
+    """The page's own example needs a shared disk; this is the form that it gives for machines without one."""
+    project.write({"job.sh": "#!/bin/bash\n#SBATCH --output=train.out\nsrun cat greeting\n", "greeting": "hi\n"})
+    project.run('job=$(p2pctl sbatch --parsable --working-dir . job.sh); p2pctl wait "$job"; p2pctl fetch "$job" out')
+    assert project.path("out/train.out").read_text() == "hi\n"
