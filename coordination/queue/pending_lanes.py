@@ -128,8 +128,9 @@ class PendingLanes:
         caller's questions take nothing from another's, such as the leader of the term before or after."""
         whole = not self._forgotten < since <= self._newest
         shapes = list(self.pending) if whole else self._changed_since(since)
+        heads = self._heads_of([shape for shape in shapes if shape in self.pending], limit)
         lanes = [
-            ReadyLane(shape, self.pending[shape], self.requires[shape], tuple(self.heads(shape, limit)))
+            ReadyLane(shape, self.pending[shape], self.requires[shape], tuple(heads[shape]))
             if shape in self.pending
             else ReadyLane(shape, 0, "{}", ())
             for shape in sorted(shapes)
@@ -145,9 +146,17 @@ class PendingLanes:
 
     def heads(self, shape: int, limit: int) -> list[Head]:
         """The best `limit` pending jobs of a shape: priority, then first come first served."""
-        # As one row: each would let go of the interpreter, and wait to get it back from a busy event loop.
-        ((numbers, priorities),) = self._run(self._q["ready_heads"], (shape, limit)).fetchall()
-        return rows_as(Head, zip(orjson.loads(numbers), orjson.loads(priorities), repeat(shape)))
+        return self._heads_of([shape], limit)[shape]
+
+    def _heads_of(self, shapes: list[int], limit: int) -> dict[int, list[Head]]:
+        if not shapes:
+            return {}
+        # One statement and one row: each of them releases the GIL, and waits to get it back from a busy event loop.
+        ((found,),) = self._run(self._q["ready_heads"], (orjson.dumps(shapes).decode(), limit)).fetchall()
+        return {
+            shape: rows_as(Head, zip(numbers, priorities, repeat(shape)))
+            for shape, numbers, priorities in orjson.loads(found)
+        }
 
     def given_up(self, lanes: Iterable[ReadyLane], since_ms: int, upto_ms: int) -> list[GivenUp]:
         """Attempts that may still be ending: the last attempts of these lanes' first jobs, as far as they were given up

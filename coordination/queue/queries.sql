@@ -219,9 +219,12 @@ SELECT ids FROM lists WHERE list = ?
 -- name: left_of_list | how many of them are unfinished
 SELECT count(*) FROM deps WHERE seq = ?
 
--- name: ready_heads | the best pending jobs of a shape, as a JSON list of their numbers and one of their priorities
-SELECT json_group_array(seq), json_group_array(priority) FROM (
-    SELECT seq, priority FROM jobs INDEXED BY jobs_ready WHERE state = 'pending' AND shape = ? ORDER BY priority DESC, seq LIMIT ?)
+-- name: ready_heads | the best pending jobs of each of these shapes, as one JSON list of [shape, numbers, priorities]
+SELECT '[' || group_concat((
+    SELECT json_array(wanted.value, json_group_array(seq), json_group_array(priority)) FROM (
+        SELECT seq, priority FROM jobs INDEXED BY jobs_ready
+        WHERE state = 'pending' AND shape = wanted.value ORDER BY priority DESC, seq LIMIT ?2)
+)) || ']' FROM json_each(?1) AS wanted
 
 -- name: ahead | how many pending jobs go before one of this priority and number, as far as priority and age go
 SELECT count(*) FROM jobs INDEXED BY jobs_ready

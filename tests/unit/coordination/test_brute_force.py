@@ -27,7 +27,7 @@ from tests.unit.coordination import brute_force
 from tests.unit.coordination.brute_force import FIELDS, NAMES, random_offer, random_requires
 from tests.unit.coordination.scheduling import SECOND, Packed
 
-SEEDS, STEPS = 2 * len(FIELDS), 120
+SEEDS, STEPS = 2 * len(FIELDS), 200
 PLACES = 5
 # With these limits a few lanes are enough to split blocks, merge shelves and evict cache entries.
 SMALL_LIMITS = {
@@ -75,7 +75,7 @@ class History:
     def step(self) -> None:
         events: dict[Callable[[], None], int] = {
             self.submit: 8,
-            self.cancel: 1,
+            self.cancel: 2,
             self.finish: 6,
             self.claim: 6,
             self.hang_up: 1,
@@ -106,8 +106,8 @@ class History:
         self._set_lane(number)
 
     def cancel(self) -> None:
-        """Cancels the jobs of a lane. Its number is then reused for other requirements."""
-        number = self.dice.randrange(len(self.lanes))
+        """Cancels the jobs of a lane, often one with a reservation. Its number is then reused."""
+        number = self.dice.choice([self.dice.randrange(len(self.lanes)), *sorted(self.real.reservations)[:2]])
         if all(decision.lane != number for decision in self.running.values()):
             self.lanes[number] = self._random_lane(number)
         self.pending[number].clear()
