@@ -289,7 +289,7 @@ class Allocations:
         defaults = experiment_trackers.variables(description) | job.gang_interface
         env = {
             **{name: value for name, value in defaults.items() if name not in self._environment},
-            **description.get("env", {}),
+            **job_environment.given_variables(description.get("env", {})),
             **self._gpu_environment(job.gpus, by_index=description.get("cuda_devices") == "index"),
             **_gang_environment(job.gang),
             "PWD": cwd,
@@ -311,6 +311,8 @@ class Allocations:
             env[submitter.VARIABLE] = description["user"]  # of what it submits
         if job.shape["memory_mb"]:
             env["P2P_MEMORY_MB"] = str(job.shape["memory_mb"])
+        if description.get("setup"):
+            env |= job_environment.venv_variables(description["setup"], job.work, self._environment | env)
         if description.get("inputs"):
             env["P2P_INPUT_DIR"] = str(job.work)
         if self.tls_ca is not None:

@@ -134,6 +134,16 @@ def test_a_setup_is_run_once_and_its_jobs_find_what_it_has_made(node: NodeProces
     assert runs.read_text() == "x\n"
 
 
+def test_uv_pip_install_in_setup_makes_an_environment_for_the_jobs(node: NodeProcess, tmp_path: Path) -> None:
+    (tmp_path / "requirements.txt").write_text("tiny-model\n")
+    (tmp_path / "train.py").write_text(PROGRAM)
+    root, line = send(node, tmp_path), "uv pip install -r requirements.txt"
+    for python in (["python"], ["uv", "run"]):
+        job = node.submit(working_dir=root, setup=line, command=[*python, "train.py", "9"], max_attempts=1)
+        assert node.wait_for(job, "completed", "failed")["error"] is None
+        assert output(node, job) == "tiny_model tiny_data 9\n"
+
+
 def test_a_setup_that_fails_is_told_in_the_jobs_log_and_error(node: NodeProcess, project: Path) -> None:
     def knows_all_workers() -> bool:
         """A leader that has just begun leaves a failed job for a node that may still come."""

@@ -65,6 +65,12 @@ def test_a_bare_python_is_not_the_nodes(node: NodeProcess) -> None:
     assert output(node, id).strip() != sys.prefix
 
 
+def test_tilde_means_the_home_folder_of_the_node(node: NodeProcess, project: Path) -> None:
+    programs = f"~/{os.path.relpath(project / 'venv/bin', Path.home().resolve())}"
+    for job in ({"command": [f"{programs}/python", "-V"]}, {"command": ["python", "-V"], "env": {"PATH": programs}}):
+        assert node.wait_for(node.submit(**job, max_attempts=1), "completed", "failed")["error"] is None
+
+
 def test_the_demos_kinds_have_what_they_need(node: NodeProcess) -> None:
     id = node.submit(command=["python", "-m", "examples.selfplay", "--help"])
     node.wait_for(id, "completed")
