@@ -32,7 +32,7 @@ FAULTS: dict[str, Fault] = {
     "an attempt that never began is spent": Fault(
         "badc694",
         "coordination/queue/state_machine.py",
-        "if row.state == S.CLAIMED:\n                # It never ran",
+        "if row.state == S.CLAIMED and not item.may_have_started:\n                # It never ran",
         "if False:\n                # It never ran",
         "tests/unit/coordination/test_queue_rules.py::test_an_attempt_that_never_began_is_given_up_unspent",
     ),
@@ -486,7 +486,7 @@ FAULTS: dict[str, Fault] = {
     "a healthy job is ended because its node was away for a moment": Fault(
         "0efac96",
         "coordination/leader/dispatcher.py",
-        "if not returning or self.level() < 2:",
+        "if not attempts or (level := self.level()) < 2:",
         "if True:",
         "tests/unit/coordination/test_away.py::test_a_job_goes_on_when_its_node_is_back_in_time",
     ),

@@ -499,7 +499,7 @@ class Dispatcher:
         """Renews leases and records starts; returns the attempts that the worker kills: (stale, cancelled).
 
         `first` marks a worker's first heartbeat after a start, which lists all attempts it has. Any other attempt in
-        its name was claimed before the restart and never became a process: it is released, unspent.
+        its name is lost: see `_end_forgotten`.
 
         `whole` says that this heartbeat, though not the first, lists all attempts that the worker has. One that was
         given to it a while ago, has not started and is not listed was lost with the response to its claim, say because
@@ -519,9 +519,8 @@ class Dispatcher:
             for beat in beats
             if beat.started_ms is not None and self._is_new_start(worker, beat)
         )
-        stale_jobs = {attempt.job for attempt in stale}
-        for job in await self._resume(worker, [beat for beat in beats if beat.activity.job in stale_jobs]):
-            stale.remove(max(attempt for attempt in stale if attempt.job == job))
+        resumed = await self._resume(worker, self._returning(worker, beats, stale, first=first, whole=whole))
+        stale = [attempt for attempt in stale if attempt not in resumed]
         for part in entry_slices(began):
             await self.propose(c.Begin(self._clock.now_ms(), worker, part))
             for item in part:  # of a gang only the first start is an event
@@ -535,9 +534,7 @@ class Dispatcher:
             await self.propose(c.Begin(self._clock.now_ms(), worker, ()))
             listed = {AttemptId(beat.activity.job, beat.activity.attempt) for beat in beats}
             leases = self.leases.by_worker.get(worker, {})
-            lost = [job for job, lease in leases.items() if AttemptId(job, lease.attempt) not in listed]
-            if lost:
-                await self.release_in_progress(lost, "its worker restarted without it")
+            await self._end_forgotten([one for one in leases.values() if AttemptId(one.job, one.attempt) not in listed])
         elif whole:
             lost = self.leases.undelivered(
                 worker,
@@ -557,29 +554,57 @@ class Dispatcher:
             listed = {AttemptId(beat.activity.job, beat.activity.attempt) for beat in beats}
             self._wake_if(self.rounds.endings.end_unlisted(worker, listed))
 
-    async def _resume(self, worker: str, beats: list[Beat]) -> list[str]:
+    async def _end_forgotten(self, leases: list[Lease]) -> None:
+        """Ends attempts that their worker does not list after a restart. Those that never started are released,
+        unspent. The others have failed: the worker has lost its records, with its disk or in a power cut."""
+        reason = "its worker restarted without it"
+        if unstarted := [lease.job for lease in leases if lease.started_ms is None]:
+            await self.release_in_progress(unstarted, reason)
+        if started := tuple(
+            c.AttemptDone(one.job, one.attempt, one.worker, False, None, reason, None, True, 0, "runner_lost")
+            for one in leases
+            if one.started_ms is not None
+        ):
+            await self.finish(started)
+
+    def _returning(
+        self, worker: str, beats: list[Beat], stale: list[AttemptId], *, first: bool, whole: bool
+    ) -> dict[AttemptId, int]:
+        """The attempts that a heartbeat may resume, each with its start time (0: not started).
+
+        A complete heartbeat also resumes lapsed claims that it does not list. They are then released, unspent, like any
+        claim that never arrived. After a restart, their absence proves nothing: the worker may have lost its records.
+        """
+        unconfirmed = self.leases.unconfirmed.pop(worker, ()) if first or whole else ()
+        returning = dict.fromkeys((*stale, *(() if first else unconfirmed)), 0)
+        for beat in beats if returning else ():
+            attempt = AttemptId(beat.activity.job, beat.activity.attempt)
+            if attempt in returning:
+                returning[attempt] = beat.started_ms or 0
+        return returning
+
+    async def _resume(self, worker: str, attempts: Mapping[AttemptId, int]) -> set[AttemptId]:
         """Resumes attempts that were given up while their worker was silent, if nothing else has begun in their place.
-        Returns their jobs."""
+        `attempts` has the start time of each (0: not started). Returns those that were resumed."""
+        if not attempts or (level := self.level()) < 2:
+            return set()
         returning = tuple(
-            c.Began(beat.activity.job, beat.activity.attempt, beat.started_ms)
-            for beat in beats
-            if beat.started_ms is not None
-            and beat.activity.job not in self.leases.by_job
-            and AttemptId(beat.activity.job, beat.activity.attempt) not in self._ended
+            c.Began(attempt.job, attempt.attempt, started_ms)
+            for attempt, started_ms in attempts.items()
+            if (started_ms or level >= c.UNCONFIRMED)
+            and attempt.job not in self.leases.by_job
+            and attempt not in self._ended
         )
-        if not returning or self.level() < 2:
-            return []
-        resumed: list[str] = []
+        jobs: set[str] = set()
         for part in entry_slices(returning):
-            resumed += await self.propose(c.Begin(self._clock.now_ms(), worker, part, back=True))
+            jobs.update(await self.propose(c.Begin(self._clock.now_ms(), worker, part, back=True, claims=True)))
         if len(self._ended) > MAX_WORKERS:
             self._ended.clear()
-        self._ended.update(AttemptId(item.id, item.attempt) for item in returning if item.id not in resumed)
-        if resumed:
-            for row in await self.ask(lambda reader: reader.held()):
-                if row.job in resumed:
-                    self._restore(row)
-        return resumed
+        self._ended.update(AttemptId(item.id, item.attempt) for item in returning if item.id not in jobs)
+        rows = [row for row in await self.ask(lambda reader: reader.held()) if row.job in jobs] if jobs else []
+        for row in rows:
+            self._restore(row)
+        return {AttemptId(row.job, row.attempt) for row in rows}
 
     async def keep(self, worker: str, saved: tuple[c.Began, ...]) -> None:
         """Journals checkpoints of running attempts. Raises Refused (503) while a voter runs a build that cannot read
@@ -641,6 +666,29 @@ class Dispatcher:
             self._show_held(held)
             raise OutcomeUnknown("results with files are recorded once every voter is upgraded")
         items = tuple(map(self._warn_of_no_outputs, items))
+        refusals = await self._record_ends(items)
+        if any(refusals) and (late := await self._resume_late(items, refusals)):
+            for n, refusal in zip(late, await self._record_ends(tuple(items[n] for n in late)), strict=True):
+                refusals[n] = refusal
+        return refusals
+
+    async def _resume_late(self, items: Sequence[c.AttemptDone], refusals: list[Refused | None]) -> list[int]:
+        """Resumes attempts that exited while their worker was away: a returning worker may report a result before it
+        sends a heartbeat. Returns the indexes of the results to record again."""
+        late: list[int] = []
+        by_worker: dict[str, dict[AttemptId, int]] = {}
+        for n, (item, refusal) in enumerate(zip(items, refusals, strict=True)):
+            if refusal is not None and refusal.status == 409:
+                attempt = AttemptId(item.id, item.attempt)
+                self.leases.unconfirmed.get(item.worker, set()).discard(attempt)
+                if item.cause == "exit" and item.started_ms and self.level() >= c.UNCONFIRMED:
+                    by_worker.setdefault(item.worker, {})[attempt] = item.started_ms
+                    late.append(n)
+        for worker, attempts in by_worker.items():
+            await self._resume(worker, attempts)
+        return late
+
+    async def _record_ends(self, items: tuple[c.AttemptDone, ...]) -> list[Refused | None]:
         items = await decide_retries(self, items)
         refusals: list[Refused | None] = []
         for some in entry_slices(items, TOGETHER * MOST_ENDS):
@@ -678,11 +726,12 @@ class Dispatcher:
     # -- leases that run out, and jobs whose time comes ----------------------------------------------------------
 
     async def expire(self, verdicts: list[Verdict]) -> int:
-        """Gives attempts up: each is spent, and its job goes back or fails."""
-        items = tuple(
-            c.Lapse(v.lease.job, v.lease.attempt, v.cause, v.lease.worker, v.cause == AWAY and not v.lease.gang)
-            for v in verdicts
-        )
+        """Gives attempts up: each is spent, and its job goes back or fails. See `commands.Expire` for
+        attempts without a reported start."""
+        items = tuple(map(_lapse, verdicts))
+        for item in items:
+            if item.may_return and item.may_have_started and self.level() >= c.UNCONFIRMED:
+                self.leases.unconfirmed.setdefault(item.worker, set()).add(AttemptId(item.id, item.attempt))
         n = 0
         for part in entry_slices(items):
             n += await self.propose(c.Expire(self._clock.now_ms(), part))
@@ -848,7 +897,7 @@ class Dispatcher:
                     wake = True
             elif type is E.WORK_CANCELLED or type is E.WORK_RELEASED:
                 for job in event.jobs:
-                    self._give_up(job, tell=True)
+                    self._give_up(job, tell=type is E.WORK_CANCELLED or not self.leases.take_unconfirmed(job))
                 wake = True
         if wake:
             self.rounds.wake()
@@ -899,6 +948,18 @@ class Dispatcher:
                     gang=len(workers) > 1,
                 )
             )
+
+
+def _lapse(verdict: Verdict) -> c.Lapse:
+    lease, away = verdict.lease, verdict.cause == AWAY
+    return c.Lapse(
+        lease.job,
+        lease.attempt,
+        verdict.cause,
+        lease.worker,
+        may_return=away and not lease.gang,
+        may_have_started=away and lease.started_ms is None,
+    )
 
 
 def _may_be_the_nodes_fault(cause: str) -> bool:

@@ -114,6 +114,8 @@ class LeaseTable:
     notices: defaultdict[str, set[AttemptId]] = field(
         default_factory=lambda: defaultdict(set)
     )  # worker -> to be killed
+    # worker -> claims that lapsed before their start was reported, and that the worker has not mentioned since
+    unconfirmed: dict[str, set[AttemptId]] = field(default_factory=dict)
     on_drop: Callable[[Lease], None] = lambda lease: None  # called when an attempt is over on its worker
     gone: Collection[str] = ()  # workers whose machines were to be taken away: once silent, they are gone
 
@@ -177,6 +179,15 @@ class LeaseTable:
         """The lease that this worker has of a job."""
         leases = self.by_worker.get(worker)
         return leases.get(job) if leases else None
+
+    def take_unconfirmed(self, job: str) -> bool:
+        """Whether this job's claim is released because its worker is silent, so that its process may keep running.
+        The claim is removed from `unconfirmed`: it has spent no attempt that could be refunded."""
+        lease = self.by_job.get(job)
+        if lease is None or (attempt := AttemptId(job, lease.attempt)) not in self.unconfirmed.get(lease.worker, ()):
+            return False
+        self.unconfirmed[lease.worker].remove(attempt)
+        return True
 
     def request_preemption(self, lease: Lease, reason: str, now: int) -> None:
         """Asks an attempt to make way: its worker is sent notices until it has ended."""
@@ -353,3 +364,4 @@ class LeaseTable:
         self.seen_at.pop(worker, None)
         self.seen_ms.pop(worker, None)
         self.notices.pop(worker, None)
+        self.unconfirmed.pop(worker, None)

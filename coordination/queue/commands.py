@@ -24,19 +24,20 @@ import msgpack
 from coordination.queue.rows import rows_as
 
 COMMANDS_VERSION = 1
-LEVEL = 6  # what this build reads; the first release reads 1
+LEVEL = 7  # what this build reads; the first release reads 1
 BOUNDED = 3  # the level of `Submit.bounded` and `Submit.lists`
 IN_PARTS = 4  # that of `Submit.at_once`
 LAID = 5  # that of `Lay`, which earlier builds do not know
 FILES = 6  # that of jobs with files, and of names for files
+UNCONFIRMED = 7  # that of `Lapse.may_have_started` and `Begin.claims`
 LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level that reads it
     "Submit": {"ask": 2, "bounded": BOUNDED, "lists": BOUNDED, "asked_ms": 3, "at_once": IN_PARTS},
     "Release": {"ask": 2, "asked_ms": 3, "skip_invalid": 5},
     "Cancel": {"ask": 2, "asked_ms": 3},
     "Retry": {"ask": 2, "asked_ms": 3},
     "Prune": {"made_before_ms": 2},
-    "Begin": {"back": 2},
-    "Lapse": {"may_return": 2},
+    "Begin": {"back": 2, "claims": UNCONFIRMED},
+    "Lapse": {"may_return": 2, "may_have_started": UNCONFIRMED},
     "Began": {"checkpoint": 2, "saved": FILES},
     "Finish": {"inherits": 2},
     "NewJob": {"files": FILES},
@@ -136,6 +137,7 @@ class Lapse(NamedTuple):
     cause: str
     worker: str = ""  # of a gang: the worker whose member was given up
     may_return: bool = False  # its process may still run, and go on later: see `Begin.back`
+    may_have_started: bool = False  # no start was reported, but its worker is silent: see `Expire`
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,12 +206,16 @@ class ClaimGang:
 @dataclass(frozen=True, slots=True)
 class Begin:
     """Attempts have started: claimed -> running. With `back` they were given up while their worker was away, and still
-    run there. Each of them goes on if no other attempt has been claimed since; the result is the ids of those."""
+    run there. Each of them goes on if no other attempt has been claimed since; the result is the ids of those.
+
+    `claims` extends `back` to attempts that were given up before their start was recorded. If the item's `started_ms`
+    is 0, the process has not started yet, and the job is claimed again."""
 
     at_ms: int
     worker: str
     items: tuple[Began, ...]
     back: bool = False
+    claims: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -228,7 +234,7 @@ class Finish:
 @dataclass(frozen=True, slots=True)
 class Expire:
     """Ends attempts that the leader has given up, because no worker renews them or they are stuck. An attempt whose
-    process had started is spent."""
+    process had started is spent. So is one that `may_have_started`, if it is the job's last. Others are released."""
 
     at_ms: int
     items: tuple[Lapse, ...]

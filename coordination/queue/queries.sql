@@ -159,11 +159,11 @@ UPDATE jobs SET state = 'running', started_ms = ?, moves = moves + 1 WHERE seq =
 
 -- name: lost_by | whether an attempt was given up because its worker was silent, and at most its backoff has passed since
 SELECT 1 FROM history WHERE seq = ?1 AND attempt = ?2 AND worker = ?3 AND n >= ?4
-AND reason IN ('retry: lease_lapsed', 'lease_lapsed')
+AND reason IN ('retry: lease_lapsed', 'lease_lapsed', ?5)
 
 -- name: take_back_job | an attempt that was given up goes on
-UPDATE jobs SET state = 'running', worker = ?, failures = ?, ready_ms = 0, error = NULL, finished_ms = NULL, reason = ?,
-                moves = ? WHERE seq = ?
+UPDATE jobs SET state = ?, started_ms = ?, worker = ?, failures = ?, ready_ms = 0, error = NULL, finished_ms = NULL,
+                reason = ?, moves = ? WHERE seq = ?
 
 -- name: end_job | completed, failed or cancelled
 UPDATE jobs SET state = ?1, finished_ms = ?2, started_ms = coalesce(started_ms, ?3), result = ?4, error = ?5,

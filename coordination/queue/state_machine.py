@@ -81,7 +81,7 @@ EDGES: dict[tuple[JobState | None, JobState], str] = {
     (None, S.CANCELLED): "submitted after a dependency had failed",
     (S.WAITING, S.PENDING): "its time came, or its last dependency completed",
     (S.WAITING, S.CANCELLED): "cancelled, or a dependency failed",
-    (S.PENDING, S.CLAIMED): "placed on a worker: a new attempt",
+    (S.PENDING, S.CLAIMED): "placed on a worker: a new attempt; or its worker is back with it, not yet started",
     (S.PENDING, S.CANCELLED): "cancelled",
     (S.CLAIMED, S.RUNNING): "its process started",
     (S.CLAIMED, S.PENDING): "released, or the attempt failed without backoff",
@@ -96,6 +96,7 @@ EDGES: dict[tuple[JobState | None, JobState], str] = {
     (S.FAILED, S.PENDING): "retried by hand",
     (S.FAILED, S.WAITING): "retried by hand while its array has no turn for it",
     **dict.fromkeys(((S.PENDING, S.RUNNING), (S.WAITING, S.RUNNING), (S.FAILED, S.RUNNING)), BACK),
+    (S.FAILED, S.CLAIMED): f"{BACK}, not yet started",
     (S.CANCELLED, S.PENDING): "retried by hand",
     (S.CANCELLED, S.WAITING): "retried by hand while a dependency is unfinished, or its array has no turn for it",
 }  # An attempt that ended before its start was reported passes through running.
@@ -907,8 +908,7 @@ class QueueState:
             if row is None or row.attempt != item.attempt:
                 continue
             if row.state not in IN_PROGRESS:
-                if command.back and self._was_lost_by(command.worker, row):
-                    self._take_back(row, command.worker)
+                if command.back and self._take_back(row, item, command):
                     returned.append(row.id)
                 continue
             member = self._member(row, command.worker)
@@ -925,13 +925,14 @@ class QueueState:
                 self._files.save(row.seq, item.attempt, item.saved, self.now_ms)
         return returned
 
-    def _was_lost_by(self, worker: str, row: _Row) -> bool:
+    def _was_lost_by(self, worker: str, row: _Row, *, claims: bool) -> bool:
         """Whether this job waits for another attempt, or has failed, for no other reason than that this worker was
         silent. Not for a gang, which the other members have ended, nor for a failed member of an array, whose end has
         been counted."""
         if row.state not in (S.PENDING, S.WAITING, S.FAILED) or row.blockers:
             return False
-        if not self._run(self._q["lost_by"], (row.seq, row.attempt, worker, row.moves - 1)).fetchone():
+        released = f"released: {_unconfirmed_error(worker)}" if claims else None
+        if not self._run(self._q["lost_by"], (row.seq, row.attempt, worker, row.moves - 1, released)).fetchone():
             return False
         if row.state != S.FAILED:
             return True
@@ -939,13 +940,25 @@ class QueueState:
         holder = key and self._run(self._q["unfinished_by_key"], (key,)).fetchone()
         return not holder and self._arrays.of(row.seq) is None
 
-    def _take_back(self, row: _Row, worker: str) -> None:
-        """Lets an attempt go on whose worker was away."""
+    def _take_back(self, row: _Row, item: c.Began, command: c.Begin) -> bool:
+        """Resumes an attempt that was given up while its worker was away, and refunds it. Returns whether it did."""
+        worker, state, started_ms = command.worker, S.RUNNING, row.started_ms
+        if not self._was_lost_by(worker, row, claims=command.claims):
+            return False
+        if command.claims and self._run(self._q["member_of"], (row.seq, row.attempt, worker)).fetchone():
+            return False  # the history names a gang's first member as its worker, but one member cannot resume it
         failures = max(row.failures - 1, 0)
-        self._run(self._q["take_back_job"], (worker, failures, BACK, row.moves + 1, row.seq))
-        self._moved_on(row._replace(worker=worker), S.RUNNING, BACK)
-        started = row.started_ms or self.now_ms
-        self._tell(E.WORK_STARTED, row.id, row.kind, attempt=row.attempt, worker=worker, started_ms=started)
+        if command.claims and started_ms is None:
+            failures = failures if row.state == S.FAILED else row.failures  # a released claim has spent nothing
+            state, started_ms = (S.RUNNING, item.started_ms) if item.started_ms else (S.CLAIMED, None)
+        elif command.claims and not item.started_ms:
+            return False  # the worker has no record of a process that did start
+        self._run(self._q["take_back_job"], (state.value, started_ms, worker, failures, BACK, row.moves + 1, row.seq))
+        self._moved_on(row._replace(worker=worker), state, BACK)
+        if state == S.RUNNING:
+            started = started_ms or self.now_ms
+            self._tell(E.WORK_STARTED, row.id, row.kind, attempt=row.attempt, worker=worker, started_ms=started)
+        return True
 
     def _begin(self, row: _Row, started_ms: int) -> _Row:
         self._run(self._q["begin_job"], (started_ms, row.seq))
@@ -1260,19 +1273,26 @@ class QueueState:
             if row is None or row.attempt != item.attempt or row.state not in IN_PROGRESS:
                 continue
             n += 1
-            if row.state == S.CLAIMED:
+            if row.state == S.CLAIMED and not item.may_have_started:
                 # It never ran, so no attempt is spent.
                 self._release(row, _lapse_error(item.cause, item.worker or row.worker))
             else:
-                worker = item.worker or row.worker or ""
-                self._count_attempt(worker, 1)
-                gpus = (
-                    _single(self._run("SELECT gpus FROM jobs WHERE seq = ?", (row.seq,))) if item.may_return else None
-                )
-                self._attempt_failed(row, _lapse_error(item.cause, worker), None, True, item.cause, None, worker=worker)
-                if gpus is not None:
-                    self._run("UPDATE jobs SET gpus = ? WHERE seq = ?", (gpus, row.seq))
+                self._expire_attempt(row, item)
         return n
+
+    def _expire_attempt(self, row: _Row, item: c.Lapse) -> None:
+        """Gives up an attempt whose process has started, or may have. A job that may be retried anyway is not charged
+        for a claim that a dead node probably never received. A job on its last attempt must not start again."""
+        worker = item.worker or row.worker or ""
+        gpus = _single(self._run("SELECT gpus FROM jobs WHERE seq = ?", (row.seq,))) if item.may_return else None
+        error = _unconfirmed_error(worker) if row.state == S.CLAIMED else _lapse_error(item.cause, worker)
+        if row.state == S.CLAIMED and row.failures + 1 < row.max_attempts:
+            self._release(row, error)
+        else:
+            self._count_attempt(worker, 1)
+            self._attempt_failed(row, error, None, True, item.cause, None, worker=worker)
+        if gpus is not None:
+            self._run("UPDATE jobs SET gpus = ? WHERE seq = ?", (gpus, row.seq))
 
     def _on_release(self, index: int, command: c.Release) -> Any:
         first = self._remembered(command.key, digest := f"release {' '.join(command.ids)}")
@@ -1485,6 +1505,11 @@ def _needs_by_place(command: c.Submit) -> dict[int, c.Needs]:
 def _canonical(requires: dict[str, Any]) -> str:
     """The identity of a shape, as `Requires.shape` writes it."""
     return json.dumps(requires, sort_keys=True, separators=(",", ":"))
+
+
+def _unconfirmed_error(worker: str) -> str:
+    """The error text of a claim whose lease lapsed. `_was_lost_by` finds it in the history, so it must not change."""
+    return f"worker {worker} stopped renewing its lease before it reported a start; the job may have started there"
 
 
 def _lapse_error(cause: str, worker: str | None) -> str:

@@ -147,13 +147,13 @@ async def test_attempt_that_had_ended_is_given_up_once_and_then_forgotten(leader
     assert [notice.job for notice in leader.dispatcher.leases.take_notices("w", leader.clock.mono)] == ["b"]
 
 
-async def test_giving_up_spends_the_attempt_and_tells_its_worker(leader: LocalLeader) -> None:
+async def test_lapsed_attempts_are_spent_and_their_worker_is_not_ordered_to_kill_them(leader: LocalLeader) -> None:
     await leader.dispatcher.begin_term()
     leader.clock.advance(LEASE)
     assert await leader.dispatcher.expire(leader.dispatcher.leases.lapsed(leader.clock.mono)) == 2
     assert leader.dispatcher.leases.by_job == {}
     notices = [notice.job for notice in leader.dispatcher.leases.take_notices("w", leader.clock.mono)]
-    assert notices == ["b"]  # a's process runs: its worker learns what became of it when it reports again
+    assert notices == []  # both processes may be running, and can be resumed when the worker reports again
     assert leader.state.pending_total == 3
 
 
