@@ -9,7 +9,7 @@ docs/internals/queue.md ("A new field of a job") says how to add one.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from coordination.queue.commands import FILES as FILES_LEVEL
@@ -37,6 +37,7 @@ FEATURES = {
     "gpu_indexes": Feature("cuda_devices: index", FILES_LEVEL, all_voters=True),
     "home_cwd": Feature("~ in cwd", FILES_LEVEL),
     "job_commands": Feature("p2p-call, p2p-engine and p2p-python", FILES_LEVEL),
+    "home_program": Feature("~ in the path of the program", 7),
 }
 
 # The first two releases advertise no features, so theirs are listed here.
@@ -55,9 +56,19 @@ _IN_COMMAND = {
 _MENTION = re.compile("|".join(_IN_COMMAND))
 
 
-def of_command(command: Iterable[str]) -> set[str]:
+def programs(command: Sequence[str]) -> list[int]:
+    """The positions of programs in a command: the first word, and the program that p2p-call or p2p-engine starts."""
+    inner = command.index("--") + 1 if command[0] == "p2p-engine" and "--" in command else int(command[0] == "p2p-call")
+    return [0, inner] if 0 < inner < len(command) else [0]
+
+
+def of_command(command: Sequence[str]) -> set[str]:
     """The features that a command line mentions. What its program reads from the environment cannot be known."""
-    return {_IN_COMMAND[word] for word in _MENTION.findall(" ".join(command))}
+    text = " ".join(command)
+    needed = {_IN_COMMAND[word] for word in _MENTION.findall(text)}
+    if "~" in text and any(command[at].startswith("~") for at in programs(command)):
+        needed.add("home_program")
+    return needed
 
 
 def _needs(name: str, when: Callable[[Any], bool] = bool) -> Rule:

@@ -20,7 +20,7 @@ def activity_of(
     job counts as busy."""
     busy = bool(job.gpus) and (gpu_use is None or gpu_use >= IDLE_BELOW)
     if sample is None:
-        return ActivityReport(job.id, job.attempt, busy=busy or job.moves_files)
+        return ActivityReport(job.id, job.attempt, busy=busy or job.moves_files, progress=job.held_progress)
     cpu_seconds = sample.cpu_seconds
     if job.gpus:
         if job.cpu_work is None:

@@ -17,6 +17,7 @@ from signal import SIGKILL
 from typing import Any
 
 from coordination import job_warnings
+from coordination.leader.older_voters import held_progress
 from coordination.queue.commands import SETUP_FAILED, UNSPENT
 from coordination.queue.file_table import Outputs
 from p2p.files.copy_folder import copy_folder
@@ -36,6 +37,7 @@ from p2p.worker.allocations import OUTPUTS, Key, LocalJob
 log = logging.getLogger(__name__)
 
 AGAIN_SECONDS = 5.0  # between two tries to keep outputs for which there is no room
+UPGRADE_CHECK_SECONDS = 0.5
 
 
 class NotPrepared(Exception):
@@ -146,11 +148,23 @@ class JobFiles:
             self._begin(job, self._save(job, report, saved))
 
     async def _save(self, job: LocalJob, report: AttemptReport, saved: Callable[[], None]) -> None:
+        await self._await_upgrade(job)
         if not completed(report) and not job.rank:
             job.saved = await self.saves.last(job, whole=report.signal != SIGKILL)
         if await self._files.run(_has_outputs, job, report):
             await self._save_outputs(job)
         saved()
+
+    async def _await_upgrade(self, job: LocalJob) -> None:
+        """Waits until every voter can record files. Until then a leader would store the result without them. The files
+        stay in the attempt's folder, and the runner keeps the result."""
+        while voters := self._files.ways.voters_without_files():
+            if job.held_progress is None:
+                log.warning("the result of job %s waits for an upgrade of %s", job.id, ", ".join(voters))
+            job.held_progress = held_progress(voters)
+            await asyncio.sleep(UPGRADE_CHECK_SECONDS)
+        if job.held_progress is not None:
+            job.held_progress = b"null"
 
     async def _save_outputs(self, job: LocalJob) -> None:
         while True:

@@ -31,7 +31,6 @@ from p2p.loops.job_files import JobFiles, has_files
 from p2p.loops.saved_files import LOOK_SECONDS
 from p2p.raft.driver import Overloaded
 from p2p.runner.client import ActivitySample, AttemptReport, RunnerBusy, RunnerClient, RunnerUnavailable
-from p2p.runner.protocol import VERSION as RUNNER_VERSION
 from p2p.runner.protocol import RunnerError
 from p2p.worker import gang_interface
 from p2p.worker.allocations import Allocations, Key, LocalJob, write_input_files
@@ -192,13 +191,14 @@ class WorkerPullLoop(Loop):
             self._lost.set()
 
     async def _connect(self) -> list[AttemptReport]:
-        """Connects to a runner of this version. An idle runner of another version is replaced; one with jobs is used
-        until it is idle."""
+        """Connects to the runner, and replaces an outdated one that is idle. Its undelivered results are on disk, where
+        the new runner finds them."""
         reports = await self.runner.connect()
-        if self.runner.runner_version != RUNNER_VERSION and not reports:
+        if self.runner.outdated and all(report.state == "exited" for report in reports):
             log.info("replacing the idle runner of version %s", self.runner.runner_version)
             await self.runner.shutdown()
             reports = await self.runner.connect()
+        self._capacity.set_runner(self.runner.start_fields)
         return reports
 
     async def _disconnect(self) -> None:
@@ -236,6 +236,7 @@ class WorkerPullLoop(Loop):
             # To the leader, a first heartbeat means that the machine stays.
             await self._report_leaving(self._stop_jobs_at)
         self._synced = True
+        self._on_report([])  # an outdated runner may have become idle meanwhile
 
     async def _describe(self, keys: list[Key]) -> dict[Key, dict[str, Any]]:
         """The queue's records of attempts that were claimed before this start."""
@@ -275,7 +276,9 @@ class WorkerPullLoop(Loop):
                 self._outbox.add(report)
                 if job.gpus:
                     self.on_gpus_freed()
-        if self._outbox:
+        if self.runner.outdated and self._synced and not self.running_jobs():
+            self._lost.set()  # ends this turn before more jobs are claimed; the next one replaces the runner
+        elif self._outbox:
             self._capacity.report()
 
     def _on_lost(self) -> None:

@@ -75,6 +75,7 @@ class LocalJob:
     prepared: bool = False  # its files are in its folder
     unprepared_cause: str = "files_missing"  # of its end, if they cannot be
     moves_files: bool = False  # it has not started, or not quite ended, because its files are on their way
+    held_progress: bytes | None = None  # JSON: why its files cannot be stored yet, shown as its progress
     outputs: bytes | None = None  # what it has left, once that is kept; empty: nothing could be
     outputs_problem: str = ""
     saved: bytes | None = None  # its last checkpoint with weights, if that is told together with its end

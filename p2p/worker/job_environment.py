@@ -22,6 +22,7 @@ import sysconfig
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from coordination.queue.features import programs
 from p2p.startup import import_path
 from p2p.worker import uv_guard
 
@@ -183,19 +184,13 @@ def command_line(command: Sequence[str], *, stdin: bool = False) -> list[str]:
     Python runs it. A ``~`` at the start of the program is the home of the node's user; arguments stay as they are.
     """
     arguments = list(command)
-    for at in _programs(arguments):
+    for at in programs(arguments):
         arguments[at] = _with_home(arguments[at])
     if arguments[:3] == ["python", "-m", OWN_PROGRAM]:
         arguments[0] = OWN_PYTHON
     if stdin:
         arguments = ["/bin/sh", "-c", f'exec "$@" < "$P2P_JOB_DIR/{STDIN_FILE}"', "sh", *arguments]
     return arguments
-
-
-def _programs(command: Sequence[str]) -> list[int]:
-    """The positions of programs in a command: the first word, and the program that `CALLS` or `ENGINE` starts."""
-    inner = command.index("--") + 1 if command[0] == ENGINE and "--" in command else int(command[0] == CALLS)
-    return [0, inner] if 0 < inner < len(command) else [0]
 
 
 def given_variables(given: Mapping[str, str]) -> dict[str, str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import os
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -206,6 +207,10 @@ def test_working_directories_and_outputs_work_between_the_second_release_and_thi
         for leader, worker, via in itertools.product((old, new), repeat=3):
             lead(cluster, leader)
             assert output_of(submit_project(project, via, "--node", worker.node_id).id, via) == worker.node_id
+        job = new.submit(command=["~/" + os.path.relpath("/bin/true", Path.home())], requires={"node": "n1"})
+        wait_until(lambda: "~ in the path of the program; waits for an upgrade of n1" in new.job(job)["why_pending"])
+        upgrade(cluster, old)
+        assert new.wait_for(job, "completed", "failed")["state"] == "completed"
 
 
 def test_a_worker_of_the_first_release_gets_no_job_with_a_working_directory(

@@ -32,6 +32,7 @@ EXAMPLES: dict[str, dict[str, Any]] = {  # a job that needs each feature
     "gpu_indexes": {"cuda_devices": "index"},
     "home_cwd": {"cwd": "~/project"},
     "job_commands": {"command": ["p2p-engine", "dask"]},
+    "home_program": {"command": ["~/venv/bin/python", "train.py"]},
 }
 
 

@@ -22,6 +22,7 @@ from coordination.scheduling.fit import Offer
 from p2p.files.download import Unavailable
 from p2p.files.store import Store
 from p2p.loops import saved_files
+from p2p.loops.activity import activity_of
 from p2p.loops.job_files import JobFiles
 from p2p.loops.saved_files import INTERVAL_SECONDS, SavedFiles
 from p2p.runner.client import AttemptReport
@@ -38,7 +39,8 @@ class Files:
         self.takes = ["n2"]
         self.copied: list[str] = []
         self.discarded: list[str] = []
-        self.old = self
+        self.old = self.ways = self
+        self.older_voters: list[str] = []
         self.gate = asyncio.Event()
         self.gate.set()
         self._threads = ThreadPoolExecutor(2)
@@ -48,6 +50,9 @@ class Files:
 
     def others(self) -> list[str]:
         return ["n2", "n3"]
+
+    def voters_without_files(self) -> list[str]:
+        return self.older_voters
 
     def on_change(self) -> None: ...
 
@@ -288,6 +293,22 @@ async def test_what_it_has_saved_last_is_told_with_its_end(node: Node) -> None:
     job.saved = None
     save(job, "step-2")
     assert await ended(node, job) == ("step-2", False)
+
+
+async def test_a_result_with_files_waits_until_every_voter_can_record_them(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("p2p.loops.job_files.UPGRADE_CHECK_SECONDS", 0)
+    job = node.run("a")
+    save(job, "step-1")
+    node.files.older_voters = ["n2"]
+    ending = asyncio.create_task(ended(node, job))
+    while job.held_progress is None and not ending.done():
+        await asyncio.sleep(0)
+    assert not ending.done()
+    assert b"after an upgrade of n2" in (activity_of(job, None, None, None).progress or b"")
+    node.files.older_voters = []
+    assert await ending == ("step-1", False)
 
 
 async def test_what_no_other_node_takes_is_told_with_the_end_all_the_same(node: Node) -> None:

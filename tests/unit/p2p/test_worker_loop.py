@@ -32,6 +32,8 @@ class FakeRunner:
     """Remembers what it was asked. `lose` drops the connection; what `deaf` names fails as a lost connection does."""
 
     runner_version = VERSION
+    start_fields = frozenset(StartSpec._fields)
+    outdated = False
 
     def __init__(self, loop: WorkerPullLoop) -> None:
         self._loop = loop
@@ -70,7 +72,8 @@ class FakeRunner:
     async def sample(self) -> list[Any]:
         return []
 
-    async def shutdown(self) -> None: ...
+    async def shutdown(self) -> None:
+        self.outdated = False
 
     async def close(self) -> None:
         self.connected = False
@@ -185,6 +188,24 @@ async def test_the_first_beat_of_a_connection_lists_all_that_is_there(worker: Wo
     worker.runner.known = [running("a")]
     worker.runner.lose()
     await worker.until(lambda: worker.dispatcher.first_beats == [[], [AttemptId("a", 1)]])
+
+
+async def test_an_outdated_runner_is_replaced_once_idle_and_its_undelivered_result_is_kept(worker: Worker) -> None:
+    await worker.holds("a")
+    await worker.holds("b")
+    worker.runner.outdated = True
+    worker.runner.known = [running("a"), running("b")]
+    worker.runner.lose()
+    await worker.until(lambda: len(worker.dispatcher.first_beats) == 2)
+    worker.runner.report(ended("a"))
+    await worker.until(lambda: worker.runner.acked == [("a", 1)])
+    assert worker.runner.outdated
+    worker.runner.known = [ended("b")]
+    worker.runner.report(ended("b"))
+    await worker.until(lambda: ("b", 1) in worker.runner.acked and not worker.runner.outdated)
+    assert {(item.id, item.ok) for item in worker.dispatcher.finished} == {("a", True), ("b", True)}
+    await worker.holds("c")
+    assert worker.runner.started == [("a", 1), ("b", 1), ("c", 1)]
 
 
 async def test_the_port_where_a_gang_meets_is_kept_free_until_its_first_member_starts(worker: Worker) -> None:
