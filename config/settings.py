@@ -17,7 +17,16 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
-from pydantic import AfterValidator, BaseModel, ConfigDict, Field, SecretStr, field_validator, model_validator
+from pydantic import (
+    AfterValidator,
+    BaseModel,
+    ConfigDict,
+    Field,
+    FiniteFloat,
+    SecretStr,
+    field_validator,
+    model_validator,
+)
 
 from config import documents, typed
 from config.access import DEFAULT_PORT, SettingsError, read_secrets, read_token, with_home
@@ -60,7 +69,7 @@ class Section(BaseModel):
 class QueueSettings(Section):
     """What bounds the queue and how long it remembers."""
 
-    lease_seconds: float = Field(30, gt=1, description="how long a silent worker keeps its jobs")
+    lease_seconds: FiniteFloat = Field(30, gt=1, description="how long a silent worker keeps its jobs")
     heartbeat_seconds: float = Field(5, gt=0.05, description="how often a worker renews its leases")
 
     @model_validator(mode="before")
@@ -83,7 +92,7 @@ class QueueSettings(Section):
 
     max_unfinished: int = Field(2_000_000, ge=1, description="submits beyond this many unfinished jobs get 429")
     keep_finished: int = Field(200_000, ge=0, description="finished jobs remembered; the oldest go first")
-    keep_finished_hours: float = Field(24 * 14, gt=0, description="finished jobs older than this are forgotten")
+    keep_finished_hours: FiniteFloat = Field(24 * 14, gt=0, description="finished jobs older than this are forgotten")
     min_free_disk_mb: int = Field(256, ge=0, description="below this much free disk submits get 507")
 
 
@@ -117,10 +126,12 @@ class WorkerSettings(Section):
 class ReaperSettings(Section):
     """What counts as stuck, and how much is taken back at once (`p2p.loops.job_loops.JobReaperConfig`)."""
 
-    interval_seconds: float = Field(5, gt=0, description="how often it looks")
-    stale_job_threshold_seconds: float = Field(1800, gt=0, description="claimed for this long and never started")
-    stuck_job_threshold_seconds: float = Field(3600, gt=0, description="in progress without a sign of life")
-    gpu_idle_seconds: float = Field(600, gt=0, description="the same of a job with GPUs, before it is told as stalled")
+    interval_seconds: FiniteFloat = Field(5, gt=0, description="how often it looks")
+    stale_job_threshold_seconds: FiniteFloat = Field(1800, gt=0, description="claimed for this long and never started")
+    stuck_job_threshold_seconds: FiniteFloat = Field(3600, gt=0, description="in progress without a sign of life")
+    gpu_idle_seconds: FiniteFloat = Field(
+        600, gt=0, description="the same of a job with GPUs, before it is told as stalled"
+    )
     max_jobs_to_reap_per_cycle: int = Field(10, ge=1, description="at most so many at each look")
 
 
@@ -131,7 +142,7 @@ class PlacementSettings(Section):
     preempt_gap: int = Field(
         20, ge=1, le=101, description="work of so much lower priority is asked to make way; 101: none ever is"
     )
-    preempt_after_seconds: float = Field(5, ge=0, description="once a job has waited for room this long")
+    preempt_after_seconds: FiniteFloat = Field(5, ge=0, description="once a job has waited for room this long")
 
     @field_validator("group_weights")
     @classmethod
@@ -148,6 +159,14 @@ class PopulatorSettings(Section):
     enabled: bool = Field(True, description="false: the queue is stocked by hand only")
     interval_seconds: float = Field(10, gt=0, description="how often it looks whether anything is missing")
     totals: dict[str, int] = Field(default_factory=dict, description="as a kind's `populate.total` in jobs.yaml")
+
+    @field_validator("totals")
+    @classmethod
+    def _not_negative(cls, value: dict[str, int]) -> dict[str, int]:
+        wrong = next((kind for kind, total in value.items() if total < 0), None)
+        if wrong is not None:
+            raise ValueError(f"the total of {wrong!r} must be 0 or more")
+        return value
 
 
 class HealthSettings(Section):

@@ -1,7 +1,7 @@
 """Tracks which members started together with the cluster. They may become voters without the stabilization wait.
 
 The wait keeps a flapping member from weakening an established cluster. A new cluster has a single voter, so there it
-only prolongs the time in which one failure stops the queue indefinitely. Only the node that founded the cluster has this
+only prolongs the time in which one failure stops the queue. Only the node that founded the cluster has this
 state, and only in memory: after a restart or a change of leader, the wait applies to every member.
 """
 

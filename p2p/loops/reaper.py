@@ -7,8 +7,9 @@ at once.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.leases import Lease, Verdict
@@ -20,12 +21,22 @@ OVERDUE_SLACK_MS = 60_000  # beyond its timeout and grace an attempt is its work
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JobReaperConfig:
-    """When the reaper acts; seconds. A lapsed lease is always acted on at once."""
+    """When the reaper acts; seconds. A lapsed lease is always acted on at once.
+
+    Raises ValueError unless every value is positive and finite."""
 
     stale_job_threshold_seconds: float = 1800  # claimed for this long and never started
     stuck_job_threshold_seconds: float = 3600  # in progress this long without any sign of life
     max_jobs_to_reap_per_cycle: int = 10
     interval_seconds: float = 5
+
+    def __post_init__(self) -> None:
+        for field in fields(self):
+            value, is_time = getattr(self, field.name), field.name.endswith("_seconds")
+            is_number = isinstance(value, (int, float) if is_time else int) and not isinstance(value, bool)
+            if not (is_number and 0 < value < math.inf):
+                expected = "a positive, finite number of seconds" if is_time else "a positive integer"
+                raise ValueError(f"{field.name} must be {expected}, not {value!r}")
 
 
 class JobReaperLoop(Loop):

@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from config.access import SettingsError, read_token
-from config.settings import QueueSettings, Settings, build, is_loopback, load
+from config.settings import QueueSettings, Section, Settings, build, is_loopback, load
 
 SECRET = "s3cret-s3cret-s3cret"
 
@@ -512,3 +512,32 @@ def test_where_traces_go(tmp_path: Path, file: dict[str, object], env: dict[str,
 def test_a_collector_that_is_no_url_is_refused() -> None:
     with pytest.raises(SettingsError, match=r"tracing\.otlp_endpoint: must be a URL like http://collector:4318"):
         load([], {"OTEL_EXPORTER_OTLP_ENDPOINT": "collector:4318"})
+
+
+def test_no_number_in_a_section_may_be_negative_or_nan() -> None:
+    sections = [type(f.default) for f in Settings.model_fields.values() if isinstance(f.default, Section)]
+    numbers = [(s, name) for s in sections for name, f in s.model_fields.items() if f.annotation in (int, float)]
+    assert numbers
+    for section, name in numbers:
+        for value in (-1, float("nan")):
+            with pytest.raises(ValueError, match=name):
+                section(**{name: value})
+
+
+@pytest.mark.parametrize(
+    ("section", "name", "value"),
+    [
+        ("populator", "totals", {"selfplay": -1}),
+        ("queue", "lease_seconds", ".inf"),
+        ("queue", "keep_finished_hours", ".inf"),
+        ("placement", "preempt_after_seconds", ".inf"),
+        ("reaper", "interval_seconds", ".inf"),
+        ("reaper", "stale_job_threshold_seconds", ".inf"),
+        ("reaper", "stuck_job_threshold_seconds", ".inf"),
+        ("reaper", "gpu_idle_seconds", ".inf"),
+    ],
+)
+def test_numbers_that_a_node_cannot_use_are_rejected(tmp_path: Path, section: str, name: str, value: Any) -> None:
+    (tmp_path / "wrong.yaml").write_text(f"{section}:\n  {name}: {value}\n")
+    with pytest.raises(SettingsError, match=name):
+        load(["--config", str(tmp_path / "wrong.yaml")], {})

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import fields
 from typing import Any
 
 import pytest
@@ -107,3 +108,15 @@ async def test_one_cycle_reaps_no_more_than_its_limit_and_the_next_follows_at_on
     assert loop._poke.is_set()
     await loop.run_once()
     assert desk.expired == ["j0", "j1", "j2"]
+
+
+@pytest.mark.parametrize("value", [-1, 0, float("nan"), float("inf"), "5", None, True])
+@pytest.mark.parametrize("name", [field.name for field in fields(JobReaperConfig)])
+def test_config_rejects_values_that_are_not_positive_numbers(name: str, value: Any) -> None:
+    with pytest.raises(ValueError, match=f"^{name} must be"):
+        JobReaperConfig(**{name: value})
+
+
+def test_config_rejects_a_fractional_batch_size() -> None:
+    with pytest.raises(ValueError, match="must be a positive integer"):
+        JobReaperConfig(max_jobs_to_reap_per_cycle=2.5)  # type: ignore[arg-type]
