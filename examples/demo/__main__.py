@@ -6,7 +6,6 @@ import argparse
 import contextlib
 import json
 import os
-import shutil
 import signal
 import sys
 import time
@@ -16,7 +15,7 @@ from rich.console import Console
 
 from ..learner import plan
 from ..selfplay.flags import MAX_SEED, whole_number
-from .cluster import ROOT, Cluster, DemoError, Json, end_leftover
+from .cluster import ROOT, Cluster, DemoError, Json
 from .report import summary, versions_table, write_page
 
 FOLDER = ROOT / "data" / "demo"
@@ -43,7 +42,8 @@ class Demo:
         return ids[1::2]
 
     def watch(self, ids: list[str], until: float) -> bool:
-        """Tells of each turn, and kills a node after half of them. False: the time was up before the end."""
+        """Reports each turn, and kills the leader after half of them, as soon as the cluster can survive that. Returns
+        False if the time was up before the last turn."""
         killed, back_at = "", 0.0
         while len(self.turns) < len(ids):
             job = self._cluster.ask(f"/jobs/{ids[len(self.turns)]}")
@@ -52,8 +52,9 @@ class Demo:
             if job["state"] == "completed":
                 self.turns.append(job["result"])
                 self._tell_turn(job)
-            if not killed and len(self.turns) == len(ids) // 2:
-                killed, back_at = self._cluster.kill_leader(), time.monotonic() + AWAY_SECONDS
+            due = not killed and len(ids) // 2 <= len(self.turns) < len(ids)
+            if due and (leader := self._cluster.kill_leader()):
+                killed, back_at = leader, time.monotonic() + AWAY_SECONDS
                 self.say(f"{killed}, which led, is killed: another one leads, and no job is lost")
             if back_at and time.monotonic() > back_at:
                 self._cluster.launch(killed)
@@ -62,6 +63,8 @@ class Demo:
             if time.monotonic() > until:
                 return False
             time.sleep(LOOK_SECONDS)
+        if not killed:
+            self.say("no node was killed: the turns finished before the cluster could survive a failure")
         return True
 
     def _tell_turn(self, job: Json) -> None:
@@ -77,7 +80,7 @@ class Demo:
         said = 0
         for running in self._cluster.drain():
             if running != said:
-                self.say(f"waiting for {running} running job(s) to end; Ctrl-C again leaves them")
+                self.say(f"waiting for {running} running job(s) to end; Ctrl-C again stops them")
                 said = running
 
 
@@ -109,7 +112,7 @@ def play(demo: Demo, until: float) -> None:
         try:
             demo.drain()
         except KeyboardInterrupt:
-            demo.say("left the running jobs to their nodes; the next start takes them up")
+            demo.say("stopping the running jobs; the next start runs them again")
 
 
 def arguments() -> argparse.Namespace:
@@ -143,11 +146,7 @@ def main() -> int:
     demo = Demo(cluster, console, {**(QUICK if asked.quick else WHOLE), "seed": asked.seed})
     try:
         until = time.monotonic() + 60 * minutes_allowed()
-        if asked.fresh:
-            for data in folder.glob("box-*/"):
-                end_leftover(data)
-            shutil.rmtree(folder, ignore_errors=True)
-        cluster.start()
+        cluster.start(fresh=asked.fresh)
         demo.say(f"three nodes run; look at {cluster.url('box-1')}/dashboard. Their files are under {folder}")
         play(demo, until)
     except KeyboardInterrupt:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import json
 import os
-import signal
+import shutil
 import socket
 import subprocess
 import sys
@@ -19,10 +20,12 @@ from typing import Any
 import psutil
 import yaml
 
+from . import cleanup
+
 ROOT = Path(__file__).resolve().parents[2]
 BOXES = ("box-1", "box-2", "box-3")
 FIRST_PORT = 8771  # 8770 is that of a node of yours
-START_SECONDS, ANSWER_SECONDS, END_SECONDS = 90.0, 60.0, 20.0
+START_SECONDS, ANSWER_SECONDS = 90.0, 60.0
 Json = dict[str, Any]
 
 
@@ -35,20 +38,25 @@ class Cluster:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self._ports = _free_ports()
+        self._ports: dict[str, int] = {}
         self._nodes: dict[str, subprocess.Popen[bytes]] = {}
+        self._cleaner: subprocess.Popen[bytes] | None = None
 
     def url(self, box: str) -> str:
         return f"http://127.0.0.1:{self._ports[box]}"
 
-    def start(self) -> None:
-        """Returns once all of them take work. Raises DemoError."""
+    def start(self, *, fresh: bool = False) -> None:
+        """Returns once all of them take work. `fresh` deletes the data of earlier demos first. Raises DemoError."""
+        self._start_cleaner()
+        cleanup.stop_all(self.folder)  # in case the cleaner of an earlier demo was killed too
+        self._ports = _free_ports()
+        if fresh:
+            shutil.rmtree(self.folder, ignore_errors=True)
         self.folder.mkdir(parents=True, exist_ok=True)
         cores, memory = os.cpu_count() or 1, psutil.virtual_memory().total >> 20
         has = {"cpus": -(-cores // len(BOXES)), "memory_mb": max(memory // len(BOXES), 600), "gpus": []}
         (self.folder / "resources.yaml").write_text(yaml.safe_dump(has), encoding="utf-8")
         for box in BOXES:
-            end_leftover(self.folder / box)
             self.launch(box)
         until = time.monotonic() + START_SECONDS
         for box in BOXES:
@@ -58,6 +66,24 @@ class Cluster:
                 if time.monotonic() > until:
                     raise DemoError(f"{box} was not ready within {START_SECONDS:g} s; see {self.folder / box}.log")
                 time.sleep(0.2)
+
+    def _start_cleaner(self) -> None:
+        """Starts the process that stops everything when the demo exits. It holds a lock until it is done, so that it
+        cannot stop the nodes of the next demo in this folder."""
+        self.folder.parent.mkdir(parents=True, exist_ok=True)
+        until = time.monotonic() + ANSWER_SECONDS
+        with Path(f"{self.folder}.lock").open("a") as lock:
+            while not _try_lock(lock.fileno()):
+                if time.monotonic() > until:
+                    raise DemoError(f"another demo is running in {self.folder}; stop it first")
+                time.sleep(0.2)
+            self._cleaner = subprocess.Popen(
+                [sys.executable, "-P", cleanup.__file__, str(self.folder)],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.DEVNULL,
+                pass_fds=[lock.fileno()],
+                start_new_session=True,  # Ctrl-C must not interrupt it
+            )
 
     def launch(self, box: str) -> None:
         """Starts the process of one of them."""
@@ -70,6 +96,7 @@ class Cluster:
             *("--jobs-file", str(ROOT / "config" / "jobs.yaml")),
         ]
         env = {name: value for name, value in os.environ.items() if not name.startswith(("P2P_", "RINGRIFT_"))}
+        env[cleanup.MARK] = str(self.folder)
         with (self.folder / f"{box}.log").open("ab") as log:
             self._nodes[box] = subprocess.Popen(
                 command,
@@ -101,9 +128,12 @@ class Cluster:
             time.sleep(0.2)
         raise DemoError(f"no node answers: {why}; see {self.folder}/*.log")
 
-    def kill_leader(self) -> str:
-        """``kill -9`` of the node that leads; returns which one it was."""
-        leader: str = self.ask("/status")["leader_id"] or BOXES[0]
+    def kill_leader(self) -> str | None:
+        """Kills the leader with SIGKILL and returns its name. Returns None if the cluster would not survive that."""
+        voters = self.ask("/admin/voters")
+        leader: str | None = voters["leader"]
+        if leader is None or not voters["fault_tolerance"]["failures"]:
+            return None
         self._nodes[leader].kill()
         self._nodes[leader].wait()
         return leader
@@ -117,21 +147,21 @@ class Cluster:
             time.sleep(0.5)
 
     def stop(self) -> None:
+        """Stops the nodes, their runners and all jobs. If this call is interrupted, the cleaner still finishes."""
+        if self._cleaner is not None:
+            self._cleaner.communicate()
+            if self._cleaner.returncode:  # it was killed
+                cleanup.stop_all(self.folder)
         for node in self._nodes.values():
-            node.send_signal(signal.SIGTERM)
-        for node in self._nodes.values():
-            try:
-                node.wait(END_SECONDS)
-            except subprocess.TimeoutExpired:
-                node.kill()  # its next start recovers
+            node.poll()
 
 
-def end_leftover(data: Path) -> None:
-    """A demo that was killed leaves its nodes: they are asked to stop, and the new ones wait for their data."""
-    with contextlib.suppress(OSError, ValueError):
-        pid = int((data / "node.lock").read_text(encoding="ascii"))
-        if str(data) in Path(f"/proc/{pid}/cmdline").read_text(encoding="utf-8"):
-            os.kill(pid, signal.SIGTERM)
+def _try_lock(descriptor: int) -> bool:
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
 
 
 def _free_ports() -> dict[str, int]:

@@ -8,11 +8,14 @@ import signal
 import subprocess
 import sys
 from pathlib import Path
+from subprocess import PIPE
 
+import psutil
 import pytest
 
 from tests.checkout import checkout
-from tests.nodes import NEVER
+from tests.nodes import NEVER, wait_until
+from tests.orders import environment
 
 pytestmark = pytest.mark.campaign("demo")
 
@@ -41,3 +44,47 @@ def test_a_demo_goes_on_where_it_was_stopped_and_its_newest_player_beats_the_fir
         page = (here / "data/demo-quick/report.html").read_text()
         assert page.count("<svg") == 2
         assert "<!--" not in page
+
+
+WITH_A_JOB = """
+import sys, time
+from examples.demo import __main__ as demo
+
+def play(run, until):
+    cluster = run._cluster
+    job = cluster.ask("/jobs", {"command": ["sleep", "3600"]})["id"]
+    while cluster.ask(f"/jobs/{job}")["state"] != "running":
+        time.sleep(0.1)
+    print("the job runs", flush=True)
+    sys.stdin.readline()
+    raise demo.DemoError("it went wrong")
+
+demo.play = play
+sys.exit(demo.main())
+"""
+
+
+@pytest.mark.parametrize("killed", [False, True], ids=["error", "kill -9"])
+def test_the_demo_leaves_no_node_runner_or_job_behind(tmp_path: Path, killed: bool) -> None:
+    def left() -> list[psutil.Process]:
+        """The runner has an environment of its own, but its working directory is in the demo's folder."""
+        return [
+            process
+            for process in psutil.process_iter(["environ", "cwd"])
+            if (process.info["environ"] or {}).get("TEST_MARK") == str(tmp_path)
+            or Path(process.info["cwd"] or "/").is_relative_to(tmp_path)
+        ]
+
+    env = environment(TEST_MARK=str(tmp_path))
+    with checkout(tmp_path) as here:
+        command = [sys.executable, "-c", WITH_A_JOB, "--quick"]
+        with subprocess.Popen(command, cwd=here, env=env, stdin=PIPE, stdout=PIPE, text=True) as demo:
+            assert demo.stdout is not None
+            assert "the job runs\n" in demo.stdout
+            assert {"sleep", "p2p-runner"} <= {process.name() for process in left()}
+            if killed:
+                demo.kill()
+                wait_until(lambda: not left())
+            else:
+                assert "demo: it went wrong" in demo.communicate("\n")[0]
+                assert (demo.returncode, left()) == (1, [])
