@@ -6,6 +6,7 @@ changed, when, and whether at all. How it is done is decided on the host.
                                     │    └─── certificates.py  the cluster's own CA, and whose certificate is due
                                     │
                                     ├── rolling.py             which node restarts next: a pure function of the state
+                                    ├── tunnel.py              a local port that leads to any host with a live node
                                     ├── host_pool.py           the same action on all hosts, so many at a time
                                     │
       one host:                 host.py ── remote.py ══ ssh ══> onhost/      installs, starts, asks the node

@@ -27,6 +27,7 @@ from p2p.deploy.host_pool import DEFAULT_PARALLEL
 from p2p.deploy.inventory import DEFAULT_FILE, Inventory, load
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.orders import Fleet
+from p2p.deploy.tunnel import Tunnel
 
 app = typer.Typer(help="Installs, starts, upgrades and stops nodes on many hosts, by ssh.")
 
@@ -299,8 +300,12 @@ def tunnel(
     port: Annotated[int, typer.Option("--port", min=0, max=65_535, help="On this machine; 0: any free one.")] = 8770,
     accept_new: AcceptNew = False,
 ) -> Answer | None:
-    """Brings the node of one host to 127.0.0.1 here, for curl, p2pctl and the dashboard, until Ctrl-C."""
-    _carry_out(call, load(inventory), (limit, skip), parallel, 120.0, accept_new, lambda f: orders.tunnel(f, port))
+    """Forwards a port on 127.0.0.1 to a node, for curl, p2pctl and the dashboard, until Ctrl-C.
+
+    If the host or its node fails, the tunnel moves to another of the chosen hosts and keeps the local port.
+    """
+    hosts = load(inventory)
+    _carry_out(call, hosts, (limit, skip), parallel, 120.0, accept_new, lambda f: Tunnel(f).run(port), quiet=True)
     return None
 
 

@@ -619,7 +619,7 @@ async def _stop(host: Host, kill_jobs: bool) -> bool:
     return result["stopped"] is not None
 
 
-# -- run, tunnel -----------------------------------------------------------------------------------------------------
+# -- run -------------------------------------------------------------------------------------------------------------
 
 
 async def run(fleet: Fleet, command: str, seconds: float, on_line: Say) -> JsonObject:
@@ -635,24 +635,3 @@ async def run(fleet: Fleet, command: str, seconds: float, on_line: Say) -> JsonO
 
     codes, errors = await spread({plan.name: plan for plan in fleet.chosen}, one, fleet.parallel)
     return {"exit_codes": codes, "failed": {name: str(error) for name, error in errors.items()}}
-
-
-async def tunnel(fleet: Fleet, port: int) -> None:
-    """Forwards `port` on this machine to the first of the chosen hosts that can be reached and has a running node,
-    until it is cancelled."""
-    async with fleet.pool() as pool:
-        looks, errors = await pool.each(lambda host: host.order("look", files=[]))
-        name = next((name for name in pool.hosts if name in looks and looks[name]["node_pid"]), None)
-        if name is None:
-            reasons = [str(error) for error in {**pool.absent, **errors}.values()]
-            raise Failed("; ".join(["no host has a running node", *reasons]), "start them: p2pctl fleet up")
-        host = pool.hosts[name]
-        listener = await host.remote.forward(port, host.plan.p2p_port)
-        async with listener:
-            url = f"{looks[name]['speaks']}://127.0.0.1:{listener.get_port()}"
-            fleet.say(name, f"is at {url}/dashboard; Ctrl-C ends this")
-            if url.startswith("https"):
-                ca = fleet.inventory.tls_dir / "ca.pem" if fleet.inventory.tls else "the file of your CA"
-                fleet.say("", f"whom to trust: P2P_URL={url} P2P_TLS_CA={ca}; give it to a browser as an authority")
-            await host.remote.connection.wait_closed()
-        raise Failed(f"{name}: the connection ended")

@@ -167,13 +167,6 @@ class Remote:
         if done.code:
             raise Failed(f"{self.plan.name}: {path} cannot be written: {_last(done.err)}", _disk_hint(done.err))
 
-    async def forward(self, port: int, to_port: int) -> asyncssh.SSHListener:
-        """Forwards 127.0.0.1:`port` on this machine to 127.0.0.1:`to_port` on the host until the listener is closed."""
-        try:
-            return await self.connection.forward_local_port("127.0.0.1", port, "127.0.0.1", to_port)
-        except (OSError, asyncssh.Error) as error:
-            raise Failed(f"port {port} here cannot be listened on: {_text_of(error)}", "take another: --port") from None
-
     # -- dialling, and which host keys are trusted -------------------------------------------------------------------
 
     async def _connect(self) -> asyncssh.SSHClientConnection:
