@@ -226,7 +226,7 @@ FAULTS: dict[str, Fault] = {
     "a finished training fails for a NaN in its result": Fault(
         "badc694",
         "p2p/worker/allocations.py",
-        "json.loads(raw, parse_constant=lambda _: None)",
+        "json.loads(raw, parse_constant=finite, parse_float=finite)",
         "json.loads(raw)",
         "tests/unit/p2p/test_workplace.py::test_a_jobs_file_is_read_as_json",
     ),

@@ -10,7 +10,6 @@ import json
 import logging
 import math
 import os
-import re
 import shutil
 import stat
 import time
@@ -44,7 +43,6 @@ CHECKPOINTS = "checkpoints"  # and what it moves in here is the next attempt's
 SCARCE_MB = 256  # with less free space, a write tests whether there is room for a job
 JOB_BYTES = 1 << 20
 MAX_GAVE_BACK = 10_000
-_NOT_A_NUMBER = re.compile(rb"NaN|Infinity")
 Key = tuple[str, int]
 
 
@@ -447,22 +445,21 @@ def read_json(path: str | Path, limit: int, notes: list[str] | None = None) -> b
         os.close(handle)
     if len(raw) > limit:
         raise ValueError(f"{Path(path).name} is larger than {limit} bytes")
+    replaced: list[str] = []
+
+    def finite(text: str) -> float | None:
+        """Python's own json writes NaN and Infinity, which are not JSON, and reads 1e999 as infinity."""
+        if math.isfinite(number := float(text)):
+            return number
+        replaced.append(text)
+        return None
+
     try:
-        # Python's own json writes NaN and Infinity, which are not JSON; they are read as null.
-        value = json.loads(raw, parse_constant=lambda _: None)
+        value = json.loads(raw, parse_constant=finite, parse_float=finite)
     except (ValueError, RecursionError) as error:
         raise ValueError(f"{Path(path).name} is not JSON: {error}") from None
-    if notes is not None and _NOT_A_NUMBER.search(raw):
-        lost: list[str] = []
-        json.loads(raw, parse_constant=lost.append)
-        if lost:
-            notes.append(f"{Path(path).name} has {lost[0]}, which JSON has not: null stands in its place")
+    if notes is not None and replaced:
+        notes.append(f"{Path(path).name} has {replaced[0][:40]}, which is not finite and was replaced with null")
     if nested_deeper(value, MAX_DEPTH):
         raise ValueError(f"{Path(path).name} is nested more than {MAX_DEPTH} levels deep")
-    try:
-        return json.dumps(value, separators=(",", ":"), allow_nan=False).encode()
-    except ValueError:  # a number such as 1e999 was read as infinity
-        if notes is not None:
-            notes.append(f"{Path(path).name} has a number beyond the range of a float, which was replaced with null")
-        finite = json.loads(json.dumps(value), parse_constant=lambda _: None)
-        return json.dumps(finite, separators=(",", ":")).encode()
+    return json.dumps(value, separators=(",", ":"), allow_nan=False).encode()

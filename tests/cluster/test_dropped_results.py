@@ -27,7 +27,7 @@ def finished(node: NodeProcess, script: str, **fields: object) -> str:
         ("mkfifo a b c d e", "is neither a file nor a folder, and 2 more", 1),
         (f"echo '{{' > {RESULT}", "result.json is not JSON", 1),
         (f"head -c 2000000 /dev/zero > {RESULT}", "result.json is larger than 1048576 bytes", 1),
-        (f"echo '{{\"loss\": -1e999}}' > {RESULT}", "beyond the range of a float", 0),
+        (f"echo '{{\"loss\": -1e999}}' > {RESULT}", "-1e999, which is not finite", 0),
         (f"{WIDE} > ../progress.json", "only the first 100 numbers", 0),
         (f"({WIDE}; echo '{{\"step\": 2}}') > ../reports.jsonl", "only the first 100 numbers", 0),
         ("echo \"{'loss': 1}\" > ../reports.jsonl", "lines of reports.jsonl that are not JSON", 0),

@@ -43,7 +43,7 @@ def test_what_json_has_no_word_for_is_told_of(tmp_path: Path) -> None:
     assert notes == []
     path.write_text('{"loss": NaN}')
     assert read_json(path, LIMIT, notes) == b'{"loss":null}'
-    assert notes == ["result.json has NaN, which JSON has not: null stands in its place"]
+    assert notes == ["result.json has NaN, which is not finite and was replaced with null"]
 
 
 def test_no_file_is_no_result(tmp_path: Path) -> None:
