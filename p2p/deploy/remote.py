@@ -162,6 +162,7 @@ class Remote:
         size = len(content) if isinstance(content, bytes) else (await asyncio.to_thread(content.stat)).st_size
         command = f"umask 077; mkdir -p {folder} && rm -f {new} && cat > {new}"
         command += f' && [ "$(wc -c < {new})" -eq {size} ]'  # cat takes a broken connection for the end of the file
+        command += f" && {{ sync {new} 2> /dev/null || sync; }}"  # or a power cut could leave an empty file
         command += f" && chmod {mode:o} {new} && mv -f {new} {target}"
         done = await self.run(f"sh -c {shlex.quote(command)}", stdin=content, seconds=seconds)
         if done.code:
