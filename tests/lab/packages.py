@@ -30,7 +30,7 @@ def download(*requirements: str) -> None:
     with _locked():
         if not done.exists():
             pip = [sys.executable, "-m", "pip", "--python", SYSTEM_PYTHON, "--disable-pip-version-check"]
-            _run(*pip, "download", "--only-binary", ":all:", "--dest", str(WHEELS), *requirements)
+            _run(*pip, "wheel", "--wheel-dir", str(WHEELS), *requirements)
             done.touch()
 
 

@@ -66,11 +66,11 @@ def test_two_nodes_train_one_model(project, torch_python):
         'p2pctl wait "$job" || { p2pctl logs "$job"; exit 1; }\n'
         'p2pctl fetch "$job" results'
     )
-    first, second = json.loads(project.path("results/ranks.json").read_text())
+    first, second = json.loads(project.path("results/rank-0/ranks.json").read_text())
     assert first["host"] != second["host"]
     assert first["weights"] == second["weights"]
     assert min(first["accuracy"], second["accuracy"]) > 0.9
-    assert project.path("results/model.pt").stat().st_size > 0
+    assert project.path("results/rank-0/model.pt").stat().st_size > 0
 
 
 def test_a_gang_that_uses_torch_distributed_directly_finds_its_interfaces(project, torch_python):
