@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable
 
 from coordination.errors import OutcomeUnknown, Refused
@@ -38,11 +39,26 @@ class Heartbeats:
         self._heartbeat_seconds, self._lease_seconds = heartbeat_seconds, lease_seconds
         self._sample, self._stop, self._on_error = sample, stop, on_error
         self._attempt_started = asyncio.Event()
-        self._renewed_at = 0
+        self._renewed = asyncio.Event()
+        self._renewed_at = 0  # when the last complete heartbeat that got a response was sent
 
     def poke(self) -> None:
         """Reports at once that an attempt has started."""
         self._attempt_started.set()
+
+    @property
+    def leases_lapsed(self) -> bool:
+        """Whether this node has attempts that the leader may have given up, because a whole lease passed without a
+        heartbeat. The next heartbeat resumes them, unless their jobs have been claimed again by then."""
+        silent_ms = self._dispatcher.mono_ms() - self._renewed_at
+        return bool(self._allocations.jobs) and silent_ms >= self._lease_seconds * 1000
+
+    async def wait_for_renewal(self) -> None:
+        """Waits until a heartbeat gets a response, for one period at most."""
+        self._renewed.clear()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self._heartbeat_seconds):
+                await self._renewed.wait()
 
     async def run(self) -> None:
         """Renews all leases each period, and reports starts as they happen."""
@@ -77,6 +93,7 @@ class Heartbeats:
         use = gpu_use_of(self._allocations)
         signs = (activity_of(job, samples.get(job.key), progress.get(job.key), use.get(job.key)) for job in jobs)
         beats = [Beat(sign, job.started_ms) for sign, job in zip(signs, jobs, strict=True)]
+        sent_at = self._dispatcher.mono_ms()
         stale, cancelled = await self._dispatcher.heartbeat(
             self._allocations.node,
             beats,
@@ -84,7 +101,9 @@ class Heartbeats:
             whole=whole,
             moving=[AttemptId(*job.key) for job in jobs if job.moves_files],
         )
-        self._renewed_at = self._dispatcher.mono_ms()
+        if first or whole:
+            self._renewed_at = sent_at
+            self._renewed.set()
         for job in jobs:
             job.start_reported = job.start_reported or job.started_ms is not None
         for reason, attempts in (("stale", stale), ("cancelled", cancelled)):

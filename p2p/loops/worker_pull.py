@@ -321,6 +321,9 @@ class WorkerPullLoop(Loop):
         while True:
             try:
                 self.began_turn()
+                if self._heartbeats.leases_lapsed:  # a claim could start a job again that still runs here
+                    await self._heartbeats.wait_for_renewal()
+                    continue
                 self._ports.refill(self.allocations.gang_ports())
                 self._capacity.report()
                 jobs, notices = await self._dispatcher.claim(
