@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 OVERDUE_MS = 30_000
 REPORTED_MS = 3_600_000  # how long the alert stays active after the last slow placement
-MAX_CHECKS = 2_000  # pairs of a lane and a node in one round; the next round continues with the next lanes
+MAX_CHECKS = 1_000  # pairs of a lane and a node in one round; the next round continues with the next lanes
 
 
 class SlowPlacements(NamedTuple):
