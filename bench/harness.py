@@ -94,7 +94,16 @@ def _delete_old() -> None:
     """Deletes what benchmarks of more than ten minutes ago have left."""
     for folder in (ROOT / "data").glob("bench-*"):
         if folder.stat().st_mtime < time.time() - KEEP_SECONDS:
-            shutil.rmtree(folder, ignore_errors=True)
+            delete_run(folder)
+
+
+def delete_run(folder: Path) -> None:
+    """Deletes the folder of a run, and the job folders that its nodes have stored outside the checkout."""
+    for parent, _, _ in os.walk(folder):
+        jobs = Path(parent, "jobs")
+        if jobs.is_symlink() and (storage := jobs.readlink().parent).name.lstrip(".").startswith("p2p-jobs-"):
+            shutil.rmtree(storage, ignore_errors=True)
+    shutil.rmtree(folder, ignore_errors=True)
 
 
 def _wait_ready(url: str, process: subprocess.Popen[bytes]) -> None:

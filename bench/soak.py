@@ -31,7 +31,7 @@ from typing import Any
 
 import yaml
 
-from bench.harness import ROOT, report
+from bench.harness import ROOT, delete_run, report
 from bench.soak_clients import Clients
 from bench.soak_samples import MB, Row, Samples
 from tests.cluster.crashes import runner_of
@@ -245,7 +245,7 @@ def main() -> None:
         print(problem)
     if clients.counts["problems"]:
         sys.exit(f"the nodes' logs are in {folder}")
-    shutil.rmtree(folder, ignore_errors=True)
+    delete_run(folder)
     sys.exit(not all(row.level for row in rows))
 
 

@@ -195,7 +195,8 @@ def submit(
 
     --working-dir sends a folder along: what git would take of it, elsewhere all that .gitignore files do not name, and
     .p2pignore has the last word. The job begins in its copy at --cwd, or where you are if that is in the folder;
-    --no-cwd is its top.
+    --no-cwd is its top. With --input and neither --working-dir nor --cwd, the job starts in a folder that holds only
+    its inputs.
 
     --cluster dask and --cluster ray start that engine on all --nodes, and then the command, once, which finds it by
     itself; all of it ends with the command. The engine comes from the Python environment of the command.

@@ -139,8 +139,8 @@ def test_a_command_gives_its_result_and_its_output(client: Client) -> None:
 def test_a_node_that_runs_in_the_working_folder_does_not_go_along(tmp_path: Path) -> None:
     (tmp_path / ".p2pignore").write_text("logs/\n")
     with node_offering(tmp_path, {"cpus": 1}) as inside:
-        job = Client(inside.url, working_dir=tmp_path).submit(os.listdir)
-        assert {"resources.yaml", "data"} & set(job.result(NEVER)) == {"resources.yaml"}
+        job = Client(inside.url, working_dir=tmp_path).submit(list, map(os.path.exists, ["resources.yaml", "data/n1"]))
+        assert job.result(NEVER) == [True, False]
 
 
 def test_a_file_that_changes_on_its_way_is_read_again(
