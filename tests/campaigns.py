@@ -39,7 +39,7 @@ CAMPAIGNS = {
     ),
     "crashes": Campaign(
         "kill -9 of a node, its runner, its files and a leader at random moments, cut networks, voters that are gone "
-        "for good, an upgrade from the first release",
+        "for good, upgrades from both releases",
         (
             *(
                 "p2p/runner/*",

@@ -56,7 +56,7 @@ def work_alerts(
         found[SLOW_PLACEMENT] = (
             f"the scheduler overlooked {count(slow.jobs, 'job')} for {OVERDUE_MS // 1000} s although a node had the "
             f"capacity. A fallback has started {'it' if slow.jobs == 1 else 'them, most recently'} on {slow.node}. "
-            f"This is a bug that delays jobs; please report it with the output of: p2pctl job {slow.job} --json"
+            f"This is a bug that delays jobs. Report it with the output of: p2pctl job {slow.job} --json"
         )
     if stalled:
         lease, reason = stalled[0].lease, stalled[0].reason

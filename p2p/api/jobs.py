@@ -129,7 +129,7 @@ class Batch(StrictModel):
     reads=JobSpec | Batch,
     example={"command": ["python", "train.py"], "requires": {"gpus": 1, "gpu_memory_mb": 16000}, "priority": 60},
     headers=(KEY, USER),
-    problems=(507,),
+    problems=(409, 507),
     links=(
         *(
             Link(to=to, parameters={"id": "$response.body#/id"})
