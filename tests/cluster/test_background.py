@@ -32,6 +32,7 @@ def place(tmp_path: Path) -> Iterator[NodeProcess]:
     if lock.exists() and lock.read_text().strip():
         os.kill(int(lock.read_text()), signal.SIGTERM)
         wait_until(lambda: not answers(node))
+    node.destroy()
 
 
 @pytest.fixture
