@@ -692,7 +692,8 @@ class Dispatcher:
         items = await decide_retries(self, items)
         refusals: list[Refused | None] = []
         for some in entry_slices(items, TOGETHER * MOST_ENDS):
-            parts = [c.Finish(self._clock.now_ms(), part, inherits=True) for part in entry_slices(some, MOST_ENDS)]
+            now = self._clock.now_ms()
+            parts = [c.Finish(now, part, inherits=True, gang_warnings=True) for part in entry_slices(some, MOST_ENDS)]
             for part, sent in zip(parts, await self._send_together(parts), strict=True):
                 results: list[Refused | None] = await self._proposals.answer(sent)
                 self._note_ends(part.items, results)

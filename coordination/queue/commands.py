@@ -39,7 +39,7 @@ LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level th
     "Begin": {"back": 2, "claims": UNCONFIRMED},
     "Lapse": {"may_return": 2, "may_have_started": UNCONFIRMED},
     "Began": {"checkpoint": 2, "saved": FILES},
-    "Finish": {"inherits": 2},
+    "Finish": {"inherits": 2, "gang_warnings": 7},
     "NewJob": {"files": FILES},
     "AttemptDone": {"outputs": FILES, "saved": FILES},
 }
@@ -224,11 +224,14 @@ class Finish:
 
     `inherits`: two rules for checkpoints. The next attempt of a gang gets what the first member has saved, whichever
     member failed. And what an attempt saves after it was given up is kept until another begins, though its end is
-    refused."""
+    refused.
+
+    `gang_warnings`: a gang keeps the warnings of every member, and not only those of the last one to complete."""
 
     at_ms: int
     items: tuple[AttemptDone, ...]
     inherits: bool = False
+    gang_warnings: bool = False
 
 
 @dataclass(frozen=True, slots=True)

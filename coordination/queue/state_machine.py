@@ -986,7 +986,7 @@ class QueueState:
                 self._complete(plain.values())
                 plain.clear()
                 row = None  # it may have been one of them, or have waited for one
-            results.append(self._finish_attempt(row or self._row(item.id), item, command.inherits))
+            results.append(self._finish_attempt(row or self._row(item.id), item, command))
         if plain:
             self._complete(plain.values())
         return results
@@ -1005,14 +1005,14 @@ class QueueState:
             and GANG not in self._lanes.requires[row.shape]
         )
 
-    def _finish_attempt(self, row: _Row | None, item: c.AttemptDone, inherits: bool) -> Refused | None:
+    def _finish_attempt(self, row: _Row | None, item: c.AttemptDone, command: c.Finish) -> Refused | None:
         if row is None:
             return Refused(404, f"there is no job {item.id!r}", field="id")
         member = self._member(row, item.worker) if row.attempt == item.attempt else None
         if member is None or row.state not in IN_PROGRESS:
             if row.state == S.COMPLETED and item.ok and member is not None:
                 return None  # the answer to the first report was lost; this is the same one again
-            if inherits and item.attempt == row.attempt and (item.checkpoint, item.saved) != (None, None):
+            if command.inherits and item.attempt == row.attempt and (item.checkpoint, item.saved) != (None, None):
                 self._inherit_late(row, item)
             return Refused(
                 409,
@@ -1025,7 +1025,7 @@ class QueueState:
             row = self._begin(row, item.started_ms)
         if state == "ended":
             return None  # its report comes again
-        if not item.ok and item.checkpoint is not None and (rank <= 0 or not inherits):
+        if not item.ok and item.checkpoint is not None and (rank <= 0 or not command.inherits):
             self._run(self._q["leave_checkpoint"], (item.checkpoint, row.seq))
         if not item.ok and item.saved is not None and rank <= 0:
             self._files.save(row.seq, item.attempt, item.saved, self.now_ms)
@@ -1035,11 +1035,12 @@ class QueueState:
         self._count_attempt(item.worker, 0 if item.ok else 1)
         self._files.publish(row.seq, item, rank, self.now_ms)
         result, warnings = item.result, item.error
-        if item.ok and rank >= 0:
+        if item.ok and rank >= 0 and command.gang_warnings:
             stored = _single(self._run(self._q["job_error"], (row.seq,)))
             warnings = job_warnings.of_gang(stored, row.attempt, rank, item.error)
             if item.error:
                 self._run(self._q["set_job_error"], (warnings, row.seq))
+        if item.ok and rank >= 0:
             # Only rank 0's result is the job's; a thousand members with a megabyte each would be a gigabyte of rows.
             self._run(self._q["end_member"], (result if rank == 0 else None, row.seq, rank))
             if _single(self._run(self._q["members_left"], (row.seq, row.attempt))):

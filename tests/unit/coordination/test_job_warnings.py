@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import pytest
 
 from coordination.job_warnings import MOST_OF_GANG, drops_results, of_gang, split
@@ -39,13 +37,16 @@ def test_whole_error_of_a_completed_job_is_warnings() -> None:
     assert [drops_results(warning) for warning in warnings] == [False, False, True]
 
 
-def test_gang_keeps_the_warning_of_a_member_that_completes_before_the_others(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("level", "kept"), [(c.LEVEL, f"rank 0 of attempt 1: {LINK}"), (6, None)])
+def test_gang_keeps_the_warning_of_a_member_that_completes_before_the_others(tmp_path, level, kept) -> None:
+    """An entry that older voters read must have the same effect here as it has there."""
     queue = Queue(str(tmp_path / "state.db"))
     queue.submit(new_job("g", spec=b'{"command":["true"],"nodes":2}', requires='{"cpus":1.0,"nodes":2}'))
     queue.apply(GANG)
     for worker, error in (("w0", LINK), ("w1", None)):
-        queue.apply(c.Finish(T0, (c.AttemptDone("g", 1, worker, True, None, error, 0, True, 1, "exit"),)))
-    assert (queue.column("g", "state"), queue.column("g", "error")) == ("completed", f"rank 0 of attempt 1: {LINK}")
+        done = c.AttemptDone("g", 1, worker, True, None, error, 0, True, 1, "exit")
+        queue.apply(c.decode(c.encode(c.Finish(T0, (done,), gang_warnings=True), level)))
+    assert (queue.column("g", "state"), queue.column("g", "error")) == ("completed", kept)
 
 
 def test_gang_forgets_earlier_attempts_and_keeps_dropped_results_when_it_has_too_many_warnings() -> None:
