@@ -17,6 +17,7 @@ from hypothesis.internal.conjecture import providers
 from xdist.scheduler import LoadFileScheduling
 
 from tests.campaigns import CAMPAIGNS, changed_since, watching
+from tests.home import temporary_state_and_cache  # noqa: F401 - a fixture
 from tests.nodes import NodeProcess
 from tests.steady import steady_clock
 

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.home import temporary_state_and_cache  # noqa: F401 - a fixture
 from tests.nodes import NodeProcess, node_offering
 
 

@@ -61,6 +61,8 @@ def test_setup_builds_an_environment_and_leaves_the_nodes_own_alone(project, hos
     setup = "uv pip install -r requirements.txt"
     check = "python -c 'import six; print(six.__name__)'"
     assert project.run(f"{submit} --wait --working-dir . --setup '{setup}' -- {check}") == "six\n"
+    for installer in ("~/p2p-fleet/current/bin/python -m pip install", "uv pip install --python ~/p2p-fleet/current"):
+        project.run(f"{submit} --wait --working-dir . -- sh -c '{installer} six'", code=2)
     host.run("p2p-fleet/current/bin/python -c 'import six'", code=1)
 
 

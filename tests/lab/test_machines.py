@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 
+from tests.lab import packages
 from tests.nodes import ROOT
 
 NAMESPACES = "readlink /proc/self/ns/{net,mnt,pid,uts}"
@@ -42,7 +43,8 @@ def test_scripts_lab_runs_a_command_on_the_laptop_and_leaves_nothing_behind(tmp_
     lab reconnect box-4 && ssh box-4 hostname
     exit 7
     """
-    command = ["env", f"TMPDIR={tmp_path}", ROOT / "scripts/lab", "--no-up", "bash", "-ec", script]
+    variables = (f"TMPDIR={tmp_path}", f"XDG_CACHE_HOME={packages.CACHE.parent}")
+    command = ["env", *variables, ROOT / "scripts/lab", "--no-up", "bash", "-ec", script]
     done = subprocess.run(command, capture_output=True, text=True)
     shown = [line for line in done.stdout.splitlines() if line != "Done."]
     assert (done.returncode, shown) == (7, ["flushed", "lost", "new", "unreachable", "box-4"]), done.stderr

@@ -7,7 +7,6 @@ import pytest
 from hypothesis import settings
 
 from tests.campaigns import changed_since, watching
-from tests.home import temporary_state_and_cache  # noqa: F401 - a fixture
 
 
 def pytest_configure(config: pytest.Config) -> None:

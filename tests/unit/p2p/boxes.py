@@ -96,6 +96,7 @@ class FakeCluster:
         self.anchors: dict[str, tuple[str, ...]] = {}
         self.tunnel: Any = None
         self.clocks = Clocks("")
+        self.gossip = SimpleNamespace(member=lambda node: None)  # no member is known to run an older release
 
     def has_copy(self) -> bool:
         return self.copy
@@ -116,7 +117,10 @@ class FakeCluster:
         return self.anchors.get(node, ())
 
     def members(self) -> list[Any]:
-        return [SimpleNamespace(node=NodeId(node), state=State.ALIVE) for node in self.ways]
+        return [SimpleNamespace(node=NodeId(node), state=State.ALIVE, meta={}) for node in self.ways]
+
+    def view(self) -> Any:
+        return SimpleNamespace(config=Config(()))
 
     async def voters(self) -> dict[str, Any]:
         return {"voters": [], "learners": []}
