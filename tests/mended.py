@@ -687,14 +687,14 @@ FAULTS: dict[str, Fault] = {
     "a gang loses what its first member has saved": Fault(
         "c62d368",
         "coordination/queue/state_machine.py",
-        " and (rank <= 0 or not inherits):",
+        " and (rank <= 0 or not command.inherits):",
         ":",
         "tests/unit/coordination/test_checkpoints.py::test_what_another_member_saves_never_takes_the_place_of_what_the_first_has",
     ),
     "what a job saves on being released is lost": Fault(
         "c62d368",
         "coordination/queue/state_machine.py",
-        "if inherits and item.attempt == row.attempt and (item.checkpoint, item.saved) != (None, None):",
+        "if command.inherits and item.attempt == row.attempt and (item.checkpoint, item.saved) != (None, None):",
         "if False:",
         "tests/unit/coordination/test_checkpoints.py::test_what_a_job_saves_when_it_is_taken_away_is_not_lost",
     ),

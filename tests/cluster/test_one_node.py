@@ -230,7 +230,7 @@ def test_a_node_on_which_everything_fails_that_succeeds_elsewhere_is_taken_out_o
     shown = running_node.request("GET", "/nodes")[1]["nodes"]["n1"]
     assert shown["cordoned"] and "everything failed on it in a row that succeeds on others" in shown["mark_reason"]
     waits = running_node.submit(**sh("true", requires=here))
-    wait_until(lambda: "1 node is cordoned or draining" in running_node.job(waits).get("why_pending", ""))
+    wait_until(lambda: "waits for node n1, which is cordoned" in running_node.job(waits).get("why_pending", ""))
     assert running_node.request("POST", "/nodes/n1/uncordon")[0] == 200
     assert running_node.wait_for(waits, "completed")["worker"] == "n1"
     assert "node_cordoned:n1" not in alerts()

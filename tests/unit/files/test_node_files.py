@@ -10,6 +10,7 @@ import pytest
 
 from config.settings import FileSettings
 from coordination.errors import Refused
+from coordination.queue.commands import LEVEL
 from p2p.cluster.membership.member import State
 from p2p.files.node_files import NodeFiles
 from p2p.files.scan import scan
@@ -22,6 +23,9 @@ class Cluster(Gossip):
     """`hidden` can be reached only through these anchors."""
 
     hidden: Sequence[str] = ()
+
+    def put(self, node: str, state: State = State.ALIVE) -> None:
+        super().put(node, state, entries=LEVEL)
 
     def route_to(self, node: str) -> tuple[str | None, tuple[str, ...]]:
         if node != "hidden":

@@ -380,7 +380,7 @@ async def test_a_founder_that_dies_between_agreement_and_founding_founds_when_it
         net.start(name)
     founder = net.up["b"]
 
-    async def dies() -> None:
+    async def dies(founders: object) -> None:
         agreed.set()
         await asyncio.Event().wait()
 
