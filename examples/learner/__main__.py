@@ -37,6 +37,7 @@ def build_parser() -> Parser:
     step.add_argument("--games", type=number, default=1000, metavar="N", help="a turn (1000)")
     step.add_argument("--players", type=number, default=4, metavar="N", help="jobs that share them (4)")
     step.add_argument("--simulations", type=number, default=32, metavar="S", help="search a move (32)")
+    step.add_argument("--token-file", metavar="PATH", help="the cluster's token on the nodes, if it has one")
 
     step = _add_step(steps, "play", "games of the best network")
     step.add_argument("--games", type=number, default=250, metavar="N", help="(250)")
@@ -78,7 +79,7 @@ def run(args: argparse.Namespace) -> None:
     load_rules(args.game)  # before there are jobs that cannot run
     if args.step == "plan":
         given = {name: vars(args)[name] for name in ("game", "seed", "turns", "players", "games", "simulations")}
-        json.dump(plan.jobs(**given), sys.stdout, indent=1)
+        json.dump(plan.jobs(**given, token_file=args.token_file), sys.stdout, indent=1)
         print()
         return
     try:

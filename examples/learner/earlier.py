@@ -26,5 +26,5 @@ def fetch(folder: Path) -> None:
 def _ask(*order: str) -> str:
     done = subprocess.run(["p2pctl", *order], capture_output=True, text=True, check=False)
     if done.returncode:
-        raise ExampleError(f"p2pctl {order[0]}: {(done.stderr.strip() or 'failed').splitlines()[-1]}")
+        raise ExampleError(f"p2pctl {order[0]}: {' '.join(done.stderr.split()) or 'failed'}")
     return done.stdout

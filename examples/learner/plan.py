@@ -9,9 +9,11 @@ from __future__ import annotations
 from typing import Any
 
 
-def jobs(*, game: str, seed: int, turns: int, players: int, games: int, simulations: int) -> dict[str, Any]:
+def jobs(
+    *, game: str, seed: int, turns: int, players: int, games: int, simulations: int, token_file: str | None = None
+) -> dict[str, Any]:
     """What `p2pctl submit --file` takes: `turns` times `players` jobs that share `games` games, and one that improves
-    the network by them."""
+    the network by them. `token_file` is the path of the cluster's token on the nodes, for ``p2pctl fetch``."""
     planned: list[dict[str, Any]] = []
     for turn in range(1, turns + 1):
         last = ["--last"] if turn == turns else []
@@ -35,6 +37,9 @@ def jobs(*, game: str, seed: int, turns: int, players: int, games: int, simulati
                 "command": [*_step("improve", game, seed), *last],
             }
         )
+    if token_file is not None:
+        prefix = ["env", f"RINGRIFT_CLUSTER_AUTH_TOKEN_FILE={token_file}"]  # a job's `env` field may not set it
+        planned = [{**job, "command": [*prefix, *job["command"]]} for job in planned]
     return {"jobs": planned}
 
 

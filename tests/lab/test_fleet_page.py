@@ -54,7 +54,9 @@ def test_fleet_page_then_training_page_then_tls(rented):
     assert "GPU 0: NVIDIA H100" in run(use)
     assert run(f"{TOKEN}; p2pctl submit --wait --no-cwd --node gpu-2 -- hostname") == "gpu-2\n"
 
-    trained = run("\n".join([TOKEN, *Page("docs/how-to/training.md").take("bash")]))
+    training, option = Page("docs/how-to/training.md"), "--token-file '~/p2p-fleet/config/token'"
+    assert f"`{option}`" in training.text
+    trained = run("\n".join([TOKEN, *training.take("bash")]).replace("learner plan", f"learner plan {option}"))
     assert "network.npz" in trained and "newest_against_first" in trained
 
     rented["gpu-1"].run("mkfifo gate")
