@@ -147,10 +147,10 @@ class Lab:
         script.chmod(0o700)
         return script
 
-    def up(self) -> str:
+    def up(self, options: str = "") -> str:
         """Run ``p2pctl fleet up`` on the laptop, point its shells at the first host, and return the output."""
         self.write_inventory()
-        output = self.laptop.run("p2pctl fleet up 2>&1")
+        output = self.laptop.run(f"p2pctl fleet up {options} 2>&1")
         self.use(next(host for host in self.hosts.values() if host.is_on))
         return output
 

@@ -49,9 +49,9 @@ def download_dependencies() -> None:
     )
 
 
-def build_wheel(folder: Path) -> Path:
-    """Build a wheel of the checkout as it is now."""
-    _run(sys.executable, "-m", "hatchling", "build", "--target", "wheel", "--directory", str(folder))
+def build_wheel(folder: Path, source: Path = ROOT) -> Path:
+    """Build a wheel of a checkout into `folder`."""
+    _run(sys.executable, "-m", "hatchling", "build", "--target", "wheel", "--directory", str(folder), cwd=source)
     return next(folder.glob("*.whl"))
 
 
@@ -84,8 +84,8 @@ def _locked() -> Iterator[None]:
         yield
 
 
-def _run(*command: str) -> str:
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, umask=0o022)
+def _run(*command: str, cwd: Path = ROOT) -> str:
+    done = subprocess.run(command, cwd=cwd, capture_output=True, text=True, umask=0o022)
     if done.returncode:
         raise RuntimeError(f"{' '.join(command)} failed:\n{done.stdout[-2_000:]}{done.stderr[-2_000:]}")
     return done.stdout

@@ -31,7 +31,7 @@ def start_training(lab, project, host):
     others = " ".join(name for name in lab.hosts if name != host.name)
     project.run(f"for node in {others}; do p2pctl cordon $node; done")
     try:
-        job = project.run("p2pctl submit --working-dir . --lost-after 5 --retry-backoff 0 -- python train.py").strip()
+        job = project.run("p2pctl submit --working-dir . --retry-backoff 0 -- python train.py").strip()
         eventually(lambda: lab.json(f"job {job}")["checkpoints"])
     finally:
         project.run(f"for node in {others}; do p2pctl uncordon $node; done")
@@ -76,7 +76,7 @@ def test_the_tunnel_moves_to_another_host_when_its_own_loses_power(lab):
 
     def node():
         done = lab.laptop.attempt("timeout 20 p2pctl --url 127.0.0.1:8770 status --json")
-        return json.loads(done.stdout)["asked"] if done.stdout else None
+        return json.loads(done.stdout or "{}").get("asked")
 
     try:
         first = eventually(node)
