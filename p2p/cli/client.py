@@ -274,8 +274,8 @@ class Client:
         except (OSError, UnicodeError) as error:
             raise Unreachable(
                 f"no node answers at {self.url}: {getattr(error, 'strerror', None) or error}",
-                "set --url or P2P_URL to a node that runs, or start one: scripts/start in the checkout, which is "
-                "nohup python scripts/p2p_orchestrator.py >> logs/p2p.log 2>&1 &",
+                "set --url or P2P_URL to another node; `p2pctl fleet tunnel` finds a live one. To start a node here, "
+                "run `p2pctl node start`, or in a checkout: nohup python scripts/p2p_orchestrator.py &",
             ) from None
         return connection
 

@@ -110,7 +110,7 @@ def submit(
     grace: Annotated[str | None, _flag("grace", "TIME", "Between SIGTERM and SIGKILL.", LIFE)] = None,
     lost_after: Annotated[
         str | None,
-        _flag("lost-after", "TIME", "Its node may be silent for so long before another attempt begins.", LIFE),
+        _flag("lost-after", "TIME", "Silence of its node before a retry (at least one lease: 30 s by default).", LIFE),
     ] = None,
     max_attempts: Annotated[int | None, _flag("max-attempts", "N", "Then it has failed for good.", LIFE)] = None,
     retry_backoff: Annotated[

@@ -1,7 +1,7 @@
 """``torchrun`` with the job's grace period and the program's exit code. The Python of the job's user runs this file, so
 it imports nothing of this project. Usage: ``start_torchrun.py GRACE_SECONDS ARGUMENTS_OF_TORCHRUN...``
 
-By itself, torchrun kills its processes 30 seconds after SIGTERM (only recent releases have a setting for that), and
+Unmodified, torchrun kills its processes 30 seconds after SIGTERM (only recent releases have a setting for that), and
 exits with 1 whatever their exit codes were.
 """
 

@@ -90,7 +90,7 @@ def http_answer(body: bytes, status: str = "200 OK", more: str = "") -> bytes:
 def test_nobody_there(words: list[str]) -> None:
     url = f"http://127.0.0.1:{free_port()}"
     p2pctl(*words, P2P_URL=url).refused(
-        UNREACHABLE, url, "start one: scripts/start", "nohup python scripts/p2p_orchestrator.py"
+        UNREACHABLE, url, "p2pctl node start", "nohup python scripts/p2p_orchestrator.py"
     )
 
 

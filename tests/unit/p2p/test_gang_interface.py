@@ -1,4 +1,4 @@
-"""Which interface a gang member is told to use. tests/lab shows the same between real hosts."""
+"""Which interface a node chooses for a gang member. tests/lab shows the same between real hosts."""
 
 from __future__ import annotations
 
