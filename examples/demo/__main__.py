@@ -37,7 +37,7 @@ class Demo:
 
     def submit(self) -> list[str]:
         """The ids of the jobs that improve the network. However often a demo is started, they are submitted once."""
-        jobs = plan.jobs(game="connect_four", simulations=32, **self._loop)
+        jobs = plan.jobs(game="connect_four", simulations=32, token_file=None, **self._loop)
         ids: list[str] = self._cluster.ask("/jobs", jobs, key=f"demo-{self._loop['turns']}-{self._loop['seed']}")["ids"]
         return ids[1::2]
 
