@@ -111,4 +111,4 @@ def test_a_node_that_is_not_there_is_named_before_anything_is_read(tmp_path: Pat
         client = Client(f"http://127.0.0.1:{nobody.getsockname()[1]}", None, quiet=True)
         with pytest.raises(Unreachable, match="no node answers at") as error:
             travel.read(client, tmp_path / "that is not there")
-    assert "scripts/start" in error.value.hint
+    assert "p2pctl node start" in error.value.hint
