@@ -138,8 +138,8 @@ def test_tilde_is_expanded_in_search_paths_only(monkeypatch: pytest.MonkeyPatch)
     ],
 )
 def test_setup_gets_a_venv_if_uv_has_nowhere_to_install(line: str, env: dict[str, str], expected: bool) -> None:
-    active = {"VIRTUAL_ENV": "/work/.venv", "PATH": "/work/.venv/bin:/bin"}
-    assert job_environment.venv_variables(line, Path("/work"), {"PATH": "/bin", **env}) == (active if expected else {})
+    active = {"VIRTUAL_ENV": "/job/.venv", "PATH": "/job/.venv/bin:/bin"}
+    assert job_environment.venv_variables(line, Path("/job"), {"PATH": "/bin", **env}) == (active if expected else {})
 
 
 def test_git_does_not_search_above_the_job_folders(tmp_path: Path) -> None:
