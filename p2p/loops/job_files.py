@@ -1,9 +1,8 @@
 """The files of jobs on this node: the folder that a job starts in, and what it has left when it ends. What it saves for
 its next attempt is the business of `saved_files`.
 
-A job with a ``working_dir`` gets a copy of that folder of its own, ``work`` in its attempt's folder. Its ``inputs``
-stand in there as links to folders that all jobs of this node share and only read. What it leaves in ``outputs`` is
-published together with its end, once as many nodes have it as the settings say.
+`work_folder` builds the directory that a job starts in. What the job leaves in ``outputs`` is published together with
+its result, once as many nodes have it as the settings say.
 """
 
 from __future__ import annotations
@@ -11,8 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Awaitable, Callable, Mapping
-from pathlib import Path
+from collections.abc import Awaitable, Callable
 from signal import SIGKILL
 from typing import Any
 
@@ -20,17 +18,14 @@ from coordination import job_warnings
 from coordination.leader.older_voters import held_progress
 from coordination.queue.commands import SETUP_FAILED, UNSPENT
 from coordination.queue.file_table import Outputs
-from p2p.files.copy_folder import copy_folder
 from p2p.files.download import Unavailable
-from p2p.files.durable import delete
 from p2p.files.node_files import NodeFiles
-from p2p.files.remote_inputs import RemoteInputs
 from p2p.files.scan import scan
 from p2p.files.store import BadPart, Missing
 from p2p.files.tree import BadTree
-from p2p.files.unpack import unpack
 from p2p.loops.job_setup import JobSetup, SetupFailed
 from p2p.loops.saved_files import SavedFiles
+from p2p.loops.work_folder import NotPrepared, WorkFolders
 from p2p.runner.client import AttemptReport
 from p2p.worker.allocations import OUTPUTS, Key, LocalJob
 
@@ -40,16 +35,12 @@ AGAIN_SECONDS = 5.0  # between two tries to keep outputs for which there is no r
 UPGRADE_CHECK_SECONDS = 0.5
 
 
-class NotPrepared(Exception):
-    """The files of a job cannot be had; the sentence is for its author."""
-
-
 class JobFiles:
     """Belongs to the event loop. A job has at most one task here at a time: before it starts, or after it has ended."""
 
     def __init__(self, files: NodeFiles, setup: JobSetup) -> None:
         self._files, self.saves, self.setup = files, SavedFiles(files), setup
-        self._remote = RemoteInputs(files)
+        self._work = WorkFolders(files, setup)
         self._tasks: dict[Key, asyncio.Task[None]] = {}
 
     # -- before a job starts -----------------------------------------------------------------------------------------
@@ -88,47 +79,8 @@ class JobFiles:
         await ready(job, problem)
 
     async def _make_folder(self, job: LocalJob) -> None:
-        root = job.description.get("working_dir")
-        inputs = await self._remote.brought(job.description.get("inputs") or {})
-        if root is not None or inputs:
-            await self._bring(job, root, inputs)
+        await self._work.make(job)
         await self.saves.restore(job)
-
-    async def _bring(self, job: LocalJob, root: str | None, inputs: Mapping[str, Mapping[str, Any]]) -> None:
-        """Makes the folder that the job starts in."""
-        for more_tries in (True, True, False):
-            for needed in filter(None, [root, *(one.get("root") for one in inputs.values())]):
-                await self._files.ensure(needed)
-            try:
-                was_set_up = await self.setup.folder_for(job)
-                await self._files.run(self._lay_out, job.work, root, inputs, was_set_up)
-                return
-            except Missing:  # some of it was damaged on this disk, and only that is fetched anew
-                if not more_tries:
-                    raise
-
-    def _lay_out(
-        self, work: Path, root: str | None, inputs: Mapping[str, Mapping[str, Any]], was_set_up: Path | None
-    ) -> None:
-        """Blocks."""
-        store = self._files.store
-        delete(work)  # of a start that was interrupted
-        work.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        if was_set_up is not None:
-            copy_folder(was_set_up, work)
-        elif root is not None:
-            with store.using(root) as tree:
-                unpack(tree, work, store.copy_object)
-        else:
-            work.mkdir()
-        for path, wanted in inputs.items():
-            target = work / path
-            if target.exists() or target.is_symlink():
-                raise NotPrepared(f"{path!r} is an input, and a file of its working dir too")
-            target.parent.mkdir(parents=True, exist_ok=True)
-            with store.using(wanted["root"]) as tree:
-                folder = store.shared_folder(tree)
-            target.symlink_to(folder / "file" if tree.is_single_file else folder)
 
     def cancel(self, key: Key) -> bool:
         """Ends what is done for a job that has not started; returns whether there was anything."""
