@@ -41,7 +41,7 @@ _SENT_DEFAULTS: dict[str, Any] = {
     "name": None, "user": None, "params": {}, "env": {}, "cwd": None, "grace_seconds": 30.0, "fence": "attempt",
     "signal": "main", "cuda_devices": "uuid", "stdin": None, "array": None,
 }  # fmt: skip
-_SENT_OF_SPEC = frozenset({"command", "folder", *_SENT_DEFAULTS, *FILE_FIELDS})
+_SENT_OF_SPEC = frozenset({"command", "folder", "output_paths", *_SENT_DEFAULTS, *FILE_FIELDS})
 
 
 class WorkerCapacity(NamedTuple):

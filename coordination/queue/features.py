@@ -13,6 +13,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from coordination.queue.commands import FILES as FILES_LEVEL
+from coordination.queue.commands import SNAPSHOTS
 from coordination.queue.names import shortened_list
 
 
@@ -38,6 +39,7 @@ FEATURES = {
     "home_cwd": Feature("~ in cwd", FILES_LEVEL),
     "job_commands": Feature("p2p-call, p2p-engine and p2p-python", FILES_LEVEL),
     "home_program": Feature("~ in the path of the program", 7),
+    "snapshots": Feature("declared outputs and snapshots", SNAPSHOTS, all_voters=True),
 }
 
 # The first two releases advertise no features, so theirs are listed here.
@@ -75,6 +77,11 @@ def _needs(name: str, when: Callable[[Any], bool] = bool) -> Rule:
     return lambda value: (name,) if when(value) else ()
 
 
+def _has_paths(outputs: Sequence[Any]) -> bool:
+    """Whether `outputs` is the submitted field. In a job's record, the same key lists the published trees."""
+    return any(isinstance(item, str) for item in outputs)
+
+
 # One entry for each field of `JobSpec`, and for those of `Requires` as ``requires.NAME``. A rule is called unless the
 # value is None. An entry of None means that a job with this field runs correctly on every release.
 NEEDS: dict[str, Rule | None] = {
@@ -86,6 +93,9 @@ NEEDS: dict[str, Rule | None] = {
     "cuda_devices": _needs("gpu_indexes", lambda value: value == "index"),
     "cwd": _needs("home_cwd", lambda path: path.startswith("~")),
     "checkpoints": _needs("checkpoint_files"),  # not submitted: the files that an earlier attempt has saved
+    "outputs": _needs("snapshots", _has_paths),
+    "output_paths": _needs("snapshots"),  # not submitted: the name of `outputs` once the job is stored
+    "snapshots": _needs("snapshots"),  # not submitted: the snapshots that earlier attempts have taken
     "folder": None,  # the first release creates a folder anyway
     "signal": None,  # the first release always signals the whole process group
     "user": None,  # only displayed

@@ -28,6 +28,7 @@ from pydantic import (
 from config.submitter import MAX_CHARS as MAX_USER_CHARS
 from config.units import LATEST, listed, mib, moment, seconds
 from config.urls import check_http_url
+from coordination.queue import output_paths
 from coordination.queue.arrays import parse
 from coordination.queue.file_names import split_version
 
@@ -236,9 +237,15 @@ def _by_path(value: Any) -> Any:
     return value
 
 
+def _one_or_many(value: Any) -> Any:
+    """Accepts one path in place of a list. It is not split at commas, which are valid in file names."""
+    return [value] if isinstance(value, str) else value
+
+
 Root = Annotated[str, Field(pattern=r"^[0-9a-f]{64}$")]
 InputPath = Annotated[str, Field(min_length=1, max_length=1_000), AfterValidator(_plain), AfterValidator(_path_inside)]
 InputName = Annotated[str, Field(min_length=1, max_length=2_000), AfterValidator(_plain), AfterValidator(_input_name)]
+OutputPath = Annotated[Text, AfterValidator(output_paths.normalize)]
 ExitCodes = Annotated[
     list[Whole | str],
     Field(max_length=64, json_schema_extra={"x-or": [{"type": "string"}, {"type": "integer"}]}),
@@ -396,6 +403,13 @@ class JobSpec(StrictModel):
         description="files that it finds in its folder, by path: a name, `name@3` for that version, or a URL; a list "
         "puts each at the path of its name",
     )
+    outputs: Annotated[list[OutputPath], BeforeValidator(_one_or_many)] = Field(
+        default_factory=list,
+        max_length=output_paths.MAX_PATHS,
+        json_schema_extra={"x-or": [{"type": "string"}]},
+        description="files and directories to keep, relative to where the job runs; they are replicated while it runs "
+        "and restored before a retry; the job's record lists them as `output_paths`",
+    )
     stdin: Annotated[Text, Field(max_length=MAX_STDIN_CHARS)] | None = Field(
         None, description="what its process reads from standard input; without it there is nothing to read"
     )
@@ -446,6 +460,8 @@ class JobSpec(StrictModel):
             raise ValueError("setup: prepares a working_dir, and there is none")
         if not self.folder and (self.working_dir or self.inputs or self.stdin is not None):
             raise ValueError("folder: working_dir, inputs and stdin are put into the job's folder, so they need one")
+        if not self.folder and self.outputs:
+            raise ValueError("outputs: a job without a folder (folder: false, --no-folder) cannot keep files")
         if self.array is not None and "array_index" in self.params:
             raise ValueError("params: array_index is set by the array and cannot be given")
         if self.kind == "command" and self.command is None:

@@ -192,6 +192,12 @@ class Kinds:
                 raise InvalidInput(f"params.{key}", f"kind {name!r} needs it")
         return [_PLACEHOLDER.sub(lambda m: _text(values[m[1]]), part) for part in kind.command]
 
+    def outputs(self, spec: JobSpec, name: str) -> list[str]:
+        """The outputs of a job, with ``{param}`` filled in from the same values as in its command."""
+        values = spec.params if spec.command is not None else {**self.by_name[name].params, **spec.params}
+        texts = {key: _text(value) for key, value in values.items()}
+        return [_PLACEHOLDER.sub(lambda m: texts.get(m[1], m[0]), path) for path in spec.outputs]
+
 
 def _seconds(text: str) -> float:
     """The text as seconds, 0 if it is no time."""

@@ -17,6 +17,7 @@ from pydantic import ValidationError
 
 from config import json_text
 from coordination.errors import InvalidInput
+from coordination.queue import output_paths
 from coordination.queue.alike import Pattern, pattern_of
 from coordination.queue.arrays import MAX_ARRAY_BYTES, parse
 from coordination.queue.commands import Needs, NewJob
@@ -174,6 +175,8 @@ class Submission:
         carried |= {name: value for name, default in _CARRIED.items() if (value := getattr(spec, name)) != default}
         if spec.inputs:
             self._inputs[len(self._jobs)] = spec.inputs
+        if spec.outputs:
+            carried["output_paths"] = self._output_paths(spec, name)
         if spec.timeout_seconds is not None:
             carried["own_limit"] = True
         preemptible = spec.preemptible if spec.preemptible is not None else kind.preemptible
@@ -224,6 +227,14 @@ class Submission:
             array=spec.array or "",
             files=(spec.working_dir,) if spec.working_dir is not None else (),
         )
+
+    def _output_paths(self, spec: JobSpec, kind: str) -> list[str]:
+        members = parse(spec.array).size if spec.array is not None else None
+        filled = self._kinds.outputs(spec, kind)
+        try:
+            return output_paths.resolve(filled, cwd=spec.cwd, inputs=spec.inputs, members=members)
+        except ValueError as error:
+            raise InvalidInput("outputs", str(error)) from None
 
     def finish(
         self, *, lists: bool = False, files: Mapping[str, Version] = MappingProxyType({})

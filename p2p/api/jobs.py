@@ -100,7 +100,9 @@ CHECKED_OF_A_JOB = {
     "cwd": "it begins with / or ~/; with `working_dir` it is a path inside that folder",
     "setup": "there is a `working_dir`",
     "inputs": "there are files of these names",
-    "folder": "it is true with `working_dir`, `inputs` or `stdin`",
+    "outputs": "each is a relative path without `..`, `~`, patterns or variables, and is not inside an input; in an "
+    "array with an absolute `cwd`, each has `{array_index}`",
+    "folder": "it is true with `working_dir`, `inputs`, `outputs` or `stdin`",
     "no_retry_exit_codes": "each is a number from 1 to 255, or a range of them",
     "array": "it is a list of indexes, with at most 100,000 members and 512 MiB in all",
 }

@@ -177,6 +177,16 @@ def submit(
             a_file,
         ),
     ] = None,
+    output: Annotated[
+        list[str] | None,
+        _flag(
+            "output",
+            "PATH",
+            "File or directory to keep, relative to where the job runs. It is replicated while the job runs, restored "
+            "before a retry, and downloaded by `p2pctl fetch`. May be repeated.",
+            PLACE,
+        ),
+    ] = None,
     stdin: Annotated[
         bool, _switch("--stdin", "What is piped in here travels with the job, up to 256 KiB.", PLACE)
     ] = False,

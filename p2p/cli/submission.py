@@ -59,6 +59,7 @@ FIELDS: dict[str, tuple[str, Reading | None]] = {
     "working-dir": ("working_dir", None),
     "setup": ("setup", None),
     "input": ("inputs", units.inputs),
+    "output": ("outputs", None),
     "cuda-devices": ("cuda_devices", None),
     "no-folder": ("folder", operator.not_),
 }

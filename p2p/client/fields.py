@@ -44,6 +44,7 @@ class Fields(Needs, total=False):
     unique_key: str
     env: Mapping[str, str]
     inputs: Mapping[str, str]
+    outputs: Sequence[str] | str
     setup: str
     folder: bool
     grace_seconds: float | str

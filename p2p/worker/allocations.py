@@ -101,6 +101,21 @@ class LocalJob:
         return self.folder / "work"
 
     @property
+    def cwd(self) -> Path:
+        """The directory in which the job's process starts. Its `output_paths` are relative to it."""
+        return Path(self.chosen_cwd() or (self.directory if self.gets_folder else job_environment.home()))
+
+    def chosen_cwd(self) -> str | None:
+        """`cwd` as text, or None if no field of the job determines it."""
+        get = self.description.get
+        cwd = job_environment.folder(get("cwd"))
+        if get("working_dir"):
+            return str(self.work / (cwd or ""))
+        if cwd is None and (get("inputs") or get("output_paths")):
+            return str(self.work)
+        return cwd
+
+    @property
     def outputs_folder(self) -> Path:
         return self.folder / OUTPUTS
 
@@ -257,12 +272,8 @@ class Allocations:
         """The order to the runner, which also makes the attempt's folder."""
         description = job.description
         folder = job.directory
-        cwd = job_environment.folder(description.get("cwd"))
-        if description.get("working_dir"):
-            cwd = str(job.work / (cwd or ""))
-        elif description.get("inputs") and cwd is None:
-            cwd = str(job.work)
-        elif cwd is None and not job.gets_folder:
+        cwd = job.chosen_cwd()
+        if cwd is None and not job.gets_folder:
             cwd = self._home
         return StartSpec(
             job=job.id,

@@ -144,6 +144,7 @@ class JobRecord(TypedDict):
     working_dir: Annotated[str | None, says("the root of the tree that it runs in a copy of")]
     setup: Annotated[str | None, says("a shell line that prepares this tree, once a node")]
     inputs: Annotated[dict[str, Input], says("by path in its folder")]
+    output_paths: Annotated[list[str], says("the submitted `outputs`: paths relative to where the job runs")]
     outputs: Annotated[list[LeftFiles], says("the newest attempt first")]
     checkpoints: Annotated[list[SavedFiles], says("what it has saved in $P2P_CHECKPOINT_DIR, the newest first")]
     depends_on: list[str]
@@ -212,6 +213,7 @@ class ArrayRow(TypedDict):
     working_dir: Annotated[str | None, says("the root of the tree that each runs in a copy of")]
     setup: Annotated[str | None, says("a shell line that prepares this tree, once a node")]
     inputs: Annotated[dict[str, Input], says("by path in the folder of each")]
+    output_paths: Annotated[list[str], says("the submitted `outputs`: paths relative to where each job runs")]
     depends_on: list[str]
     unfinished_dependencies: int
     unique_key: str | None

@@ -39,6 +39,7 @@ class ClaimedJob(TypedDict):
     working_dir: NotRequired[Annotated[str, says("it runs in a copy of this tree")]]
     setup: NotRequired[str]
     inputs: NotRequired[dict[str, Input]]
+    output_paths: NotRequired[Annotated[list[str], says("files and directories to keep, relative to where it runs")]]
 
 
 class Order(TypedDict):

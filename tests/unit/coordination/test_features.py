@@ -33,6 +33,7 @@ EXAMPLES: dict[str, dict[str, Any]] = {  # a job that needs each feature
     "home_cwd": {"cwd": "~/project"},
     "job_commands": {"command": ["p2p-engine", "dask"]},
     "home_program": {"command": ["~/venv/bin/python", "train.py"]},
+    "snapshots": {"outputs": "out"},
 }
 
 
@@ -67,7 +68,8 @@ async def leader(tmp_path: Path) -> AsyncIterator[Leader]:
 
 def test_every_job_field_has_an_entry_in_needs() -> None:
     """If this fails, decide what a node must support for the new field: see docs/internals/queue.md."""
-    fields = {*JobSpec.model_fields, *(f"requires.{name}" for name in Requires.model_fields), "checkpoints"}
+    not_submitted = {"checkpoints", "output_paths", "snapshots"}
+    fields = {*JobSpec.model_fields, *(f"requires.{name}" for name in Requires.model_fields), *not_submitted}
     assert fields == NEEDS.keys()
 
 

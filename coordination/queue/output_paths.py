@@ -1,0 +1,99 @@
+"""The rules for a job's declared outputs: files and directories, relative to the directory in which the job runs. Pure.
+
+Users submit them as `outputs`. The stored job, its record and its worker call them `output_paths`, because `outputs` of
+a record lists the trees that its attempts have published.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable
+
+from coordination.queue.arrays import PLACEHOLDER
+
+MAX_PATHS = 100
+MAX_CHARS = 1_000
+MAX_NAME_BYTES = 255  # NAME_MAX of Linux file systems
+WHOLE_DIRECTORY = "."
+_GLOB = re.compile(r"[*?]|\[.+\]|\{[^{}]*,[^{}]*\}")
+_VARIABLE = re.compile(r"\$[A-Za-z_{(]")
+_TEMPLATE = re.compile(r"\{[^{}]*\}")
+
+
+def normalize(path: str) -> str:
+    """The path without empty and ``.`` components. Raises ValueError if it cannot be an output."""
+    shown, steps = repr(path[:80]), _steps(path)
+    if not path:
+        raise ValueError("the path is empty; use . for the whole directory")
+    if path.startswith("/") or ".." in steps or (steps and steps[0].startswith("~")):
+        raise ValueError(f"{shown} must be a relative path inside the directory where the job runs, without .. or ~")
+    if _GLOB.search(path):
+        raise ValueError(f"{shown} is a pattern, and patterns are not supported; name the directory that has the files")
+    if _VARIABLE.search(path):
+        raise ValueError(f"{shown} has a variable, and variables are not expanded; name the directory above it")
+    if len(path) > MAX_CHARS or any(len(step.encode()) > MAX_NAME_BYTES for step in steps):
+        raise ValueError(
+            f"{shown} is too long: the limit is {MAX_CHARS:,} characters, and {MAX_NAME_BYTES} bytes per name"
+        )
+    return "/".join(steps) or WHOLE_DIRECTORY
+
+
+def contains(outer: str, path: str) -> bool:
+    """Whether `path` is `outer` or lies below it. Both are normalized."""
+    return outer in (WHOLE_DIRECTORY, path) or path.startswith(f"{outer}/")
+
+
+def outermost(paths: Iterable[str]) -> list[str]:
+    """The normalized paths in their order, without duplicates and without those that lie inside another."""
+    unique = list(dict.fromkeys(paths))
+    return [path for path in unique if not any(other != path and contains(other, path) for other in unique)]
+
+
+def resolve(paths: Iterable[str], *, cwd: str | None, inputs: Collection[str], members: int | None) -> list[str]:
+    """The `output_paths` of a job, from its outputs with their params filled in. `inputs` are the paths of its inputs,
+    and `members` is the size of its array, if it is one. Raises ValueError."""
+    normalized = [normalize(path) for path in paths]
+    for path in normalized:
+        _check_filled(path, is_array=members is not None)
+    resolved = outermost(normalized)
+    if cwd is None or not cwd.startswith(("/", "~")):
+        _check_inputs(resolved, cwd or "", inputs)
+    elif members is not None and members > 1 and PLACEHOLDER not in cwd:
+        _check_separate(resolved, cwd)
+    return resolved
+
+
+def _steps(path: str) -> list[str]:
+    return [step for step in path.split("/") if step not in ("", ".")]
+
+
+def _check_filled(path: str, *, is_array: bool) -> None:
+    for placeholder in _TEMPLATE.findall(path):
+        if placeholder != PLACEHOLDER:
+            raise ValueError(
+                f"{path[:80]!r} has {placeholder[:40]}, which is not a param of the job; "
+                "give the param, or name the directory above it"
+            )
+        if not is_array:
+            raise ValueError(f"{path[:80]!r} has {PLACEHOLDER}, but the job is not an array")
+
+
+def _check_inputs(paths: Iterable[str], cwd: str, inputs: Collection[str]) -> None:
+    """Input paths are relative to the top of the working directory, and outputs to `cwd` in it."""
+    for path in paths:
+        from_top = "/".join(_steps(f"{cwd}/{path}"))
+        for input_path in inputs:
+            if contains(input_path, from_top):
+                raise ValueError(
+                    f"{path[:80]!r} is {'' if input_path == from_top else 'inside '}the input at {input_path[:80]!r}, "
+                    "and inputs are read-only; use another path for one of them"
+                )
+
+
+def _check_separate(paths: Iterable[str], cwd: str) -> None:
+    for path in paths:
+        if PLACEHOLDER not in path:
+            raise ValueError(
+                f"all jobs of the array run in {cwd[:200]}, so they would overwrite each other's {path[:80]!r}; "
+                f"put {PLACEHOLDER} in the path, or upload a working directory (--working-dir) to give each job a copy"
+            )
