@@ -98,7 +98,7 @@ def decide(done: c.AttemptDone, job: TriedJob, fitting: FittingNodes, *, ran_ms:
     code = signal_code(done)
     if is_exit_code_of(_of_signals(job.no_retry), code):
         return _final(done, f"{code} is one of no_retry_exit_codes")
-    got_further = done.saved is not None or _got_further(done.checkpoint, job.checkpoint)
+    got_further = job.has_saved or done.saved is not None or _got_further(done.checkpoint, job.checkpoint)
     if done.cause in MEMORY and (ran_ms >= LONG_MS or got_further):
         return done
     if done.cause == "memory_limit":

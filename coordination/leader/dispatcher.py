@@ -35,6 +35,7 @@ from coordination.leader.node_maintenance import NodeMaintenance
 from coordination.leader.operator_orders import OperatorOrders
 from coordination.leader.proposals import Journal, Proposals
 from coordination.leader.rounds import ENDS_SLACK_MS, HUNG_UP, PlacementRounds, WorkerCapacity
+from coordination.leader.snapshot_keeper import SnapshotKeeper
 from coordination.queue import commands as c
 from coordination.queue.arrays import parse
 from coordination.queue.commands import Command
@@ -143,6 +144,7 @@ class Dispatcher:
         self._ahead: _Seen | None = None  # what the apply thread saw after its newest entries
         self.files = FileHolders()
         self.maintenance = NodeMaintenance(self, clock)
+        self.snapshots = SnapshotKeeper(self)
         # These orders are given to the dispatcher, and carried out there.
         orders = OperatorOrders(self, state, self._forgetting)
         self.release = orders.release
@@ -265,7 +267,7 @@ class Dispatcher:
         self.rounds.close()
         self.leases = LeaseTable(lease_ms=self.leases.lease_ms)
         self.rounds = self._new_rounds()
-        self.files = FileHolders()
+        self.files, self.snapshots = FileHolders(), SnapshotKeeper(self)
         self.maintenance.end_term()
 
     def led_for_seconds(self) -> float:
@@ -514,6 +516,8 @@ class Dispatcher:
         stale, cancelled = self.leases.renew(worker, [beat.activity for beat in beats], now)
         if first or whole:
             self.leases.note_moving(worker, moving)
+            for attempt in moving:
+                self.rounds.endings.extend(Ending(*attempt, worker), now + self.leases.lease_ms)
         began = tuple(
             c.Began(beat.activity.job, beat.activity.attempt, beat.started_ms)
             for beat in beats
@@ -693,7 +697,8 @@ class Dispatcher:
         refusals: list[Refused | None] = []
         for some in entry_slices(items, TOGETHER * MOST_ENDS):
             now = self._clock.now_ms()
-            parts = [c.Finish(now, part, inherits=True, gang_warnings=True) for part in entry_slices(some, MOST_ENDS)]
+            finish = partial(c.Finish, now, inherits=True, gang_warnings=True, late_outputs=True)
+            parts = [finish(part) for part in entry_slices(some, MOST_ENDS)]
             for part, sent in zip(parts, await self._send_together(parts), strict=True):
                 results: list[Refused | None] = await self._proposals.answer(sent)
                 self._note_ends(part.items, results)

@@ -51,6 +51,11 @@ class Endings:
         self._seqs[ending] = seq
         return True
 
+    def extend(self, ending: Ending, until: int) -> None:
+        """A process has exited, and its worker is still copying its last snapshot. That may outlast its grace."""
+        if (seq := self._seqs.get(ending)) is not None:
+            self._known[ending] = self._by_seq[seq][ending] = max(until, self._by_seq[seq][ending])
+
     def ended(self, ending: Ending) -> bool:
         """A process has ended. Returns whether its job need not wait any more."""
         seq = self._seqs.pop(ending, None)

@@ -486,7 +486,7 @@ class PlacementRounds:
             limit = claimed.timeout_ms + lease.grace_ms + ENDS_SLACK_MS
             ends = now + limit if claimed.timeout_ms else NEVER
             preemptible = lane_key(claimed.requires).preemptible and not decision.owed
-            spared = spared_until(claimed.made_way, claimed.checkpoint is not None or bool(claimed.saved), now)
+            spared = spared_until(claimed.made_way, claimed.checkpoint is not None or _resumes(claimed), now)
             began.append(StartedAttempt(worker, claimed.id, claimed.attempt, ends, lease.grace_ms, preemptible, spared))
         return job
 
@@ -582,7 +582,14 @@ def for_worker(job: Claimed, gpus: Iterable[str]) -> dict[str, Any]:
     }
     if job.saved:
         sent["checkpoints"] = [saved._asdict() for saved in job.saved]
+    if job.snapshots:
+        sent["snapshots"] = [snapshot.for_worker() for snapshot in job.snapshots]
     return sent
+
+
+def _resumes(job: Claimed) -> bool:
+    """Whether a job continues from files that an earlier attempt has saved."""
+    return bool(job.saved) or any(snapshot.resumes for snapshot in job.snapshots)
 
 
 __all__ = ["PlacementRounds", "Parked", "WorkerCapacity", "for_worker", "master_port"]

@@ -40,7 +40,7 @@ LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level th
     "Begin": {"back": 2, "claims": UNCONFIRMED},
     "Lapse": {"may_return": 2, "may_have_started": UNCONFIRMED},
     "Began": {"checkpoint": 2, "saved": FILES},
-    "Finish": {"inherits": 2, "gang_warnings": 7},
+    "Finish": {"inherits": 2, "gang_warnings": 7, "late_outputs": SNAPSHOTS},
     "NewJob": {"files": FILES},
     "AttemptDone": {"outputs": FILES, "saved": FILES},
 }
@@ -128,6 +128,15 @@ class Began(NamedTuple):
     started_ms: int
     checkpoint: bytes | None = None  # JSON
     saved: bytes | None = None  # JSON: the tree of a checkpoint with weights, see `file_table.Saved`
+
+
+class JobSnapshot(NamedTuple):
+    """A snapshot of an attempt's files."""
+
+    id: str
+    attempt: int
+    taken_ms: int
+    members: tuple[bytes | None, ...]  # by rank: JSON, see `snapshot_table.Snapshot`; None for a member without files
 
 
 class Lapse(NamedTuple):
@@ -227,12 +236,24 @@ class Finish:
     member failed. And what an attempt saves after it was given up is kept until another begins, though its end is
     refused.
 
-    `gang_warnings`: a gang keeps the warnings of every member, and not only those of the last one to complete."""
+    `gang_warnings`: a gang keeps the warnings of every member, and not only those of the last one to complete.
+
+    `late_outputs`: the outputs of an attempt that was cancelled are published, though its end is refused."""
 
     at_ms: int
     items: tuple[AttemptDone, ...]
     inherits: bool = False
     gang_warnings: bool = False
+    late_outputs: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class KeepSnapshots:
+    """Records snapshots. Each is ignored if its job has completed or another attempt has been claimed; until then an
+    attempt that was given up still has the newest files."""
+
+    at_ms: int
+    items: tuple[JobSnapshot, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -404,11 +425,12 @@ class DropFiles:
 
 _COMMANDS = (
     Submit, Claim, Begin, Finish, Expire, Release, Cancel, Retry, Wake, Clear, Prune, ForgetWorkers,
-    ClaimGang, MarkNode, RetryMany, PutSchedule, DropSchedule, RunSchedule, Lay, PutFiles, DropFiles,
+    ClaimGang, MarkNode, RetryMany, PutSchedule, DropSchedule, RunSchedule, Lay, PutFiles, DropFiles, KeepSnapshots,
 )  # fmt: skip
 Command = (
     Submit | Claim | Begin | Finish | Expire | Release | Cancel | Retry | Wake | Clear | Prune | ForgetWorkers
     | ClaimGang | MarkNode | RetryMany | PutSchedule | DropSchedule | RunSchedule | Lay | PutFiles | DropFiles
+    | KeepSnapshots
 )  # fmt: skip
 _TYPES: dict[str, type[Any]] = {kind.__name__: kind for kind in _COMMANDS}
 _ITEMS: dict[str, tuple[int, type[Any]]] = {
@@ -418,6 +440,7 @@ _ITEMS: dict[str, tuple[int, type[Any]]] = {
     "Begin": (2, Began),
     "Finish": (1, AttemptDone),
     "Expire": (1, Lapse),
+    "KeepSnapshots": (1, JobSnapshot),
     "RunSchedule": (4, NewJob),
 }
 _DEFAULTS: dict[str, list[tuple[str, Any]]] = {  # command or item -> its fields, each with its default

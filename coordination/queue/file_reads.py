@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
+from coordination.queue.snapshot_table import Recorded, recorded
+
 
 class Version(NamedTuple):
     """One version of a name."""
@@ -58,22 +60,29 @@ class SavedBy(NamedTuple):
 
 
 _COLUMNS = "name, version, root, size, files, kind, tags, copies, at_ms"
+# An unfinished job needs its snapshots, a failed or cancelled one the newest, and a completed one its last checkpoints.
+_SNAPSHOT_TREES = (
+    "snapshot_trees s JOIN jobs j ON j.seq = s.seq AND (j.finished_ms IS NULL "
+    "OR (s.is_result OR j.state <> 'completed') AND s.n = (SELECT max(n) FROM snapshots newest WHERE newest.seq = s.seq))"
+)
 # For as long as one of these names a tree, it is kept.
 _NEEDED = (
-    "SELECT 1 FROM files WHERE root = ?1 UNION ALL SELECT 1 FROM outputs WHERE root = ?1 "
+    "SELECT 1 FROM files WHERE root = ?1 UNION ALL SELECT 1 FROM outputs WHERE root = ?1 "  # noqa: S608 - constants
     "UNION ALL SELECT 1 FROM needed_files WHERE root = ?1 "
     "UNION ALL SELECT 1 FROM saved_files s JOIN jobs j ON j.seq = s.seq WHERE s.root = ?1 AND j.finished_ms IS NULL "
-    "LIMIT 1"
+    f"UNION ALL SELECT 1 FROM {_SNAPSHOT_TREES} WHERE s.root = ?1 LIMIT 1"
 )
 # Each part is read in the order of its index, and no further than the page goes.
 _WANTED = (
-    "SELECT root, min(least), max(most) FROM ("
+    "SELECT root, min(least), max(most) FROM ("  # noqa: S608 - constants
     "SELECT * FROM (SELECT root, min(copies) AS least, max(copies) AS most FROM files WHERE root > ?1 "
     "GROUP BY root ORDER BY root LIMIT ?2) "
     "UNION ALL SELECT * FROM (SELECT DISTINCT root, 0, 0 FROM outputs WHERE root > ?1 ORDER BY root LIMIT ?2) "
     "UNION ALL SELECT * FROM (SELECT DISTINCT root, 0, 0 FROM needed_files WHERE root > ?1 ORDER BY root LIMIT ?2) "
     "UNION ALL SELECT * FROM (SELECT DISTINCT s.root, 0, 0 FROM saved_files s JOIN jobs j ON j.seq = s.seq "
-    "WHERE s.root > ?1 AND j.finished_ms IS NULL ORDER BY s.root LIMIT ?2)"
+    "WHERE s.root > ?1 AND j.finished_ms IS NULL ORDER BY s.root LIMIT ?2) "
+    f"UNION ALL SELECT * FROM (SELECT DISTINCT s.root, 0, 0 FROM {_SNAPSHOT_TREES} "
+    "WHERE s.root > ?1 ORDER BY s.root LIMIT ?2)"
     ") GROUP BY root ORDER BY root LIMIT ?2"
 )
 
@@ -126,12 +135,17 @@ class FileReads:
         ).fetchone()
         return {"jobs": row[0], "files": row[1] or 0, "size": row[2] or 0}
 
-    def saved_by(self, seq: int) -> list[SavedBy]:
-        """The checkpoints with weights of job number `seq`, the newest first."""
-        rows = self._run(
-            "SELECT name, root, size, files, attempt, at_ms FROM saved_files WHERE seq = ? ORDER BY n DESC", (seq,)
-        )
-        return [SavedBy(*row) for row in rows]
+    def saved_by(self, seq: int, *, completed: bool) -> dict[str, Any]:
+        """The fields ``snapshot`` and ``checkpoints`` in the record of job number `seq`."""
+        snapshots = recorded(self._run, seq)
+        if completed:
+            snapshots = [snapshot for snapshot in snapshots[:1] if snapshot.has_final_checkpoints]
+        query = "SELECT name, root, size, files, attempt, at_ms FROM saved_files WHERE seq = ? ORDER BY n DESC"
+        saved = _checkpoints(snapshots) if snapshots else [SavedBy(*row) for row in self._run(query, (seq,))]
+        return {
+            "snapshot": snapshots[0].as_json() if snapshots else None,
+            "checkpoints": [one.as_json() for one in saved],
+        }
 
     def needed(self, roots: Iterable[str]) -> set[str]:
         """Those of these trees that a name, a job, an array or a schedule needs."""
@@ -150,3 +164,12 @@ class FileReads:
         wanted = {root: 0 for root in self._scheduled() if root > after}
         wanted |= {root: -1 if least < 0 else most for root, least, most in rows}
         return sorted(wanted.items())[:limit]
+
+
+def _checkpoints(snapshots: Iterable[Recorded]) -> list[SavedBy]:
+    """The different contents that $P2P_CHECKPOINT_DIR has in these snapshots; of a gang, that of its first member."""
+    found: dict[str, SavedBy] = {}
+    for attempt, at_ms, members in snapshots:
+        if (first := members.get(0)) is not None and first.checkpoints is not None:
+            found[first.checkpoints.root] = SavedBy(first.name, *first.checkpoints, attempt, at_ms)
+    return list(found.values())

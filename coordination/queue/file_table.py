@@ -33,11 +33,16 @@ class Outputs(NamedTuple):
     @classmethod
     def unpacked(cls, raw: bytes) -> Self:
         """Raises ValueError for what `packed` does not make. Other fields are those of a later build."""
-        return cls(*_tree(json.loads(raw)))
+        return cls.of(json.loads(raw))
+
+    @classmethod
+    def of(cls, value: Any) -> Self:
+        """As `unpacked`, from parsed JSON."""
+        return cls(*_tree(value))
 
 
 class Saved(NamedTuple):
-    """A checkpoint of a job: the tree of one file or folder, which has its name in there too."""
+    """The tree of a job's $P2P_CHECKPOINT_DIR, as it is recorded where some node predates snapshots."""
 
     name: str  # for people
     root: str

@@ -84,3 +84,13 @@ CREATE TABLE IF NOT EXISTS saved_files (
 CREATE INDEX IF NOT EXISTS saved_by_root ON saved_files (root);
 CREATE TABLE IF NOT EXISTS needed_files (seq INTEGER NOT NULL, root TEXT NOT NULL, PRIMARY KEY (seq, root)) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS needed_by_root ON needed_files (root);
+CREATE TABLE IF NOT EXISTS snapshots (
+    seq INTEGER NOT NULL, n INTEGER NOT NULL, rank INTEGER NOT NULL, attempt INTEGER NOT NULL, at_ms INTEGER NOT NULL,
+    resumes INTEGER NOT NULL, body BLOB NOT NULL,
+    PRIMARY KEY (seq, n, rank)
+) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS snapshot_trees (
+    seq INTEGER NOT NULL, n INTEGER NOT NULL, root TEXT NOT NULL, is_result INTEGER NOT NULL,
+    PRIMARY KEY (seq, n, root)
+) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS snapshot_trees_by_root ON snapshot_trees (root);

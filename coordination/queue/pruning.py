@@ -20,7 +20,9 @@ from coordination.queue.pending_lanes import PendingLanes
 MAX_KEYS = 500_000
 KEY_AGE_MS = 86_400_000
 KEPT_MINUTES = 1_500
-_OF_JOBS = ("jobs", "history", "deps", "members", "outputs", "saved_files", "needed_files")  # tables
+_OF_JOBS = (
+    "jobs", "history", "deps", "members", "outputs", "saved_files", "snapshots", "snapshot_trees", "needed_files",
+)  # fmt: skip
 
 
 class Pruning:

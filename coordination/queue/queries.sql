@@ -276,6 +276,7 @@ SELECT j.id, j.attempt, coalesce(m.worker, j.worker), j.kind, j.state, j.claimed
        coalesce(m.gpus, j.gpus), coalesce(m.rank, 0), m.rank IS NOT NULL, j.seq,
        iif(j.attempt > 1, (SELECT count(*) FROM history h WHERE h.seq = j.seq AND h.reason = 'released: preempted'), 0),
        j.checkpoint IS NOT NULL OR EXISTS (SELECT 1 FROM saved_files f WHERE f.seq = j.seq)
+           OR EXISTS (SELECT 1 FROM snapshots f WHERE f.seq = j.seq AND f.resumes)
 FROM jobs j INDEXED BY jobs_by_state LEFT JOIN members m ON m.seq = j.seq AND m.attempt = j.attempt
 WHERE j.state = ? AND coalesce(m.state, '') <> 'ended' ORDER BY j.seq, m.rank
 
@@ -324,7 +325,8 @@ ORDER BY seq DESC LIMIT 1
 -- name: tried | a job that failed, for telling whose fault that is
 SELECT seq, id, kind, created_ms, iif(length(spec) < 65536, json_extract(CAST(spec AS TEXT), '$.command'), id),
        substr(coalesce(error, ''), -1500), coalesce(asked, (SELECT requires FROM shapes s WHERE s.shape = j.shape)),
-       no_retry, checkpoint
+       no_retry, checkpoint,
+       EXISTS (SELECT 1 FROM snapshots f WHERE f.seq = j.seq AND f.attempt = j.attempt AND f.resumes)
 FROM jobs j WHERE id = ?
 
 -- name: done_since | what is looked at of the newest completed jobs, newest first

@@ -212,7 +212,7 @@ class QueueReader:
                 if attempt == record["attempt"]
             ]
         record["outputs"] = [{**left._asdict(), "ok": bool(left.ok)} for left in self.files.left_by(cast(int, row[0]))]
-        record["checkpoints"] = [saved.as_json() for saved in self.files.saved_by(cast(int, row[0]))]
+        record |= self.files.saved_by(cast(int, row[0]), completed=record["state"] == "completed")
         if history:
             record["history"] = [
                 {"at": at / 1000, "state": state, "attempt": attempt, "worker": worker, "reason": reason}

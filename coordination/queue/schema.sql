@@ -135,6 +135,20 @@ CREATE TABLE saved_files (
 ) WITHOUT ROWID;
 CREATE INDEX saved_by_root ON saved_files (root);
 
+-- The newest snapshots of each job, numbered as they came, with a row for each member of a gang. `body` is JSON.
+CREATE TABLE snapshots (
+    seq INTEGER NOT NULL, n INTEGER NOT NULL, rank INTEGER NOT NULL, attempt INTEGER NOT NULL, at_ms INTEGER NOT NULL,
+    resumes INTEGER NOT NULL, body BLOB NOT NULL,
+    PRIMARY KEY (seq, n, rank)
+) WITHOUT ROWID;
+
+-- Their trees. `is_result`: the checkpoints that a process left when it completed, which outlast the snapshot's use.
+CREATE TABLE snapshot_trees (
+    seq INTEGER NOT NULL, n INTEGER NOT NULL, root TEXT NOT NULL, is_result INTEGER NOT NULL,
+    PRIMARY KEY (seq, n, root)
+) WITHOUT ROWID;
+CREATE INDEX snapshot_trees_by_root ON snapshot_trees (root);
+
 -- The trees that jobs and arrays need, for as long as there is a record of them.
 CREATE TABLE needed_files (seq INTEGER NOT NULL, root TEXT NOT NULL, PRIMARY KEY (seq, root)) WITHOUT ROWID;
 CREATE INDEX needed_by_root ON needed_files (root);

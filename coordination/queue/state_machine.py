@@ -57,6 +57,7 @@ from coordination.queue.pruning import Pruning
 from coordination.queue.retry import MAX_BACKOFF_MS, backoff_ms
 from coordination.queue.rows import rows_as
 from coordination.queue.schedule_table import ScheduleTable
+from coordination.queue.snapshot_table import Recorded, SnapshotTable
 from coordination.queue.sql import additions, migrations, schema, statements
 
 S = JobState
@@ -118,6 +119,7 @@ class Claimed(NamedTuple):
     priority: int
     made_way: int  # how often the job was preempted
     saved: tuple[Saved, ...] = ()  # checkpoints with weights, the newest first
+    snapshots: tuple[Recorded, ...] = ()  # that it is restored from, the newest first
 
 
 class _Row(NamedTuple):
@@ -170,7 +172,7 @@ class QueueState:
         self._change_numbers = count(1)  # of lanes; see `PendingLanes`
         self._restore()
         self._schedules = ScheduleTable(self._run, self._q, self._make_scheduled)
-        self._files = FileTable(self._run)
+        self._files, self._snapshots = FileTable(self._run), SnapshotTable(self._run)
         self._handlers: dict[type[Any], Callable[[int, Any], Any]] = {
             c.Submit: self._on_submit,
             c.Claim: self._on_claim,
@@ -193,6 +195,7 @@ class QueueState:
             c.Lay: self._on_lay,
             c.PutFiles: lambda _, command: self._files.put(command, self.now_ms),
             c.DropFiles: lambda _, command: self._files.drop(command),
+            c.KeepSnapshots: self._on_keep_snapshots,
         }
 
     def _restore(self) -> None:
@@ -872,9 +875,13 @@ class QueueState:
         )
         requires = map(self._lanes.requires.__getitem__, jobs.shape)
         saved = [self._files.saved_by(seq) if attempt > 1 else () for seq, attempt in _rows(jobs.seq, jobs.attempt)]
+        snapshots = [
+            self._snapshots.to_restore(seq, has_checkpoint=checkpoint is not None) if attempt > 1 else ()
+            for seq, attempt, checkpoint in _rows(jobs.seq, jobs.attempt, jobs.checkpoint)
+        ]
         given = _rows(
             jobs.id, jobs.kind, jobs.attempt, repeat(index), jobs.timeout_ms, jobs.gpus, jobs.spec, requires,
-            jobs.checkpoint, jobs.seq, jobs.priority, jobs.made_way, saved,
+            jobs.checkpoint, jobs.seq, jobs.priority, jobs.made_way, saved, snapshots,
         )  # fmt: skip
         return rows_as(Claimed, given)
 
@@ -924,6 +931,12 @@ class QueueState:
             if item.saved is not None and member[0] <= 0:
                 self._files.save(row.seq, item.attempt, item.saved, self.now_ms)
         return returned
+
+    def _on_keep_snapshots(self, index: int, command: c.KeepSnapshots) -> None:
+        for item in command.items:
+            row = self._row(item.id)
+            if row is not None and row.attempt == item.attempt and row.state != S.COMPLETED:
+                self._snapshots.add(row.seq, item.attempt, item.taken_ms, item.members)
 
     def _was_lost_by(self, worker: str, row: _Row, *, claims: bool) -> bool:
         """Whether this job waits for another attempt, or has failed, for no other reason than that this worker was
@@ -1014,6 +1027,8 @@ class QueueState:
                 return None  # the answer to the first report was lost; this is the same one again
             if command.inherits and item.attempt == row.attempt and (item.checkpoint, item.saved) != (None, None):
                 self._inherit_late(row, item)
+            if command.late_outputs and item.attempt == row.attempt and row.state == S.CANCELLED:
+                self._publish_cancelled(row, item)
             return Refused(
                 409,
                 f"attempt {item.attempt} of job {item.id} by {item.worker} is not the one in progress: the job is "
@@ -1109,6 +1124,12 @@ class QueueState:
             self._run(self._q["leave_checkpoint"], (item.checkpoint, row.seq))
         if item.saved is not None:
             self._files.save(row.seq, item.attempt, item.saved, self.now_ms)
+
+    def _publish_cancelled(self, row: _Row, item: c.AttemptDone) -> None:
+        """Records what the newest attempt had left when it was cancelled."""
+        member = self._run(self._q["member_of"], (row.seq, row.attempt, item.worker)).fetchone()
+        if member or self._run(self._q["was_claimed_by"], (row.seq, row.attempt, item.worker)).fetchone():
+            self._files.publish(row.seq, item._replace(ok=False), cast(int, member[0]) if member else 0, self.now_ms)
 
     def _attempt_failed(
         self,

@@ -26,6 +26,7 @@ class TriedJob(NamedTuple):
     requires: str  # JSON, as its author wrote it
     no_retry: str = ""  # exit codes that fail it at once
     checkpoint: bytes | None = None  # JSON: what its newest attempt was given
+    has_saved: bool = False  # its newest attempt has a snapshot from which another can continue
     steps: tuple[HistoryStep, ...] = ()
 
     @property

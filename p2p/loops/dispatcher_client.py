@@ -18,6 +18,8 @@ from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.dispatcher import Beat, Dispatcher, WorkerCapacity
 from coordination.leader.file_holders import FilesReport
 from coordination.leader.leases import ActivityReport, AttemptId, Notice
+from coordination.leader.snapshot_keeper import SnapshotReceipt
+from coordination.leader.snapshot_offers import Candidate, SnapshotOffer
 from coordination.queue.commands import AttemptDone, Began
 from coordination.queue.features import FIRST_RELEASE, SECOND_RELEASE
 from coordination.scheduling.fit import GpuOffer, Offer
@@ -40,6 +42,7 @@ class LeaderDispatcher(Protocol):
         self, worker: str, beats: list[Beat], *, first: bool, whole: bool = False, moving: Collection[AttemptId] = ()
     ) -> Awaitable[tuple[list[AttemptId], list[AttemptId]]]: ...
     def keep(self, worker: str, saved: tuple[Began, ...]) -> Awaitable[None]: ...
+    def offer_snapshots(self, offers: Sequence[SnapshotOffer]) -> Awaitable[SnapshotReceipt]: ...
     def describe(self, keys: list[Key]) -> Awaitable[dict[Key, dict[str, Any]]]: ...
     def finish(self, items: tuple[AttemptDone, ...]) -> Awaitable[list[Refused | None]]: ...
     def mono_ms(self) -> int: ...
@@ -120,6 +123,13 @@ class DispatcherClient:
             await self._local.keep(worker, saved)
             return
         await self._call("keep", {"worker": worker, "saved": [_shortened(item, 1) for item in saved]}, FINISH_SECONDS)
+
+    async def offer_snapshots(self, offers: Sequence[SnapshotOffer]) -> SnapshotReceipt:
+        """See `SnapshotKeeper.offer`."""
+        if self._local.leads:
+            return await self._local.snapshots.offer(offers)
+        response = await self._call("snapshots", {"offers": list(offers)}, FINISH_SECONDS, "serials", "clock_ms")
+        return SnapshotReceipt(response["serials"], response["clock_ms"])
 
     async def describe(self, keys: list[Key]) -> dict[Key, dict[str, Any]]:
         if self._local.leads:
@@ -288,6 +298,16 @@ async def _keep(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
     return {}
 
 
+async def _snapshots(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
+    offers = [
+        SnapshotOffer(
+            str(job), int(attempt), int(rank), int(nodes), bool(ended), tuple(Candidate(*one) for one in some)
+        )
+        for job, attempt, rank, nodes, ended, some in body["offers"]
+    ]
+    return (await dispatcher.snapshots.offer(offers))._asdict()
+
+
 async def _describe(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
     found = await dispatcher.describe([(str(job), int(attempt)) for job, attempt in body["keys"]])
     return {"jobs": list(found.values())}
@@ -322,6 +342,7 @@ _HANDLERS: dict[str, Handler] = {
     "room": _update_capacity,
     "heartbeat": _heartbeat,
     "keep": _keep,
+    "snapshots": _snapshots,
     "describe": _describe,
     "finish": _finish,
     "leave": _leave,

@@ -93,6 +93,33 @@ class SavedFiles(SavedTree):
     at: At
 
 
+class FileTree(TypedDict):
+    """A tree of files."""
+
+    root: Annotated[str, says("the digest of the list of its files")]
+    size: Annotated[int, says("bytes")]
+    files: int
+
+
+class SnapshotMember(TypedDict):
+    """The files of one process in a snapshot. A tree that would be empty is null."""
+
+    rank: Annotated[int, says("0 unless the job is a gang")]
+    outputs: Annotated[FileTree | None, says("$P2P_OUTPUT_DIR and the declared outputs")]
+    checkpoints: Annotated[FileTree | None, says("$P2P_CHECKPOINT_DIR")]
+
+
+class JobSnapshot(TypedDict):
+    """The files of a job at a moment when no save was in progress."""
+
+    attempt: int
+    at: At
+    final: Annotated[bool, says("whether it was taken after the process had ended")]
+    size: Annotated[int, says("bytes")]
+    files: int
+    members: list[SnapshotMember]
+
+
 class HowFar(TypedDict):
     """How far a job is by what it reports of itself."""
 
@@ -146,6 +173,7 @@ class JobRecord(TypedDict):
     inputs: Annotated[dict[str, Input], says("by path in its folder")]
     output_paths: Annotated[list[str], says("the submitted `outputs`: paths relative to where the job runs")]
     outputs: Annotated[list[LeftFiles], says("the newest attempt first")]
+    snapshot: Annotated[JobSnapshot | None, says("the newest; a completed job keeps one only for its checkpoints")]
     checkpoints: Annotated[list[SavedFiles], says("what it has saved in $P2P_CHECKPOINT_DIR, the newest first")]
     depends_on: list[str]
     unfinished_dependencies: int

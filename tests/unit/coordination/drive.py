@@ -35,6 +35,8 @@ TABLES = (
     "files",
     "outputs",
     "saved_files",
+    "snapshots",
+    "snapshot_trees",
     "needed_files",
 )
 

@@ -45,6 +45,7 @@ EVERY_COMMAND = [
     c.Finish(1, (c.AttemptDone("a", 1, "w", True, None, None, 0, True, 3, "exit", outputs=b"{}", saved=b"{}"),)),
     c.PutFiles(1, "data/a", "0" * 64, 5, 1, "data", ("new",), -1, 3),
     c.DropFiles(1, "data/a", 2),
+    c.KeepSnapshots(1, (c.JobSnapshot("a", 1, 1, (b"{}", None)),)),
     c.Lay(1, (), (), (), "", "", "", (422, "there is no job 'b'", "jobs[3].depends_on[0]")),
 ]
 

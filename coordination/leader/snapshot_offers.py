@@ -1,0 +1,114 @@
+"""Decides which of the snapshots that workers offer are recorded. Pure, and in the leader's memory only.
+
+The newest snapshot of a job on one node is recorded at once. The members of a gang take theirs independently, so each
+offers its last few, with the period in which the snapshot was the settled state of its files. A set of snapshots is
+recorded if these periods have a moment in common: at that moment no member was saving. Times are the leader's
+monotonic milliseconds; workers send ages, so their clocks need not agree.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from coordination.leader.leases import AttemptId
+
+GANG_INTERVAL_MS = 4_000  # between two snapshots of a running gang, whose members' logs grow at different times
+FORGET_MS = 3_600_000
+
+
+class Candidate(NamedTuple):
+    """A snapshot that has its copies. `packed` is a `Snapshot`, or None for a member without files. The ages say when
+    it was taken, and from when until when it was the settled state; `until_age_ms` is None if that state is final."""
+
+    serial: int
+    packed: bytes | None
+    taken_age_ms: int
+    since_age_ms: int
+    until_age_ms: int | None
+
+
+class SnapshotOffer(NamedTuple):
+    """The candidates of one process of an attempt, the oldest first. `nodes` is the size of the gang, or 1."""
+
+    job: str
+    attempt: int
+    rank: int
+    nodes: int
+    ended: bool
+    candidates: tuple[Candidate, ...]
+
+
+class Timed(NamedTuple):
+    """A `Candidate` on the leader's clock."""
+
+    serial: int
+    packed: bytes | None
+    taken: int
+    since: int
+    until: float
+
+
+@dataclass(slots=True)
+class _Gang:
+    members: dict[int, list[Timed]] = field(default_factory=dict)
+    recorded: Sequence[Timed] = ()
+    recorded_at: float = -math.inf
+    heard_at: int = 0
+
+
+class SnapshotOffers:
+    """Call `choose` with each offer, and `note_recorded` once its result is in the journal."""
+
+    def __init__(self) -> None:
+        self._gangs: dict[AttemptId, _Gang] = {}
+
+    def choose(self, offer: SnapshotOffer, now: int) -> Sequence[Timed]:
+        """The snapshots to record now, by rank; empty if there is nothing new."""
+        timed = [_timed(candidate, now) for candidate in offer.candidates]
+        if offer.nodes == 1:
+            return timed[-1:]
+        key = AttemptId(offer.job, offer.attempt)
+        if key not in self._gangs:
+            self._gangs = {other: gang for other, gang in self._gangs.items() if now - gang.heard_at < FORGET_MS}
+        gang = self._gangs.setdefault(key, _Gang())
+        gang.members[offer.rank], gang.heard_at = timed, now
+        if len(gang.members) < offer.nodes or (not offer.ended and now - gang.recorded_at < GANG_INTERVAL_MS):
+            return ()
+        chosen = common_moment([gang.members[rank] for rank in range(offer.nodes)])
+        if [one.packed for one in chosen] != [one.packed for one in gang.recorded]:
+            return chosen
+        gang.recorded = chosen  # the same files may have new serial numbers
+        return ()
+
+    def note_recorded(self, offer: SnapshotOffer, chosen: Sequence[Timed], now: int) -> None:
+        if (gang := self._gangs.get(AttemptId(offer.job, offer.attempt))) is not None:
+            gang.recorded, gang.recorded_at = chosen, now
+
+    def recorded_serial(self, offer: SnapshotOffer) -> int:
+        """The serial number of this member's newest recorded candidate, or 0."""
+        if offer.nodes == 1:
+            return offer.candidates[-1].serial if offer.candidates else 0
+        gang = self._gangs.get(AttemptId(offer.job, offer.attempt))
+        return gang.recorded[offer.rank].serial if gang is not None and gang.recorded else 0
+
+
+def _timed(candidate: Candidate, now: int) -> Timed:
+    serial, packed, taken, since, until = candidate
+    return Timed(serial, packed, now - taken, now - since, math.inf if until is None else now - until)
+
+
+def common_moment(members: Sequence[Sequence[Timed]]) -> list[Timed]:
+    """One candidate of each member, for the latest moment that all their periods contain; empty if there is none."""
+    moment = math.inf
+    while True:
+        chosen = [next((one for one in reversed(member) if one.since <= moment), None) for member in members]
+        found = [one for one in chosen if one is not None]
+        if len(found) < len(members):
+            return []
+        until = min(one.until for one in found)
+        if until >= moment:
+            return found
+        moment = until

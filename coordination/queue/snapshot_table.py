@@ -1,0 +1,147 @@
+"""The snapshots of jobs, as the queue records them: only the roots of their trees, whose bytes are on the nodes.
+
+docs/internals/snapshots.md describes the trees and how long each is kept.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterable
+from itertools import groupby
+from operator import attrgetter
+from typing import Any, NamedTuple, Self
+
+from coordination.queue.file_table import KEPT, MAX_SAVED_NAME, Outputs
+
+# How the process had ended when a snapshot was taken. STOPPED: it was released, preempted or drained.
+RUNNING, STOPPED, FAILED, COMPLETED = "", "stopped", "failed", "completed"
+PARTS = ("whole", "outputs", "checkpoints")
+
+
+class Snapshot(NamedTuple):
+    """The files of one process of a job at one moment.
+
+    The next attempt is restored from the tree `whole`. `outputs` and `checkpoints` are the parts of it that users
+    fetch, and None if they are empty. `name` is the newest entry of $P2P_CHECKPOINT_DIR. `resumes` is set if there are
+    checkpoints or declared outputs, from which another attempt can continue."""
+
+    whole: Outputs
+    outputs: Outputs | None = None
+    checkpoints: Outputs | None = None
+    name: str = ""
+    resumes: bool = False
+    ending: str = RUNNING
+
+    @property
+    def trees(self) -> dict[str, Outputs]:
+        return {part: tree for part, tree in zip(PARTS, self[:3], strict=True) if tree is not None}
+
+    def packed(self) -> bytes:
+        fields = {**self._asdict(), **{part: tree._asdict() for part, tree in self.trees.items()}}
+        return json.dumps(fields, separators=(",", ":")).encode()
+
+    @classmethod
+    def unpacked(cls, raw: bytes) -> Self:
+        """Raises ValueError for what `packed` does not produce. Unknown fields are those of a later build."""
+        value = json.loads(raw)
+        if not isinstance(value, dict):
+            raise ValueError("a snapshot is an object")
+        name, ending = value.get("name"), value.get("ending")
+        if not isinstance(name, str) or len(name.encode()) > MAX_SAVED_NAME:
+            raise ValueError(f"name: a text of at most {MAX_SAVED_NAME} bytes")
+        if ending not in (RUNNING, STOPPED, FAILED, COMPLETED):
+            raise ValueError("ending: not a known way to end")
+        outputs, checkpoints = (value.get(part) and Outputs.of(value[part]) for part in PARTS[1:])
+        whole = Outputs.of(value.get("whole"))
+        return cls(whole, outputs or None, checkpoints or None, name, bool(value.get("resumes")), ending)
+
+
+class Recorded(NamedTuple):
+    """One snapshot of a job. `members` is keyed by rank, and lacks the members of a gang that have no files."""
+
+    attempt: int
+    at_ms: int
+    members: dict[int, Snapshot]
+
+    @property
+    def resumes(self) -> bool:
+        return any(member.resumes for member in self.members.values())
+
+    @property
+    def has_final_checkpoints(self) -> bool:
+        return any(member.ending == COMPLETED and member.checkpoints for member in self.members.values())
+
+    def for_worker(self) -> dict[str, Any]:
+        roots = [{"rank": rank, "root": member.whole.root} for rank, member in self.members.items()]
+        return {"attempt": self.attempt, "at": self.at_ms / 1000, "members": roots}
+
+    def as_json(self) -> dict[str, Any]:
+        members = self.members.values()
+        trees = [tree for member in members for tree in {member.outputs, member.checkpoints} if tree is not None]
+        return {
+            "attempt": self.attempt,
+            "at": self.at_ms / 1000,
+            "final": all(member.ending != RUNNING for member in members),
+            "size": sum(tree.size for tree in trees),
+            "files": sum(tree.files for tree in trees),
+            "members": [
+                {"rank": rank, **{part: (tree := member.trees.get(part)) and tree._asdict() for part in PARTS[1:]}}
+                for rank, member in self.members.items()
+            ],
+        }
+
+
+class _Row(NamedTuple):
+    n: int
+    attempt: int
+    at_ms: int
+    rank: int
+    body: bytes
+
+
+def recorded(run: Callable[..., Any], seq: int) -> list[Recorded]:
+    """The snapshots of job number `seq`, the newest first. `run` executes a statement."""
+    query = "SELECT n, attempt, at_ms, rank, body FROM snapshots WHERE seq = ? ORDER BY n DESC, rank"
+    rows = (_Row(*row) for row in run(query, (seq,)))
+    return [
+        Recorded(attempt, at_ms, {row.rank: Snapshot.unpacked(row.body) for row in members})
+        for (_, attempt, at_ms), members in groupby(rows, attrgetter("n", "attempt", "at_ms"))
+    ]
+
+
+class SnapshotTable:
+    """The tables ``snapshots`` and ``snapshot_trees`` on the state machine's connection."""
+
+    def __init__(self, run: Callable[..., Any]) -> None:
+        self._run = run
+
+    def add(self, seq: int, attempt: int, at_ms: int, members: Iterable[bytes | None]) -> None:
+        """Records a snapshot as the newest of its job, unless it is the newest already. `members` are in rank order."""
+        bodies = {rank: body for rank, body in enumerate(members) if body is not None}
+        new = {rank: Snapshot.unpacked(body) for rank, body in bodies.items()}
+        newest = recorded(self._run, seq)[:1]
+        if not new or (newest and (newest[0].attempt, newest[0].members) == (attempt, new)):
+            return
+        n = self._run("SELECT coalesce(max(n), 0) + 1 FROM snapshots WHERE seq = ?", (seq,)).fetchone()[0]
+        for rank, member in new.items():
+            row = (seq, n, rank, attempt, at_ms, int(member.resumes), bodies[rank])
+            self._run("INSERT INTO snapshots VALUES (?,?,?,?,?,?,?)", row)
+        results = {member.checkpoints for member in new.values() if member.ending == COMPLETED}
+        for tree in sorted({tree for member in new.values() for tree in member.trees.values()}):
+            self._run(
+                "INSERT OR IGNORE INTO snapshot_trees VALUES (?,?,?,?)", (seq, n, tree.root, int(tree in results))
+            )
+        for table in ("snapshots", "snapshot_trees"):
+            self._run(f"DELETE FROM {table} WHERE seq = ? AND n <= ?", (seq, n - KEPT))  # noqa: S608 - a constant
+        self._run("DELETE FROM saved_files WHERE seq = ?", (seq,))  # the snapshot contains what they were restored to
+
+    def to_restore(self, seq: int, *, has_checkpoint: bool) -> tuple[Recorded, ...]:
+        """The snapshots for the next attempt, the newest first. `has_checkpoint`: it gets a ``checkpoint.json``.
+
+        A job that failed with nothing to continue from starts from the beginning, with an empty $P2P_OUTPUT_DIR."""
+        snapshots = recorded(self._run, seq)
+        if not snapshots:
+            return ()
+        endings = {member.ending for member in snapshots[0].members.values()}
+        was_stopped = STOPPED in endings and endings <= {STOPPED, COMPLETED}
+        return tuple(snapshots) if has_checkpoint or was_stopped or snapshots[0].resumes else ()
