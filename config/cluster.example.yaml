@@ -105,3 +105,4 @@ files:                            # what jobs bring and leave (docs/how-to/files
   disk_share: 0.5                 # of the disk, on this node
   keep_unused_hours: 24           # files that nothing needs
   bandwidth_mb: 0                 # MB a second that this node fetches at most; 0: no limit
+  undeclared_outputs_mb: 1024     # new and changed files that are kept of an attempt without other outputs

@@ -246,6 +246,9 @@ class FileSettings(Section):
     bandwidth_mb: float = Field(
         0, ge=0, description="at most so many MB a second are fetched by this node; 0: no limit"
     )
+    undeclared_outputs_mb: int = Field(
+        1024, ge=0, description="MiB of new and changed files that are kept of an attempt without other outputs"
+    )
 
 
 class ClusterSettings(Section):

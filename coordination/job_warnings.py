@@ -18,8 +18,9 @@ SOME_OUTPUTS_DROPPED = "left out of its outputs: "
 CHECKPOINT_DROPPED = "its checkpoint was not taken: "
 CHECKPOINT_LOST = "it began anew, "
 CURVES_INCOMPLETE = "its curves are incomplete: "
+FILES_NOT_KEPT = "not kept from its working directory: "
 _DROPPED = (RESULT_DROPPED, OUTPUTS_DROPPED, SOME_OUTPUTS_DROPPED)
-_OTHERS = (CHECKPOINT_DROPPED, CHECKPOINT_LOST, CURVES_INCOMPLETE)
+_OTHERS = (CHECKPOINT_DROPPED, CHECKPOINT_LOST, CURVES_INCOMPLETE, FILES_NOT_KEPT)
 
 SEPARATOR = "; "
 MOST_NAMED = 3  # problems in one warning

@@ -60,6 +60,7 @@ from p2p.cluster.releases import voters_below
 from p2p.files import job_storage
 from p2p.files.node_files import NodeFiles
 from p2p.files.store import Store
+from p2p.files.undeclared import UndeclaredFiles
 from p2p.histograms import Traffic
 from p2p.ids import Index, NodeId
 from p2p.loops import alert_loops, gpu_loops
@@ -778,7 +779,12 @@ class Node:
             (settings.data_dir / "setup").resolve(),
             lambda job: allocations.start_spec(job, settings.work).env,
         )
-        job_files = JobFiles(self.files, setup)
+        undeclared = UndeclaredFiles(
+            node=settings.node_id,
+            limit_bytes=settings.files.undeclared_outputs_mb << 20,
+            keep_hours=settings.work.keep_folders_hours,
+        )
+        job_files = JobFiles(self.files, setup, undeclared)
         self._undo.append(job_files.stop)
         worker = WorkerPullLoop(
             DispatcherClient(settings.node_id, self.dispatcher, self.leadership, self.peers),

@@ -13,6 +13,7 @@ chunk.
   them.
 - `remote_inputs`, `remote_fetch`: inputs that are URLs. `shared_work`: what several jobs wait for is done once.
 - `copy_folder`: a folder with a Python environment in it, for another job.
+- `changes`, `undeclared`: the files that a job wrote in its working directory, and which of them are kept.
 - `keeper`: which trees a node may delete, and whether those that it has are sound.
 
 Which node has which tree is known to the leader (`coordination.leader.file_holders`). Names with versions, and what

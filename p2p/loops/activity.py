@@ -60,7 +60,8 @@ def changed_progress(jobs: list[LocalJob], samples: dict[Key, ActivitySample]) -
         sample = samples.get(job.key)
         if sample is None:
             continue
-        problem_changed = job.checkpoint_problem != job.reported_checkpoint_problem
+        warning = "; ".join(filter(None, [job.checkpoint_problem, job.unprotected_warning]))
+        problem_changed = warning != job.reported_checkpoint_problem
         if sample.progress_mtime_ms <= job.progress_mtime_ms and not problem_changed:
             continue
         try:
@@ -73,8 +74,8 @@ def changed_progress(jobs: list[LocalJob], samples: dict[Key, ActivitySample]) -
         if body is not None and sample.progress_mtime_ms > job.progress_mtime_ms:
             progress_log.add(job.folder, sample.progress_mtime_ms, body)
         if body is not None or problem_changed:
-            job.progress_mtime_ms, job.reported_checkpoint_problem = sample.progress_mtime_ms, job.checkpoint_problem
-            changed[job.key] = _with_problem(body or b"null", job.checkpoint_problem)
+            job.progress_mtime_ms, job.reported_checkpoint_problem = sample.progress_mtime_ms, warning
+            changed[job.key] = _with_problem(body or b"null", warning)
     return changed
 
 

@@ -23,6 +23,7 @@ from p2p.files.node_files import NodeFiles
 from p2p.files.scan import scan
 from p2p.files.store import BadPart, Missing
 from p2p.files.tree import BadTree
+from p2p.files.undeclared import UndeclaredFiles
 from p2p.loops.job_setup import JobSetup, SetupFailed
 from p2p.loops.saved_files import SavedFiles
 from p2p.loops.work_folder import NotPrepared, WorkFolders
@@ -38,7 +39,8 @@ UPGRADE_CHECK_SECONDS = 0.5
 class JobFiles:
     """Belongs to the event loop. A job has at most one task here at a time: before it starts, or after it has ended."""
 
-    def __init__(self, files: NodeFiles, setup: JobSetup) -> None:
+    def __init__(self, files: NodeFiles, setup: JobSetup, undeclared: UndeclaredFiles | None = None) -> None:
+        self.undeclared = undeclared or UndeclaredFiles()
         self._files, self.saves, self.setup = files, SavedFiles(files), setup
         self._work = WorkFolders(files, setup)
         self._tasks: dict[Key, asyncio.Task[None]] = {}
@@ -81,6 +83,7 @@ class JobFiles:
     async def _make_folder(self, job: LocalJob) -> None:
         await self._work.make(job)
         await self.saves.restore(job)
+        await self._files.run(self.undeclared.mark_start, job)
 
     def cancel(self, key: Key) -> bool:
         """Ends what is done for a job that has not started; returns whether there was anything."""
@@ -91,7 +94,13 @@ class JobFiles:
 
     def has_left(self, job: LocalJob, report: AttemptReport) -> bool:
         """Whether an ended attempt has left something that is not kept yet. Blocks."""
-        return (not completed(report) and self.saves.has_more(job)) or _has_outputs(job, report)
+        return (not completed(report) and self.saves.has_more(job)) or self._has_unkept(job, report)
+
+    def _has_unkept(self, job: LocalJob, report: AttemptReport) -> bool:
+        """Whether it has outputs, declared or not, that are not kept yet. What an attempt has left that made way for
+        others is not kept: the next one writes it anew. Blocks."""
+        is_due = job.outputs is None and report.reason not in UNSPENT
+        return is_due and (_has_outputs(job) or self.undeclared.has_any(job))
 
     def save(self, job: LocalJob, report: AttemptReport, saved: Callable[[], None]) -> None:
         """Begins to keep what the job has left, unless that is under way; calls `saved` once that is done, and
@@ -103,7 +112,7 @@ class JobFiles:
         await self._await_upgrade(job)
         if not completed(report) and not job.rank:
             job.saved = await self.saves.last(job, whole=report.signal != SIGKILL)
-        if await self._files.run(_has_outputs, job, report):
+        if await self._files.run(self._has_unkept, job, report):
             await self._save_outputs(job)
         saved()
 
@@ -134,14 +143,24 @@ class JobFiles:
             await self._files.spread(outputs.root)
         job.outputs = outputs.packed() if outputs is not None else b""
 
-    def _take(self, job: LocalJob) -> Outputs:
+    def _take(self, job: LocalJob) -> Outputs | None:
         """Blocks. Raises BadTree, BadPart if a file changes meanwhile, and OSError if there is no room."""
+        if not _has_outputs(job):
+            return self._take_undeclared(job)
         if not os.access(f"{job.outputs_folder}/.", os.R_OK):
             raise BadTree("$P2P_OUTPUT_DIR is not a readable directory")
         scanned = scan(job.outputs_folder, lenient=True)
-        if scanned.skipped:
-            job.outputs_problem = job_warnings.SOME_OUTPUTS_DROPPED + job_warnings.first_of(scanned.skipped)
+        dropped = job_warnings.SOME_OUTPUTS_DROPPED + job_warnings.first_of(scanned.skipped) if scanned.skipped else ""
+        job.outputs_problem = job_warnings.joined([dropped, *self.undeclared.left_behind(job)]) or ""
         self._files.store.add(scanned.tree, scanned.files, link=True)
+        return Outputs(scanned.tree.root, scanned.tree.size, scanned.tree.files)
+
+    def _take_undeclared(self, job: LocalJob) -> Outputs | None:
+        scanned, warnings = self.undeclared.collect(job)
+        job.outputs_problem = job_warnings.joined(warnings) or ""
+        if scanned is None:
+            return None
+        self._files.store.add(scanned.tree, scanned.files, link=False)
         return Outputs(scanned.tree.root, scanned.tree.size, scanned.tree.files)
 
     async def stop(self) -> None:
@@ -162,11 +181,8 @@ def completed(report: AttemptReport) -> bool:
     return report.reason == "exit" and report.exit_code == 0
 
 
-def _has_outputs(job: LocalJob, report: AttemptReport) -> bool:
-    """Whether there is something in its output folder that is not kept yet. What an attempt has left that made way for
-    others is not kept: the next one writes it anew. Blocks."""
-    if job.outputs is not None or report.reason in UNSPENT:
-        return False
+def _has_outputs(job: LocalJob) -> bool:
+    """Whether there is something in its output folder. Blocks."""
     folder = f"{job.directory}/{OUTPUTS}"
     try:
         with os.scandir(folder) as entries:

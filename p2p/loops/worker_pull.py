@@ -20,6 +20,7 @@ from tenacity import AsyncRetrying, retry_if_exception_type, wait_random_exponen
 from config.settings import WorkerSettings
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.leases import Notice
+from p2p.loops import unprotected_files
 from p2p.loops.attempt_results import ResultOutbox
 from p2p.loops.base import Loop
 from p2p.loops.capacity import CapacityReporter
@@ -163,6 +164,7 @@ class WorkerPullLoop(Loop):
                         ("beat", self._heartbeats.run),
                         ("save", self._save_checkpoints),
                         ("copy", self._copy_checkpoints),
+                        ("warn", self._warn_of_unprotected_files),
                         ("report", self._report),
                         ("tidy", self._prune_folders),
                     )
@@ -423,6 +425,10 @@ class WorkerPullLoop(Loop):
             except (Refused, OutcomeUnknown, Overloaded) as error:
                 log.info("what jobs have saved is told again: %s", error)
             await asyncio.sleep(LOOK_SECONDS)
+
+    async def _warn_of_unprotected_files(self) -> None:
+        if self._files is not None:
+            await unprotected_files.watch(self._files.undeclared, self.allocations)
 
     async def _sample(self) -> dict[Key, ActivitySample]:
         """Measures what each attempt uses. Empty if the runner is slow to answer: leases must be renewed in time all

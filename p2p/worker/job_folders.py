@@ -1,8 +1,9 @@
 """Keeps the folders of ended attempts for a while, and then deletes them. Blocks; no sockets.
 
 A folder itself records the end of its attempt: its time of change is the time of the end, and its sticky bit means that
-the attempt failed. Neither costs a short job an inode, and both outlive this process. The caller knows which folders
-are in use.
+the attempt failed. Its set-user-ID bit, which has no effect on a directory, means that it holds the only copy of some
+results. None of these costs a short job an inode, and all outlive this process. The caller knows which folders are in
+use.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from typing import NamedTuple
 
 YOUNGEST_SECONDS = 60.0  # the job of a younger folder may be about to start
 PROTECTED_FAILURES = 20  # newest failed attempts, whose folders are deleted last when the disk is short
+SHORT_DISK_SHARE = 0.25  # while more of the disk is free, folders with results are exempt from the disk share
 
 
 class Ended(NamedTuple):
@@ -26,6 +28,7 @@ class Ended(NamedTuple):
     at: float  # unix seconds
     name: str
     failed: bool
+    has_results: bool = False
 
 
 def note_end(folder: str | Path, *, failed: bool) -> None:
@@ -35,6 +38,12 @@ def note_end(folder: str | Path, *, failed: bool) -> None:
         os.utime(folder)
         if failed:
             Path(folder).chmod(stat.S_IMODE(Path(folder).stat().st_mode) | stat.S_ISVTX)
+
+
+def protect(folder: Path) -> None:
+    """Records that the folder holds results that were too large to keep, so that it is deleted after all others."""
+    with suppress(OSError):
+        folder.chmod(stat.S_IMODE(folder.stat().st_mode) | stat.S_ISUID)
 
 
 class JobFolders:
@@ -49,7 +58,8 @@ class JobFolders:
         folders in use; all others may take `disk_share` of their disk. Reads every folder, which is slow."""
         found = self._ended(busy)
         cutoff = time.time() - hours * 3600
-        kept = self._within([ended for ended in found[:keep] if ended.at >= cutoff], disk_share)
+        recent = sorted((ended for ended in found if ended.at >= cutoff), key=lambda ended: not ended.has_results)
+        kept = self._within(recent[:keep], disk_share)
         expired = [ended.name for ended in found if ended not in kept]
         for name in expired:
             _delete(self._root / name)
@@ -75,7 +85,8 @@ class JobFolders:
                 with suppress(FileNotFoundError):  # somebody else has deleted it
                     status = entry.stat()
                     if entry.name not in busy and status.st_mtime <= youngest:
-                        found.append(Ended(status.st_mtime, entry.name, bool(status.st_mode & stat.S_ISVTX)))
+                        failed, has_results = bool(status.st_mode & stat.S_ISVTX), bool(status.st_mode & stat.S_ISUID)
+                        found.append(Ended(status.st_mtime, entry.name, failed, has_results))
         return sorted(found, reverse=True)
 
     def _within(self, ended: list[Ended], disk_share: float) -> Collection[Ended]:
@@ -84,7 +95,9 @@ class JobFolders:
             return ()
         disk = os.statvfs(self._root)
         sizes = self._measure(ended)
-        return self._without(ended, sum(sizes.values()) - int(disk.f_blocks * disk.f_frsize * disk_share))
+        is_short = disk.f_bavail < disk.f_blocks * SHORT_DISK_SHARE
+        used = sum(size for folder, size in sizes.items() if is_short or not folder.has_results)
+        return self._without(ended, used - int(disk.f_blocks * disk.f_frsize * disk_share))
 
     def _measure(self, ended: list[Ended]) -> dict[Ended, int]:
         known = self._sizes
@@ -94,10 +107,11 @@ class JobFolders:
         return sizes
 
     def _without(self, ended: list[Ended], too_much: int) -> Collection[Ended]:
-        """What is left of these folders, newest first, without `too_much` bytes: older ones are deleted first, and
-        recent failures last."""
+        """What is left of these folders, newest first, without `too_much` bytes: older ones are deleted first, then
+        recent failures, and folders with results last."""
         sizes = self._measure(ended)
-        protected = [folder for folder in ended if folder.failed][:PROTECTED_FAILURES]
+        failures = [folder for folder in ended if folder.failed and not folder.has_results][:PROTECTED_FAILURES]
+        protected = [folder for folder in ended if folder.has_results] + failures
         deleted_last = set(protected)
         kept = dict.fromkeys(ended)
         for folder in (*(folder for folder in reversed(ended) if folder not in deleted_last), *reversed(protected)):

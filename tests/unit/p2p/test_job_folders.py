@@ -119,3 +119,21 @@ def test_an_end_is_noted_on_the_folder(tmp_path: Path, reason: str, exit_code: i
     status = job.folder.stat()
     assert status.st_mtime > 1
     assert bool(status.st_mode & stat.S_ISVTX) == failed
+
+
+def test_folder_with_results_is_deleted_last(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    ended(tmp_path, "results", ago=400.0, kb=512)
+    job_folders.protect(tmp_path / "results")
+    ended(tmp_path, "failed", ago=300.0, failed=True)
+    ended(tmp_path, "old", ago=200.0)
+    ended(tmp_path, "new", ago=100.0)
+    folders = JobFolders(tmp_path)
+    assert folders.prune((), keep=3, hours=24, disk_share=1.0) == 1
+    assert names(tmp_path) == ["new", "old", "results"]
+    monkeypatch.setattr(job_folders, "SHORT_DISK_SHARE", 0.0)
+    assert prune(folders, tmp_path, kb=256) == 0, "it is exempt from the share while the disk has free space"
+    monkeypatch.setattr(job_folders, "SHORT_DISK_SHARE", 1.0)
+    ended(tmp_path, "failed", ago=300.0, failed=True)
+    assert prune(folders, tmp_path, kb=550) == 3
+    assert names(tmp_path) == ["results"]
+    assert prune(folders, tmp_path, kb=256) == 1
