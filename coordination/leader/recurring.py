@@ -14,6 +14,7 @@ from typing import Any
 from pydantic import ValidationError
 
 from coordination.errors import InvalidInput, Refused
+from coordination.leader import older_voters
 from coordination.leader.dispatcher import Dispatcher
 from coordination.queue import commands as c
 from coordination.queue.reads import QueueReader
@@ -52,6 +53,9 @@ class Scheduler:
     async def put(self, name: str, body: Any, *, origin: str = API, field: str = "") -> dict[str, Any]:
         """Adds a schedule, or replaces the one of this name. Raises InvalidInput or Refused."""
         schedule = self._validate(body, field)
+        if origin == API and schedule.enabled:  # any voter may be the leader when the schedule is due
+            jobs, _ = self._submission(name, schedule).finish()
+            older_voters.check_jobs(jobs, self._dispatcher.level(), self._dispatcher.voters_below)
         now = self._dispatcher.now_ms()
         text = json.dumps(schedule.model_dump(mode="json", exclude_unset=True), sort_keys=True)
         await self._dispatcher.propose(c.PutSchedule(now, name, text, origin, schedule.due_after(now)))

@@ -239,13 +239,13 @@ def _by_path(value: Any) -> Any:
 
 def _one_or_many(value: Any) -> Any:
     """Accepts one path in place of a list. It is not split at commas, which are valid in file names."""
-    return [value] if isinstance(value, str) else value
+    return [value] if isinstance(value, str | int | float) else value
 
 
 Root = Annotated[str, Field(pattern=r"^[0-9a-f]{64}$")]
 InputPath = Annotated[str, Field(min_length=1, max_length=1_000), AfterValidator(_plain), AfterValidator(_path_inside)]
 InputName = Annotated[str, Field(min_length=1, max_length=2_000), AfterValidator(_plain), AfterValidator(_input_name)]
-OutputPath = Annotated[Text, AfterValidator(output_paths.normalize)]
+OutputPath = Annotated[Argument, AfterValidator(output_paths.normalize)]
 ExitCodes = Annotated[
     list[Whole | str],
     Field(max_length=64, json_schema_extra={"x-or": [{"type": "string"}, {"type": "integer"}]}),
@@ -406,7 +406,7 @@ class JobSpec(StrictModel):
     outputs: Annotated[list[OutputPath], BeforeValidator(_one_or_many)] = Field(
         default_factory=list,
         max_length=output_paths.MAX_PATHS,
-        json_schema_extra={"x-or": [{"type": "string"}]},
+        json_schema_extra={"x-or": [{"type": "string"}, *_AS_WRITTEN["x-or"]]},
         description="files and directories to keep, relative to where the job runs; they are replicated while it runs "
         "and restored before a retry; the job's record lists them as `output_paths`",
     )

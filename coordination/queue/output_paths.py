@@ -56,11 +56,30 @@ def resolve(paths: Iterable[str], *, cwd: str | None, inputs: Collection[str], m
     for path in normalized:
         _check_filled(path, is_array=members is not None)
     resolved = outermost(normalized)
-    if cwd is None or not cwd.startswith(("/", "~")):
-        _check_inputs(resolved, cwd or "", inputs)
-    elif members is not None and members > 1 and PLACEHOLDER not in cwd:
-        _check_separate(resolved, cwd)
+    check_inputs(resolved, cwd, inputs)
+    if members is not None and members > 1 and _is_on_host(cwd or ""):
+        _check_separate(resolved, cwd or "")
     return resolved
+
+
+def check_inputs(paths: Iterable[str], cwd: str | None, inputs: Collection[str]) -> None:
+    """Raises ValueError if an output is an input or lies inside one. Inputs are relative to the top of the working
+    directory, and outputs to `cwd`."""
+    if _is_on_host(cwd or ""):
+        return
+    for path in paths:
+        from_top = "/".join(_steps(f"{cwd or ''}/{path}"))
+        for input_path in inputs:
+            if contains(input_path, from_top):
+                raise ValueError(
+                    f"{path[:80]!r} is {'' if input_path == from_top else 'inside '}the input at {input_path[:80]!r}, "
+                    "and inputs are read-only; use another path for one of them"
+                )
+
+
+def _is_on_host(cwd: str) -> bool:
+    """Whether the job runs in a directory of the host, which other jobs may share, and not in one of its own."""
+    return cwd.startswith(("/", "~"))
 
 
 def _steps(path: str) -> list[str]:
@@ -78,21 +97,9 @@ def _check_filled(path: str, *, is_array: bool) -> None:
             raise ValueError(f"{path[:80]!r} has {PLACEHOLDER}, but the job is not an array")
 
 
-def _check_inputs(paths: Iterable[str], cwd: str, inputs: Collection[str]) -> None:
-    """Input paths are relative to the top of the working directory, and outputs to `cwd` in it."""
-    for path in paths:
-        from_top = "/".join(_steps(f"{cwd}/{path}"))
-        for input_path in inputs:
-            if contains(input_path, from_top):
-                raise ValueError(
-                    f"{path[:80]!r} is {'' if input_path == from_top else 'inside '}the input at {input_path[:80]!r}, "
-                    "and inputs are read-only; use another path for one of them"
-                )
-
-
 def _check_separate(paths: Iterable[str], cwd: str) -> None:
     for path in paths:
-        if PLACEHOLDER not in path:
+        if PLACEHOLDER not in path and PLACEHOLDER not in cwd:
             raise ValueError(
                 f"all jobs of the array run in {cwd[:200]}, so they would overwrite each other's {path[:80]!r}; "
                 f"put {PLACEHOLDER} in the path, or upload a working directory (--working-dir) to give each job a copy"

@@ -10,6 +10,7 @@ from typing import Annotated
 
 from pydantic import Field, model_validator
 
+from coordination.queue import output_paths
 from coordination.queue.job import JobSpec, Number, StrictModel
 
 MAX_JOBS = 1_000
@@ -45,6 +46,10 @@ class TrainingLoop(StrictModel):
                     raise ValueError(f"jobs: {name} cannot be given: {why}")
             if any(path.split("/")[0] == STATE for path in job.inputs):
                 raise ValueError(f"jobs: no input can be at {STATE!r}, where the state of the loop is")
+            try:
+                output_paths.check_inputs(job.outputs, job.cwd, (STATE,))
+            except ValueError as error:  # the first iteration has no state, so only the second would be rejected
+                raise ValueError(f"jobs: output {error}") from None
         if self.jobs[-1].array is not None:
             raise ValueError("jobs: the last one cannot be an array: what it leaves is the state of the loop")
         return self

@@ -256,14 +256,14 @@ def _job(text: _Text, at: tuple[str | int, ...], body: Any) -> FileJob:
     if not isinstance(body, dict):
         raise Unreadable("a job is a mapping, such as command: [echo, hello]", text.line_of(*at))
     body = {name: value for name, value in body.items() if not name.startswith(FREE)}
-    for name in ("cwd", "working_dir"):
+    for name in ("cwd", "working_dir", "outputs"):
         if text.is_tilde(*at, name):
             body[name] = "~"  # YAML reads a bare ~ as null; here it means the home directory
     if "depends_on" in body and body["depends_on"] is None:
         raise Unreadable(
             'depends_on: is empty; # begins a comment, so "#0" is in quotes', text.line_of(*at, "depends_on")
         )
-    for name in ("env", "params", "inputs"):
+    for name in ("env", "params", "inputs", "outputs"):
         if name in body and body[name] is None:
             del body[name]  # all its lines are commented out
     return FileJob(body, lambda *where: text.line_of(*at, *where))

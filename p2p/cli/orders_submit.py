@@ -208,6 +208,10 @@ def submit(
     --no-cwd is its top. With --input and neither --working-dir nor --cwd, the job starts in a folder that holds only
     its inputs.
 
+    --output names a file or directory that the program writes, such as its checkpoint directory. It is not the job's
+    log file. The path may contain {array_index} and the names of params in braces. An array without --working-dir
+    shares one directory, so each of its paths must contain {array_index}.
+
     --cluster dask and --cluster ray start that engine on all --nodes, and then the command, once, which finds it by
     itself; all of it ends with the command. The engine comes from the Python environment of the command.
 
@@ -256,7 +260,7 @@ def with_folder(
     try:
         folder = working_folder.find(given)
         place = working_folder.place_in(folder, flags["cwd"], no_cwd=no_cwd, has_command=bool(command))
-        body = submission.job_of({**flags, "cwd": place}, command)
+        body = submission.job_of({**flags, "cwd": place}, command, uploaded=folder)
         working = working_folder.WorkingFolder(folder)
         if place is not None and not working.has(place):
             raise Usage(f"--cwd: of {place} nothing travels", "--no-cwd begins at the top of the folder")

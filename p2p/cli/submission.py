@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import IO, Any
 
 from config.documents import Unreadable, decode
-from p2p.cli import units
+from p2p.cli import terminal, units
 from p2p.cli.client import Failed, Usage
 
 # flag -> (path of its field in the body, function that parses the value)
@@ -69,8 +69,8 @@ CLUSTERS = ("dask", "ray")
 INTERPRETERS = re.compile(r"python[0-9.]*|perl|ruby|node|R|Rscript|julia")
 
 
-def job_of(flags: Mapping[str, Any], command: Sequence[str]) -> dict[str, Any]:
-    """The body of one job. Raises Usage naming the flag."""
+def job_of(flags: Mapping[str, Any], command: Sequence[str], *, uploaded: Path | None = None) -> dict[str, Any]:
+    """The body of one job. `uploaded` is its working directory, if it has one. Raises Usage naming the flag."""
     body: dict[str, Any] = {}
     for flag, (where, read) in FIELDS.items():
         given = flags.get(flag)
@@ -88,7 +88,20 @@ def job_of(flags: Mapping[str, Any], command: Sequence[str]) -> dict[str, Any]:
     if command:
         _no_line_in_quotes(command)
         body["command"] = list(command)
+    if "outputs" in body:
+        body["outputs"] = _outputs(body["outputs"], body.get("cwd"), command, uploaded)
     return body
+
+
+def _outputs(paths: Sequence[str], cwd: str | None, command: Sequence[str], uploaded: Path | None) -> list[str]:
+    from p2p.cli import output_options
+
+    if uploaded is None:
+        return output_options.relative_to(Path(cwd).expanduser() if cwd is not None else None, paths)
+    outputs = output_options.relative_to(uploaded / (cwd or ""), paths)
+    if warning := output_options.absolute_path_warning(paths, outputs, command):
+        terminal.err(terminal.plain(f"p2pctl: {warning}"))
+    return outputs
 
 
 def under_engine(command: Sequence[str], *, cluster: str | None, torchrun: bool, per_node: int | None) -> list[str]:

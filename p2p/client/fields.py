@@ -3,7 +3,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import os
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from typing_extensions import TypedDict
@@ -44,7 +45,7 @@ class Fields(Needs, total=False):
     unique_key: str
     env: Mapping[str, str]
     inputs: Mapping[str, str]
-    outputs: Sequence[str] | str
+    outputs: Sequence[str | os.PathLike[str]] | str | os.PathLike[str]
     setup: str
     folder: bool
     grace_seconds: float | str
@@ -64,4 +65,15 @@ def body_of(fields: Mapping[str, Any]) -> dict[str, Any]:
         if name not in Fields.__annotations__ and name not in Needs.__annotations__:
             raise InvalidInput(name, f"there is no such field; there are: {', '.join(sorted(Fields.__annotations__))}")
         (requires if name in Needs.__annotations__ else body)[name] = value
+    if "outputs" in body:
+        body["outputs"] = _paths(body["outputs"])
     return {**body, **({"requires": requires} if requires else {})}
+
+
+def _paths(value: Any) -> list[str]:
+    """One path or several, as a list of strings. Raises InvalidInput."""
+    many = isinstance(value, Iterable) and not isinstance(value, str | bytes | Mapping)
+    try:
+        return [os.fsdecode(path) for path in (value if many else [value])]
+    except TypeError:
+        raise InvalidInput("outputs", "must be a path or a list of paths") from None

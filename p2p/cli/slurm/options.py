@@ -20,7 +20,7 @@ TAKEN = {
     "cpus-per-task": "c", "dependency": "d", "error": "e", "export": "", "gpus": "G", "gpus-per-node": "",
     "gpus-per-task": "", "gres": "", "input": "i", "job-name": "J", "mem": "", "mem-per-cpu": "", "mem-per-gpu": "",
     "nodelist": "w", "nodes": "N", "ntasks": "n", "ntasks-per-node": "", "open-mode": "", "output": "o",
-    "partition": "p", "signal": "", "time": "t", "tmp": "", "working-dir": "", "wrap": "",
+    "outputs": "", "partition": "p", "signal": "", "time": "t", "tmp": "", "working-dir": "", "wrap": "",
 }  # fmt: skip
 SWITCHES = {"no-requeue": "", "parsable": "", "requeue": "", "wait": "W", "yes": ""}
 EITHER = {"exclusive": ""}
@@ -60,6 +60,7 @@ class Given:
     where: str
     values: dict[str, str] = field(default_factory=dict)
     ignored: list[str] = field(default_factory=list)
+    outputs: list[str] = field(default_factory=list)  # the only option that may be repeated
 
     def wrong(self, name: str, sentence: str, hint: str = "") -> Usage:
         """The error about one of its options."""
@@ -110,7 +111,8 @@ def _next(name: str, left: list[str], given: Given) -> str:
 def _full_name(written: str, given: Given) -> str:
     """The option whose name is, or begins like, what was written."""
     name = SAME.get(written, written)
-    found = [name] if name in _ALL else [known for known in _ALL if known.startswith(name)]
+    # --outputs is not Slurm's and cannot be abbreviated, so that --out means --output, as it does there.
+    found = [name] if name in _ALL else [known for known in _ALL if known.startswith(name) and known != "outputs"]
     if len(found) == 1 and name:
         return found[0]
     near = found or difflib.get_close_matches(name, _ALL, 1)
@@ -123,6 +125,8 @@ def _note(given: Given, name: str, value: str | None) -> None:
         raise given.wrong(name, REFUSED[name][1])
     if name in NO_MEANING or name in NO_MEANING_SWITCHES:
         given.ignored.append(f"--{name}")
+    elif name == "outputs":
+        given.outputs.append(value or "")
     elif name not in QUIET or name == "json":
         given.values.pop(name, None)  # the one given last is the last in the order, too
         given.values[name] = value or ""

@@ -47,6 +47,9 @@ def sbatch(
 
     The script begins in the folder you are in, which must be there on the node that runs it. --working-dir DIR sends a
     folder along instead, as `p2pctl submit` does.
+
+    --output is the log file, as in Slurm. --outputs PATH keeps a file or directory that the script writes, like
+    --output of `p2pctl submit`. It may be repeated, and PATH may contain %a and %x.
     """
     line, rest = options.parse(words or [])
     _share(call, line)

@@ -7,6 +7,7 @@ for most.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -73,6 +74,10 @@ class Options:
         here = [name for name in names if name in line.values]
         return here or [name for name in names if any(name in one.values for one in script)]
 
+    def outputs(self) -> list[tuple[Given, str]]:
+        """Every path of ``--outputs``, from the script and the command line, with the line that has it."""
+        return [(one, path) for one in self._given for path in one.outputs]
+
     def wrong(self, name: str, sentence: str) -> Usage:
         one = next(one for one in reversed(self._given) if name in one.values)
         return one.wrong(name, sentence)
@@ -92,9 +97,22 @@ def request_of(given: Sequence[Given], name: str, now: datetime) -> Request:
     _say_life(request, options, now)
     _say_array(request, options)
     request.flags["name"] = request.variables["SLURM_JOB_NAME"] = options.text("job-name") or name
+    request.flags["output"] = [_output_path(one, path, request.flags["name"]) for one, path in options.outputs()]
     if comment := options.text("comment"):
         request.variables["SLURM_JOB_COMMENT"] = comment
     return request
+
+
+def _output_path(given: Given, pattern: str, job_name: str) -> str:
+    """Fills in those of Slurm's file name patterns whose values are known at submission. Raises Usage."""
+    known = {"%a": "{array_index}", "%x": job_name, "%%": "%"}
+
+    def value(match: re.Match[str]) -> str:
+        if match[0] not in known:
+            raise given.wrong("outputs", f"{match[0]} is not supported", "use %a or %x, or name the parent directory")
+        return known[match[0]]
+
+    return re.sub(r"%[0-9]*[A-Za-z%]", value, pattern)
 
 
 def _layout(options: Options) -> Layout:

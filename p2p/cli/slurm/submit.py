@@ -15,6 +15,7 @@ from config import submitter
 from p2p.cli import submission, terminal
 from p2p.cli.client import Client, CliError, Failed, Usage
 from p2p.cli.ids import full_id
+from p2p.cli.output_options import InvalidOutput
 from p2p.cli.slurm import file_names, prologue, values
 from p2p.cli.slurm.exports import exported
 from p2p.cli.slurm.request import Options, Request
@@ -25,7 +26,7 @@ OPTIONS_OF_FIELDS = {
     "array": "array", "cwd": "chdir", "depends_on": "dependency", "group": "partition", "name": "job-name",
     "nodes": "nodes", "not_before": "begin", "requires.cpus": "cpus-per-task", "requires.gpu_model": "gres",
     "requires.gpus": "gres", "requires.labels": "constraint", "requires.memory_mb": "mem", "requires.node": "nodelist",
-    "timeout_seconds": "time",
+    "outputs": "outputs", "timeout_seconds": "time",
 }  # fmt: skip
 
 
@@ -65,11 +66,20 @@ def body_of(
         raise Usage(f"a script has at most {submission.MAX_STDIN_BYTES >> 10} KiB here", "keep its data in a file")
     flags["stdin"] = text
     command = ["sh", "-s", f"./{source.name}" if source.name.startswith("-") else source.name, *arguments]
-    if travels is not None:
+    try:
+        return _placed(client, job, flags, command)
+    except InvalidOutput as error:
+        given, _ = job.outputs()[error.position]
+        raise given.wrong("outputs", error.reason) from None
+
+
+def _placed(client: Client, job: Options, flags: dict[str, Any], command: list[str]) -> dict[str, Any]:
+    """The body of the job, with the directory in which it starts."""
+    if (upload := job.text("working-dir")) is not None:
         from p2p.cli.orders_submit import with_folder
 
         flags["cwd"] = job.text("chdir")
-        return with_folder(client, flags, command, travels, no_cwd=False, yes=job.text("yes") is not None)
+        return with_folder(client, flags, command, upload, no_cwd=False, yes=job.text("yes") is not None)
     flags["cwd"] = submission.folder_of(job.text("chdir"), no_cwd=False, has_command=True)
     return submission.job_of(flags, command)
 

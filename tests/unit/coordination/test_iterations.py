@@ -126,6 +126,7 @@ def test_loops_share_what_groups_of_weight_one_have(reached: dict[str, int], wei
         ("{x: {jobs: [{command: [a], unique_key: g}]}}", 2, "loops.x.jobs: unique_key cannot be given"),
         ("{x: {jobs: [{command: [a], not_before: 5}]}}", 2, "loops.x.jobs: not_before cannot be given"),
         ("{x: {jobs: [{command: [a], inputs: {state/a: b}}]}}", 2, "loops.x.jobs: no input can be at 'state'"),
+        ("{x: {jobs: [{command: [a], outputs: state/a}]}}", 2, "loops.x.jobs: output 'state/a' is inside the input"),
         ("{x: {jobs: [{command: [a], array: 3}]}}", 2, "loops.x.jobs: the last one cannot be an array"),
         ("{x: {jobs: [{command: [a]}], until: {accuracy: high}}}", 2, "loops.x.until.accuracy: must be a number"),
     ],

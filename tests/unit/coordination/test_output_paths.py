@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 
-from coordination.errors import InvalidInput
+from coordination.errors import InvalidInput, Refused
+from coordination.leader.recurring import Scheduler
 from coordination.leader.rounds import WorkerCapacity
 from coordination.queue.features import FEATURES, needed_by
 from coordination.queue.kinds import Kind, Kinds
@@ -103,6 +104,26 @@ async def test_output_paths_reach_the_records_and_the_worker(leader: Leader) -> 
     assert claimed["output_paths"] == described["output_paths"] == ["out/4"]
     assert leader.record(claimed["id"])["output_paths"] == ["out/4"]
     assert (leader.reader.array(array) or {})["output_paths"] == ["out/{array_index}"]
+
+
+async def test_the_job_of_a_schedule_has_its_outputs(leader: Leader) -> None:
+    scheduler, job = Scheduler(leader.dispatcher), {"command": ["true"], "outputs": "./out/"}
+    with pytest.raises(InvalidInput, match="not an array"):
+        await scheduler.put("bad", {"cron": "@daily", "job": {**job, "outputs": "{array_index}"}})
+    await scheduler.put("nightly", {"cron": "@daily", "job": job})
+    leader.clock.now = round((await scheduler.row("nightly"))["next_due_at"] * 1000)
+    assert await scheduler.run_due() == 1
+    (record,), _ = leader.reader.jobs(filters={}, limit=2, before=None)
+    assert record["output_paths"] == ["out"]
+
+
+async def test_a_schedule_with_outputs_is_rejected_while_an_older_node_votes(leader: Leader) -> None:
+    scheduler, body = Scheduler(leader.dispatcher), {"cron": "@daily", "job": {"command": ["true"], "outputs": "out"}}
+    await scheduler.put("nightly", body)
+    leader.has_an_old_voter()
+    with pytest.raises(Refused, match="still on an older release: n2"):
+        await scheduler.put("other", body)
+    await scheduler.switch("nightly", enabled=False)
 
 
 def test_published_trees_in_a_record_do_not_need_snapshots() -> None:

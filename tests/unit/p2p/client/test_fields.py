@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from coordination.errors import InvalidInput
@@ -20,3 +22,8 @@ def test_what_a_job_needs_goes_where_jobs_have_it() -> None:
     assert body_of({"gpus": 1, "group": "sweep"}) == {"group": "sweep", "requires": {"gpus": 1}}
     with pytest.raises(InvalidInput, match="gpu: there is no such field; there are: anti_affinity, cpus"):
         body_of({"gpu": 1})
+
+
+@pytest.mark.parametrize("outputs", ["out", Path("out"), ["out"], (Path("out"),)])
+def test_outputs_may_be_strings_or_paths(outputs: object) -> None:
+    assert body_of({"outputs": outputs}) == {"outputs": ["out"]}
