@@ -6,6 +6,7 @@
   left out.
 - What is made anew anywhere never travels: the history of a version control system, Python environments, caches.
   Nor does the data folder of a node, which changes all the time and holds what everybody has submitted.
+- A folder that is not ignored is created even if none of its files travel, because programs expect to write into it.
 
 The rules of git are git's (`git`), those of ignore files are in `ignore_files`.
 """
@@ -15,11 +16,14 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from functools import partial
+from itertools import chain, repeat
 from pathlib import Path
 from typing import NamedTuple
 
 from p2p.files import git, ignore_files
 from p2p.files.ignore_files import IgnoreFile, Level
+from p2p.files.omitted import ENVIRONMENT, UNKNOWN, Collector, Ignored, Omitted
 from p2p.files.tree import MAX_ENTRIES, BadTree, shown
 
 OWN, GITS = ".p2pignore", ".gitignore"
@@ -28,20 +32,25 @@ MADE_ANEW = frozenset({
     ".venv", ".ipynb_checkpoints", ".DS_Store",
     ".coordination.log.written", ".work_queue.log.written",  # a node rewrites these with every line of its logs
 })  # fmt: skip
-# A folder with one of these is a Python environment, one of conda, or a cache (bford.info/cachedir).
-MARKS = frozenset({"pyvenv.cfg", "conda-meta", "CACHEDIR.TAG"})
+OF_ENVIRONMENT = frozenset({"pyvenv.cfg", "conda-meta"})  # a Python or conda environment has one of these
+MARKS = OF_ENVIRONMENT | {"CACHEDIR.TAG"}  # or a cache (bford.info/cachedir)
 OF_A_NODE = frozenset({"node.lock", "raft.db"})  # a data folder has both
+# Limits for the folders in which git lists no file. A dataset that is ignored by its extension can have millions.
+MAX_UNLISTED_FOLDERS, MAX_UNLISTED_ENTRIES, MAX_ASKED = 1_000, 50_000, 10_000
 
 
 @dataclass
 class Chosen:
     """What travels: files, links and empty folders with their sizes. `files`: how many are files. `notes`: what a
-    person should know about it. `warnings`: the notes about doubtful lines of ignore files."""
+    person should know about it. `warnings`: the notes about doubtful lines of ignore files. `omitted`: what is
+    ignored. `links`: the paths that are symbolic links."""
 
     sizes: dict[bytes, int] = field(default_factory=dict)
     files: int = 0
     notes: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
+    omitted: list[Omitted] = field(default_factory=list)
+    links: list[str] = field(default_factory=list)
 
     @property
     def size(self) -> int:
@@ -74,12 +83,18 @@ NOTHING = _Listing(0, frozenset(), frozenset())
 
 
 class _Folder(NamedTuple):
-    """A folder to look into. `path` ends with a slash, or is empty. `own`: what ``.p2pignore`` says about it."""
+    """A folder to look into. `path` ends with a slash, or is empty. `own`: what ``.p2pignore`` says about it.
+    `is_ignored`: it is searched only for paths that ``.p2pignore`` includes."""
 
     path: str
     judge: _Listing | _Rules
     own: bool | None = None
     level: Level | None = None
+    is_ignored: bool = False
+
+    @property
+    def may_include(self) -> bool:
+        return self.level is not None and self.level.may_include_from(self.path)
 
 
 def choose(folder: Path) -> Chosen:
@@ -103,16 +118,47 @@ class _Choice:
         self._top = folder
         self._chosen = Chosen()
         self._own: list[tuple[str, IgnoreFile]] = []
-        self._kept: list[str] = []  # folders outside git, each before those in it
+        self._kept: list[str] = []  # folders that are not ignored, each before those in it
+        self._ignored = Collector()
+        self._unlisted: list[tuple[_Folder, str]] = []  # with their repository; git has to say whether it ignores them
+        self._entries = 0  # seen so far
 
     def made(self) -> Chosen:
-        waiting = [_Folder("", self._first_judge())]
-        while waiting:
-            waiting += self._look_into(waiting.pop())
+        self._walk(_Folder("", self._first_judge()))
+        self._walk_unlisted()
         self._keep_empty_folders()
+        self._chosen.omitted = self._ignored.summary(lambda asked: [rule or UNKNOWN for rule in self._rules_of(asked)])
         for path, file in self._own:
             self._note(*(f"{path}: {line} takes nothing back: it is not there, or never travels" for line in file.vain))
         return self._chosen
+
+    def _walk(self, *folders: _Folder) -> None:
+        waiting = list(folders)
+        while waiting:
+            waiting += self._look_into(waiting.pop())
+
+    def _walk_unlisted(self) -> None:
+        """Git lists no folders, so one without listed files is either ignored or has nothing to send. Git is asked once
+        per level of depth."""
+        folders, max_entries = 0, self._entries + MAX_UNLISTED_ENTRIES
+        skipped: list[str] = []
+        while self._unlisted:
+            unlisted, self._unlisted = sorted(self._unlisted, key=lambda one: one[0].path), []
+            asked = [Ignored(folder.path, None, repository) for folder, repository in unlisted[:MAX_ASKED]]
+            for (folder, _), rule in zip(unlisted, chain(self._rules_of(asked), repeat(None)), strict=False):
+                is_within_limits = folders < MAX_UNLISTED_FOLDERS and self._entries < max_entries
+                if rule is None and is_within_limits and folder.path <= asked[-1].path:
+                    folders += 1
+                    self._walk(folder)
+                    continue
+                if rule is None:
+                    skipped.append(folder.path)
+                self._ignored.add(folder.path, partial(Ignored, folder.path, rule or UNKNOWN))
+                if folder.may_include:
+                    self._walk(folder._replace(judge=NOTHING, is_ignored=True))
+        if skipped:
+            more = f" and {len(skipped) - 1:,} more" if len(skipped) > 1 else ""
+            self._note(f"too many folders have no files to send; not created: {shown(os.fsencode(skipped[0]))}{more}")
 
     def _note(self, *notes: str) -> None:
         self._chosen.notes += notes
@@ -147,6 +193,19 @@ class _Choice:
         self._note(*warnings[:3])
         return _Listing(len(path), frozenset(paths), frozenset(folders_above(paths)))
 
+    def _rules_of(self, paths: list[Ignored]) -> list[str | None]:
+        """The rule that ignores each path; None if git does not ignore it."""
+        rules = {one.path: one.rule for one in paths}
+        for repository in {one.repository for one in paths if one.rule is None}:
+            asked = [one.path for one in paths if one.rule is None and one.repository == repository]
+            try:
+                found = git.rules(self._top / repository, [path[len(repository) :] for path in asked], self._top)
+            except git.GitFails as error:
+                self._note(f"empty folders may be missing, because git cannot check its ignore rules ({error})")
+                found = [UNKNOWN] * len(asked)
+            rules.update(zip(asked, found, strict=True))
+        return [rules[one.path] for one in paths]
+
     def _rules_above(self, checkout: Path) -> _Rules:
         """The ignore files between the checkout and the folder."""
         level, before = None, ""
@@ -169,7 +228,10 @@ class _Choice:
                 raise BadTree(f"{self._top} cannot be read: {error.strerror}") from None
             self._note(f"{shown(os.fsencode(path))} cannot be read, and stays here: {error.strerror}")
             return []
+        self._entries += len(entries)
         if path and not MARKS.isdisjoint(entries):
+            if not folder.is_ignored and not OF_ENVIRONMENT.isdisjoint(entries):
+                self._add_environment(path)
             return []
         if path and entries.keys() >= OF_A_NODE:
             self._note(f"{shown(os.fsencode(path))} is the data folder of a node, and stays here")
@@ -177,24 +239,57 @@ class _Choice:
         if not entries and isinstance(folder.judge, _Listing) and path[folder.judge.length : -1] in folder.judge.paths:
             self._note(f"{path} is a submodule without its files: git submodule update --init brings them")
         folder = self._with_files_of(folder, entries)
-        if isinstance(folder.judge, _Rules) and folder.own is not True and path:
+        if path and not folder.is_ignored:
             self._kept.append(path[:-1])
         inner = []
         for name, entry in entries.items():
             if name in MADE_ANEW:
+                if name == ".venv":
+                    self._add_environment(f"{path}{name}/")
                 continue
             is_folder = entry.is_dir(follow_symlinks=False)
             one = path + name
             own = folder.level.says(one, name, is_folder=is_folder) if folder.level is not None else None
             own = folder.own if own is None else own
             takes = own is False or (own is None and folder.judge.takes(one, name, is_folder=is_folder))
-            if not is_folder:
-                if takes:
-                    self._take(one, entry)
-            elif takes or (folder.level is not None and folder.level.takes_back):
-                judge = folder.judge if folder.judge.takes(one, name, is_folder=True) else NOTHING
-                inner.append(_Folder(f"{one}/", judge, own, folder.level))
+            if is_folder:
+                inner += self._inner(folder, name, own, takes=takes)
+            elif takes:
+                self._take(one, entry)
+            elif not folder.is_ignored:
+                self._add_ignored(folder, name, own, is_folder=False)
         return inner
+
+    def _inner(self, folder: _Folder, name: str, own: bool | None, *, takes: bool) -> list[_Folder]:
+        """The folder `name`, if it is to be looked into now."""
+        judge, path = folder.judge, folder.path + name
+        inner = _Folder(f"{path}/", judge, own, folder.level)
+        if not takes and not folder.is_ignored:
+            if own is None and isinstance(judge, _Listing):
+                self._unlisted.append((inner, path[: judge.length]))
+                return []
+            self._add_ignored(folder, name, own, is_folder=True)
+        if not takes and not inner.may_include:
+            return []
+        return [
+            inner._replace(judge=judge if judge.takes(path, name, is_folder=True) else NOTHING, is_ignored=not takes)
+        ]
+
+    def _add_ignored(self, folder: _Folder, name: str, own: bool | None, *, is_folder: bool) -> None:
+        judge, path = folder.judge, folder.path + name
+        listed = path + "/" * is_folder
+
+        def describe() -> Ignored:
+            if own and folder.level is not None:
+                return Ignored(listed, folder.level.rule(path, name, is_folder=is_folder))
+            if isinstance(judge, _Listing):
+                return Ignored(listed, None, path[: judge.length])
+            return Ignored(listed, judge.level and judge.level.rule(judge.before + path, name, is_folder=is_folder))
+
+        self._ignored.add(listed, describe, category=OWN if own else "")
+
+    def _add_environment(self, path: str) -> None:
+        self._ignored.add(path, partial(Ignored, path, ENVIRONMENT), category=ENVIRONMENT)
 
     def _with_files_of(self, folder: _Folder, entries: dict[str, os.DirEntry[str]]) -> _Folder:
         """The folder with what its own ignore files and its own repository say."""
@@ -225,6 +320,8 @@ class _Choice:
             except OSError:
                 pass  # whoever reads it will say why it cannot be read
             self._chosen.files += 1
+        elif entry.is_symlink():
+            self._chosen.links.append(path)
         self._chosen.sizes[os.fsencode(path)] = size
         if len(self._chosen.sizes) > MAX_ENTRIES:
             raise BadTree(f"{self._top} has more than {MAX_ENTRIES} files, which is the most that travel together")

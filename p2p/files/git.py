@@ -1,9 +1,11 @@
-"""Asks git which files of a folder it would take: those that it tracks, and those that are new and not ignored."""
+"""Asks git which files of a folder it would take (those that it tracks, and those that are new and not ignored), and
+which rule ignores the others."""
 
 from __future__ import annotations
 
 import os
 import subprocess
+from collections.abc import Sequence
 from pathlib import Path
 
 # With these a caller, such as a hook, names a repository of its own.
@@ -26,20 +28,41 @@ def checkout_of(folder: Path) -> Path | None:
 def listed(folder: Path) -> tuple[list[str], list[str]]:
     """(paths, warnings). Tracked files that are gone are among the paths, and repositories inside this one are there as
     a folder. Raises GitFails."""
+    fields, warnings = _run(folder, ["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
+    return [path.rstrip("/") for path in fields], warnings
+
+
+def rules(folder: Path, paths: Sequence[str], top: Path) -> list[str | None]:
+    """For each path in `folder`, the rule that ignores it as ``FILE:LINE:PATTERN``, or None. FILE is relative to `top`
+    unless it is outside the checkout. Raises GitFails."""
+    # With "./" in front, a name that starts with a colon is not read as pathspec magic.
+    given = os.fsencode("".join(f"./{path.rstrip('/')}\0" for path in paths))
+    arguments = ["check-ignore", "-z", "--stdin", "--verbose", "--non-matching", "--no-index"]
+    fields, _ = _run(folder, arguments, given, accepted=(0, 1))
+    if len(fields) != 4 * len(paths):
+        raise GitFails("git check-ignore did not respond for every path")
+    checkout, top = checkout_of(folder) or folder, top.resolve()
+    names = {file: file if file.startswith("/") else os.path.relpath(checkout / file, top) for file in {*fields[::4]}}
+    return [
+        f"{names[file]}:{line}:{pattern}" if file and not pattern.startswith("!") else None
+        for file, line, pattern in zip(fields[::4], fields[1::4], fields[2::4], strict=True)
+    ]
+
+
+def _run(
+    folder: Path, arguments: Sequence[str], given: bytes = b"", *, accepted: Sequence[int] = (0,)
+) -> tuple[list[str], list[str]]:
+    """The NUL-terminated fields that git prints, and its warnings."""
     environment = {name: value for name, value in os.environ.items() if name not in _ELSEWHERE}
     # The folder's own settings may name a program as its monitor; nobody asked to run it.
-    command = ["git", "-c", "core.fsmonitor=false", "-C", os.fspath(folder), "ls-files", "-z"]
+    command = ["git", "-c", "core.fsmonitor=false", "-C", os.fspath(folder), *arguments]
     try:
         found = subprocess.run(
-            [*command, "--cached", "--others", "--exclude-standard"],
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            check=False,
-            env={**environment, "LC_ALL": "C"},
+            command, input=given, capture_output=True, check=False, env=environment | {"LC_ALL": "C"}
         )
     except OSError as error:
         raise GitFails(f"git cannot be run: {error.strerror}") from None
     said = [line for line in found.stderr.decode(errors="replace").splitlines() if line.strip()]
-    if found.returncode != 0:
+    if found.returncode not in accepted:
         raise GitFails(said[0] if said else f"git ended with {found.returncode}")
-    return [path.rstrip("/") for path in os.fsdecode(found.stdout).split("\0") if path], said
+    return os.fsdecode(found.stdout).split("\0")[:-1], said

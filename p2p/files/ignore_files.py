@@ -21,6 +21,7 @@ from p2p.files.tree import BadTree, shown
 _NAMED = re.compile(r"\(\?P<\w+>")
 _COMMENT = re.compile(r"(?<!\\)(?:\s\s+#|\t#|\s#(?=\s|$)).*")
 _POSSIBLE_COMMENT = re.compile(r"(?<!\\)\s#.*")  # or a part of a name, such as "take #1"
+_WILDCARD = re.compile(r"[*?\[\\]")
 _DOT_SLASH = re.compile(r"^(!?)(?:\./)+")
 _MISTAKES = (
     (re.compile(r"!?(?:~|\.\.)/"), "matches nothing: patterns are relative to this file's folder and stay inside it"),
@@ -37,13 +38,14 @@ class Line(NamedTuple):
     regex: re.Pattern[str]
     has_path: bool  # otherwise it is about names, in whichever folder
     folders_only: bool
+    number: int
 
 
 class IgnoreFile:
     """What one file says. Git reads none in UTF-16, as some editors and shells of Windows write it."""
 
-    def __init__(self, text: str, *, is_known_to_git: bool = True, is_lenient: bool = False) -> None:
-        self.is_known_to_git = is_known_to_git
+    def __init__(self, text: str, *, name: str = "", is_known_to_git: bool = True, is_lenient: bool = False) -> None:
+        self.name, self.is_known_to_git = name, is_known_to_git
         self._rows = re.split(r"\r\n|\r|\n" if is_lenient else r"\r?\n", text.removesuffix("\r"))
         self._is_lenient = is_lenient
         self._used: set[Line] = set()
@@ -51,8 +53,10 @@ class IgnoreFile:
     @cached_property
     def _lines(self) -> list[Line]:
         """The last one first."""
-        rows = [one for row in self._rows for one in _readings(row)] if self._is_lenient else self._rows
-        return [line for row in rows if (line := _line(row)) is not None][::-1]
+        numbered = list(enumerate(self._rows, 1))
+        if self._is_lenient:
+            numbered = [(number, one) for number, row in numbered for one in _readings(row)]
+        return [line for number, row in numbered if (line := _line(row, number)) is not None][::-1]
 
     @property
     def warnings(self) -> list[str]:
@@ -69,13 +73,20 @@ class IgnoreFile:
         return _any_of(line for line in self._lines if line.has_path)
 
     @cached_property
-    def takes_back(self) -> bool:
-        """Whether any line begins with a ``!``."""
-        return any(not line.leaves_out for line in self._lines)
+    def _included_prefixes(self) -> list[str]:
+        """For each line with a ``!``, the text with which every path that it matches starts."""
+        return [
+            _WILDCARD.split(line.text[1:].lstrip("/"))[0] if line.has_path else ""
+            for line in self._lines
+            if not line.leaves_out
+        ]
 
-    def says(self, path: str, name: str, *, is_folder: bool) -> bool | None:
-        """Whether the last line about a path leaves it out; None if there is no such line. The path begins at the
-        file's folder."""
+    def may_include_from(self, folder: str) -> bool:
+        """Whether a line with a ``!`` can match something in a folder, whose path ends with a slash."""
+        return any(prefix.startswith(folder) or folder.startswith(prefix) for prefix in self._included_prefixes)
+
+    def line_for(self, path: str, name: str, *, is_folder: bool) -> Line | None:
+        """The last line that matches a path, which is relative to the file's folder."""
         if not (self._names.match(name) or self._paths.match(path)):
             return None  # as for nearly every file: a tenth of the time
         for line in self._lines:
@@ -85,7 +96,7 @@ class IgnoreFile:
             if match is not None and match.lastindex is None:  # the group is for what lies below a match
                 if not line.leaves_out:
                     self._used.add(line)
-                return line.leaves_out
+                return line
         return None
 
     @property
@@ -122,7 +133,7 @@ def _doubt(row: str, is_lenient: bool) -> str:
     return next((message for mistake, message in _MISTAKES if mistake.match(pattern)), "")
 
 
-def _line(row: str) -> Line | None:
+def _line(row: str, number: int) -> Line | None:
     """None for a comment, and for what git ignores too because it means nothing."""
     import pathspec  # most orders of `p2pctl` need none
 
@@ -141,7 +152,7 @@ def _line(row: str) -> Line | None:
         return None
     if found is None or found.include is None or found.regex is None:
         return None
-    return Line(text, found.include, found.regex, has_path, text.endswith("/"))
+    return Line(text, found.include, found.regex, has_path, text.endswith("/"), number)
 
 
 def _any_of(lines: Iterable[Line]) -> re.Pattern[str]:
@@ -167,7 +178,7 @@ def read(path: Path, name: str, *, is_lenient: bool = False) -> IgnoreFile:
         if b"\0" in raw:
             raise BadTree(f"{shown(os.fsencode(name))} {error.sentence}") from None
         text = os.fsdecode(raw)
-    return IgnoreFile(text, is_known_to_git=b"\0" not in raw, is_lenient=is_lenient)
+    return IgnoreFile(text, name=name, is_known_to_git=b"\0" not in raw, is_lenient=is_lenient)
 
 
 class Level(NamedTuple):
@@ -179,14 +190,25 @@ class Level(NamedTuple):
 
     def says(self, path: str, name: str, *, is_folder: bool) -> bool | None:
         """Whether a path is left out; None if no file says anything."""
+        found = self._match(path, name, is_folder)
+        return None if found is None else found[1].leaves_out
+
+    def rule(self, path: str, name: str, *, is_folder: bool) -> str:
+        """The line that decides about a path, as ``FILE:LINE:PATTERN``; empty if there is none."""
+        found = self._match(path, name, is_folder)
+        return "" if found is None else f"{found[0].name}:{found[1].number}:{found[1].text}"
+
+    def _match(self, path: str, name: str, is_folder: bool) -> tuple[IgnoreFile, Line] | None:
         level: Level | None = self
         while level is not None:
-            said = level.file.says(path[level.length :], name, is_folder=is_folder)
-            if said is not None:
-                return said
+            line = level.file.line_for(path[level.length :], name, is_folder=is_folder)
+            if line is not None:
+                return level.file, line
             level = level.above
         return None
 
-    @property
-    def takes_back(self) -> bool:
-        return self.file.takes_back or (self.above is not None and self.above.takes_back)
+    def may_include_from(self, folder: str) -> bool:
+        """Whether an ignored folder has to be searched for paths that a ``!`` line includes."""
+        return self.file.may_include_from(folder[self.length :]) or (
+            self.above is not None and self.above.may_include_from(folder)
+        )

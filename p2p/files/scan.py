@@ -212,6 +212,11 @@ def _empty_folder(path: bytes, name: bytes, mode: int) -> Entry | BadTree | None
     return Entry(name, stat.S_IFDIR | (mode & 0o777), 0, b"")
 
 
+def leads_out(folder: Path, name: bytes) -> bool:
+    """Whether `scan` rejects the link `name` because of its target."""
+    return isinstance(_link(os.fsencode(folder), os.fsencode(folder) + b"/" + name, name), BadTree)
+
+
 def _link(top: bytes, path: bytes, name: bytes) -> Entry | BadTree | None:
     """A link. One that names a place in the folder from outside, as ``ln -s $PWD/data`` makes it, is made relative."""
     try:

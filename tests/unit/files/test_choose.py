@@ -72,7 +72,7 @@ def test_a_checkout_sends_what_git_would_take(folder: Path) -> None:
     write(folder, "was a file/now a folder")
     (folder / "empty").mkdir()
     chosen = choose(folder)
-    assert names(chosen) == {"tracked", "forced.log", "new", "was a file/now a folder", *odd}
+    assert names(chosen) == {"tracked", "forced.log", "new", "empty", "was a file/now a folder", *odd}
     assert chosen.sizes[b"tracked"] == len("tracked")
     assert chosen.notes == []
 
@@ -188,7 +188,7 @@ FILES = [
 def test_ignore_files_mean_what_they_mean_to_git(folder: Path) -> None:
     write(folder, *FILES, "sub/inner/keep", "sub/inner/plain", git=RULES)
     (folder / "sub/.gitignore").write_text("inner/*\n!inner/plain\n!b.log\n")
-    outside = {path for path in names(choose(folder)) if (folder / path).is_file()}
+    outside = names(choose(folder))
     git(folder, "init")
     assert outside == names(choose(folder))
     assert {"keep.log", "sub/b.log", "sub/inner/plain", "only/this/x"} < outside
@@ -217,14 +217,14 @@ def test_what_is_made_anew_never_travels(folder: Path) -> None:
     expected = {"code", "node_modules/x/y.js", "a"}
     assert names(choose(folder)) == expected
     git(folder, "init")
-    assert names(choose(folder)) == expected - {"a"}
+    assert names(choose(folder)) == expected
 
 
 def test_the_data_of_a_node_never_travel(folder: Path) -> None:
     write(folder, "code", "nodes/n1/node.lock", "nodes/n1/raft.db", "nodes/n1/jobs/x", "own/raft.db", "web/node.lock")
     git(folder, "init")
     chosen = choose(folder)
-    assert names(chosen) == {"code", "own/raft.db", "web/node.lock"}
+    assert names(chosen) == {"code", "nodes", "own/raft.db", "web/node.lock"}
     assert chosen.notes == ["'nodes/n1/' is the data folder of a node, and stays here"]
 
 
@@ -234,11 +234,40 @@ def test_what_nodes_keep_beside_their_logs_never_travels(folder: Path) -> None:
     assert names(choose(folder)) == {"logs/coordination.log", "logs/work_queue.log"}
 
 
-def test_a_folder_with_nothing_that_travels_is_there_all_the_same(folder: Path) -> None:
+@pytest.mark.parametrize("in_git", [False, True])
+def test_a_folder_with_nothing_that_travels_is_there_all_the_same(folder: Path, in_git: bool) -> None:
     write(folder, "logs/a.log", "code/x", "out/deep/a.log", git="*.log\n/gone/\n")
     (folder / "empty/inner").mkdir(parents=True)
     (folder / "gone").mkdir()
-    assert names(choose(folder)) == {"code/x", "logs", "out/deep", "empty/inner"}
+    for name in (":odd", "a*", "out/gone"):
+        (folder / name).mkdir()
+    if in_git:
+        git(folder, "init")
+    assert names(choose(folder)) == {"code/x", "logs", "out/deep", "empty/inner", ":odd", "a*", "out/gone"}
+
+
+def test_empty_folders_of_a_nested_repository_follow_its_own_rules(folder: Path) -> None:
+    write(folder, "inner/code", git="kept/\n")
+    (folder / "inner/.gitignore").write_text("gone/\n")
+    for name in ("kept", "gone"):
+        (folder / "inner" / name).mkdir()
+    git(folder, "init")
+    git(folder / "inner", "init")
+    chosen = choose(folder)
+    assert names(chosen) == {"inner/code", "inner/kept"}
+    assert [one[:2] for one in chosen.omitted] == [("inner/gone/", "inner/.gitignore:1:gone/")]
+
+
+@pytest.mark.parametrize("limit", ["MAX_UNLISTED_FOLDERS", "MAX_UNLISTED_ENTRIES", "MAX_ASKED"])
+def test_the_search_for_empty_folders_is_limited_and_says_so(
+    folder: Path, monkeypatch: pytest.MonkeyPatch, limit: str
+) -> None:
+    write(folder, *(f"{name}/x.jpg" for name in "abcd"), git="*.jpg\n")
+    git(folder, "init")
+    monkeypatch.setattr(f"p2p.files.choose.{limit}", 2)
+    chosen = choose(folder)
+    assert names(chosen) == {"a", "b"}
+    assert chosen.notes == ["too many folders have no files to send; not created: 'c/' and 1 more"]
 
 
 # -- .p2pignore --------------------------------------------------------------------------------------------------------
@@ -259,6 +288,20 @@ def test_p2pignore_has_the_last_word(folder: Path, in_git: bool) -> None:
     assert chosen.notes == [
         f".p2pignore: {line} takes nothing back: it is not there, or never travels" for line in ("!.venv/", "!nowhere")
     ]
+
+
+@pytest.mark.parametrize("in_git", [False, True])
+def test_an_ignored_folder_is_searched_only_if_a_line_can_include_something_from_it(
+    folder: Path, monkeypatch: pytest.MonkeyPatch, in_git: bool
+) -> None:
+    write(folder, "data/huge/x", "weights/a/best.pt", "weights/b/best.pt", git="data/\nweights/\n")
+    write(folder, own="!/weights/a/*.pt\n")
+    if in_git:
+        git(folder, "init")
+    searched, scandir = [], os.scandir
+    monkeypatch.setattr(os, "scandir", lambda path: searched.append(path) or scandir(path))
+    assert names(choose(folder)) == {"weights/a/best.pt"}
+    assert searched == [folder, folder / "weights", folder / "weights/a"]
 
 
 def test_a_folder_that_cannot_be_read_is_named(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
