@@ -51,7 +51,8 @@ class NoRoom(OSError):
 
 class Keeper:
     """`needed` asks the leader which of these trees something needs, and raises one of `NO_LEADER` if there is none.
-    `reserve_bytes` of the disk are left to others than files."""
+    `reserve_bytes` of the disk are left to others than files. `free_disk` deletes caches outside the store until so
+    many bytes of the disk are free."""
 
     def __init__(
         self,
@@ -60,10 +61,11 @@ class Keeper:
         needed: Callable[[Collection[str]], set[str]],
         *,
         reserve_bytes: int = 0,
+        free_disk: Callable[[int], object] = lambda size: None,
         now: Callable[[], float] = time.time,
     ) -> None:
         self._store, self._settings, self._needed, self._now = store, settings, needed, now
-        self._reserve = reserve_bytes
+        self._reserve, self._free_disk = reserve_bytes, free_disk
         self._lock = threading.Lock()  # one at a time decides what goes
         self._swept_at = float("-inf")
         self._answers_since: float | None = None  # since when a leader has answered whenever it was asked
@@ -101,6 +103,7 @@ class Keeper:
         with self._lock:
             if self._swept_at == float("-inf"):
                 self._sweep()
+            self._free_disk(wanted + self._reserve)
             why = "the others are needed, or were used within the last hour"
             if wanted > self._room():
                 try:

@@ -92,6 +92,7 @@ class NodeFiles:
         self._checks: dict[str, asyncio.Task[bool]] = {}  # copies that are read, or whose result nobody has heard yet
         self._known: dict[str, _Known] = {}  # recently requested trees
         self.make_room: Callable[[int], None] = lambda size: None  # raises OSError if there is none; see `keeper`
+        self.free_disk: Callable[[int], object] = lambda size: None  # deletes caches until `size` bytes are free
         self.on_change: Callable[[], None] = lambda: None  # called when a tree has come
         self.old = OldTrees(self)
 

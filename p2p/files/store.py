@@ -2,10 +2,10 @@
 
 ::
 
-    objects/ab/cdef…            the content of a file, by its id; read-only
+    objects/ab/cdef…            the content of a file, by its id; never changed
     trees/ROOT.BYTES.FILES      a tree, there only while all of its objects are; its time is its last use
     incoming/ROOT/              a tree that is on its way, and the objects that have come, whole or in part
-    folders/ROOT/               a tree as a folder that jobs share and only read (`shared_folder`)
+    folders/ROOT/               a tree as a folder, the lower layer of overlays (`shared_folder`)
     trash/                      what is being deleted
 
 Nothing is under its final name before all of it is on the disk, so a crash at any moment leaves complete trees, and
@@ -232,6 +232,18 @@ class Store:
             if source >= 0:
                 os.close(source)
 
+    def clone_object(self, entry: Entry, target: Path) -> bool:
+        """Creates `target` as a reflink of a file's content, without reading or verifying it. Returns False, and
+        creates nothing, if that is not possible."""
+        if not self._clones or not self.has_object(entry.object, entry.size):
+            return False
+        with self.object_path(entry.object).open("rb") as source, target.open("xb") as into:
+            if self._clone(source.fileno(), into.fileno()):
+                os.fchmod(into.fileno(), entry.mode & 0o777)
+                return True
+        target.unlink()
+        return False
+
     def _clone(self, source: int, into: int) -> bool:
         """Shares the blocks of a file, if this file system can."""
         if not self._clones:
@@ -247,8 +259,8 @@ class Store:
         return True
 
     def shared_folder(self, tree: Tree) -> Path:
-        """The tree as a folder that all jobs of this node read, as it should be: what a job has changed in there is
-        made anew. Raises Missing if an object is gone or damaged."""
+        """The tree as a folder of hard links to the objects. Jobs must see it only through an overlay. Entries that
+        have changed are made again. Raises Missing if an object is gone or damaged."""
         return self._folders.get(tree)
 
     # -- what is damaged ---------------------------------------------------------------------------------------------

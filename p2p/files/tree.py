@@ -82,6 +82,17 @@ class Tree:
     def is_single_file(self) -> bool:
         return len(self.entries) == 1 and not self.entries[0].path
 
+    def by_path(self) -> dict[bytes, Entry | None]:
+        """Every file and link, and None for every directory. The empty path is the tree itself."""
+        found: dict[bytes, Entry | None] = {b"": None}
+        for entry in self.entries:
+            above = entry.path.rpartition(b"/")[0]
+            while above not in found:
+                found[above] = None
+                above = above.rpartition(b"/")[0]
+            found[entry.path] = entry if entry.is_file or entry.is_link else None
+        return found
+
 
 def tree_of(entries: Iterable[Entry]) -> Tree:
     """Raises BadTree, with the path."""

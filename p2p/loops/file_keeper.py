@@ -23,8 +23,13 @@ class FileKeeperLoop(Loop):
         """`reserve_bytes` of the disk are left to others than files. Made on the event loop."""
         super().__init__(INTERVAL_SECONDS)
         self._files, self._event_loop = files, asyncio.get_running_loop()
-        self.keeper = Keeper(files.store, files.settings, self._needed, reserve_bytes=reserve_bytes)
+        self.keeper = Keeper(
+            files.store, files.settings, self._needed, reserve_bytes=reserve_bytes, free_disk=self._free_disk
+        )
         files.make_room = self.keeper.make_room
+
+    def _free_disk(self, size: int) -> None:
+        self._files.free_disk(size)  # the worker sets it later
 
     def _needed(self, roots: Collection[str]) -> set[str]:
         """On a thread for files."""
