@@ -1,4 +1,5 @@
-"""Warnings about a job: results that were dropped or changed, although its process did not fail because of them. Pure.
+"""Warnings about a job: results that were dropped or changed, although its process did not fail because of them, and
+likely causes of a failure. Pure.
 
 A worker appends its warnings to the ``error`` text of the attempt, so the journal has no field for them and every
 release stores them. Each warning starts with one of the prefixes below, by which `split` finds it again. The ``error``
@@ -19,6 +20,10 @@ CHECKPOINT_DROPPED = "its checkpoint was not taken: "
 CHECKPOINT_LOST = "it began anew, "
 CURVES_INCOMPLETE = "its curves are incomplete: "
 FILES_NOT_KEPT = "not kept from its working directory: "
+NOT_SENT = "missing from its working directory: "
+LFS_POINTER = "Git LFS pointer in its working directory: "
+BROKEN_LINK = "broken link in its working directory: "
+_HINTS = (NOT_SENT, LFS_POINTER, BROKEN_LINK)  # likely causes of a failure
 _DROPPED = (RESULT_DROPPED, OUTPUTS_DROPPED, SOME_OUTPUTS_DROPPED)
 _OTHERS = (CHECKPOINT_DROPPED, CHECKPOINT_LOST, CURVES_INCOMPLETE, FILES_NOT_KEPT)
 
@@ -27,10 +32,11 @@ MOST_NAMED = 3  # problems in one warning
 MOST_OF_GANG = 20  # warnings of all members together
 MORE_OF_GANG = "more members have warnings"
 _RANK = r"rank \d+ of attempt \d+: "
-_PREFIXES = "|".join(map(re.escape, (*_DROPPED, *_OTHERS)))
+_PREFIXES = "|".join(map(re.escape, (*_DROPPED, *_OTHERS, *_HINTS)))
 _START = re.compile(rf"(?:^|{SEPARATOR})(?={_RANK}|{_PREFIXES}|(?:result|checkpoint)\.json (?:is|has|cannot) )")
 _IS_DROPPED = re.compile(rf"(?:{_RANK})?(?:{'|'.join(map(re.escape, _DROPPED))})")
-_NOT_RETRIED = re.compile(r" \(exit code -?\d+ is one of no_retry_exit_codes\)$")  # the queue appends this
+# The queue and the leader append these.
+_NOT_RETRIED = re.compile(r" \((?:exit code -?\d+ is one of no_retry_exit_codes|not tried again: [^()]*)\)$")
 
 
 class Split(NamedTuple):
@@ -58,6 +64,11 @@ def split(error: str | None, *, completed: bool = False) -> Split:
 def drops_results(warning: str) -> bool:
     """Whether the warning says that output files or ``result.json`` were dropped."""
     return _IS_DROPPED.match(warning) is not None
+
+
+def explains_failure(warning: str) -> bool:
+    """Whether the warning names something that the working directory of a failed attempt lacked."""
+    return warning.startswith(_HINTS)
 
 
 def joined(parts: Iterable[str | None]) -> str | None:

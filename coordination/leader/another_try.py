@@ -19,6 +19,7 @@ import signal
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple, Protocol, TypeVar
 
+from coordination import job_warnings
 from coordination.leader.leases import LeaseTable
 from coordination.leader.rounds import PlacementRounds
 from coordination.queue import commands as c
@@ -74,7 +75,7 @@ def missing(done: c.AttemptDone, *, alone: bool = True) -> str:
         return "something that it needs is not there"
     if done.cause != "exit":
         return ""
-    line = last_line(error)
+    line = last_line(job_warnings.split(error).cause)
     if _IMPORT.match(line):
         return line[:MOST_WORDS]
     return "a program or a library that it uses is not there" if done.exit_code == NOT_FOUND else ""

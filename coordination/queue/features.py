@@ -40,6 +40,7 @@ FEATURES = {
     "job_commands": Feature("p2p-call, p2p-engine and p2p-python", FILES_LEVEL),
     "home_program": Feature("~ in the path of the program", 7),
     "snapshots": Feature("declared outputs and snapshots", SNAPSHOTS, all_voters=True),
+    "links": Feature("links that lead out of a working directory", SNAPSHOTS, all_voters=True),
 }
 
 # The first two releases advertise no features, so theirs are listed here.
@@ -89,6 +90,8 @@ NEEDS: dict[str, Rule | None] = {
     "working_dir": _needs("files"),
     "setup": _needs("files"),
     "inputs": _needs("files"),
+    "links": _needs("links"),
+    "not_sent": None,  # only explains a failure; clients omit it while a voter does not know it
     "stdin": _needs("stdin", lambda text: True),
     "cuda_devices": _needs("gpu_indexes", lambda value: value == "index"),
     "cwd": _needs("home_cwd", lambda path: path.startswith("~")),

@@ -44,7 +44,8 @@ _LITERALS = re.compile(r"\\.|\[\^?\]?[^\]]*\]")
 _REPEATS = re.compile(r"[*+?{]")
 MAX_REPEATS = 4
 _EXIT_CODES = re.compile(r"([0-9]{1,3})(?:-([0-9]{1,3}))?")
-FILE_FIELDS = ("working_dir", "setup", "inputs")  # what its worker prepares before it starts
+FILE_FIELDS = ("working_dir", "setup", "inputs", "links", "not_sent")  # what its worker needs to know of its files
+MAX_NOT_SENT_CHARS = 4_000
 WORD = r"^[A-Za-z0-9][A-Za-z0-9._:/-]*$"
 
 
@@ -237,6 +238,12 @@ def _by_path(value: Any) -> Any:
     return value
 
 
+def _short(paths_by_rule: dict[str, list[str]]) -> dict[str, list[str]]:
+    if sum(len(text) + 1 for rule, paths in paths_by_rule.items() for text in (rule, *paths)) > MAX_NOT_SENT_CHARS:
+        raise ValueError(f"must have at most {MAX_NOT_SENT_CHARS:,} characters in all")
+    return paths_by_rule
+
+
 def _one_or_many(value: Any) -> Any:
     """Accepts one path in place of a list. It is not split at commas, which are valid in file names."""
     return [value] if isinstance(value, str | int | float) else value
@@ -245,6 +252,7 @@ def _one_or_many(value: Any) -> Any:
 Root = Annotated[str, Field(pattern=r"^[0-9a-f]{64}$")]
 InputPath = Annotated[str, Field(min_length=1, max_length=1_000), AfterValidator(_plain), AfterValidator(_path_inside)]
 InputName = Annotated[str, Field(min_length=1, max_length=2_000), AfterValidator(_plain), AfterValidator(_input_name)]
+LinkTarget = Annotated[Text, Field(max_length=4_095, pattern="^/")]
 OutputPath = Annotated[Argument, AfterValidator(output_paths.normalize)]
 ExitCodes = Annotated[
     list[Whole | str],
@@ -396,6 +404,18 @@ class JobSpec(StrictModel):
     setup: Annotated[Argument, Field(min_length=1)] | None = Field(
         None, description="a shell line that prepares `working_dir`, run once a node before its first job there"
     )
+    links: dict[InputPath, LinkTarget] = Field(
+        default_factory=dict,
+        max_length=100,
+        description="symbolic links to create in `working_dir`: absolute targets on the node, by path; `p2pctl` and "
+        "`Client` set it for links that lead out of the directory",
+    )
+    not_sent: Annotated[dict[Text, list[Text]], AfterValidator(_short)] = Field(
+        default_factory=dict,
+        max_length=100,
+        description="the paths that were left out of `working_dir`, by the rule that ignores them; only used to "
+        "explain a failure; `p2pctl` and `Client` set it",
+    )
     inputs: Annotated[dict[InputPath, InputName], BeforeValidator(_by_path)] = Field(
         default_factory=dict,
         max_length=100,
@@ -458,6 +478,8 @@ class JobSpec(StrictModel):
             raise ValueError("cwd: must be an absolute path, or begin with ~/, the home of its node's user")
         if self.setup is not None and self.working_dir is None:
             raise ValueError("setup: prepares a working_dir, and there is none")
+        if (self.links or self.not_sent) and self.working_dir is None:
+            raise ValueError(f"{'links' if self.links else 'not_sent'}: describes a working_dir, and there is none")
         if not self.folder and (self.working_dir or self.inputs or self.stdin is not None):
             raise ValueError("folder: working_dir, inputs and stdin are put into the job's folder, so they need one")
         if not self.folder and self.outputs:

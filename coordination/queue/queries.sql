@@ -85,6 +85,8 @@ SELECT id, error FROM jobs INDEXED BY jobs_by_state
 WHERE state = 'completed' AND seq > ? AND seq < ? AND error IS NOT NULL ORDER BY seq LIMIT ?
 -- name: count_members_with_warnings | how many completed members of an array have warnings
 SELECT count(*) FROM jobs INDEXED BY jobs_by_state WHERE state = 'completed' AND seq > ? AND seq < ? AND error IS NOT NULL
+-- name: first_failed_members | the errors of the first failed members of an array
+SELECT id, error FROM jobs INDEXED BY jobs_by_state WHERE state = 'failed' AND seq > ? AND seq < ? ORDER BY seq LIMIT 10
 -- name: pending_member | the member of an array that is the next to start
 SELECT id FROM jobs INDEXED BY jobs_by_state WHERE state = 'pending' AND seq > ? AND seq < ? ORDER BY seq LIMIT 1
 -- name: open_arrays | arrays that a clear closes

@@ -238,7 +238,16 @@ class QueueReader:
         if record is None:
             return None
         members = self._members(id)
-        return {**record, "left": self.files.left_between(*members), "warnings": self._member_warnings(id, *members)}
+        warnings = [*self._member_warnings(id, *members), *self._failure_hints(*members)]
+        return {**record, "left": self.files.left_between(*members), "warnings": warnings}
+
+    def _failure_hints(self, first: int, last: int) -> list[str]:
+        """What the working directory of the first failed members lacked. Members usually have the same hint."""
+        members: dict[str, str] = {}
+        for id, error in self._all("first_failed_members", (first, last)):
+            for hint in filter(job_warnings.explains_failure, job_warnings.split(error).warnings):
+                members.setdefault(hint, id)
+        return [f"{id}: {hint}" for hint, id in members.items()][: job_warnings.MOST_NAMED]
 
     def _member_warnings(self, array: str, first: int, last: int) -> list[str]:
         """The warnings of the first completed members that have some, and the number of the other such members."""
@@ -640,6 +649,8 @@ def _record(row: tuple[Any, ...]) -> dict[str, Any]:
         "cwd": carried.get("cwd"),
         "working_dir": carried.get("working_dir"),
         "setup": carried.get("setup"),
+        "links": carried.get("links", {}),
+        "not_sent": carried.get("not_sent", {}),
         "inputs": carried.get("inputs", {}),
         "output_paths": carried.get("output_paths", []),
         "depends_on": carried.get("depends_on", []),
@@ -687,6 +698,7 @@ def _array_record(row: tuple[Any, ...]) -> dict[str, Any]:
         "env": carried.get("env", {}),
         "working_dir": carried.get("working_dir"),
         "setup": carried.get("setup"),
+        "links": carried.get("links", {}),
         "inputs": carried.get("inputs", {}),
         "output_paths": carried.get("output_paths", []),
         "depends_on": carried.get("depends_on", []),

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import secrets
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import cached_property
 from types import MappingProxyType
 from typing import Any, NamedTuple
@@ -17,7 +17,7 @@ from pydantic import ValidationError
 
 from config import json_text
 from coordination.errors import InvalidInput
-from coordination.queue import output_paths
+from coordination.queue import links, output_paths
 from coordination.queue.alike import Pattern, pattern_of
 from coordination.queue.arrays import MAX_ARRAY_BYTES, parse
 from coordination.queue.commands import Needs, NewJob
@@ -177,6 +177,10 @@ class Submission:
             self._inputs[len(self._jobs)] = spec.inputs
         if spec.outputs:
             carried["output_paths"] = self._output_paths(spec, name)
+        if spec.links:
+            carried["links"] = _checked_links(spec, carried.get("output_paths", ()))
+        if spec.not_sent:
+            carried["not_sent"] = spec.not_sent
         if spec.timeout_seconds is not None:
             carried["own_limit"] = True
         preemptible = spec.preemptible if spec.preemptible is not None else kind.preemptible
@@ -291,6 +295,14 @@ class Submission:
         if int(digits) > n:
             raise InvalidInput(field, f"{dep} comes after job #{n}; name earlier jobs only, which keeps cycles out")
         return int(digits)
+
+
+def _checked_links(spec: JobSpec, outputs: Collection[str]) -> dict[str, str]:
+    try:
+        links.check(spec.links, cwd=spec.cwd, inputs=spec.inputs, outputs=outputs)
+    except ValueError as error:
+        raise InvalidInput("links", str(error)) from None
+    return spec.links
 
 
 def _with_inputs(job: NewJob, inputs: Mapping[str, str], files: Mapping[str, Version]) -> NewJob:

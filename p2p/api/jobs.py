@@ -99,6 +99,8 @@ CHECKED_OF_A_JOB = {
     "env": "it has no variable that the node sets itself",
     "cwd": "it begins with / or ~/; with `working_dir` it is a path inside that folder",
     "setup": "there is a `working_dir`",
+    "links": "there is a `working_dir`; each path is inside it, overlaps no other link or input, and holds no output",
+    "not_sent": "there is a `working_dir`; it has at most 4,000 characters",
     "inputs": "there are files of these names",
     "outputs": "each is a relative path without `..`, `~`, patterns or variables, and is not inside an input; in an "
     "array with an absolute `cwd`, each has `{array_index}`",

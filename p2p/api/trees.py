@@ -15,11 +15,13 @@ from contextlib import contextmanager
 from aiohttp import web
 
 from coordination.errors import Refused
+from coordination.queue.commands import SNAPSHOTS
 from p2p.api.bodies import check_query, query_int, query_text
 from p2p.api.context import answer, context
 from p2p.api.errors import Problem
 from p2p.api.file_body import Piece, send
 from p2p.api.relay import DIRECT, NOT_HERE, elsewhere, relay
+from p2p.cluster.releases import voters_below
 from p2p.files.link import BYTES
 from p2p.files.parts import BadParts, Parts, ranges
 from p2p.files.store import BadPart, Incoming, Missing
@@ -186,8 +188,9 @@ def _parts() -> Iterator[None]:
 @routes.post("/trees/{root}/keep")
 async def keep(request: web.Request) -> web.Response:
     """Has other nodes take copies until ?copies= have it, or as many as the settings say, and the leader know of it:
-    ``{"nodes", "wanted", "done", "refused"}``. Answers within seconds, and is asked again until it is done. `refused`:
-    too few nodes take one now."""
+    ``{"nodes", "wanted", "done", "refused", "job_fields"}``. Answers within seconds, and is asked again until it is
+    done. `refused`: too few nodes take one now. `job_fields`: the optional fields of a job with this `working_dir` that
+    every voter accepts."""
     check_query(request, "copies")
     node_context, root = context(request), root_of(request)
     files, here = node_context.files, node_context.settings.node_id
@@ -205,7 +208,8 @@ async def keep(request: web.Request) -> web.Response:
                     await asyncio.sleep(REFUSED_SECONDS if refused else LOOK_SECONDS)
     except TimeoutError:
         pass  # it goes on
-    return answer(request, {"nodes": nodes, "wanted": copies, "done": done, "refused": refused})
+    fields = [] if voters_below(node_context.cluster, SNAPSHOTS) else ["links", "not_sent"]
+    return answer(request, {"nodes": nodes, "wanted": copies, "done": done, "refused": refused, "job_fields": fields})
 
 
 @routes.post("/trees/{root}/hold")

@@ -14,6 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from urllib.parse import quote
 
+from coordination.job_warnings import explains_failure
 from p2p.client.calls import Failed, outcomes_of, value_of
 
 if TYPE_CHECKING:
@@ -173,10 +174,21 @@ def settle(calls: Sequence[Call[Any]], record: Record, client: Client) -> None:
         return  # a job may be told of twice
     try:
         for call, outcome in zip(calls, _outcomes(record, client), strict=True):
-            call.settle(partial(value_of, outcome))
+            call.settle(partial(_value_of, outcome, record))
     except Exception as error:
         for call in calls:
             call.give_up(error)
+
+
+def _value_of(outcome: Record, record: Record) -> Any:
+    """What a call has returned. If it raised, the exception has a note for each file that its job was missing."""
+    try:
+        return value_of(outcome)
+    except Exception as error:
+        if "calls" not in record["result"] or isinstance(error, OSError | ImportError):  # else another call missed it
+            for hint in filter(explains_failure, record.get("warnings") or ()):
+                error.add_note(f"job {record['id']}: {hint}")
+        raise
 
 
 def _outcomes(record: Record, client: Client) -> list[Record]:

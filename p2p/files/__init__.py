@@ -7,6 +7,8 @@ chunk.
 - `content`, `tree`, `parts`: digests, the list, and the numbers by which two sides name its chunks.
 - `choose`, `scan`: which files of a folder travel, and the tree that they make. `git` and `ignore_files` say what is
   left out.
+- `working_dir`: a job's directory on the submitter's machine. `omitted` and `not_sent` report what it leaves behind,
+  and `outside_links` keeps the links that a tree cannot contain.
 - `store`: the trees of this node, on its disk; `incoming`: those that are on their way. `unpack` puts one into the
   folder of a job, `shared_folder` into one that all jobs read.
 - `download`, `upload`: the bytes, over HTTP, on threads of their own: they never wait for the event loop, nor it for

@@ -7,8 +7,9 @@ import os
 from collections import Counter
 
 from coordination import job_warnings
-from coordination.queue.commands import UNSPENT, AttemptDone
+from coordination.queue.commands import SETUP_FAILED, UNSPENT, AttemptDone
 from coordination.scheduling.cuda_oom import TAIL_BYTES, is_cuda_oom
+from p2p.loops import missing_files
 from p2p.loops.dispatcher_client import LeaderDispatcher
 from p2p.loops.job_files import JobFiles, completed
 from p2p.runner.client import AttemptReport, RunnerClient
@@ -146,6 +147,8 @@ def result_of(allocations: Allocations, report: AttemptReport, job: LocalJob) ->
     cause = report.reason or "exit"
     if cause == "exit" and not ok and _ran_out_of_gpu_memory(job, error or ""):
         cause = "cuda_oom"
+    if not ok and cause in ("exit", "spawn_failed", SETUP_FAILED):
+        warnings += missing_files.explain(job, report.error or "")
     error = job_warnings.joined([error, *warnings, job.outputs_problem, job.saved_problem])
     if job.has_folder:
         note_end(job.directory, failed=not ok and cause not in NO_FAILURE)

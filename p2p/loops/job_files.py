@@ -11,6 +11,7 @@ import asyncio
 import logging
 import os
 from collections.abc import Awaitable, Callable
+from functools import partial
 from signal import SIGKILL
 from typing import Any
 
@@ -18,6 +19,7 @@ from coordination import job_warnings
 from coordination.leader.older_voters import held_progress
 from coordination.queue.commands import SETUP_FAILED, UNSPENT
 from coordination.queue.file_table import Outputs
+from p2p.files import outside_links
 from p2p.files.download import Unavailable
 from p2p.files.node_files import NodeFiles
 from p2p.files.scan import scan
@@ -83,6 +85,10 @@ class JobFiles:
     async def _make_folder(self, job: LocalJob) -> None:
         await self._work.make(job)
         await self.saves.restore(job)
+        if links := job.description.get("links"):  # last, so that nothing is written through them
+            # The job's setup or an earlier attempt may have put something else in a link's place.
+            may_exist = bool(job.description.get("setup") or job.description.get("output_paths"))
+            await self._files.run(partial(outside_links.create, job.work, links, may_exist=may_exist))
         await self._files.run(self.undeclared.mark_start, job)
 
     def cancel(self, key: Key) -> bool:

@@ -19,6 +19,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from p2p.files import outside_links
 from p2p.files.content import digest_of
 from p2p.files.durable import delete, sync_file_system
 from p2p.files.node_files import NodeFiles
@@ -66,7 +67,8 @@ class JobSetup:
             return None
         has_venv = self._environment(job).get("VIRTUAL_ENV") == str(job.work / VENV)
         script = _MAKE_VENV + line if has_venv else line
-        key = _key(root, script, str(self._folder))  # what a line makes may contain its own path
+        links = [word for link in sorted((job.description.get("links") or {}).items()) for word in link]
+        key = _key(root, script, str(self._folder), *links)  # what a line makes may contain its own path
         folder = self._folder / key
         if not self._has_failed(key) and not await self._files.run(self._is_done, folder):
             await self._runs.result(key, partial(self._set_up, key, root, script, job))
@@ -81,8 +83,11 @@ class JobSetup:
 
     async def _set_up(self, key: str, root: str, script: str, job: LocalJob) -> None:
         folder, line = self._folder / key, job.description["setup"]
+        links = job.description.get("links") or {}
         await self._files.run(self._lay_out, folder, root)
+        await self._files.run(outside_links.create, folder / WORK, links)
         problem = await self._run(["/bin/sh", "-c", script], folder, job)
+        await self._files.run(outside_links.remove, folder / WORK, links)  # each job gets them after its other files
         if not problem:
             await self._files.run(sync_file_system, folder)  # or a power cut could leave DONE beside empty files
             await self._files.run((folder / DONE).touch)

@@ -169,6 +169,8 @@ class JobRecord(TypedDict):
     env: Annotated[dict[str, str], says("values of variables whose name sounds like a secret are shown as ***")]
     cwd: str | None
     working_dir: Annotated[str | None, says("the root of the tree that it runs in a copy of")]
+    links: Annotated[dict[str, str], says("symbolic links in its working directory: targets on the node, by path")]
+    not_sent: Annotated[dict[str, list[str]], says("paths that were left out of its working directory, by rule")]
     setup: Annotated[str | None, says("a shell line that prepares this tree, once a node")]
     inputs: Annotated[dict[str, Input], says("by path in its folder")]
     output_paths: Annotated[list[str], says("the submitted `outputs`: paths relative to where the job runs")]
@@ -239,6 +241,7 @@ class ArrayRow(TypedDict):
     requires: dict[str, Any]
     env: dict[str, str]
     working_dir: Annotated[str | None, says("the root of the tree that each runs in a copy of")]
+    links: Annotated[dict[str, str], says("symbolic links in each working directory: targets on the node, by path")]
     setup: Annotated[str | None, says("a shell line that prepares this tree, once a node")]
     inputs: Annotated[dict[str, Input], says("by path in the folder of each")]
     output_paths: Annotated[list[str], says("the submitted `outputs`: paths relative to where each job runs")]

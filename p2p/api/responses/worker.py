@@ -37,6 +37,8 @@ class ClaimedJob(TypedDict):
     array: ArrayPlace | None
     folder: NotRequired[Annotated[bool, says("false: it needs no folder and no logs")]]
     working_dir: NotRequired[Annotated[str, says("it runs in a copy of this tree")]]
+    links: NotRequired[Annotated[dict[str, str], says("symbolic links to create in that copy: targets by path")]]
+    not_sent: NotRequired[Annotated[dict[str, list[str]], says("paths that were left out of that tree, by rule")]]
     setup: NotRequired[str]
     inputs: NotRequired[dict[str, Input]]
     output_paths: NotRequired[Annotated[list[str], says("files and directories to keep, relative to where it runs")]]

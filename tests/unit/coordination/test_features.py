@@ -34,6 +34,7 @@ EXAMPLES: dict[str, dict[str, Any]] = {  # a job that needs each feature
     "job_commands": {"command": ["p2p-engine", "dask"]},
     "home_program": {"command": ["~/venv/bin/python", "train.py"]},
     "snapshots": {"outputs": "out"},
+    "links": {"working_dir": ROOT, "links": {"data": "/mnt/data"}},
 }
 
 

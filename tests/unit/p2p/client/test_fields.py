@@ -10,7 +10,8 @@ from coordination.errors import InvalidInput
 from coordination.queue.job import JobSpec, Requires
 from p2p.client.fields import Fields, Needs, body_of
 
-OURS = {"command", "requires", "working_dir", "cwd", "stdin", "array", "kind", "params"}  # the client fills these
+# The client fills these.
+OURS = {"links", "not_sent", "command", "requires", "working_dir", "cwd", "stdin", "array", "kind", "params"}
 
 
 def test_there_is_a_keyword_for_each_field() -> None:

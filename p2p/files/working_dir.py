@@ -1,0 +1,51 @@
+"""A working directory on the submitter's machine: the paths of its tree, what the submitter is told, and the fields
+that its jobs get. ``p2pctl`` and `Client` both use it. Blocks."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any
+
+from p2p.files import outside_links
+from p2p.files.choose import OWN, choose
+from p2p.files.not_sent import NotSent, first_of
+from p2p.files.tree import BadTree
+
+
+class WorkingDir:
+    """Raises BadTree if the directory cannot be sent."""
+
+    def __init__(self, top: Path) -> None:
+        self.chosen = choose(top)
+        self.links = outside_links.find(top, self.chosen.links)
+        self._not_sent = NotSent(top, self.chosen)
+
+    @property
+    def paths(self) -> list[bytes]:
+        """The paths that make up the tree."""
+        links = set(map(os.fsencode, self.links))
+        return [path for path in self.chosen.sizes if path not in links]
+
+    def notices(self, size_of: Callable[[float], str]) -> list[str]:
+        """One line about large ignored files and Git LFS pointers, and one about links, if there are any."""
+        lines = [self._not_sent.line(size_of)]
+        if self.links:
+            named = first_of([f"{path} -> {target}" for path, target in self.links.items()])
+            lines.append(f"kept as links, whose targets are not sent and must exist on the node: {named}")
+        return [line for line in lines if line]
+
+    def job_fields(self, root: str, kept: Mapping[str, Any]) -> dict[str, Any]:
+        """The fields of a job that runs in this directory. `kept` is the response of `upload.await_copies`. It lists
+        the fields that the cluster accepts, because an older release rejects a job with an unknown one. Raises
+        BadTree."""
+        accepted = kept.get("job_fields", ())
+        if self.links and "links" not in accepted:
+            path, target = next(iter(self.links.items()))
+            raise BadTree(
+                f"{path!r} is a link to {target!r}, which leads out of the folder; to keep such links, upgrade this "
+                f"node and every voter, or else list the link in {OWN}"
+            )
+        optional = {"links": self.links, "not_sent": self._not_sent.job_field()}
+        return {"working_dir": root, **{name: value for name, value in optional.items() if value and name in accepted}}

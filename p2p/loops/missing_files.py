@@ -1,0 +1,217 @@
+"""Explains a failed attempt by what its working directory lacks: a file that was ignored when the directory was sent,
+the content of a Git LFS pointer, or the target of a link.
+
+The explanations are warnings (`coordination.job_warnings`), so every interface shows them with the error. They are
+derived from the job's ``not_sent`` and ``links`` fields and the end of its output. They never affect retries.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import threading
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from coordination.job_warnings import BROKEN_LINK, LFS_POINTER, MOST_NAMED, NOT_SENT
+from p2p.files.choose import OWN
+from p2p.files.omitted import ENVIRONMENT, LFS, as_line, covers, directory_of
+from p2p.worker.allocations import LocalJob, read_end
+
+TAIL_BYTES, TAIL_LINES = 16_384, 40  # of each stream
+MAX_LINE_CHARS = 2_000
+MAX_PATHS = 200  # that are looked up
+MAX_SHOWN = 200  # characters of a path
+MAX_SECONDS = 2.0
+
+_COLORS = re.compile(r"\x1b\[[0-9;]*m")
+_ABSENT = (
+    r"not found|does(?: not|n't) exist|is not an? (?:existing |local |valid )?(?:file|folder|directory)|is missing"
+)
+_SAYS_MISSING = re.compile(
+    rf"{_ABSENT}|no such file|NotFound|ENOENT|no (?:valid )?files?\b|not exist|"
+    r"(?:cannot|can't|could not|couldn't|unable to|failed to|error) (?:open|find|stat|access|read|load|cd|locate)",
+    re.IGNORECASE,
+)
+# A path is in quotes, between colons, or a word that has a dot or a slash or stands where a message names its subject.
+_PATHS = (
+    re.compile(r"""(?<![\w'"])b?['"`‘“]([^'"`’”]+)['"`’”]"""),  # noqa: RUF001 - GNU tools print curly quotes
+    re.compile(r"(?:^|: )([^:]+)(?=: )"),
+    re.compile(r"""(?<![^\s'"`(\[=,])([^\s'"`()\[\]=,:;./]*[./][^\s'"`()\[\]=,:;]*)"""),
+    re.compile(rf"(?<!\S)([\w-]+)(?=:| (?:{_ABSENT})|\.?$)"),
+)
+_NO_MODULE = re.compile(r"No module named '?([\w.]+)")
+_NO_NAME = re.compile(r"cannot import name '(\w+)' from (?:partially initialized module )?'([\w.]+)'")
+_SETUP_DIRECTORY = re.compile(r".*/[0-9a-f]{32}/work(?=/)")  # see `job_setup`
+# What common libraries report when they read the text "version https://git-lfs…" in place of their format.
+_READ_A_POINTER = re.compile(
+    r"git.lfs|invalid load key, 'v'|Unsupported operand 118|header ?too ?large|contains pickled|BadZipFile|"
+    r"Not a gzipped file \(b've'\)|file signature not found|Parquet magic bytes|cannot identify image file",
+    re.IGNORECASE,
+)
+
+
+def explain(job: LocalJob, error: str) -> list[str]:
+    """The warnings for an attempt that has failed with `error`. Blocks for at most `MAX_SECONDS`."""
+    if not (job.description.get("not_sent") or job.description.get("links")):
+        return []
+    warnings: list[str] = []
+
+    def look() -> None:
+        with suppress(OSError, ValueError):
+            streams = [read_end(job.folder / name, TAIL_BYTES) for name in ("stderr", "stdout")]
+            warnings.extend(Failure(job.description, job.work, [error, *streams]).warnings())
+
+    # A link may lead to a network file system that hangs, which must not hold up the results of other jobs.
+    thread = threading.Thread(target=look, name="missing-files", daemon=True)
+    thread.start()
+    thread.join(MAX_SECONDS)
+    return list(warnings)
+
+
+class Failure:
+    """A failed attempt of the job `description`, which ran in `work` and printed `texts`."""
+
+    def __init__(self, description: Mapping[str, Any], work: Path, texts: Sequence[str]) -> None:
+        self._job, self._work = description, work
+        self._real_work = os.path.realpath(work)
+        tails = [_COLORS.sub("", text).strip().splitlines()[-TAIL_LINES:][::-1] for text in texts]
+        self._lines = list(dict.fromkeys(line[:MAX_LINE_CHARS] for tail in tails for line in tail))  # the last first
+        by_rule: Mapping[str, Sequence[str]] = description.get("not_sent") or {}
+        self._pointers = by_rule.get(LFS, ())
+        self._rules = {pattern: rule for rule, patterns in by_rule.items() if rule != LFS for pattern in patterns}
+
+    def warnings(self) -> Iterator[str]:
+        missing: dict[str, str] = {}  # the first thing that the job missed, by pattern
+        for what, pattern in (*self._missing_modules(), *self._missing_paths()):
+            missing.setdefault(pattern, what)
+        for pattern, what in list(missing.items())[:MOST_NAMED]:
+            yield NOT_SENT + _why_missing(what, pattern, self._rules[pattern])
+        if pointers := self._pointers_read():
+            yield (
+                f"{LFS_POINTER}{', '.join(map(_quoted, pointers[:MOST_NAMED]))}. Only the pointer was sent, not the "
+                "content. Run `git lfs pull` and submit the job again"
+            )
+        if broken := self._broken_links():
+            more = f" and {len(broken) - MOST_NAMED} more" if len(broken) > MOST_NAMED else ""
+            yield (
+                f"{BROKEN_LINK}{', '.join(broken[:MOST_NAMED])}{more}. The target does not exist on the node that ran "
+                "the job. Choose nodes that have it (--node, --label), or send the data with --input"
+            )
+
+    def _missing_paths(self) -> Iterator[tuple[str, str]]:
+        """(path, pattern) for the ignored paths that the output reports as missing."""
+        lines = [line for at, line in enumerate(self._lines) if at == 0 or _SAYS_MISSING.search(line)]
+        named = {
+            found.strip().rstrip("."): bool(_SAYS_MISSING.search(line))
+            for line in reversed(lines)
+            for regex in _PATHS
+            for found in regex.findall(line)
+        }
+        for text in list(reversed(named))[:MAX_PATHS]:
+            if text and (named[text] or "/" in text or "." in text):
+                yield from self._look_up(text, is_reported_missing=named[text])
+
+    def _look_up(self, text: str, *, is_reported_missing: bool) -> Iterator[tuple[str, str]]:
+        path = self._inside(text)
+        if path is None or any(covers(input_path, path) for input_path in self._job.get("inputs") or ()):
+            return
+        exists = (self._work / path).exists()
+        pattern = None if exists else self._pattern_for(path) or self._pattern_by_name(text)
+        if pattern is not None:
+            yield (path if covers(pattern, path) else text), pattern
+        elif is_reported_missing and (not exists or _has_no_files(self._work / path)):
+            # The job searched a directory whose files were ignored.
+            directory = path.partition("*")[0].rpartition("/")[0] if "*" in path else path
+            yield from ((one, one) for one in self._rules if directory and covers(directory, directory_of(one)))
+
+    def _inside(self, text: str) -> str | None:
+        """The path relative to the top of the working directory, with links resolved; None if it is not inside."""
+        if setup := _SETUP_DIRECTORY.match(text):
+            text = f"{self._work}{text[setup.end() :]}"
+        path = os.path.realpath(self._work / (self._job.get("cwd") or "") / text)
+        return path[len(self._real_work) + 1 :] if path.startswith(f"{self._real_work}/") else None
+
+    def _pattern_for(self, path: str) -> str | None:
+        return next((pattern for pattern in self._rules if covers(pattern, path)), None)
+
+    def _pattern_by_name(self, text: str) -> str | None:
+        """The pattern for a relative path of a job that has changed its directory."""
+        if text.startswith("/") or not ("/" in text or "." in text):
+            return None
+        path = os.path.normpath(text).rpartition("../")[2]
+        for pattern in self._rules:
+            steps = directory_of(pattern).split("/") if "*" not in pattern else []
+            if any(covers(pattern, "/".join(filter(None, (*steps[:n], path)))) for n in range(len(steps) + 1)):
+                return pattern
+        return None
+
+    def _missing_modules(self) -> Iterator[tuple[str, str]]:
+        """(path, pattern) for the ignored Python modules that could not be imported. Any directory may be on
+        ``sys.path``, so only the end of a path is compared."""
+        text = "\n".join(self._lines)
+        modules = _NO_MODULE.findall(text) + [f"{package}.{name}" for name, package in _NO_NAME.findall(text)]
+        for module in modules:
+            for pattern in self._rules:
+                if _provides(pattern, module.replace(".", "/")):
+                    widest = self._pattern_for(directory_of(pattern)) or pattern
+                    yield widest, widest
+
+    def _pointers_read(self) -> list[str]:
+        """The pointers that the output names, or all of them if it shows that one was read."""
+        text = "\n".join(self._lines)
+        named = [path for path in self._pointers if path.rpartition("/")[2] in text]
+        return named or (list(self._pointers) if _READ_A_POINTER.search(text) else [])
+
+    def _broken_links(self) -> list[str]:
+        links: Mapping[str, str] = self._job.get("links") or {}
+        return [f"{_quoted(path)} -> {_quoted(target)}" for path, target in links.items() if _is_absent(target)]
+
+
+def _provides(pattern: str, module: str) -> bool:
+    """Whether the pattern stands for the source of a module, whose name is given as a path."""
+    directory, name = directory_of(pattern), pattern.rpartition("/")[2]
+    if not name.endswith((".py", ".so")):
+        return False
+    if name.startswith("*"):
+        return any(f"/{directory}".endswith(f"/{path}") for path in (module, module.rpartition("/")[0]) if path)
+    return f"/{directory}/{name.partition('.')[0]}".removesuffix("/__init__").endswith(f"/{module}")
+
+
+def _why_missing(path: str, pattern: str, rule: str) -> str:
+    if rule == ENVIRONMENT:
+        return (
+            f"{_quoted(path)}. {_quoted(pattern)} is a Python environment, and environments are never sent. "
+            "Create it on the node with --setup"
+        )
+    file, number, text = (*rule.split(":", 2), "", "")[:3]
+    subject = "It" if path.rstrip("/") == pattern.rstrip("/") else _quoted(pattern)
+    by = f" by {_quoted(text)} (line {number} of {file})" if text else ""
+    if not file.endswith(OWN):
+        file = OWN
+    line = as_line(pattern.removeprefix(file.removesuffix(OWN)))
+    return (
+        f"{_quoted(path)}. {subject} was not sent because it is ignored{by}. "
+        f"To send it, add the line {_quoted(line)} at the end of {file}"
+    )
+
+
+def _quoted(text: str) -> str:
+    """The text for a warning, which is a single line."""
+    return "'" + "".join(char if char.isprintable() else "?" for char in text[:MAX_SHOWN]) + "'"
+
+
+def _has_no_files(directory: Path) -> bool:
+    """Whether there is nothing but dotfiles and empty directories, as far as the first directories show."""
+    walk = zip(range(100), os.walk(directory), strict=False)
+    return directory.is_dir() and all(name.startswith(".") for _, (_, _, names) in walk for name in names)
+
+
+def _is_absent(path: str) -> bool:
+    try:
+        Path(path).stat()
+    except OSError as error:
+        return isinstance(error, FileNotFoundError | NotADirectoryError)
+    return False
