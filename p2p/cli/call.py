@@ -46,9 +46,9 @@ class Call:
     as_json: bool = False
     last_client: Client | None = None
 
-    def client(self) -> Client:
+    def client(self, kind: type[Client] = Client) -> Client:
         """A client for the node's `address`. Raises Usage."""
-        self.last_client = Client(
+        self.last_client = kind(
             self.address(), self.token(), self.timeout, busy=terminal.busy, say=terminal.err, quiet=self.as_json
         )
         return self.last_client

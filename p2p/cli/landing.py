@@ -1,8 +1,10 @@
-"""Puts files from the cluster into a folder of this machine, in which there may be something already.
+"""Brings files from the cluster into a local folder, which may have files already.
 
-Nothing that is there is changed: what is equal is not fetched again, what differs is left alone and named. A folder
-that is not there appears whole. Files get the time at which they were made, by which a later look knows them without
-reading them.
+Only missing and changed files are downloaded. Files that an earlier fetch of the same job has written follow the job:
+they are replaced atomically, extended in place if they have only grown, or deleted. Any other file that differs is left
+alone and reported. A folder that does not exist yet appears complete.
+
+`p2p.files.layout` decides where each file goes, and `p2p.files.folder_changes` what has to be done for that.
 """
 
 from __future__ import annotations
@@ -11,129 +13,246 @@ import errno
 import os
 import shutil
 import stat
-from collections.abc import Iterable
+import time
+from collections import Counter
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from p2p.files.content import hash_file
+from p2p.files.content import CHUNK_BYTES
 from p2p.files.download import fetch_tree
-from p2p.files.fetch_folder import Begin, fetch_folder
+from p2p.files.fetch_log import FetchLog, Written
+from p2p.files.folder_changes import Changes, local_path
+from p2p.files.layout import Conflict, Layout, Placed, lay_out, parents, without_rank
 from p2p.files.link import Address
+from p2p.files.selection import Selection
+from p2p.files.staging import Begin, Staging, locked
 from p2p.files.tree import Entry, Tree
+
+STAGING = ".p2p-fetch"
+
+
+class Wanted(NamedTuple):
+    """Trees to be fetched to the local path `into`."""
+
+    roots: Mapping[int, str]  # by rank
+    into: Path
+    made_at: float | None = None  # unix seconds
+    name: str = ""  # for a tree that is a single file, if `into` is a folder
+    owner: str = ""  # files that were fetched for the same owner are replaced and deleted
+    is_final: bool = True  # the owner's files will not change again
+    rank_folders: bool = False
+    selection: Selection = Selection()
+    overwrite: bool = False
 
 
 class Landed(NamedTuple):
-    """What has come to `path`. `is_new`: something has, be it an empty folder. `differing`: paths at which there is
-    something else, which was left alone."""
+    """What a fetch has done at `path`. `files` and `size` count the files that it has written."""
 
     path: Path
     files: int
     size: int
-    is_new: bool
-    differing: tuple[str, ...] = ()
+    is_new: bool  # something was written or deleted, if only an empty folder
+    differing: tuple[str, ...] = ()  # paths that were left alone
+    deleted: int = 0
+    files_by_rank: Mapping[int, int] = {}
+    conflicts: tuple[Conflict, ...] = ()
+    selected: bool = True  # false if the selection has excluded every file
 
 
-def land(way: Address, root: str, into: Path, at: float | None, name: str, begin: Begin) -> Landed:
-    """Brings the tree to `into`; a single file, if that is a folder, to `name` in it. `at`: when its files were made,
-    in unix seconds. Raises Unavailable and OSError."""
-    if not os.path.lexists(into):
-        tree = fetch_folder(root, [way], into, begin)
-        _set_times(tree.entries, into, at)
-        return Landed(into, tree.files, tree.size, is_new=True)
-    tree = fetch_tree(root, [way])
-    if tree.is_single_file and name and into.is_dir():
-        return land(way, root, into / name, at, "", begin)
-    absent, differing = compare(tree, into, at)
-    if absent:
-        draft = into / f".{root[:16]}.p2p"
-        # One that is there is whole, and was interrupted while its files went to their places.
-        if draft.exists() and not all(os.path.lexists(_at(draft, entry)) for entry in absent):
-            shutil.rmtree(draft)
-        if not draft.exists():
-            fetch_folder(root, [way], draft, begin)
-        _set_times(absent, draft, at)
-        _move(absent, draft, into)
-        shutil.rmtree(draft)
-    come = [entry for entry in absent if entry.is_file]
-    left_alone = tuple(os.fsdecode(entry.path) for entry in differing)
-    return Landed(into, len(come), sum(entry.size for entry in come), bool(absent), left_alone)
+def _no_progress(size: int) -> Callable[[int], None]:
+    return lambda done: None
 
 
-def _move(entries: Iterable[Entry], draft: Path, into: Path) -> None:
-    for entry in entries:
-        path = _at(into, entry)
-        path.parent.mkdir(parents=True, exist_ok=True)
-        if entry.is_file or entry.is_link:
-            _at(draft, entry).rename(path)
-        else:
-            path.mkdir()  # one that may not be written to could not be moved
-            path.chmod(entry.mode & 0o777)
+def land(way: Address, wanted: Wanted, begin: Begin = _no_progress) -> Landed:
+    """Raises Unavailable and OSError."""
+    by_root = {root: fetch_tree(root, [way]) for root in set(wanted.roots.values())}
+    trees = {rank: by_root[root] for rank, root in wanted.roots.items()}
+    is_single_file = any(tree.is_single_file for tree in trees.values())
+    if is_single_file and wanted.name and wanted.into.is_dir():
+        wanted = wanted._replace(into=wanted.into / wanted.name)
+    landing = _Landing(way, wanted, trees, begin)
+    if not os.path.lexists(wanted.into):
+        return landing.create()
+    if is_single_file:
+        return landing.update()
+    if not wanted.into.is_dir():
+        raise NotADirectoryError(errno.ENOTDIR, "exists and is not a folder", str(wanted.into))
+    with locked(wanted.into):
+        return landing.update()
 
 
-def compare(tree: Tree, folder: Path, at: float | None) -> tuple[list[Entry], list[Entry]]:
-    """(what is not there, what is there and differs) of a tree and a folder, or of two files. Blocks. Raises
-    NotADirectoryError."""
-    if tree.is_single_file:
-        return [], [] if _is_same(tree.entries[0], folder, at) else [tree.entries[0]]
-    if not folder.is_dir():
-        raise NotADirectoryError(errno.ENOTDIR, "is there already, and is no folder", str(folder))
-    absent, differing = [], []
-    usable = {b"": True}  # folders of the tree: whether something can be put there
-    for entry in tree.entries:
-        if not _is_usable(folder, entry.path.rpartition(b"/")[0], usable):
-            differing.append(entry)
-        elif not os.path.lexists(_at(folder, entry)):
-            absent.append(entry)
-        elif not _is_same(entry, _at(folder, entry), at):
-            differing.append(entry)
-    return absent, differing
+class _Landing:
+    def __init__(self, way: Address, wanted: Wanted, trees: Mapping[int, Tree], begin: Begin) -> None:
+        self._way, self._wanted, self._trees, self._begin = way, wanted, trees, begin
+        members = {rank: [*filter(self._is_selected, tree.entries)] for rank, tree in trees.items()}
+        self._layout: Layout = lay_out(members, rank_folders=wanted.rank_folders)
+        self._selected = bool(self._layout.placed) or wanted.selection.is_everything
+        self._log = FetchLog(wanted.into, wanted.owner)
+        self._at = time.time() if wanted.made_at is None else wanted.made_at
 
+    def _is_selected(self, entry: Entry) -> bool:
+        return self._wanted.selection.has(entry.path, is_folder=stat.S_ISDIR(entry.mode))
 
-def _is_usable(folder: Path, path: bytes, known: dict[bytes, bool]) -> bool:
-    """Whether a path is a folder, or can become one. A link is none: it may lead anywhere."""
-    if path not in known:
-        above = b""
-        for name in path.split(b"/"):
-            below = above + b"/" + name if above else name
-            if below not in known:
-                mode = stat.S_IFDIR
-                with suppress(FileNotFoundError, NotADirectoryError):
-                    mode = (folder / os.fsdecode(below)).lstat().st_mode
-                known[below] = known[above] and stat.S_ISDIR(mode)
-            above = below
-    return known[path]
+    def _was_looked_for(self, entry: Entry) -> bool:
+        has_ranks = self._wanted.rank_folders or len(self._trees) > 1
+        return self._is_selected(entry._replace(path=without_rank(entry.path)) if has_ranks else entry)
 
+    def create(self) -> Landed:
+        into = self._wanted.into
+        if not self._selected:
+            return Landed(into, 0, 0, is_new=False, selected=False)
+        scratch = into.with_name(f".{into.name}.fetch")
+        scratch.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self._log.written.clear()
+        with locked(scratch):
+            paths, draft = list(self._layout.placed), scratch / "new"
+            staging = self._download(scratch, paths, {})
+            if b"" not in self._layout.placed:
+                draft.mkdir()
+            self._write(draft, paths, staging, {})
+            if os.path.lexists(into):
+                raise FileExistsError(errno.EEXIST, "was created during the download", str(into))
+            draft.rename(into)
+            self._save_log(finished=True)
+            shutil.rmtree(scratch, ignore_errors=True)
+        return self._landed(paths)._replace(is_new=True)
 
-def _is_same(entry: Entry, path: Path, at: float | None) -> bool:
-    """Whether at a path there is what the tree has there."""
-    try:
-        found = path.lstat()
-        if entry.is_link:
-            return stat.S_ISLNK(found.st_mode) and os.fsencode(path.readlink()) == entry.content
+    def update(self) -> Landed:
+        into, changes, staging = self._wanted.into, self._changes(), None
+        if changes.write:
+            staging = self._download(into / STAGING, changes.write, changes.local_chunks())
+            self._keep_edits_made_meanwhile(changes)
+        deleted = sum(self._log.written[path].entry.is_file for path in changes.delete)
+        in_the_way, finished = set(filter(self._is_in_the_way, changes.delete)), False
+        try:
+            self._delete(in_the_way)
+            if staging is not None:
+                self._write(into, changes.write, staging, changes.replaced)
+            self._delete(
+                changes.delete - in_the_way
+            )  # last, so that an old checkpoint stays until the new one is there
+            finished = True
+        finally:
+            self._save_log(finished=finished)
+        shutil.rmtree(into / STAGING, ignore_errors=True)
+        differing = tuple(map(os.fsdecode, sorted(set(changes.differing))))
+        return self._landed(changes.write, deleted)._replace(differing=differing)
+
+    def _changes(self) -> Changes:
+        wanted = self._wanted
+        return Changes(
+            wanted.into,
+            self._layout,
+            self._log,
+            at=wanted.made_at,
+            is_selected=self._was_looked_for,
+            overwrite=wanted.overwrite,
+        )
+
+    def _keep_edits_made_meanwhile(self, changes: Changes) -> None:
+        """A download may take long, so the folder is compared again before anything in it is changed."""
+        now, downloaded = self._changes(), set(changes.write)
+        changes.write = [path for path in now.write if path in downloaded]
+        changes.delete, changes.replaced = now.delete, now.replaced
+        changes.differing += now.differing
+
+    def _download(self, scratch: Path, paths: list[bytes], local: Mapping[bytes, tuple[Path, int]]) -> Staging:
+        needed = self._originals(paths)
+        staging = Staging(scratch, (placed.entry for placed in needed))
+        for rank in sorted({placed.rank for placed in needed}):
+            staging.download(self._trees[rank], self._way, local, self._begin)
+        return staging
+
+    def _originals(self, paths: list[bytes]) -> list[Placed]:
+        """Those of the paths that do not become hard links to others of them."""
+        among = set(paths)
+        return [placed for path in paths if (placed := self._layout.placed[path]).twin not in among]
+
+    def _write(
+        self, folder: Path, paths: list[bytes], staging: Staging, replaced: Mapping[bytes, os.stat_result]
+    ) -> None:
+        among, made, appendable = set(paths), {b""}, self._appendable(replaced)
+        for path in paths:  # a twin comes before the path that links to it
+            entry, _, twin = self._layout.placed[path]
+            entry, local = entry._replace(path=path), local_path(folder, path)
+            if (above := path.rpartition(b"/")[0]) not in made:
+                local.parent.mkdir(parents=True, exist_ok=True)
+                made.add(above)
+            if stat.S_ISDIR(entry.mode):
+                local.mkdir(exist_ok=True)
+            elif twin is not None and twin in among:
+                staging.link_to(local_path(folder, twin)).replace(local)
+            else:
+                self._put(entry, staging.take(entry), local, may_append=path in appendable)
+            self._log.written[path] = Written(entry, local.lstat().st_mtime_ns)
+
+    def _put(self, entry: Entry, new: Path, local: Path, *, may_append: bool) -> None:
         if not entry.is_file:
-            return stat.S_ISDIR(found.st_mode)
-        if not stat.S_ISREG(found.st_mode) or found.st_size != entry.size:
-            return False
-        if at is not None and found.st_mtime_ns == _nanoseconds(at):
-            return True
-        with path.open("rb") as file:
-            return hash_file(file.fileno()) == (entry.size, entry.content)
-    except OSError:
-        return False
+            new.replace(local)
+            return
+        times = (self._log.mtime_ns(entry, self._at),) * 2
+        if may_append and _append(new, local):
+            os.utime(local, ns=times)
+        else:
+            os.utime(new, ns=times)
+            new.replace(local)
+
+    def _appendable(self, replaced: Mapping[bytes, os.stat_result]) -> set[bytes]:
+        """The files that may be extended in place: they have grown, and no hard link to them must stay as it is. An
+        empty file may be the start of a checkpoint, which must appear atomically."""
+        links = Counter((status.st_ino, self._layout.placed[path].entry.content) for path, status in replaced.items())
+        return {
+            path
+            for path, status in replaced.items()
+            if stat.S_ISREG(status.st_mode)
+            and status.st_size < (entry := self._layout.placed[path].entry).size
+            and (status.st_size or b"tfevents" in path)
+            and links[status.st_ino, entry.content] == status.st_nlink
+        }
+
+    def _is_in_the_way(self, path: bytes) -> bool:
+        placed, folders = self._layout.placed, self._layout.folders
+        return path in folders or any(one in placed and one not in folders for one in (path, *parents(path)))
+
+    def _delete(self, paths: set[bytes]) -> None:
+        """Also removes the folders that become empty."""
+        for path in paths:
+            if not stat.S_ISDIR(self._log.written.pop(path).entry.mode):
+                local_path(self._wanted.into, path).unlink(missing_ok=True)
+        emptied = {one for path in paths for one in (path, *parents(path))} - self._layout.folders
+        for path in sorted(emptied, reverse=True):
+            with suppress(OSError):
+                local_path(self._wanted.into, path).rmdir()
+
+    def _save_log(self, *, finished: bool) -> None:
+        if finished and self._wanted.is_final:
+            for path in self._layout.placed:
+                self._log.written.pop(path, None)
+        self._log.save()
+
+    def _landed(self, paths: list[bytes], deleted: int = 0) -> Landed:
+        files = [placed for placed in self._originals(paths) if placed.entry.is_file]
+        return Landed(
+            self._wanted.into,
+            len(files),
+            sum(placed.entry.size for placed in files),
+            bool(paths or deleted),
+            deleted=deleted,
+            files_by_rank=Counter(placed.rank for placed in files),
+            conflicts=tuple(self._layout.conflicts),
+            selected=self._selected,
+        )
 
 
-def _set_times(entries: Iterable[Entry], folder: Path, at: float | None) -> None:
-    if at is None:
-        return
-    for entry in entries:
-        if entry.is_file:
-            os.utime(_at(folder, entry), ns=(_nanoseconds(at),) * 2)
-
-
-def _nanoseconds(at: float) -> int:
-    return round(at * 1000) * 1_000_000
-
-
-def _at(folder: Path, entry: Entry) -> Path:
-    return folder / os.fsdecode(entry.path) if entry.path else folder
+def _append(new: Path, local: Path) -> bool:
+    """Extends `local` to the content of `new`, if that starts with it. Programs such as TensorBoard and ``tail -f``
+    keep a file open, and would never see a replacement."""
+    with suppress(PermissionError), new.open("rb") as source, local.open("r+b") as target:
+        while old := target.read(CHUNK_BYTES):
+            if source.read(len(old)) != old:
+                return False
+        shutil.copyfileobj(source, target, CHUNK_BYTES)
+        return True
+    return False

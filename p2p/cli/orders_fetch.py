@@ -1,37 +1,38 @@
-"""``fetch``: brings home what jobs have left. `results` decides what that is and where it goes, `travel` brings it."""
+"""``fetch``: downloads the files of jobs, once or until the jobs have finished.
+
+`results` decides which files those are and where they go, `travel` downloads them, and `fetch_report` prints.
+"""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
-from urllib.parse import quote
 
 import typer
 
-from coordination.job_warnings import drops_results
 from p2p.cli import outcome, terminal, travel
 from p2p.cli.call import Answer, Call, JsonObject, order
-from p2p.cli.client import CliError, Failed, Usage
+from p2p.cli.client import Client, CliError, Failed, Usage
 from p2p.cli.complete import a_job
+from p2p.cli.failover import FailoverClient
+from p2p.cli.fetch_report import FetchReport
 from p2p.cli.follow import BRIEF_SECONDS, PATIENCE_SECONDS, Contact, get_with_retries
 from p2p.cli.ids import full_id, is_whole
+from p2p.cli.job_changes import Ask, JobChanges, record_of
 from p2p.cli.landing import Landed
 from p2p.cli.orders_output import Interrupted, say
-from p2p.cli.pages import pages
-from p2p.cli.results import Left, Nothing, Place, left_by, places, why_nothing
-from p2p.cli.show import files_of, size_of
-from p2p.cli.travel import Wanted
+from p2p.cli.results import TRIES, Choice, Left, Place, folder_of, left_by, places
+from p2p.files.download import Unavailable, fetch_tree
+from p2p.files.selection import Selection
 
 app = typer.Typer()
 LOOK_SECONDS = 0.5
+IDLE_FACTOR = 10  # a watch waits this many times as long as its requests took
 NOT_FOUND = 404
-MOST_NAMED = 3
-MOST_WARNED = 10  # jobs whose warnings are printed
-
-Ask = Callable[[str], JsonObject]
-Choose = Callable[[JsonObject, Path], list[Left]]
+MOST_COMPARED = 3  # jobs whose checkpoint files are looked for among their outputs
 
 
 @order(app, "fetch")
@@ -41,50 +42,75 @@ def fetch(
         list[str],
         typer.Argument(
             metavar="ID… [FOLDER]",
-            help="Jobs, arrays or members (ARRAY.INDEX), and where their files go; write ./NAME for a folder that "
+            help="Jobs, arrays or members (ARRAY.INDEX), and the destination folder. Write ./NAME for a folder that "
             "looks like an id.",
             autocompletion=a_job,
         ),
     ],
     watch: Annotated[
-        bool, typer.Option("--watch", "-w", help="Fetches the files of each job as it ends, until all have ended.")
+        bool, typer.Option("--watch", "-w", help="Update the folder with each new snapshot until all jobs finish.")
     ] = False,
+    include: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--include", metavar="PATTERN", help="Fetch only files that match (.gitignore syntax). Repeatable."
+        ),
+    ] = None,
+    exclude: Annotated[
+        list[str] | None,
+        typer.Option("--exclude", metavar="PATTERN", help="Skip files that match (.gitignore syntax). Repeatable."),
+    ] = None,
+    checkpoints: Annotated[
+        bool, typer.Option("--checkpoints", help="Fetch the files of $P2P_CHECKPOINT_DIR instead of the outputs.")
+    ] = False,
+    completed: Annotated[bool, typer.Option("--completed", help="Skip jobs that have not completed.")] = False,
     failed: Annotated[
-        bool, typer.Option("--failed", help="Also what failed and cancelled jobs have left, into attempt-N.")
+        bool,
+        typer.Option(
+            "--failed", help="Put the files of failed and cancelled jobs into attempt-N; skip unfinished jobs."
+        ),
     ] = False,
     attempt: Annotated[
-        int | None, typer.Option("--attempt", metavar="N", help="What this attempt has left, however it ended.")
+        int | None,
+        typer.Option(
+            "--attempt", metavar="N", help="Fetch the files of this attempt, into attempt-N unless it completed."
+        ),
     ] = None,
+    overwrite: Annotated[
+        bool, typer.Option("--overwrite", help="Replace local files that differ, even if you changed or created them.")
+    ] = False,
 ) -> Answer:
-    """Fetches what jobs have left in $P2P_OUTPUT_DIR.
+    """Download the outputs of jobs: their --output paths and the contents of $P2P_OUTPUT_DIR.
 
-    The files of one job come into FOLDER itself, as with rsync; those of an array into a folder a member, FOLDER/INDEX;
-    of several jobs or arrays each has a folder by its id. Without FOLDER a new one here has the id as its name. Each
-    member of a gang has a folder rank-N.
+    A job that is running, has failed or was cancelled gives its newest files. The output names its state and their age.
 
-    What is there already is never changed, so the same order, repeated, brings only what is new, and after Ctrl-C or a
-    broken connection goes on where it was. The exit code is 1 if there is nothing to fetch or not everything came.
-    That includes results that the node dropped, such as a link that leads out of $P2P_OUTPUT_DIR or an invalid
-    result.json: the other files are fetched, and a warning names what is missing.
+    One job's files go into FOLDER itself, an array's into FOLDER/INDEX, and those of several jobs into FOLDER/ID. The
+    default FOLDER is the job's id. The files of a gang's members are merged.
+
+    Run the command again to update the folder or to resume a download. Only changed files are downloaded. Files that
+    fetch wrote for the same job are replaced or deleted to follow the job. Files that you changed or created are left
+    alone, and named if they differ from the job's.
+
+    The exit code is 0 if everything fetched is a final result. It is 1 if there is nothing to fetch, if some files are
+    from a job that has not completed (unless you asked for them with --failed or --attempt), if a file was left alone,
+    or if the node dropped a result, such as a link that leads out of the outputs.
     """
-    client = call.client()
+    if completed and failed:
+        raise Usage("--completed and --failed exclude each other")
+    client = call.client(FailoverClient if watch else Client)
     contact = Contact(say)
     ask: Ask = (lambda path: get_with_retries(client, path, contact)) if watch else client.read
     ids, folder = _sorted_out(words, lambda text: full_id(client, text, ask=ask))
-    fetching = _Fetching(
-        call,
-        ask,
-        places(ids, folder),
-        lambda record, into: left_by(record, into, attempt=attempt, failed=failed),
-        PATIENCE_SECONDS if watch else BRIEF_SECONDS,
-    )
+    choice, selection = Choice(attempt, failed, completed, checkpoints), Selection(include or (), exclude or ())
+    report = FetchReport(choice, selection, as_json=call.as_json)
+    fetching = _Fetching(client, ask, report, choice, selection, overwrite=overwrite, watch=watch)
     try:
-        fetching.bring(fetching.look())
-        while watch and not fetching.all_over:
-            fetching.bring(fetching.wait())
+        if isinstance(client, FailoverClient):
+            client.find_other_nodes()
+        fetching.run(places(ids, folder))
     except KeyboardInterrupt:
-        raise Interrupted("interrupted; what has come stays", "the same order again goes on where it was") from None
-    return fetching.answer()
+        raise Interrupted("interrupted; what has come stays", "run the same command again to resume") from None
+    return report.answer(had_files=fetching.had_files)
 
 
 def _sorted_out(words: list[str], find: Callable[[str], str]) -> tuple[list[str], Path | None]:
@@ -105,125 +131,125 @@ def _sorted_out(words: list[str], find: Callable[[str], str]) -> tuple[list[str]
 
 
 class _Fetching:
-    """What has been brought so far, and what is still to come."""
+    """Finds the jobs that have new files, and downloads those."""
 
-    def __init__(self, call: Call, ask: Ask, where: list[Place], choose: Choose, patience: float) -> None:
-        assert call.last_client is not None
-        self._client, self._as_json, self._ask, self._choose = call.last_client, call.as_json, ask, choose
-        self._where, self._patience = where, patience
-        self._counts: dict[str, JsonObject] = {}  # array -> its members by state, when they were last looked at
-        self._known: set[tuple[str, int, int]] = set()
-        self._nothing: dict[str, Nothing] = {}
-        self._warnings: dict[str, list[str]] = {}  # by job
-        self._brought: list[JsonObject] = []
-        self._there = 0
-        self._problems: list[JsonObject] = []
-        self.all_over = False
+    def __init__(
+        self,
+        client: Client,
+        ask: Ask,
+        report: FetchReport,
+        choice: Choice,
+        selection: Selection,
+        *,
+        overwrite: bool,
+        watch: bool,
+    ) -> None:
+        self._client, self._ask, self._report, self._choice = client, ask, report, choice
+        self._selection, self._overwrite, self._watch = selection, overwrite, watch
+        self._folders: dict[str, Path] = {}  # by job
+        self._fetched: dict[str, tuple[object, ...]] = {}  # job -> the version that its folder has
+        self._with_checkpoints: dict[str, list[tuple[str, str | None]]] = {}  # job -> roots of checkpoints and outputs
+        self.had_files = False
 
-    def wait(self) -> list[Left]:
-        """What jobs have left that have ended since the last look; returns when there is some, or all have ended."""
+    def run(self, where: list[Place]) -> None:
+        followed = [(JobChanges(self._ask, id), folder) for id, folder in where]
+        self._bring(self._look(followed))
+        while self._watch and not all(changes.is_over for changes, _ in followed):
+            if self.had_files:
+                self._report.unmatched_patterns(" so far")
+            self._bring(self._wait(followed))
+        self._mention_checkpoints()
+
+    def _wait(self, followed: list[tuple[JobChanges, Path]]) -> list[Left]:
+        """Returns when there are new files, or all jobs have finished."""
+        pause = LOOK_SECONDS
         with terminal.progress("waiting", None) as bar:
             while True:
+                bar.say("; ".join(outcome.counts(one.record) for one, _ in followed if "counts" in one.record))
+                time.sleep(pause)
                 began = time.monotonic()
-                found = self.look()
-                if found or self.all_over:
+                if (found := self._look(followed)) or all(changes.is_over for changes, _ in followed):
                     return found
-                bar.say("; ".join(outcome.counts({"counts": counts}) for counts in self._counts.values()))
-                time.sleep(max(LOOK_SECONDS, 3 * (time.monotonic() - began)))
+                pause = min(max(LOOK_SECONDS, IDLE_FACTOR * (time.monotonic() - began)), BRIEF_SECONDS)
 
-    def look(self) -> list[Left]:
-        """What is to be fetched and was not there at the last look."""
-        found: list[Left] = []
-        self.all_over = True
-        for id, folder in self._where:
-            record = self._ask(f"/jobs/{quote(id, safe='')}")
-            self.all_over &= outcome.is_over(record)
-            if "counts" not in record:
-                found += self._new(record, folder)
-            elif self._counts.get(id) != record["counts"]:
-                self._counts[id] = record["counts"]
-                members = [left for member in self._members(id) for left in self._new(member, folder)]
-                found += sorted(members, key=lambda left: int(left.job.partition(".")[2]))
-        return found
+    def _look(self, followed: list[tuple[JobChanges, Path]]) -> list[Left]:
+        found: dict[str, Left | None] = {}
+        for changes, folder in followed:
+            members = {}
+            for record in changes.changed() if self._watch else changes.all():
+                self._folders[record["id"]] = folder_of(record, folder)
+                members[record["id"]] = self._choose(record)
+            found |= sorted(members.items(), key=lambda member: (len(member[0]), member[0]))
+        return [left for left in found.values() if left and self._fetched.get(left.job) != left.version]
 
-    def _new(self, record: JsonObject, folder: Path) -> list[Left]:
-        chosen = self._choose(record, folder)
-        # The warnings are those of the newest attempt. They do not concern the files of another one.
-        is_result = record["state"] == "completed" and not chosen
-        if is_result or any(left.attempt == record["attempt"] for left in chosen):
-            self._warn(record)
-        if chosen:
-            self._nothing.pop(record["id"], None)
-        else:
-            self._nothing[record["id"]] = Nothing.of(record)
-        found = [left for left in chosen if left[:3] not in self._known]
-        self._known.update(left[:3] for left in found)
-        return found
+    def _choose(self, record: JsonObject) -> Left | None:
+        left = left_by(record, self._folders[record["id"]], self._choice)
+        self._report.saw(record, left)
+        self._note_checkpoints(record, left)
+        return left
 
-    def _warn(self, record: JsonObject) -> None:
-        if record["id"] in self._warnings or not (warnings := outcome.warnings(record)):
-            return
-        self._warnings[record["id"]] = warnings
-        for line in outcome.warning_lines(record) if len(self._warnings) <= MOST_WARNED else ():
-            say(line)
+    def _bring(self, found: list[Left]) -> None:
+        """A snapshot may be deleted while it is downloaded. Then the job's newest files are fetched instead."""
+        for _ in range(TRIES):
+            superseded = self._download(found)
+            found = [left for one in superseded if (left := self._choose(record_of(self._ask, one.job)))]
+        for left in found:
+            text = f"{left.job} replaces its snapshots faster than they download; skip large files with --exclude"
+            self._report.failed(left, CliError(text))
 
-    def _members(self, array: str) -> Iterator[JsonObject]:
-        for jobs, _ in pages(self._ask, {"array": array}, 0):
-            yield from jobs
+    def _download(self, found: list[Left]) -> list[Left]:
+        """Returns those that were superseded."""
+        lefts, superseded = iter(found), list[Left]()
 
-    def bring(self, found: list[Left]) -> None:
-        """Fetches these, and says of each that it has come."""
-        if not found:
-            return
-        lefts = iter(found)
-        wanted = [Wanted(left.root, left.into, left.ended_at) for left in found]
-        travel.fetch_all(
-            self._client, wanted, lambda _, landed: self._came(next(lefts), landed), patience=self._patience
+        def came(_: object, landed: Landed | CliError) -> None:
+            left, self.had_files = next(lefts), True
+            if isinstance(landed, travel.Superseded):
+                superseded.append(left)
+                return
+            self._fetched[left.job] = left.version
+            if isinstance(landed, CliError):
+                self._report.failed(left, landed)
+            else:
+                self._report.landed(left, landed)
+
+        if found:
+            travel.fetch_all(
+                self._client,
+                [left.wanted(self._selection, overwrite=self._overwrite) for left in found],
+                came,
+                patience=PATIENCE_SECONDS if self._watch else BRIEF_SECONDS,
+                is_superseded=lambda number: self._is_superseded(found[number]),
+            )
+        return superseded
+
+    def _is_superseded(self, left: Left) -> bool:
+        """Runs on the thread of a failed transfer. If the node is down, the request also makes a watch turn to another
+        node."""
+        with suppress(CliError):
+            newest = left_by(record_of(self._client.get, left.job), self._folders[left.job], self._choice)
+            return newest is None or newest.parts != left.parts
+        return False
+
+    def _note_checkpoints(self, record: JsonObject, left: Left | None) -> None:
+        outputs = {part.rank: part.root for part in left.parts} if left else {}
+        members = (record.get("snapshot") or {}).get("members", ())
+        roots = [(one["checkpoints"]["root"], outputs.get(one["rank"])) for one in members if one["checkpoints"]]
+        self._with_checkpoints.pop(record["id"], None)
+        is_skipped = left is None and (
+            self._choice.completed or self._choice.failed or self._choice.attempt is not None
         )
+        if not self._choice.checkpoints and not is_skipped and (other := [one for one in roots if one[0] != one[1]]):
+            self._with_checkpoints[record["id"]] = other
 
-    def _came(self, left: Left, landed: Landed | CliError) -> None:
-        if isinstance(landed, CliError):
-            self._problems.append({"job": left.job, "error": landed.sentence, "exit_code": landed.code})
-            say(landed.sentence)
-            return
-        self._brought.append(
-            {**left._asdict(), "into": str(left.into), "new_files": landed.files, "differing": list(landed.differing)}
-        )
-        if landed.is_new and not self._as_json:
-            terminal.show([f"{terminal.plain(left.into)}: {files_of(landed.files)}, {size_of(landed.size)}"])
-        self._there += not landed.is_new and not landed.differing
-        if landed.differing:
-            say(f"left alone, for it differs from what {left.job} has left: {differing(landed)}")
+    def _mention_checkpoints(self) -> None:
+        for job, roots in list(self._with_checkpoints.items())[:MOST_COMPARED]:
+            if not all(self._is_among(*pair) for pair in roots):
+                say(f"{job} also has files in $P2P_CHECKPOINT_DIR: p2pctl fetch --checkpoints {job}")
+                return
 
-    def answer(self) -> Answer:
-        """Raises Failed if there was nothing to fetch."""
-        reasons = why_nothing(sorted(self._nothing.values(), key=lambda job: (len(job.id), job.id)))
-        if len(self._warnings) > MOST_WARNED:
-            say(f"warning: {len(self._warnings):,} jobs have warnings; --json lists all of them")
-        if not self._brought and not self._problems:
-            sentence, hint = reasons[0] if reasons else ("there is nothing to fetch", "")
-            raise Failed("; ".join([sentence, *(more for more, _ in reasons[1:])]), hint)
-        if not self._as_json:
-            for sentence, hint in reasons:
-                say(f"{sentence}; {hint}")
-            if self._problems:
-                say("the same order again brings what is missing")
-        differs = any(one["differing"] for one in self._brought)
-        dropped = any(drops_results(warning) for warnings in self._warnings.values() for warning in warnings)
-        return Answer(
-            {
-                "fetched": self._brought,
-                "nothing": [job._asdict() for job in self._nothing.values()],
-                "problems": self._problems,
-                "warnings": [{"job": job, "warning": one} for job, some in self._warnings.items() for one in some],
-            },
-            [f"{self._there} {'was' if self._there == 1 else 'were'} there already"] if self._there else [],
-            self._problems[0]["exit_code"] if self._problems else int(differs or dropped),
-        )
-
-
-def differing(landed: Landed) -> str:
-    """The first paths that were left alone."""
-    more = len(landed.differing) - MOST_NAMED
-    named = ", ".join(str(landed.path / name) for name in landed.differing[:MOST_NAMED])
-    return f"{named} and {more} more" if more > 0 else named
+    def _is_among(self, checkpoints: str, outputs: str | None) -> bool:
+        with suppress(Unavailable):
+            way = [self._client.way()]
+            have = {entry.content for entry in fetch_tree(outputs, way).entries} if outputs else set()
+            return all(entry.content in have for entry in fetch_tree(checkpoints, way).entries if entry.size)
+        return False

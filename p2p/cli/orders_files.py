@@ -14,11 +14,11 @@ from p2p.cli.call import Answer, Call, JsonObject, listing, order
 from p2p.cli.client import Client, Usage
 from p2p.cli.complete import a_file
 from p2p.cli.file_names import new_name, read_name
-from p2p.cli.orders_fetch import differing
+from p2p.cli.landing import Wanted
 from p2p.cli.orders_output import say
+from p2p.cli.results import differing
 from p2p.cli.show import age, files_of, size_of
 from p2p.cli.terminal import Table, plain
-from p2p.cli.travel import Wanted
 
 app = typer.Typer(help="Lists, shows, puts, gets and drops files that jobs share.")
 PAGE = 1_000
@@ -165,7 +165,7 @@ def get(
     client = call.client()
     found = _versions(client, name)["versions"][0]
     last = found["name"].rpartition("/")[2]
-    landed = travel.fetch(client, Wanted(found["root"], target or Path(last), found["created_at"], last))
+    landed = travel.fetch(client, Wanted({0: found["root"]}, target or Path(last), found["created_at"], last))
     what = f"{files_of(landed.files)}, {size_of(landed.size)}" if landed.is_new else "there already"
     which = f"{found['name']}@{found['version']}"
     lines = [f"{plain(landed.path)}: {which}, {what}"] if landed.is_new or not landed.differing else []

@@ -1,43 +1,89 @@
-"""Which files of a job are its result, where on this machine they go, and what to say of a job that has none.
+"""Decides which files of a job are fetched, where they go, and what to say about them.
 
-A job's result is what its completed attempt has left. What other attempts have left is brought only when it is asked
-for, and into a folder ``attempt-N``, so that nobody takes it for the result. Each member of a gang has a folder
-``rank-N``.
+A job's result is what its completed attempt has left. Any other job has *partial* files: the newest of what an attempt
+has published at its end and the newest snapshot. They go to the same place as a result, which replaces them. Files that
+are requested with ``--failed`` or ``--attempt`` go into a folder ``attempt-N`` instead.
 """
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from p2p.cli import outcome
-from p2p.cli.show_jobs import result_of
+from p2p.cli.landing import Landed, Wanted
+from p2p.cli.show import span
+from p2p.files.selection import Selection
 
 JsonObject = dict[str, Any]
 MOST_NAMED = 3
-_OF_ROW = ("attempt", "rank", "ok", "root", "size", "files")
+TRIES = 4  # downloads in a row of snapshots that are deleted before they have arrived
 
 
 class Place(NamedTuple):
-    """Where the files of a job or an array go. Of an array each member has a folder there, by its index."""
+    """Where the files of a job or an array go. Each member of an array has a folder there, named by its index."""
 
     id: str
     folder: Path
 
 
-class Left(NamedTuple):
-    """Files that an attempt has left, and where they go."""
+class Choice(NamedTuple):
+    """The options of ``fetch`` that decide which attempt's files are fetched."""
 
-    job: str
-    attempt: int
+    attempt: int | None = None
+    failed: bool = False
+    completed: bool = False
+    checkpoints: bool = False
+
+
+class Part(NamedTuple):
+    """The tree of a job, or of one member of a gang."""
+
     rank: int
     ok: bool
     root: str
     size: int
     files: int
+
+
+class Left(NamedTuple):
+    """The files of one attempt, and where they go."""
+
+    job: str
+    state: str
+    attempt: int
+    parts: tuple[Part, ...]
     into: Path
-    ended_at: float | None
+    at: float | None  # when the files were taken, in unix seconds
+    is_snapshot: bool
+    is_partial: bool  # neither the job's result nor an ended attempt that was asked for
+    rank_folders: bool
+    checkpoints: bool
+
+    @property
+    def version(self) -> tuple[object, ...]:
+        """Changes when there is something new to download or to report."""
+        return self.parts, self.into, self.state
+
+    def wanted(self, selection: Selection, *, overwrite: bool) -> Wanted:
+        return Wanted(
+            {part.rank: part.root for part in self.parts},
+            self.into,
+            self.at,
+            owner=f"{self.job} checkpoints" if self.checkpoints else self.job,
+            is_final=not self.is_partial,
+            rank_folders=self.rank_folders,
+            selection=selection,
+            overwrite=overwrite,
+        )
+
+    def origin(self, now: float) -> str:
+        """``running; snapshot taken 4 s ago``."""
+        age = "" if self.at is None else f" {span(max(now - self.at, 0))} ago"
+        what = f"snapshot taken{age}" if self.is_snapshot else f"attempt {self.attempt} ended{age}"
+        return f"{self.state}; {what}"
 
 
 def places(ids: Iterable[str], folder: Path | None) -> list[Place]:
@@ -49,28 +95,67 @@ def places(ids: Iterable[str], folder: Path | None) -> list[Place]:
     return [Place(id, base if alone else base / array) for id, array in arrays.items()]
 
 
-def left_by(record: JsonObject, folder: Path, *, attempt: int | None = None, failed: bool = False) -> list[Left]:
-    """What is to be fetched of a job. `attempt`: of this attempt, however it ended; `failed`: of a job that has failed
-    or was cancelled, what its last attempt with files has left."""
-    rows = record.get("outputs", ())
-    if attempt is None and record["state"] == "completed":
-        return [_left(record, row, folder) for row in result_of(record)]
-    if attempt is None and failed and outcome.is_over(record):
-        attempt = max((row["attempt"] for row in rows), default=None)
-    return [_left(record, row, folder) for row in rows if row["attempt"] == attempt]
+def folder_of(record: JsonObject, folder: Path) -> Path:
+    """The folder of a job, given that of its `Place`."""
+    return folder if record.get("array") is None else folder / str(record["array"]["index"])
 
 
-def _left(record: JsonObject, row: JsonObject, folder: Path) -> Left:
-    into = folder
-    if record.get("array") is not None:
-        into /= str(record["array"]["index"])
-    is_newest = row["attempt"] == record["attempt"]
-    if not is_newest or record["state"] != "completed":
-        into /= f"attempt-{row['attempt']}"
-    if record.get("nodes", 1) > 1:
-        into /= f"rank-{row['rank']}"
-    ended_at = record["finished_at"] if is_newest else None
-    return Left(job=record["id"], into=into, ended_at=ended_at, **{name: row[name] for name in _OF_ROW})
+def left_by(record: JsonObject, into: Path, choice: Choice) -> Left | None:
+    """What is to be fetched of a job, if anything."""
+    published = [] if choice.checkpoints else record.get("outputs") or []
+    snapshot = record.get("snapshot") or {}
+    kind = "checkpoints" if choice.checkpoints else "outputs"
+    taken = [Part(one["rank"], False, *_tree(one[kind])) for one in snapshot.get("members", ()) if one[kind]]
+    attempt = _attempt(record, choice, [row["attempt"] for row in published] + [snapshot["attempt"] for _ in taken])
+    is_result = record["state"] == "completed" and attempt == record["attempt"]
+    parts = {row["rank"]: Part(row["rank"], row["ok"], *_tree(row)) for row in published if row["attempt"] == attempt}
+    if snapshot.get("attempt") != attempt or (is_result and not choice.checkpoints):
+        taken = []
+    taken = [part for part in taken if part.rank not in parts]
+    if attempt is None or not (parts or taken):
+        return None
+    is_apart = not is_result and (choice.failed or choice.attempt is not None)
+    still_runs = bool(taken) and attempt == record["attempt"] and record["state"] in ("claimed", "running")
+    return Left(
+        job=record["id"],
+        state=record["state"],
+        attempt=attempt,
+        parts=tuple(sorted([*parts.values(), *taken])),
+        into=into / f"attempt-{attempt}" if is_apart else into,
+        at=snapshot["at"] if taken else _ended_at(record, attempt),
+        is_snapshot=bool(taken),
+        is_partial=not is_result and (not is_apart or still_runs),
+        rank_folders=record.get("nodes", 1) > 1 and not record.get("output_paths") and not choice.checkpoints,
+        checkpoints=choice.checkpoints,
+    )
+
+
+def _tree(row: JsonObject) -> tuple[str, int, int]:
+    return row["root"], row["size"], row["files"]
+
+
+def _attempt(record: JsonObject, choice: Choice, with_files: list[int]) -> int | None:
+    if choice.completed and record["state"] != "completed":
+        return None
+    if choice.attempt is not None:
+        return choice.attempt
+    if record["state"] == "completed":
+        return int(record["attempt"])
+    return None if choice.failed and not outcome.is_over(record) else max(with_files, default=None)
+
+
+def _ended_at(record: JsonObject, attempt: int) -> float | None:
+    """None if the record does not say: in a list it has no history. A job may be cancelled long after its last attempt,
+    so the earliest time counts."""
+    finished = [record["finished_at"]] if attempt == record["attempt"] and record["finished_at"] is not None else []
+    if finished and record["state"] != "cancelled":
+        return float(finished[0])
+    steps = [step for step in record.get("history", ()) if step["attempt"] == attempt]
+    ends = [step["at"] for step in steps if step["state"] not in ("claimed", "running")]
+    snapshot = record.get("snapshot") or {}
+    if snapshot.get("attempt") == attempt and snapshot["final"]:
+        ends.append(snapshot["at"])
+    return min(finished + ends, default=None)
 
 
 class Nothing(NamedTuple):
@@ -82,27 +167,45 @@ class Nothing(NamedTuple):
 
     @classmethod
     def of(cls, record: JsonObject) -> Nothing:
-        return cls(record["id"], record["state"], bool(record.get("outputs")))
+        return cls(record["id"], record["state"], bool(record.get("outputs") or record.get("snapshot")))
 
 
-def why_nothing(jobs: Iterable[Nothing]) -> list[tuple[str, str]]:
-    """(sentence, what to do), one for all jobs that have the same reason."""
+def why_nothing(jobs: Iterable[Nothing], choice: Choice) -> list[tuple[str, str]]:
+    """(message, what to do), one for all jobs that have the same reason."""
     found: dict[tuple[str, str], list[str]] = {}
     for job in jobs:
-        found.setdefault(_why(job), []).append(job.id)
-    return [(f"{_named(ids)}: {why}", hint.format(id=ids[0])) for (why, hint), ids in found.items()]
+        found.setdefault(_why(job, choice), []).append(job.id)
+    return [(f"{named(ids)}: {why}", hint.format(id=ids[0])) for (why, hint), ids in found.items()]
 
 
-def _why(job: Nothing) -> tuple[str, str]:
+def _why(job: Nothing, choice: Choice) -> tuple[str, str]:
+    is_over = job.state in outcome.FINISHED
+    if job.state != "completed" and (choice.completed or (choice.failed and not is_over)):
+        return f"{job.state}, so it is skipped", "fetch its newest files with: p2pctl fetch {id}"
+    if choice.checkpoints:
+        return f"{job.state}, and has no snapshot of $P2P_CHECKPOINT_DIR", "see what it has: p2pctl job {id}"
+    if choice.attempt is not None:
+        return f"attempt {choice.attempt} left no files", "see which attempts did: p2pctl job {id}"
     if job.state == "completed":
-        return "completed, and left no files", "results are what a job writes into the folder $P2P_OUTPUT_DIR"
-    if job.state not in outcome.FINISHED:
-        return f"{job.state}; its files come when it has completed", "wait for them: p2pctl fetch --watch {id}"
-    if job.has_left:
-        return f"{job.state}, and left files all the same", "fetch them too: p2pctl fetch --failed {id}"
+        hint = "submit with --output PATH to keep a folder or file that the job writes, or write to $P2P_OUTPUT_DIR"
+        return "completed, and left no files", hint
+    if not is_over:
+        return f"{job.state}, and has no files yet", "fetch them as they appear: p2pctl fetch --watch {id}"
     return f"{job.state}, and left no files", "see why: p2pctl why {id}"
 
 
-def _named(ids: Sequence[str]) -> str:
-    more = f" and {len(ids) - MOST_NAMED} more" if len(ids) > MOST_NAMED else ""
-    return ", ".join(ids[:MOST_NAMED]) + more
+def differing(landed: Landed) -> str:
+    """The first paths that were left alone."""
+    return named([str(landed.path / name) for name in landed.differing])
+
+
+def conflicts(landed: Landed) -> str:
+    """A warning about the paths at which the members of a gang have written different things."""
+    paths = named(list(dict.fromkeys(os.fsdecode(one.path) for one in landed.conflicts)))
+    kept = named([os.fsdecode(one.kept_at) for one in landed.conflicts])
+    return f"ranks wrote different versions of {paths}; the lowest rank's is at that path, the others at {kept}"
+
+
+def named(names: Sequence[str]) -> str:
+    more = f" and {len(names) - MOST_NAMED} more" if len(names) > MOST_NAMED else ""
+    return ", ".join(names[:MOST_NAMED]) + more

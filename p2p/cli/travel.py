@@ -13,15 +13,15 @@ import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
-from typing import NamedTuple
 from weakref import WeakSet
 
 from p2p.cli import terminal
 from p2p.cli.byte_bar import Bytes, counting
 from p2p.cli.client import Client, CliError, Failed, Unreachable, Usage
 from p2p.cli.follow import BRIEF_SECONDS, Contact
-from p2p.cli.landing import Landed, land
+from p2p.cli.landing import Landed, Wanted, land
 from p2p.cli.show import files_of, size_of
 from p2p.files.download import Unavailable
 from p2p.files.link import Address, Link, LinkBroken, LinkRefused
@@ -30,20 +30,14 @@ from p2p.files.scan import Scanned, scan
 from p2p.files.tree import BadTree, Tree
 from p2p.files.upload import READS, Changed, await_copies, upload
 
-__all__ = ["Wanted", "fetch", "fetch_all", "read", "send", "send_newest", "size_of"]
+__all__ = ["Superseded", "Wanted", "fetch", "fetch_all", "read", "send", "send_newest", "size_of"]
 AT_ONCE = 6  # transfers; most results are many small files, and a transfer of those waits for the disks
 LARGE_BYTES = 1 << 30  # so much is announced before it is sent
 MOST_NAMED = 3
 
 
-class Wanted(NamedTuple):
-    """A tree that is to come to a path of this machine. `made_at`: when its files were made, in unix seconds, if that
-    is known. `name`: of a tree that is a single file, in case that `into` is a folder."""
-
-    root: str
-    into: Path
-    made_at: float | None = None
-    name: str = ""
+class Superseded(CliError):
+    """The wanted files cannot be downloaded, and the job has newer ones."""
 
 
 class Stopped(Exception):
@@ -136,10 +130,11 @@ def fetch_all(
     came: Callable[[Wanted, Landed | CliError], None],
     *,
     patience: float = BRIEF_SECONDS,
+    is_superseded: Callable[[int], bool] = lambda number: False,
 ) -> None:
     """Brings trees, several at a time. `came` is told of each, in the order in which they are wanted, on this thread. A
     node may be silent for `patience` seconds. On Ctrl-C the transfers end, and what has come of them waits for the next
-    time."""
+    time. When a transfer fails, its thread calls `is_superseded` with its position in `wanted`."""
     way = _Way(client.way())
     todo: queue.SimpleQueue[int] = queue.SimpleQueue()
     ended: queue.SimpleQueue[tuple[int, Landed | CliError | BaseException]] = queue.SimpleQueue()
@@ -151,7 +146,7 @@ def fetch_all(
             while True:
                 number = todo.get_nowait()
                 try:
-                    ended.put((number, _fetch(way, wanted[number], bar, patience)))
+                    ended.put((number, _fetch(way, wanted[number], bar, patience, partial(is_superseded, number))))
                 except Stopped:
                     raise
                 except BaseException as error:
@@ -177,7 +172,9 @@ def fetch_all(
             raise
 
 
-def _fetch(way: _Way, wanted: Wanted, bar: Bytes, patience: float) -> Landed | CliError:
+def _fetch(
+    way: _Way, wanted: Wanted, bar: Bytes, patience: float, is_superseded: Callable[[], bool]
+) -> Landed | CliError:
     """Asks on while the node does not answer, `patience` seconds long."""
 
     def begin(size: int) -> Callable[[int], None]:
@@ -192,9 +189,11 @@ def _fetch(way: _Way, wanted: Wanted, bar: Bytes, patience: float) -> Landed | C
     while True:
         try:
             with _errors():
-                return land(way.address, *wanted, begin)
+                return land(way.address, wanted, begin)
         except Unreachable as error:
             way.check()
+            if is_superseded():
+                return Superseded(f"{wanted.into}: the job replaced its snapshot during the download")
             try:
                 contact.failed(error)
             except CliError as given_up:

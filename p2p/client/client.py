@@ -26,16 +26,17 @@ from urllib.parse import quote, urlencode
 from typing_extensions import Unpack
 
 from coordination.errors import InvalidInput, Refused
-from p2p.cli.landing import land
 from p2p.client.calls import PackedCall, dumps, import_paths, packed
 from p2p.client.connection import NOT_NOW, Connection
 from p2p.client.executor import Executor
+from p2p.client.fetching import fetch
 from p2p.client.fields import Fields, body_of
 from p2p.client.folder import send_files, send_folder
 from p2p.client.futures import Call, Job, Map, Record
 from p2p.client.progress import shown
 from p2p.client.run_calls import FOLDER, RAISED
 from p2p.client.watcher import Watcher
+from p2p.files.selection import Selection
 
 T = TypeVar("T")
 Named = str | Job[Any] | Map[Any]  # a job, or its id
@@ -280,12 +281,22 @@ class Client:
                     raise
             time.sleep(AGAIN_SECONDS)
 
-    def fetch(self, job: Named, into: str | Path) -> Path:
-        """Brings what a job has left in its output folder. Files that are there already stay as they are."""
-        left = self.connection.get(f"/jobs/{quote(_id(job), safe='')}")["outputs"]
-        if left:
-            chosen = next((one for one in left if one["ok"]), left[0])
-            land(self.connection.address(), chosen["root"], Path(into), None, "", lambda size: lambda done: None)
+    def fetch(
+        self,
+        job: Named,
+        into: str | Path,
+        *,
+        include: str | Iterable[str] = (),
+        exclude: str | Iterable[str] = (),
+        checkpoints: bool = False,
+        overwrite: bool = False,
+    ) -> Path:
+        """Downloads a job's outputs, or its newest files if it has not completed, as ``p2pctl fetch`` does with the
+        options of the same names. Each job of a map gets a folder ``into/INDEX``. Files that you changed or created
+        stay as they are. Such files, and files that are not a final result, are reported as warnings of the logger
+        ``p2p.client``."""
+        selection = Selection(*([given] if isinstance(given, str) else given for given in (include, exclude)))
+        fetch(self.connection, _id(job), Path(into), selection, checkpoints=checkpoints, overwrite=overwrite)
         return Path(into)
 
     def file(self, job: Named, path: str) -> bytes:

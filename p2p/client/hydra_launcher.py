@@ -66,8 +66,8 @@ class P2PLauncher(Launcher):  # type: ignore[misc]
         mapped = self._client.map(run, configs, calls_per_job=1)
         log.info("%d jobs: %s", len(configs), mapped.id)
         self._client.wait(mapped)
-        for call in mapped.calls:
-            self._client.fetch(call.job, Path(str(self._config.hydra.sweep.dir)))
+        for call in mapped.calls:  # as with Hydra's own launcher, a run replaces the files of an earlier sweep
+            self._client.fetch(call.job, Path(str(self._config.hydra.sweep.dir)), overwrite=True)
         return mapped.result()
 
 

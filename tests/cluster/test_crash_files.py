@@ -19,7 +19,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from p2p.files.fetch_folder import fetch_folder
+from p2p.cli.landing import Wanted, land
 from p2p.files.link import address
 from tests.inside import p2pctl
 from tests.nodes import QUICK, ClusterProcesses, NodeProcess, wait_until
@@ -81,7 +81,7 @@ def test_no_completed_job_and_no_name_is_without_its_files_whoever_is_killed(tmp
 
 def fetched(via: NodeProcess, root: str, into: Path) -> Path:
     """Fetched through a node that did not run the job, and checked part by part."""
-    fetch_folder(root, [replace(address(via.node_id, via.address, token=None, tls=None), headers={})], into)
+    land(replace(address(via.node_id, via.address, token=None, tls=None), headers={}), Wanted({0: root}, into))
     return into
 
 

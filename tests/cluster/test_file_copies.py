@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 import yaml
 
-from p2p.files.fetch_folder import fetch_folder
+from p2p.cli.landing import Wanted, land
 from p2p.files.link import Address, Link, address
 from p2p.files.scan import Scanned, scan
 from p2p.files.upload import upload
@@ -161,7 +161,7 @@ def test_the_outputs_of_a_completed_job_survive_the_death_of_their_node(cluster:
     destroy([cluster[HIDDEN]])
     shutil.rmtree(cluster[HIDDEN].data)
     for name in VOTERS:
-        fetch_folder(left["root"], [way(cluster[name])], tmp_path / name)
+        land(way(cluster[name]), Wanted({0: left["root"]}, tmp_path / name))
         assert (tmp_path / name / "answer").read_text() == "42\n"
 
     wait_until(lambda: sum(any((cluster[n].data / "files/trees").glob(f"{left['root']}*")) for n in VOTERS) == 2)

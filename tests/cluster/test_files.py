@@ -124,7 +124,10 @@ def test_what_is_there_is_never_changed_and_what_is_gone_comes_again(cluster: Cl
 def test_what_a_failed_attempt_left_is_kept_apart(cluster: ClusterProcesses, tmp_path: Path) -> None:
     asked = cluster["n1"]
     job = job_of('echo half > "$P2P_OUTPUT_DIR/model"; exit 3', via=asked, cwd=tmp_path, code=3)
-    p2pctl("fetch", job, "out", via=asked, cwd=tmp_path).refused(REFUSED, "left files all the same", "--failed")
+    said = p2pctl("fetch", job, "newest", via=asked, cwd=tmp_path)
+    assert (said.code, (tmp_path / "newest/model").read_text()) == (REFUSED, "half\n")
+    assert said.out.startswith("newest: 1 file, 5 B (failed; attempt 1 ended ")
+    p2pctl("fetch", "--completed", job, "out", via=asked, cwd=tmp_path).refused(REFUSED, "failed, so it is skipped")
     assert not (tmp_path / "out").exists()
     assert p2pctl("fetch", "--failed", job, "out", via=asked, cwd=tmp_path).out == "out/attempt-1: 1 file, 5 B\n"
     assert p2pctl("fetch", "--attempt", 1, job, "out", via=asked, cwd=tmp_path).out == "1 was there already\n"
@@ -135,13 +138,14 @@ def test_what_a_failed_attempt_left_is_kept_apart(cluster: ClusterProcesses, tmp
     assert p2pctl("fetch", bare, "bare", via=asked, cwd=tmp_path).out == "bare: 0 files, 0 B\n"
     assert (tmp_path / "bare/nothing in it").is_dir()
     none = job_of("true", via=asked, cwd=tmp_path)
-    p2pctl("fetch", none, via=asked, cwd=tmp_path).refused(REFUSED, "left no files", "$P2P_OUTPUT_DIR")
+    p2pctl("fetch", none, via=asked, cwd=tmp_path).refused(REFUSED, "left no files", "--output", "$P2P_OUTPUT_DIR")
 
 
 def test_each_member_of_a_gang_has_a_folder(cluster: ClusterProcesses, tmp_path: Path) -> None:
     job = job_of('echo $RANK > "$P2P_OUTPUT_DIR/rank"', "--nodes", 3, via=cluster["n1"], cwd=tmp_path)
     assert p2pctl("fetch", job, "out", via=cluster["n2"], cwd=tmp_path).code == DONE
     assert [(tmp_path / f"out/rank-{rank}/rank").read_text() for rank in range(3)] == ["0\n", "1\n", "2\n"]
+    assert (tmp_path / "out/rank").samefile(tmp_path / "out/rank-0/rank")
 
 
 def test_an_array_is_followed_through_ctrl_c_and_a_restart_of_the_node(

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from p2p.cli import show_jobs
-from p2p.cli.results import Nothing, left_by, places, why_nothing
+from p2p.cli.results import Choice, Nothing, folder_of, left_by, places, why_nothing
 
 OUT = Path("out")
 
@@ -38,36 +39,71 @@ def test_one_job_has_the_folder_to_itself_and_several_have_one_each(
     assert [str(place.folder) for place in places(ids, Path(folder) if folder else None)] == found
 
 
-def test_only_what_the_completed_attempt_has_left_is_the_result() -> None:
-    tried_twice = a_job("completed", (2, 0, True), (1, 0, False))
-    assert [(left.root, left.into, left.ended_at) for left in left_by(tried_twice, OUT)] == [("20", OUT, 5.0)]
-    assert [(left.root, left.into, left.ended_at) for left in left_by(tried_twice, OUT, attempt=1)] == [
-        ("10", OUT / "attempt-1", None)
+def a_snapshot(attempt: int, *ranks: int, final: bool = False) -> dict[str, object]:
+    members = [
+        {
+            "rank": rank,
+            **{kind: {"root": f"{kind}{rank}", "size": 3, "files": 1} for kind in ("outputs", "checkpoints")},
+        }
+        for rank in ranks
     ]
-    assert left_by(a_job("failed", (2, 0, False)), OUT) == []
-    assert [left.into for left in left_by(a_job("failed", (1, 0, False)), OUT, failed=True)] == [OUT / "attempt-1"]
-    assert left_by(a_job("running", (1, 0, False)), OUT, failed=True) == [], "it may still complete"
+    return {"attempt": attempt, "at": 4.0, "final": final, "members": members}
+
+
+def chosen(record: dict[str, object], **options: Any) -> tuple[object, ...] | None:
+    """(roots, folder, time, whether it is partial)."""
+    left = left_by(record, folder_of(record, OUT), Choice(**options))
+    return left and (" ".join(part.root for part in left.parts), str(left.into), left.at, left.is_partial)
+
+
+def test_only_what_the_completed_attempt_has_left_is_the_result() -> None:
+    tried_twice = a_job("completed", (2, 0, True), (1, 0, False), snapshot=a_snapshot(2, 0))
+    assert chosen(tried_twice) == chosen(tried_twice, attempt=2) == ("20", "out", 5.0, False)
+    assert chosen(tried_twice, attempt=1) == ("10", "out/attempt-1", None, False)
+    assert chosen(tried_twice, checkpoints=True) == ("checkpoints0", "out", 4.0, False)
+    assert chosen(a_job("completed", (1, 0, False), snapshot=a_snapshot(2, 0))) is None
+    assert chosen(a_job("failed", (2, 0, False)), completed=True) is None
+    assert chosen(a_job("failed", (1, 0, False)), failed=True) == ("10", "out/attempt-1", None, False)
+    assert chosen(a_job("running", (1, 0, False)), failed=True) is None, "it may still complete"
+
+
+@pytest.mark.parametrize(
+    ("job", "found"),
+    [
+        (a_job("running", (1, 0, False), snapshot=a_snapshot(2, 0)), ("outputs0", 4.0)),
+        (a_job("running", (1, 0, False), snapshot=a_snapshot(1, 0)), ("10", None)),
+        (a_job("pending", (2, 0, False), snapshot=a_snapshot(2, 0, final=True), finished_at=None), ("20", 4.0)),
+        (a_job("failed", (2, 0, False), snapshot=a_snapshot(2, 0)), ("20", 5.0)),
+        (a_job("cancelled", snapshot=a_snapshot(1, 0)), ("outputs0", 4.0)),
+        (a_job("running", (2, 1, True), snapshot=a_snapshot(2, 0, 1), nodes=2), ("outputs0 21", 4.0)),
+    ],
+)
+def test_a_job_that_has_not_completed_gives_its_newest_files(job: dict[str, object], found: tuple[str, float]) -> None:
+    assert chosen(job) == (found[0], "out", found[1], True)
+
+
+def test_a_snapshot_stands_in_for_an_attempt_that_published_nothing() -> None:
+    assert chosen(a_job("failed", snapshot=a_snapshot(2, 0)), failed=True) == ("outputs0", "out/attempt-2", 4.0, False)
+    assert chosen(a_job("running", snapshot=a_snapshot(2, 0)), attempt=2) == ("outputs0", "out/attempt-2", 4.0, True)
 
 
 def test_a_member_that_ended_well_in_a_failed_attempt_of_its_gang_left_no_result() -> None:
     gang = a_job("completed", (2, 1, True), (1, 0, True), (1, 1, False), nodes=2)
-    assert [left.into for left in left_by(gang, OUT)] == [OUT / "rank-1"]
-    running = a_job("running", (2, 0, True), nodes=2)
-    assert left_by(running, OUT) == []
+    assert chosen(gang) == ("21", "out", 5.0, False)
+    assert chosen(a_job("running", (2, 0, True), nodes=2), completed=True) is None
 
 
 def test_a_member_of_an_array_has_a_folder_by_its_index() -> None:
     member = a_job("completed", (2, 0, True), array={"id": "a", "index": 7, "size": 9})
-    assert [left.into for left in left_by(member, OUT)] == [OUT / "7"]
-    failed = {**member, "state": "failed"}
-    assert [left.into for left in left_by(failed, OUT, failed=True)] == [OUT / "7/attempt-2"]
+    assert chosen(member) == ("20", "out/7", 5.0, False)
+    assert chosen({**member, "state": "failed"}, failed=True) == ("20", "out/7/attempt-2", 5.0, False)
 
 
-def test_jobs_without_a_result_are_named_together_with_what_to_do() -> None:
-    jobs = [Nothing(f"a.{n}", "failed", has_left=True) for n in range(5)] + [Nothing("b", "running", has_left=False)]
-    (failed, try_that), (running, wait) = why_nothing(jobs)
-    assert failed == "a.0, a.1, a.2 and 2 more: failed, and left files all the same"
-    assert "--failed" in try_that
+def test_jobs_without_files_are_named_together_with_what_to_do() -> None:
+    jobs = [Nothing(f"a.{n}", "completed", has_left=False) for n in range(5)] + [Nothing("b", "running", False)]
+    (completed, try_that), (running, wait) = why_nothing(jobs, Choice())
+    assert completed == "a.0, a.1, a.2 and 2 more: completed, and left no files"
+    assert "--output" in try_that
     assert running.startswith("b: running")
     assert "--watch b" in wait
 

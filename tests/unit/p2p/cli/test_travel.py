@@ -16,7 +16,7 @@ from p2p.cli import travel
 from p2p.cli.client import Client, CliError, Unreachable
 from p2p.cli.landing import Landed
 from p2p.cli.travel import Wanted
-from p2p.files import fetch_folder, link
+from p2p.files import link, staging
 from p2p.files.scan import scan
 from tests.patience import HUNG
 
@@ -37,7 +37,7 @@ def test_ctrl_c_ends_transfers_from_a_node_that_is_silent(tmp_path: Path, monkey
         thread.start()
         client = Client(f"http://127.0.0.1:{server.getsockname()[1]}", None, quiet=True)
         with pytest.raises(KeyboardInterrupt):
-            travel.fetch_all(client, [Wanted(ROOT, tmp_path / "a")], lambda wanted, landed: None)
+            travel.fetch_all(client, [Wanted({0: ROOT}, tmp_path / "a")], lambda wanted, landed: None)
         thread.join(HUNG)
         for one in threading.enumerate():
             if one.name == "fetch":
@@ -48,7 +48,7 @@ def test_ctrl_c_ends_transfers_from_a_node_that_is_silent(tmp_path: Path, monkey
 
 def test_each_transfer_that_fails_is_told_in_order_and_leaves_nothing(tmp_path: Path) -> None:
     told: list[tuple[str, Landed | CliError]] = []
-    wanted = [Wanted(ROOT, tmp_path / str(n)) for n in range(9)]
+    wanted = [Wanted({0: ROOT}, tmp_path / str(n)) for n in range(9)]
     with socket.socket() as nobody:
         nobody.bind(("127.0.0.1", 0))  # and does not listen
         client = Client(f"http://127.0.0.1:{nobody.getsockname()[1]}", None, quiet=True)
@@ -67,15 +67,14 @@ def test_a_large_folder_is_announced_with_its_largest_files(tmp_path: Path) -> N
 
 
 def test_two_orders_that_fetch_to_one_place_do_not_mix(tmp_path: Path) -> None:
-    scratch = tmp_path / "scratch"
     with (
-        fetch_folder._alone(scratch),
-        pytest.raises(BlockingIOError, match="another order fetches to the same place"),
-        fetch_folder._alone(scratch),
+        staging.locked(tmp_path),
+        pytest.raises(BlockingIOError, match="another fetch is writing to this folder"),
+        staging.locked(tmp_path),
     ):
         pass
-    with fetch_folder._alone(scratch) as folder:
-        assert folder.is_dir()
+    with staging.locked(tmp_path):
+        pass
 
 
 def test_a_node_that_starts_anew_while_files_are_copied_is_asked_again(tmp_path: Path) -> None:

@@ -1,0 +1,62 @@
+"""`Client.fetch`: the same files and rules as ``p2pctl fetch``, with log messages in place of its output."""
+
+from __future__ import annotations
+
+import logging
+import time
+from pathlib import Path
+
+from p2p.cli import outcome
+from p2p.cli.job_changes import JobChanges, JsonObject, record_of
+from p2p.cli.landing import land
+from p2p.cli.results import TRIES, Choice, Nothing, conflicts, differing, folder_of, left_by, why_nothing
+from p2p.client.connection import Connection
+from p2p.files.download import Unavailable
+from p2p.files.selection import Selection
+
+log = logging.getLogger(__name__)
+
+
+def fetch(
+    connection: Connection, id: str, into: Path, selection: Selection, *, checkpoints: bool, overwrite: bool
+) -> None:
+    """Raises Unavailable and OSError."""
+    choice, nothing, had_files = Choice(checkpoints=checkpoints), list[Nothing](), False
+    for record in JobChanges(connection.get, id).all():
+        folder = into if record["id"] == id else folder_of(record, into)
+        for line in outcome.warning_lines(record):
+            log.warning("%s", line)
+        if _fetch_job(connection, record, folder, choice, selection, overwrite=overwrite):
+            had_files = True
+        else:
+            nothing.append(Nothing.of(record))
+    for message, _ in why_nothing(nothing, choice):
+        log.warning("%s", message)
+    for kind, pattern in selection.unmatched() if had_files else ():
+        log.warning("%s=%r matches no file", kind, pattern)
+
+
+def _fetch_job(
+    connection: Connection, record: JsonObject, folder: Path, choice: Choice, selection: Selection, *, overwrite: bool
+) -> bool:
+    """Returns whether the job has files. If its snapshot is deleted during the download, the newest one is fetched."""
+    left, tries_left = left_by(record, folder, choice), TRIES
+    while left is not None:
+        try:
+            landed = land(
+                connection.address(), left._replace(rank_folders=False).wanted(selection, overwrite=overwrite)
+            )
+        except Unavailable:
+            tried, tries_left = left, tries_left - 1
+            left = left_by(record_of(connection.get, left.job), folder, choice)
+            if not tries_left or (left is not None and left.parts == tried.parts):
+                raise
+            continue
+        if left.is_partial:
+            log.warning("%s: the files in %s are not a final result (%s)", left.job, folder, left.origin(time.time()))
+        if landed.differing:
+            log.warning("%s: local files differ and were left alone (see overwrite=): %s", left.job, differing(landed))
+        if landed.conflicts:
+            log.warning("%s: %s", left.job, conflicts(landed))
+        return True
+    return False

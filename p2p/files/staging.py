@@ -1,0 +1,110 @@
+"""Downloads some files of a tree into a hidden folder on the user's disk, from which they move into place. Blocks.
+
+The folder stays if a download is interrupted, and the next one continues with it, even for a newer tree. Chunks that
+are in local files already are copied from there.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+import shutil
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from functools import cached_property
+from pathlib import Path
+
+from p2p.files.content import read_fully
+from p2p.files.download import Download
+from p2p.files.durable import delete
+from p2p.files.incoming import BadPart, Incoming
+from p2p.files.link import Address
+from p2p.files.tree import Entry, Tree
+
+Begin = Callable[[int], Callable[[int], None]]
+Chunks = Mapping[bytes, tuple[Path, int]]  # digest -> a local file that has this chunk, and the offset in it
+
+
+@contextmanager
+def locked(folder: Path) -> Iterator[None]:
+    """Raises BlockingIOError if another process is fetching to the same place."""
+    handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        try:
+            fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise BlockingIOError(errno.EWOULDBLOCK, "another fetch is writing to this folder", str(folder)) from None
+        yield
+    finally:
+        os.close(handle)
+
+
+class Staging:
+    """The content of `entries`, in `folder`. Call `download` for each tree, then `take` for each entry."""
+
+    def __init__(self, folder: Path, entries: Iterable[Entry]) -> None:
+        self._folder, self.losses = folder, 0
+        self._uses = Counter(entry.object for entry in entries if entry.is_file)
+        self._downloaded: set[str] = set()
+        folder.mkdir(mode=0o700, exist_ok=True)
+        for path in folder.iterdir():
+            if path.name not in self._uses:
+                delete(path)
+
+    def has_object(self, id: str, size: int) -> bool:
+        """For `Incoming`, which downloads all objects for which this is false."""
+        return id not in self._uses or id in self._downloaded
+
+    def complete(self, arrival: Incoming, objects: Collection[str], losses: int) -> bool:
+        return True
+
+    def download(self, tree: Tree, way: Address, local: Chunks, begin: Begin) -> None:
+        """`begin` is called with the number of bytes to download, and returns a callback for the progress. Raises
+        Unavailable and OSError."""
+        arrival = Incoming(self, tree, self._folder)
+        arrival.prepare()
+        for number in arrival.missing() if local else ():
+            part = arrival.parts[number]
+            if part.digest in local:
+                path, offset = local[part.digest]
+                with suppress(OSError, BadPart), path.open("rb") as file:
+                    arrival.write(number, read_fully(file.fileno(), part.length, offset))
+        if missing := arrival.missing_bytes:
+            Download(arrival, done=begin(missing)).run([way])
+        self._downloaded.update(arrival.sizes)
+
+    def take(self, entry: Entry) -> Path:
+        """A file or link with the entry's content, to be renamed before the next call."""
+        draft = self._folder / "draft"
+        draft.unlink(missing_ok=True)
+        if entry.is_link:
+            draft.symlink_to(os.fsdecode(entry.content))
+            return draft
+        self._uses[entry.object] -= 1
+        if not entry.size:
+            draft.touch()
+        elif self._uses[entry.object]:
+            shutil.copyfile(self._folder / entry.object, draft)
+        else:
+            draft = self._folder / entry.object
+        draft.chmod(self._allowed_mode & (0o777 if entry.mode & 0o100 else 0o666))
+        return draft
+
+    def link_to(self, path: Path) -> Path:
+        """As `take`, but a hard link to a file, or a copy on a file system without hard links."""
+        draft = self._folder / "draft"
+        draft.unlink(missing_ok=True)
+        try:
+            draft.hardlink_to(path)
+        except OSError:
+            shutil.copy(path, draft)
+        return draft
+
+    @cached_property
+    def _allowed_mode(self) -> int:
+        """The permissions that the umask allows. `os.umask` cannot read it without changing it for all threads."""
+        probe = self._folder / "umask"
+        probe.touch(0o777)
+        return probe.stat().st_mode & 0o777
