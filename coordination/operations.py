@@ -19,6 +19,7 @@ from coordination.daemon_manager import Supervisor
 from coordination.daemon_types import DaemonState, DaemonType
 from coordination.errors import InvalidInput, Refused
 from coordination.health import QueueFigures, judge, with_dead_nodes
+from coordination.leader import snapshot_warnings
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.leader_events import LeaderEvents
 from coordination.leader.leases import Lease, Verdict
@@ -314,6 +315,8 @@ class Operations:
         record = await self._dispatcher.ask(lambda reader: reader.array(id) or reader.member_to_come(id))
         if record is None:
             raise Refused(404, f"there is no job {id[:80]!r}", field="id")
+        if "counts" in record and _has_in_progress(record):
+            record["warnings"] += snapshot_warnings.of_array(self._dispatcher.leases, record["id"])
         return _hide_secrets(record)
 
     async def ids(self, prefix: str, limit: int) -> dict[str, Any]:
@@ -416,6 +419,7 @@ class Operations:
             record["progress"] = json.loads(lease.progress) if lease.progress else None
             record["how_far"] = _how_far(lease, record["progress"], self._dispatcher.mono_ms())
             record["last_sign_of_life_seconds"] = max((self._dispatcher.mono_ms() - lease.alive_at) / 1000, 0.0)
+            record["warnings"] += snapshot_warnings.of_job(self._dispatcher.leases, record["id"])
         return record
 
     # -- changing it ----------------------------------------------------------------------------------------------

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_left
+from collections.abc import Mapping
 from typing import NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
@@ -19,6 +20,7 @@ from p2p.api.context import context
 from p2p.api.errors import Problem
 from p2p.api.file_body import Piece, send
 from p2p.api.logs import range_of
+from p2p.api.relay import NO_HEADERS
 from p2p.api.trees import from_elsewhere, root_of
 from p2p.files.link import BYTES
 from p2p.files.store import Missing, Store
@@ -51,14 +53,17 @@ def path_in(request: web.Request) -> bytes:
     return unquote_to_bytes(raw.encode("utf-8", "surrogateescape"))
 
 
-async def download(request: web.Request, root: str, path: bytes) -> web.StreamResponse:
-    """Answers with one file of a tree, from this node or another. Raises Refused (404) and Problem (404, 416)."""
+async def download(
+    request: web.Request, root: str, path: bytes, *, added: Mapping[str, str] = NO_HEADERS
+) -> web.StreamResponse:
+    """Answers with one file of a tree, from this node or another, and with the `added` headers. Raises Refused (404)
+    and Problem (404, 416)."""
     files = context(request).files
     try:
         entry = find(await files.run(files.listed, root), path)
         await files.run(_check_content, files.store, entry)
     except Missing:
-        return await from_elsewhere(request, root, f"/trees/{root}/files/{quote(path)}")
+        return await from_elsewhere(request, root, f"/trees/{root}/files/{quote(path)}", added=added)
     etag = f'"{entry.object}"'
     span = _span(request, entry.size, etag)
     headers = {
@@ -68,6 +73,7 @@ async def download(request: web.Request, root: str, path: bytes) -> web.StreamRe
         "X-Content-Type-Options": "nosniff",
         "Accept-Ranges": "bytes",
         "ETag": etag,
+        **added,
     }
     if span.is_part:
         headers["Content-Range"] = f"bytes {span.begin}-{span.end - 1}/{entry.size}"

@@ -1,7 +1,8 @@
 """``/jobs/{id}/files``: what a job has left in its output folder, attempt by attempt, from whichever node has it.
 
-Decides which attempt is meant if none is named: the newest that completed, or else the newest. Who may ask is decided
-by `security`: unlike logs, files are not for everybody on the node's machine.
+Decides which files are meant if no attempt is named: the latest snapshot if it is newer than all published outputs, or
+else the newest attempt that completed, or else the newest. Who may ask is decided by `security`: unlike logs, files
+need the token on the node's machine too.
 """
 
 from __future__ import annotations
@@ -26,7 +27,10 @@ from p2p.files.tree import Entry, Tree
 routes = web.RouteTableDef()
 
 ATTEMPT = integer(
-    "attempt", "which attempt; by default the newest that completed, or else the newest", least=1, most=1 << 31
+    "attempt",
+    "which attempt; by default the newest that has only a snapshot or has completed, or else the newest",
+    least=1,
+    most=1 << 31,
 )
 RANK = integer("rank", "of a gang: the member of this rank", least=0, most=1 << 20)
 AFTER = integer("after", "only what comes behind so many: those of the pages before", least=0, most=1 << 30, default=0)
@@ -40,21 +44,32 @@ def _text(name: str, about: str) -> Header:
 
 RANGE = _text("Range", "only these bytes (RFC 9110 §14)")
 IF_RANGE = _text("If-Range", "the ETag of what the client has begun with; if it is another file now, all of it comes")
+SNAPSHOT_AT = "X-P2P-Snapshot-At"
 _FILE_HEADERS = (
     _text("Content-Disposition", "its name"),
     _text("ETag", "changes when the content changes"),
+    Header(
+        name=SNAPSHOT_AT,
+        about="only for a file from a snapshot: when the snapshot was taken, in unix seconds",
+        schema={"type": "number"},
+        always=False,
+    ),
 )
 
 
 @routes.get("/jobs/{id}/files")
 @operation("listJobFiles", JobFiles, query=(ATTEMPT, RANK, AFTER, LIMIT), path=JOB, problems=(404, 409))
 async def listing(request: web.Request) -> web.Response:
-    """What a job has left: which attempts left something, and the files of one of them."""
+    """What a job has left: which attempts left something, and the files of one of them.
+
+    If the newest attempt has published no outputs, because it is running or its node was lost, the files are those of
+    the latest snapshot, and `snapshot` says when it was taken."""
     node_context = context(request)
     job = await _job(request)
     left: list[dict[str, Any]] = job["outputs"]
-    nodes = await holders(node_context, [one["root"] for one in left])
     chosen = _chosen(request, job)
+    snapshot = chosen and chosen.get("snapshot")
+    nodes = await holders(node_context, [one["root"] for one in (*left, snapshot) if one])
     entries: tuple[Entry, ...] = ()
     if chosen is not None:
         entries = (await _tree(node_context, chosen["root"])).entries
@@ -64,6 +79,7 @@ async def listing(request: web.Request) -> web.Response:
         "left": [{**one, "nodes": nodes.get(one["root"], [])} for one in left],
         "attempt": chosen and chosen["attempt"],
         "rank": chosen and chosen["rank"],
+        "snapshot": snapshot and {**snapshot, "nodes": nodes.get(snapshot["root"], [])},
         "files": [_shown(job["id"], chosen, entry) for entry in entries[after : after + limit]] if chosen else [],
         "more": after + limit < len(entries),
     }
@@ -87,12 +103,13 @@ async def listing(request: web.Request) -> web.Response:
     problems=(404, 409, 416),
 )
 async def one_file(request: web.Request) -> web.StreamResponse:
-    """One file that a job has left."""
+    """One file that a job has left, or one file of its latest snapshot, chosen as in the list of its files."""
     job, path = await _job(request), path_in(request)
     chosen = _chosen(request, job)
     if chosen is None:
         raise Refused(404, f"job {job['id']} has left no files", field="id")
-    return await download(request, chosen["root"], path)
+    headers = {SNAPSHOT_AT: str(chosen["snapshot"]["at"])} if "snapshot" in chosen else {}
+    return await download(request, chosen["root"], path, added=headers)
 
 
 async def _job(request: web.Request) -> dict[str, Any]:
@@ -107,11 +124,29 @@ async def _job(request: web.Request) -> dict[str, Any]:
 def _chosen(request: web.Request, job: dict[str, Any]) -> dict[str, Any] | None:
     """What the wanted attempt has left; None if none is named, and none has left anything. Raises Refused (404)."""
     attempt, rank = ATTEMPT.of(request), RANK.of(request)
-    left = [one for one in job["outputs"] if attempt in (None, one["attempt"]) and rank in (None, one["rank"])]
+    trees = (*job["outputs"], *_unpublished(job))
+    left = [one for one in trees if attempt in (None, one["attempt"]) and rank in (None, one["rank"])]
     if not left and (attempt, rank) != (None, None):
         field, what = ("attempt", f"attempt {attempt}") if attempt is not None else ("rank", f"rank {rank}")
         raise Refused(404, f"{what} of job {job['id']} has left no files", field=field)
-    return next((one for one in left if one["ok"]), left[0] if left else None)
+    newest = max(left, key=lambda one: one["attempt"], default=None)
+    if newest is None or "snapshot" in newest:
+        return newest
+    return next((one for one in left if one["ok"]), newest)
+
+
+def _unpublished(job: dict[str, Any]) -> list[dict[str, Any]]:
+    """The trees of the latest snapshot that no published outputs have superseded, shaped like the rows of `outputs`."""
+    snapshot = job.get("snapshot")  # an older leader sends none
+    if snapshot is None or job["state"] == "completed":
+        return []
+    published = {one["rank"] for one in job["outputs"] if one["attempt"] >= snapshot["attempt"]}
+    taken = {"at": snapshot["at"], "final": snapshot["final"]}
+    return [
+        {**tree, "attempt": snapshot["attempt"], "rank": member["rank"], "ok": False, "snapshot": tree | taken}
+        for member in snapshot["members"]
+        if (tree := member["outputs"]) is not None and member["rank"] not in published
+    ]
 
 
 async def holders(node_context: Context, roots: Iterable[str]) -> dict[str, list[str]]:

@@ -10,7 +10,8 @@ from __future__ import annotations
 import asyncio
 import json
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
+from types import MappingProxyType
 from typing import Any
 from urllib.parse import quote
 
@@ -36,6 +37,7 @@ TUNNEL_SECONDS = 3.0
 AGAIN_SECONDS = 0.2
 CONNECT_SECONDS = 1.0
 LISTEN_SECONDS = 0.5
+NO_HEADERS: Mapping[str, str] = MappingProxyType({})
 _READ_METHODS = ("GET", "HEAD")
 _HEADERS_PASSED_BACK = (
     "Content-Type", "Content-Length", "Content-Range", "Content-Disposition", "Accept-Ranges", "ETag",
@@ -56,20 +58,28 @@ def elsewhere(request: web.Request, node: str | None, *, field: str = "node") ->
 
 
 async def relay(
-    request: web.Request, node: str, path: str, *, direct: str = "1", via_tunnel: bool = False, body: bytes = b""
+    request: web.Request,
+    node: str,
+    path: str,
+    *,
+    direct: str = "1",
+    via_tunnel: bool = False,
+    body: bytes = b"",
+    added: Mapping[str, str] = NO_HEADERS,
 ) -> web.StreamResponse:
     """Requests `path` (with its query) from `node` and streams the answer. `direct`: the value of the header `DIRECT`.
-    `via_tunnel`: only through the tunnel that the node holds to this one. `body`: of an order; most have none. Raises
-    Problem (502, 503; 504 for an order that may have been carried out) or Refused (404)."""
+    `via_tunnel`: only through the tunnel that the node holds to this one. `body`: of a command; most have none.
+    `added`: more headers for the response. Raises Problem (502, 503; 504 for a command that may have been carried out)
+    or Refused (404)."""
     node_context = context(request)
     query = request.rel_url.raw_query_string
     if via_tunnel:
         direct = request.headers.get(DIRECT, direct)
-        return await _through_tunnel(request, node, f"{path}?{query}" if query else path, direct, body)
+        return await _through_tunnel(request, node, f"{path}?{query}" if query else path, direct, body, added)
     deadline = time.monotonic() + TUNNEL_SECONDS
     while True:
         address, anchors = node_context.cluster.route_to(NodeId(node))
-        response, reason = await _try_all_routes(request, node, path, address, anchors, direct, body)
+        response, reason = await _try_all_routes(request, node, path, address, anchors, direct, body, added)
         if response is not None:
             return response
         # A tunnel that broke, or that moves to other anchors, is usable again in a moment.
@@ -114,13 +124,20 @@ async def ask(node_context: Context, node: str, path: str, *, seconds: float) ->
 
 
 async def _try_all_routes(
-    request: web.Request, node: str, path: str, address: str | None, anchors: tuple[str, ...], direct: str, body: bytes
+    request: web.Request,
+    node: str,
+    path: str,
+    address: str | None,
+    anchors: tuple[str, ...],
+    direct: str,
+    body: bytes,
+    added: Mapping[str, str],
 ) -> tuple[web.StreamResponse | None, str]:
     """(the answer, or None if the node could not be reached; why not). Tries each way to the node once."""
     node_context, reason = context(request), "it is not known how to reach it"
     if address is None and node_context.settings.node_id in node_context.cluster.anchors_of(node):
         try:
-            return await _through_tunnel(request, node, path, direct, body), ""
+            return await _through_tunnel(request, node, path, direct, body, added), ""
         except Problem as problem:
             if NO_TUNNEL not in problem.headers:
                 raise
@@ -135,7 +152,7 @@ async def _try_all_routes(
         async with response:
             if NO_TUNNEL not in response.headers:
                 relayed = await _pass_back(
-                    request, response.status, dict(response.headers), response.content.iter_any()
+                    request, response.status, dict(response.headers), response.content.iter_any(), added
                 )
                 return relayed, ""
             reason = f"{target} holds no tunnel to it now"
@@ -155,7 +172,7 @@ async def _send_request(request: web.Request, url: str, direct: str, body: bytes
 
 
 async def _pass_back(
-    request: web.Request, status: int, headers: dict[str, str], chunks: AsyncIterator[bytes]
+    request: web.Request, status: int, headers: dict[str, str], chunks: AsyncIterator[bytes], added: Mapping[str, str]
 ) -> web.StreamResponse:
     """Streams the answer until it ends, breaks off or the client hangs up. If it breaks off, so does the client's
     connection: the response has begun, and half a log must not be taken for a complete one. Raises Problem (404) if the
@@ -163,6 +180,7 @@ async def _pass_back(
     if any(name.lower() == NOT_HERE.lower() for name in headers):
         raise Problem(404, "the node that was asked has it no more", headers={NOT_HERE: "1"})
     response = _response(status, headers)
+    response.headers.update(added)
     await response.prepare(request)
     try:
         while (chunk := await next_chunk(request, chunks)) is not None:
@@ -193,7 +211,9 @@ def listens(node_context: Context, request: web.Request) -> bool:
     return not (node_context.stopping.is_set() or request.transport is None or request.transport.is_closing())
 
 
-async def _through_tunnel(request: web.Request, node: str, target: str, direct: str, body: bytes) -> web.StreamResponse:
+async def _through_tunnel(
+    request: web.Request, node: str, target: str, direct: str, body: bytes, added: Mapping[str, str]
+) -> web.StreamResponse:
     tunnel = context(request).cluster.tunnel
     headers = _request_headers(request, direct, body).items()
     try:
@@ -204,7 +224,7 @@ async def _through_tunnel(request: web.Request, node: str, target: str, direct: 
         reason = "holds no tunnel to this one now" if isinstance(error, NoTunnel) else f"cannot be asked now: {error}"
         raise Problem(503, f"node {node[:80]} {reason}", headers={NO_TUNNEL: "1"}, field="node") from None
     async with opened as response:
-        return await _pass_back(request, response.status, dict(response.headers), aiter(response.chunks))
+        return await _pass_back(request, response.status, dict(response.headers), aiter(response.chunks), added)
 
 
 def _request_headers(request: web.Request, direct: str, body: bytes) -> dict[str, str]:

@@ -9,7 +9,7 @@ wants more asks again, and loses less if a connection breaks.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
 from aiohttp import web
@@ -20,7 +20,7 @@ from p2p.api.bodies import check_query, query_int, query_text
 from p2p.api.context import answer, context
 from p2p.api.errors import Problem
 from p2p.api.file_body import Piece, send
-from p2p.api.relay import DIRECT, NOT_HERE, elsewhere, relay
+from p2p.api.relay import DIRECT, NO_HEADERS, NOT_HERE, elsewhere, relay
 from p2p.cluster.releases import voters_below
 from p2p.files.link import BYTES
 from p2p.files.parts import BadParts, Parts, ranges
@@ -283,14 +283,16 @@ def _pieces(numbered: Parts, text: str) -> tuple[list[Piece], int]:
     return pieces, _checked(size)
 
 
-async def from_elsewhere(request: web.Request, root: str, path: str) -> web.StreamResponse:
-    """The answer to `path` of a node that has the tree. Raises Problem (404)."""
+async def from_elsewhere(
+    request: web.Request, root: str, path: str, *, added: Mapping[str, str] = NO_HEADERS
+) -> web.StreamResponse:
+    """The answer to `path` of a node that has the tree, with the `added` headers. Raises Problem (404)."""
     node_context = context(request)
     if DIRECT not in request.headers:
         for node in await node_context.files.holders(root):
             if node != node_context.settings.node_id and node_context.cluster.knows(node):
                 try:
-                    return await relay(request, node, path)
+                    return await relay(request, node, path, added=added)
                 except Problem:
                     continue  # it does not answer, or has it no more; perhaps another does
     detail = f"no node that can be reached has the files {root[:12]}"

@@ -60,12 +60,8 @@ def details(record: JsonObject) -> str:
     """What a list says of a job or an array beside its state: how far it is, why it waits, why it has failed."""
     all_ = members(record)
     if all_ is None:
-        return (
-            _held(record)
-            or far(record)
-            or short_why(record)
-            or "; ".join(f"warning: {one}" for one in outcome.warnings(record))
-        )
+        warnings = [f"warning: {one}" for one in outcome.warnings(record)]
+        return _held(record) or short_why(record) or "; ".join(filter(None, [*warnings, far(record)]))
     waits = short_why({**record, "state": "pending"}) if record.get("why_pending") else ""
     if waits and not any(all_.counts[state] for state in ("completed", "failed", "running")):
         return f"{waits}; array of {all_.size}"
@@ -119,6 +115,8 @@ def job(record: JsonObject, now: float, node_trouble: str = "") -> list[str | Ta
     for name in ("progress", "checkpoint", "result"):
         if record.get(name) is not None:
             lines.append(_fact(name, json.dumps(record[name])))
+    if snapshot := _snapshot(record, now):
+        lines.append(_fact("snapshot", snapshot))
     shown: list[str | Table] = [*lines, *(_fact("left", text) for text in files_left(record))]
     if record.get("history"):
         story = [
@@ -151,6 +149,7 @@ def _facts(record: JsonObject, now: float) -> list[str]:
         ("working dir", (record.get("working_dir") or "")[:12]),
         ("setup", record.get("setup")),
         ("inputs", _inputs(record.get("inputs") or {})),
+        ("outputs", shlex.join(record.get("output_paths") or ())),
         ("depends on", " ".join(record.get("depends_on") or ())),
         ("members", f"{record['count']}: {outcome.counts(record)}" if "counts" in record else None),
         ("how far", details(record) if "counts" in record else far(record)),
@@ -165,6 +164,20 @@ def _facts(record: JsonObject, now: float) -> list[str]:
         ("took" if outcome.is_over(record) else "runs for", span(taken(record, now)) if has_run(record) else None),
     ]  # fmt: skip
     return [_fact(name, value) for name, value in facts if value not in (None, "", [])]
+
+
+def _snapshot(record: JsonObject, now: float) -> str:
+    """The age and size of the latest snapshot. A completed job has its result instead."""
+    if "snapshot" not in record or record["state"] == "completed":  # arrays and older nodes have no such field
+        return ""
+    snapshot = record["snapshot"]
+    if snapshot is None:
+        expected = record.get("output_paths") and record["attempt"]
+        return "" if not expected else "none" if outcome.is_over(record) else "none yet"
+    parts = [age(now - snapshot["at"]), files_of(snapshot["files"]), size_of(snapshot["size"])]
+    if snapshot["final"] or snapshot["attempt"] != record["attempt"]:
+        parts.append(f"{'at the end of' if snapshot['final'] else 'during'} attempt {snapshot['attempt']}")
+    return f"{', '.join(parts)}: p2pctl fetch {record['id']}"
 
 
 def result_of(record: JsonObject) -> list[JsonObject]:

@@ -5,7 +5,7 @@ import { curvesOf } from "./curves.js";
 import { ask, attempt } from "./dialog.js";
 import { doing } from "./doing.js";
 import { changed, h, list, place, say, table } from "./dom.js";
-import { NONE, ago, clock, copyOf, duration, ending, exact, inWords, megabytes, plural, ranFor, shell } from "./format.js";
+import { NONE, ago, bytes, clock, copyOf, duration, ending, exact, inWords, megabytes, plural, ranFor, shell } from "./format.js";
 import { icon, pill } from "./icons.js";
 import { farBar, farOf, jobsPart, nameOf } from "./jobs.js";
 import { logView } from "./logs.js";
@@ -123,7 +123,7 @@ export function mount(root, { id }) {
     curves.update(job);
     doings.update(job);
     drawGang(job);
-    left.update(job.outputs ?? []);
+    left.update(job);
     drawLog(job);
     return undefined;
   }
@@ -131,8 +131,7 @@ export function mount(root, { id }) {
   /** How it ended, and the last lines of what it said of that: of a traceback the last one counts. */
   function drawError(job) {
     // The text of the error also contains the warnings, which are shown separately.
-    const warned = (job.warnings ?? []).join("; ");
-    const failure = (warned ? job.error?.replace(`; ${warned}`, "").replace(warned, "") : job.error) ?? "";
+    const failure = (job.warnings ?? []).reduceRight((text, warning) => text.replace(`; ${warning}`, "").replace(warning, ""), job.error ?? "");
     error.hidden = !failure;
     if (error.hidden || !changed(words, job.error, job.reason)) return;
     const { how, rest } = ending(failure);
@@ -310,10 +309,21 @@ function factsOf(job) {
     ["Working folder", [job.working_dir ? `a copy of ${job.working_dir.slice(0, 12)}` : "", job.cwd ?? ""].filter(Boolean).join(", in it ")],
     ["Setup", job.setup ?? ""],
     ["Inputs", Object.entries(job.inputs ?? {}).map(([path, one]) => `${path}: ${one.url ?? `${one.name}@${one.version}`}`).join(", ")],
+    ["Outputs", (job.output_paths ?? []).join(", ")],
+    ["Last snapshot", lastSnapshot(job)],
     ["Parameters", Object.keys(job.params ?? {}).length ? JSON.stringify(job.params) : ""],
     ["Environment", Object.entries(job.env ?? {}).map(([key, value]) => `${key}=${value}`).join(" ")],
   ];
   return rows.filter(([, value]) => value !== "");
+}
+
+/** The age and size of the latest snapshot. A completed job has its result instead. Arrays and older nodes have no such field. */
+function lastSnapshot({ snapshot, state: jobState, attempt: current, output_paths: declared }) {
+  if (snapshot === undefined || jobState === "completed") return "";
+  if (snapshot === null) return declared?.length && current ? (OVER.has(jobState) ? "none" : "none yet") : "";
+  const during = snapshot.attempt === current ? "" : `, during attempt ${snapshot.attempt}`;
+  const when = snapshot.final ? `, at the end of attempt ${snapshot.attempt}` : during;
+  return `${ago(snapshot.at, now())}, ${plural(snapshot.files, "file")}, ${bytes(snapshot.size)}${when}`;
 }
 
 function fact() {

@@ -1,18 +1,31 @@
-// What a job has left: its files by attempt, where they are, and each as a download. Files are not for everybody on the node's
-// machine, so the node may want the token for their names too; a person is asked for it only when they order something.
+// A job's files by attempt, published or in its latest snapshot: where they are, and each as a download. The node may require the token
+// even for their names. The page prompts for it only when the user clicks a button.
 
 import { Problem, get, open } from "./api.js";
 import { attempt } from "./dialog.js";
 import { changed, h, list, place, say, table } from "./dom.js";
-import { bytes, percent, plural } from "./format.js";
+import { bytes, clock, percent, plural } from "./format.js";
 import { where } from "./files.js";
 
 const MOST = 200;
 
+const keyOf = (one) => `${one.attempt}.${one.rank}`;
+
+/** The published outputs of a job, then the trees of its latest snapshot that they have not superseded (as in `p2p.api.outputs`). */
+function treesOf({ outputs: left = [], snapshot, state }) {
+  if (!snapshot || state === "completed") return left;
+  const published = (rank) => left.some((one) => one.rank === rank && one.attempt >= snapshot.attempt);
+  const members = snapshot.members.filter((one) => one.outputs && !published(one.rank));
+  return [...left, ...members.map(({ rank, outputs: tree }) => ({ ...tree, attempt: snapshot.attempt, rank, at: snapshot.at, isSnapshot: true }))];
+}
+
 export function outputs(job, signal) {
   const told = h("span", { class: "dim" });
   const whose = h("select", { "aria-label": "Whose files", onchange: () => look() });
-  const options = list(whose, ([value]) => value, ([value, text]) => ({ node: h("option", { value }, text) }));
+  const options = list(whose, ([value]) => value, ([value]) => {
+    const option = h("option", { value });
+    return { node: option, update: ([, text]) => say(option, text) };
+  });
   const rows = table("Files that the job left", [["File", null], ["Size", "n"], ["Permissions", "n extra"], ["Download", "acts"]]);
   const more = h("p", { class: "dim" });
   const give = h("button", { type: "button", onclick: () => look(true) }, "Show them");
@@ -32,9 +45,9 @@ export function outputs(job, signal) {
     }
   }
 
-  function draw({ left, attempt: number, rank, files, more: others }) {
-    const one = left.find((each) => each.attempt === number && each.rank === rank);
-    say(told, `${plural(one.files, "file")}, ${bytes(one.size)}, on ${where(one.nodes)}`);
+  function draw({ left, attempt: number, rank, snapshot, files, more: others }) {
+    const one = snapshot ?? left.find((each) => each.attempt === number && each.rank === rank);
+    say(told, `${snapshot ? `snapshot of ${clock(snapshot.at)}: ` : ""}${plural(one.files, "file")}, ${bytes(one.size)}, on ${where(one.nodes)}`);
     place(rows.body, files.map(row));
     rows.node.hidden = !files.length;
     give.hidden = true;
@@ -70,14 +83,17 @@ export function outputs(job, signal) {
 
   return {
     node,
-    /** `left`: what the job's record has of it. */
-    update(left) {
+    update(record) {
+      const left = treesOf(record);
       node.hidden = !left.length;
       if (!left.length || !changed(node, left)) return;
       const gang = left.some((one) => one.rank);
-      options(left.map((one) => [`${one.attempt}.${one.rank}`, `attempt ${one.attempt}${gang ? `, rank ${one.rank}` : ""}${one.ok ? "" : ", failed"}`]));
-      const best = left.find((one) => one.ok) ?? left[0];
-      whose.value = `${best.attempt}.${best.rank}`;
+      const newestFirst = [...left].sort((a, b) => b.attempt - a.attempt);
+      // A new snapshot of the same attempt leaves the selection as it is.
+      const hasOtherChoices = changed(whose, newestFirst.map(keyOf));
+      options(newestFirst.map((one) => [keyOf(one), `attempt ${one.attempt}${gang ? `, rank ${one.rank}` : ""}${one.isSnapshot ? ", snapshot" : one.ok ? "" : ", failed"}`]));
+      const [newest] = newestFirst;
+      if (hasOtherChoices) whose.value = keyOf(newest.isSnapshot ? newest : (left.find((one) => one.ok) ?? newest));
       whose.hidden = left.length < 2;
       look();
     },

@@ -7,7 +7,7 @@ from typing import Annotated, Literal
 from typing_extensions import TypedDict
 
 from p2p.api.responses import AsOf, At, says
-from p2p.api.responses.jobs import LeftFiles
+from p2p.api.responses.jobs import FileTree, LeftFiles
 
 
 class FileVersion(TypedDict):
@@ -59,6 +59,14 @@ class LeftFilesThere(LeftFiles):
     nodes: Annotated[list[str], says("that have it now; empty also if nobody leads")]
 
 
+class ListedSnapshot(FileTree):
+    """The snapshot whose files are listed. Its `root` changes when a newer snapshot replaces it."""
+
+    at: At
+    final: Annotated[bool, says("whether it was taken after the process had exited")]
+    nodes: Annotated[list[str], says("the nodes that have it; empty if there is no leader")]
+
+
 class FileOfJob(TypedDict):
     """A file, a link or an empty folder."""
 
@@ -77,6 +85,7 @@ class JobFiles(TypedDict):
     left: Annotated[list[LeftFilesThere], says("the newest attempt first")]
     attempt: Annotated[int | None, says("whose files these are; null: nothing was left")]
     rank: int | None
+    snapshot: Annotated[ListedSnapshot | None, says("null unless the listed files come from a snapshot")]
     files: Annotated[list[FileOfJob], says("by path")]
     more: Annotated[bool, says("there are files behind these, see `after`")]
 

@@ -187,7 +187,13 @@ class JobRecord(TypedDict):
     finished_at: At | None
     reason: Annotated[str | None, says("why it is in its state, if a reason was given")]
     error: Annotated[str | None, says("of the newest failed attempt; it also contains the text of the warnings")]
-    warnings: Annotated[list[str], says("results that were dropped or changed, such as an invalid result.json")]
+    warnings: Annotated[
+        list[str],
+        says(
+            "results that were dropped or changed, such as an invalid result.json; "
+            "of a running job also its `progress.checkpoint_error`"
+        ),
+    ]
     exit_code: int | None
     result: Annotated[Any, says("what it wrote to result.json")]
     checkpoint: Annotated[Any, says("what it wrote to checkpoint.json; given to the next attempt")]
@@ -267,7 +273,7 @@ class ArrayRecord(ArrayRow):
     """An array as a whole; each of its members is a job of its own, `<id>.<index>`."""
 
     left: LeftByMembers
-    warnings: Annotated[list[str], says("those of the first three completed members that have some, and their number")]
+    warnings: Annotated[list[str], says("those of the first three completed and running members, and their number")]
 
 
 class MemberToCome(TypedDict):

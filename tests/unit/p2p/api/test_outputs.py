@@ -10,6 +10,7 @@ import pytest
 
 from coordination.queue import commands as c
 from coordination.queue.file_table import Outputs
+from coordination.queue.snapshot_table import Snapshot
 from p2p.api.downloads import disposition
 from p2p.files.scan import scan
 from tests.unit.p2p.boxes import Boxes, boxes
@@ -124,3 +125,50 @@ async def test_what_is_no_file_there_is_said(led: Boxes, tmp_path: Path) -> None
 )
 def test_any_name_of_a_file_survives_in_the_header(path: bytes, header: str) -> None:
     assert disposition(path) == header
+
+
+def tree_on_c(led: Boxes, folder: Path, text: str) -> Outputs:
+    folder.mkdir()
+    (folder / "model").write_text(text)
+    scanned = scan(folder)
+    led.c.files.store.add(scanned.tree, scanned.files, link=False)
+    return Outputs(scanned.tree.root, scanned.tree.size, scanned.tree.files)
+
+
+async def test_the_snapshot_is_served_while_it_is_newer_than_all_published_outputs(led: Boxes, tmp_path: Path) -> None:
+    dispatcher, now = led.a.dispatcher, led.a.clock.now_ms()
+    spec = {"command": ["true"], "outputs": "model", "retry_backoff_seconds": 0}
+    (job,) = (await dispatcher.submit([spec], batch=True, key="", digest=""))["ids"]
+
+    async def start(attempt: int) -> None:
+        await dispatcher.propose(c.Claim(now, "c", (c.Pick(1, None),)))
+        tree = tree_on_c(led, tmp_path / f"snapshot{attempt}", f"snapshot {attempt}")
+        members = (Snapshot(tree, tree, resumes=True).packed(),)
+        await dispatcher.propose(c.KeepSnapshots(now, (c.JobSnapshot(job, attempt, 1_800_000_000_500, members),)))
+
+    async def fail(attempt: int, outputs: bytes | None) -> None:
+        end = c.AttemptDone(job, attempt, "c", False, None, None, 1, True, 1, "exit", outputs=outputs)
+        assert await dispatcher.finish((end,)) == [None]
+
+    async def check(content: str, query: str = "") -> None:
+        kind, attempt = content.split()
+        for node in (led.b, led.c):
+            listing = (await node.ask("GET", f"/jobs/{job}/files{query}")).body
+            snapshot = listing["snapshot"] and {name: listing["snapshot"][name] for name in ("at", "final", "nodes")}
+            expected = {"at": 1_800_000_000.5, "final": False, "nodes": ["c"]} if kind == "snapshot" else None
+            assert (listing["attempt"], snapshot) == (int(attempt), expected)
+            for path in (f"/jobs/{job}/files/model{query}", listing["files"][0]["href"]):
+                file = await node.ask("GET", path)
+                at = "1800000000.5" if kind == "snapshot" else None
+                assert (file.body.decode(), file.headers.get("x-p2p-snapshot-at")) == (content, at)
+
+    await start(1)
+    await check("snapshot 1")
+    await fail(1, tree_on_c(led, tmp_path / "published", "published 1").packed())
+    await check("published 1")
+    await start(2)
+    await check("snapshot 2")
+    await fail(2, None)
+    await check("snapshot 2")
+    await check("published 1", "?attempt=1")
+    assert (await led.b.ask("GET", f"/jobs/{job}/files?rank=1")).status == 404

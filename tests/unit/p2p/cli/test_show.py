@@ -161,3 +161,40 @@ def test_at_80_columns_nodes_have_their_gpus_and_failures_the_last_line_of_a_tra
     (table,) = show_queue.failures({"jobs": [{**failed, "error": error}, *members]}, NOW)
     assert isinstance(table, Table)
     assert [row[0] for row in table.rows] == [failed["id"], "sweep.0", "sweep.1 and 2 more"]
+
+
+SNAPSHOT = {"attempt": 1, "at": NOW - 12, "final": False, "size": 3 << 20, "files": 2, "members": []}
+
+
+def details(record: dict[str, Any]) -> dict[str, str]:
+    lines = [line.partition(":") for line in show_jobs.job(record, NOW) if isinstance(line, str)]
+    return {name.strip(): value.strip() for name, _, value in lines}
+
+
+@pytest.mark.parametrize(
+    ("more", "expected"),
+    [
+        ({"snapshot": SNAPSHOT}, f"12 s ago, 2 files, {show.size_of(3 << 20)}: p2pctl fetch j"),
+        (
+            {"snapshot": {**SNAPSHOT, "final": True}, "attempt": 2},
+            f"12 s ago, 2 files, {show.size_of(3 << 20)}, at the end of attempt 1: p2pctl fetch j",
+        ),
+        ({"snapshot": None}, "none yet"),
+        ({"snapshot": None, "output_paths": []}, None),
+        ({"snapshot": None, "state": "pending", "attempt": 0}, None),
+        ({"snapshot": None, "state": "failed"}, "none"),
+        ({"snapshot": SNAPSHOT, "state": "completed"}, None),
+        ({}, None),
+    ],
+)
+def test_job_shows_the_age_and_size_of_its_snapshot(more: dict[str, Any], expected: str | None) -> None:
+    assert details(job(**{"output_paths": ["out"], **more})).get("snapshot") == expected
+
+
+def test_job_shows_its_declared_outputs() -> None:
+    assert details(job(output_paths=["out", "my logs"]))["outputs"] == "out 'my logs'"
+
+
+def test_progress_does_not_hide_a_warning_in_the_job_list() -> None:
+    record = job(how_far={"says": "step 1 of 9"}, warnings=["the disk is full"])
+    assert show_jobs.details(record) == "warning: the disk is full; step 1 of 9"

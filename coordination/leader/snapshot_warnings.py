@@ -1,0 +1,40 @@
+"""Warnings about running jobs whose recent work is in no snapshot or checkpoint.
+
+A worker reports the problem as ``checkpoint_error`` in the job's progress, so only the leases have it, and the warning
+disappears when the problem is solved. The warnings of finished attempts are `coordination.job_warnings`.
+"""
+
+from __future__ import annotations
+
+import json
+
+from coordination.job_warnings import MOST_NAMED
+from coordination.leader.leases import Lease, LeaseTable
+
+PREFIX = "a retry may lose recent work: "
+
+
+def of_job(leases: LeaseTable, job: str) -> list[str]:
+    """The warnings of a job's current attempt. Those of a gang name the node of the member."""
+    return [
+        f"on {lease.worker}: {PREFIX}{error}" if lease.gang else f"{PREFIX}{error}"
+        for lease in leases.members(job)
+        if (error := _checkpoint_error(lease))
+    ][:MOST_NAMED]
+
+
+def of_array(leases: LeaseTable, array: str) -> list[str]:
+    """The warnings of an array's first running members, and their number if there are more."""
+    prefix = f"{array}."
+    warned = {job: found[0] for job in leases.by_job if job.startswith(prefix) and (found := of_job(leases, job))}
+    first = sorted(warned, key=lambda job: int(job.removeprefix(prefix)))[:MOST_NAMED]
+    count = [f"{len(warned):,} running members have warnings"] if len(warned) > len(first) else []
+    return [*(f"{job}: {warned[job]}" for job in first), *count]
+
+
+def _checkpoint_error(lease: Lease) -> str:
+    if lease.progress is None or b'"checkpoint_error"' not in lease.progress:
+        return ""
+    progress = json.loads(lease.progress)
+    error = progress.get("checkpoint_error") if isinstance(progress, dict) else None
+    return error if isinstance(error, str) else ""
