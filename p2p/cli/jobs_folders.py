@@ -6,6 +6,7 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
 
 from p2p.cli.client import Client, Usage
 from p2p.cli.jobs_file import FileJob, problem_of
@@ -15,7 +16,7 @@ from p2p.cli.working_folder import WorkingFolder
 def send_folders(client: Client, jobs: Sequence[FileJob], path: Path, *, yes: bool) -> list[FileJob]:
     """The jobs with the roots of their folders, which are sent now. Raises CliError."""
     found: dict[Path, WorkingFolder] = {}
-    sent: dict[Path, str] = {}
+    sent: dict[Path, dict[str, Any]] = {}
 
     def refused(number: int, field: str, error: Usage) -> Usage:
         return Usage(
@@ -37,6 +38,11 @@ def send_folders(client: Client, jobs: Sequence[FileJob], path: Path, *, yes: bo
         except Usage as error:
             raise refused(number, "working_dir", error) from None
     return [
-        job if job.folder is None else job._replace(body={**job.body, "working_dir": sent[job.folder]}, folder=None)
-        for job in jobs
+        job if job.folder is None else job._replace(body=_with(job.body, sent[job.folder]), folder=None) for job in jobs
     ]
+
+
+def _with(body: dict[str, Any], fields: dict[str, Any]) -> dict[str, Any]:
+    """The body with the fields of its folder. The links that the file specifies are added to those of the folder."""
+    links = fields.get("links", {}) | body.get("links", {})
+    return body | fields | ({"links": links} if links else {})

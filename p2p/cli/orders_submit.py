@@ -229,10 +229,10 @@ def submit(
     if seconds is not None and not wait:
         raise Usage("--within: goes with --wait only")
     started = submission.under_engine(command or [], cluster=cluster, torchrun=torchrun, per_node=nproc_per_node)
-    client = call.client()
+    client, has_array = call.client(), array is not None
     if file is not None:
         _refuse_beside_file(flags, command, no_cwd)
-        ids, response = _submit_file(client, file, yes=yes)
+        ids, response, has_array = _submit_file(client, file, yes=yes)
     else:
         if (not command and kind is None) or (command and not command[0]):
             raise Usage("there is no command to submit", "p2pctl submit -- python train.py")
@@ -248,7 +248,7 @@ def submit(
         ids, response = _submit_one(client, body)
     if not wait:
         return Answer(response, ids)
-    return _wait(call, client, ids, response, seconds)
+    return _wait(call, client, ids, response, seconds, has_array=has_array)
 
 
 def with_folder(
@@ -264,7 +264,7 @@ def with_folder(
         working = working_folder.WorkingFolder(folder)
         if place is not None and not working.has(place):
             raise Usage(f"--cwd: of {place} nothing travels", "--no-cwd begins at the top of the folder")
-        return {**body, "working_dir": working.send(client, yes=yes)}
+        return {**body, **working.send(client, yes=yes)}
     except Usage as error:
         error.sentence = error.sentence if error.sentence.startswith("-") else f"--working-dir: {error.sentence}"
         raise
@@ -287,13 +287,14 @@ def _submit_one(client: Client, body: dict[str, Any]) -> tuple[list[str], Any]:
     return [response["id"]], response
 
 
-def _submit_file(client: Client, file: Path, *, yes: bool) -> tuple[list[str], Any]:
+def _submit_file(client: Client, file: Path, *, yes: bool) -> tuple[list[str], Any, bool]:
+    """The ids, the response, and whether one of the jobs is an array."""
     from p2p.cli import jobs_file
 
     jobs = jobs_file.ready(client, jobs_file.read(file), file, yes=yes)
     with terminal.progress("submitting", total=len(jobs)) as bar:
         response = jobs_file.submit(client, jobs, file, bar.done)
-    return response["ids"], response
+    return response["ids"], response, any(job.body.get("array") for job in jobs)
 
 
 def _refuse_beside_file(flags: dict[str, Any], command: list[str] | None, no_cwd: bool) -> None:
@@ -304,10 +305,12 @@ def _refuse_beside_file(flags: dict[str, Any], command: list[str] | None, no_cwd
         raise Usage(f"--file: goes with no command, and {command[0]!r} is one")
 
 
-def _wait(call: Call, client: Client, ids: list[str], response: Any, within: float | None) -> Answer:
+def _wait(
+    call: Call, client: Client, ids: list[str], response: Any, within: float | None, *, has_array: bool
+) -> Answer:
     from p2p.cli.orders_output import show_to_the_end, until_over
 
-    many = len(ids) > 1 or "count" in response or any(response.get("counts") or ())
+    many = len(ids) > 1 or has_array or "count" in response
     if call.as_json or many:
         answer = until_over(client, ids, within)
         return answer._replace(data={**response, **answer.data})

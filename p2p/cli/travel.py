@@ -15,6 +15,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from typing import Any
 from weakref import WeakSet
 
 from p2p.cli import terminal
@@ -34,6 +35,8 @@ __all__ = ["Superseded", "Wanted", "fetch", "fetch_all", "read", "send", "send_n
 AT_ONCE = 6  # transfers; most results are many small files, and a transfer of those waits for the disks
 LARGE_BYTES = 1 << 30  # so much is announced before it is sent
 MOST_NAMED = 3
+
+OnKept = Callable[[dict[str, Any]], None] | None
 
 
 class Superseded(CliError):
@@ -71,21 +74,21 @@ def read(client: Client, folder: Path, paths: Iterable[bytes] | None = None) -> 
 
 
 def send_newest(
-    client: Client, folder: Scanned, read_again: Callable[[], Scanned], *, copies: int = 0
+    client: Client, folder: Scanned, read_again: Callable[[], Scanned], *, copies: int = 0, on_kept: OnKept = None
 ) -> tuple[Tree, int]:
     """As `send`, but a folder of which a file has changed on its way is read again. Also returns what has arrived."""
     for _ in range(READS - 1):
         with suppress(_Outdated):
-            return folder.tree, send(client, folder, copies=copies)
+            return folder.tree, send(client, folder, copies=copies, on_kept=on_kept)
         if not client.quiet:
             terminal.err("p2pctl: a file has changed on its way; reading it again")
         folder = read_again()
-    return folder.tree, send(client, folder, copies=copies)
+    return folder.tree, send(client, folder, copies=copies, on_kept=on_kept)
 
 
-def send(client: Client, folder: Scanned, *, copies: int = 0) -> int:
-    """Brings the files to as many nodes as the settings say, or `copies`; returns how many bytes were sent. Raises
-    CliError."""
+def send(client: Client, folder: Scanned, *, copies: int = 0, on_kept: OnKept = None) -> int:
+    """Brings the files to as many nodes as the settings say, or `copies`; returns how many bytes were sent. `on_kept`
+    receives the response of `await_copies`. Raises CliError."""
     link = Link(client.way())
 
     def begin(bar: Bytes, size: int) -> Callable[[int], None]:
@@ -99,6 +102,8 @@ def send(client: Client, folder: Scanned, *, copies: int = 0) -> int:
             sent = upload(link, folder, lambda size: begin(bar, size))
             bar.say("another node takes a copy")
             answer = await_copies(link, folder.tree.root, copies=copies)
+        if on_kept is not None:
+            on_kept(answer)
         if not answer["done"]:
             nodes = terminal.plain(", ".join(answer["nodes"]))
             terminal.err(f"p2pctl: only {nodes} has it now; other nodes get a copy when they can take one")

@@ -1,7 +1,7 @@
 """The folder that travels with jobs: which one is meant, where in it a job starts, and what a person is told and asked
 before it is sent.
 
-Which of its files travel is decided by `p2p.files.choose`.
+Which of its files travel is decided by `p2p.files.working_dir`.
 """
 
 from __future__ import annotations
@@ -12,13 +12,15 @@ import sys
 from collections.abc import Iterator
 from functools import cached_property, partial
 from pathlib import Path
+from typing import Any
 
 import typer
 
 from p2p.cli import terminal, travel
 from p2p.cli.client import Client, Usage
-from p2p.files.choose import Chosen, choose, folders_above
+from p2p.files.choose import Chosen, folders_above
 from p2p.files.tree import BadTree, Tree
+from p2p.files.working_dir import WorkingDir
 
 ASK_BYTES = 1 << 30  # more is sent only when a person has said so
 LARGEST, MOST_NOTES = 3, 5  # that are named
@@ -69,9 +71,10 @@ class WorkingFolder:
         self._folder = folder
         try:
             with terminal.busy("looking through the folder"):
-                self._chosen = choose(folder)
+                self._directory = WorkingDir(folder)
         except BadTree as error:
             raise Usage(str(error)) from None
+        self._chosen = self._directory.chosen
 
     @cached_property
     def _folders(self) -> set[str]:
@@ -87,24 +90,30 @@ class WorkingFolder:
         above = ("/".join(steps[:n]) for n in range(1, len(steps) + 1))
         return place in self._folders or any(os.fsencode(path) in self._chosen.sizes for path in above)
 
-    def send(self, client: Client, *, yes: bool) -> str:
-        """Says what will be sent, and sends what the cluster does not have yet; returns the root of the tree."""
+    def send(self, client: Client, *, yes: bool) -> dict[str, Any]:
+        """Says what will be sent, and sends what the cluster does not have yet. Returns the fields of a job that runs
+        in it."""
         chosen = self._chosen
         _tell(chosen.notes)
         terminal.err(terminal.plain(f"p2pctl: {self._folder.resolve()}: {_described(chosen)}"))
+        _tell(self._directory.notices(travel.size_of))
         if chosen.size > ASK_BYTES and not yes:
             _ask(chosen.size)
-        read = partial(travel.read, client, self._folder, chosen.sizes)
+        read = partial(travel.read, client, self._folder, self._directory.paths)
+        kept: dict[str, Any] = {}
         try:
             scanned = read()
             _tell([f"{one}, and stays here" for one in scanned.skipped])
             _tell(list(self._links_to_what_stays(scanned.tree)))
-            tree, sent = travel.send_newest(client, scanned, read)
+            tree, sent = travel.send_newest(client, scanned, read, on_kept=kept.update)
+            fields = self._directory.job_fields(tree.root, kept)
+        except BadTree as error:
+            raise Usage(str(error)) from None
         except Usage as error:
             raise Usage(error.sentence, error.hint or "what is named in a file .p2pignore stays here") from None
         if sent < tree.size:
             terminal.err(f"p2pctl: {travel.size_of(sent)} sent; the cluster had the rest")
-        return tree.root
+        return fields
 
     def _links_to_what_stays(self, tree: Tree) -> Iterator[str]:
         """They lead nowhere on the node of the job, which is hard to see from there."""

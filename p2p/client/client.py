@@ -69,6 +69,7 @@ class Client:
         self.working_dir = None if working_dir is None else Path(working_dir).expanduser()
         self._python = [sys.executable] if python is None else [python] if isinstance(python, str) else list(python)
         self._progress, self._fields = progress, fields
+        self._last_sent: Path | None = None
         self._watcher = Watcher(self.connection)
         self._places: dict[str, tuple[float, int]] = {}
         body_of(fields)  # a wrong name is said now
@@ -85,12 +86,12 @@ class Client:
         names use `functools.partial`: names here are those of the job's fields, as in ``gpus=1``. A command
         with ``folder=False`` goes without the working folder."""
         if callable(what):
-            return self.send_call(PackedCall.of(what, arguments, {}), self.root(fields), fields)
+            return self.send_call(PackedCall.of(what, arguments, {}), self.send_folder(fields), fields)
         if isinstance(what, str) or arguments:
             raise InvalidInput("command", 'is a list: ["python", "train.py"]; for a line of shell ["sh", "-c", "…"]')
         body = {**body_of({**self._fields, **fields}), "command": [*map(str, what)]}
         if body.get("folder", True):
-            body |= self._in_folder(self.root(fields))
+            body |= self._in_folder(self.send_folder(fields))
         return self._followed(self.connection.post("/jobs", body)["id"], is_call=False)
 
     def map(
@@ -108,7 +109,7 @@ class Client:
         calls = [PackedCall(function, list(row), {}) for row in rows]
         if not calls:
             return Map(self, "", [])
-        return self.send_calls(calls, self.root(fields), fields, calls_per_job)
+        return self.send_calls(calls, self.send_folder(fields), fields, calls_per_job)
 
     def executor(self, **fields: Unpack[Fields]) -> Executor:
         """A `concurrent.futures.Executor`, each of whose calls gets what the fields say: ``executor(cpus=0.5)``."""
@@ -117,18 +118,22 @@ class Client:
 
     # -- what the executor uses too ----------------------------------------------------------------------------------
 
-    def root(self, fields: Fields | None = None) -> str | None:
-        """Sends the working folder for jobs with these fields; returns the root of its tree."""
+    def send_folder(self, fields: Fields | None = None) -> Record:
+        """Sends the working folder for jobs with these fields. Returns the fields that name it, if there is one."""
         if not body_of({**self._fields, **(fields or {})}).get("folder", True):
             raise InvalidInput("folder", "a function needs one, for its arguments and its result; a command does not")
-        return send_folder(self.connection, self.working_dir) if self.working_dir is not None else None
+        if self.working_dir is None:
+            return {}
+        sent = send_folder(self.connection, self.working_dir, quiet=self._last_sent == self.working_dir)
+        self._last_sent = self.working_dir
+        return sent
 
-    def send_call(self, call: PackedCall, root: str | None, fields: Fields) -> Job[Any]:
+    def send_call(self, call: PackedCall, folder: Record, fields: Fields) -> Job[Any]:
         """Submits a job of one call."""
-        return self._followed(self._send([[call]], root, fields)["id"], is_call=True)
+        return self._followed(self._send([[call]], folder, fields)["id"], is_call=True)
 
     def send_calls(
-        self, calls: Sequence[PackedCall], root: str | None, fields: Fields, calls_per_job: int | None = None
+        self, calls: Sequence[PackedCall], folder: Record, fields: Fields, calls_per_job: int | None = None
     ) -> Map[Any]:
         """Submits an array of jobs that share the calls evenly."""
         wanted = body_of({**self._fields, **fields}).get("requires", {})
@@ -138,19 +143,19 @@ class Client:
             places, cores = self.places(wanted), self.places({})
             jobs = len(calls) if wanted.get("gpus") else min(len(calls), max(places, ROUNDS * cores))
         members = _shared(calls, jobs)
-        id = self._send(members, root, fields, array=True)["id"]
+        id = self._send(members, folder, fields, array=True)["id"]
         mapped: Map[Any] = Map(self, id, [[Call() for _ in some] for some in members])
         self._watcher.add(id, mapped.ended)
         return mapped
 
     def _send(
-        self, members: Sequence[Sequence[PackedCall]], root: str | None, fields: Fields, *, array: bool = False
+        self, members: Sequence[Sequence[PackedCall]], folder: Record, fields: Fields, *, array: bool = False
     ) -> Record:
-        paths = import_paths(self.working_dir) if self.working_dir is not None and root is not None else []
+        paths = import_paths(self.working_dir) if self.working_dir is not None and folder else []
         travels = packed(members, paths)
         function = members[0][0].function
         body = {"name": name_of(function), "no_retry_exit_codes": [RAISED], **body_of({**self._fields, **fields})}
-        body |= {**self._in_folder(root), "command": ["p2p-call", *self._python], "stdin": travels.stdin}
+        body |= {**self._in_folder(folder), "command": ["p2p-call", *self._python], "stdin": travels.stdin}
         if array:
             body["array"] = f"0-{len(members) - 1}"
             body["env"] = {**body.get("env", {}), CALLS: str(sum(map(len, members)))}
@@ -164,13 +169,13 @@ class Client:
         finally:
             self.connection.delete(f"/files/{name}")  # the jobs keep what they need
 
-    def _in_folder(self, root: str | None) -> Record:
+    def _in_folder(self, folder: Record) -> Record:
         """Where a job starts: in the copy of the working folder, where this process is if that is in there."""
-        if root is None or self.working_dir is None:
+        if not folder or self.working_dir is None:
             return {}
         top, here = self.working_dir.resolve(), Path.cwd()
         inside = here != top and here.is_relative_to(top)
-        return {"working_dir": root, **({"cwd": str(here.relative_to(top))} if inside else {})}
+        return {**folder, **({"cwd": str(here.relative_to(top))} if inside else {})}
 
     def places(self, wanted: Record) -> int:
         """How many jobs with these requirements could run at once by their cores, if nothing else ran."""

@@ -36,7 +36,7 @@ class Executor(futures.Executor):
         self._changed = threading.Condition()
         self._closed = False
         self._sender: threading.Thread | None = None
-        self._root: str | None = None
+        self._folder: dict[str, Any] = {}
         self._sent_at = -math.inf
         atexit.register(self.shutdown, wait=False)  # what was submitted is sent, though nobody waits for it
 
@@ -82,15 +82,15 @@ class Executor(futures.Executor):
 
     def _send(self, batch: list[tuple[PackedCall, Call[Any]]]) -> None:
         if time.monotonic() - self._sent_at > ROOT_SECONDS:
-            self._root, self._sent_at = self._client.root(self._fields), time.monotonic()
+            self._folder, self._sent_at = self._client.send_folder(self._fields), time.monotonic()
         wanted = [(packed, call) for packed, call in batch if not call.cancelled()]
         if len(wanted) == 1:
             ((packed, call),) = wanted
-            sent = self._client.send_call(packed, self._root, self._fields)
+            sent = self._client.send_call(packed, self._folder, self._fields)
             call.job = sent.id
             _follow(sent, call)
         elif wanted:
-            mapped = self._client.send_calls([packed for packed, _ in wanted], self._root, self._fields)
+            mapped = self._client.send_calls([packed for packed, _ in wanted], self._folder, self._fields)
             for sent_call, (_, call) in zip(mapped.calls, wanted, strict=True):
                 call.job = sent_call.job
                 _follow(sent_call, call)

@@ -137,9 +137,9 @@ class P2PExecutor(Executor):  # type: ignore[misc]
         ]
         calls: list[Call[Any]]
         if len(packed) == 1:
-            calls = [client.send_call(packed[0], client.root(fields), fields)]
+            calls = [client.send_call(packed[0], client.send_folder(fields), fields)]
         else:
-            calls = client.send_calls(packed, client.root(fields), fields, calls_per_job=1).calls
+            calls = client.send_calls(packed, client.send_folder(fields), fields, calls_per_job=1).calls
         return [P2PJob(self.folder, call.job, client, call) for call in calls]
 
 

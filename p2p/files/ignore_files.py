@@ -85,6 +85,11 @@ class IgnoreFile:
         """Whether a line with a ``!`` can match something in a folder, whose path ends with a slash."""
         return any(prefix.startswith(folder) or folder.startswith(prefix) for prefix in self._included_prefixes)
 
+    def says(self, path: str, name: str, *, is_folder: bool) -> bool | None:
+        """Whether the last line that matches a path leaves it out; None if there is no such line."""
+        line = self.line_for(path, name, is_folder=is_folder)
+        return None if line is None else line.leaves_out
+
     def line_for(self, path: str, name: str, *, is_folder: bool) -> Line | None:
         """The last line that matches a path, which is relative to the file's folder."""
         if not (self._names.match(name) or self._paths.match(path)):

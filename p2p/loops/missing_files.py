@@ -107,15 +107,18 @@ class Failure:
         named = {
             found.strip().rstrip("."): bool(_SAYS_MISSING.search(line))
             for line in reversed(lines)
+            if not _NO_MODULE.search(line) and not _NO_NAME.search(line)
             for regex in _PATHS
             for found in regex.findall(line)
         }
         for text in list(reversed(named))[:MAX_PATHS]:
-            if text and (named[text] or "/" in text or "." in text):
+            if text and "\0" not in text and (named[text] or "/" in text or "." in text):
                 yield from self._look_up(text, is_reported_missing=named[text])
 
     def _look_up(self, text: str, *, is_reported_missing: bool) -> Iterator[tuple[str, str]]:
         path = self._inside(text)
+        if path is None and text.startswith("../"):  # the job may have changed to a subdirectory
+            path = self._inside(text.rpartition("../")[2])
         if path is None or any(covers(input_path, path) for input_path in self._job.get("inputs") or ()):
             return
         exists = (self._work / path).exists()
@@ -125,7 +128,7 @@ class Failure:
         elif is_reported_missing and (not exists or _has_no_files(self._work / path)):
             # The job searched a directory whose files were ignored.
             directory = path.partition("*")[0].rpartition("/")[0] if "*" in path else path
-            yield from ((one, one) for one in self._rules if directory and covers(directory, directory_of(one)))
+            yield from ((one, one) for one in self._rules if directory and _has_files_in(one, directory))
 
     def _inside(self, text: str) -> str | None:
         """The path relative to the top of the working directory, with links resolved; None if it is not inside."""
@@ -141,7 +144,7 @@ class Failure:
         """The pattern for a relative path of a job that has changed its directory."""
         if text.startswith("/") or not ("/" in text or "." in text):
             return None
-        path = os.path.normpath(text).rpartition("../")[2]
+        path = os.path.normpath(text)
         for pattern in self._rules:
             steps = directory_of(pattern).split("/") if "*" not in pattern else []
             if any(covers(pattern, "/".join(filter(None, (*steps[:n], path)))) for n in range(len(steps) + 1)):
@@ -168,6 +171,12 @@ class Failure:
     def _broken_links(self) -> list[str]:
         links: Mapping[str, str] = self._job.get("links") or {}
         return [f"{_quoted(path)} -> {_quoted(target)}" for path, target in links.items() if _is_absent(target)]
+
+
+def _has_files_in(pattern: str, directory: str) -> bool:
+    """Whether the pattern stands for files in the directory or below it."""
+    base = directory_of(pattern)
+    return covers(directory, base) or ("**/" in pattern and covers(base, directory))
 
 
 def _provides(pattern: str, module: str) -> bool:

@@ -39,7 +39,7 @@ def test_each_job_has_a_copy_and_starts_where_the_person_is(running_node: NodePr
     assert (said.code, said.out) == (DONE, "as it was\nlarge.csv\nsub\ntrain.py\nwork/sub\n"), said.err
     told, *more = said.err.splitlines()
     assert told == f"p2pctl: {project}: 4 files, 20 kB; the largest: large.csv 20 kB, sub/here 10 B, train.py 9 B"
-    assert more == []
+    assert [line.partition(" has left ")[2][:6] for line in more] == ["1 file"]  # the one that it has changed
     (project / "train.py").write_text("print(2)\n")
     for flags, place in (((), "work"), (("--cwd", "sub"), "sub"), (("--cwd", project / "sub"), "sub")):
         said = run(running_node, project, "--working-dir", ".", *flags, script='cat sub/here here; basename "$PWD"')
@@ -95,9 +95,12 @@ def test_a_folder_that_cannot_be_sent_is_refused_with_its_reason(
     refused("--working-dir", ".", words="--working-dir: has 20 kB, and more than 1 GiB is sent only with --yes")
     assert run(running_node, project, "--working-dir", ".", "--yes", script="true").code == DONE
     (project / "data").symlink_to("/mnt/data")
-    refused("--working-dir", ".", "--yes", words="'data' is a link to '/mnt/data', which leads out of the folder")
+    flags = ("--working-dir", ".", "--yes", "--output", "data/out")
+    said = run(running_node, project, *flags, script="true")
+    assert said.code != DONE
+    assert "'data' is a link to '/mnt/data', so it cannot hold the output 'data/out'" in said.err
     (project / ".p2pignore").write_text("/data\n")
-    assert run(running_node, project, "--working-dir", ".", "--yes", script="true").code == DONE
+    assert run(running_node, project, *flags, script="true").code == DONE
 
 
 def test_a_person_is_asked_before_more_than_a_gigabyte_is_sent(running_node: NodeProcess, project: Path) -> None:

@@ -184,9 +184,9 @@ def test_a_folder_of_many_jobs_is_sent_once(file: Path, monkeypatch: pytest.Monk
         (file.parent / folder / "x").touch()
     went = []
 
-    def send(working: WorkingFolder, client: object, *, yes: bool) -> str:
+    def send(working: WorkingFolder, client: object, *, yes: bool) -> dict[str, str]:
         went.append(working._folder.resolve())
-        return f"{len(went)}" * 64
+        return {"working_dir": f"{len(went)}" * 64}
 
     monkeypatch.setattr(WorkingFolder, "send", send)
     rows = ["- {command: [a], working_dir: code, cwd: sub}"] * 1_000
