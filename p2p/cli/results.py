@@ -164,10 +164,12 @@ class Nothing(NamedTuple):
     id: str
     state: str
     has_left: bool
+    output_paths: tuple[str, ...] = ()
 
     @classmethod
     def of(cls, record: JsonObject) -> Nothing:
-        return cls(record["id"], record["state"], bool(record.get("outputs") or record.get("snapshot")))
+        has_left = bool(record.get("outputs") or record.get("snapshot"))
+        return cls(record["id"], record["state"], has_left, tuple(record.get("output_paths") or ()))
 
 
 def why_nothing(jobs: Iterable[Nothing], choice: Choice) -> list[tuple[str, str]]:
@@ -186,6 +188,8 @@ def _why(job: Nothing, choice: Choice) -> tuple[str, str]:
         return f"{job.state}, and has no snapshot of $P2P_CHECKPOINT_DIR", "see what it has: p2pctl job {id}"
     if choice.attempt is not None:
         return f"attempt {choice.attempt} left no files", "see which attempts did: p2pctl job {id}"
+    if job.state == "completed" and job.output_paths:
+        return f"completed, and left no files in {named(job.output_paths)}", "check that --output names where it writes"
     if job.state == "completed":
         hint = "submit with --output PATH to keep a folder or file that the job writes, or write to $P2P_OUTPUT_DIR"
         return "completed, and left no files", hint

@@ -173,6 +173,24 @@ def test_an_array_is_followed_through_ctrl_c_and_a_restart_of_the_node(
     cluster.wait_voters(3)
 
 
+def test_a_watch_continues_through_another_node_when_its_own_dies(cluster: ClusterProcesses, tmp_path: Path) -> None:
+    asked, gate, out = cluster["n2"], tmp_path / "gate", tmp_path / "out"
+    script = f'[ $0 = 1 ] || while [ ! -e {gate} ]; do sleep 0.1; done; echo $0 > "$P2P_OUTPUT_DIR/seed"'
+    flags = ("--array", "1-2", "--cpus", "0.1", "--node", "n1", "--no-cwd")
+    array = p2pctl("submit", *flags, "--", "sh", "-c", script, "{array_index}", via=asked).id
+    process = begin("fetch", "--watch", array, out, via=asked)
+    wait_until((out / "1/seed").exists)
+    asked.kill()
+    try:
+        gate.touch()
+        _, err = process.communicate(timeout=2 * HUNG)
+    finally:
+        process.kill()
+        asked.start()
+    assert (process.returncode, (out / "2/seed").read_text()) == (DONE, "2\n"), err
+    cluster.wait_voters(3)
+
+
 def test_names_of_files_are_taken_as_they_are_typed(cluster: ClusterProcesses, tmp_path: Path) -> None:
     asked = cluster["n3"]
 

@@ -79,3 +79,15 @@ def test_a_function_of_submitit_goes_on_from_its_checkpoint(tmp_path: Path, pyth
     (tmp_path / "work/steps.py").write_text(CHECKPOINT)
     with node_offering(tmp_path, {"cpus": 1}) as node:
         assert run(f"{python} steps.py", tmp_path / "work", P2P_URL=node.url) == "True\n"
+
+
+@pytest.mark.campaign("libraries")
+def test_a_second_hydra_sweep_replaces_the_files_of_the_first(tmp_path: Path, python: Path) -> None:
+    (tmp_path / "work").mkdir()
+    program = "import hydra, p2p.client.hydra_launcher\nhydra.main(version_base=None)(lambda config: None)()\n"
+    (tmp_path / "work/train.py").write_text(program)
+    with node_offering(tmp_path, {"cpus": 1}) as node:
+        for rate in (1, 2):
+            line = f"{python} train.py -m hydra/launcher=p2p hydra.sweep.dir=sweep +rate={rate}"
+            run(line, tmp_path / "work", P2P_URL=node.url)
+    assert (tmp_path / "work/sweep/0/.hydra/overrides.yaml").read_text() == "- +rate=2\n"

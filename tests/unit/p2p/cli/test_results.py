@@ -106,6 +106,8 @@ def test_jobs_without_files_are_named_together_with_what_to_do() -> None:
     assert "--output" in try_that
     assert running.startswith("b: running")
     assert "--watch b" in wait
+    declared = Nothing.of(a_job("completed", output_paths=["runs"]))
+    assert why_nothing([declared], Choice())[0][0] == "j: completed, and left no files in runs"
 
 
 def test_the_result_and_what_else_was_left_have_a_line_each() -> None:
