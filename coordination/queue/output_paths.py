@@ -57,8 +57,14 @@ def resolve(paths: Iterable[str], *, cwd: str | None, inputs: Collection[str], m
         _check_filled(path, is_array=members is not None)
     resolved = outermost(normalized)
     check_inputs(resolved, cwd, inputs)
-    if members is not None and members > 1 and _is_on_host(cwd or ""):
-        _check_separate(resolved, cwd or "")
+    if cwd is not None and _is_on_host(cwd):
+        if WHOLE_DIRECTORY in resolved:
+            raise ValueError(
+                f"'.' needs a directory of the job's own, because a retry would roll back all of {cwd[:200]}; "
+                "name the directory that the program writes, or upload a working directory (--working-dir)"
+            )
+        if members is not None and members > 1:
+            _check_separate(resolved, cwd)
     return resolved
 
 

@@ -84,6 +84,8 @@ def test_outputs_are_stored_normalized(fields: dict[str, Any], expected: list[st
         ({"outputs": "data", "inputs": ["data"]}, "is the input"),
         ({"outputs": "data/cache", "inputs": ["data"]}, "inside the input"),
         ({"outputs": ".", "inputs": {"src": "data"}, "working_dir": ROOT, "cwd": "src"}, "is the input"),
+        ({"outputs": ["out", "./"], "cwd": "/srv"}, "roll back all of /srv"),
+        ({"outputs": "{run}", "params": {"run": "."}, "cwd": "~"}, "roll back all of ~"),
         ({"outputs": "out", "folder": False}, "without a folder"),
         ({"outputs": ["a{array_index}", "b"], "array": 2, "cwd": "/srv"}, "overwrite each other's 'b'"),
         ({"outputs": "out", "array": 2, "cwd": "~/project"}, "overwrite each other's 'out'"),
