@@ -1,6 +1,6 @@
 """``/jobs/{id}/files``: what a job has left in its output folder, attempt by attempt, from whichever node has it.
 
-Decides which files are meant if no attempt is named: the latest snapshot if it is newer than all published outputs, or
+Decides which files are meant if no attempt is named: the latest snapshot unless published outputs supersede it, or
 else the newest attempt that completed, or else the newest. Who may ask is decided by `security`: unlike logs, files
 need the token on the node's machine too.
 """
@@ -18,7 +18,7 @@ from coordination.errors import OutcomeUnknown, Refused
 from p2p.api.context import Context, answer, context
 from p2p.api.downloads import download, path_in
 from p2p.api.logs import JOB, find_job, id_in_path
-from p2p.api.operation import DeclaredAnswer, Header, integer, operation
+from p2p.api.operation import DeclaredAnswer, Header, flag, integer, operation
 from p2p.api.responses.files import JobFiles
 from p2p.files.download import Unavailable
 from p2p.files.link import BYTES
@@ -28,10 +28,11 @@ routes = web.RouteTableDef()
 
 ATTEMPT = integer(
     "attempt",
-    "which attempt; by default the newest that has only a snapshot or has completed, or else the newest",
+    "which attempt; by default that of the latest snapshot, the newest that completed, or the newest",
     least=1,
     most=1 << 31,
 )
+SNAPSHOT = flag("snapshot", "1: the latest snapshot, even if its attempt has published outputs")
 RANK = integer("rank", "of a gang: the member of this rank", least=0, most=1 << 20)
 AFTER = integer("after", "only what comes behind so many: those of the pages before", least=0, most=1 << 30, default=0)
 LIMIT = integer("limit", "at most so many files", least=0, most=10_000, default=1_000)
@@ -58,12 +59,13 @@ _FILE_HEADERS = (
 
 
 @routes.get("/jobs/{id}/files")
-@operation("listJobFiles", JobFiles, query=(ATTEMPT, RANK, AFTER, LIMIT), path=JOB, problems=(404, 409))
+@operation("listJobFiles", JobFiles, query=(ATTEMPT, RANK, SNAPSHOT, AFTER, LIMIT), path=JOB, problems=(404, 409))
 async def listing(request: web.Request) -> web.Response:
     """What a job has left: which attempts left something, and the files of one of them.
 
     If the newest attempt has published no outputs, because it is running or its node was lost, the files are those of
-    the latest snapshot, and `snapshot` says when it was taken."""
+    the latest snapshot, and `snapshot` says when it was taken. The same applies if the attempt failed without a final
+    snapshot, because it may have died during a save; `attempt` then selects the files as they were at its end."""
     node_context = context(request)
     job = await _job(request)
     left: list[dict[str, Any]] = job["outputs"]
@@ -97,7 +99,7 @@ async def listing(request: web.Request) -> web.Response:
             headers=(*_FILE_HEADERS, _text("Content-Range", "which bytes these are")),
         ),
     },
-    query=(ATTEMPT, RANK),
+    query=(ATTEMPT, RANK, SNAPSHOT),
     headers=(RANGE, IF_RANGE),
     path=JOB | PATH,
     problems=(404, 409, 416),
@@ -122,31 +124,44 @@ async def _job(request: web.Request) -> dict[str, Any]:
 
 
 def _chosen(request: web.Request, job: dict[str, Any]) -> dict[str, Any] | None:
-    """What the wanted attempt has left; None if none is named, and none has left anything. Raises Refused (404)."""
-    attempt, rank = ATTEMPT.of(request), RANK.of(request)
-    trees = (*job["outputs"], *_unpublished(job))
-    left = [one for one in trees if attempt in (None, one["attempt"]) and rank in (None, one["rank"])]
-    if not left and (attempt, rank) != (None, None):
+    """The requested tree, as a row of `outputs`; None if the request names none and the job has none. Raises Refused
+    (404)."""
+    attempt, rank, only_snapshot = ATTEMPT.of(request), RANK.of(request), SNAPSHOT.of(request)
+    published, snapshots = (
+        [one for one in trees if attempt in (None, one["attempt"]) and rank in (None, one["rank"])]
+        for trees in (job["outputs"], _snapshot_trees(job))
+    )
+    if snapshots and (only_snapshot or not published):
+        return snapshots[0]
+    if only_snapshot:
+        raise Refused(404, f"job {job['id']} has no such snapshot", field="snapshot")
+    if not published and (attempt, rank) != (None, None):
         field, what = ("attempt", f"attempt {attempt}") if attempt is not None else ("rank", f"rank {rank}")
         raise Refused(404, f"{what} of job {job['id']} has left no files", field=field)
-    newest = max(left, key=lambda one: one["attempt"], default=None)
-    if newest is None or "snapshot" in newest:
-        return newest
-    return next((one for one in left if one["ok"]), newest)
+    if snapshots and attempt is None and not any(_supersedes(one, snapshots[0]) for one in published):
+        return snapshots[0]
+    return next((one for one in published if one["ok"]), published[0] if published else None)
 
 
-def _unpublished(job: dict[str, Any]) -> list[dict[str, Any]]:
-    """The trees of the latest snapshot that no published outputs have superseded, shaped like the rows of `outputs`."""
+def _snapshot_trees(job: dict[str, Any]) -> list[dict[str, Any]]:
+    """The outputs in the latest snapshot, shaped like the rows of `outputs`."""
     snapshot = job.get("snapshot")  # an older leader sends none
     if snapshot is None or job["state"] == "completed":
         return []
-    published = {one["rank"] for one in job["outputs"] if one["attempt"] >= snapshot["attempt"]}
     taken = {"at": snapshot["at"], "final": snapshot["final"]}
     return [
-        {**tree, "attempt": snapshot["attempt"], "rank": member["rank"], "ok": False, "snapshot": tree | taken}
+        {**tree, "attempt": snapshot["attempt"], "rank": member["rank"], "snapshot": tree | taken}
         for member in snapshot["members"]
-        if (tree := member["outputs"]) is not None and member["rank"] not in published
+        if (tree := member["outputs"]) is not None
     ]
+
+
+def _supersedes(published: dict[str, Any], snapshot: dict[str, Any]) -> bool:
+    """An attempt that failed without a final snapshot may have died in the middle of a save, so its published files do
+    not supersede its snapshot."""
+    if published["attempt"] != snapshot["attempt"]:
+        return bool(published["attempt"] > snapshot["attempt"])
+    return bool(published["ok"] or snapshot["snapshot"]["final"])
 
 
 async def holders(node_context: Context, roots: Iterable[str]) -> dict[str, list[str]]:
@@ -168,7 +183,9 @@ async def _tree(node_context: Context, root: str) -> Tree:
 
 def _shown(job: str, chosen: dict[str, Any], entry: Entry) -> dict[str, Any]:
     """An entry for people. `href` is for programs: a name that is no text cannot be put together again from `path`."""
-    whose = urlencode({"attempt": chosen["attempt"], "rank": chosen["rank"]})
+    whose = urlencode(
+        {"attempt": chosen["attempt"], "rank": chosen["rank"]} | ({"snapshot": 1} if "snapshot" in chosen else {})
+    )
     return {
         "path": os.fsdecode(entry.path),
         "kind": "file" if entry.is_file else "link" if entry.is_link else "folder",

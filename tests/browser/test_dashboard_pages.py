@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -167,6 +168,41 @@ def test_files_that_a_job_left_are_shown_and_saved_under_their_names(tab: Watche
     tab.go("#/nodes/n1")
     expect(page.locator(".facts-list")).to_contain_text(re.compile(r"Files\d+ B of [\d.]+ [GT]B, \d+ folder"))
     node.request("DELETE", "/files/models/best")
+
+
+def test_a_running_job_shows_its_outputs_snapshot_and_warnings(
+    tab: Watched, node: NodeProcess, ids: dict[str, str]
+) -> None:
+    """The responses are stubbed, so that the test does not wait for a worker to take snapshots."""
+    tree, taken = {"root": "a" * 64, "size": 7, "files": 1}, {"at": time.time() - 600, "final": False}
+    failed = {**tree, "attempt": 1, "rank": 0, "ok": False}
+    members = [{"rank": 0, "outputs": tree, "checkpoints": None}]
+    job = node.job(ids["failed"]) | {
+        "id": "fit", "state": "running", "attempt": 2, "output_paths": ["out", IMAGE], "outputs": [failed],
+        "snapshot": {**taken, "attempt": 1, "size": 7, "files": 1, "members": members},
+        "error": "exit code 3; it began anew, empty", "warnings": ["it began anew, empty", "the disk is full"],
+    }  # fmt: skip
+
+    def listing(route: Route) -> None:
+        snapshot = {**tree, **taken, "nodes": ["n1"]} if "snapshot=1" in route.request.url else None
+        file = {"path": "out/saved" if snapshot else "out/torn", "kind": "file", "size": 7, "target": None}
+        left = [{**failed, "nodes": ["n1"]}]
+        route.fulfill(json={"left": left, "attempt": 1, "rank": 0, "snapshot": snapshot, "files": [file]})
+
+    page = tab.page
+    page.route("**/jobs/fit", lambda route: route.fulfill(json=job))
+    page.route("**/jobs/fit/files?*", listing)
+    tab.go("#/jobs/fit", allowed=REFUSED)
+    facts, files = (page.get_by_role("region", name=name, exact=True) for name in ("Facts", "Files"))
+    expect(facts).to_contain_text(f"Outputsout, {IMAGE}")
+    expect(facts).to_contain_text(re.compile(r"Last snapshot.+ ago, 1 file, 7 B, during attempt 1"))
+    expect(page.get_by_role("region", name="Warnings")).to_contain_text("Warning: the disk is full")
+    expect(page.get_by_role("region", name="Error")).to_have_text("exit code 3")
+    expect(files).to_contain_text(re.compile(r"snapshot of .+: 1 file, 7 B, on 1 node"))
+    expect(files.get_by_role("rowheader")).to_have_text(["out/saved"])
+    files.get_by_label("Whose files").select_option(label="attempt 1, failed")
+    expect(files.get_by_role("rowheader")).to_have_text(["out/torn"])
+    expect(files).not_to_contain_text("snapshot of")
 
 
 def test_dropped_results_are_shown_as_warnings(tab: Watched, node: NodeProcess) -> None:

@@ -9,14 +9,14 @@ import { where } from "./files.js";
 
 const MOST = 200;
 
-const keyOf = (one) => `${one.attempt}.${one.rank}`;
+const keyOf = (one) => `${one.attempt}.${one.rank}.${one.isSnapshot ? 1 : 0}`;
 
-/** The published outputs of a job, then the trees of its latest snapshot that they have not superseded (as in `p2p.api.outputs`). */
+/** The trees of a job's latest snapshot that no published outputs supersede (as in `p2p.api.outputs`), then its published outputs. */
 function treesOf({ outputs: left = [], snapshot, state }) {
   if (!snapshot || state === "completed") return left;
-  const published = (rank) => left.some((one) => one.rank === rank && one.attempt >= snapshot.attempt);
-  const members = snapshot.members.filter((one) => one.outputs && !published(one.rank));
-  return [...left, ...members.map(({ rank, outputs: tree }) => ({ ...tree, attempt: snapshot.attempt, rank, at: snapshot.at, isSnapshot: true }))];
+  const supersedes = (one) => one.attempt > snapshot.attempt || (one.attempt === snapshot.attempt && (one.ok || snapshot.final));
+  const members = snapshot.members.filter(({ rank, outputs: tree }) => tree && !left.some((one) => one.rank === rank && supersedes(one)));
+  return [...members.map(({ rank, outputs: tree }) => ({ ...tree, attempt: snapshot.attempt, rank, at: snapshot.at, isSnapshot: true })), ...left];
 }
 
 export function outputs(job, signal) {
@@ -33,9 +33,10 @@ export function outputs(job, signal) {
 
   async function look(asks = false) {
     const wanted = whose.value;
-    const [number, rank] = wanted.split(".");
+    const [number, rank, isSnapshot] = wanted.split(".");
+    const which = { attempt: number, rank, ...(isSnapshot === "1" ? { snapshot: 1 } : {}) };
     try {
-      const { body } = await get(`/jobs/${encodeURIComponent(job)}/files?${new URLSearchParams({ attempt: number, rank, limit: MOST })}`, { signal, asks });
+      const { body } = await get(`/jobs/${encodeURIComponent(job)}/files?${new URLSearchParams({ ...which, limit: MOST })}`, { signal, asks });
       if (whose.value === wanted) draw(body);
     } catch (problem) {
       if (signal.aborted) return;

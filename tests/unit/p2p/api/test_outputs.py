@@ -10,7 +10,7 @@ import pytest
 
 from coordination.queue import commands as c
 from coordination.queue.file_table import Outputs
-from coordination.queue.snapshot_table import Snapshot
+from coordination.queue.snapshot_table import FAILED, RUNNING, Snapshot
 from p2p.api.downloads import disposition
 from p2p.files.scan import scan
 from tests.unit.p2p.boxes import Boxes, boxes
@@ -135,15 +135,18 @@ def tree_on_c(led: Boxes, folder: Path, text: str) -> Outputs:
     return Outputs(scanned.tree.root, scanned.tree.size, scanned.tree.files)
 
 
-async def test_the_snapshot_is_served_while_it_is_newer_than_all_published_outputs(led: Boxes, tmp_path: Path) -> None:
+async def test_the_snapshot_is_served_until_consistent_outputs_are_published(led: Boxes, tmp_path: Path) -> None:
     dispatcher, now = led.a.dispatcher, led.a.clock.now_ms()
     spec = {"command": ["true"], "outputs": "model", "retry_backoff_seconds": 0}
     (job,) = (await dispatcher.submit([spec], batch=True, key="", digest=""))["ids"]
 
     async def start(attempt: int) -> None:
         await dispatcher.propose(c.Claim(now, "c", (c.Pick(1, None),)))
-        tree = tree_on_c(led, tmp_path / f"snapshot{attempt}", f"snapshot {attempt}")
-        members = (Snapshot(tree, tree, resumes=True).packed(),)
+        await take_snapshot(attempt, RUNNING)
+
+    async def take_snapshot(attempt: int, ending: str) -> None:
+        tree = tree_on_c(led, tmp_path / f"snapshot{attempt}{ending}", f"snapshot {attempt}")
+        members = (Snapshot(tree, tree, resumes=True, ending=ending).packed(),)
         await dispatcher.propose(c.KeepSnapshots(now, (c.JobSnapshot(job, attempt, 1_800_000_000_500, members),)))
 
     async def fail(attempt: int, outputs: bytes | None) -> None:
@@ -165,10 +168,15 @@ async def test_the_snapshot_is_served_while_it_is_newer_than_all_published_outpu
     await start(1)
     await check("snapshot 1")
     await fail(1, tree_on_c(led, tmp_path / "published", "published 1").packed())
+    await check("snapshot 1")  # there is no final snapshot, so the attempt may have died in the middle of a save
+    await check("published 1", "?attempt=1")
+    await take_snapshot(1, FAILED)
     await check("published 1")
     await start(2)
     await check("snapshot 2")
     await fail(2, None)
     await check("snapshot 2")
     await check("published 1", "?attempt=1")
-    assert (await led.b.ask("GET", f"/jobs/{job}/files?rank=1")).status == 404
+    await check("snapshot 2", "?attempt=2")
+    for query in ("rank=1", "attempt=1&snapshot=1"):
+        assert (await led.b.ask("GET", f"/jobs/{job}/files?{query}")).status == 404
