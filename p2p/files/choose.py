@@ -153,7 +153,8 @@ class _Choice:
                     continue
                 if rule is None:
                     skipped.append(folder.path)
-                self._ignored.add(folder.path, partial(Ignored, folder.path, rule or UNKNOWN))
+                else:
+                    self._ignored.add(folder.path, partial(Ignored, folder.path, rule))
                 if folder.may_include:
                     self._walk(folder._replace(judge=NOTHING, is_ignored=True))
         if skipped:

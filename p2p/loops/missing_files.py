@@ -31,7 +31,7 @@ _ABSENT = (
     r"not found|does(?: not|n't) exist|is not an? (?:existing |local |valid )?(?:file|folder|directory)|is missing"
 )
 _SAYS_MISSING = re.compile(
-    rf"{_ABSENT}|no such file|NotFound|ENOENT|no (?:valid )?files?\b|not exist|"
+    rf"{_ABSENT}|no such file|NotFound|ENOENT|no (?:valid )?files?\b|not exist|non-?existent|"
     r"(?:cannot|can't|could not|couldn't|unable to|failed to|error) (?:open|find|stat|access|read|load|cd|locate)",
     re.IGNORECASE,
 )
@@ -163,10 +163,17 @@ class Failure:
                     yield widest, widest
 
     def _pointers_read(self) -> list[str]:
-        """The pointers that the output names, or all of them if it shows that one was read."""
+        """The pointers that the job seems to have read: those that its output names, or else all of them."""
         text = "\n".join(self._lines)
-        named = [path for path in self._pointers if path.rpartition("/")[2] in text]
-        return named or (list(self._pointers) if _READ_A_POINTER.search(text) else [])
+        if _READ_A_POINTER.search(text):
+            return [path for path in self._pointers if path.rpartition("/")[2] in text] or list(self._pointers)
+        last = "".join(self._lines[:1])
+        is_not_json = "Expecting value: line 1 column 1" in last
+        return [
+            path
+            for path in self._pointers
+            if path.rpartition("/")[2] in last or (is_not_json and path.endswith((".json", ".jsonl")))
+        ]
 
     def _broken_links(self) -> list[str]:
         links: Mapping[str, str] = self._job.get("links") or {}

@@ -268,6 +268,7 @@ def test_the_search_for_empty_folders_is_limited_and_says_so(
     chosen = choose(folder)
     assert names(chosen) == {"a", "b"}
     assert chosen.notes == ["too many folders have no files to send; not created: 'c/' and 1 more"]
+    assert [one.pattern for one in chosen.omitted] == ["a/x.jpg", "b/x.jpg"]
 
 
 # -- .p2pignore --------------------------------------------------------------------------------------------------------

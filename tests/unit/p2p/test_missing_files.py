@@ -56,6 +56,7 @@ def explained(work: Path, output: str, **fields: Any) -> list[str]:
         ("FileNotFoundError: Found no valid file in images/cat.", "!/images/**/*.jpg"),
         ("ValueError: The provided filename src/last.pt does not exist", "!/src/last.pt"),
         ("OSError: data is not a local folder and is not a valid model identifier\nIf this is private…", "!/data/"),
+        ("OSError: Cannot save file into a non-existent directory: 'wandb'", "!/wandb/"),
         ("AssertionError: data/train.bin", "!/data/"),
         ("\x1b[1;35mFileNotFoundError\x1b[0m: \x1b[35mdata/x\x1b[0m\ncleaning up", "!/data/"),
         ("cat: 'weights/best model.pt': No such file or directory", "!/weights/best model.pt"),
@@ -88,6 +89,7 @@ def test_usual_messages_lead_to_the_line_that_sends_the_file(work: Path, output:
         "FileNotFoundError: no config in 'src'",
         "loading data/x\nZeroDivisionError: division by zero",
         "KeyError: 'data'",
+        "files: model.bin\nZeroDivisionError: division by zero",
         "ValueError: bad data",
         pytest.param("No such file: 'a\0b' '" + "x" * 5_000, id="no valid path"),
     ],
@@ -115,6 +117,12 @@ def test_paths_that_the_job_has_created_or_gets_as_inputs_are_not_blamed(work: P
 def test_reading_an_lfs_pointer_is_explained(work: Path, output: str) -> None:
     (warning,) = explained(work, output)
     assert "'model.bin'" in warning and "git lfs pull" in warning
+
+
+def test_invalid_json_is_blamed_only_on_json_pointers(work: Path) -> None:
+    output = "JSONDecodeError: Expecting value: line 1 column 1 (char 0)"
+    (warning,) = explained(work, output, not_sent={"git-lfs": ["model.bin", "tokenizer.json"]})
+    assert warning.startswith(f"{job_warnings.LFS_POINTER}'tokenizer.json'. ")
 
 
 def test_only_broken_links_are_named(work: Path) -> None:
