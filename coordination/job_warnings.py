@@ -20,12 +20,13 @@ CHECKPOINT_DROPPED = "its checkpoint was not taken: "
 CHECKPOINT_LOST = "it began anew, "
 CURVES_INCOMPLETE = "its curves are incomplete: "
 FILES_NOT_KEPT = "not kept from its working directory: "
+INPUTS = "its inputs: "
 NOT_SENT = "missing from its working directory: "
 LFS_POINTER = "Git LFS pointer in its working directory: "
 BROKEN_LINK = "broken link in its working directory: "
 _HINTS = (NOT_SENT, LFS_POINTER, BROKEN_LINK)  # likely causes of a failure
 _DROPPED = (RESULT_DROPPED, OUTPUTS_DROPPED, SOME_OUTPUTS_DROPPED)
-_OTHERS = (CHECKPOINT_DROPPED, CHECKPOINT_LOST, CURVES_INCOMPLETE, FILES_NOT_KEPT)
+_OTHERS = (CHECKPOINT_DROPPED, CHECKPOINT_LOST, CURVES_INCOMPLETE, FILES_NOT_KEPT, INPUTS)
 
 SEPARATOR = "; "
 MOST_NAMED = 3  # problems in one warning

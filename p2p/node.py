@@ -88,6 +88,7 @@ from p2p.loops.reaper import JobReaperConfig, JobReaperLoop
 from p2p.loops.repair_lines import RepairLines
 from p2p.loops.shutdown import Shutdown, ShutdownRequested
 from p2p.loops.tls_loops import TlsWatchLoop
+from p2p.loops.work_folder import WorkFolders
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.metrics import Exposition, Parts
 from p2p.patient_loop import PatientLoop
@@ -784,7 +785,7 @@ class Node:
             limit_bytes=settings.files.undeclared_outputs_mb << 20,
             keep_hours=settings.work.keep_folders_hours,
         )
-        job_files = JobFiles(self.files, setup, undeclared)
+        job_files = JobFiles(self.files, WorkFolders(self.files, setup, allocations), undeclared)
         self._undo.append(job_files.stop)
         worker = WorkerPullLoop(
             DispatcherClient(settings.node_id, self.dispatcher, self.leadership, self.peers),

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
+from coordination import job_warnings
 from coordination.queue.snapshot_table import Recorded, recorded
 
 
@@ -63,7 +65,8 @@ _COLUMNS = "name, version, root, size, files, kind, tags, copies, at_ms"
 # An unfinished job needs its snapshots, a failed or cancelled one the newest, and a completed one its last checkpoints.
 _SNAPSHOT_TREES = (
     "snapshot_trees s JOIN jobs j ON j.seq = s.seq AND (j.finished_ms IS NULL "
-    "OR (s.is_result OR j.state <> 'completed') AND s.n = (SELECT max(n) FROM snapshots newest WHERE newest.seq = s.seq))"
+    "OR (s.is_result OR j.state <> 'completed') "
+    "AND s.n = (SELECT max(n) FROM snapshots newest WHERE newest.seq = s.seq))"
 )
 # For as long as one of these names a tree, it is kept.
 _NEEDED = (
@@ -97,6 +100,25 @@ class FileReads:
         """All versions of a name, the newest first."""
         rows = self._run(f"SELECT {_COLUMNS} FROM files WHERE name = ? ORDER BY version DESC", (name,))  # noqa: S608
         return [Version(*row) for row in rows]
+
+    def superseded_inputs(self, record: dict[str, Any]) -> list[str]:
+        """Warnings about the inputs of a job with dependencies that got a newer version while the job waited. The user
+        may have expected the version that a dependency stores."""
+        warnings = []
+        since, until = record["created_at"] * 1000, (record["claimed_at"] or record["finished_at"] or math.inf) * 1000
+        for path, one in record["inputs"].items() if record["depends_on"] else ():
+            if "name" in one:
+                rows = self._run(
+                    "SELECT version, at_ms FROM files WHERE name = ? AND version > ? ORDER BY version LIMIT 1",
+                    (one["name"], one["version"]),
+                )
+                warnings += [
+                    f"{job_warnings.INPUTS}{path!r} is {one['name']}@{one['version']}, because versions are fixed at "
+                    f"submission; {one['name']}@{version} was stored while the job waited for its dependencies"
+                    for version, at_ms in list(rows)
+                    if since <= at_ms <= until
+                ]
+        return warnings
 
     def all_versions(self, after: tuple[str, int], limit: int) -> list[Version]:
         """All versions of all names, in order; `after`: those behind this name and version."""

@@ -37,6 +37,7 @@ MAX_STDIN_CHARS = 256 << 10
 MAX_BATCH_JOBS = 10_000
 MAX_ARGUMENT_BYTES = 131_071  # Linux MAX_ARG_STRLEN less its NUL: execve refuses longer ones
 RESERVED_ENV = re.compile(r"^(P2P_|CUDA_VISIBLE_DEVICES$|RINGRIFT_CLUSTER_AUTH_TOKEN)")
+INPUT_MODE = "P2P_INPUT_MODE"  # the one reserved variable that a job may set
 ENV_NAME = re.compile(r"^[A-Za-z_][A-Za-z0-9_]*$")
 _SURROGATE = re.compile("[\ud800-\udfff]")
 _NO_BREAK = re.compile("[\u00a0\u2007\u202f]")
@@ -469,7 +470,10 @@ class JobSpec(StrictModel):
         for name in self.env:
             if not ENV_NAME.fullmatch(name):
                 raise ValueError(f"env: {name[:40]!r} is not an environment variable's name")
-            if RESERVED_ENV.match(name):
+            if name == INPUT_MODE:
+                if self.env[name] not in ("auto", "copy", "overlay"):
+                    raise ValueError(f"env: {INPUT_MODE} must be auto, copy or overlay")
+            elif RESERVED_ENV.match(name):
                 raise ValueError(f"env: {name[:40]!r} is set by the node and cannot be given")
         if self.working_dir is not None and self.cwd is not None:
             if self.cwd.startswith("/") or ".." in self.cwd.split("/"):

@@ -211,6 +211,7 @@ class QueueReader:
                 for rank, attempt, worker, gpus, state, started in self._all("members", (row[0],))
                 if attempt == record["attempt"]
             ]
+        record["warnings"] += self.files.superseded_inputs(record)
         record["outputs"] = [{**left._asdict(), "ok": bool(left.ok)} for left in self.files.left_by(cast(int, row[0]))]
         record |= self.files.saved_by(cast(int, row[0]), completed=record["state"] == "completed")
         if history:

@@ -10,7 +10,8 @@ chunk.
 - `working_dir`: a job's directory on the submitter's machine. `omitted` and `not_sent` report what it leaves behind,
   and `outside_links` keeps the links that a tree cannot contain.
 - `store`: the trees of this node, on its disk; `incoming`: those that are on their way. `unpack` puts one into the
-  folder of a job, `shared_folder` into one that all jobs read.
+  folder of a job, `shared_folder` into one that jobs read through overlays.
+- `input_copies`: private copies of inputs that pass from job to job. `input_paths` merges an input with the project.
 - `download`, `upload`: the bytes, over HTTP, on threads of their own: they never wait for the event loop, nor it for
   them.
 - `remote_inputs`, `remote_fetch`: inputs that are URLs. `shared_work`: what several jobs wait for is done once.

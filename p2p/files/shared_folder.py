@@ -1,9 +1,9 @@
-"""Trees as folders that all jobs of a node share and only read; their files are the objects themselves, as hard links.
+"""Trees as folders whose files are hard links to the store's objects: the lower layers of overlays.
 
-Permissions do not keep a job from writing there if it runs as root. So each time a job is given such a folder, every
-entry is compared with what it was when it was made (kind, permissions, inode, size, time of the last change: a few
-system calls for each file, and no content). What differs is made anew in its place, since other jobs may be reading in
-there. An object whose content was changed through its link is deleted, and wanted again.
+Jobs see such a folder only through an overlay (`p2p.worker.overlays`), which takes its permissions from here. So the
+entries are writable by their owner, and a write goes to the overlay. Each time a folder is used, every entry is
+compared with what it was when it was made (kind, permissions, inode, size and time, but not content). What differs is
+made again in place, since other jobs may be reading there. An object whose content has changed is fetched again.
 """
 
 from __future__ import annotations
@@ -59,6 +59,8 @@ class SharedFolders:
         folder = self._folder / tree.root
         with self._lock:
             made, now = self._recorded(tree.root), _look(folder)
+            if made.get(b"") != Seen(stat.S_IFDIR | 0o755):
+                made = {}  # older releases made read-only folders
             if not now or made != now:
                 self._make(tree, folder, made, now)
         return folder
@@ -102,7 +104,7 @@ class SharedFolders:
             if path not in same:
                 self._put(entry, _at(top, path))
         for path in sorted((path for path, entry in wanted.items() if entry is None), reverse=True):
-            _at(top, path).chmod(0o555)
+            _at(top, path).chmod(0o755)
         if not now:
             top.rename(folder)
         draft = self._folder / f"{tree.root}.made.new"
@@ -131,7 +133,8 @@ class SharedFolders:
         elif entry.size:
             self._link(entry, draft)
         else:
-            draft.touch(mode=0o444)
+            draft.touch()
+            draft.chmod(0o755 if entry.mode & 0o111 else 0o644)
         draft.replace(path)
         draft.unlink(missing_ok=True)  # a rename of a file onto itself leaves both names
 
@@ -146,22 +149,14 @@ class SharedFolders:
             if error.errno != errno.EMLINK:  # a file system links a file so many times only
                 raise
             self._store.copy_object(entry, path)
-            path.chmod(0o555 if entry.mode & 0o111 else 0o444)
+            path.chmod(0o755 if entry.mode & 0o111 else 0o644)
         else:
-            path.chmod(0o555 if path.stat().st_mode & 0o111 else 0o444)
+            path.chmod(0o755 if path.stat().st_mode & 0o111 else 0o644)
 
 
 def _wanted(tree: Tree) -> dict[bytes, Entry | None]:
     """What is in the folder by path; None: a folder."""
-    wanted: dict[bytes, Entry | None] = {b"": None}
-    for entry in tree.entries:
-        path = entry.path or SINGLE
-        above = path.rpartition(b"/")[0]
-        while above not in wanted:
-            wanted[above] = None
-            above = above.rpartition(b"/")[0]
-        wanted[path] = entry if entry.is_file or entry.is_link else None
-    return wanted
+    return {b"": None, SINGLE: tree.entries[0]} if tree.is_single_file else tree.by_path()
 
 
 def _at(folder: Path, path: bytes) -> Path:

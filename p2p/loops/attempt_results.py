@@ -13,7 +13,7 @@ from p2p.loops import missing_files
 from p2p.loops.dispatcher_client import LeaderDispatcher
 from p2p.loops.job_files import JobFiles, completed
 from p2p.runner.client import AttemptReport, RunnerClient
-from p2p.worker import progress_log, python_stack
+from p2p.worker import input_notes, progress_log, python_stack
 from p2p.worker.allocations import (
     CHECKPOINT_FILE,
     MAX_CHECKPOINT_BYTES,
@@ -149,6 +149,8 @@ def result_of(allocations: Allocations, report: AttemptReport, job: LocalJob) ->
         cause = "cuda_oom"
     if not ok and cause in ("exit", "spawn_failed", SETUP_FAILED):
         warnings += missing_files.explain(job, report.error or "")
+    if job.description.get("inputs"):
+        warnings += input_notes.warnings(job.folder, None if ok else report.error)
     error = job_warnings.joined([error, *warnings, job.outputs_problem, job.saved_problem])
     if job.has_folder:
         note_end(job.directory, failed=not ok and cause not in NO_FAILURE)

@@ -26,7 +26,7 @@ from p2p.files.scan import scan
 from p2p.files.store import BadPart, Missing
 from p2p.files.tree import BadTree
 from p2p.files.undeclared import UndeclaredFiles
-from p2p.loops.job_setup import JobSetup, SetupFailed
+from p2p.loops.job_setup import SetupFailed
 from p2p.loops.saved_files import SavedFiles
 from p2p.loops.work_folder import NotPrepared, WorkFolders
 from p2p.runner.client import AttemptReport
@@ -41,10 +41,9 @@ UPGRADE_CHECK_SECONDS = 0.5
 class JobFiles:
     """Belongs to the event loop. A job has at most one task here at a time: before it starts, or after it has ended."""
 
-    def __init__(self, files: NodeFiles, setup: JobSetup, undeclared: UndeclaredFiles | None = None) -> None:
+    def __init__(self, files: NodeFiles, work: WorkFolders, undeclared: UndeclaredFiles | None = None) -> None:
         self.undeclared = undeclared or UndeclaredFiles()
-        self._files, self.saves, self.setup = files, SavedFiles(files), setup
-        self._work = WorkFolders(files, setup)
+        self._files, self.saves, self.work = files, SavedFiles(files), work
         self._tasks: dict[Key, asyncio.Task[None]] = {}
 
     # -- before a job starts -----------------------------------------------------------------------------------------
@@ -83,7 +82,7 @@ class JobFiles:
         await ready(job, problem)
 
     async def _make_folder(self, job: LocalJob) -> None:
-        await self._work.make(job)
+        await self.work.make(job)
         await self.saves.restore(job)
         if links := job.description.get("links"):  # last, so that nothing is written through them
             # The job's setup or an earlier attempt may have put something else in a link's place.

@@ -471,6 +471,8 @@ class WorkerPullLoop(Loop):
         known which attempts from before this start still run."""
         if not self.restored:
             return 0
+        if self._files is not None:
+            await asyncio.to_thread(self._files.work.copies.free, free_bytes)
         async with self._folders:
             deleted = await asyncio.to_thread(self.allocations.make_room, free_bytes)
         self.stats["folders_deleted"] += deleted
@@ -484,6 +486,8 @@ class WorkerPullLoop(Loop):
                 settings = self._settings
                 next_at = time.monotonic() + PRUNE_SECONDS
                 next_total = self.ended.total() + settings.keep_folders * PRUNE_EARLY_SHARE
+                if self._files is not None:  # first, so that copies of inputs do not count towards the disk share
+                    await asyncio.to_thread(self._files.work.tidy)
                 async with self._folders:
                     self.stats["folders_deleted"] += await asyncio.to_thread(
                         self.allocations.prune,
@@ -491,8 +495,6 @@ class WorkerPullLoop(Loop):
                         settings.keep_folders_hours,
                         settings.keep_folders_disk_share,
                     )
-                if self._files is not None:
-                    await asyncio.to_thread(self._files.setup.tidy)
             await asyncio.sleep(PRUNE_CHECK_SECONDS)
 
 

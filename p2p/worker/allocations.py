@@ -27,7 +27,7 @@ from coordination.scheduling.fit import Offer, Shape, take, with_defaults
 from p2p.raft.storage.room import is_full, take_room
 from p2p.runner.client import StartSpec
 from p2p.runner.environment import Environment
-from p2p.worker import experiment_trackers, job_environment
+from p2p.worker import experiment_trackers, job_environment, overlays
 from p2p.worker.gpu_accounting import CpuWork, GpuGrant, ownership
 from p2p.worker.gpus import Gpu, Reading, free_mb, unattributed_mb
 from p2p.worker.job_folders import JobFolders
@@ -72,6 +72,7 @@ class LocalJob:
     reported_checkpoint_problem: str = ""  # the one that the leader knows
     has_folder: bool = True  # False: it was given none, and had made none when it ended
     prepared: bool = False  # its files are in its folder
+    mounts: list[overlays.Mount] = field(default_factory=list)  # of its inputs, made when its process starts
     unprepared_cause: str = "files_missing"  # of its end, if they cannot be
     moves_files: bool = False  # it has not started, or not quite ended, because its files are on their way
     held_progress: bytes | None = None  # JSON: why its files cannot be stored yet, shown as its progress
@@ -276,13 +277,14 @@ class Allocations:
         cwd = job.chosen_cwd()
         if cwd is None and not job.gets_folder:
             cwd = self._home
+        argv = job_environment.command_line(description["command"], stdin=description.get("stdin") is not None)
         return StartSpec(
             job=job.id,
             attempt=job.attempt,
-            argv=job_environment.command_line(description["command"], stdin=description.get("stdin") is not None),
+            argv=overlays.command_line(job.mounts, cwd or folder, argv) if job.mounts else argv,
             env=Environment(self._environment, self._own_environment(job, cwd or folder)),
             directory=folder,
-            cwd=cwd,
+            cwd=None if job.mounts else cwd,
             timeout_seconds=description.get("timeout_seconds"),
             grace_seconds=description.get("grace_seconds", 30.0),
             log_cap_bytes=settings.log_cap_mb << 20,

@@ -17,6 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+INPUT_COPIES = ".input-copies"  # not an attempt: see `p2p.files.input_copies`
 YOUNGEST_SECONDS = 60.0  # the job of a younger folder may be about to start
 PROTECTED_FAILURES = 20  # newest failed attempts, whose folders are deleted last when the disk is short
 SHORT_DISK_SHARE = 0.25  # while more of the disk is free, folders with results are exempt from the disk share
@@ -84,7 +85,7 @@ class JobFolders:
             for entry in entries:
                 with suppress(FileNotFoundError):  # somebody else has deleted it
                     status = entry.stat()
-                    if entry.name not in busy and status.st_mtime <= youngest:
+                    if entry.name not in busy and entry.name != INPUT_COPIES and status.st_mtime <= youngest:
                         failed, has_results = bool(status.st_mode & stat.S_ISVTX), bool(status.st_mode & stat.S_ISUID)
                         found.append(Ended(status.st_mtime, entry.name, failed, has_results))
         return sorted(found, reverse=True)
@@ -131,6 +132,13 @@ def _delete(folder: Path) -> None:
             if folder.name != link.name:
                 return
         shutil.rmtree(folder, ignore_errors=True)
+        if folder.exists():  # overlayfs, and some jobs, make directories without permissions
+            for place, names, _ in os.walk(folder):
+                for path in (Path(place, name) for name in names):
+                    with suppress(OSError):
+                        if not path.is_symlink():
+                            path.chmod(0o700)
+            shutil.rmtree(folder, ignore_errors=True)
 
 
 def _bytes_in(folder: Path) -> int:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 import pytest
@@ -43,3 +44,32 @@ def test_submit_warns_that_a_local_script_is_not_beside_the_inputs(node: NodePro
 
 def test_large_argument_of_a_function_reaches_its_job(node: NodeProcess) -> None:
     assert Client(node.url).submit(len, b"x" * 200_000).result(NEVER) == 200_000
+
+
+@pytest.mark.parametrize("mode", ["auto", "overlay"])
+def test_input_is_a_private_directory_merged_with_the_project(node: NodeProcess, tmp_path: Path, mode: str) -> None:
+    (tmp_path / "m").mkdir()
+    (tmp_path / "m/.gitkeep").touch()
+    (tmp_path / "m/f").write_text("sample")
+    flags = ("--working-dir", ".", "--env", f"P2P_INPUT_MODE={mode}")
+    script = "find . -type f | sort; cat m/f; echo changed > m/f"
+    for _ in range(2):
+        said = p2pctl(*SUBMIT, *flags, "--", "sh", "-ec", script, via=node, cwd=tmp_path)
+        assert (said.code, said.out) == (DONE, "./m/.gitkeep\n./m/f\nweights"), said.err
+        assert "'m' replaced 'm/f'" in said.err
+
+
+def test_unknown_input_mode_is_rejected(node: NodeProcess, tmp_path: Path) -> None:
+    said = p2pctl(*SUBMIT, "--env", "P2P_INPUT_MODE=link", "--", "true", via=node, cwd=tmp_path)
+    assert said.code != DONE and "auto, copy or overlay" in said.err
+
+
+def test_job_warns_that_its_dependency_stored_a_newer_input(node: NodeProcess, tmp_path: Path) -> None:
+    (tmp_path / "old").write_text("old")
+    assert p2pctl("files", "put", tmp_path / "old", "stage", via=node).code == DONE
+    producer = {"command": ["sh", "-c", "echo new > new; p2pctl files put new stage"]}
+    consumer = {"command": ["cat", "stage"], "inputs": ["stage"], "depends_on": ["#0"]}
+    (tmp_path / "jobs.json").write_text(json.dumps([producer | {"cwd": str(tmp_path)}, consumer]))
+    ids = p2pctl("submit", "--file", "jobs.json", via=node, cwd=tmp_path).out.split()
+    said = p2pctl("wait", ids[1], via=node)
+    assert said.code == DONE and "'stage' is stage@1" in said.err + said.out and "stage@2" in said.err + said.out

@@ -7,8 +7,10 @@ import stat
 from collections.abc import Callable
 from pathlib import Path
 
+import msgpack
 import pytest
 
+from p2p.files import shared_folder
 from p2p.files.scan import scan
 from p2p.files.store import Missing, Store
 from p2p.files.tree import tree_of
@@ -107,8 +109,20 @@ def test_a_shared_folder_is_the_objects_themselves_and_made_once(tmp_path: Path)
     assert store.shared_folder(tree) == folder
     assert Store(tmp_path / "store").shared_folder(tree) == folder
     assert {path: path.lstat() for path in folder.rglob("*")} == made
-    for path in folder.rglob("*"):
-        assert path.is_symlink() or not path.stat().st_mode & 0o222
+    for path in (folder, *folder.rglob("*")):  # an overlay takes its permissions from here
+        assert path.is_symlink() or path.stat().st_mode & 0o222 == 0o200
+
+
+def test_read_only_shared_folder_of_an_older_release_becomes_writable(tmp_path: Path) -> None:
+    store = Store(tmp_path / "store")
+    written(tmp_path / "source", {"sub/f": b"content"})
+    tree = store.tree(held(store, tmp_path / "source"))
+    folder = store.shared_folder(tree)
+    for path in (folder / "sub/f", folder / "sub", folder):
+        path.chmod(path.stat().st_mode & 0o555)
+    folder.with_suffix(".made").write_bytes(msgpack.packb(shared_folder._look(folder)))
+    assert store.shared_folder(tree) == folder
+    assert all(path.stat().st_mode & 0o200 for path in (folder / "sub/f", folder / "sub", folder))
 
 
 def unlocked(path: Path) -> Path:
@@ -150,7 +164,7 @@ def test_what_a_job_has_done_to_a_shared_folder_is_undone_before_the_next(
     assert store.shared_folder(tree) == folder
     assert look(folder) == before
     assert (folder / "g").stat().st_ino == other.st_ino
-    assert stat.S_IMODE((folder / "sub").stat().st_mode) == 0o555
+    assert stat.S_IMODE((folder / "sub").stat().st_mode) == 0o755
 
 
 def test_a_job_that_writes_through_a_link_costs_only_that_file(tmp_path: Path) -> None:

@@ -1,0 +1,307 @@
+"""Private copies of inputs, which pass from one job to the next. Blocks; may be called from any thread.
+
+A copy belongs to one running attempt, so no job can change what another reads. When the attempt has finished, the next
+job with the same input takes over the unchanged files by renaming them, and only the others are copied from the store.
+Files that the first job created or changed stay in its folder. `tidy` *parks* the copies that no job has taken: it
+moves them out of the attempts' folders, where they would count against the retention of logs.
+
+::
+
+    jobs/.input-copies/ROOT+TOKEN+ATTEMPT   a record: where the copy is, and the `Stamp` of each of its files
+    jobs/.input-copies/TOKEN                the files of a parked copy, whose ATTEMPT is empty
+
+Copies are not synced to the disk, so a record is valid only until the machine restarts.
+"""
+
+from __future__ import annotations
+
+import errno
+import mmap
+import os
+import secrets
+import shutil
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager, suppress
+from functools import cache, cached_property
+from pathlib import Path
+from typing import NamedTuple
+
+import msgpack
+
+from p2p.files.durable import delete
+from p2p.files.keeper import NoRoom
+from p2p.files.store import Store
+from p2p.files.tree import Entry, Tree
+from p2p.worker.job_folders import INPUT_COPIES
+
+BLOCK_BYTES = 4096
+REUSED_BYTES = 16 << 20  # a smaller input is simply copied for each job
+LARGE_BYTES = 256 << 20
+IDLE_SECONDS, LARGE_IDLE_SECONDS = 600.0, 86_400.0  # an unused copy is kept for so long
+FREE_SHARE = 0.1  # unused copies are deleted while less of the disk is free
+RESERVE_BYTES = 256 << 20  # a copy leaves this much of the disk free
+BACKDATE_SECONDS = 2  # a write changes a file's time even where timestamps are this coarse
+
+Stamp = tuple[int, ...]
+
+
+class Stopped(Exception):
+    """The job was cancelled while its input was being copied."""
+
+
+class Copy(NamedTuple):
+    boot: str
+    folder: bytes
+    size: int
+    stamps: dict[bytes, Stamp]  # by path in the tree
+
+
+def disk_bytes(tree: Tree) -> int:
+    """Roughly the space that a copy takes."""
+    return sum(max(entry.size, BLOCK_BYTES) for entry in tree.entries)
+
+
+class InputCopies:
+    """The copies in the attempts' folders under `jobs`. `running` returns the names of the folders in use."""
+
+    def __init__(self, store: Store, jobs: Path, running: Callable[[], Collection[str]]) -> None:
+        self._store, self._jobs, self._folder, self._running = store, jobs, jobs / INPUT_COPIES, running
+        self._lock = threading.Lock()
+        self._moving: set[str] = set()  # tokens of copies that are in use here and have no record meanwhile
+        self._promised_bytes = 0  # that copies in progress have yet to write
+
+    def can_clone(self, tree: Tree, folder: Path) -> bool:
+        """Whether a copy in `folder` would share its blocks with the store."""
+        entry, test = next((entry for entry in tree.entries if entry.size), None), folder / secrets.token_hex(8)
+        try:
+            return entry is not None and self._store.clone_object(entry, test)
+        finally:
+            test.unlink(missing_ok=True)
+
+    def place(self, tree: Tree, target: Path, attempt: str, stop: threading.Event) -> int:
+        """Writes `tree` at `target`, where nothing may be in its way. Later jobs reuse the files once the `attempt` has
+        finished. Returns the bytes of disk that were written. Raises Missing, NoRoom, Stopped."""
+        top, size = os.fsencode(target), disk_bytes(tree)
+        _make_skeleton(tree, top)
+        stamps: dict[bytes, Stamp] = {}
+        if size >= REUSED_BYTES:
+            with self._idle_copy(f"{tree.root}+") as copy:
+                stamps = _move(copy, top) if copy is not None else {}
+        missing = [entry for entry in tree.entries if entry.is_file and entry.path not in stamps]
+        clones = bool(missing) and size >= REUSED_BYTES and self.can_clone(tree, target.parent)
+        written = 0 if clones else sum(max(entry.size, BLOCK_BYTES) for entry in missing)
+        with self._room_for(written if size >= REUSED_BYTES else 0) as wrote:
+            for entry in missing:
+                if stop.is_set():
+                    raise Stopped
+                stamps[entry.path] = self._write(entry, _at(top, entry.path), clone=clones)
+                wrote(max(entry.size, BLOCK_BYTES))
+        if size >= REUSED_BYTES and self._detects_writes:
+            self._record(tree.root, secrets.token_hex(8), attempt, Copy(_boot(), top, size, stamps))
+        return written
+
+    def _write(self, entry: Entry, path: bytes, *, clone: bool) -> Stamp:
+        entry, target = entry._replace(mode=entry.mode | 0o600), Path(os.fsdecode(path))
+        if not (clone and self._store.clone_object(entry, target)):
+            self._store.copy_object(entry, target)
+        past = time.time() - BACKDATE_SECONDS
+        os.utime(path, (past, past))
+        return _stamp(path)
+
+    @contextmanager
+    def _room_for(self, size: int) -> Iterator[Callable[[int], None]]:
+        """Reserves disk space. Yields a function that is called with the bytes written since its last call."""
+
+        def wrote(count: int) -> None:
+            nonlocal size
+            with self._lock:
+                self._promised_bytes -= min(count, size)
+                size -= min(count, size)
+
+        with self._lock:
+            others = self._promised_bytes
+            self._promised_bytes += size
+        try:
+            if size and (lacking := self.free(others + size + RESERVE_BYTES)):
+                raise NoRoom(f"a private copy needs {size / 1e9:.1f} GB, and the disk is {lacking / 1e9:.1f} GB short")
+            yield wrote
+        finally:
+            wrote(size)
+
+    @cached_property
+    def _detects_writes(self) -> bool:
+        """Whether a write through mmap changes a file's time on this file system. On tmpfs it does not."""
+        with tempfile.TemporaryFile(dir=self._jobs, buffering=0) as file:
+            file.write(b"0")
+            os.utime(file.fileno(), (0, 0))
+            try:
+                with mmap.mmap(file.fileno(), 1) as mapped:
+                    mapped[0] += 1
+            except OSError:
+                return True  # jobs cannot write through mmap either
+            return os.fstat(file.fileno()).st_mtime != 0
+
+    # -- records -----------------------------------------------------------------------------------------------------
+
+    def _record(self, root: str, token: str, attempt: str, copy: Copy) -> None:
+        self._folder.mkdir(mode=0o700, exist_ok=True)
+        packed = msgpack.packb(copy)
+        with self._lock:
+            (self._folder / f"{root}+{token}+{attempt}").write_bytes(packed)
+
+    def _idle(self) -> list[str]:
+        """The names of the records whose copies no attempt uses, the oldest first. The caller holds the lock."""
+        records = {path.name: path.stat().st_mtime for path in self._folder.glob("*+*+*")}
+        running = self._running()
+        return sorted((name for name in records if name.split("+", 2)[2] not in running), key=records.__getitem__)
+
+    @contextmanager
+    def _idle_copy(self, prefix: str) -> Iterator[Copy | None]:
+        """Takes the newest idle copy whose record's name starts with `prefix`, and deletes that record. Files that the
+        caller does not move are deleted afterwards, unless they are in an attempt's folder."""
+        with self._lock:
+            name = next((name for name in reversed(self._idle()) if name.startswith(prefix)), None)
+            if name is not None:
+                packed = (self._folder / name).read_bytes()
+                (self._folder / name).unlink()
+                self._moving.add(token := name.split("+")[1])
+        if name is None:
+            yield None
+            return
+        try:
+            yield _decode(packed)
+        finally:
+            delete(self._folder / token)
+            self._moving.discard(token)
+
+    # -- deleting ----------------------------------------------------------------------------------------------------
+
+    def free(self, free_bytes: int, *, parked_only: bool = False) -> int:
+        """Deletes idle copies, the oldest first, until so much of the disk is free. Returns the bytes still lacking.
+        `parked_only` spares the attempts' folders, and is safe before the node knows which attempts are running."""
+        with self._lock:
+            names = [name for name in self._idle() if name.endswith("+") or not parked_only]
+        for name in names:
+            if shutil.disk_usage(self._jobs).free >= free_bytes:
+                break
+            self._drop(name)
+        return max(free_bytes - shutil.disk_usage(self._jobs).free, 0) if self._jobs.exists() else 0
+
+    def _drop(self, name: str) -> None:
+        with self._idle_copy(name) as copy:
+            for _, source in _unchanged(copy) if copy is not None else ():
+                with suppress(OSError):
+                    os.unlink(source)  # noqa: PTH108
+
+    def tidy(self) -> None:
+        """Parks idle copies, and deletes those that are old or take scarce space."""
+        if not self._folder.exists():
+            return
+        self.free(int(shutil.disk_usage(self._jobs).total * FREE_SHARE))
+        with self._lock:
+            idle, names = self._idle(), [path.name for path in self._folder.iterdir()]
+            tokens = self._moving.union(name.split("+")[1] for name in names if "+" in name)
+        for name in names:
+            if "+" not in name and name not in tokens:
+                delete(self._folder / name)  # a move was interrupted
+        for name in idle:
+            if not name.endswith("+"):
+                self._park(name)
+            elif self._has_expired(name):
+                self._drop(name)
+
+    def _has_expired(self, name: str) -> bool:
+        try:
+            age = time.time() - (self._folder / name).stat().st_mtime
+            if age < IDLE_SECONDS:
+                return False
+            copy = _decode((self._folder / name).read_bytes())
+        except FileNotFoundError:  # a job has taken it
+            return False
+        return copy is None or copy.size < LARGE_BYTES or age >= LARGE_IDLE_SECONDS
+
+    def _park(self, name: str) -> None:
+        token = secrets.token_hex(8)
+        top = os.fsencode(self._folder / token)
+        self._moving.add(token)
+        try:
+            with self._idle_copy(name) as copy:
+                if copy is not None:
+                    for parent in {_at(top, path).rpartition(b"/")[0] for path in copy.stamps}:
+                        os.makedirs(parent, exist_ok=True)  # noqa: PTH103
+                    if stamps := _move(copy, top):
+                        self._record(name.partition("+")[0], token, "", copy._replace(folder=top, stamps=stamps))
+        finally:
+            self._moving.discard(token)
+
+
+# Paths are bytes below: with 100,000 files, making a Path for each takes longer than the system calls.
+
+
+def _make_skeleton(tree: Tree, top: bytes) -> None:
+    """Creates the directories and links of a tree."""
+    for path, entry in sorted(item for item in tree.by_path().items() if item[1] is None or item[1].is_link):
+        if entry is None:
+            with suppress(FileExistsError):
+                os.mkdir(_at(top, path))  # noqa: PTH102
+        else:
+            os.symlink(entry.content, _at(top, path))  # noqa: PTH211
+
+
+def _move(copy: Copy, top: bytes) -> dict[bytes, Stamp]:
+    """Renames the unchanged files of a copy into `top`, and returns their new stamps."""
+    moved = {}
+    for path, source in _unchanged(copy):
+        try:
+            os.rename(source, _at(top, path))  # noqa: PTH104
+        except OSError as error:  # the attempt's folder is being deleted, or the job has made a directory read-only
+            if error.errno == errno.ENOSPC:
+                raise
+        else:
+            moved[path] = _stamp(_at(top, path))
+    return moved
+
+
+def _unchanged(copy: Copy) -> Iterator[tuple[bytes, bytes]]:
+    """The path in the tree and the location of each file that no job has changed, linked or moved."""
+    is_real = cache(lambda folder: os.path.realpath(folder) == folder)  # a job may move a directory and leave a link
+    for path, stamp in copy.stamps.items():
+        source = _at(copy.folder, path)
+        try:
+            unchanged = _stamp(source) == stamp and is_real(source.rpartition(b"/")[0])
+        except OSError:
+            continue
+        if unchanged:
+            yield path, source
+
+
+def _stamp(path: bytes) -> Stamp:
+    status = os.lstat(path)
+    return status.st_ino, status.st_mode, status.st_nlink, status.st_size, status.st_mtime_ns, status.st_ctime_ns
+
+
+def _at(top: bytes, path: bytes) -> bytes:
+    return top + b"/" + path if path else top
+
+
+def _decode(packed: bytes) -> Copy | None:
+    try:
+        copy = Copy(*msgpack.unpackb(packed, use_list=False))
+    except (ValueError, TypeError):
+        return None
+    return copy if copy.boot == _boot() else None
+
+
+@cache
+def _boot() -> str:
+    """Identifies this run of the machine, or of the container, whose first process starts with it."""
+    try:
+        boot = Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
+    except OSError:
+        return secrets.token_hex(8)
+    with suppress(OSError):
+        boot += Path("/proc/1/stat").read_bytes().rpartition(b")")[2].split()[19].decode()
+    return boot

@@ -1,0 +1,58 @@
+"""Overlay mounts of large inputs: whether they suit a job and this host, and the command line that makes them.
+
+An overlay shows the node's one copy of an input, and keeps the job's writes in the job's own directory.
+`overlay_launcher` mounts it in a namespace that only the job's processes see.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+LAUNCHER = Path(__file__).with_name("overlay_launcher.py")
+PROBE_SECONDS = 60.0
+# Setuid programs fail in a user namespace, and daemons such as dockerd and sshd start processes outside the mounts.
+_NEEDS_HOST = re.compile(r"(?:^|[\s;&|(/])(sudo|docker|podman|apptainer|singularity|ssh|mpirun|mpiexec)(?=\s|$)")
+_SYMPTOMS = re.compile(r"\b(sudo|docker)\b|Bad owner or permissions|Device or resource busy|cross-device link")
+
+
+class Mount(NamedTuple):
+    """The absolute paths of one overlay. `lower` and `target` are both directories, or both files."""
+
+    lower: str  # the input in the store
+    target: str  # where the job finds it
+    scratch: str  # a directory for the kernel, on the file system of `target`
+
+
+def command_line(mounts: Sequence[Mount], cwd: str, command: Sequence[str]) -> list[str]:
+    """The command that mounts the overlays, enters `cwd`, which may be inside one, and executes `command`."""
+    return [sys.executable, "-I", "-S", str(LAUNCHER), json.dumps({"mounts": mounts, "cwd": cwd}), *command]
+
+
+def probe(lower: Path, scratch: Path) -> str:
+    """Mounts the directory `lower` in `scratch` and writes to it. Returns why that fails, or "". Blocks."""
+    (scratch / "target").mkdir(parents=True, exist_ok=True)
+    command = command_line([Mount(str(lower), str(scratch / "target"), str(scratch))], "/", ())
+    try:
+        done = subprocess.run(command, capture_output=True, check=False, timeout=PROBE_SECONDS)
+    except (OSError, subprocess.TimeoutExpired) as error:
+        return f"the test mount failed with {type(error).__name__}"
+    if done.returncode == 0:
+        return ""
+    return done.stderr.decode(errors="replace").strip().rpartition("\n")[2] or f"exit code {done.returncode}"
+
+
+def incompatible_program(command: Sequence[str]) -> str | None:
+    """A program in the command that is known not to work with overlays."""
+    found = _NEEDS_HOST.search(" ".join(command))
+    return found[1] if found else None
+
+
+def may_have_caused(error: str) -> bool:
+    """Whether a job's last lines look like a side effect of an overlay."""
+    return _SYMPTOMS.search(error) is not None
