@@ -100,6 +100,13 @@ class FetchReport:
                 say(f"{sentence}; {hint}")
             if partial:
                 say(f"{named(partial)}: the fetched files are not a final result, so the exit code is 1")
+            if skipped := [left for left, _ in self._fetched.values() if left.skips_end]:
+                first = skipped[0]
+                option = "--failed" if first.state in outcome.FINISHED else f"--attempt {first.attempt}"
+                say(
+                    f"{named([left.job for left in skipped])}: the files are from the last consistent snapshot; "
+                    f"for those at the end of the attempt: p2pctl fetch {option} {first.job}"
+                )
             if differs:
                 say("to replace the files that were left alone, add --overwrite")
             if self._problems:

@@ -59,6 +59,7 @@ class Left(NamedTuple):
     at: float | None  # when the files were taken, in unix seconds
     is_snapshot: bool
     is_partial: bool  # neither the job's result nor an ended attempt that was asked for
+    skips_end: bool  # a snapshot is taken in place of what the attempt published at its end
     rank_folders: bool
     checkpoints: bool
 
@@ -111,11 +112,15 @@ def left_by(record: JsonObject, into: Path, choice: Choice) -> Left | None:
     parts = {row["rank"]: Part(row["rank"], row["ok"], *_tree(row)) for row in published if row["attempt"] == attempt}
     if snapshot.get("attempt") != attempt or (is_result and not choice.checkpoints):
         taken = []
+    is_apart = not is_result and (choice.failed or choice.attempt is not None)
+    is_running = attempt == record["attempt"] and record["state"] in ("claimed", "running")
+    # An attempt that ended without a final snapshot died during a save, so what it published may be half written.
+    skips_end = bool(taken and parts) and not (snapshot["final"] or is_apart or is_running)
+    if skips_end:
+        parts = {rank: part for rank, part in parts.items() if all(rank != one.rank for one in taken)}
     taken = [part for part in taken if part.rank not in parts]
     if attempt is None or not (parts or taken):
         return None
-    is_apart = not is_result and (choice.failed or choice.attempt is not None)
-    still_runs = bool(taken) and attempt == record["attempt"] and record["state"] in ("claimed", "running")
     return Left(
         job=record["id"],
         state=record["state"],
@@ -124,7 +129,8 @@ def left_by(record: JsonObject, into: Path, choice: Choice) -> Left | None:
         into=into / f"attempt-{attempt}" if is_apart else into,
         at=snapshot["at"] if taken else _ended_at(record, attempt),
         is_snapshot=bool(taken),
-        is_partial=not is_result and (not is_apart or still_runs),
+        is_partial=not is_result and (not is_apart or (is_running and bool(taken))),
+        skips_end=skips_end,
         rank_folders=record.get("nodes", 1) > 1 and not record.get("output_paths") and not choice.checkpoints,
         checkpoints=choice.checkpoints,
     )

@@ -12,6 +12,7 @@ import yaml
 
 from p2p.files.scan import scan
 from tests import orders
+from tests.documents import Page, run
 from tests.inside import p2pctl
 from tests.nodes import ClusterProcesses, NodeProcess, wait_until
 from tests.orders import DONE, REFUSED, USAGE, begin
@@ -189,6 +190,13 @@ def test_a_watch_continues_through_another_node_when_its_own_dies(cluster: Clust
         asked.start()
     assert (process.returncode, (out / "2/seed").read_text()) == (DONE, "2\n"), err
     cluster.wait_voters(3)
+
+
+def test_the_example_on_the_page_about_fetching(cluster: ClusterProcesses, tmp_path: Path) -> None:
+    with Page("docs/how-to/fetch.md") as page:
+        (script,) = page.take("bash")
+    assert run(script, tmp_path, P2P_URL=cluster["n1"].url).endswith("last.ckpt\nmetrics.csv\n")
+    assert [path.name for path in (tmp_path / "results/3").iterdir()] == ["metrics.csv"]
 
 
 def test_names_of_files_are_taken_as_they_are_typed(cluster: ClusterProcesses, tmp_path: Path) -> None:

@@ -58,6 +58,15 @@ def test_a_snapshot_is_marked_as_partial_and_replaced_by_the_result(node: FakeNo
     assert [path.name for path in (tmp_path / "out").iterdir()] == ["model"]
 
 
+def test_a_job_that_died_during_a_save_gives_the_snapshot_from_before_it(node: FakeNode, tmp_path: Path) -> None:
+    runs(node, {"ckpt": b"whole"})
+    published = {"attempt": 1, "rank": 0, "ok": False, **node.add({"ckpt": b"ha"})}
+    node.records[JOB] |= {"state": "failed", "finished_at": time.time(), "outputs": [published]}
+    assert f"p2pctl fetch --failed {JOB}" in fetch(node, tmp_path).err
+    assert fetch(node, tmp_path, "--failed").code == 0
+    assert [(tmp_path / "out" / name).read_bytes() for name in ("ckpt", "attempt-1/ckpt")] == [b"whole", b"ha"]
+
+
 def test_watch_follows_each_snapshot_until_the_end(node: FakeNode, tmp_path: Path) -> None:
     log, seen = tmp_path / "out/log", []
 

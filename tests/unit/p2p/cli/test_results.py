@@ -71,9 +71,10 @@ def test_only_what_the_completed_attempt_has_left_is_the_result() -> None:
     ("job", "found"),
     [
         (a_job("running", (1, 0, False), snapshot=a_snapshot(2, 0)), ("outputs0", 4.0)),
-        (a_job("running", (1, 0, False), snapshot=a_snapshot(1, 0)), ("10", None)),
+        (a_job("running", (1, 0, False), snapshot=a_snapshot(1, 0, final=True)), ("10", 4.0)),
         (a_job("pending", (2, 0, False), snapshot=a_snapshot(2, 0, final=True), finished_at=None), ("20", 4.0)),
-        (a_job("failed", (2, 0, False), snapshot=a_snapshot(2, 0)), ("20", 5.0)),
+        (a_job("failed", (2, 0, False), snapshot=a_snapshot(2, 0, final=True)), ("20", 5.0)),
+        (a_job("failed", (2, 0, False), snapshot=a_snapshot(1, 0)), ("20", 5.0)),
         (a_job("cancelled", snapshot=a_snapshot(1, 0)), ("outputs0", 4.0)),
         (a_job("running", (2, 1, True), snapshot=a_snapshot(2, 0, 1), nodes=2), ("outputs0 21", 4.0)),
     ],
