@@ -249,10 +249,17 @@ class _Landing:
 def _append(new: Path, local: Path) -> bool:
     """Extends `local` to the content of `new`, if that starts with it. Programs such as TensorBoard and ``tail -f``
     keep a file open, and would never see a replacement."""
-    with suppress(PermissionError), new.open("rb") as source, local.open("r+b") as target:
-        while old := target.read(CHUNK_BYTES):
-            if source.read(len(old)) != old:
-                return False
-        shutil.copyfileobj(source, target, CHUNK_BYTES)
-        return True
-    return False
+    before = local.stat()
+    try:
+        with new.open("rb") as source, local.open("r+b") as target:
+            while old := target.read(CHUNK_BYTES):
+                if source.read(len(old)) != old:
+                    return False
+            shutil.copyfileobj(source, target, CHUNK_BYTES)
+    except PermissionError:
+        return False
+    except OSError:  # a partly extended file would count as changed by the user
+        os.truncate(local, before.st_size)
+        os.utime(local, ns=(before.st_atime_ns, before.st_mtime_ns))
+        raise
+    return True

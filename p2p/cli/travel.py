@@ -10,6 +10,7 @@ import http.client
 import queue
 import socket
 import threading
+import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -33,6 +34,7 @@ from p2p.files.upload import READS, Changed, await_copies, upload
 
 __all__ = ["Superseded", "Wanted", "fetch", "fetch_all", "read", "send", "send_newest", "size_of"]
 AT_ONCE = 6  # transfers; most results are many small files, and a transfer of those waits for the disks
+FINISH_SECONDS = 2.0  # after Ctrl-C, for the files that are being put in place
 LARGE_BYTES = 1 << 30  # so much is announced before it is sent
 MOST_NAMED = 3
 
@@ -159,9 +161,11 @@ def fetch_all(
 
     with counting("fetching", quiet=client.quiet) as bar:
         found: dict[int, Landed | CliError | BaseException] = {}
+        threads: list[threading.Thread] = []
         try:  # a person may press Ctrl-C as soon as the first of them has begun
             for _ in range(min(AT_ONCE, len(wanted))):
-                threading.Thread(target=work, args=(bar,), daemon=True, name="fetch").start()
+                threads.append(threading.Thread(target=work, args=(bar,), daemon=True, name="fetch"))
+                threads[-1].start()
             for number, one in enumerate(wanted):
                 while number not in found:
                     which, result = ended.get()
@@ -174,6 +178,9 @@ def fetch_all(
                     bar.say(f"{number + 1:,} of {len(wanted):,}")
         except BaseException:
             way.stop()
+            until = time.monotonic() + FINISH_SECONDS
+            for thread in filter(threading.Thread.is_alive, threads):
+                thread.join(max(until - time.monotonic(), 0))
             raise
 
 

@@ -17,6 +17,8 @@ chunk.
 - `remote_inputs`, `remote_fetch`: inputs that are URLs. `shared_work`: what several jobs wait for is done once.
 - `copy_folder`: a folder with a Python environment in it, for another job.
 - `changes`, `undeclared`: the files that a job wrote in its working directory, and which of them are kept.
+- `selection`, `layout`, `folder_changes`, `fetch_log`, `staging`: the steps of a fetch into a local folder, which
+  `p2p.cli.landing` puts together.
 - `keeper`: which trees a node may delete, and whether those that it has are sound.
 
 Which node has which tree is known to the leader (`coordination.leader.file_holders`). Names with versions, and what

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import random
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 import pytest
 
@@ -119,6 +120,20 @@ def test_an_open_file_that_grew_is_extended_and_any_other_is_replaced(laptop: La
         os.close(handle)
     assert seen == {"events.out.tfevents.1": b"e", "log": b"12", "last.ckpt": b"old", "new.ckpt": b""}
     assert laptop.files() == new
+
+
+def test_a_file_is_updated_after_a_full_disk_interrupted_an_append(
+    laptop: Laptop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def write_half(source: BinaryIO, target: BinaryIO, length: int) -> None:
+        target.write(source.read(1))
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    laptop.fetch({"log": b"1"})
+    with monkeypatch.context() as patch, pytest.raises(OSError, match="No space"):
+        patch.setattr(shutil, "copyfileobj", write_half)
+        laptop.fetch({"log": b"123"})
+    assert (laptop.fetch({"log": b"123"}).differing, laptop.files()) == ((), {"log": b"123"})
 
 
 def test_a_hard_link_of_the_user_does_not_grow(laptop: Laptop, tmp_path: Path) -> None:
