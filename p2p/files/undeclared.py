@@ -82,15 +82,13 @@ class UndeclaredFiles:
         base, found = _relative(job, list(changes(job)))
         if _size(found) < LARGE_BYTES:
             return ""
-        return (
-            f"no snapshot covers {_summary(found)} in the working directory. They are lost if this node fails, and a "
-            f"retry starts without them. To protect them, submit the job with {_flags(job, base, found)}"
-        )
+        advice = f"To protect such files against a node failure, submit the job with {_flags(job, base, found)}"
+        return f"no snapshot covers {_summary(found)} in the working directory. {advice}"
 
     def _advice(self, job: LocalJob, base: Path, left: Sequence[Change]) -> str:
         days = self.keep_hours / 24
         period = f"{days:.3g} days" if days >= 2 else f"{self.keep_hours:.3g} h"
-        where = f"They stay in {base} on node {self.node} (host {self.host}) for up to {period}"
+        where = f"The files stay in {base} on node {self.node} (host {self.host}) for up to {period}"
         text = f"{where}, or less if the node needs the space. Next time, submit with {_flags(job, base, left)}"
         try:
             script = _write_keep_script(job, base, left)
