@@ -11,6 +11,8 @@ first when the job is to end. The guardian is a process beside it that outlives 
 
 A member that fails ends its own process only. The queue then ends the others, as it does with every gang.
 
+`driver_paths` makes the paths that the driver passes to its tasks work on the other members' hosts.
+
 The engine runs in the Python of the driver (`driver`), this package in that of the node. It uses only the standard
 library and `p2p.syscalls`.
 """

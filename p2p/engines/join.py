@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 import sys
 
+from p2p.engines import driver_paths
 from p2p.engines.cluster import Cluster
 from p2p.engines.job import Member
 from p2p.engines.meeting import is_over, knock
@@ -19,9 +20,10 @@ def join(member: Member, cluster: Cluster) -> int:
     told: list[int] = []
     signal.signal(signal.SIGTERM, lambda number, _: told.append(number))  # the driver may need it to save its work
     try:
-        with connection, Processes() as processes:
+        paths = driver_paths.redirected(member, welcome.get("paths"), cluster.environment(welcome))
+        with connection, paths as environment, Processes() as processes:
             host = connection.getsockname()[0].removeprefix("::ffff:")
-            processes.start(cluster.worker(welcome, host), cluster.environment(welcome))
+            processes.start(cluster.worker(welcome, host), environment)
             failed = processes.watch(connection.fileno())
             if failed is not None:
                 print(f"p2p-engine: {cluster.title} ended here with code {exit_code(failed)}", file=sys.stderr)

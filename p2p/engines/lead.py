@@ -11,6 +11,7 @@ import traceback
 from collections.abc import Sequence
 from typing import Any, NoReturn
 
+from p2p.engines import driver_paths
 from p2p.engines.cluster import Cluster
 from p2p.engines.driver import NOT_FOUND
 from p2p.engines.job import Member
@@ -91,10 +92,10 @@ def _start(member: Member, cluster: Cluster, door: Door, processes: Processes, d
     processes.start(cluster.head(door.host), cluster.environment({}))
     while (welcome := cluster.welcome()) is None:
         wait(seconds=LOOK_SECONDS)
-    inside = 1
+    inside, paths = 1, driver_paths.describe(member)
     while inside < member.size and door.listener is not None:
         wait(door.listener.fileno())
-        inside += door.admit(welcome)
+        inside += door.admit({**welcome, "paths": paths})
     if worker := cluster.worker(welcome, door.host):
         processes.start(worker, cluster.environment(welcome))
     wait(expected=processes.start(cluster.all_there(welcome), cluster.environment(welcome)))
