@@ -204,9 +204,9 @@ def submit(
     is as if each were submitted from here.
 
     --working-dir sends a folder along: what git would take of it, elsewhere all that .gitignore files do not name, and
-    .p2pignore has the last word. The job begins in its copy at --cwd, or where you are if that is in the folder;
-    --no-cwd is its top. With --input and neither --working-dir nor --cwd, the job starts in a folder that holds only
-    its inputs.
+    .p2pignore has the last word; its line !/data/ includes an ignored folder. A link that leads out of the folder is
+    kept as a link. The job begins in its copy at --cwd, or where you are if that is in the folder; --no-cwd is its
+    top. With --input and neither --working-dir nor --cwd, the job starts in a folder that holds only its inputs.
 
     --output names a file or directory that the program writes, such as its checkpoint directory. It is not the job's
     log file. The path may contain {array_index} and the names of params in braces. An array without --working-dir

@@ -147,6 +147,7 @@ def _facts(record: JsonObject, now: float) -> list[str]:
         ("env", _named(record.get("env"))),
         ("cwd", record.get("cwd")),
         ("working dir", (record.get("working_dir") or "")[:12]),
+        ("links", ", ".join(f"{path} -> {target}" for path, target in (record.get("links") or {}).items())),
         ("setup", record.get("setup")),
         ("inputs", _inputs(record.get("inputs") or {})),
         ("outputs", shlex.join(record.get("output_paths") or ())),

@@ -1,7 +1,7 @@
 """The folder that travels with jobs: which one is meant, where in it a job starts, and what a person is told and asked
 before it is sent.
 
-Which of its files travel is decided by `p2p.files.working_dir`.
+`p2p.files.working_dir` decides which of its files are sent.
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ MOST_BYTES = 1 << 30
 
 
 def send_folder(connection: Connection, folder: Path, *, quiet: bool = False) -> dict[str, Any]:
-    """Brings what travels of a folder to the cluster, which takes only what it lacks. Returns the fields of a job that
+    """Uploads the files of a folder to the cluster, which takes only what it lacks. Returns the fields of a job that
     runs in it. Unless `quiet`, large ignored files, Git LFS pointers and links are logged as warnings."""
     if folder.resolve() in (Path("/"), Path.home().resolve()):
         raise InvalidInput(

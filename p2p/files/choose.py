@@ -6,7 +6,7 @@
   left out.
 - What is made anew anywhere never travels: the history of a version control system, Python environments, caches.
   Nor does the data folder of a node, which changes all the time and holds what everybody has submitted.
-- A folder that is not ignored is created even if none of its files travel, because programs expect to write into it.
+- A folder that is not ignored is created even if none of its files are sent, because programs expect to write into it.
 
 The rules of git are git's (`git`), those of ignore files are in `ignore_files`.
 """

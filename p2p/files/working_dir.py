@@ -1,4 +1,4 @@
-"""A working directory on the submitter's machine: the paths of its tree, what the submitter is told, and the fields
+"""A working directory on the submitter's machine: the paths of its tree, the notices for the submitter, and the fields
 that its jobs get. ``p2pctl`` and `Client` both use it. Blocks."""
 
 from __future__ import annotations

@@ -79,6 +79,8 @@ def test_broken_link_is_named_only_if_the_job_fails(running_node: NodeProcess, p
     assert (said.code, "broken link" in said.err) == (DONE, False)
     said = run(running_node, project, "--working-dir", ".", script="exit 3")
     assert f"broken link in its working directory: 'shared' -> '{tmp_path}/nowhere'" in said.err
+    id = said.err.rpartition("warning: ")[2].partition(":")[0]
+    assert f"shared -> {tmp_path}/nowhere" in p2pctl("job", id, via=running_node).out
 
 
 def test_input_is_not_written_through_an_alias_of_a_link(

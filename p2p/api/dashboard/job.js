@@ -307,6 +307,7 @@ function factsOf(job) {
     ["Array", job.array?.id ? h("span", {}, link("jobs", job.array.id), ` member ${job.array.index}`) : ""],
     ["Depends on", job.depends_on?.length ? h("span", {}, job.depends_on.slice(0, 50).map((one) => [link("jobs", one.split(":")[0], one), " "])) : ""],
     ["Working folder", [job.working_dir ? `a copy of ${job.working_dir.slice(0, 12)}` : "", job.cwd ?? ""].filter(Boolean).join(", in it ")],
+    ["Links", Object.entries(job.links ?? {}).map(([path, target]) => `${path} → ${target}`).join(", ")],
     ["Setup", job.setup ?? ""],
     ["Inputs", Object.entries(job.inputs ?? {}).map(([path, one]) => `${path}: ${one.url ?? `${one.name}@${one.version}`}`).join(", ")],
     ["Outputs", (job.output_paths ?? []).join(", ")],

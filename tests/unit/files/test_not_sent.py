@@ -1,4 +1,4 @@
-"""What the submitter and the job are told about the files that a working directory leaves behind."""
+"""Reports about the files that a working directory leaves behind."""
 
 from __future__ import annotations
 
