@@ -20,6 +20,7 @@ nav:
       - Mixed versions during an upgrade: how-to/upgrade.md
       - A sweep from your laptop: how-to/sweep.md
       - Files: how-to/files.md
+      - Inputs: how-to/inputs.md
       - Fetching results: how-to/fetch.md
       - Scripts for Slurm: how-to/slurm.md
       - The life of a job: jobs.md

@@ -79,7 +79,7 @@ def check_inputs(paths: Iterable[str], cwd: str | None, inputs: Collection[str])
             if contains(input_path, from_top):
                 raise ValueError(
                     f"{path[:80]!r} is {'' if input_path == from_top else 'inside '}the input at {input_path[:80]!r}, "
-                    "and inputs are read-only; use another path for one of them"
+                    "and changes to inputs are not kept; use another path for one of them"
                 )
 
 

@@ -43,6 +43,15 @@ def test_an_input_is_found_without_a_working_directory(project, submit):
     assert project.run(f"{submit} --wait --input models/small -- cat models/small/weights") == "1 2 3\n"
 
 
+def test_a_write_to_a_mounted_input_is_private(project, submit):
+    project.write({"images/train/a": "original\n"})
+    project.run("p2pctl files put images data/mounted")
+    script = "stat -f -c %T data/mounted; find data -type f; cat data/mounted/train/a; echo new > data/mounted/train/a"
+    for _ in range(2):
+        out = project.run(f"{submit} --wait --input data/mounted --env P2P_INPUT_MODE=overlay -- sh -ec '{script}'")
+        assert out == "overlayfs\ndata/mounted/train/a\noriginal\n"
+
+
 def test_an_input_is_downloaded_from_a_url(lab, project, submit):
     project.write({"served/données.txt": "from the laptop\n"})
     serve = f"cd served; timeout 600 python -u -m http.server -b {lab.laptop.address} 0 > ../log 2>&1 & echo $!"
