@@ -18,6 +18,9 @@ OUTPUTS_DROPPED = "its outputs were not taken: "
 SOME_OUTPUTS_DROPPED = "left out of its outputs: "
 CHECKPOINT_DROPPED = "its checkpoint was not taken: "
 CHECKPOINT_LOST = "it began anew, "
+SAVE_INTERRUPTED = "its last save is not used for a retry, because it may be incomplete: "
+SNAPSHOT_RESTORED = "its files were restored "
+OUTPUT_ABSENT = "it did not write a declared output: "
 CURVES_INCOMPLETE = "its curves are incomplete: "
 FILES_NOT_KEPT = "not kept from its working directory: "
 INPUTS = "its inputs: "
@@ -26,7 +29,16 @@ LFS_POINTER = "Git LFS pointer in its working directory: "
 BROKEN_LINK = "broken link in its working directory: "
 _HINTS = (NOT_SENT, LFS_POINTER, BROKEN_LINK)  # likely causes of a failure
 _DROPPED = (RESULT_DROPPED, OUTPUTS_DROPPED, SOME_OUTPUTS_DROPPED)
-_OTHERS = (CHECKPOINT_DROPPED, CHECKPOINT_LOST, CURVES_INCOMPLETE, FILES_NOT_KEPT, INPUTS)
+_OTHERS = (
+    CHECKPOINT_DROPPED,
+    CHECKPOINT_LOST,
+    SAVE_INTERRUPTED,
+    SNAPSHOT_RESTORED,
+    OUTPUT_ABSENT,
+    CURVES_INCOMPLETE,
+    FILES_NOT_KEPT,
+    INPUTS,
+)
 
 SEPARATOR = "; "
 MOST_NAMED = 3  # problems in one warning

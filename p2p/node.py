@@ -78,6 +78,7 @@ from p2p.loops.health_loops import HealthMonitorLoop
 from p2p.loops.history_loops import NodeHistoryLoop
 from p2p.loops.job_files import JobFiles
 from p2p.loops.job_setup import JobSetup
+from p2p.loops.job_snapshots import JobSnapshots
 from p2p.loops.last_signs import LastSigns
 from p2p.loops.leadership_change import LeadershipChange
 from p2p.loops.no_leader import no_leader_text
@@ -785,7 +786,8 @@ class Node:
             limit_bytes=settings.files.undeclared_outputs_mb << 20,
             keep_hours=settings.work.keep_folders_hours,
         )
-        job_files = JobFiles(self.files, WorkFolders(self.files, setup, allocations), undeclared)
+        work_folders = WorkFolders(self.files, setup, allocations)
+        job_files = JobFiles(self.files, work_folders, JobSnapshots(self.files, settings.node_id), undeclared)
         self._undo.append(job_files.stop)
         worker = WorkerPullLoop(
             DispatcherClient(settings.node_id, self.dispatcher, self.leadership, self.peers),

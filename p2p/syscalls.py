@@ -120,6 +120,18 @@ def copy_in_kernel(source: int, target: int) -> bool:
     return True
 
 
+def copy_range(source: int, target: int, offset: int, length: int) -> int:
+    """Copies up to `length` bytes at `offset` to the same offset of another file, and returns how many: 0 at the end of
+    the source. File systems that can do so share the blocks."""
+    read_at, write_at = ctypes.c_int64(offset), ctypes.c_int64(offset)
+    try:
+        return _call(
+            "copy_file_range", source, ctypes.addressof(read_at), target, ctypes.addressof(write_at), length, 0
+        )
+    except OSError:
+        return os.pwrite(target, os.pread(source, length, offset), offset)
+
+
 def is_cached(file: int, offset: int) -> bool:
     """Whether the byte at `offset` is known to be in the page cache. False where the kernel cannot report that."""
     byte = ctypes.c_char()

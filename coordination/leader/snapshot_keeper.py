@@ -29,11 +29,11 @@ class SnapshotKeeper:
         self._dispatcher, self._offers = dispatcher, SnapshotOffers()
 
     async def offer(self, offers: Sequence[SnapshotOffer]) -> SnapshotReceipt:
-        """Raises Refused: 503 while a voter cannot read snapshots, and 422 for one that no voter could apply."""
+        """Raises Refused: 409 while a voter cannot read snapshots, and 422 for one that no voter could apply."""
         dispatcher = self._dispatcher
         dispatcher.check_leads()
         if dispatcher.level() < c.SNAPSHOTS:
-            raise Refused(503, "snapshots are recorded once every voter is upgraded; nothing was done")
+            raise Refused(409, "snapshots are recorded once every voter is upgraded; nothing was done")
         for offer in offers:
             _check(offer)
         now, now_ms = dispatcher.mono_ms(), dispatcher.now_ms()

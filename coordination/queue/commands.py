@@ -238,7 +238,8 @@ class Finish:
 
     `gang_warnings`: a gang keeps the warnings of every member, and not only those of the last one to complete.
 
-    `late_outputs`: the outputs of an attempt that was cancelled are published, though its end is refused."""
+    `late_outputs`: the outputs of a cancelled attempt, and of all members of a gang that has failed, are published
+    although their ends are refused."""
 
     at_ms: int
     items: tuple[AttemptDone, ...]

@@ -72,7 +72,11 @@ class Recorded(NamedTuple):
         return any(member.ending == COMPLETED and member.checkpoints for member in self.members.values())
 
     def for_worker(self) -> dict[str, Any]:
-        roots = [{"rank": rank, "root": member.whole.root} for rank, member in self.members.items()]
+        """`root` is the tree to restore. `trees` are all trees, which the worker has deleted once they are replaced."""
+        roots = [
+            {"rank": rank, "root": member.whole.root, "trees": [tree.root for tree in member.trees.values()]}
+            for rank, member in self.members.items()
+        ]
         return {"attempt": self.attempt, "at": self.at_ms / 1000, "members": roots}
 
     def as_json(self) -> dict[str, Any]:

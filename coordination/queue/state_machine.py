@@ -1027,8 +1027,8 @@ class QueueState:
                 return None  # the answer to the first report was lost; this is the same one again
             if command.inherits and item.attempt == row.attempt and (item.checkpoint, item.saved) != (None, None):
                 self._inherit_late(row, item)
-            if command.late_outputs and item.attempt == row.attempt and row.state == S.CANCELLED:
-                self._publish_cancelled(row, item)
+            if command.late_outputs and item.attempt == row.attempt and row.state in (S.CANCELLED, S.FAILED):
+                self._publish_late(row, item)
             return Refused(
                 409,
                 f"attempt {item.attempt} of job {item.id} by {item.worker} is not the one in progress: the job is "
@@ -1125,10 +1125,11 @@ class QueueState:
         if item.saved is not None:
             self._files.save(row.seq, item.attempt, item.saved, self.now_ms)
 
-    def _publish_cancelled(self, row: _Row, item: c.AttemptDone) -> None:
-        """Records what the newest attempt had left when it was cancelled."""
+    def _publish_late(self, row: _Row, item: c.AttemptDone) -> None:
+        """Records what the newest attempt had left when it was cancelled, or when another member of its gang failed."""
         member = self._run(self._q["member_of"], (row.seq, row.attempt, item.worker)).fetchone()
-        if member or self._run(self._q["was_claimed_by"], (row.seq, row.attempt, item.worker)).fetchone():
+        was_here = self._run(self._q["was_claimed_by"], (row.seq, row.attempt, item.worker)).fetchone()
+        if member or (was_here and row.state == S.CANCELLED):
             self._files.publish(row.seq, item._replace(ok=False), cast(int, member[0]) if member else 0, self.now_ms)
 
     def _attempt_failed(

@@ -21,6 +21,9 @@ from urllib.parse import quote
 from config.settings import FileSettings
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.file_holders import FilesReport
+from coordination.leader.snapshot_keeper import SnapshotReceipt
+from coordination.leader.snapshot_offers import SnapshotOffer
+from coordination.queue.commands import Began
 from p2p.cluster.cluster import Cluster
 from p2p.files.download import Pace, Unavailable, fetch_tree
 from p2p.files.fetches import Fetch, Fetches
@@ -46,6 +49,8 @@ class LeaderFiles(Protocol):
     async def report_files(self, report: FilesReport) -> bool: ...
     async def holders(self, roots: Sequence[str]) -> dict[str, list[str]]: ...
     async def needed_files(self, roots: Sequence[str]) -> set[str]: ...
+    async def offer_snapshots(self, offers: Sequence[SnapshotOffer]) -> SnapshotReceipt: ...
+    async def keep(self, worker: str, saved: tuple[Began, ...]) -> None: ...
 
 
 @dataclass

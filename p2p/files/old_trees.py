@@ -6,8 +6,11 @@ Belongs to the event loop.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+import math
+import time
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
 from coordination.errors import OutcomeUnknown, Refused
@@ -16,7 +19,8 @@ from p2p.files.link import Address, Link, LinkBroken, LinkRefused
 if TYPE_CHECKING:
     from p2p.files.node_files import NodeFiles
 
-SWEEP_BYTES = 2 << 30  # a sweep reads the lists of all trees, so it comes after so many bytes
+# A sweep reads the lists of all trees, so it comes after so many bytes, and takes at most this share of the time.
+SWEEP_BYTES, SWEEP_SHARE = 2 << 30, 0.02
 
 
 class OldTrees:
@@ -25,33 +29,43 @@ class OldTrees:
     def __init__(self, files: NodeFiles) -> None:
         self._files = files
         self._unswept = 0  # bytes of trees that were deleted since the last sweep
+        self._sweep_at = -math.inf  # monotonic
+        # Whether a job on this node is about to record a tree. Jobs that write the same files have the same trees.
+        self.is_in_use: Callable[[str], bool] = lambda root: False
 
-    async def discard(self, roots: Collection[str], nodes: Iterable[str] = ()) -> None:
-        """Has these trees deleted here and wherever the leader, or the caller, knows them, unless something needs them.
-        A node that cannot be reached deletes them by itself later."""
-        for root in roots:
+    async def discard(self, roots: Collection[str], nodes: Iterable[str] = ()) -> set[str]:
+        """Has these trees deleted here and wherever the leader, or the caller, knows them. Returns those that stay
+        because something may need them. A node that cannot be reached deletes them by itself later."""
+        try:
+            needed = await self._files.leader.needed_files(list(roots)) if roots else set()
+        except (Refused, OutcomeUnknown):
+            return set(roots)
+        needed |= set(filter(self.is_in_use, roots))
+        for root in set(roots) - needed:
             known = [*nodes, *await self._files.holders(root)]
             await self.drop(root)
             for way in self._files.addresses(known):
                 with suppress(LinkBroken, LinkRefused):
                     await self._files.run(_ask_to_drop, way, root)
+        return needed
 
     async def drop(self, root: str) -> bool:
         """Deletes the copy here unless something needs the tree; returns whether it did."""
         store = self._files.store
-        size = next((held.size for held in store.held() if held.root == root), None)
+        held = next((held for held in store.held() if held.root == root), None)
         try:
-            if size is None or await self._files.leader.needed_files([root]):
+            if held is None or self.is_in_use(root) or await self._files.leader.needed_files([root]):
                 return False
         except (Refused, OutcomeUnknown):
             return False  # nobody leads
-        if not await self._files.run(store.drop, root):
+        if self.is_in_use(root) or not await self._files.run(partial(store.drop, root, unused_since=held.used_at)):
             return False
         self._files.on_change()
-        self._unswept += size
-        if self._unswept >= SWEEP_BYTES:
+        self._unswept += held.size
+        if self._unswept >= SWEEP_BYTES and (began := time.monotonic()) >= self._sweep_at:
             self._unswept = 0
             await self._files.run(store.sweep)
+            self._sweep_at = began + (time.monotonic() - began) / SWEEP_SHARE
         return True
 
 

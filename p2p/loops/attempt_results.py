@@ -91,9 +91,9 @@ class ResultOutbox:
         self._stats["reports_refused"] += refused  # of stale attempts: another worker has the job, or it was cancelled
         await runner.ack(keys)
         self.ended.update(["completed" if item.ok else item.cause for item in items])
-        for key, item in zip(keys, items, strict=True):
+        for key in keys:
             if files is not None:
-                files.saves.reported(self._allocations.jobs[key], completed=item.ok)
+                files.snapshots.reported(self._allocations.jobs[key])
             del self._reports[key]
             del self._allocations.jobs[key]
         self.delivered.set()

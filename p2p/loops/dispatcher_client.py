@@ -128,7 +128,7 @@ class DispatcherClient:
         """See `SnapshotKeeper.offer`."""
         if self._local.leads:
             return await self._local.snapshots.offer(offers)
-        response = await self._call("snapshots", {"offers": list(offers)}, FINISH_SECONDS, "serials", "clock_ms")
+        response = await self._call("snapshots", {"offers": list(offers)}, FINISH_SECONDS, "serials")
         return SnapshotReceipt(response["serials"], response["clock_ms"])
 
     async def describe(self, keys: list[Key]) -> dict[Key, dict[str, Any]]:

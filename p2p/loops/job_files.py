@@ -1,18 +1,15 @@
-"""The files of jobs on this node: the folder that a job starts in, and what it has left when it ends. What it saves for
-its next attempt is the business of `saved_files`.
+"""The files of jobs on this node: what must be in place before an attempt starts, and what is kept when it has ended.
 
-`work_folder` builds the directory that a job starts in. What the job leaves in ``outputs`` is published together with
-its result, once as many nodes have it as the settings say.
+`work_folder` builds the directory that a job starts in, and `job_snapshots` restores and protects what it writes. Its
+outputs (`job_outputs`) are published together with its result, once as many nodes have them as the settings say.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import os
 from collections.abc import Awaitable, Callable
 from functools import partial
-from signal import SIGKILL
 from typing import Any
 
 from coordination import job_warnings
@@ -22,28 +19,32 @@ from coordination.queue.file_table import Outputs
 from p2p.files import outside_links
 from p2p.files.download import Unavailable
 from p2p.files.node_files import NodeFiles
-from p2p.files.scan import scan
 from p2p.files.store import BadPart, Missing
 from p2p.files.tree import BadTree
 from p2p.files.undeclared import UndeclaredFiles
+from p2p.loops.job_outputs import outputs_of
 from p2p.loops.job_setup import SetupFailed
-from p2p.loops.saved_files import SavedFiles
+from p2p.loops.job_snapshots import RESTORED, STOPPED_FOR, JobSnapshots
 from p2p.loops.work_folder import NotPrepared, WorkFolders
 from p2p.runner.client import AttemptReport
-from p2p.worker.allocations import OUTPUTS, Key, LocalJob
+from p2p.snapshots.capture import Changed
+from p2p.worker.allocations import Key, LocalJob
 
 log = logging.getLogger(__name__)
 
 AGAIN_SECONDS = 5.0  # between two tries to keep outputs for which there is no room
 UPGRADE_CHECK_SECONDS = 0.5
+TRIES_WHILE_CHANGING = 3  # a process that has outlived the job may still be writing
 
 
 class JobFiles:
     """Belongs to the event loop. A job has at most one task here at a time: before it starts, or after it has ended."""
 
-    def __init__(self, files: NodeFiles, work: WorkFolders, undeclared: UndeclaredFiles | None = None) -> None:
+    def __init__(
+        self, files: NodeFiles, work: WorkFolders, snapshots: JobSnapshots, undeclared: UndeclaredFiles | None = None
+    ) -> None:
         self.undeclared = undeclared or UndeclaredFiles()
-        self._files, self.saves, self.work = files, SavedFiles(files), work
+        self._files, self.snapshots, self.work = files, snapshots, work
         self._tasks: dict[Key, asyncio.Task[None]] = {}
 
     # -- before a job starts -----------------------------------------------------------------------------------------
@@ -83,11 +84,10 @@ class JobFiles:
 
     async def _make_folder(self, job: LocalJob) -> None:
         await self.work.make(job)
-        await self.saves.restore(job)
-        if links := job.description.get("links"):  # last, so that nothing is written through them
-            # The job's setup or an earlier attempt may have put something else in a link's place.
-            may_exist = bool(job.description.get("setup") or job.description.get("output_paths"))
+        if links := job.description.get("links"):  # after the inputs, so that none is written through a link
+            may_exist = bool(job.description.get("setup"))  # which may have put something else in a link's place
             await self._files.run(partial(outside_links.create, job.work, links, may_exist=may_exist))
+        await self.snapshots.restore(job)
         await self._files.run(self.undeclared.mark_start, job)
 
     def cancel(self, key: Key) -> bool:
@@ -99,26 +99,24 @@ class JobFiles:
 
     def has_left(self, job: LocalJob, report: AttemptReport) -> bool:
         """Whether an ended attempt has left something that is not kept yet. Blocks."""
-        return (not completed(report) and self.saves.has_more(job)) or self._has_unkept(job, report)
-
-    def _has_unkept(self, job: LocalJob, report: AttemptReport) -> bool:
-        """Whether it has outputs, declared or not, that are not kept yet. What an attempt has left that made way for
-        others is not kept: the next one writes it anew. Blocks."""
-        is_due = job.outputs is None and report.reason not in UNSPENT
-        return is_due and (_has_outputs(job) or self.undeclared.has_any(job))
+        if job.outputs is not None or not _has_run(report):
+            return False
+        return self.snapshots.has_files(job) or (_publishes(job, report) and self.undeclared.has_any(job))
 
     def save(self, job: LocalJob, report: AttemptReport, saved: Callable[[], None]) -> None:
         """Begins to keep what the job has left, unless that is under way; calls `saved` once that is done, and
-        `job.outputs` and `job.saved` are set."""
+        `job.outputs` is set."""
         if job.key not in self._tasks:
             self._begin(job, self._save(job, report, saved))
 
     async def _save(self, job: LocalJob, report: AttemptReport, saved: Callable[[], None]) -> None:
         await self._await_upgrade(job)
-        if not completed(report) and not job.rank:
-            job.saved = await self.saves.last(job, whole=report.signal != SIGKILL)
-        if await self._files.run(self._has_unkept, job, report):
-            await self._save_outputs(job)
+        outputs, warnings = await self._take_patiently(job, report)
+        job.outputs_problem = job_warnings.joined(warnings) or ""
+        if outputs is not None:
+            self._files.on_change()
+            await self._files.spread(outputs.root)
+        job.outputs = outputs.packed() if outputs is not None else b""
         saved()
 
     async def _await_upgrade(self, job: LocalJob) -> None:
@@ -132,41 +130,37 @@ class JobFiles:
         if job.held_progress is not None:
             job.held_progress = b"null"
 
-    async def _save_outputs(self, job: LocalJob) -> None:
+    async def _take_patiently(self, job: LocalJob, report: AttemptReport) -> tuple[Outputs | None, list[str]]:
+        """Outputs wait until there is room for them; nobody deletes them meanwhile. A job that is to go on elsewhere
+        does not wait."""
+        tries = TRIES_WHILE_CHANGING
         while True:
             try:
-                outputs = await self._files.run(self._take, job)
-                break
-            except (BadTree, BadPart) as error:
-                outputs, job.outputs_problem = None, f"{job_warnings.OUTPUTS_DROPPED}{error}"
-                break
-            except OSError as error:  # they are safe where they are, and nobody deletes them
+                return await self._take(job, report)
+            except (BadTree, BadPart, Changed) as error:
+                tries -= 1
+                if isinstance(error, BadTree) or not tries:
+                    return None, [f"{job_warnings.OUTPUTS_DROPPED}{error}"]
+            except OSError as error:
+                if report.reason in STOPPED_FOR:
+                    log.warning("the last files of job %s stay in %s: %s", job.id, job.folder, error)
+                    return None, [f"{job_warnings.CHECKPOINT_DROPPED}{error}"]
                 log.warning("the outputs of job %s wait: %s", job.id, error.strerror)
                 await asyncio.sleep(AGAIN_SECONDS)
-        if outputs is not None:
-            self._files.on_change()
-            await self._files.spread(outputs.root)
-        job.outputs = outputs.packed() if outputs is not None else b""
 
-    def _take(self, job: LocalJob) -> Outputs | None:
-        """Blocks. Raises BadTree, BadPart if a file changes meanwhile, and OSError if there is no room."""
-        if not _has_outputs(job):
-            return self._take_undeclared(job)
-        if not os.access(f"{job.outputs_folder}/.", os.R_OK):
-            raise BadTree("$P2P_OUTPUT_DIR is not a readable directory")
-        scanned = scan(job.outputs_folder, lenient=True)
-        dropped = job_warnings.SOME_OUTPUTS_DROPPED + job_warnings.first_of(scanned.skipped) if scanned.skipped else ""
-        job.outputs_problem = job_warnings.joined([dropped, *self.undeclared.left_behind(job)]) or ""
-        self._files.store.add(scanned.tree, scanned.files, link=True)
-        return Outputs(scanned.tree.root, scanned.tree.size, scanned.tree.files)
-
-    def _take_undeclared(self, job: LocalJob) -> Outputs | None:
-        scanned, warnings = self.undeclared.collect(job)
-        job.outputs_problem = job_warnings.joined(warnings) or ""
-        if scanned is None:
-            return None
-        self._files.store.add(scanned.tree, scanned.files, link=False)
-        return Outputs(scanned.tree.root, scanned.tree.size, scanned.tree.files)
+    async def _take(self, job: LocalJob, report: AttemptReport) -> tuple[Outputs | None, list[str]]:
+        """Records the last snapshot, and returns the outputs and the warnings."""
+        final, warnings = None, []
+        if await self._files.run(self.snapshots.has_files, job):
+            final = await self.snapshots.finish(job, report, completed=completed(report))
+            if final.interruption and (final.resumes or report.reason in STOPPED_FOR):
+                warnings.append(f"{job_warnings.SAVE_INTERRUPTED}{final.interruption}")
+                log.warning("job %s, attempt %d: %s", *job.key, warnings[0])
+        if not _publishes(job, report):
+            return None, warnings
+        choose = partial(outputs_of, job, final, self.undeclared, self._files.store, completed=completed(report))
+        outputs, more = await self._files.run(choose)
+        return outputs, [*more, *warnings]
 
     async def stop(self) -> None:
         """What was under way is begun again when the worker is back."""
@@ -174,23 +168,24 @@ class JobFiles:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        await self.saves.stop()
+        await self.snapshots.stop()
 
 
 def has_files(job: LocalJob) -> bool:
     """Whether its folder must be prepared before it starts."""
-    return not job.prepared and any(map(job.description.get, ("working_dir", "inputs", "checkpoints")))
+    return not job.prepared and any(map(job.description.get, ("working_dir", "inputs", *RESTORED)))
 
 
 def completed(report: AttemptReport) -> bool:
     return report.reason == "exit" and report.exit_code == 0
 
 
-def _has_outputs(job: LocalJob) -> bool:
-    """Whether there is something in its output folder. Blocks."""
-    folder = f"{job.directory}/{OUTPUTS}"
-    try:
-        with os.scandir(folder) as entries:
-            return next(entries, None) is not None
-    except OSError:
-        return os.path.lexists(folder)  # the job has replaced it or made it unreadable, which `_take` reports
+def _has_run(report: AttemptReport) -> bool:
+    """The directory of an attempt that never started may be half restored, and must not replace a snapshot."""
+    return report.started_ms is not None
+
+
+def _publishes(job: LocalJob, report: AttemptReport) -> bool:
+    """Whether the end of an attempt carries outputs. If it was given up or made way for others, it has only a snapshot.
+    The members of a gang are given up when one of them fails."""
+    return report.reason not in UNSPENT and (report.reason != "stale" or job.nodes > 1)

@@ -29,7 +29,7 @@ from p2p.loops.dispatcher_client import LeaderDispatcher
 from p2p.loops.gang_ports import GangPorts
 from p2p.loops.heartbeats import Heartbeats
 from p2p.loops.job_files import JobFiles, has_files
-from p2p.loops.saved_files import LOOK_SECONDS
+from p2p.loops.job_snapshots import TURN_SECONDS
 from p2p.raft.driver import Overloaded
 from p2p.runner.client import ActivitySample, AttemptReport, RunnerBusy, RunnerClient, RunnerUnavailable
 from p2p.runner.protocol import RunnerError
@@ -88,6 +88,8 @@ class WorkerPullLoop(Loop):
         self._ports = GangPorts()
         self._capacity = CapacityReporter(dispatcher, allocations, self._ports)
         self._files = files
+        if files is not None:
+            files.snapshots.runner_pid = lambda: self.runner.runner_pid
         self._folders = asyncio.Lock()  # one thread at a time deletes job folders
         self._outbox = ResultOutbox(dispatcher, allocations, self.stats, files)
         self._lost = asyncio.Event()
@@ -163,7 +165,7 @@ class WorkerPullLoop(Loop):
                         ("pull", self._pull),
                         ("beat", self._heartbeats.run),
                         ("save", self._save_checkpoints),
-                        ("copy", self._copy_checkpoints),
+                        ("snapshot", self._take_snapshots),
                         ("warn", self._warn_of_unprotected_files),
                         ("report", self._report),
                         ("tidy", self._prune_folders),
@@ -390,6 +392,9 @@ class WorkerPullLoop(Loop):
     async def _stop(self, notices: list[Notice]) -> None:
         """Has the runner end these attempts: SIGTERM, their grace period, SIGKILL. The reason becomes the cause of
         their end."""
+        if notices and self._files is not None:
+            jobs = filter(None, (self.allocations.jobs.get((notice.job, notice.attempt)) for notice in notices))
+            await self._files.snapshots.before_stop([job for job in jobs if not job.ended and not job.stop_requested])
         for notice in notices:
             job = self.allocations.jobs.get((notice.job, notice.attempt))
             if job is not None and not job.ended and not job.stop_requested:
@@ -414,17 +419,13 @@ class WorkerPullLoop(Loop):
                     log.info("what jobs have saved is told again: %s", error)
             await asyncio.sleep(self._heartbeat_seconds)
 
-    async def _copy_checkpoints(self) -> None:
-        """Copies what jobs have saved with weights."""
+    async def _take_snapshots(self) -> None:
         while self._files is not None:
             try:
-                await self._files.saves.look(
-                    list(self.allocations.jobs.values()),
-                    lambda saved: self._dispatcher.keep(self.allocations.node, saved),
-                )
+                await self._files.snapshots.turn(list(self.allocations.jobs.values()))
             except (Refused, OutcomeUnknown, Overloaded) as error:
-                log.info("what jobs have saved is told again: %s", error)
-            await asyncio.sleep(LOOK_SECONDS)
+                log.info("snapshots are offered again: %s", error)
+            await asyncio.sleep(TURN_SECONDS)
 
     async def _warn_of_unprotected_files(self) -> None:
         if self._files is not None:

@@ -39,7 +39,7 @@ MAX_PROGRESS_BYTES = 64 << 10
 MAX_CHECKPOINT_BYTES = 64 << 10
 CHECKPOINT_FILE = "checkpoint.json"
 OUTPUTS = "outputs"  # in the folder of an attempt: what it leaves here is kept
-CHECKPOINTS = "checkpoints"  # and what it moves in here is the next attempt's
+CHECKPOINTS = "checkpoints"  # and what it saves here is the next attempt's
 SCARCE_MB = 256  # with less free space, a write tests whether there is room for a job
 JOB_BYTES = 1 << 20
 MAX_GAVE_BACK = 10_000
@@ -78,8 +78,8 @@ class LocalJob:
     held_progress: bytes | None = None  # JSON: why its files cannot be stored yet, shown as its progress
     outputs: bytes | None = None  # what it has left, once that is kept; empty: nothing could be
     outputs_problem: str = ""
-    saved: bytes | None = None  # its last checkpoint with weights, if that is told together with its end
-    saved_problem: str = ""  # why it did not find the one before
+    saved: bytes | None = None  # its last $P2P_CHECKPOINT_DIR, while some voter predates snapshots
+    saved_problem: str = ""  # warnings from the restoration of its snapshot
     gang_interface: dict[str, str] = field(default_factory=dict)  # see `p2p.worker.gang_interface`
     # What is read of each job whenever another one comes or goes.
     key: Key = field(init=False)
@@ -134,6 +134,11 @@ class LocalJob:
     def rank(self) -> int:
         """The rank among the members of a gang; 0 for any other job."""
         return int((self.gang or self.description).get("rank", 0))
+
+    @property
+    def nodes(self) -> int:
+        """The number of members of a gang; 1 for any other job."""
+        return len((self.gang or self.description).get("members") or ()) or 1
 
 
 class Allocations:

@@ -1,0 +1,49 @@
+"""Decides what the outputs of an ended attempt are, and which warnings go with them. Blocks.
+
+They are $P2P_OUTPUT_DIR and the declared outputs. If both are empty, they are the files that the job wrote in its
+working directory, together with those in $P2P_CHECKPOINT_DIR.
+"""
+
+from __future__ import annotations
+
+import os
+
+from coordination import job_warnings
+from coordination.queue.file_table import Outputs
+from p2p.files.store import Store
+from p2p.files.tree import BadTree, tree_of
+from p2p.files.undeclared import UndeclaredFiles, may_fall_back
+from p2p.snapshots.capture import merged
+from p2p.snapshots.watcher import Final, summary
+from p2p.worker.allocations import LocalJob
+
+
+def outputs_of(
+    job: LocalJob, final: Final | None, undeclared: UndeclaredFiles, store: Store, *, completed: bool
+) -> tuple[Outputs | None, list[str]]:
+    """The outputs, in the store, and the warnings. `final` is None if the job has no files in its places. Raises
+    BadTree, BadPart if a file changes meanwhile, and OSError if there is no room."""
+    warnings = _absent(job) if completed else []
+    if os.path.lexists(job.outputs_folder) and not os.access(f"{job.outputs_folder}/.", os.R_OK):
+        problem = "$P2P_OUTPUT_DIR is not a readable directory"
+        if final is None or not final.outputs.entries:
+            raise BadTree(problem)
+        warnings.append(job_warnings.SOME_OUTPUTS_DROPPED + problem)
+    if final is not None and final.skipped:
+        warnings.append(job_warnings.SOME_OUTPUTS_DROPPED + job_warnings.first_of(final.skipped))
+    if final is not None and final.outputs.entries:
+        return summary(final.outputs), [*warnings, *undeclared.left_behind(job)]
+    scanned, more = undeclared.collect(job)
+    has_checkpoints = final is not None and final.taken is not None and may_fall_back(job)
+    tree = final.checkpoints if final is not None and has_checkpoints else tree_of(())
+    if scanned is not None:
+        tree = merged(scanned.tree.entries, tree.entries, b"P2P_CHECKPOINT_DIR")
+        store.add(tree, scanned.files, link=False)
+    return summary(tree), [*warnings, *more]
+
+
+def _absent(job: LocalJob) -> list[str]:
+    """A declared output that a completed job never wrote may be misspelled. Of a gang, only rank 0 is checked."""
+    paths = job.description.get("output_paths") or () if not job.rank else ()
+    absent = [repr(path) for path in paths if not os.path.lexists(job.cwd / path)]
+    return [job_warnings.OUTPUT_ABSENT + job_warnings.first_of(absent)] if absent else []

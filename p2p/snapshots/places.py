@@ -1,0 +1,149 @@
+"""The places whose files a job keeps, and a listing of everything in them.
+
+A path in a listing starts with the prefix of its place: ``outputs/…``, ``checkpoints/…`` or ``declared/PATH/…``.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Collection, Iterable
+from pathlib import Path
+from typing import NamedTuple
+
+from p2p.files.choose import MADE_ANEW, MARKS, OF_A_NODE
+from p2p.worker.allocations import LocalJob
+
+OUTPUTS, CHECKPOINTS, DECLARED = b"outputs", b"checkpoints", b"declared"
+_NOT_SOURCE = frozenset(map(os.fsencode, MADE_ANEW))
+_ENVIRONMENT = frozenset(map(os.fsencode, MARKS))
+_NODE_DATA = frozenset(map(os.fsencode, OF_A_NODE))
+_GONE = (FileNotFoundError, NotADirectoryError)
+
+
+class Stamp(NamedTuple):
+    """What identifies one version of a file, link or directory."""
+
+    mode: int
+    size: int
+    mtime_ns: int
+    ctime_ns: int
+    inode: int
+
+    @classmethod
+    def of(cls, status: os.stat_result) -> Stamp:
+        return cls(status.st_mode, status.st_size, status.st_mtime_ns, status.st_ctime_ns, status.st_ino)
+
+    @property
+    def is_file(self) -> bool:
+        return stat.S_ISREG(self.mode)
+
+    @property
+    def is_directory(self) -> bool:
+        return stat.S_ISDIR(self.mode)
+
+
+Listing = dict[bytes, Stamp]
+
+
+class Place(NamedTuple):
+    """A directory or file of a job. `skipped` are paths of the listing that belong to something else, such as inputs.
+    With `is_project`, environments and caches are skipped too."""
+
+    prefix: bytes
+    path: Path
+    skipped: Collection[bytes] = ()
+    is_project: bool = False
+
+    def holds(self, path: bytes) -> bool:
+        return path == self.prefix or path.startswith(self.prefix + b"/")
+
+
+class Places:
+    """The places of one attempt."""
+
+    def __init__(self, job: LocalJob) -> None:
+        self._folder = job.folder
+        given = (path for field in ("inputs", "links") for path in job.description.get(field) or ())
+        others = [job.folder.parent, *(job.work / path for path in given)]
+        self.declared = [_declared(job.cwd, path, others) for path in job.description.get("output_paths") or ()]
+        self.all = [Place(OUTPUTS, job.outputs_folder), Place(CHECKPOINTS, job.checkpoints_folder), *self.declared]
+
+    def of(self, path: bytes) -> Place | None:
+        return next((place for place in self.all if place.holds(path)), None)
+
+    def locate(self, path: bytes) -> bytes:
+        """Where a path of the listing is on the disk. A place that is itself a link is followed."""
+        place = self.of(path)
+        assert place is not None, path
+        inside = path[len(place.prefix) :]
+        return os.fsencode(place.path) + inside if inside else os.fsencode(os.path.realpath(place.path))
+
+    def is_private(self, place: Place) -> bool:
+        """Whether a place is in the attempt's own folder, and not in a directory of the host that others may use."""
+        return Path(os.path.realpath(place.path)).is_relative_to(os.path.realpath(self._folder))
+
+    def list(self) -> Listing:
+        listing: Listing = {}
+        for place in self.all:
+            listing |= list_place(place)
+        return listing
+
+
+def _declared(cwd: Path, path: str, others: Iterable[Path]) -> Place:
+    place, prefix = cwd / path, DECLARED if path == "." else DECLARED + b"/" + os.fsencode(path)
+    inside = (other.relative_to(place) for other in others if other.is_relative_to(place))
+    return Place(prefix, place, {prefix + b"/" + os.fsencode(other) for other in inside}, is_project=path == ".")
+
+
+def list_place(place: Place) -> Listing:
+    """Everything in a place, with directories before their contents. The directories that the node creates for every
+    job, and a directory that is a whole project, are not listed themselves."""
+    try:
+        top = Stamp.of(place.path.stat())
+    except OSError:
+        return {}
+    is_named = place.prefix.startswith(DECLARED + b"/")
+    listing = {place.prefix: top} if is_named else {}
+    waiting = [(place.prefix, os.fsencode(place.path))] if top.is_directory else []
+    while waiting:
+        prefix, directory = waiting.pop()
+        try:
+            with os.scandir(directory) as found:
+                entries = list(found)
+        except OSError:
+            continue  # gone, or unreadable, which is reported when it is stored
+        if prefix != place.prefix and place.prefix.startswith(DECLARED) and _is_foreign(place, entries):
+            del listing[prefix]
+            continue
+        for entry in entries:
+            path = prefix + b"/" + entry.name
+            if path in place.skipped or (place.is_project and entry.name in _NOT_SOURCE):
+                continue
+            try:
+                status = entry.stat(follow_symlinks=False)
+            except _GONE:
+                continue
+            except OSError:  # its directory cannot be searched
+                listing[path] = Stamp(stat.S_IFREG, 0, 0, 0, 0)
+                continue
+            listing[path] = Stamp.of(status)
+            if stat.S_ISDIR(status.st_mode):
+                waiting.append((path, entry.path))
+    return listing
+
+
+def _is_foreign(place: Place, entries: Iterable[os.DirEntry[bytes]]) -> bool:
+    names = {entry.name for entry in entries}
+    return names >= _NODE_DATA or (place.is_project and not names.isdisjoint(_ENVIRONMENT))
+
+
+def parent_of(path: bytes) -> bytes:
+    return path.rpartition(b"/")[0]
+
+
+def user_path(path: bytes) -> str:
+    """A path of a listing as the job's author knows it."""
+    prefix, _, inside = path.partition(b"/")
+    variable = {OUTPUTS: "$P2P_OUTPUT_DIR/", CHECKPOINTS: "$P2P_CHECKPOINT_DIR/"}.get(prefix, "")
+    return repr(variable + inside[:200].decode(errors="backslashreplace"))

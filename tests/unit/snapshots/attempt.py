@@ -1,0 +1,131 @@
+"""A watcher on real files with a simulated clock, and programs whose every write happens at a simulated time."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from contextlib import contextmanager
+
+from coordination.queue.snapshot_table import FAILED
+from p2p.files.store import Store
+from p2p.snapshots.activity import Activity, End
+from p2p.snapshots.capture import Capture
+from p2p.snapshots.places import Places
+from p2p.snapshots.restore import Restore, contents_of
+from p2p.snapshots.watcher import Watcher
+from p2p.worker.allocations import LocalJob
+
+START = 4e9  # later than any real timestamp, so the times that `Attempt` gives its files count
+SLOT_SECONDS = 8.0
+
+
+def read(folder):
+    """The files and links below a folder, by path."""
+    found = (path for path in folder.rglob("*") if path.is_file() or path.is_symlink())
+    return {
+        str(path.relative_to(folder)): f"-> {path.readlink()}".encode() if path.is_symlink() else path.read_bytes()
+        for path in found
+    }
+
+
+class Attempt:
+    """A job with ``--output out``. Its program is a generator that writes through this object and yields pauses."""
+
+    def __init__(self, folder, number=1, store=None, **description):
+        description = {"output_paths": ["out"], **description}
+        self.job = LocalJob(id="a", attempt=number, description=description, directory=str(folder / f"a.{number}"))
+        for path in (self.job.work, self.job.outputs_folder, self.job.checkpoints_folder):
+            path.mkdir(parents=True)
+        self.folder, self.out, self.store = folder, self.job.cwd / "out", store or Store(folder / "store")
+        self.now, self.opened, self.is_paused, self.pauses = START, set(), False, 0
+        self.places = Places(self.job)
+        clock = lambda: self.now  # noqa: E731
+        activity = Activity(self.places, self, started=self.now, borrowed={}, clock=clock, wall_clock=clock)
+        self.watcher = Watcher(activity, Capture(self.places, self.store, lambda size: None), self, clock=clock)
+        self.snapshots = []
+        self._program, self._resumes_at, self._look_at, self._due_at = iter(()), self.now, self.now + 1, self.now
+
+    # -- as `Writers` --------------------------------------------------------------------------------------------------
+
+    def open_files(self, places):
+        return {b"declared/out/" + name.encode(): False for name in self.opened}
+
+    @contextmanager
+    def paused(self):
+        self.is_paused, self.pauses = True, self.pauses + 1
+        yield
+        self.is_paused = False
+
+    # -- what a program does -------------------------------------------------------------------------------------------
+
+    def _touch(self, path):
+        os.utime(path, (self.now, self.now), follow_symlinks=False)
+
+    def write(self, name, data, mode="wb"):
+        path = self.out / name
+        for parent in reversed(path.parents):
+            if not parent.exists():
+                parent.mkdir()
+                self._touch(parent)
+        with path.open(mode) as file:
+            file.write(data)
+        self._touch(path)
+
+    def write_slowly(self, name, data, seconds):
+        self.opened.add(name)
+        self.write(name, b"")
+        for half in (data[: len(data) // 2], data[len(data) // 2 :]):
+            yield seconds / 2
+            self.write(name, half, "ab")
+        self.opened.remove(name)
+
+    def rename(self, name, to):
+        (self.out / name).replace(self.out / to)
+        self._touch(self.out / to)
+
+    def delete(self, name):
+        path = self.out / name
+        shutil.rmtree(path) if path.is_dir() else path.unlink(missing_ok=True)
+
+    # -- time ----------------------------------------------------------------------------------------------------------
+
+    def start(self, program):
+        self._program, self._resumes_at = program, self.now
+
+    def advance(self, seconds):
+        """Lets the program run, unobserved."""
+        until = self.now + seconds
+        while self._resumes_at <= until and not self.is_paused:
+            self.now = max(self._resumes_at, self.now)
+            self._resumes_at = self.now + next(self._program, 1e6)
+        self.now = until
+
+    def run(self, seconds):
+        """Lets the program run and the watcher look, as `JobSnapshots` schedules it."""
+        until = self.now + seconds
+        while self._look_at <= until:
+            self.advance(max(self._look_at - self.now, 0))
+            delay, taken = self.watcher.step(self._due_at - self.now)
+            if taken is not None:
+                self.snapshots.append(taken)
+                self._due_at = taken.at + SLOT_SECONDS - taken.at % SLOT_SECONDS
+            self._look_at = self.now + delay
+        self.advance(max(until - self.now, 0))
+
+    def end(self, ending=FAILED, **how):
+        self.opened.clear()
+        final = self.watcher.finish(End(self.now, **how), ending)
+        if final.taken is not None:
+            self.snapshots.append(final.taken)
+        return final
+
+    def next_attempt(self, taken=None, **description):
+        """Another attempt, restored from a snapshot; by default from the newest."""
+        number = len(list(self.folder.glob("a.*"))) + 1
+        attempt = Attempt(self.folder, number, self.store, **{**self.job.description, **description})
+        tree = self.store.tree((taken or self.snapshots[-1]).snapshot.whole.root)
+        contents, restore = contents_of({0: tree}, 0, self.store), Restore(attempt.places, self.store, f"a.{number}")
+        for place in attempt.places.all:
+            restore.place(place, contents)
+        attempt.watcher.start_from(contents)
+        return attempt
