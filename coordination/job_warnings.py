@@ -95,6 +95,14 @@ def first_of(problems: Sequence[str]) -> str:
     return ", ".join(problems[:MOST_NAMED]) + (f", and {more:,} more" if more > 0 else "")
 
 
+def with_late(stored: str | None, attempt: int, rank: int | None, error: str | None) -> str | None:
+    """The ``error`` of a finished job, after an attempt or a member of a gang has reported `error` late. Only its
+    warnings about files that were not kept are added, and each only once."""
+    prefix = "" if rank is None else f"rank {rank} of attempt {attempt}: "
+    late = [prefix + one for one in split(error).warnings if one.startswith((*_DROPPED, FILES_NOT_KEPT))]
+    return joined([stored, *(warning for warning in late if warning not in (stored or ""))])
+
+
 def of_gang(stored: str | None, attempt: int, rank: int, error: str | None) -> str | None:
     """The warnings of a gang's attempt after another member has completed with `error`. `stored` is the job's ``error``
     so far, which may be that of an earlier attempt."""

@@ -1131,6 +1131,10 @@ class QueueState:
         was_here = self._run(self._q["was_claimed_by"], (row.seq, row.attempt, item.worker)).fetchone()
         if member or (was_here and row.state == S.CANCELLED):
             self._files.publish(row.seq, item._replace(ok=False), cast(int, member[0]) if member else 0, self.now_ms)
+            stored = _single(self._run(self._q["job_error"], (row.seq,)))
+            error = job_warnings.with_late(stored, row.attempt, cast(int, member[0]) if member else None, item.error)
+            if error != stored and len(error or "") <= MAX_ERROR_CHARS:
+                self._run(self._q["set_job_error"], (error, row.seq))
 
     def _attempt_failed(
         self,

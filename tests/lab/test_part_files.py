@@ -31,7 +31,7 @@ rows = ray.data.range(12, override_num_blocks=12)
 rows.write_csv(f"{out}/csv", ray_remote_args={"scheduling_strategy": "SPREAD"})
 rows.write_parquet(f"{out}/parquet", ray_remote_args={"scheduling_strategy": "SPREAD"})
 """
-PLACES = pytest.mark.parametrize(("flags", "out"), [("", "'$P2P_OUTPUT_DIR/parts'"), ("", "parts")])
+PLACES = pytest.mark.parametrize(("flags", "out"), [("", "'$P2P_OUTPUT_DIR/parts'"), ("--output parts", "parts")])
 
 
 def run(project, engine: str, package: str, flags: str, out: str) -> dict[str, list[str]]:

@@ -94,6 +94,17 @@ def test_a_cancelled_job_keeps_its_newest_snapshot_and_its_outputs(job):
     assert (job.needed, job.left("a"), job.record("a")["snapshot"]["final"]) == ({B, C}, [(1, C, False)], True)
 
 
+def test_a_cancelled_job_shows_which_files_were_not_kept(job):
+    warnings = ["left out of its outputs: 'ckpt.pt' exceeded the limit", "not kept from its working directory: 'link'"]
+    done = c.AttemptDone(
+        "a", 1, "w1", False, None, "; ".join(["cancelled", *warnings]), -15, True, job.now, "cancelled"
+    )
+    job.apply(c.Cancel(job.now, ("a",), "asked"))
+    for _ in range(2):  # a report may be repeated
+        job.apply(c.Finish(job.now, (done,), inherits=True, late_outputs=True))
+        assert (job.record("a")["state"], job.record("a")["warnings"]) == ("cancelled", warnings)
+
+
 def test_a_completed_job_keeps_only_its_last_checkpoints_until_it_is_pruned(job):
     job.keep(snapshot(A, checkpoints=B))
     job.keep(snapshot(C, checkpoints=D, ending=COMPLETED))
