@@ -26,9 +26,9 @@ def posted(monkeypatch: pytest.MonkeyPatch) -> Posted:
         bodies.append(body)
         return {"id": ID, "created": True}
 
-    def send(*arguments: Any, **options: Any) -> str:
+    def send(*arguments: Any, **options: Any) -> dict[str, Any]:
         bodies.append({"upload": True})
-        return ROOT
+        return {"working_dir": ROOT}
 
     monkeypatch.setattr(Client, "post_once", post)
     monkeypatch.setattr(WorkingFolder, "send", send)
