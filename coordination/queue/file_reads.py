@@ -102,10 +102,11 @@ class FileReads:
         return [Version(*row) for row in rows]
 
     def superseded_inputs(self, record: dict[str, Any]) -> list[str]:
-        """Warnings about the inputs of a job with dependencies that got a newer version while the job waited. The user
-        may have expected the version that a dependency stores."""
+        """Warnings about the inputs of a job or array with dependencies, if they got a newer version while it waited.
+        The user may have expected the version that a dependency stores."""
         warnings = []
-        since, until = record["created_at"] * 1000, (record["claimed_at"] or record["finished_at"] or math.inf) * 1000
+        since = record["created_at"] * 1000
+        until = (record.get("claimed_at") or record["finished_at"] or math.inf) * 1000  # an array is never claimed
         for path, one in record["inputs"].items() if record["depends_on"] else ():
             if "name" in one:
                 rows = self._run(
@@ -114,7 +115,7 @@ class FileReads:
                 )
                 warnings += [
                     f"{job_warnings.INPUTS}{path!r} is {one['name']}@{one['version']}, because versions are fixed at "
-                    f"submission; {one['name']}@{version} was stored while the job waited for its dependencies"
+                    f"submission; {one['name']}@{version} was stored later, perhaps by a dependency"
                     for version, at_ms in list(rows)
                     if since <= at_ms <= until
                 ]

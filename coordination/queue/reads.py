@@ -240,6 +240,7 @@ class QueueReader:
             return None
         members = self._members(id)
         warnings = [*self._member_warnings(id, *members), *self._failure_hints(*members)]
+        warnings += self.files.superseded_inputs(record)
         return {**record, "left": self.files.left_between(*members), "warnings": warnings}
 
     def _failure_hints(self, first: int, last: int) -> list[str]:

@@ -69,7 +69,9 @@ def test_job_warns_that_its_dependency_stored_a_newer_input(node: NodeProcess, t
     assert p2pctl("files", "put", tmp_path / "old", "stage", via=node).code == DONE
     producer = {"command": ["sh", "-c", "echo new > new; p2pctl files put new stage"]}
     consumer = {"command": ["cat", "stage"], "inputs": ["stage"], "depends_on": ["#0"]}
-    (tmp_path / "jobs.json").write_text(json.dumps([producer | {"cwd": str(tmp_path)}, consumer]))
+    array = consumer | {"array": "1-2"}
+    (tmp_path / "jobs.json").write_text(json.dumps([producer | {"cwd": str(tmp_path)}, consumer, array]))
     ids = p2pctl("submit", "--file", "jobs.json", via=node, cwd=tmp_path).out.split()
-    said = p2pctl("wait", ids[1], via=node)
-    assert said.code == DONE and "'stage' is stage@1" in said.err + said.out and "stage@2" in said.err + said.out
+    for id in ids[1], ids[2]:
+        said = p2pctl("wait", id, via=node)
+        assert said.code == DONE and "'stage' is stage@1" in said.err + said.out and "stage@2" in said.err + said.out
