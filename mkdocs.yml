@@ -19,6 +19,7 @@ nav:
       - Five boxes in ten minutes: how-to/fleet.md
       - Mixed versions during an upgrade: how-to/upgrade.md
       - A sweep from your laptop: how-to/sweep.md
+      - Keep a training's work: how-to/outputs.md
       - Files: how-to/files.md
       - Inputs: how-to/inputs.md
       - Fetching results: how-to/fetch.md
@@ -57,6 +58,7 @@ nav:
       - The queue: internals/queue.md
       - The runner: internals/runner.md
       - The file plane: internals/files.md
+      - Snapshots of jobs: internals/snapshots.md
       - Testing a change: testing.md
       - The lab: lab.md
       - "0001. The journal is Raft's from the first day, with one voter": decisions/0001-the-journal-is-raft-from-the-first-day.md

@@ -993,7 +993,7 @@ def _grace_ms(job: Mapping[str, Any]) -> int:
 _SENT_FIELDS = (
     "token", "kind", "name", "group", "user", "command", "params", "env", "cwd", "requires", "gpus", "timeout_seconds",
     "grace_seconds", "fence", "signal", "cuda_devices", "stdin", "checkpoint", "checkpoints", "array", "folder",
-    "output_paths", *FILE_FIELDS,
+    "output_paths", "snapshot", *FILE_FIELDS,
 )  # fmt: skip
 
 

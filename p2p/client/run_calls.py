@@ -19,6 +19,7 @@ import sys
 import time
 import traceback
 import zlib
+from contextlib import suppress
 from typing import Any
 
 FOLDER = ".p2p-call"  # in the job's folder: calls that are too large for standard input
@@ -51,6 +52,9 @@ def main() -> int:
             saved_at = time.monotonic()
     _publish(outcomes)
     raised = [outcome for outcome in outcomes if "raised" in outcome]
+    if not raised:
+        with suppress(FileNotFoundError):
+            os.remove(_saved_path())  # or it would be kept as the job's output
     return NO_MODULE if any(outcome["lacks_module"] for outcome in raised) else RAISED if raised else 0
 
 
@@ -157,8 +161,12 @@ def _write(name: str, text: str) -> None:
     os.replace(path + ".new", path)
 
 
+def _saved_path() -> str:
+    return os.path.join(os.environ["P2P_CHECKPOINT_DIR"], "returned.pickle")
+
+
 def _save(outcomes: list[dict[str, Any]]) -> None:
-    path = os.path.join(os.environ["P2P_CHECKPOINT_DIR"], "returned.pickle")
+    path = _saved_path()
     with open(path + ".new", "wb") as file:
         pickle.dump(outcomes, file)
     os.replace(path + ".new", path)
@@ -166,7 +174,7 @@ def _save(outcomes: list[dict[str, Any]]) -> None:
 
 def _saved() -> list[dict[str, Any]]:
     try:
-        with open(os.path.join(os.environ["P2P_CHECKPOINT_DIR"], "returned.pickle"), "rb") as file:
+        with open(_saved_path(), "rb") as file:
             saved: list[dict[str, Any]] = pickle.load(file)
             return saved
     except (OSError, EOFError, pickle.UnpicklingError):

@@ -60,7 +60,7 @@ def changed_progress(jobs: list[LocalJob], samples: dict[Key, ActivitySample]) -
         sample = samples.get(job.key)
         if sample is None:
             continue
-        warning = "; ".join(filter(None, [job.checkpoint_problem, job.unprotected_warning]))
+        warning = "; ".join(filter(None, [job.checkpoint_problem, job.snapshot_problem, job.unprotected_warning]))
         problem_changed = warning != job.reported_checkpoint_problem
         if sample.progress_mtime_ms <= job.progress_mtime_ms and not problem_changed:
             continue

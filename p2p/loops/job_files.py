@@ -99,7 +99,7 @@ class JobFiles:
 
     def has_left(self, job: LocalJob, report: AttemptReport) -> bool:
         """Whether an ended attempt has left something that is not kept yet. Blocks."""
-        if job.outputs is not None or not _has_run(report):
+        if job.outputs is not None or not _is_worth_reading(job, report):
             return False
         return self.snapshots.has_files(job) or (_publishes(job, report) and self.undeclared.has_any(job))
 
@@ -180,9 +180,11 @@ def completed(report: AttemptReport) -> bool:
     return report.reason == "exit" and report.exit_code == 0
 
 
-def _has_run(report: AttemptReport) -> bool:
-    """The directory of an attempt that never started may be half restored, and must not replace a snapshot."""
-    return report.started_ms is not None
+def _is_worth_reading(job: LocalJob, report: AttemptReport) -> bool:
+    """The directory of an attempt that never started may be half restored. After a power cut it lacks the last writes,
+    so its declared outputs are worth less than their snapshot."""
+    is_protected = bool(job.description.get("output_paths") and job.description.get("snapshot"))
+    return report.started_ms is not None and not (report.reason == "machine_restarted" and is_protected)
 
 
 def _publishes(job: LocalJob, report: AttemptReport) -> bool:

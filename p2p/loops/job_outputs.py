@@ -31,6 +31,8 @@ def outputs_of(
         warnings.append(job_warnings.SOME_OUTPUTS_DROPPED + problem)
     if final is not None and final.skipped:
         warnings.append(job_warnings.SOME_OUTPUTS_DROPPED + job_warnings.first_of(final.skipped))
+    if final is not None and final.outside_links:
+        warnings.append(job_warnings.FILES_NOT_KEPT + job_warnings.first_of(final.outside_links))
     if final is not None and final.outputs.entries:
         return summary(final.outputs), [*warnings, *undeclared.left_behind(job)]
     scanned, more = undeclared.collect(job)

@@ -59,7 +59,6 @@ class _Attempt:
     due_at: float = -math.inf
     offered_at: float = -math.inf
     copy_problem: str = ""
-    problem: str = ""  # the one that is shown
     results: set[str] = field(default_factory=set)  # trees that its end is about to publish
 
 
@@ -101,7 +100,8 @@ class JobSnapshots:
             self._tasks.discard(task)
             if not task.cancelled() and (error := task.exception()) is not None:
                 log.error("the snapshots of job %s: %r", job.id, error, exc_info=error)
-                job.checkpoint_problem = f"snapshots failed because of a defect of this node: {error!r}"
+                if (attempt := self._attempts.get(job.key)) is not None:
+                    attempt.copy_problem = f"snapshots have failed because of a defect of this node: {error!r}"
 
         self._tasks.add(task := asyncio.create_task(work, name=f"snapshots-of-{job.id}"))
         task.add_done_callback(ended)
@@ -147,8 +147,8 @@ class JobSnapshots:
         problem = attempt.copy_problem or attempt.watcher.problem
         if not problem and attempt.job.nodes > 1 and now - attempt.copies.waits_since >= GANG_OVERDUE_SECONDS:
             problem = "the newest files are in no snapshot yet, because the members are not all between two saves"
-        if problem != attempt.problem:
-            attempt.problem = attempt.job.checkpoint_problem = problem
+        if problem != attempt.job.snapshot_problem:
+            attempt.job.snapshot_problem = problem
             if problem:
                 log.warning("job %s, attempt %d: %s", *attempt.job.key, problem)
 

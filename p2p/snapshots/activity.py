@@ -84,8 +84,8 @@ class Activity:
         self._doubts: dict[bytes, float] = {}  # by series: since when it has looked incomplete
         self._stop: _Stop | None = None
 
-    def start_from_present(self) -> None:
-        """What is there now is the state that the job starts from."""
+    def accept_present(self) -> None:
+        """Lists the files without judging them: before the job starts, or when it has completed."""
         self.listing = self._base = self._list()
 
     def _list(self) -> Listing:
@@ -232,10 +232,10 @@ class Activity:
     def interruption(self, end: End) -> str:
         """Why the files that a process left are probably those of half a save; "" if there is no sign of that. Call it
         after a last look."""
-        if not self.rhythm.changed and not self.logs_grew:
-            return ""
         if end.is_unsynced:
             return "its machine restarted"
+        if not self.rhythm.changed:
+            return ""
         if end.was_killed and (reason := self._killed_while_writing(end)):
             return reason
         is_orderly = self.stopped_between_saves(end)

@@ -127,20 +127,27 @@ class Capture:
 
     def link(self, files: Files) -> None:
         """Stages the files of a job that has ended. Those in its own folder are linked instead of copied, and become
-        read-only. Raises Changed and OSError."""
-        private = [place for place in self._places.all if self._places.is_private(place)]
+        read-only. Raises Changed, OSError, and BadTree if there is no room for files that stay on the host anyway."""
+        shared = [place for place in self._places.all if not self._places.is_private(place)]
         self._read_links(files)
-        for path in self._unknown(files):
-            if self._places.of(path) in private and self._link(files, path):
-                continue
+        unknown = self._unknown(files)
+        others = [path for path in unknown if any(place.holds(path) for place in shared) or not self._link(files, path)]
+        try:
+            self._make_room(sum(files.listing[path].size for path in others))
+        except OSError as error:
+            if shared:
+                raise BadTree(f"they stay in {shared[0].path}, because {error}") from None
+            raise
+        for path in others:
             with ExitStack() as stack:
                 if (handle := self._open(files, path, stack)) is not None:
                     self._copy(files, path, handle, b"")
 
     def _link(self, files: Files, path: bytes) -> bool:
+        """A file that has other hard links may be the user's own, which must stay writable."""
         location = self._places.locate(path)
         try:
-            if not os.access(location, os.R_OK):
+            if os.lstat(location).st_nlink > 1 or not os.access(location, os.R_OK):
                 return False
             os.link(location, f"{files.staging}/{len(files.staged)}")
         except OSError:

@@ -14,7 +14,7 @@ _WEIGHTS = re.compile(
     rb"\.(?:pt|pth|ckpt|safetensors|bin|distcp|pkl|pickle|npy|npz|keras|msgpack|joblib|onnx|zip|tar)$|\.data-\d+-of-\d+$"
 )
 _DRAFT = re.compile(
-    rb"[.-](?:tmp|temp|part|partial)(?:-\d+)?$|^tmp(?:-|[a-z0-9_]{8}(?:\.|$))|^\.(?:.*[._-])?(?:tmp|temp|new|draft)"
+    rb"[.-](?:tmp|temp|new|part|partial)(?:-\d+)?$|^tmp(?:-|[a-z0-9_]{8}(?:\.|$))|^\.(?:.*[._-])?(?:tmp|temp|new|draft)"
 )
 _ALWAYS_OPEN = re.compile(rb"(?:^|\.)lock$|\.(?:db|sqlite3?)(?:-wal|-shm|-journal)?$", re.IGNORECASE)
 _STATE = re.compile(rb"model|weight|optim|sched|scaler|rng|state|latest|index|meta|shard|rank")

@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterable
 from pathlib import Path
 from typing import NamedTuple
 
+from coordination.queue.output_paths import outermost
 from p2p.files.choose import MADE_ANEW, MARKS, OF_A_NODE
 from p2p.worker.allocations import LocalJob
 
@@ -66,7 +67,8 @@ class Places:
         self._folder = job.folder
         given = (path for field in ("inputs", "links") for path in job.description.get(field) or ())
         others = [job.folder.parent, *(job.work / path for path in given)]
-        self.declared = [_declared(job.cwd, path, others) for path in job.description.get("output_paths") or ()]
+        paths = outermost(job.description.get("output_paths") or ())  # a placeholder may have nested them
+        self.declared = [_declared(job.cwd, path, others) for path in paths]
         self.all = [Place(OUTPUTS, job.outputs_folder), Place(CHECKPOINTS, job.checkpoints_folder), *self.declared]
 
     def of(self, path: bytes) -> Place | None:

@@ -9,6 +9,7 @@ from contextlib import ExitStack
 from time import monotonic, thread_time
 from typing import NamedTuple
 
+from coordination.job_warnings import first_of
 from coordination.queue.file_table import Outputs
 from coordination.queue.snapshot_table import COMPLETED, RUNNING, Snapshot
 from p2p.files.store import BadPart
@@ -51,13 +52,15 @@ class Step(NamedTuple):
 class Final(NamedTuple):
     """What an ended attempt has left. `outputs` and `checkpoints` are in the store, and show the files as they are.
     `taken` is None if no snapshot is needed, or if `interruption` says why the files cannot be trusted. `skipped` has
-    sentences about outputs that could not be kept."""
+    sentences about outputs that could not be kept, and `outside_links` about links that lead out of a declared output:
+    tools such as wandb make those in every run."""
 
     taken: Taken | None
     outputs: Tree
     checkpoints: Tree
     interruption: str
     skipped: list[str]
+    outside_links: list[str]
     resumes: bool  # see `Snapshot`
 
 
@@ -76,15 +79,27 @@ class Watcher:
         self._activity, self.capture, self._writers, self._clock = activity, capture, writers, clock
         self._lock = threading.Lock()
         self._in_gang = self.is_wanted = in_gang  # `is_wanted`: take a snapshot even if nothing has changed
-        self.problem = ""  # why there are files that no snapshot has
-        self._cost = 0.0  # CPU seconds of a look
+        self._is_as_restored = False  # and no snapshot has been taken since
+        self._obstacle = self._unreadable = ""
+        self._costs = (0.0, 0.0)  # CPU seconds of the last two looks
         self._failures = 0
         self._waits_since = math.inf
         self._logs_at = self._pause_at = self._watch_until = -math.inf
 
+    @property
+    def problem(self) -> str:
+        """Why there are files that no snapshot has, or ""."""
+        return self._obstacle or self._unreadable
+
+    @property
+    def _cost(self) -> float:
+        """The usual cost of a look. A single one that finds many new files costs more."""
+        return min(self._costs)
+
     def start_from(self, contents: Contents) -> None:
         """The job is about to start, with these contents restored."""
-        self._activity.start_from_present()
+        self._activity.accept_present()
+        self._is_as_restored = bool(contents.entries) and not self._in_gang
         listing = self._activity.listing
         restored = (entry for path, entry in contents.entries.items() if entry.is_file and path in listing)
         self.capture.known = {
@@ -108,9 +123,9 @@ class Watcher:
         with self._lock:
             activity, cpu = self._activity, thread_time()
             activity.look(is_due=due_in <= 0)
-            self._cost, now = thread_time() - cpu, activity.looked
+            self._costs, now = (self._costs[1], thread_time() - cpu), activity.looked
             if not (activity.rhythm.changed or self.is_wanted or (activity.logs_grew and now >= self._logs_at)):
-                self._waits_since, self.problem = math.inf, ""
+                self._waits_since, self._obstacle = math.inf, ""
                 return Step(self._idle_delay())
             if due_in > 0:
                 return Step(self._delay() if due_in <= LEAD_SECONDS else self._idle_delay(due_in - LEAD_SECONDS))
@@ -118,15 +133,17 @@ class Watcher:
             try:
                 outcome = self._try()
             except (BadTree, BadPart, OSError) as error:
-                self.problem = f"no snapshot can be taken: {error}"
+                self._obstacle = f"no snapshot can be taken: {error}"
                 return Step(max(ERROR_SECONDS, (self._clock() - now) / BUSY_SHARE))
             if isinstance(outcome, Taken):
                 self._logs_at = now + max(LOGS_SECONDS, (self._clock() - now) / LOGS_SHARE)
-                self._waits_since, self._failures, self.problem, self.is_wanted = math.inf, 0, "", False
+                self._waits_since, self._failures, self._obstacle = math.inf, 0, ""
+                self.is_wanted = self._is_as_restored = False
                 return Step(self._idle_delay(), outcome)
-            if now - self._waits_since >= OVERDUE_SECONDS and not self.problem:
-                self.problem = f"the newest files are in no snapshot yet, because {outcome}"
-            self._cost = thread_time() - cpu if not self._failures else self._cost
+            if now - self._waits_since >= OVERDUE_SECONDS and not self._obstacle:
+                self._obstacle = f"the newest files are in no snapshot yet, because {outcome}"
+            if not self._failures:
+                self._costs = (self._costs[0], thread_time() - cpu)
             return Step(self._delay())
 
     def _idle_delay(self, at_most: float = math.inf) -> float:
@@ -183,6 +200,8 @@ class Watcher:
             return str(error)
         for path in activity.open:
             self.capture.known.pop(path, None)
+        unreadable = [text for path, text in files.skipped.items() if files.listing[path].is_file]
+        self._unreadable = f"left out of its snapshots: {first_of(unreadable)}" if unreadable else ""
         if self._in_gang and any(series.quiet < IDLE_SECONDS for series in activity.rhythm.changed.values()):
             self._watch_until = self._clock() + LEAD_SECONDS  # the other members need to know how long this lasts
         return Taken(snapshot, activity.looked, activity.taken())
@@ -236,15 +255,17 @@ class Watcher:
         OSError if there is no room; it may be called again."""
         with self._lock:
             activity = self._activity
-            activity.look(latest=end.at)
+            if ending == COMPLETED and not self._in_gang:
+                activity.accept_present()
+            else:
+                activity.look(latest=end.at)
             interruption = "" if ending == COMPLETED else activity.interruption(end)
             with self.capture.of(activity.listing) as files:
                 self.capture.link(files)
                 self.capture.read(files)
                 outputs, checkpoints = files.outputs(), files.checkpoints()
-                is_needed = ending != COMPLETED or self._in_gang or bool(checkpoints.entries)
                 taken = None
-                if is_needed and not interruption:
+                if self._needs_last_snapshot(files, ending) and not interruption:
                     drafts = self._drafts(files, all_new=not end.was_asked or end.was_killed)
                     snapshot = self._store(files, ending, () if ending == COMPLETED else drafts, [outputs, checkpoints])
                     is_last_word = ending == COMPLETED or activity.stopped_between_saves(end)
@@ -252,8 +273,19 @@ class Watcher:
                     taken = Taken(snapshot, end.at, Period(period.since, math.inf if is_last_word else end.at))
                 elif outputs.entries:
                     self.capture.store(files, [outputs])
-            skipped = [text for path, text in sorted(files.skipped.items()) if not path.startswith(CHECKPOINTS)]
-            return Final(taken, outputs, checkpoints, interruption, skipped, _resumes(files))
+            skipped = {path: text for path, text in sorted(files.skipped.items()) if not path.startswith(CHECKPOINTS)}
+            links = [skipped.pop(path) for path in sorted(files.outside_links) if path.startswith(DECLARED)]
+            return Final(taken, outputs, checkpoints, interruption, list(skipped.values()), links, _resumes(files))
+
+    def _needs_last_snapshot(self, files: Files, ending: str) -> bool:
+        """A completed job has its outputs instead. A directory that is found empty may have been wiped, so it replaces
+        no snapshot unless the job was seen to empty it."""
+        has_changed = bool(self._activity.rhythm.changed) or self._activity.logs_grew
+        if self._in_gang:
+            return True
+        if ending == COMPLETED:
+            return any(path.startswith(CHECKPOINTS) for path in files.listing)
+        return has_changed or (bool(files.listing) and not (self._is_as_restored and _resumes(files)))
 
 
 def _resumes(files: Files) -> bool:

@@ -68,6 +68,7 @@ class LocalJob:
     gpu_unattributed_mb: dict[str, int] = field(default_factory=dict)  # see `unattributed_mb`, when it was claimed
     progress_bad_mtime_ms: int = 0  # of a file that could not be read
     checkpoint_problem: str = ""  # why the present file is not accepted
+    snapshot_problem: str = ""  # why its newest files are in no snapshot
     unprotected_warning: str = ""  # about large files in its working directory that no snapshot covers
     reported_checkpoint_problem: str = ""  # the one that the leader knows
     has_folder: bool = True  # False: it was given none, and had made none when it ended

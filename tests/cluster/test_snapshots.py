@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import subprocess
 import sys
 from urllib.parse import quote
 
 import pytest
 
+from tests.documents import Page, activated
 from tests.nodes import QUICK, ClusterProcesses, wait_until
 
 # Runs the Python statements that a test puts into its attempt's folder, one file at a time.
@@ -83,6 +85,13 @@ class Puppet:
         for folder in folders:
             self.do(folder, "sys.exit(0)", ends=True)
         return self.node.wait_for(self.id, "completed")
+
+
+def test_the_example_of_the_manual(cluster, tmp_path):
+    with Page("docs/how-to/outputs.md") as page:
+        (example,) = page.take("bash")
+    subprocess.run(["bash", "-ec", example], cwd=tmp_path, env=activated(P2P_URL=cluster["n1"].url), check=True)
+    assert (tmp_path / "results/out/train.log").read_text() == "".join(f"epoch {n}\n" for n in range(1, 6))
 
 
 def test_a_declared_output_survives_its_machine_and_is_the_result(cluster):

@@ -23,7 +23,7 @@ def read(folder):
     """The files and links below a folder, by path."""
     found = (path for path in folder.rglob("*") if path.is_file() or path.is_symlink())
     return {
-        str(path.relative_to(folder)): f"-> {path.readlink()}".encode() if path.is_symlink() else path.read_bytes()
+        str(path.relative_to(folder)): os.fsencode(f"-> {path.readlink()}") if path.is_symlink() else path.read_bytes()
         for path in found
     }
 
@@ -119,13 +119,15 @@ class Attempt:
             self.snapshots.append(final.taken)
         return final
 
-    def next_attempt(self, taken=None, **description):
+    def next_attempt(self, taken=None):
         """Another attempt, restored from a snapshot; by default from the newest."""
-        number = len(list(self.folder.glob("a.*"))) + 1
-        attempt = Attempt(self.folder, number, self.store, **{**self.job.description, **description})
-        tree = self.store.tree((taken or self.snapshots[-1]).snapshot.whole.root)
-        contents, restore = contents_of({0: tree}, 0, self.store), Restore(attempt.places, self.store, f"a.{number}")
-        for place in attempt.places.all:
-            restore.place(place, contents)
-        attempt.watcher.start_from(contents)
+        attempt = Attempt(self.folder, len(list(self.folder.glob("a.*"))) + 1, self.store, **self.job.description)
+        attempt.restore(taken or self.snapshots[-1])
         return attempt
+
+    def restore(self, taken):
+        contents = contents_of({0: self.store.tree(taken.snapshot.whole.root)}, 0, self.store)
+        restore = Restore(self.places, self.store, self.job.folder.name)
+        for place in self.places.all:
+            restore.place(place, contents)
+        self.watcher.start_from(contents)

@@ -80,6 +80,7 @@ def test_another_attempt_goes_on_from_what_was_saved(tmp_path: Path) -> None:
     (tmp_path / "saved/returned.pickle").write_bytes(pickle.dumps([{"returned": "from the first attempt"}]))
     _, _, outcomes = ran(tmp_path, packed([[PackedCall.of(int, ("1",), {}), PackedCall.of(int, ("2",), {})]], []))
     assert [value_of(outcome) for outcome in outcomes] == ["from the first attempt", 2]
+    assert not any((tmp_path / "saved").iterdir())
 
 
 def test_another_python_says_so_and_another_node_may_try(tmp_path: Path) -> None:
