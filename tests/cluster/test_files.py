@@ -192,11 +192,30 @@ def test_a_watch_continues_through_another_node_when_its_own_dies(cluster: Clust
     cluster.wait_voters(3)
 
 
+def test_a_watch_brings_the_snapshot_of_a_running_job_and_then_its_result(
+    cluster: ClusterProcesses, tmp_path: Path
+) -> None:
+    asked, gate, mine, out = cluster["n1"], tmp_path / "gate", tmp_path / "mine", tmp_path / "out"
+    mine.mkdir()
+    save = "mkdir run; cd run; echo 1 > log; echo 1 > step-1"
+    script = f"{save}; while [ ! -e {gate} ]; do sleep 0.1; done; echo 2 >> log; mv step-1 step-2"
+    flags = ("--working-dir", ".", "--output", "run", "--cpus", "0.1")
+    job = p2pctl("submit", *flags, "--", "sh", "-c", script, via=asked, cwd=mine).id
+    process = begin("fetch", "--watch", job, out, via=asked)
+    wait_until((out / "run/step-1").exists)
+    with (out / "run/log").open() as log:
+        gate.touch()
+        said, err = process.communicate(timeout=2 * HUNG)
+        assert (process.returncode, log.read()) == (DONE, "1\n2\n"), err
+    assert b"(running; snapshot taken " in said
+    assert sorted(path.name for path in (out / "run").iterdir()) == ["log", "step-2"]
+
+
 def test_the_example_on_the_page_about_fetching(cluster: ClusterProcesses, tmp_path: Path) -> None:
     with Page("docs/how-to/fetch.md") as page:
         (script,) = page.take("bash")
     assert run(script, tmp_path, P2P_URL=cluster["n1"].url).endswith("last.ckpt\nmetrics.csv\n")
-    assert [path.name for path in (tmp_path / "results/3").iterdir()] == ["metrics.csv"]
+    assert [path.name for path in (tmp_path / "results/3/out").iterdir()] == ["metrics.csv"]
 
 
 def test_names_of_files_are_taken_as_they_are_typed(cluster: ClusterProcesses, tmp_path: Path) -> None:

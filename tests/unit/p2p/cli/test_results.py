@@ -107,6 +107,7 @@ def test_jobs_without_files_are_named_together_with_what_to_do() -> None:
     assert "--output" in try_that
     assert running.startswith("b: running")
     assert "--watch b" in wait
+    assert "--output" in wait
     declared = Nothing.of(a_job("completed", output_paths=["runs"]))
     assert why_nothing([declared], Choice())[0][0] == "j: completed, and left no files in runs"
 
