@@ -105,6 +105,10 @@ CAMPAIGNS = {
         "Dask and Ray run on the nodes of a gang, and nothing is left of them, with packages from PyPI",
         ("p2p/engines/*", "tests/cluster/test_engines.py"),
     ),
+    "frameworks": Campaign(
+        "in the lab, Lightning, Hugging Face Trainer and a plain PyTorch loop resume after each of 20 power cuts",
+        ("p2p/snapshots/*", "p2p/loops/job_snapshots.py", "tests/lab/test_power_cuts.py", "tests/lab/trainers/*"),
+    ),
     "scale": Campaign(
         "arrays, graphs and queues of thousands of jobs; long runs of the property tests",
         ("coordination/*", "tests/unit/coordination/*", "tests/cluster/test_dag.py", "tests/cluster/test_array*"),

@@ -102,7 +102,7 @@ def _leave_out(config: pytest.Config, items: list[pytest.Item]) -> None:
     for item in items:
         names = {mark.args[0] for mark in item.iter_markers("campaign")}
         assert names <= CAMPAIGNS.keys(), f"{item.nodeid}: no such campaign: {names}"
-        wanted = config.rootpath / LAB in named if item.nodeid.startswith(LAB) else not names or names & chosen
+        wanted = (not names or names & chosen) and (config.rootpath / LAB in named or not item.nodeid.startswith(LAB))
         (kept if wanted or item.path in named else left).append(item)
     if left:
         config.hook.pytest_deselected(items=left)
