@@ -37,7 +37,7 @@ def test_sweep_page(lab, project):
         project.write({"train.py": page.take("python")[0], "pyproject.toml": page.take("toml")[0]})
         output = project.run("\n".join(page.take("bash")))
     assert "weights.bin\n" in output and "seed 31: epoch 5 of 5\n" in output and "1.png\n2.png\n" in output
-    weights = {path.name: (path / "weights.bin").read_bytes() for path in project.path("results").iterdir()}
+    weights = {path.name: (path / "out/weights.bin").read_bytes() for path in project.path("results").iterdir()}
     assert set(weights) == {str(n) for n in range(1, 31)}
     assert len(set(weights.values())) == 30 and {len(one) for one in weights.values()} == {1_000}
 
