@@ -94,12 +94,13 @@ class FetchReport:
             sentence, hint = reasons[0] if reasons else ("there is nothing to fetch", "")
             raise Failed("; ".join([sentence, *(more for more, _ in reasons[1:])]), hint)
         partial = [left.job for left, _ in self._fetched.values() if left.is_partial]
+        has_no_result = len(partial) == len(self._fetched)
         differs = any(landed.differing for _, landed in self._fetched.values())
         if not self._as_json:
             for sentence, hint in reasons:
                 say(f"{sentence}; {hint}")
             if partial:
-                say(f"{named(partial)}: the fetched files are not a final result, so the exit code is 1")
+                say(f"{named(partial)}: the fetched files are not a final result")
             if skipped := [left for left, _ in self._fetched.values() if left.skips_end]:
                 first = skipped[0]
                 option = "--failed" if first.state in outcome.FINISHED else f"--attempt {first.attempt}"
@@ -116,7 +117,7 @@ class FetchReport:
         return Answer(
             self._document(),
             [f"{there} {'was' if there == 1 else 'were'} there already"] if there else [],
-            codes[0] if codes else int(differs or self._dropped or bool(partial)),
+            codes[0] if codes else int(differs or self._dropped or has_no_result),
         )
 
     def _document(self) -> JsonObject:

@@ -45,6 +45,7 @@ class Wanted(NamedTuple):
     rank_folders: bool = False
     selection: Selection = Selection()
     overwrite: bool = False
+    keeps_modes: bool = False  # a private file stays private; frameworks make theirs private by accident
 
 
 class Landed(NamedTuple):
@@ -160,7 +161,7 @@ class _Landing:
 
     def _download(self, scratch: Path, paths: list[bytes], local: Mapping[bytes, tuple[Path, int]]) -> Staging:
         needed = self._originals(paths)
-        staging = Staging(scratch, (placed.entry for placed in needed))
+        staging = Staging(scratch, (placed.entry for placed in needed), keeps_modes=self._wanted.keeps_modes)
         for rank in sorted({placed.rank for placed in needed}):
             staging.download(self._trees[rank], self._way, local, self._begin)
         return staging

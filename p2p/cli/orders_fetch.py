@@ -91,9 +91,9 @@ def fetch(
     fetch wrote for the same job are replaced or deleted to follow the job. Files that you changed or created are left
     alone, and named if they differ from the job's.
 
-    The exit code is 0 if everything fetched is a final result. It is 1 if there is nothing to fetch, if some files are
-    from a job that has not completed (unless you asked for them with --failed or --attempt), if a file was left alone,
-    or if the node dropped a result, such as a link that leads out of the outputs.
+    The exit code is 1 if none of the jobs has a final result: the files of a completed job, or those that you asked for
+    with --failed or --attempt. It is also 1 if a file was left alone, or if the node dropped a result, such as a link
+    that leads out of the outputs.
     """
     if completed and failed:
         raise Usage("--completed and --failed exclude each other")

@@ -165,7 +165,8 @@ def get(
     client = call.client()
     found = _versions(client, name)["versions"][0]
     last = found["name"].rpartition("/")[2]
-    landed = travel.fetch(client, Wanted({0: found["root"]}, target or Path(last), found["created_at"], last))
+    wanted = Wanted({0: found["root"]}, target or Path(last), found["created_at"], last, keeps_modes=True)
+    landed = travel.fetch(client, wanted)
     what = f"{files_of(landed.files)}, {size_of(landed.size)}" if landed.is_new else "there already"
     which = f"{found['name']}@{found['version']}"
     lines = [f"{plain(landed.path)}: {which}, {what}"] if landed.is_new or not landed.differing else []

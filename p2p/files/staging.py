@@ -44,8 +44,9 @@ def locked(folder: Path) -> Iterator[None]:
 class Staging:
     """The content of `entries`, in `folder`. Call `download` for each tree, then `take` for each entry."""
 
-    def __init__(self, folder: Path, entries: Iterable[Entry]) -> None:
-        self._folder, self.losses = folder, 0
+    def __init__(self, folder: Path, entries: Iterable[Entry], *, keeps_modes: bool = False) -> None:
+        """With `keeps_modes`, the umask only takes permissions away."""
+        self._folder, self._keeps_modes, self.losses = folder, keeps_modes, 0
         self._uses = Counter(entry.object for entry in entries if entry.is_file)
         self._downloaded: set[str] = set()
         folder.mkdir(mode=0o700, exist_ok=True)
@@ -89,7 +90,8 @@ class Staging:
             shutil.copyfile(self._folder / entry.object, draft)
         else:
             draft = self._folder / entry.object
-        draft.chmod(self._allowed_mode & (0o777 if entry.mode & 0o100 else 0o666))
+        mode = entry.mode | 0o600 if self._keeps_modes else 0o777 if entry.mode & 0o100 else 0o666
+        draft.chmod(self._allowed_mode & mode)
         return draft
 
     def link_to(self, path: Path) -> Path:

@@ -161,6 +161,19 @@ def test_the_client_merges_a_gang_and_warns_of_files_that_it_left_alone(
     assert (client.fetch(JOB, tmp_path, overwrite=True) / "a").read_text() == "0"
 
 
+def test_a_job_that_has_not_completed_does_not_change_the_exit_code_of_others(node: FakeNode, tmp_path: Path) -> None:
+    runs(node, {"step-1": b"1"})
+    other = JOB[:-1] + "6"
+    node.records[other] = {**node.records[JOB], "id": other}
+    completes(node, {"model": b"22"})
+    said = fetch(node, tmp_path, other)
+    assert (said.code, "not a final result" in said.err, (tmp_path / "out" / other / "step-1").exists()) == (
+        0,
+        True,
+        True,
+    )
+
+
 def test_watching_an_array_reads_only_members_that_run_or_have_just_finished() -> None:
     states = {f"a.{n}": "completed" if n < 500 else "running" if n < 503 else "pending" for n in range(1_000)}
     ended = [id for id, state in states.items() if state == "completed"]

@@ -203,6 +203,11 @@ def test_permissions_follow_the_umask(laptop: Laptop, umask: int, plain: int, ex
     assert modes == dict.fromkeys((".", "a", "empty", "a/run.sh"), executable) | {"a/file": plain, "later": plain}
 
 
+def test_a_private_file_stays_private_if_modes_are_kept(laptop: Laptop) -> None:
+    laptop.fetch({"key": b"1"}, keeps_modes=True)
+    assert (laptop.out / "key").stat().st_mode & 0o777 == 0o600
+
+
 @pytest.mark.parametrize(
     ("include", "exclude", "found", "unmatched"),
     [
