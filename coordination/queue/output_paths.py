@@ -13,7 +13,7 @@ from coordination.queue.arrays import PLACEHOLDER
 
 MAX_PATHS = 100
 MAX_CHARS = 1_000
-MAX_NAME_BYTES = 255  # NAME_MAX of Linux file systems
+NAME_MAX = 255  # bytes, on Linux file systems
 WHOLE_DIRECTORY = "."
 _GLOB = re.compile(r"[*?]|\[.+\]|\{[^{}]*,[^{}]*\}")
 _VARIABLE = re.compile(r"\$[A-Za-z_{(]")
@@ -31,9 +31,9 @@ def normalize(path: str) -> str:
         raise ValueError(f"{shown} is a pattern, and patterns are not supported; name the directory that has the files")
     if _VARIABLE.search(path):
         raise ValueError(f"{shown} has a variable, and variables are not expanded; name the directory above it")
-    if len(path) > MAX_CHARS or any(len(step.encode()) > MAX_NAME_BYTES for step in steps):
+    if len(path) > MAX_CHARS or any(len(step.encode()) > NAME_MAX for step in steps):
         raise ValueError(
-            f"{shown} is too long: the limit is {MAX_CHARS:,} characters, and {MAX_NAME_BYTES} bytes per name"
+            f"{shown} is too long: the limit is {MAX_CHARS:,} characters, and {NAME_MAX} bytes per name"
         )
     return "/".join(steps) or WHOLE_DIRECTORY
 

@@ -225,4 +225,5 @@ def test_an_earlier_build_makes_the_same_of_the_same_entries(name: str, tmp_path
             assert now[table] == rows, f"{table}, after journal {seed}"
         for (answer, events), (their_answer, their_events) in zip(mine, done, strict=True):
             assert events == their_events or not build.events
-            assert answer == their_answer or not build.answers
+            # These journals have no snapshots, and an earlier build has no such field.
+            assert answer.replace(", snapshots=()", "") == their_answer or not build.answers

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from config import documents
-from p2p.client.folder import _read
+from p2p.client.folder import _choose
 from p2p.files.choose import choose
 from tests.inside import p2pctl
 from tests.orders import DONE, USAGE
@@ -143,4 +143,4 @@ def test_doubtful_ignore_line_gives_a_warning(tmp_path: Path, name: str, row: st
 def test_python_client_warns_of_a_doubtful_ignore_line(tmp_path: Path) -> None:
     (tmp_path / ".p2pignore").write_text("../key\n")
     with pytest.warns(UserWarning, match=r"\.p2pignore:1: "):
-        _read(tmp_path)
+        _choose(tmp_path)
