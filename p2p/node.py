@@ -178,6 +178,9 @@ class Node:
                 return
             ready(self)
             await self._shutdown.wait()
+            if self._shutdown.has_notice:
+                self.node_info.leaving = True
+                self.cluster.refresh()
             worker = self.node_info.worker()
             if worker is not None:
                 await self._shutdown.drain(worker)
@@ -435,6 +438,11 @@ class Node:
     async def stops_within(self, seconds: float) -> bool:
         """Whether a request to stop comes before so many seconds are over."""
         return await self._shutdown.comes_within(seconds)
+
+    def leave(self, seconds: float, source: str) -> None:
+        """Reports a spot notice: the machine is taken away in `seconds`. The node hands over its vote, jobs and files,
+        and then `run` returns. `source` names the origin of the notice in the log."""
+        self._shutdown.on_notice(seconds, source)
 
     def request_stop(self) -> None:
         """Makes `run` return soon."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 
 from config.settings import WorkerSettings
 from p2p.loops.worker_pull import WorkerPullLoop
@@ -26,12 +27,24 @@ class Shutdown:
     def __init__(self, settings: WorkerSettings) -> None:
         self._settings = settings
         self._requested = asyncio.Event()
-        self._machine_leaves = False
+        self._deadline: float | None = None  # monotonic: when the machine is taken away
         self._at_once = asyncio.Event()  # set: the jobs here get no more time
 
     @property
     def requested(self) -> bool:
         return self._requested.is_set()
+
+    @property
+    def has_notice(self) -> bool:
+        """Whether the machine is about to be taken away."""
+        return self._deadline is not None
+
+    def on_notice(self, seconds: float, source: str) -> None:
+        """The machine is taken away in `seconds`. Only the first notice counts."""
+        if self._deadline is None:
+            log.warning("%s: this machine goes away; its jobs have %g s to end or to move on", source, seconds)
+            self._deadline = time.monotonic() + seconds
+            self._requested.set()
 
     def request(self) -> None:
         """Stops the node soon. Does not shorten a drain that has begun."""
@@ -40,7 +53,7 @@ class Shutdown:
     def on_sigterm(self) -> None:
         """With `drain_on_sigterm` the first one is a notice that the machine goes away; the second stops at once."""
         if self._settings.drain_on_sigterm and not self.requested:
-            self._machine_leaves = True
+            self.on_notice(self._settings.notice_seconds, "SIGTERM")
         else:
             self._at_once.set()
         self._requested.set()
@@ -65,10 +78,9 @@ class Shutdown:
 
     async def drain(self, worker: WorkerPullLoop) -> None:
         """If the machine goes away, has the jobs here end or move on within the notice; otherwise does nothing."""
-        if not self._machine_leaves:
+        if self._deadline is None:
             return
-        notice = self._settings.notice_seconds
-        log.warning("SIGTERM: this machine goes away; its jobs have %g s to end or to move on", notice)
+        notice = self._deadline - time.monotonic()
         try:
             async with asyncio.timeout(notice):
                 leaving = asyncio.create_task(worker.leave(notice))

@@ -36,6 +36,7 @@ class NodeInfo:
         self._alerts, self._loops, self._start_line = alerts, loops, own_start_line()
         self.resources: Resources | None = None
         self.gpus: GpuSampler | None = None
+        self.leaving = False  # whether this node is leaving the cluster permanently
         self._gpu_meta: dict[str, Any] = {}
         self._gpu_meta_at = float("-inf")
 
@@ -105,6 +106,8 @@ class NodeInfo:
         resources = self.capabilities()
         meta: dict[str, Any] = {"running_jobs": self.running_jobs(), "draining": self.draining, "entries": LEVEL}
         meta["code"] = CODE
+        if self.leaving:
+            meta["leaving"] = True
         meta |= self.gpu_meta()
         if standing := len(self._alerts.standing()):
             meta["alerts"] = min(standing, MAX_ALERTS_REPORTED)  # left out if there is none: every node stores this
