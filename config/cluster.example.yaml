@@ -10,6 +10,7 @@ port: 8770
 peers: []                         # addresses of live members to join through: [a:8770, b:8770]
 # voter: true                     # ask to be a voter; false: never be one; unset: the autopilot decides
 priority: 0                       # bully priority; the higher leads
+spot: false                       # true: a short-lived machine; other nodes are preferred for votes and files
 adopt: false                      # use a copied data directory, under a new disk id; not to be left on
 # data_dir: data/my-box           # default: data/<node-id>
 log_dir: logs

@@ -44,6 +44,7 @@ hosts:
     port: 40022                   # a mapped ssh port, as rented containers have
     advertise: 203.0.113.21:40770 # and the mapped port of 8770
     voter: false                  # never votes; true: asks to; default: the autopilot decides
+    spot: true                    # a short-lived machine; other hosts are preferred for votes and files
     labels: {zone: eu, tier: spot}
   box-nat:
     node_id: home-box             # default: the name

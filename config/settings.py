@@ -43,7 +43,7 @@ MAX_WEBHOOKS = 8
 # Flags that are settings of the same name.
 FLAGS = (
     "node_id", "host", "port", "advertise", "peers", "voter", "priority", "adopt", "data_dir", "log_dir", "journal",
-    "resources", "worker", "tls_cert", "tls_key", "tls_ca",
+    "resources", "worker", "spot", "tls_cert", "tls_key", "tls_ca",
 )  # fmt: skip
 
 
@@ -285,6 +285,7 @@ class Settings(Section):
     peers: tuple[str, ...] = Field((), description="addresses of live members to join through")
     voter: bool | None = Field(None, description="true: asks to vote; false: never votes; null: the autopilot decides")
     priority: int = Field(0, ge=-1_000, le=1_000, description="bully priority; the higher leads")
+    spot: bool = Field(False, description="a short-lived machine; other nodes are preferred for votes and files")
     adopt: bool = Field(False, description="this start may use a copied data directory, under a new disk id")
     data_dir: OwnFolder = Field(description="journal, queue and job folders; default: data/<node_id>")
     log_dir: OwnFolder = Field(Path("logs"), validate_default=True, description="coordination.log and work_queue.log")
@@ -429,6 +430,7 @@ def parser() -> argparse.ArgumentParser:
     flags.add_argument("--voter", action="store_true", dest="voter", default=None, help="ask to be a voter")
     flags.add_argument("--no-voter", action="store_false", dest="voter", default=None, help="never be a voter")
     flags.add_argument("--priority", type=int, help="bully priority; the higher leads (default 0)")
+    flags.add_argument("--spot", action="store_true", default=None, help="mark this machine as short-lived")
     flags.add_argument("--adopt", action="store_true", default=None, help="use a copied data directory, as a new disk")
     flags.add_argument("--data-dir", type=Path, help="journal, queue and job folders (default data/<node-id>)")
     flags.add_argument("--log-dir", type=Path, help="coordination.log and work_queue.log (default logs)")

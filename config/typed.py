@@ -219,7 +219,8 @@ def _unknown(model: type[BaseModel], where: Place) -> str:
 def nearest(word: str, known: Iterable[str]) -> str:
     """The end of an error about an unknown word: the similar known word, or all known words if they are few."""
     words = sorted(known)
-    if near := difflib.get_close_matches(word, words, 1, cutoff=0.5):
+    transposed = [other for other in words if sorted(other) == sorted(word)]
+    if near := transposed or difflib.get_close_matches(word, words, 1, cutoff=0.5):
         return f"; did you mean `{near[0]}`?"
     return f"; there are {', '.join(words)}" if 0 < len(words) <= MOST_NAMED else ""
 

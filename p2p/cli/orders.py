@@ -94,6 +94,7 @@ def status(node: Client) -> JsonObject:
                 "address": member["address"],
                 "version": member["version"],
                 "draining": bool(member.get("draining")),
+                "spot": bool(member.get("spot")),
             }
         )
     known = {row["node"] for row in nodes}
@@ -111,7 +112,7 @@ def status(node: Client) -> JsonObject:
                 "lag": _lag(voters_page, row),
                 "jobs": None,
             }
-            | {"alerts": None, "address": None, "version": None, "draining": False}
+            | {"alerts": None, "address": None, "version": None, "draining": False, "spot": False}
         )
     return {
         "asked": node_status["node_id"],

@@ -80,7 +80,7 @@ def status(data: JsonObject) -> list[str | Table]:
         [
             n["node"],
             n["role"],
-            n["state_for"] + (", draining" if n["draining"] else ""),
+            n["state_for"] + (", draining" if n["draining"] else "") + (", spot" if n.get("spot") else ""),
             _number(n["lag"]),
             _number(n["jobs"]),
             _number(n["alerts"]),

@@ -186,6 +186,8 @@ def _state(node: JsonObject) -> str:
         words.append("drained" if node.get("drained") else f"draining ({left} left)" if left else "draining")
     if node.get("cordoned"):
         words.append("cordoned")
+    if node.get("spot"):
+        words.append("spot")
     return ", ".join(words)
 
 

@@ -436,6 +436,8 @@ class Cluster:
         own = {"version": self._version, "priority": self.settings.priority, "voter": self._wish, "protocol": PROTOCOL}
         if self.driver is not None and self.has_copy():
             own["copy"] = True
+        if self.settings.spot:
+            own["spot"] = True
         return own | self._callbacks.meta()
 
     def refresh(self) -> None:

@@ -34,6 +34,7 @@ DECIDED_HERE = {
     "node_id": "node_id", "port": "p2p_port", "advertise": "advertise", "peers": "the list of hosts",
     "priority": "priority", "voter": "voter", "worker": "worker", "resources": "resources", "data_dir": "data_dir",
     "log_dir": "dir", "auth_token_file": "token_file", "auth_token": "token_file", "adopt": "nothing of a fleet",
+    "spot": "spot",
 }  # fmt: skip
 DECIDED_BY_TLS = dict.fromkeys(("tls_cert", "tls_key", "tls_ca"), "tls_dir, or leave `tls: true` out")
 _VARIABLE = re.compile(r"^[A-Za-z_][A-Za-z0-9_]*$")
@@ -62,6 +63,7 @@ class _Fields(BaseModel):
     priority: int | None = Field(None, ge=-1_000, le=1_000)
     voter: bool | None = None
     worker: bool | None = None
+    spot: bool | None = Field(None, description="a short-lived machine; others are preferred for votes and files")
     resources: dict[str, Any] = Field(default_factory=dict, description="instead of what is detected")
     labels: dict[str, str] = Field(default_factory=dict)
     python: str | None = Field(None, description="default: the first Python 3.11 or newer on PATH")
@@ -215,7 +217,7 @@ class Inventory(BaseModel):
         values |= {"node_id": host.node_id, "port": host.p2p_port, "advertise": host.advertise}
         # Without peers a node founds a cluster at once. A node that has only itself as a peer would do the same.
         values["peers"] = self.peers if len(self.hosts) > 1 else []
-        for key in ("priority", "voter", "worker"):
+        for key in ("priority", "voter", "worker", "spot"):
             if getattr(host, key) is not None:
                 values[key] = getattr(host, key)
         # Rented hosts are for their owner's work. The games of config/jobs.yaml run only if somebody asks for them.

@@ -91,6 +91,7 @@ class NodeRecord(TypedDict):
     gpu_use: Annotated[float | None, says("mean use of its GPUs in per cent, rounded to tens")]
     running_jobs: int
     draining: bool
+    spot: Annotated[bool, says("whether the node is marked as a short-lived machine")]
     version: str | None
     code: Annotated[str | None, says("a digest of the code that it runs; null: an earlier version does not tell")]
     alerts: Annotated[int, says("how many alerts stand there")]
