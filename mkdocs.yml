@@ -21,6 +21,7 @@ nav:
       - A sweep from your laptop: how-to/sweep.md
       - Keep a training's work: how-to/outputs.md
       - Files: how-to/files.md
+      - Spot instances: how-to/spot.md
       - Inputs: how-to/inputs.md
       - Fetching results: how-to/fetch.md
       - Scripts for Slurm: how-to/slurm.md

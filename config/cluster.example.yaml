@@ -100,6 +100,10 @@ tracing:                          # docs/how-to/traces.md; needs the extra "trac
   otlp_endpoint: null             # http://collector:4318, or OTEL_EXPORTER_OTLP_ENDPOINT; null: off
   sample: 1.0                     # the share of jobs that are traced
 
+spot_notices:                     # the notice that a cloud reclaims this machine (docs/how-to/spot.md)
+  provider: null                  # aws, gcp or azure
+  endpoint: null                  # of its metadata service; null: the provider's usual one
+
 files:                            # what jobs bring and leave (docs/how-to/files.md)
   copies: 2                       # on so many nodes
   replace_after_seconds: 60       # a node is away for so long: what it had is copied to others

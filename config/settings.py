@@ -251,6 +251,23 @@ class FileSettings(Section):
     )
 
 
+class SpotNoticeSettings(Section):
+    """Where this machine learns that its cloud is about to reclaim it (docs/how-to/spot.md)."""
+
+    provider: Literal["aws", "gcp", "azure"] | None = Field(
+        None, description="the cloud whose metadata service is polled; null: none is"
+    )
+    endpoint: str | None = Field(
+        None, pattern=r"^https?://[^\s/?#@]+/?$", description="the URL of that service; null: the provider's usual one"
+    )
+
+    @model_validator(mode="after")
+    def _has_provider(self) -> SpotNoticeSettings:
+        if self.endpoint is not None and self.provider is None:
+            raise ValueError("endpoint has no effect without provider")
+        return self
+
+
 class ClusterSettings(Section):
     """How a cluster keeps itself (docs/runbooks/P2P_LEADER_FAILOVER.md)."""
 
@@ -308,6 +325,7 @@ class Settings(Section):
     alerts: AlertSettings = AlertSettings()
     tracing: TracingSettings = TracingSettings()
     files: FileSettings = FileSettings()
+    spot_notices: SpotNoticeSettings = SpotNoticeSettings()
 
     @field_validator("node_id")
     @classmethod

@@ -20,6 +20,7 @@ class DaemonType(StrEnum):
     NODE_HISTORY = "node_history"
     ALERT_WATCH = "alert_watch"
     TLS_WATCH = "tls_watch"
+    SPOT_NOTICES = "spot_notices"
     FILE_REPORT = "file_report"
     FILE_KEEPER = "file_keeper"
     FILE_COPIES = "file_copies"

@@ -88,6 +88,7 @@ from p2p.loops.queue_loops import QueueMaintenanceLoop, QueuePopulatorLoop, Sche
 from p2p.loops.reaper import JobReaperConfig, JobReaperLoop
 from p2p.loops.repair_lines import RepairLines
 from p2p.loops.shutdown import Shutdown, ShutdownRequested
+from p2p.loops.spot_notices import SpotNoticeLoop
 from p2p.loops.tls_loops import TlsWatchLoop
 from p2p.loops.work_folder import WorkFolders
 from p2p.loops.worker_pull import WorkerPullLoop
@@ -630,6 +631,9 @@ class Node:
         self._add(DaemonType.FILE_COPIES, FileCopiesLoop(self.files, self.dispatcher, self.cluster, settings.node_id))
         watch_files = FileAlertsLoop(self.files, self.dispatcher, self._alerts, node=settings.node_id)
         self._add(DaemonType.FILE_ALERTS, watch_files)
+        if settings.spot_notices.provider is not None:
+            notices = SpotNoticeLoop(settings.spot_notices, self.leave, self._alerts, self.clock.now_ms)
+            self._add(DaemonType.SPOT_NOTICES, notices)
         if self.tls is not None:
             self._add(DaemonType.TLS_WATCH, TlsWatchLoop(self.tls, self._alerts, self.clock.now_ms))
 

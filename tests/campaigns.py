@@ -109,6 +109,10 @@ CAMPAIGNS = {
         "in the lab, Lightning, Hugging Face Trainer and a plain PyTorch loop resume after each of 20 power cuts",
         ("p2p/snapshots/*", "p2p/loops/job_snapshots.py", "tests/lab/test_power_cuts.py", "tests/lab/trainers/*"),
     ),
+    "churn": Campaign(
+        "in the lab, every machine is replaced three times over with a spot notice, and three times without",
+        ("p2p/cluster/autopilot.py", "p2p/loops/shutdown.py", "p2p/loops/file_copies.py", "tests/lab/test_churn.py"),
+    ),
     "scale": Campaign(
         "arrays, graphs and queues of thousands of jobs; long runs of the property tests",
         ("coordination/*", "tests/unit/coordination/*", "tests/cluster/test_dag.py", "tests/cluster/test_array*"),

@@ -32,6 +32,7 @@ const DAEMONS = {
   file_alerts: ["tells of files with too few copies, and of a full share", false],
   node_history: ["remembers an hour of this node", false],
   tls_watch: ["takes up renewed certificates", false],
+  spot_notices: ["polls the cloud for a spot notice", false],
 };
 const VERBS = {
   restart: ["Restart", "It is stopped and started again. Jobs run on."],
