@@ -1,0 +1,98 @@
+"""A user's program for the lab's laptop: submits jobs and named files without a pause, through whichever node answers.
+
+The file ``addresses`` lists the nodes. When a file ``stop`` appears, it waits for its jobs, checks everything that was
+acknowledged, and prints a JSON report. It imports nothing of this project.
+"""
+
+import json
+import subprocess
+import threading
+import time
+import urllib.request
+from itertools import count, pairwise
+from pathlib import Path
+
+TOKEN = Path("~/config/token").expanduser().read_text().strip()
+JOB = 'echo "log of $1"; sleep "$2"; if [ "$3" ]; then echo "output of $1" > "$P2P_OUTPUT_DIR/result"; fi'
+REQUEST_SECONDS, PATIENCE_SECONDS = 2, 120
+jobs, names, acknowledged_at = {}, [], []
+STOP = Path("stop")
+preferred = [""]
+
+
+def addresses():
+    return sorted(Path("addresses").read_text().split(), key=lambda address: address != preferred[0])
+
+
+def request(path, body=None, key="", seconds=REQUEST_SECONDS, patience=PATIENCE_SECONDS):
+    headers = {"Authorization": f"Bearer {TOKEN}", "Content-Type": "application/json"}
+    headers |= {"Idempotency-Key": key} if key else {}
+    deadline, failure = time.monotonic() + patience, None
+    while time.monotonic() < deadline:
+        for address in addresses():
+            call = urllib.request.Request(f"http://{address}{path}", body and json.dumps(body).encode(), headers)
+            try:
+                with urllib.request.urlopen(call, timeout=seconds) as response:
+                    preferred[0] = address
+                    return response.read().decode()
+            except OSError as error:
+                failure = error
+        time.sleep(0.1)
+    return f"failed: {failure}"
+
+
+def has_output(number):
+    return number % 4 != 0
+
+
+def submit_jobs():
+    """Most jobs are short and leave an output. Every fourth only prints, and runs for some seconds."""
+    for number in count():
+        arguments = ["0.2", "yes"] if has_output(number) else ["8", ""]
+        job = {"command": ["sh", "-c", JOB, "sh", str(number), *arguments], "requires": {"cpus": 0.1}}
+        jobs[number] = json.loads(request("/jobs", job, f"{Path.cwd()}-{number}"))["id"]
+        acknowledged_at.append(time.monotonic())
+        if STOP.exists():
+            return
+        time.sleep(0.5)
+
+
+def put_files():
+    for number in count():
+        name = f"{Path.cwd().name}/{number}"
+        Path("named").write_text(name)
+        put = ["timeout", "20", "p2pctl", "--url", addresses()[0], "files", "put", "named", name]
+        if subprocess.run(put, capture_output=True, check=False).returncode == 0:
+            names.append(name)
+        if STOP.exists():
+            return
+        time.sleep(5)
+
+
+def losses():
+    for number, job in jobs.items():
+        while (state := json.loads(request(f"/jobs/{job}", seconds=20))["state"]) not in ("completed", "failed"):
+            time.sleep(0.5)
+        expected = {"logs": f"log of {number}\n"} | (
+            {"files/result": f"output of {number}\n"} if has_output(number) else {}
+        )
+        if state != "completed":
+            yield f"job {job} is {state}"
+        for path, text in expected.items():
+            if (found := request(f"/jobs/{job}/{path}", seconds=20, patience=1)) != text:
+                yield f"{path} of job {job}: {found!r}"
+    for number, name in enumerate(names):
+        subprocess.run(
+            ["p2pctl", "--url", addresses()[0], "files", "get", name, f"got-{number}"], capture_output=True, check=False
+        )
+        if not Path(f"got-{number}").exists() or Path(f"got-{number}").read_text() != name:
+            yield f"the named file {name}"
+
+
+if __name__ == "__main__":
+    putting = threading.Thread(target=put_files)
+    putting.start()
+    submit_jobs()
+    putting.join()
+    pause = max(later - earlier for earlier, later in pairwise(acknowledged_at)) - 0.5
+    print(json.dumps({"jobs": len(jobs), "names": len(names), "longest_pause": pause, "lost": list(losses())}))
