@@ -140,6 +140,17 @@ class JobSnapshot(NamedTuple):
     members: tuple[bytes | None, ...]  # by rank: JSON, see `snapshot_table.Snapshot`; None for a member without files
 
 
+class AttemptLog(NamedTuple):
+    """A copy of the logs and curves of an attempt; of a gang, those of one member."""
+
+    id: str
+    attempt: int
+    rank: int
+    size: int  # its own bytes in the tree
+    at_ms: int  # the copy has what was written until then
+    final: bool  # the process had ended
+
+
 class Lapse(NamedTuple):
     """An attempt that the leader has given up: its lease lapsed, its timeout passed, or it shows no sign of life."""
 
@@ -256,6 +267,17 @@ class KeepSnapshots:
 
     at_ms: int
     items: tuple[JobSnapshot, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class KeepLogs:
+    """Records that the tree `root` has the logs of these attempts of `worker`, whatever the state of their jobs. An
+    item replaces an earlier copy of the same log, unless that is final or newer."""
+
+    at_ms: int
+    items: tuple[AttemptLog, ...]
+    worker: str
+    root: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -428,11 +450,12 @@ class DropFiles:
 _COMMANDS = (
     Submit, Claim, Begin, Finish, Expire, Release, Cancel, Retry, Wake, Clear, Prune, ForgetWorkers,
     ClaimGang, MarkNode, RetryMany, PutSchedule, DropSchedule, RunSchedule, Lay, PutFiles, DropFiles, KeepSnapshots,
+    KeepLogs,
 )  # fmt: skip
 Command = (
     Submit | Claim | Begin | Finish | Expire | Release | Cancel | Retry | Wake | Clear | Prune | ForgetWorkers
     | ClaimGang | MarkNode | RetryMany | PutSchedule | DropSchedule | RunSchedule | Lay | PutFiles | DropFiles
-    | KeepSnapshots
+    | KeepSnapshots | KeepLogs
 )  # fmt: skip
 _TYPES: dict[str, type[Any]] = {kind.__name__: kind for kind in _COMMANDS}
 _ITEMS: dict[str, tuple[int, type[Any]]] = {
@@ -443,6 +466,7 @@ _ITEMS: dict[str, tuple[int, type[Any]]] = {
     "Finish": (1, AttemptDone),
     "Expire": (1, Lapse),
     "KeepSnapshots": (1, JobSnapshot),
+    "KeepLogs": (1, AttemptLog),
     "RunSchedule": (4, NewJob),
 }
 _DEFAULTS: dict[str, list[tuple[str, Any]]] = {  # command or item -> its fields, each with its default

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
 from coordination import job_warnings
+from coordination.queue import log_table
 from coordination.queue.snapshot_table import Recorded, recorded
 
 
@@ -71,7 +72,7 @@ _SNAPSHOT_TREES = (
 # For as long as one of these names a tree, it is kept.
 _NEEDED = (
     "SELECT 1 FROM files WHERE root = ?1 UNION ALL SELECT 1 FROM outputs WHERE root = ?1 "  # noqa: S608 - constants
-    "UNION ALL SELECT 1 FROM needed_files WHERE root = ?1 "
+    "UNION ALL SELECT 1 FROM needed_files WHERE root = ?1 UNION ALL SELECT 1 FROM stored_logs WHERE root = ?1 "
     "UNION ALL SELECT 1 FROM saved_files s JOIN jobs j ON j.seq = s.seq WHERE s.root = ?1 AND j.finished_ms IS NULL "
     f"UNION ALL SELECT 1 FROM {_SNAPSHOT_TREES} WHERE s.root = ?1 LIMIT 1"
 )
@@ -82,6 +83,7 @@ _WANTED = (
     "GROUP BY root ORDER BY root LIMIT ?2) "
     "UNION ALL SELECT * FROM (SELECT DISTINCT root, 0, 0 FROM outputs WHERE root > ?1 ORDER BY root LIMIT ?2) "
     "UNION ALL SELECT * FROM (SELECT DISTINCT root, 0, 0 FROM needed_files WHERE root > ?1 ORDER BY root LIMIT ?2) "
+    "UNION ALL SELECT * FROM (SELECT DISTINCT root, 0, 0 FROM stored_logs WHERE root > ?1 ORDER BY root LIMIT ?2) "
     "UNION ALL SELECT * FROM (SELECT DISTINCT s.root, 0, 0 FROM saved_files s JOIN jobs j ON j.seq = s.seq "
     "WHERE s.root > ?1 AND j.finished_ms IS NULL ORDER BY s.root LIMIT ?2) "
     f"UNION ALL SELECT * FROM (SELECT DISTINCT s.root, 0, 0 FROM {_SNAPSHOT_TREES} "
@@ -169,6 +171,10 @@ class FileReads:
             "snapshot": snapshots[0].as_json() if snapshots else None,
             "checkpoints": [one.as_json() for one in saved],
         }
+
+    def logs_of(self, job: str, attempt: int) -> list[log_table.StoredLog]:
+        """The stored logs of an attempt, by rank."""
+        return log_table.of_attempt(self._run, job, attempt)
 
     def needed(self, roots: Iterable[str]) -> set[str]:
         """Those of these trees that a name, a job, an array or a schedule needs."""

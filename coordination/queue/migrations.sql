@@ -94,3 +94,9 @@ CREATE TABLE IF NOT EXISTS snapshot_trees (
     PRIMARY KEY (seq, n, root)
 ) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS snapshot_trees_by_root ON snapshot_trees (root);
+CREATE TABLE IF NOT EXISTS stored_logs (
+    seq INTEGER NOT NULL, attempt INTEGER NOT NULL, worker TEXT NOT NULL, rank INTEGER NOT NULL, root TEXT NOT NULL,
+    size INTEGER NOT NULL, at_ms INTEGER NOT NULL, final INTEGER NOT NULL,
+    PRIMARY KEY (seq, attempt, worker)
+) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS stored_logs_by_root ON stored_logs (root);

@@ -149,6 +149,14 @@ CREATE TABLE snapshot_trees (
 ) WITHOUT ROWID;
 CREATE INDEX snapshot_trees_by_root ON snapshot_trees (root);
 
+-- The logs and curves of attempts (coordination/queue/log_table). Many share a tree; `size` is the attempt's own part.
+CREATE TABLE stored_logs (
+    seq INTEGER NOT NULL, attempt INTEGER NOT NULL, worker TEXT NOT NULL, rank INTEGER NOT NULL, root TEXT NOT NULL,
+    size INTEGER NOT NULL, at_ms INTEGER NOT NULL, final INTEGER NOT NULL,
+    PRIMARY KEY (seq, attempt, worker)
+) WITHOUT ROWID;
+CREATE INDEX stored_logs_by_root ON stored_logs (root);
+
 -- The trees that jobs and arrays need, for as long as there is a record of them.
 CREATE TABLE needed_files (seq INTEGER NOT NULL, root TEXT NOT NULL, PRIMARY KEY (seq, root)) WITHOUT ROWID;
 CREATE INDEX needed_by_root ON needed_files (root);

@@ -27,6 +27,7 @@ from coordination.errors import Refused
 from coordination.events import Event
 from coordination.events import EventType as E
 from coordination.queue import commands as c
+from coordination.queue import log_table
 from coordination.queue.arrays import MOST_AT_ONCE, UNFINISHED, Array, ArrayTable
 from coordination.queue.bulk import Bulk, are_alike
 from coordination.queue.causes import RETRY
@@ -196,6 +197,7 @@ class QueueState:
             c.PutFiles: lambda _, command: self._files.put(command, self.now_ms),
             c.DropFiles: lambda _, command: self._files.drop(command),
             c.KeepSnapshots: self._on_keep_snapshots,
+            c.KeepLogs: lambda index, command: log_table.add(self._run, command),
         }
 
     def _restore(self) -> None:

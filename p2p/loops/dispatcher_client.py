@@ -18,9 +18,10 @@ from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.dispatcher import Beat, Dispatcher, WorkerCapacity
 from coordination.leader.file_holders import FilesReport
 from coordination.leader.leases import ActivityReport, AttemptId, Notice
+from coordination.leader.log_keeper import keep_logs
 from coordination.leader.snapshot_keeper import SnapshotReceipt
 from coordination.leader.snapshot_offers import Candidate, SnapshotOffer
-from coordination.queue.commands import AttemptDone, Began
+from coordination.queue.commands import AttemptDone, AttemptLog, Began
 from coordination.queue.features import FIRST_RELEASE, SECOND_RELEASE
 from coordination.scheduling.fit import GpuOffer, Offer
 from p2p.cluster.leader_tracker import Deposed, LeaderTracker
@@ -130,6 +131,13 @@ class DispatcherClient:
             return await self._local.snapshots.offer(offers)
         response = await self._call("snapshots", {"offers": list(offers)}, FINISH_SECONDS, "serials")
         return SnapshotReceipt(response["serials"], response["clock_ms"])
+
+    async def keep_logs(self, worker: str, root: str, items: Sequence[AttemptLog]) -> None:
+        """See `log_keeper.keep_logs`. A leader of an earlier build refuses this (404)."""
+        if self._local.leads:
+            await keep_logs(self._local, worker, root, items)
+            return
+        await self._call("logs", {"worker": worker, "root": root, "items": list(items)}, FINISH_SECONDS)
 
     async def describe(self, keys: list[Key]) -> dict[Key, dict[str, Any]]:
         if self._local.leads:
@@ -308,6 +316,11 @@ async def _snapshots(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, 
     return (await dispatcher.snapshots.offer(offers))._asdict()
 
 
+async def _logs(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
+    await keep_logs(dispatcher, str(body["worker"]), str(body["root"]), [AttemptLog(*item) for item in body["items"]])
+    return {}
+
+
 async def _describe(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
     found = await dispatcher.describe([(str(job), int(attempt)) for job, attempt in body["keys"]])
     return {"jobs": list(found.values())}
@@ -343,6 +356,7 @@ _HANDLERS: dict[str, Handler] = {
     "heartbeat": _heartbeat,
     "keep": _keep,
     "snapshots": _snapshots,
+    "logs": _logs,
     "describe": _describe,
     "finish": _finish,
     "leave": _leave,

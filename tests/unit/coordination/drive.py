@@ -38,6 +38,7 @@ TABLES = (
     "snapshots",
     "snapshot_trees",
     "needed_files",
+    "stored_logs",
 )
 
 
