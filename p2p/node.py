@@ -67,6 +67,7 @@ from p2p.loops import alert_loops, gpu_loops
 from p2p.loops.alert_loops import AlertWatchLoop
 from p2p.loops.base import Loop
 from p2p.loops.dead_nodes import DeadNodes
+from p2p.loops.departure import DepartureLoop
 from p2p.loops.dispatcher_client import DispatcherClient
 from p2p.loops.file_alerts import FileAlertsLoop
 from p2p.loops.file_copies import FileCopiesLoop
@@ -179,12 +180,7 @@ class Node:
                 return
             ready(self)
             await self._shutdown.wait()
-            if self._shutdown.has_notice:
-                self.node_info.leaving = True
-                self.cluster.refresh()
-            worker = self.node_info.worker()
-            if worker is not None:
-                await self._shutdown.drain(worker)
+            await self._shutdown.drain(self._departure)
             log.info("stopping; running jobs go on under the runner")
             if self._refusal:
                 raise StartError(self._refusal)
@@ -631,6 +627,9 @@ class Node:
         self._add(DaemonType.FILE_COPIES, FileCopiesLoop(self.files, self.dispatcher, self.cluster, settings.node_id))
         watch_files = FileAlertsLoop(self.files, self.dispatcher, self._alerts, node=settings.node_id)
         self._add(DaemonType.FILE_ALERTS, watch_files)
+        leader = DispatcherClient(settings.node_id, self.dispatcher, self.leadership, self.peers)
+        self._departure = DepartureLoop(settings.node_id, info, self.cluster, leader, self.files)
+        self._add(DaemonType.DEPARTURE, self._departure)
         if settings.spot_notices.provider is not None:
             notices = SpotNoticeLoop(settings.spot_notices, self.leave, self._alerts, self.clock.now_ms)
             self._add(DaemonType.SPOT_NOTICES, notices)

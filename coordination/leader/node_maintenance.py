@@ -17,6 +17,7 @@ from typing import Any, Protocol, TypeVar
 
 from coordination.clock import Clock
 from coordination.errors import Refused
+from coordination.leader.departures import DepartureReports
 from coordination.leader.rounds import PlacementRounds, WorkerCapacity
 from coordination.queue import commands as c
 from coordination.queue.error_groups import FailedJob, error_groups
@@ -31,6 +32,7 @@ T = TypeVar("T")
 
 LEAVING = "its machine is being taken away"  # a drain that ends when the node comes back
 CORDONED_BEFORE = f"{LEAVING}; cordoned before that: "
+FOR_REMOVAL = "leaves the cluster: "  # prefix of the reason of a drain for removal, which only `undrain` ends
 BY_ITSELF = "by itself: "  # the reason of a cordon begins so if the leader has ordered it by itself
 LACKING_MS = 5_000
 FIRST_PAUSE_MS, LONGEST_PAUSE_MS = 900_000, 14_400_000  # such a cordon lasts so long, and twice as long each time
@@ -55,6 +57,7 @@ class NodeMaintenance:
     def __init__(self, dispatcher: MaintenanceQueue, clock: Clock) -> None:
         self._dispatcher, self._clock = dispatcher, clock
         self.marks: dict[str, NodeMark] = {}
+        self.departures = DepartureReports(clock)
         self._marking = asyncio.Lock()  # each change of a node builds on the one before it
         self._failing, self._black_holes = FailingNodes(), set[str]()
         self.lacking: dict[str, str] = {}  # what many jobs did not find on a node, and find elsewhere; "" if nothing
@@ -77,6 +80,7 @@ class NodeMaintenance:
         """Forgets what was counted in this term: the next leader counts for itself."""
         self._failing, self._black_holes = FailingNodes(), set()
         self._pauses, self.lacking = {}, {}
+        self.departures.clear()
         self._report_trouble({})
 
     @property
@@ -96,6 +100,15 @@ class NodeMaintenance:
     def leaving(self) -> list[NodeMark]:
         """Machines that were to be taken away and have not come back."""
         return [mark for mark in self.marks.values() if _is_leaving(mark)]
+
+    def removal_ms(self, node: str) -> int:
+        """When the node was drained for removal; 0 if it was not."""
+        mark = self.marks.get(node)
+        return mark.since_ms if mark is not None and _is_removed(mark) else 0
+
+    def departing(self) -> tuple[str, ...]:
+        """The nodes that have a spot notice or are drained for removal."""
+        return tuple(mark.node for mark in self.marks.values() if _is_leaving(mark) or _is_removed(mark))
 
     def _report_trouble(self, cordoned: dict[str, str]) -> None:
         """Reports which nodes the leader has cordoned by itself since the last time, and which no longer are."""
@@ -140,6 +153,8 @@ class NodeMaintenance:
                 deadline_ms = known.deadline_ms
             if known is not None and not cordoned and not draining:
                 reason = known.reason
+            if known is not None and _is_removed(known):
+                reason = (FOR_REMOVAL if drains else "") + reason.removeprefix(FOR_REMOVAL)
             await self._write(c.MarkNode(self._clock.now_ms(), node, cordon, drains, deadline_ms, reason))
         if cordoned is False:
             self._failing.forget(node)
@@ -277,6 +292,10 @@ def _until_ms(mark: NodeMark) -> int:
 
 def _is_leaving(mark: NodeMark) -> bool:
     return mark.reason == LEAVING or mark.reason.startswith(CORDONED_BEFORE)
+
+
+def _is_removed(mark: NodeMark) -> bool:
+    return bool(mark.draining) and mark.reason.startswith(FOR_REMOVAL)
 
 
 def _states(marks: Iterable[NodeMark]) -> dict[str, str]:

@@ -9,8 +9,10 @@ from pydantic import Field
 
 from coordination.errors import InvalidInput
 from coordination.health import from_a_copy
+from coordination.leader.node_maintenance import FOR_REMOVAL
 from coordination.queue.job import Number, StrictModel, Text
 from p2p.api.context import answer, context
+from p2p.api.departures import with_departure
 from p2p.api.errors import Problem
 from p2p.api.operation import FRESHNESS, TEXT, DeclaredAnswer, first_sentence, flag, fresh, operation, operation_of
 from p2p.api.queue import Nothing
@@ -86,7 +88,7 @@ async def nodes(request: web.Request) -> web.Response:
     members = node_context.nodes()
     known = node_context.dispatcher.leads or node_context.has_copy()
     marks = await node_context.operations.node_marks(members) if known else {}
-    shown = {name: {**member, **marks.get(name, {})} for name, member in members.items()}
+    shown = {name: with_departure(node_context, name, row | marks.get(name, {})) for name, row in members.items()}
     return answer(request, {"nodes": shown, "as_of": as_of}, as_of=as_of)
 
 
@@ -100,6 +102,9 @@ class MarkBody(StrictModel):
         le=30 * 86_400,
         description="drain only: jobs that still run then are stopped, and go to other nodes",
     )
+    remove: bool = Field(
+        False, description="drain only: the node leaves permanently, and also hands over its vote and its files"
+    )
 
 
 @routes.post("/nodes/{id}/{verb:drain|undrain|cordon|uncordon}")
@@ -110,15 +115,19 @@ class MarkBody(StrictModel):
     path=NODE,
     problems=(404,),
     verbs={
-        "drain": "Places no new jobs on the node; once its jobs have ended, it is safe to stop.",
+        "drain": "Places no new jobs on the node, for a restart or, with `remove`, for its removal.",
         "undrain": "Takes a drain back.",
         "cordon": "Places no new jobs on the node; the jobs that run there go on.",
         "uncordon": "Takes a cordon back.",
     },
-    beyond={"deadline_seconds": "it is given for drain only", "reason": "it has printable characters only"},
+    beyond={
+        "deadline_seconds": "it is given for drain only",
+        "remove": "it is given for drain only",
+        "reason": "it has printable characters only",
+    },
 )
 async def mark(request: web.Request, body: MarkBody) -> web.Response:
-    """Cordon: no new jobs are placed on the node. Drain: the same, and the node is safe to stop once it is drained."""
+    """Cordon: no new jobs are placed on the node. Drain: the same, in preparation for a restart or a removal."""
     node_context, node_id, verb = context(request), request.match_info["id"], request.match_info["verb"]
     dispatcher = node_context.dispatcher
     if (
@@ -129,8 +138,12 @@ async def mark(request: web.Request, body: MarkBody) -> web.Response:
         raise Problem(404, f"there is no node {node_id[:80]!r}", field="id")
     if body.deadline_seconds is not None and verb != "drain":
         raise InvalidInput("deadline_seconds", f"belongs to drain, not to {verb}")
-    marks = await node_context.operations.mark_node(node_id, verb, body.reason, body.deadline_seconds)
-    return answer(request, {"node": node_id, **node_context.nodes().get(node_id, {}), **marks})
+    if body.remove and verb != "drain":
+        raise InvalidInput("remove", f"belongs to drain, not to {verb}")
+    reason = FOR_REMOVAL + body.reason if body.remove else body.reason
+    marks = await node_context.operations.mark_node(node_id, verb, reason, body.deadline_seconds)
+    row = {"node": node_id, **node_context.nodes().get(node_id, {}), **marks}
+    return answer(request, with_departure(node_context, node_id, row))
 
 
 @routes.get("/metrics")

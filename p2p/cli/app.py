@@ -83,7 +83,7 @@ ORDERS: dict[str, Place] = {
     "nodes": Place(module=_NODES, panel=NODES, help="Lists the nodes: what each has, and whether it takes work."),
     "gpus": Place(module="p2p.cli.orders_gpus", panel=NODES, help="Shows who has the GPUs, and since when."),
     "workers": Place(module=_QUEUE, panel=NODES, help="Lists who has asked for work, and has done how much."),
-    "drain": Place(module=_NODES, panel=NODES, help="Lets a node's jobs end and gives it no new ones."),
+    "drain": Place(module=_NODES, panel=NODES, help="Prepare a node for a restart, or for its removal."),
     "undrain": Place(module=_NODES, panel=NODES, help="Lets a drained node take work again."),
     "clean": Place(module=_NODES, panel=NODES, help="Makes room on a node's disk, of what ended jobs have left."),
     "cordon": Place(module=_NODES, panel=NODES, help="Gives a node no new work; what runs goes on."),

@@ -64,6 +64,16 @@ def transfer(node: Client, to: str | None) -> JsonObject:
     return node.post("/admin/leadership/transfer", {"to": to} if to else {})
 
 
+def _departures(node: Client, members: JsonObject) -> JsonObject:
+    """The ``departure`` of each node. Only the leader knows it, and is asked only while a node is leaving."""
+    if not any(member.get("leaving") for member in members.values()):
+        return {}
+    try:
+        return {name: row.get("departure") for name, row in node.get("/nodes")["nodes"].items()}
+    except CliError:
+        return {}
+
+
 def status(node: Client) -> JsonObject:
     """``{"asked", "leader", "term", "cluster", "nodes": [{node, role, state, lag, …}], …}``. Works without a leader;
     the lags are not known then."""
@@ -79,6 +89,7 @@ def status(node: Client) -> JsonObject:
     except CliError:
         alerts = (node_status.get("work_queue") or {}).get("alerts") or []  # the leader's
     rows = {row["node"]: row for key in ("voters", "learners") for row in voters_page.get(key, ())}
+    departures = _departures(node, node_status.get("peers") or {})
     nodes = []
     for name, member in sorted((node_status.get("peers") or {}).items()):
         row = rows.get(name)
@@ -95,6 +106,7 @@ def status(node: Client) -> JsonObject:
                 "version": member["version"],
                 "draining": bool(member.get("draining")),
                 "spot": bool(member.get("spot")),
+                "departure": departures.get(name),
             }
         )
     known = {row["node"] for row in nodes}
@@ -112,7 +124,7 @@ def status(node: Client) -> JsonObject:
                 "lag": _lag(voters_page, row),
                 "jobs": None,
             }
-            | {"alerts": None, "address": None, "version": None, "draining": False, "spot": False}
+            | {"alerts": None, "address": None, "version": None, "draining": False, "spot": False, "departure": None}
         )
     return {
         "asked": node_status["node_id"],

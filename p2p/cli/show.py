@@ -80,7 +80,9 @@ def status(data: JsonObject) -> list[str | Table]:
         [
             n["node"],
             n["role"],
-            n["state_for"] + (", draining" if n["draining"] else "") + (", spot" if n.get("spot") else ""),
+            n["state_for"]
+            + (", leaving" if n.get("departure") else ", draining" if n["draining"] else "")
+            + (", spot" if n.get("spot") else ""),
             _number(n["lag"]),
             _number(n["jobs"]),
             _number(n["alerts"]),
@@ -100,8 +102,22 @@ def status(data: JsonObject) -> list[str | Table]:
         shown.append(plain(f"{data['asked']} is cut off: {data['cut_off']}"))
     elif data["not_ready"]:
         shown.append(plain(f"{data['asked']} is not ready: {data['not_ready']}"))
+    shown += departures({n["node"]: n.get("departure") for n in data["nodes"]})
     shown += fault_tolerance(data)
     return [*shown, *(_queue(data["queue"]) if data["queue"] else ["queue: nothing is known of it here"])]
+
+
+def departures(by_node: dict[str, JsonObject | None]) -> list[str]:
+    """A line for each leaving node."""
+    return [
+        plain(
+            f"{node} is safe to stop"
+            if departure["safe_to_stop"]
+            else f"{node} is not safe to stop: {'; '.join(departure['remaining'])}"
+        )
+        for node, departure in sorted(by_node.items())
+        if departure
+    ]
 
 
 def _troubles(alerts: Sequence[JsonObject]) -> list[str]:

@@ -8,7 +8,7 @@ import time
 from typing import Any
 
 from coordination.troubles import worst_first
-from p2p.cli.show import age, clock, copy_age, count, gone_for, last_line, span
+from p2p.cli.show import age, clock, copy_age, count, departures, gone_for, last_line, span
 from p2p.cli.terminal import Table, plain
 
 JsonObject = dict[str, Any]
@@ -171,7 +171,8 @@ def nodes(data: JsonObject) -> Shown:
         )
     head = ("NODE", "ROLE", "STATE", "JOBS", "CPUS", "MEMORY", "DISK", "GPUS", "LABELS", "ALERTS", "ADDRESS")
     spare = ("ADDRESS", "LABELS", "DISK", "ALERTS", "ROLE", "MEMORY", "CPUS")
-    return [Table(head, rows, wide=("LABELS", "GPUS"), spare=spare, least={"GPUS": 24}), *_copy(data)]
+    table = Table(head, rows, wide=("LABELS", "GPUS"), spare=spare, least={"GPUS": 24})
+    return [table, *departures({name: node.get("departure") for name, node in data["nodes"].items()}), *_copy(data)]
 
 
 def by_number(name: str) -> list[tuple[int, str]]:
@@ -181,7 +182,9 @@ def by_number(name: str) -> list[tuple[int, str]]:
 
 def _state(node: JsonObject) -> str:
     words = [gone_for(node) or str(node["state"])]
-    if node.get("draining"):
+    if node.get("departure"):
+        words.append("safe to stop" if node["departure"]["safe_to_stop"] else "leaving")
+    elif node.get("draining"):
         left = node.get("jobs_left")
         words.append("drained" if node.get("drained") else f"draining ({left} left)" if left else "draining")
     if node.get("cordoned"):
@@ -207,10 +210,12 @@ def _gpus(gpus: list[JsonObject]) -> str:
 def marked(data: JsonObject) -> str:
     """The state of a node after it was drained, cordoned, or the opposite."""
     name = data["node"]
+    if data.get("draining") and data.get("departure"):
+        return departures({name: data["departure"]})[0]
     if data.get("draining"):
         left = data.get("jobs_left")
         return plain(
-            f"{name} is drained: it may be stopped"
+            f"{name} is drained: it may be restarted. Before removing it: p2pctl drain {name} --remove"
             if data.get("drained")
             else f"{name} drains: {count(left or 0, 'job')} left"
         )

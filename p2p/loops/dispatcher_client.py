@@ -15,6 +15,7 @@ from dataclasses import asdict, replace
 from typing import Any, Protocol
 
 from coordination.errors import OutcomeUnknown, Refused
+from coordination.leader.departures import DepartureOrder, Remaining
 from coordination.leader.dispatcher import Beat, Dispatcher, WorkerCapacity
 from coordination.leader.file_holders import FilesReport
 from coordination.leader.leases import ActivityReport, AttemptId, Notice
@@ -152,6 +153,14 @@ class DispatcherClient:
             await self._local.leave(worker, seconds)
             return
         await self._call("leave", {"worker": worker, "seconds": seconds}, CALL_SECONDS)
+
+    async def departure(self, node: str, remaining: Remaining | None, removal_ms: int) -> DepartureOrder:
+        """Returns whether the node is drained for removal, and reports what it still has to hand over."""
+        if self._local.leads:
+            return _departure_order(self._local, node, remaining, removal_ms)
+        body = {"node": node, "remaining": remaining and remaining._asdict(), "removal_ms": removal_ms}
+        response = await self._call("departure", body, CALL_SECONDS, "leaving")
+        return DepartureOrder(response["removal_ms"], response["jobs"], tuple(response["leaving"]))
 
     async def report_files(self, report: FilesReport) -> bool:
         """Returns whether the leader could use it, see `FileHolders.report`."""
@@ -336,6 +345,20 @@ async def _leave(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]
     return {}
 
 
+def _departure_order(dispatcher: Dispatcher, node: str, remaining: Remaining | None, removal_ms: int) -> DepartureOrder:
+    maintenance = dispatcher.maintenance
+    if remaining is not None:
+        maintenance.departures.note(node, remaining, removal_ms)
+    jobs = len(dispatcher.leases.by_worker.get(node, ()))
+    return DepartureOrder(maintenance.removal_ms(node), jobs, maintenance.departing())
+
+
+async def _departure(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
+    sent = body["remaining"]
+    remaining = Remaining(*(sent[name] for name in Remaining._fields)) if sent else None
+    return _departure_order(dispatcher, str(body["node"]), remaining, int(body["removal_ms"]))._asdict()
+
+
 async def _files(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
     node, life, number, gained, lost, whole, more = body["report"]
     report = FilesReport(str(node), str(life), int(number), tuple(gained), tuple(lost), bool(whole), bool(more))
@@ -360,6 +383,7 @@ _HANDLERS: dict[str, Handler] = {
     "describe": _describe,
     "finish": _finish,
     "leave": _leave,
+    "departure": _departure,
     "files": _files,
     "holders": _holders,
     "needed_files": _needed_files,

@@ -1,8 +1,8 @@
 """Requests to stop this node (signals, ``/admin/shutdown``), and the drain before it stops on a spot machine.
 
-A plain request stops the node at once; its jobs go on under the runner. With `work.drain_on_sigterm` the first SIGTERM
-is the notice that the whole machine is taken away: the jobs here have `work.notice_seconds` to end or to move on, and
-only then does the node stop. How they end or move on is decided by `WorkerPullLoop.leave`.
+A plain request stops the node immediately; its jobs continue under the runner. A spot notice means that the whole
+machine is taken away. It comes from the cloud's metadata service or, with `work.drain_on_sigterm`, as the first
+SIGTERM. The node then stops when it is safe to (`p2p.loops.departure`), or when the notice is over.
 """
 
 from __future__ import annotations
@@ -10,11 +10,18 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from typing import Protocol
 
 from config.settings import WorkerSettings
-from p2p.loops.worker_pull import WorkerPullLoop
+from coordination.leader.departures import Remaining
 
 log = logging.getLogger("p2p.node")  # readers of a node's log know these lines by that name
+
+
+class Departure(Protocol):
+    remaining: Remaining
+
+    async def leave(self, seconds: float) -> None: ...
 
 
 class ShutdownRequested(Exception):
@@ -34,15 +41,10 @@ class Shutdown:
     def requested(self) -> bool:
         return self._requested.is_set()
 
-    @property
-    def has_notice(self) -> bool:
-        """Whether the machine is about to be taken away."""
-        return self._deadline is not None
-
     def on_notice(self, seconds: float, source: str) -> None:
         """The machine is taken away in `seconds`. Only the first notice counts."""
         if self._deadline is None:
-            log.warning("%s: this machine goes away; its jobs have %g s to end or to move on", source, seconds)
+            log.warning("%s: this machine goes away in %g s; handing over its vote, jobs and files", source, seconds)
             self._deadline = time.monotonic() + seconds
             self._requested.set()
 
@@ -76,19 +78,22 @@ class Shutdown:
             return False
         return True
 
-    async def drain(self, worker: WorkerPullLoop) -> None:
-        """If the machine goes away, has the jobs here end or move on within the notice; otherwise does nothing."""
+    async def drain(self, departure: Departure) -> None:
+        """After a spot notice, waits until the node is safe to stop or the notice is over; otherwise does nothing."""
         if self._deadline is None:
             return
         notice = self._deadline - time.monotonic()
         try:
             async with asyncio.timeout(notice):
-                leaving = asyncio.create_task(worker.leave(notice))
+                leaving = asyncio.create_task(departure.leave(notice))
                 at_once = asyncio.create_task(self._at_once.wait())
                 await asyncio.wait({leaving, at_once}, return_when=asyncio.FIRST_COMPLETED)
-                log.info("%s", "drained" if leaving.done() else "told to hurry")
+                if leaving.done():
+                    leaving.result()
+                else:
+                    log.warning("stopping early on a second signal; %s", departure.remaining)
         except TimeoutError:
-            log.warning("the notice is over; %d jobs still run here", worker.running_jobs())
+            log.warning("the notice is over; %s", departure.remaining)
         finally:
             leaving.cancel()
             at_once.cancel()

@@ -98,6 +98,7 @@ class WorkerPullLoop(Loop):
         self.on_gpus_freed: Callable[[], None] = lambda: None  # called when a job with GPUs has ended
         self._early: dict[Key, AttemptReport] | None = None  # reports that came during `_restore`
         self._stop_jobs_at: float | None = None  # monotonic; set once the machine is to be taken away
+        self._kill_jobs_at = math.inf  # monotonic; no grace period lasts beyond this
         self.restored = False  # whether the attempts from before this start are known
         self.stats.update(attempts_started=0, jobs_pulled=0, pull_failures=0, jobs_reported=0, reports_refused=0)
 
@@ -108,9 +109,10 @@ class WorkerPullLoop(Loop):
 
     async def leave(self, seconds: float) -> None:
         """The machine is taken away in `seconds`: has the jobs here end or move on before. Returns once every end has
-        been reported."""
+        been reported. A grace period that does not fit is cut short, so that the last snapshot can be copied."""
         graces = [job.description.get("grace_seconds", 30.0) for job in self.allocations.jobs.values() if not job.ended]
-        stop_at = time.monotonic() + seconds - max(graces, default=0.0) - STOP_RESERVE_SECONDS
+        self._kill_jobs_at = time.monotonic() + seconds - min(STOP_RESERVE_SECONDS, seconds / 2)
+        stop_at = self._kill_jobs_at - max(graces, default=0.0)
         self._stop_jobs_at = stop_at
         stopping = asyncio.create_task(self._stop_all(stop_at), name="worker-leave")
         try:
@@ -403,6 +405,7 @@ class WorkerPullLoop(Loop):
                     self._end_unstarted(job, notice.reason, "it was ended before it had started")
                     continue
                 grace = job.description.get("grace_seconds", 30.0)
+                grace = min(grace, max(self._kill_jobs_at - time.monotonic(), 0.0))
                 await self.runner.stop(job.id, job.attempt, reason=notice.reason, grace_seconds=grace)
 
     # -- while jobs run ----------------------------------------------------------------------------------------

@@ -100,7 +100,8 @@ def test_nodes_are_drained_and_cordoned(start_node: Callable[..., NodeProcess]) 
     draining = begin("drain", "n1", "--wait", via=node)
     assert p2pctl("cancel", job, via=node).code == DONE
     out, err = draining.communicate(timeout=HUNG)
-    assert (draining.returncode, out, err) == (0, b"n1 is drained: it may be stopped\n", b"")
+    assert (draining.returncode, err) == (0, b"")
+    assert out == b"n1 is drained: it may be restarted. Before removing it: p2pctl drain n1 --remove\n"
     assert p2pctl("nodes", "--json", via=node).json["nodes"]["n1"]["drained"] is True
     assert p2pctl("undrain", "n1", via=node).out == "n1 takes work\n"
     p2pctl("drain", "nobody", via=node).refused(REFUSED, "there is no node 'nobody'", "p2pctl nodes")

@@ -22,6 +22,12 @@ const MARKS = {
   uncordon: ["Uncordon", "The node takes jobs again."],
 };
 
+function drainOf({ departure, draining, drained }) {
+  if (departure) return departure.safe_to_stop ? "leaving: safe to stop" : `leaving: not safe to stop (${departure.remaining.join("; ")})`;
+  if (!draining) return null;
+  return drained ? "drained: it may be restarted" : "draining";
+}
+
 export function mount(root, { id }) {
   const ending = new AbortController();
   const title = h("h1", { tabindex: "-1" });
@@ -70,7 +76,7 @@ export function mount(root, { id }) {
       return;
     }
     place(badges, [h("span", { class: "pill plain" }, icon(member.role), member.role), pill(healthOf(member))]);
-    const marks = [member.cordoned ? "cordoned" : null, member.draining ? (member.drained ? "drained: it is safe to stop" : "draining") : null].filter(Boolean);
+    const marks = [member.cordoned ? "cordoned" : null, drainOf(member)].filter(Boolean);
     say(marked, marks.length ? `${marks.join(" and ")}${member.mark_reason ? `: “${member.mark_reason}”` : ""}${member.marked_at ? `, since ${clock(member.marked_at)}` : ""}${member.drain_deadline ? `; until ${clock(member.drain_deadline)}` : ""}${Number.isFinite(member.jobs_left) && member.draining ? `; ${plural(member.jobs_left, "job")} left` : ""}.` : "");
     marked.hidden = !marks.length;
     buttons(member);

@@ -91,10 +91,23 @@ class NodeRecord(TypedDict):
     gpu_use: Annotated[float | None, says("mean use of its GPUs in per cent, rounded to tens")]
     running_jobs: int
     draining: bool
+    leaving: Annotated[bool, says("whether the node has a spot notice or is drained for removal")]
     spot: Annotated[bool, says("whether the node is marked as a short-lived machine")]
     version: str | None
     code: Annotated[str | None, says("a digest of the code that it runs; null: an earlier version does not tell")]
     alerts: Annotated[int, says("how many alerts stand there")]
+
+
+class Departure(TypedDict):
+    """What a leaving node still has to hand over."""
+
+    safe_to_stop: Annotated[bool, says("whether the machine can be destroyed without loss")]
+    remaining: Annotated[list[str], says("the reasons why it is not safe to stop")]
+    blocked: Annotated[bool, says("whether an operator has to act, for example because no node has free space")]
+    vote: Annotated[bool, says("whether the cluster still needs its vote")]
+    jobs: int
+    files: Annotated[int, says("files that lack copies on the nodes that stay")]
+    bytes: Annotated[int, says("their size")]
 
 
 class MarkedNode(NodeRecord):
@@ -105,7 +118,8 @@ class MarkedNode(NodeRecord):
     marked_at: NotRequired[At | None]
     mark_reason: NotRequired[str | None]
     jobs_left: NotRequired[int]
-    drained: NotRequired[Annotated[bool, says("it is safe to stop it")]]
+    drained: NotRequired[Annotated[bool, says("it is draining and runs no jobs, so it can be restarted")]]
+    departure: NotRequired[Annotated[Departure | None, says("null: the node is not leaving")]]
 
 
 class Nodes(TypedDict):
@@ -135,6 +149,8 @@ class Mark(TypedDict, total=False):
     mark_reason: str | None
     jobs_left: int
     drained: bool
+    leaving: bool
+    departure: Departure | None
 
 
 class Journal(TypedDict):

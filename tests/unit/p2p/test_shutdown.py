@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from config.settings import WorkerSettings
+from coordination.leader.departures import Remaining
 from p2p.loops.shutdown import Shutdown
 from tests.patience import HUNG
 
@@ -15,7 +16,9 @@ SPOT = WorkerSettings(drain_on_sigterm=True, notice_seconds=HUNG)
 
 
 class Worker:
-    """In place of the worker's loop: has jobs until `drained` is set."""
+    """In place of the departure loop: has jobs until `drained` is set."""
+
+    remaining = Remaining(("3 jobs have not finished or moved",))
 
     def __init__(self) -> None:
         self.asked, self.drained = asyncio.Event(), asyncio.Event()
@@ -23,9 +26,6 @@ class Worker:
     async def leave(self, seconds: float) -> None:
         self.asked.set()
         await self.drained.wait()
-
-    def running_jobs(self) -> int:
-        return 3
 
 
 @pytest.fixture
@@ -60,7 +60,7 @@ async def test_a_drain_ends_with_the_notice(worker: Any, caplog: pytest.LogCaptu
     shutdown = Shutdown(WorkerSettings(drain_on_sigterm=True, notice_seconds=0.01))
     shutdown.on_sigterm()
     await shutdown.drain(worker)
-    assert caplog.messages[-1] == "the notice is over; 3 jobs still run here"
+    assert caplog.messages[-1] == "the notice is over; not safe to stop: 3 jobs have not finished or moved"
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,183 @@
+"""This node's side of leaving the cluster permanently, after a spot notice or a drain for removal.
+
+Three things happen concurrently. The node announces ``leaving`` by gossip, upon which the autopilot moves its
+leadership and its vote. Its jobs finish, or save and move. Its files are copied to nodes that stay
+(`p2p.files.evacuation`). What remains of all this goes to the log and to the leader.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from typing import Protocol
+
+from coordination.errors import Refused, in_words
+from coordination.leader.departures import DepartureOrder, Remaining
+from p2p.cluster.membership.member import Member
+from p2p.files.evacuation import Evacuation, Shortfall
+from p2p.files.node_files import NodeFiles
+from p2p.loops.base import TRANSIENT_ERRORS, Loop
+from p2p.loops.worker_pull import WorkerPullLoop
+
+log = logging.getLogger("p2p.node")
+
+IDLE_SECONDS, LEAVING_SECONDS = 1.0, 0.3
+LONGEST_PAUSE_SECONDS = 3.0
+BLOCKED_SECONDS = 10.0  # an obstacle that lasts so long needs an operator
+LOG_SECONDS = 5.0
+COPY_SHARE = 1 / 4  # of a notice: reserved for copying what the jobs have saved
+
+
+class Leader(Protocol):
+    async def departure(self, node: str, remaining: Remaining | None, removal_ms: int) -> DepartureOrder: ...
+
+
+class NodeInfo(Protocol):
+    """What this needs of `p2p.status.node_info`."""
+
+    leaving: bool
+
+    @property
+    def draining(self) -> bool: ...
+    def worker(self) -> WorkerPullLoop | None: ...
+
+
+class Membership(Protocol):
+    """What this needs of `p2p.cluster.cluster`."""
+
+    def members(self) -> list[Member]: ...
+    def refresh(self) -> None: ...
+
+
+class DepartureLoop(Loop):
+    """Watches for a drain for removal, and carries out the departure."""
+
+    name = "DepartureLoop"
+
+    def __init__(self, node: str, info: NodeInfo, cluster: Membership, leader: Leader, files: NodeFiles) -> None:
+        super().__init__(IDLE_SECONDS)
+        self._node, self._info, self._cluster, self._leader = node, info, cluster, leader
+        self._files = files
+        self._evacuation = Evacuation(files, self.poke)
+        self._order: DepartureOrder | None = None  # None until a leader has responded
+        self._has_notice = False
+        self._safe = asyncio.Event()
+        self._obstacle_since: float | None = None
+        self._logged, self._logged_when = "", 0.0
+        self.remaining = Remaining(("the leader has not responded yet",))
+
+    async def leave(self, seconds: float) -> None:
+        """The machine is taken away in `seconds`. Returns once this node is safe to stop."""
+        self._has_notice = True
+        self._announce(leaving=True)
+        self.poke()
+        own_run = None if self.is_running else asyncio.create_task(self.run())  # an operator has stopped the daemon
+        try:
+            if (worker := self._info.worker()) is not None:
+                await worker.leave(seconds * (1 - COPY_SHARE))
+            for _ in range(2):  # the first verdict may come from a turn that began before the last job ended
+                self._safe.clear()
+                self.poke()
+                await self._safe.wait()
+        finally:
+            if own_run is not None:
+                own_run.cancel()
+                await asyncio.gather(own_run, return_exceptions=True)
+
+    async def run(self) -> None:
+        try:
+            await super().run()
+        finally:
+            await self._evacuation.stop()
+
+    async def turn(self) -> None:
+        if not self._info.leaving and not self._may_be_ordered():
+            return
+        began = time.monotonic()
+        try:
+            order = await self._follow_order()
+            if self._info.leaving:
+                self._note(await self._hand_over(order))
+                await self._ask(self.remaining, order.removal_ms)
+        except TRANSIENT_ERRORS as error:
+            if self._info.leaving:
+                self._note(Remaining((f"the leader does not respond ({in_words(error)})",)))
+            return
+        if self._info.leaving:
+            if not self.remaining.reasons:
+                self._safe.set()
+            # Surveying many trees loads the leader, so it is done less often.
+            pause = min(4 * (time.monotonic() - began), LONGEST_PAUSE_SECONDS)
+            self.interval_seconds = max(pause, LEAVING_SECONDS)
+
+    def _may_be_ordered(self) -> bool:
+        """A worker learns of a drain from its claims, so it need not poll the leader until then."""
+        worker = self._info.worker()
+        return self._order is None or worker is None or not worker.is_running or self._info.draining
+
+    async def _ask(self, remaining: Remaining | None, removal_ms: int) -> DepartureOrder:
+        try:
+            return await self._leader.departure(self._node, remaining, removal_ms)
+        except Refused as error:
+            if error.status != 404:
+                raise
+            return DepartureOrder()  # the leader runs an older release
+
+    async def _follow_order(self) -> DepartureOrder:
+        order = self._order = await self._ask(None, 0)
+        leaving = self._has_notice or bool(order.removal_ms)
+        if leaving != self._info.leaving:
+            log.warning("this node is drained for removal" if leaving else "the removal of this node was cancelled")
+            self._announce(leaving=leaving)
+            self.interval_seconds, self._obstacle_since, self._logged = IDLE_SECONDS, None, ""
+            await self._evacuation.stop()
+        return order
+
+    def _announce(self, *, leaving: bool) -> None:
+        self._info.leaving = leaving
+        self._cluster.refresh()
+
+    async def _hand_over(self, order: DepartureOrder) -> Remaining:
+        """Jobs produce logs, and both produce files. They are checked in that order, so that nothing is missed."""
+        worker = self._info.worker()
+        jobs = max(order.jobs, len(worker.allocations.jobs) if worker is not None else 0)
+        has_logs = False
+        staying = self._staying(order)
+        short = await self._evacuation.survey(staying)
+        vote = ""
+        reasons = [vote] if vote else []
+        if jobs:
+            reasons.append(f"{jobs} {'job has' if jobs == 1 else 'jobs have'} not finished or moved")
+        if has_logs:
+            reasons.append("the logs of finished jobs are not stored yet")
+        if short.trees:
+            reasons.append(_describe(short))
+        obstacle = ""
+        if reasons and not staying:
+            obstacle = "no other node is alive and staying"
+        elif short.refusal:
+            obstacle = f"no node takes the files ({short.refusal})"
+        now = time.monotonic()
+        self._obstacle_since = (self._obstacle_since or now) if obstacle else None
+        blocked = self._obstacle_since is not None and now - self._obstacle_since >= BLOCKED_SECONDS
+        return Remaining(tuple(filter(None, [*reasons, obstacle])), blocked, bool(vote), jobs, short.files, short.bytes)
+
+    def _staying(self, order: DepartureOrder) -> dict[str, bool]:
+        """The living nodes that store files and are not leaving, and whether each is a spot machine."""
+        others = set(self._files.others()) - set(order.leaving)
+        members = (member for member in self._cluster.members() if member.node in others)
+        return {str(m.node): bool(m.meta.get("spot")) for m in members if not m.meta.get("leaving")}
+
+    def _note(self, remaining: Remaining) -> None:
+        """Logs a change of the verdict immediately, and progress now and then."""
+        verdict_changed = bool(remaining.reasons) != bool(self.remaining.reasons)
+        self.remaining, text, now = remaining, str(remaining), time.monotonic()
+        if text != self._logged and (verdict_changed or now - self._logged_when >= LOG_SECONDS):
+            self._logged, self._logged_when = text, now
+            log.log(logging.WARNING if remaining.blocked else logging.INFO, "leaving: %s", text)
+
+
+def _describe(short: Shortfall) -> str:
+    files = f"{short.files} {'file' if short.files == 1 else 'files'} ({short.bytes / 1e6:.1f} MB)"
+    return f"{files} to copy" + (", including some that no staying node has" if short.only_here else "")
