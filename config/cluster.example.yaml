@@ -25,12 +25,13 @@ start_wait_seconds: 30            # how long a start waits for its predecessor t
 
 cluster:
   voter_target: 3                 # voters the autopilot keeps: 1, 3, 5 or 7
+  standbys: 1                     # spare nodes kept caught up to replace a voter, if voter_target is 3 or more
   profile: lan                    # wan: members more than 60 ms apart; failover takes about 3 s then
   preempt: true                   # a voter of higher priority gets the leadership back once it is steady
   preempt_after_seconds: 30       # how long it must have been well; doubles with each change of leader in the hour
-  steady_seconds: 30              # how long a member must have been well to become a voter
+  steady_seconds: 10              # how long a member must have been well to replace a voter
   young_steady_seconds: 5         # the same while there are fewer voters than voter_target
-  replace_dead_after_seconds: 600 # a dead voter is replaced after this
+  replace_dead_after_seconds: null   # an absent voter is replaced after this; null: 15 s, or 45 s after a clean stop
   snapshot_entries: 50000         # a snapshot of the queue is made after this many journal entries
   keep_entries: 10000             # entries kept behind a snapshot for followers that are a little behind
   max_clock_skew_seconds: 30      # whose clock is further off is refused at join

@@ -272,14 +272,19 @@ class ClusterSettings(Section):
     """How a cluster keeps itself (docs/runbooks/P2P_LEADER_FAILOVER.md)."""
 
     voter_target: int = Field(3, ge=1, le=7, description="voters the autopilot keeps; 1, 3, 5 or 7 make sense")
+    standbys: int = Field(
+        1, ge=0, le=4, description="spare nodes kept caught up to replace a voter, if voter_target is 3 or more"
+    )
     profile: Literal["lan", "wan"] = Field("lan", description="wan: members more than 60 ms apart")
     preempt: bool = Field(True, description="a voter of higher priority gets the leadership back once it is steady")
     preempt_after_seconds: float = Field(30, ge=1, description="how long it must have been well; doubles each time")
-    steady_seconds: float = Field(30, ge=0, description="how long a member must have been well to become a voter")
+    steady_seconds: float = Field(10, ge=0, description="how long a member must have been well to replace a voter")
     young_steady_seconds: float = Field(
         5, ge=0, description="the same, with fewer voters than voter_target; nodes started together do not wait"
     )
-    replace_dead_after_seconds: float = Field(600, ge=5, description="a dead voter is replaced after this")
+    replace_dead_after_seconds: float | None = Field(
+        None, ge=5, description="an absent voter is replaced after this; null: 15 s, or 45 s after a clean stop"
+    )
     max_clock_skew_seconds: float = Field(30, gt=0, description="whose clock is further off is refused at join")
     snapshot_entries: int = Field(50_000, ge=10, description="a snapshot is made after this many entries")
     keep_entries: int = Field(10_000, ge=0, description="entries kept behind a snapshot; who lacks more is sent one")

@@ -189,8 +189,8 @@ FAULTS: dict[str, Fault] = {
     "a dead fourth voter stays until somebody takes its place": Fault(
         "b004333",
         "p2p/cluster/autopilot.py",
-        "len(config.voters) % 2 == 0 or _candidates(config, known, policy)",
-        "_candidates(config, known, policy)",
+        "len(self.config.voters) % 2 == 0 or replaceable",
+        "replaceable",
         "tests/unit/p2p/test_autopilot.py::test_what_is_due",
     ),
     # Transport

@@ -32,10 +32,10 @@ class AddressBook:
 
     def note(self, current: dict[NodeId, str]) -> None:
         """Writes down the addresses of the members that are there now. Those of others stay, because they may come
-        back; the oldest of them are dropped when there are more than KEPT. Blocks."""
-        known = {**self.addresses, **current}
-        for node in [node for node in known if node not in current][: max(len(known) - self.KEPT, 0)]:
-            del known[node]
+        back; the oldest of them are dropped when there are more than KEPT. The most recently seen come first, so a
+        node that restarts after many machines were replaced dials the living ones first. Blocks."""
+        absent = [(node, address) for node, address in self.addresses.items() if node not in current]
+        known = current | dict(absent[: max(self.KEPT - len(current), 0)])
         self.addresses = known
         unfinished = self._path.with_suffix(".unfinished")
         unfinished.write_text(json.dumps(known), encoding="utf-8")

@@ -1,175 +1,67 @@
-"""The decision which change of voters is due now: at most one, and never one that could cost a majority. Pure.
+"""Decides the leader's next change of voters: at most one, and never one that could cost a majority. Pure.
 
-The rules, in order: finish what is under way (promote a learner that has caught up, drop one that has died); replace
-what is broken (a voter with another disk, one that lost entries it had acknowledged, one that has been dead for long);
-then grow to `target`. A dead voter is removed before it is replaced, but only if a majority of the remaining voters is
-well, and if a replacement is there or none is needed: of four voters with one dead, no other may fail; of the three
-without it, one may. Healthy voters are never removed: only an operator orders that.
+The first rule that applies wins:
 
-With two voters no failure is survived, just as with one. So a voter that makes the number even is added only when the
-next one is ready too. A cluster of two machines has one voter and one learner, which holds a copy.
+1. A leaving leader hands over to a voter that stays.
+2. Learners that are dead, broken or ruled out are dropped.
+3. A learner that has caught up is promoted if a seat is free. The seat of a leaving voter counts as free, so the
+   successor votes before the leaving voter is demoted.
+4. A broken voter is removed, and so is a dead one whose replacement has caught up.
+5. A leaving voter is demoted. Without a successor the voter set shrinks, down to one voter.
+6. The vote of a spot node moves to a long-lived node: that node is promoted, then the spot node is demoted.
+7. Learners are added for free seats and as standbys, and surplus learners are dropped.
 
-A member must have been alive for a while before it becomes a learner, so that one that flaps gets no vote. Members that
-started together with the cluster are exempt (`p2p.cluster.formation`).
+Two voters survive no failure, just like one. So a voter that makes the number even is added only when the next change
+makes it odd again. A cluster of two machines has one voter and one learner, which holds a copy.
+
+The waits are in `p2p.cluster.autopilot_facts.Policy`, and their reasons in docs/internals/consensus.md.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+from p2p.cluster.autopilot_facts import Follower, Member, Policy
 from p2p.ids import VoterId, node_of
 from p2p.raft.effects import Config
-from p2p.raft.election.rank import Timers
 from p2p.raft.quorum import majority
 
 LEARNER_GAP = 64
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Policy:
-    """Seconds. See `config.settings.ClusterSettings`."""
-
-    target: int = 3
-    steady: float = 30.0
-    young_steady: float = 5.0
-    replace_dead_after: float = 600.0
-    # A learner is promoted when its last round of replication took less than the election timeout. In an idle cluster
-    # a round lasts one heartbeat, so this must be the timeout of the profile in use.
-    round_seconds: float = Timers().election
-
-    @property
-    def contact_seconds(self) -> float:
-        """A follower that has been silent for longer is out of contact."""
-        return max(self.young_steady, self.round_seconds)
-
-
-class Member(NamedTuple):
-    """A member as gossip knows it. `alive_for` is 0 while it is not alive, `dead_for` while it is."""
-
-    voter: VoterId
-    alive_for: float
-    dead_for: float
-    dialable: bool
-    wish: bool | None  # True: asks to vote; False: never votes
-    priority: int
-    zone: str
-    started_together: bool = False
-
-
-class Follower(NamedTuple):
-    """A voter or learner as the leader knows it."""
-
-    voter: VoterId
-    gap: int  # entries it lacks
-    contact_age: float
-    round_seconds: float
-    regressed: bool
+EXTRA_LEARNERS = 2  # learners beyond the wanted number, added because others do not respond
+LEAVING_PRIORITY = -20_000  # the election priority of a leaving voter: below that of every other node
 
 
 class Change(NamedTuple):
-    """The next configuration, and why in a sentence."""
+    """The next configuration and the reason. With `hand_over`, the configuration stays and that voter is to lead."""
 
     config: Config
     why: str
+    hand_over: VoterId | None = None
 
 
 def decide(
     me: VoterId, config: Config, members: Sequence[Member], followers: Sequence[Follower], policy: Policy
 ) -> Change | None:
     """The leader's next change of voters, or None. `followers` does not hold the leader itself."""
-    known = {member.voter: member for member in members}
-    seen = {follower.voter: follower for follower in followers}
+    rules = _Rules(me, config, members, followers, policy)
     return (
-        _finish_learners(config, known, seen, policy)
-        or _remove_broken(me, config, known, seen, policy)
-        or _grow(config, known, policy)
+        rules.hand_over_if_leaving()
+        or rules.drop_broken_learner()
+        or rules.promote()
+        or rules.remove_broken_voter()
+        or rules.release_leaving()
+        or rules.move_spot_vote()
+        or rules.add_learner()
+        or rules.drop_surplus_learner()
     )
-
-
-def _finish_learners(
-    config: Config, known: dict[VoterId, Member], seen: dict[VoterId, Follower], policy: Policy
-) -> Change | None:
-    ready: list[VoterId] = []
-    for learner in config.learners:
-        member, follower = known.get(learner), seen.get(learner)
-        if member is not None and member.wish is False:
-            return Change(_without(config, learner), f"{node_of(learner)} is not to vote any more")
-        gone = member is None or member.alive_for <= 0
-        silent = follower is None or follower.contact_age > policy.contact_seconds
-        if _other_disk(learner, known) or (gone and silent):
-            return Change(_without(config, learner), f"{node_of(learner)} is gone before it had caught up")
-        if follower is None or follower.regressed or gone:
-            continue
-        if follower.gap <= LEARNER_GAP and follower.round_seconds < policy.round_seconds:
-            ready.append(learner)
-    makes_odd = len(config.voters) % 2 == 0
-    asked = [learner for learner in ready if known[learner].wish is True]
-    if (
-        not ready
-        or len(config.voters) >= wanted_voters(config, known, policy)
-        or not (makes_odd or len(ready) > 1 or asked)
-    ):
-        return None
-    first = (asked or ready)[0]
-    voters = tuple(sorted((*config.voters, first)))
-    return Change(Config(voters, tuple(v for v in config.learners if v != first)), f"{node_of(first)} has caught up")
-
-
-def _remove_broken(
-    me: VoterId, config: Config, known: dict[VoterId, Member], seen: dict[VoterId, Follower], policy: Policy
-) -> Change | None:
-    for voter in sorted(config.voters, key=lambda v: v == me):  # the leader last: its removal ends its leadership
-        member, follower = known.get(voter), seen.get(voter)
-        if voter == me and (member is None or member.wish is not False):
-            continue
-        if follower is not None and follower.regressed:
-            why = "has lost entries that it had acknowledged"
-        elif _other_disk(voter, known):
-            why = "came back with another disk"
-        elif member is not None and member.wish is False:
-            why = "is not to vote any more"
-        elif _dead_for(member, follower) >= policy.replace_dead_after and (
-            len(config.voters) % 2 == 0 or _candidates(config, known, policy)
-        ):
-            why = f"has been dead for {_dead_for(member, follower):.0f} s"
-        else:
-            continue
-        left = [v for v in config.voters if v != voter]
-        well = sum(v == me or (v in seen and seen[v].contact_age < policy.contact_seconds) for v in left)
-        if left and well >= majority(len(left)):
-            return Change(_without(config, voter), f"{node_of(voter)} {why}")
-    return None
-
-
-def _dead_for(member: Member | None, follower: Follower | None) -> float:
-    """For how long both gossip and the journal have missed the voter. If gossip has forgotten it, the journal
-    decides."""
-    silent = follower.contact_age if follower is not None else float("inf")
-    return min(silent, member.dead_for if member is not None else float("inf"))
 
 
 def wanted_voters(config: Config, known: dict[VoterId, Member], policy: Policy) -> int:
     """The wanted number of voters: the target, or as many as ask to vote, but an odd number and at most seven."""
-    asking = min(sum(m.wish is True and (m.alive_for > 0 or v in config.voters) for v, m in known.items()), 7)
+    present = [m for v, m in known.items() if (m.alive_for > 0 or v in config.voters) and not m.leaving]
+    asking = min(sum(m.wish is True for m in present), 7)
     return max(policy.target, asking if asking % 2 else asking - 1)
-
-
-def _grow(config: Config, known: dict[VoterId, Member], policy: Policy) -> Change | None:
-    found = _candidates(config, known, policy)
-    if not found or len(config.everyone) >= wanted_voters(config, known, policy):
-        return None
-    zones = {known[v].zone for v in config.everyone if v in known and known[v].zone}
-    best = max(found, key=lambda m: (m.wish is True, bool(m.zone) and m.zone not in zones, m.priority, m.alive_for))
-    learners = tuple(sorted((*config.learners, best.voter)))
-    return Change(Config(config.voters, learners), f"{node_of(best.voter)} is to become a voter")
-
-
-def _candidates(config: Config, known: dict[VoterId, Member], policy: Policy) -> list[Member]:
-    """The eligible members that have been alive for long enough."""
-    steady = policy.young_steady if len(config.voters) < policy.target else policy.steady
-    return [member for member in eligible(config, known) if member.started_together or member.alive_for >= steady]
 
 
 def eligible(config: Config, known: dict[VoterId, Member]) -> list[Member]:
@@ -180,17 +72,253 @@ def eligible(config: Config, known: dict[VoterId, Member]) -> list[Member]:
         for voter, member in known.items()
         if voter not in config.everyone
         and member.wish is not False
+        and not member.leaving
         and member.alive_for > 0
         and (member.dialable or (member.wish is True and not hidden))
     ]
 
 
-def _other_disk(voter: VoterId, known: dict[VoterId, Member]) -> bool:
-    """Whether the node is alive under another disk id: the old one is gone for good."""
-    if voter in known:
-        return False
-    return any(node_of(v) == node_of(voter) and member.alive_for > 0 for v, member in known.items())
+class _Rules:
+    """One decision. Each public method is a rule of the module's docstring."""
 
+    def __init__(
+        self, me: VoterId, config: Config, members: Sequence[Member], followers: Sequence[Follower], policy: Policy
+    ) -> None:
+        self.me, self.config, self.policy = me, config, policy
+        self.known = known = {member.voter: member for member in members}
+        self.seen = seen = {follower.voter: follower for follower in followers}
+        self.wanted = wanted_voters(config, known, policy)
+        self.leaving = [v for v in config.voters if self._leaves(v)]
+        self.staying = [v for v in config.voters if not self._leaves(v)]
+        # The leader remembers for a moment that a removed node had lost entries, and would not replicate to it.
+        self.candidates = [m for m in eligible(config, known) if m.voter not in seen or not seen[m.voter].regressed]
+        self.learners = self._ranked(known[v] for v in config.learners if self._usable(v))
+        self.ready = [member for member in self.learners if self._caught_up(member.voter)]
+        self.spot_voters = [v for v in self.staying if v in known and known[v].spot and known[v].wish is not True]
+        self.reachable = self._reachable_size()
 
-def _without(config: Config, voter: VoterId) -> Config:
-    return Config(tuple(v for v in config.voters if v != voter), tuple(v for v in config.learners if v != voter))
+    # -- the rules -----------------------------------------------------------------------------------------------
+
+    def hand_over_if_leaving(self) -> Change | None:
+        return self._hand_over("is leaving") if self.me in self.leaving else None
+
+    def drop_broken_learner(self) -> Change | None:
+        for learner in self.config.learners:
+            member, follower = self.known.get(learner), self.seen.get(learner)
+            silent = follower is None or follower.contact_age > self.policy.contact_seconds
+            restarting = member is not None and member.stopped and not self._overdue(learner)
+            if member is not None and member.wish is False:
+                return self._remove(learner, "is not to vote any more")
+            if follower is not None and follower.regressed:
+                return self._remove(learner, "has lost entries that it had acknowledged")
+            if self._other_disk(learner) or (silent and not self._alive(learner) and not restarting):
+                return self._remove(learner, "was a learner and is gone")
+        return None
+
+    def promote(self) -> Change | None:
+        if not self.ready:
+            return None
+        best = self.ready[0]
+        if self.leaving:
+            due = len(self.staying) < self.reachable
+        else:
+            makes_odd = len(self.staying) % 2 == 0
+            due = len(self.staying) < self.wanted and (makes_odd or len(self.ready) > 1 or best.wish is True)
+        return self._promote(best.voter, "has caught up") if due else None
+
+    def remove_broken_voter(self) -> Change | None:
+        replaceable = any(member.alive_for >= self.policy.steady for member in self.ready)
+        for voter in sorted(self.config.voters, key=lambda v: v == self.me):  # the leader's removal ends its leadership
+            member, follower = self.known.get(voter), self.seen.get(voter)
+            if voter == self.me and (member is None or member.wish is not False):
+                continue
+            if follower is not None and follower.regressed:
+                why = "has lost entries that it had acknowledged"
+            elif self._other_disk(voter):
+                why = "came back with another disk"
+            elif member is not None and member.wish is False:
+                why = "is not to vote any more"
+            elif self._overdue(voter) and (len(self.config.voters) % 2 == 0 or replaceable):
+                why = f"has been dead for {self._dead_for(voter):.0f} s"
+            else:
+                continue
+            if self._safe_without(voter):
+                return self._remove(voter, why)
+        return None
+
+    def release_leaving(self) -> Change | None:
+        """A leaving voter first becomes a learner. That tells the next decision that an even number of voters is the
+        result of a departure, and not an operator's choice."""
+        if self.leaving and self.me in self.staying and not self._awaits_successor():
+            for voter in sorted(self.leaving, key=self._responds):
+                if self._safe_without(voter):
+                    return self._demote(voter, "is leaving")
+            # The others are a majority only together with a leaving voter, so the cluster would stop when it is gone.
+            for voter in self.staying:
+                if self._dead_for(voter) > self.policy.round_seconds and self._safe_without(voter):
+                    return self._remove(voter, "is down while another voter is leaving")
+        departing = [v for v in self.config.learners if self._leaves(v)]
+        if not departing:
+            return None
+        optional = [v for v in self.staying if v in self.known and self.known[v].wish is not True]
+        surplus = None if self.leaving else self._demote_surplus(optional, "would leave an even number of voters")
+        return surplus or self._remove(departing[0], "is leaving")
+
+    def move_spot_vote(self) -> Change | None:
+        if self.leaving or not self.spot_voters:
+            return None
+        if len(self.staying) % 2 == 0:
+            return self._demote_surplus(self.spot_voters, "is a spot node")
+        successor = next((member for member in self.ready if self._may_take_spot_vote(member)), None)
+        if successor is None or not all(map(self._responds, self.staying)):
+            return None
+        return self._promote(successor.voter, "takes over the vote of a spot node")
+
+    def add_learner(self) -> Change | None:
+        room, policy = self._room(), self.policy
+        if len(self.config.learners) >= room + EXTRA_LEARNERS:
+            return None
+        wait = policy.young_steady if len(self.staying) < policy.target else min(policy.young_steady, policy.steady)
+        found = [m for m in self.candidates if self.leaving or m.started_together or m.alive_for >= wait]
+        free_seats = self._free_seats()
+        restarting = sum(v in self.known and self.known[v].stopped for v in self.config.learners)
+        if len(self.learners) + (0 if free_seats else restarting) >= room:
+            # A long-lived node still displaces a spot node as the standby.
+            spot_only = bool(self.learners) and all(m.spot and m.wish is not True for m in self.learners)
+            found = [m for m in found if spot_only and not m.spot and policy.settled(m)]
+        if not found:
+            return None
+        best = self._ranked(found)[0].voter
+        config = Config(self.config.voters, tuple(sorted((*self.config.learners, best))))
+        return Change(config, f"{node_of(best)} is to become {'a voter' if free_seats else 'a standby'}")
+
+    def drop_surplus_learner(self) -> Change | None:
+        room = self._room()
+        if len(self.learners) > room and all(member in self.ready for member in self.learners[:room]):
+            return self._remove(self.learners[-1].voter, "is not needed as a standby")
+        return None
+
+    # -- how many are needed -------------------------------------------------------------------------------------
+
+    def _reachable_size(self) -> int:
+        """The number of voters to aim for with the nodes that stay. It is even only if all of them ask to vote."""
+        nodes = [*map(self.known.get, self.staying), *self.learners, *self.candidates]
+        size = min(len(nodes), self.wanted)
+        all_ask = all(member is not None and member.wish is True for member in nodes)
+        return size if size % 2 or all_ask else size - 1
+
+    def _free_seats(self) -> int:
+        return max(self.wanted - sum(not self._overdue(voter) for voter in self.staying), 0)
+
+    def _room(self) -> int:
+        """The wanted number of learners. A single voter cannot be replaced once it is dead, so it has no standby."""
+        moving = bool(self.spot_voters) and any(map(self._may_take_spot_vote, (*self.learners, *self.candidates)))
+        return max(self._free_seats(), self.policy.standbys if self.wanted > 1 else 0, int(moving))
+
+    def _awaits_successor(self) -> bool:
+        """Whether a node is on its way to a leaving voter's seat, and there is still time to wait for it."""
+        longest = max(self.known[voter].leaving_for or 0.0 for voter in self.leaving)
+        return len(self.staying) < self.reachable and longest < self.policy.successor_wait
+
+    # -- the state of one node -----------------------------------------------------------------------------------
+
+    def _leaves(self, voter: VoterId) -> bool:
+        return voter in self.known and self.known[voter].leaving
+
+    def _alive(self, voter: VoterId) -> bool:
+        return voter in self.known and self.known[voter].alive_for > 0
+
+    def _responds(self, voter: VoterId) -> bool:
+        """Whether the node has responded within the last election timeout, with an intact journal and a sound disk."""
+        follower = self.seen.get(voter)
+        if follower is None:
+            return voter == self.me
+        return follower.contact_age < self.policy.round_seconds and follower.ready and not follower.regressed
+
+    def _usable(self, learner: VoterId) -> bool:
+        """Whether the learner stays and is in contact, so that it can be expected to catch up."""
+        member, follower = self.known.get(learner), self.seen.get(learner)
+        if member is None or follower is None or member.stopped or member.leaving:
+            return False
+        return follower.contact_age <= self.policy.contact_seconds
+
+    def _caught_up(self, learner: VoterId) -> bool:
+        follower = self.seen[learner]
+        quick = follower.round_seconds < self.policy.round_seconds
+        return follower.gap <= LEARNER_GAP and quick and self._alive(learner) and self._responds(learner)
+
+    def _dead_for(self, voter: VoterId) -> float:
+        """For how long both gossip and the journal have missed the node. If gossip has forgotten it, the journal
+        decides."""
+        if voter == self.me:
+            return 0.0
+        member, follower = self.known.get(voter), self.seen.get(voter)
+        silent = follower.contact_age if follower is not None else float("inf")
+        return min(silent, member.dead_for if member is not None else float("inf"))
+
+    def _overdue(self, voter: VoterId) -> bool:
+        return self._dead_for(voter) >= self.policy.absence_allowed(self.known.get(voter))
+
+    def _other_disk(self, voter: VoterId) -> bool:
+        """Whether the node is alive under another disk id: the old one is gone for good."""
+        if voter in self.known:
+            return False
+        return any(node_of(v) == node_of(voter) and member.alive_for > 0 for v, member in self.known.items())
+
+    def _may_take_spot_vote(self, member: Member) -> bool:
+        return not member.spot and member.dialable and self.policy.settled(member)
+
+    def _ranked(self, members: Iterable[Member]) -> list[Member]:
+        """The best future voter first. Among equals, the node with the fewest outages and the oldest process wins."""
+        members = list(members)
+        others = (set(self.config.everyone) & self.known.keys()) - {member.voter for member in members}
+        zones = {self.known[voter].zone for voter in others if not self._leaves(voter) and self._alive(voter)}
+
+        def merit(m: Member) -> tuple[float, ...]:
+            new_zone = bool(m.zone) and m.zone not in zones
+            return (m.wish is True, not m.spot, new_zone, m.priority, -m.outages, -m.started_ms, m.alive_for)
+
+        return sorted(members, key=merit, reverse=True)
+
+    # -- changes -------------------------------------------------------------------------------------------------
+
+    def _safe_without(self, voter: VoterId) -> bool:
+        """Whether a majority of the other voters responds right now. One that died a second ago must not count."""
+        left = [v for v in self.config.voters if v != voter]
+        return bool(left) and sum(map(self._responds, left)) >= majority(len(left))
+
+    def _hand_over(self, why: str, *, to_spot: bool = True) -> Change | None:
+        heirs = [
+            self.known[v]
+            for v in self.staying
+            if v != self.me and self._alive(v) and self._responds(v) and self.seen[v].gap <= LEARNER_GAP
+            if to_spot or v not in self.spot_voters
+        ]
+        if not heirs:
+            return None
+        best = max(heirs, key=lambda m: (m.dialable, m.priority, not m.spot, -m.started_ms))
+        return Change(self.config, f"{node_of(self.me)} {why}, so {node_of(best.voter)} is to lead", best.voter)
+
+    def _demote_surplus(self, optional: list[VoterId], why: str) -> Change | None:
+        """Makes an even number of voters odd by demoting one of `optional`, unless another voter can be added."""
+        if len(self.staying) % 2 or len(self.staying) <= self.reachable or not optional:
+            return None
+        worst = min(optional, key=lambda v: (self._responds(v), not self.known[v].spot, v == self.me))
+        if not self._safe_without(worst):
+            return None
+        return self._hand_over(why, to_spot=False) if worst == self.me else self._demote(worst, why)
+
+    def _promote(self, learner: VoterId, why: str) -> Change:
+        voters, learners = self._without(learner)
+        return Change(Config(tuple(sorted((*voters, learner))), learners), f"{node_of(learner)} {why}")
+
+    def _demote(self, voter: VoterId, why: str) -> Change:
+        voters, learners = self._without(voter)
+        return Change(Config(voters, tuple(sorted((*learners, voter)))), f"{node_of(voter)} {why}")
+
+    def _remove(self, voter: VoterId, why: str) -> Change:
+        return Change(self._without(voter), f"{node_of(voter)} {why}")
+
+    def _without(self, voter: VoterId) -> Config:
+        voters, learners = self.config
+        return Config(tuple(v for v in voters if v != voter), tuple(v for v in learners if v != voter))

@@ -28,6 +28,7 @@ from coordination.events import Event, EventBus
 from coordination.events import EventType as E
 from p2p.cluster import bootstrap
 from p2p.cluster.address_book import AddressBook, own_address
+from p2p.cluster.autopilot import LEAVING_PRIORITY
 from p2p.cluster.bootstrapper import Bootstrapper
 from p2p.cluster.clocks import Clocks
 from p2p.cluster.leader_tracker import Leader, LeaderTracker
@@ -82,6 +83,8 @@ class ClusterCallbacks(NamedTuple):
 
 class Cluster:
     """See the module's docstring. Start it after the node listens, and stop it before the node stops listening."""
+
+    _yields_elections = False  # this node is leaving, and its replica has the lowest priority
 
     def __init__(
         self,
@@ -442,7 +445,12 @@ class Cluster:
 
     def refresh(self) -> None:
         """Announces this node's meta again if it has changed."""
-        self.gossip.set_meta(self._meta())
+        meta = self._meta()
+        leaving = meta.get("leaving") is True
+        if leaving != self._yields_elections and self.driver is not None:
+            self._yields_elections = leaving
+            self.driver.override_priority(LEAVING_PRIORITY if leaving else None)
+        self.gossip.set_meta(meta)
 
     def remember_wish(self, wish: bool) -> None:
         """Writes down an operator's decision about this node's vote, for this process and later ones. Blocks;
@@ -552,6 +560,11 @@ class Cluster:
         voters = self.view().config.voters
         return not voters or voters == (self.me,)
 
+    def vote_needed(self) -> str:
+        """Why the cluster still depends on this node for the queue, or an empty string if it does not. The leader's
+        autopilot releases a node that announces ``leaving``. Makes no request, so it can be polled."""
+        return self._voter_admin.vote_needed() if self.cluster else ""
+
     def has_copy(self) -> bool:
         """Whether the queue is replicated to this node."""
         return self.me in self.view().config.everyone
@@ -636,7 +649,7 @@ class Cluster:
         """Whether this leader cannot be dialled and another voter is ready: then it hands the leadership over, because
         it can serve nobody but itself."""
         heirs = [f for f in self.view().followers if f.ready and f.voter in self.view().config.voters]
-        if self.address is not None or not heirs:
+        if self.address is not None or all(self._voter_admin.is_leaving(heir.voter) for heir in heirs):
             return False
         try:
             await self.transfer(None)

@@ -16,11 +16,13 @@ from typing import Any, TypeVar
 from config.settings import ClusterSettings
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.events import EventType as E
-from p2p.cluster import autopilot, fault_tolerance
+from coordination.queue.commands import KEEPING
+from p2p.cluster import autopilot, autopilot_facts, fault_tolerance
+from p2p.cluster.autopilot_facts import Follower, Policy
 from p2p.cluster.formation import Formation
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.membership.member import Member, State
-from p2p.cluster.state_durations import StateDurations
+from p2p.cluster.state_durations import StateDurations, is_leaving
 from p2p.cluster.transport.gossip import Gossip
 from p2p.cluster.voter_levels import VoterLevels
 from p2p.ids import NodeId, VoterId, disk_of, node_of, voter_id
@@ -33,6 +35,7 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 OPERATOR_SECONDS = 10.0  # the autopilot waits so long, until all members have heard of an operator's change
+URGENT_OPERATOR_SECONDS = 2.0  # the same while a node with a copy is leaving
 CHANGES_A_TURN = 4  # one after the other, each committed before the next is decided
 CATCH_UP_SECONDS = 60.0
 SILENT_SECONDS = Timers().longest_election  # a voter that has not responded for this long does not count as healthy
@@ -67,13 +70,7 @@ class VoterAdmin:
         self.given_up: set[tuple[str, str]] = set()  # (node, boot) whose vote an operator took when they were dead
         self.autopilot_status = "not leading"
         self.formation = Formation()
-        self._policy = autopilot.Policy(
-            target=settings.voter_target,
-            steady=settings.steady_seconds,
-            young_steady=settings.young_steady_seconds,
-            replace_dead_after=settings.replace_dead_after_seconds,
-            round_seconds=(WAN if settings.profile == "wan" else Timers()).election,
-        )
+        self._policy = policy_of(settings)
 
     @property
     def _view(self) -> View:
@@ -85,6 +82,8 @@ class VoterAdmin:
         """Makes the member a learner, and a voter as soon as it has caught up."""
         if member.state is not State.ALIVE:
             raise Refused(409, f"{member.node} is {member.state}", field="node")
+        if is_leaving(member):
+            raise Refused(409, f"{member.node} is leaving the cluster", field="node")
         voter = voter_id(member.node, member.disk)
         await self._set_wish(member, True)
         deadline = time.monotonic() + CATCH_UP_SECONDS
@@ -106,12 +105,15 @@ class VoterAdmin:
         """Takes the node's vote. If it was the leader's own, this returns once another node leads."""
         config = self._view.config
         removed = {voter for voter in config.everyone if node_of(voter) == node}
+        member = self._gossip.member(NodeId(node))
+        if not removed and member is not None and not member.state.here and member.meta.get("copy"):
+            self.given_up.add((node, member.boot))  # the autopilot has already replaced it
+            return
         if not removed:
             raise Refused(404, f"{node} is no voter", field="node")
         if len(config.voters) == 1 and removed & set(config.voters):
             raise Refused(409, "the last voter cannot be removed", field="node")
         self._ordered_at = time.monotonic()
-        member = self._gossip.member(NodeId(node))
         if member is not None and member.state.here:
             await self._set_wish(member, False)
         else:
@@ -132,6 +134,9 @@ class VoterAdmin:
             return {"leader": to, "term": view.term}
         if not voters:
             raise Refused(409, f"{to} is not a voter" if to else "there is no other voter", field="to")
+        voters = [voter for voter in voters if not self.is_leaving(voter)]
+        if not voters:
+            raise Refused(409, f"{to or 'every other voter'} is leaving the cluster", field="to")
         heirs = {f.voter: (f.ready, f.match, f.priority, f.voter) for f in view.followers}
         target = max(voters, key=lambda v: heirs.get(v, (False, 0, 0, v)))
         await _outcome(self._driver().transfer(target))
@@ -152,7 +157,8 @@ class VoterAdmin:
 
     async def run_autopilot(self) -> None:
         """Makes the changes that are due now. What is refused is decided again in the next turn."""
-        if time.monotonic() - self._ordered_at < OPERATOR_SECONDS:
+        urgent = any(map(self.is_leaving, self._view.config.everyone))
+        if time.monotonic() - self._ordered_at < (URGENT_OPERATOR_SECONDS if urgent else OPERATOR_SECONDS):
             self.autopilot_status = "an operator has just changed the voters"
             return
         for _ in range(CHANGES_A_TURN):
@@ -161,6 +167,10 @@ class VoterAdmin:
             if change is None:
                 return
             try:
+                if change.hand_over is not None:
+                    log.info("handing the leadership over: %s", change.why)
+                    await self.transfer(node_of(change.hand_over))
+                    return
                 await self._reconfigure(change.config)
             except (Refused, OutcomeUnknown) as error:
                 log.info("not changed (%s): %s", change.why, error)
@@ -171,35 +181,35 @@ class VoterAdmin:
         """The autopilot's decision on what gossip and the replica know now."""
         view = self._view
         followers = [
-            autopilot.Follower(f.voter, view.last_index - f.match, f.contact_age, f.round_seconds, f.regressed)
+            Follower(f.voter, view.last_index - f.match, f.contact_age, f.round_seconds, f.regressed, f.ready)
             for f in view.followers
         ]
         return autopilot.decide(self._me, view.config, self._members(), followers, self._policy)
 
-    def _members(self) -> list[autopilot.Member]:
+    def is_leaving(self, voter: VoterId) -> bool:
+        return is_leaving(self._gossip.member(node_of(voter)))
+
+    def _members(self) -> list[autopilot_facts.Member]:
         known = list(self._gossip.members().values())
         started_together = self.formation.started_together(known)
         self._durations.keep_only(known)
-        written = self.least_level(announced_number(self._gossip.member(node_of(self._me)), "entries"))
+        written = self._needed_level()
         members = []
         for member in known:
-            alive_for, dead_for = self._durations.seconds(member)
-            meta = member.meta
+            facts = self._durations.facts(member)
             # An earlier build would halt at the first entry that it cannot read.
-            wish = meta.get("voter") if announced_number(member, "entries") >= written else False
-            members.append(
-                autopilot.Member(
-                    voter_id(member.node, member.disk),
-                    alive_for,
-                    dead_for,
-                    member.address is not None,
-                    wish if isinstance(wish, bool) else None,
-                    _int(meta.get("priority")),
-                    str(meta.get("zone") or ""),
-                    member.node in started_together,
-                )
-            )
+            wish = facts.wish if announced_number(member, "entries") >= written else False
+            members.append(facts._replace(wish=wish, started_together=member.node in started_together))
         return members
+
+    def _needed_level(self) -> int:
+        """The journal level that a node needs to hold a copy. Among three or more voters only they count, so that a
+        standby of an older release is dropped and does not keep the cluster from using new entries."""
+        own, voters = announced_number(self._gossip.member(node_of(self._me)), "entries"), self._view.config.voters
+        if len(voters) < fault_tolerance.FEWEST_VOTERS:
+            return self.least_level(own)
+        levels = self._levels_of_others()
+        return min(own, *(levels[node_of(voter)] for voter in voters if voter != self._me))
 
     def least_level(self, own: int) -> int:
         """The lowest journal level of the nodes with a copy of the queue, `own` among them."""
@@ -218,6 +228,29 @@ class VoterAdmin:
             member = self._gossip.member(node)
             levels[node] = announced_number(member, "entries") if member is not None else self._levels.last(node)
         return levels
+
+    def vote_needed(self) -> str:
+        """See `Cluster.vote_needed`. Unlike the other methods, this one is called on any node."""
+        view, leader = self._view, self._leadership.leader.node
+        if self._me not in view.config.everyone:
+            # Until its removal is committed, another leader could still count on this node. If gossip knows a leader
+            # that sends this node nothing, the node has only missed the commit.
+            pending = view.config_index > view.commit_index and (view.leader is not None or leader is None)
+            return "its removal from the voters is not committed yet" if pending else ""
+        holds = "it votes" if self._me in view.config.voters else "it holds a copy of the queue"
+        if leader is None:
+            return f"{holds}, and the cluster has no leader that could release it"
+        if not self.is_leaving(self._me):
+            return f"{holds} and has not announced that it is leaving"
+        known = {member.voter: member for member in self._members()}
+        if announced_number(self._gossip.member(leader), "entries") < KEEPING:
+            return f"{holds}, and the leader runs an older release: run p2pctl voters remove {node_of(self._me)}"
+        staying = [v for v in view.config.everyone if v in known and known[v].alive_for > 0 and not known[v].leaving]
+        if not staying and not autopilot.eligible(view.config, known):
+            return f"{holds}, and no other node can take over the queue: start one that may vote"
+        if leader == node_of(self._me):
+            return "it leads until a successor has caught up"
+        return f"{holds} until the leader has released it"
 
     # -- the status ----------------------------------------------------------------------------------------------
 
@@ -245,6 +278,7 @@ class VoterAdmin:
         current = {f.voter for f in responsive if f.match >= view.config_index}
         joining = {f.voter for f in responsive} | {member.voter for member in autopilot.eligible(config, known)}
         joining |= {learner for learner in config.learners if learner in known and known[learner].alive_for > 0}
+        joining = {voter for voter in joining if not self.is_leaving(voter)}
         return fault_tolerance.assess(
             voters={node_of(voter) for voter in config.voters},
             healthy={node_of(voter) for voter in config.voters if voter == self._me or voter in current},
@@ -270,6 +304,20 @@ class VoterAdmin:
                 "diverged": follower.agrees is False,
             }
         return row
+
+
+def policy_of(settings: ClusterSettings) -> Policy:
+    """An explicit `replace_dead_after_seconds` applies to every absent voter, however it went away."""
+    default, explicit = Policy(), settings.replace_dead_after_seconds
+    return Policy(
+        target=settings.voter_target,
+        standbys=settings.standbys,
+        steady=settings.steady_seconds,
+        young_steady=settings.young_steady_seconds,
+        replace_dead_after=explicit or default.replace_dead_after,
+        replace_stopped_after=explicit or default.replace_stopped_after,
+        round_seconds=(WAN if settings.profile == "wan" else Timers()).election,
+    )
 
 
 async def _outcome(order: Future[T]) -> T:

@@ -32,8 +32,8 @@ class VoterLevels:
         return levels.items() <= self._levels.items()
 
     def note(self, levels: Mapping[NodeId, int]) -> None:
-        """Adds these levels to the file. Blocks."""
-        self._levels = {**self._levels, **levels}
+        """Replaces the stored levels, so that former voters are forgotten. Blocks."""
+        self._levels = dict(levels)
         if self._path is not None:
             unfinished = self._path.with_suffix(".unfinished")
             unfinished.write_text(json.dumps(self._levels), encoding="utf-8")

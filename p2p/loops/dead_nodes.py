@@ -81,6 +81,7 @@ class DeadNodes:
         self._jobs: dict[Death, int] = {}  # most jobs since it fell silent: their leases may lapse before it is dead
         self._alerted: set[Death] = set()  # which have had an alert
         self._shared: set[Death] = set()  # which share one alert
+        self._had_copy: set[str] = set()  # voters and standbys when last seen alive; they may be replaced by now
         self.how_gone: Mapping[tuple[str, str], Gone] = {}  # as far as somebody has found out
 
     def members(self) -> list[Member]:
@@ -90,6 +91,11 @@ class DeadNodes:
         """Raises and clears alerts if this node leads."""
         members = {member.node: member for member in self._cluster.members()}
         self._note_gpus(members.values())
+        self._had_copy = {
+            node
+            for node, member in members.items()
+            if (member.meta.get("copy") if member.state is State.ALIVE else node in self._had_copy)
+        }
         if self._repair is not None:
             self._repair.note(members.values())
         standing = {row["alert"]: row for row in self._alerts.as_json() if row["source"] == SOURCE}
@@ -146,8 +152,9 @@ class DeadNodes:
                 yield Death(voter, ""), self._dispatcher.led_for_seconds()
 
     def _is_missed(self, node: str, member: Member | None) -> bool:
-        """Whether it votes or ran jobs. A node that believed to vote, but does not, was removed before it died."""
-        if node in self._cluster.voting():
+        """Whether it held a copy of the queue or ran jobs. Any other node that announces a copy was removed before it
+        died."""
+        if node in self._cluster.voting() or node in self._had_copy:
             return True
         worked = member is not None and ("caps" in member.meta or node in self._dispatcher.leases.seen_at)
         return worked and member is not None and not member.meta.get("copy")

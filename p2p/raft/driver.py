@@ -206,6 +206,7 @@ class Driver:
         together: Callable[[], AbstractContextManager[None]] = nullcontext,
     ) -> None:
         self._replica, self._machine, self._clock = replica, machine, clock
+        self._first_priority = replica.election.priority
         self._send, self._on_role, self._download = send, on_role, download
         self._on_events, self._on_fatal = on_events, on_fatal
         self._dead = self._started = False
@@ -346,6 +347,11 @@ class Driver:
     def unreachable(self, voter: VoterId) -> None:
         """Reports that the connection to `voter` broke."""
         self._put(Unreachable(voter))
+
+    def override_priority(self, priority: int | None) -> None:
+        """Sets this voter's election priority. None restores the one that it started with."""
+        value = self._first_priority if priority is None else priority
+        self._put(lambda: self._step(SetFitness(value, self._replica.unfit)))
 
     def notify_removed(self, voter: VoterId) -> None:
         """Tells `voter` that it was removed, if this node leads: it does not know that yet."""

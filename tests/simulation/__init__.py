@@ -14,6 +14,7 @@
     checkers.py   what must never be true: each a small class that is told what happened, knows no simulator
     watch.py      tells the checkers, from the true disks
     bugs.py       classic mistakes, planted in the real classes: each must be found
+    churn.py      machines that come and go, with real gossip and the real autopilot; scenarios in test_churn.py
     campaign.py   many seeds on all cores; shrink.py makes a failing one short and readable
 
 A schedule is its seed and its profile; the same two give the same events, whatever PYTHONHASHSEED is. The command is

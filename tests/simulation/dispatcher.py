@@ -94,7 +94,7 @@ class Desk:
                     self._expiring.add((job, attempt))
                     node.watch.gave_up(node, job, node.clock() - self._opened_at)
                     node.propose(Order(model.Expire(node.wall(), job, attempt)))
-        if node.dispatcher is self:
+        if node.dispatcher is self and not node.world.profile.autopilot:
             self._mend()
 
     def _mend(self) -> None:

@@ -61,6 +61,7 @@ class Profile:
     real_queue: bool = False
     exam: str = "any"  # one exact disturbance after the healing, see exams.py; empty: none
     torn: bool = True
+    autopilot: bool = False  # the real autopilot changes the voters, see churn.py
     forwards: bool = False  # clients cancel and retry too, and nodes pass orders on as the API does, see forward.py
     bare: float = 0.25  # the share of those orders that are asked again by their key alone
 

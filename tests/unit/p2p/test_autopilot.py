@@ -8,7 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2p.cluster.autopilot import Change, Follower, Member, Policy, decide
+from config.settings import ClusterSettings
+from p2p.cluster.autopilot import Change, decide
+from p2p.cluster.autopilot_facts import Follower, Member, Policy
+from p2p.cluster.voter_admin import policy_of
 from p2p.ids import NodeId, VoterId, node_of, voter_id
 from p2p.raft.effects import Config
 from p2p.raft.quorum import majority
@@ -58,7 +61,14 @@ TABLE = [
     pytest.param("a", "", [], [], None, id="alone"),
     pytest.param("a", "", [alive("b", 4.9)], [], None, id="not steady yet"),
     pytest.param("a", "", [alive("b", 5.0)], [], ("a", "b"), id="young: steady after five seconds"),
-    pytest.param("a b c", "", [alive("b"), alive("c"), alive("d")], [well("b"), well("c")], None, id="enough"),
+    pytest.param(
+        "a b c",
+        "",
+        [alive("b"), alive("c"), alive("d")],
+        [well("b"), well("c")],
+        ("a b c", "d"),
+        id="a spare node becomes the standby",
+    ),
     pytest.param("a", "b", [alive("b")], [well("b")], None, id="two boxes: one voter and a copy"),
     pytest.param(
         "a", "b", [alive("b"), alive("c")], [well("b")], ("a", "b c"), id="a third is brought up to date first"
@@ -76,8 +86,8 @@ TABLE = [
         "d e",
         [alive(name) for name in "bcde"],
         [well(name) for name in "bcde"],
-        None,
-        id="copies that stand ready stay copies",
+        ("a b c", "d"),
+        id="one standby is enough",
     ),
     pytest.param("a", "b", [alive("b", wish=True)], [well("b")], ("a b", ""), id="an even number that was asked for"),
     pytest.param("a", "b", [dead("b")], [silent("b")], ("a", ""), id="a learner died"),
@@ -86,17 +96,47 @@ TABLE = [
     pytest.param("a", "b", [alive("b", wish=False)], [well("b")], ("a", ""), id="a learner told never to vote"),
     pytest.param("a", "b", [alive("b2")], [silent("b")], ("a", ""), id="a learner on another disk"),
     pytest.param(
-        "a", "b c", [alive("b"), alive("c")], [well("b", regressed=True), well("c")], None, id="amnesia: wait"
+        "a",
+        "b c",
+        [alive("b"), alive("c")],
+        [well("b", regressed=True), well("c")],
+        ("a", "c"),
+        id="a learner lost entries",
     ),
-    pytest.param("a b c", "", [alive("b"), dead("c", 599)], [well("b"), silent("c")], None, id="dead, not for long"),
     pytest.param(
-        "a b c", "", [alive("b"), dead("c"), alive("d")], [well("b"), silent("c", 599)], None, id="spoke lately"
+        "a b c",
+        "d",
+        [alive("b"), dead("c", 14), alive("d")],
+        [well("b"), silent("c"), well("d")],
+        None,
+        id="dead, not for long",
+    ),
+    pytest.param(
+        "a b c",
+        "d",
+        [alive("b"), dead("c"), alive("d")],
+        [well("b"), silent("c", 14), well("d")],
+        None,
+        id="spoke lately",
     ),
     pytest.param(
         "a b c", "", [alive("b"), dead("c")], [well("b"), silent("c")], None, id="dead, and nobody to replace it"
     ),
     pytest.param(
-        "a b c", "", [alive("b"), dead("c"), alive("d")], [well("b"), silent("c")], ("a b", ""), id="dead for long"
+        "a b c",
+        "d",
+        [alive("b"), dead("c"), alive("d")],
+        [well("b"), silent("c"), well("d")],
+        ("a b", "d"),
+        id="dead for long",
+    ),
+    pytest.param(
+        "a b c",
+        "d",
+        [alive("b"), dead("c"), alive("d")],
+        [well("b"), silent("c"), well("d", gap=65)],
+        None,
+        id="the replacement catches up first",
     ),
     pytest.param(
         "a b c d",
@@ -107,11 +147,23 @@ TABLE = [
         id="the dead one of four: nobody need replace it",
     ),
     pytest.param(
-        "a b c", "", [alive("b"), alive("d")], [well("b"), silent("c")], ("a b", ""), id="long dead and forgotten"
+        "a b c",
+        "d",
+        [alive("b"), alive("d")],
+        [well("b"), silent("c"), well("d")],
+        ("a b", "d"),
+        id="long dead and forgotten",
     ),
-    pytest.param("a b c", "", [alive("b"), dead("c"), alive("d", 20)], [well("b"), silent("c")], None, id="not steady"),
     pytest.param(
-        "a b c", "", [dead("b"), dead("c"), alive("d")], [silent("b"), silent("c")], None, id="no majority to spare"
+        "a b c", "d", [alive("b"), dead("c"), alive("d", 9)], [well("b"), silent("c"), well("d")], None, id="not steady"
+    ),
+    pytest.param(
+        "a b c",
+        "d",
+        [dead("b"), dead("c"), alive("d")],
+        [silent("b"), silent("c"), well("d")],
+        None,
+        id="no majority to spare",
     ),
     pytest.param("a b c", "", [alive("b"), alive("c2")], [well("b"), silent("c")], ("a b", ""), id="an emptied disk"),
     pytest.param(
@@ -149,6 +201,83 @@ TABLE = [
     pytest.param("a", "", [alive("b", priority=1), alive("c", 2 * LONG)], [], ("a", "b"), id="then priority"),
     pytest.param("a", "", [alive("b"), alive("c", 2 * LONG)], [], ("a", "c"), id="then the steadiest"),
     pytest.param("a", "", [alive("b", wish=False)], [], None, id="nobody who wants to"),
+    pytest.param("a", "", [alive("b", priority=1, spot=True), alive("c")], [], ("a", "c"), id="long-lived before spot"),
+    pytest.param(
+        "a", "", [alive("b", started_ms=9), alive("c", started_ms=1)], [], ("a", "c"), id="the oldest process"
+    ),
+    pytest.param("a", "", [alive("b", leaving_for=0.0, wish=True)], [], None, id="a leaving node gets no vote"),
+    pytest.param(
+        "a b c",
+        "",
+        [alive("b"), alive("c", leaving_for=0.0), alive("d", 0.1)],
+        [well("b"), well("c")],
+        ("a b c", "d"),
+        id="a successor need not be steady",
+    ),
+    pytest.param(
+        "a b c",
+        "d",
+        [alive("b"), alive("c", leaving_for=0.0), alive("d", 0.1)],
+        [well(n) for n in "bcd"],
+        ("a b c d", ""),
+        id="the successor votes first",
+    ),
+    pytest.param(
+        "a b c",
+        "d",
+        [alive("b"), alive("c", leaving_for=9.0), alive("d")],
+        [well("b"), well("c"), well("d", gap=65)],
+        None,
+        id="a leaving voter waits for its successor",
+    ),
+    pytest.param(
+        "a b c",
+        "d",
+        [alive("b"), alive("c", leaving_for=10.0), alive("d")],
+        [well("b"), well("c"), well("d", gap=65)],
+        ("a b", "c d"),
+        id="but not for long",
+    ),
+    pytest.param(
+        "a b c",
+        "",
+        [alive("b"), alive("c", leaving_for=0.0)],
+        [silent("b", 1), well("c")],
+        None,
+        id="a leaving voter stays while another may just have died",
+    ),
+    pytest.param(
+        "a b c",
+        "d",
+        [alive("b"), dead("c", 44, stopped=True), alive("d")],
+        [well("b"), silent("c"), well("d")],
+        None,
+        id="a stopped voter may be restarting",
+    ),
+    pytest.param(
+        "a b c",
+        "d",
+        [alive("b"), dead("c", 15, stopped=True, spot=True), alive("d")],
+        [well("b"), silent("c"), well("d")],
+        ("a b", "d"),
+        id="a stopped spot voter is not",
+    ),
+    pytest.param(
+        "a b c",
+        "d",
+        [alive(n) for n in "bcde"],
+        [well("b"), well("c"), silent("d")],
+        ("a b c", "d e"),
+        id="a standby that does not respond blocks nothing",
+    ),
+    pytest.param(
+        "a b c",
+        "d",
+        [alive("b"), alive("c", spot=True, wish=True), alive("d")],
+        [well(n) for n in "bcd"],
+        None,
+        id="a spot node that asked keeps its vote",
+    ),
 ]
 
 
@@ -162,8 +291,9 @@ def test_what_is_due(
 def test_more_voters_than_the_target_only_if_they_ask() -> None:
     asking = [alive(name, wish=True) for name in "bcde"]
     followers = [well("b"), well("c")]
-    assert decided("a b c", "", asking, followers) is None  # four ask, and four voters are no better than three
-    change = decide(v("a"), Config(vs("a b c")), [alive("a", wish=True), *asking], followers, POLICY)  # five ask
+    policy = Policy(standbys=0)
+    assert decided("a b c", "", asking, followers, policy) is None  # four ask, and four are no better than three
+    change = decide(v("a"), Config(vs("a b c")), [alive("a", wish=True), *asking], followers, policy)  # five ask
     assert change is not None
     assert len(change.config.learners) == 1
 
@@ -185,6 +315,20 @@ def test_a_leader_that_is_not_to_vote_goes_last_and_only_from_a_majority() -> No
 
 def test_the_only_voter_stays_one_whatever_it_was_told() -> None:
     assert decide(v("a"), Config(vs("a")), [alive("a", wish=False)], [], POLICY) is None
+
+
+def test_leaving_leader_hands_over_before_anything_else() -> None:
+    members = [alive("a", leaving_for=0.0), alive("b", leaving_for=0.0, priority=9), alive("c"), alive("d")]
+    config = Config(vs("a b c"), vs("d"))
+    change = decide(v("a"), config, members, [well(name) for name in "bcd"], POLICY)
+    assert change is not None
+    assert (change.config, change.hand_over) == (config, v("c"))
+
+
+def test_explicit_replacement_delay_also_applies_after_a_clean_stop() -> None:
+    policy = policy_of(ClusterSettings(replace_dead_after_seconds=600))
+    assert policy.absence_allowed(dead("c")) == policy.absence_allowed(dead("c", stopped=True)) == 600
+    assert policy_of(ClusterSettings()) == POLICY
 
 
 # -- histories -------------------------------------------------------------------------------------------------------
@@ -279,14 +423,14 @@ class World:
         quiet = 0
         for _ in range(20_000):
             quiet = quiet + 1 if self.second() is None else 0
-            if quiet > 900:
+            if quiet > 90:
                 return
         raise AssertionError(f"it never stops changing: {self.config}")
 
 
 NAMES = "abcdefg"
 ACTS = st.lists(
-    st.tuples(st.sampled_from(NAMES), st.sampled_from(["down", "up", "wipe"]), st.sampled_from([1, 7, 60, 700])),
+    st.tuples(st.sampled_from(NAMES), st.sampled_from(["down", "up", "wipe"]), st.sampled_from([1, 7, 20, 70])),
     max_size=12,
 )
 
@@ -328,7 +472,7 @@ def test_voters_stay_a_live_majority_and_come_to_rest(
     assert len(world.config.voters) <= max(target, boxes)
 
 
-@pytest.mark.parametrize(("boxes", "voters", "learners"), [(1, 1, 0), (2, 1, 1), (3, 3, 0), (4, 3, 0), (7, 3, 0)])
+@pytest.mark.parametrize(("boxes", "voters", "learners"), [(1, 1, 0), (2, 1, 1), (3, 3, 0), (4, 3, 1), (7, 3, 1)])
 def test_boxes_started_together_have_their_voters_within_twenty_seconds(boxes: int, voters: int, learners: int) -> None:
     world = World({name: Box(name, since=1_000.0) for name in NAMES[:boxes]}, 3)
     world.config = Config((world.boxes["a"].voter,))
@@ -339,16 +483,16 @@ def test_boxes_started_together_have_their_voters_within_twenty_seconds(boxes: i
     assert (len(world.config.voters), len(world.config.learners)) == (voters, learners)
 
 
-def test_a_voter_that_died_is_replaced_after_ten_minutes_and_not_before() -> None:
+def test_a_voter_that_died_is_replaced_after_fifteen_seconds_and_not_before() -> None:
     world = World({name: Box(name, since=900.0) for name in "abcd"}, 3)
     world.config = Config((world.boxes["a"].voter,))
     world.settle()
     died = next(voter for voter in world.config.voters if node_of(voter) != "a")
     box = world.boxes[node_of(died)]
     box.up, box.since = False, world.now
-    for _ in range(598):
+    for _ in range(14):
         assert world.second() is None
-    for _ in range(10):
+    for _ in range(3):
         world.second()
     assert died not in world.config.everyone
     assert len(world.config.voters) == 3

@@ -103,7 +103,7 @@ class FakeGossip:
     @staticmethod
     def _record(name: str) -> Any:
         return SimpleNamespace(
-            node=NodeId(name), disk=DiskId(name), address=f"{name}:1", state=State.ALIVE, meta={}, via=()
+            node=NodeId(name), disk=DiskId(name), address=f"{name}:1", state=State.ALIVE, meta={}, via=(), started_ms=0
         )
 
     def members(self) -> dict[str, Any]:
@@ -540,10 +540,10 @@ async def test_what_is_remembered_of_members_goes_with_them() -> None:
     here = Here(members="abcd")
     here._leads = True
     here._voter_admin.next_change()
-    assert set(here._durations._since) == {A, B, C, D}
+    assert set(here._durations._histories) == {A, B, C, D}
     del here.gossip.records["d"]
     here._voter_admin.next_change()
-    assert set(here._durations._since) == {A, B, C}
+    assert set(here._durations._histories) == {A, B, C}
 
 
 @pytest.mark.parametrize(("reads", "votes"), [(1, False), (2, True), (3, True)])

@@ -113,6 +113,12 @@ async def test_a_dead_voter_is_told_also_one_that_nobody_has_seen_since_all_rest
     assert "its vote" in watch.look()["node_dead:v2"]
 
 
+async def test_voter_that_was_replaced_before_its_alert_was_due_still_gets_one(watch: Watch) -> None:
+    watch.gossip.put("v1", State.DEAD, copy=True)
+    watch.gossip.voters.remove("v1")
+    assert set(watch.look()) == {"node_dead:v1"}
+
+
 @pytest.mark.parametrize("case", ["left", "drained", "removed before", "neither worked nor voted"])
 async def test_a_node_that_somebody_let_go_is_not_missed(watch: Watch, case: str) -> None:
     state, meta = State.DEAD, {"caps": "x"}

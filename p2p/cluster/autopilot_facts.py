@@ -1,0 +1,72 @@
+"""The input of the autopilot: its policy, and what gossip and the journal know about each node. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from p2p.ids import VoterId
+from p2p.raft.election.rank import Timers
+
+MOST_DOUBLINGS = 5
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Policy:
+    """Times are in seconds. See `config.settings.ClusterSettings`."""
+
+    target: int = 3
+    standbys: int = 1
+    steady: float = 10.0
+    young_steady: float = 5.0
+    replace_dead_after: float = 15.0
+    replace_stopped_after: float = 45.0  # a node that stopped cleanly is probably restarting
+    successor_wait: float = 10.0  # how long a leaving voter waits for a successor that is catching up
+    move_after: float = 60.0  # how long a node must have been alive to take over the vote of a spot node
+    contact_seconds: float = 5.0  # a learner that has been silent for longer is out of contact
+    # A learner is promoted when its last round of replication took less than the election timeout. In an idle cluster
+    # a round lasts one heartbeat, so this must be the timeout of the profile in use.
+    round_seconds: float = Timers().election
+
+    def settled(self, member: Member) -> bool:
+        """Whether a healthy spot node's vote may move to this member. Each recent outage doubles the wait, so a
+        flapping node takes a vote less and less often."""
+        return member.alive_for >= max(self.move_after, self.steady) * (1 << min(member.outages, MOST_DOUBLINGS))
+
+    def absence_allowed(self, member: Member | None) -> float:
+        """How long a voter may be absent before it is replaced."""
+        restarting = member is not None and member.stopped and not member.spot
+        return self.replace_stopped_after if restarting else self.replace_dead_after
+
+
+class Member(NamedTuple):
+    """A member as gossip knows it. `alive_for` is 0 while it is not alive, `dead_for` while it is."""
+
+    voter: VoterId
+    alive_for: float
+    dead_for: float
+    dialable: bool
+    wish: bool | None  # True: asks to vote; False: never votes
+    priority: int
+    zone: str
+    started_together: bool = False
+    spot: bool = False
+    leaving_for: float | None = None  # None unless it has announced that it leaves permanently
+    stopped: bool = False  # it shut down cleanly
+    outages: int = 0  # how often it was declared dead in the last hour
+    started_ms: int = 0  # the start of its process
+
+    @property
+    def leaving(self) -> bool:
+        return self.leaving_for is not None
+
+
+class Follower(NamedTuple):
+    """A voter or learner as the leader knows it."""
+
+    voter: VoterId
+    gap: int  # entries it lacks
+    contact_age: float
+    round_seconds: float
+    regressed: bool
+    ready: bool = True  # it has responded to this leader and could lead
