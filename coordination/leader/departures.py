@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from coordination.clock import Clock
 
+FOR_REMOVAL = "leaves the cluster: "  # prefix of the reason of a drain for removal, which only `undrain` ends
 FRESH_MS = 10_000
 KEPT_MS = 3_600_000
 

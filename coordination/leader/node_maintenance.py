@@ -17,7 +17,7 @@ from typing import Any, Protocol, TypeVar
 
 from coordination.clock import Clock
 from coordination.errors import Refused
-from coordination.leader.departures import DepartureReports
+from coordination.leader.departures import FOR_REMOVAL, DepartureReports
 from coordination.leader.rounds import PlacementRounds, WorkerCapacity
 from coordination.queue import commands as c
 from coordination.queue.error_groups import FailedJob, error_groups
@@ -32,7 +32,6 @@ T = TypeVar("T")
 
 LEAVING = "its machine is being taken away"  # a drain that ends when the node comes back
 CORDONED_BEFORE = f"{LEAVING}; cordoned before that: "
-FOR_REMOVAL = "leaves the cluster: "  # prefix of the reason of a drain for removal, which only `undrain` ends
 BY_ITSELF = "by itself: "  # the reason of a cordon begins so if the leader has ordered it by itself
 LACKING_MS = 5_000
 FIRST_PAUSE_MS, LONGEST_PAUSE_MS = 900_000, 14_400_000  # such a cordon lasts so long, and twice as long each time

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from coordination.leader.departures import Remaining
-from coordination.leader.node_maintenance import FOR_REMOVAL
+from coordination.leader.departures import FOR_REMOVAL, Remaining
 from coordination.queue.commands import KEEPING
 from p2p.api.context import Context
 from p2p.cluster.releases import is_below

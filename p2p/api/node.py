@@ -9,7 +9,7 @@ from pydantic import Field
 
 from coordination.errors import InvalidInput
 from coordination.health import from_a_copy
-from coordination.leader.node_maintenance import FOR_REMOVAL
+from coordination.leader.departures import FOR_REMOVAL
 from coordination.queue.job import Number, StrictModel, Text
 from p2p.api.context import answer, context
 from p2p.api.departures import with_departure

@@ -217,24 +217,29 @@ def remove(
     drain: Drain = False,
     drain_seconds: DrainSeconds = 86_400.0,
     kill_jobs: KillJobs = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="Stop the nodes even if the hand-over fails or times out. May lose data.")
+    ] = False,
     accept_new: AcceptNew = False,
 ) -> Answer:
-    """Takes hosts out of the cluster for good, also those that are gone: a spot instance that will not come back.
+    """Remove hosts from the cluster permanently, including hosts that are already gone.
 
-    Their votes count no more, and their nodes are stopped where they still run. Their lines in the inventory are left
-    for you to delete.
+    A running node first hands over its vote and its files. If it is not safe to stop within --drain-seconds, or cannot
+    become so, nothing is stopped. For a host that is gone, the output names what was lost. Delete the hosts' lines in
+    the inventory afterwards.
     """
     known = load(inventory)
     leaving = frozenset(host.name for host in known.chosen(hosts))
 
     def run(fleet: Fleet) -> Coroutine[Any, Any, JsonObject]:
-        return orders.remove(fleet, leaving, drain=drain, kill_jobs=kill_jobs, drain_seconds=drain_seconds)
+        return orders.remove(fleet, leaving, drain=drain, kill_jobs=kill_jobs, drain_seconds=drain_seconds, force=force)
 
     result = _carry_out(call, known, (None, None), parallel, 120.0, accept_new, run)
     where = ", ".join(f"{name} (line {known.lines[name]})" for name in result["removed"])
     voters = f"voters: {', '.join(result['voters'])}"
     out = f"out of the cluster: {', '.join(result['removed'])}"
-    return Answer(result, [out, f"now take out of {known.path}: {where}", voters])
+    warnings = [f"warning: stopped by --force: {line}" for line in result["unsafe"]]
+    return Answer(result, [out, *warnings, f"now take out of {known.path}: {where}", voters])
 
 
 @order(app, "run", remote=False, context_settings={"ignore_unknown_options": True})

@@ -15,8 +15,10 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from coordination.leader.departures import FOR_REMOVAL
 from p2p.cli import show
 from p2p.cli.client import CliError, Failed
+from p2p.deploy import hand_over
 from p2p.deploy import package as packages
 from p2p.deploy.certificates import authority_of
 from p2p.deploy.host import Host, Say, Secrets
@@ -203,11 +205,11 @@ async def _start(host: Host, look: JsonObject, changes: list[str], notes: list[s
 
 
 async def _cancel_drains(pool: HostPool, nodes: JsonObject, changes: dict[str, list[str]]) -> None:
-    """Ends the drains of ``down --drain``. Those that somebody else has ordered stay."""
+    """Ends the drains of ``down --drain`` and ``remove``. Those that somebody else has ordered stay."""
     any_host = next(iter(pool.hosts.values()))
     for host in pool.hosts.values():
         node = nodes.get(host.plan.node_id, {})
-        if node.get("draining") and node.get("mark_reason") == DOWN_REASON:
+        if node.get("draining") and node.get("mark_reason") in (DOWN_REASON, FOR_REMOVAL + hand_over.REASON):
             await any_host.ask("POST", f"/nodes/{host.plan.node_id}/undrain", {})
             changes[host.name].append("undrained")
 
@@ -513,10 +515,10 @@ def _check_no_jobs(running: dict[str, int], or_else: str = "") -> None:
 
 
 async def remove(
-    fleet: Fleet, leaving: frozenset[str], *, drain: bool, kill_jobs: bool, drain_seconds: float
+    fleet: Fleet, leaving: frozenset[str], *, drain: bool, kill_jobs: bool, drain_seconds: float, force: bool
 ) -> JsonObject:
-    """Takes hosts out of the cluster for good, also those that cannot be reached any more. Their votes are removed, and
-    nodes that still run there are stopped. ``{"removed", "gone", "voters"}``."""
+    """Takes hosts out of the cluster permanently, including those that cannot be reached any more. Nodes that still run
+    hand over their votes and files, and are then stopped. ``{"removed", "gone", "voters", "unsafe", "lost"}``."""
     async with fleet.pool() as pool:
         looks, errors = await pool.each(lambda host: host.order("look", files=[]))
         staying = [host for name, host in pool.hosts.items() if name not in leaving and name in looks]
@@ -537,15 +539,20 @@ async def remove(
                 "; ".join(dict.fromkeys(str({**pool.absent, **errors}[name]) for name in alive)),
             )
         reached = {name: looks[name] for name in leaving if name in looks}
-        if drain:
-            await _drain(fleet, pool, reached, drain_seconds)
-        elif not kill_jobs:
+        if not drain and not kill_jobs:
             _check_no_jobs({name: count for name, look in reached.items() if (count := _running(look))})
-        await _remove_votes(serving[0], set(nodes.values()))
-        await pool.all(lambda host: _stop(host, kill_jobs), reached)
+        via, running = serving[0], sorted(nodes[name] for name, look in reached.items() if look["node_pid"])
+        await _remove_votes(via, set(nodes.values()).difference(running))
+        unsafe = await hand_over.hand_over(
+            via, running, fleet.say, move_jobs=kill_jobs and not drain, seconds=drain_seconds, force=force
+        )
+        await _remove_votes(via, set(running))
+        await pool.all(lambda host: _stop(host, kill_jobs or force), reached)
         await pool.all(lambda host: host.order("forget_vote"), reached)
-        voters = await _wait_for_new_voters(serving[0], wanted_voters(fleet.inventory, leaving))
-    return {"removed": sorted(leaving), "gone": gone, "voters": voters}
+        for node in running:  # so that a machine of the same name can join
+            await via.ask("POST", f"/nodes/{node}/undrain", {})
+        voters = await _wait_for_new_voters(via, wanted_voters(fleet.inventory, leaving))
+    return {"removed": sorted(leaving), "gone": gone, "voters": voters, "unsafe": unsafe}
 
 
 async def _remove_votes(host: Host, nodes: set[str]) -> None:
@@ -554,7 +561,11 @@ async def _remove_votes(host: Host, nodes: set[str]) -> None:
     for row in [*table["voters"], *table["learners"]]:
         if row["node"] in nodes:
             host.say(f"has the vote taken from {row['node']}")
-            await host.ask("POST", "/admin/voters/remove", {"node": row["node"]}, seconds=70.0)
+            try:
+                await host.ask("POST", "/admin/voters/remove", {"node": row["node"]}, seconds=70.0)
+            except Failed as error:
+                if error.status != 404:  # the autopilot was faster
+                    raise
 
 
 async def _wait_for_new_voters(host: Host, wanted: int) -> list[str]:

@@ -18,6 +18,7 @@ from p2p.files.store import Held
 
 PAGE = 1_000
 MOST_AT_ONCE = 6  # leaves threads and bandwidth for the last snapshots of jobs
+REPORT_SECONDS = 3.0  # the leader hears of a new copy within this time; no other node is asked meanwhile
 RETRY_SECONDS = 3.0  # before a node is asked again for a tree that it did not take
 
 
@@ -46,6 +47,7 @@ class Evacuation:
         self._short: dict[str, _Short] = {}
         self._queue: list[str] = []  # a root for each missing copy, the most urgent last
         self._copying: dict[tuple[str, str], asyncio.Task[None]] = {}  # by root and node
+        self._given: dict[tuple[str, str], float] = {}  # when
         self._refused: dict[tuple[str, str], tuple[float, str]] = {}  # when, and why
 
     async def survey(self, staying: Mapping[str, bool]) -> Shortfall:
@@ -68,7 +70,8 @@ class Evacuation:
             only_here=sum(not one.holders for one in short.values()),
             refusal=self._common_refusal(),
         )
-        for root, node in self._copying:
+        self._given = {copy: at for copy, at in self._given.items() if time.monotonic() - at < REPORT_SECONDS}
+        for root, node in (*self._copying, *self._given):
             if root in short and node in staying:
                 short[root].holders.add(node)
         missing = [(n, one.held.size, root) for root, one in short.items() for n in range(len(one.holders), wanted)]
@@ -113,6 +116,7 @@ class Evacuation:
             self._refused[root, node] = (time.monotonic(), why)
         else:
             self._refused.pop((root, node), None)
+            self._given[root, node] = time.monotonic()
         self._start_copies()
         if not self._copying:
             self._on_idle()

@@ -179,5 +179,5 @@ class DepartureLoop(Loop):
 
 
 def _describe(short: Shortfall) -> str:
-    files = f"{short.files} {'file' if short.files == 1 else 'files'} ({short.bytes / 1e6:.1f} MB)"
+    files = f"{short.files} {'file' if short.files == 1 else 'files'} ({max(short.bytes / 1e6, 0.1):,.1f} MB)"
     return f"{files} to copy" + (", including some that no staying node has" if short.only_here else "")

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import signal
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 from tests.nodes import QUICK, ClusterProcesses, NodeProcess, wait_until
 from tests.orders import p2pctl
@@ -33,10 +33,6 @@ def output_of(via: NodeProcess, job: str, folder: Path) -> str:
     return (folder / job / "out").read_text().strip()
 
 
-def row_of(via: NodeProcess, node: str) -> dict[str, Any]:
-    return dict(via._led("GET", "/nodes")[1]["nodes"][node])
-
-
 def test_spot_workers_that_leave_one_after_the_other_lose_nothing(tmp_path: Path) -> None:
     """With one copy of each file, only the hand-over can save it. The notice is shorter than the grace period."""
     settings = {**QUICK, "files": {"copies": 1}, "work": {"drain_on_sigterm": True, "notice_seconds": 12}}
@@ -56,3 +52,30 @@ def test_spot_workers_that_leave_one_after_the_other_lose_nothing(tmp_path: Path
         assert home.request("POST", "/nodes/n1/uncordon")[0] == 200
         home.wait_for(jobs["saved"], "completed")
         assert [output_of(home, job, tmp_path) for job in jobs.values()] == list(jobs)
+
+
+def test_a_drain_for_removal_reports_what_remains_and_survives_a_restart(
+    start_node: Callable[..., NodeProcess],
+) -> None:
+    node = start_node("--no-populate")
+    produce(node, "n1", "precious")
+    assert p2pctl("drain", "n1", "--wait", via=node).code == 0
+    assert p2pctl("undrain", "n1", via=node).code == 0
+    assert node.kill(signal.SIGTERM) == 0
+    assert "leaving" not in node.log_text, "neither a plain drain nor a plain SIGTERM starts a hand-over"
+    node.start()
+
+    def is_reported(command: str) -> bool:
+        shown = p2pctl(command, via=node).out
+        return all(part in shown for part in ("n1 is not safe to stop: ", "MB) to copy", "no other node is alive"))
+
+    timed_out = p2pctl("drain", "n1", "--remove", "--within", "0.1s", via=node)
+    assert timed_out.code == 124 and "n1 is not safe to stop" in timed_out.out and "p2pctl undrain n1" in timed_out.out
+    wait_until(lambda: is_reported("status"), every=0.3)
+    assert node.kill(signal.SIGTERM) == 0
+    node.start(wait=False)
+    wait_until(lambda: node.status().get("peers", {}).get("n1", {}).get("leaving"))
+    wait_until(lambda: is_reported("nodes"), every=0.3)
+    assert p2pctl("undrain", "n1", via=node).out == "n1 takes work\n"
+    wait_until(lambda: node._led("GET", "/nodes")[1]["nodes"]["n1"]["departure"] is None)
+    assert node.request("POST", "/nodes/n1/cordon", {"remove": True})[0] == 422

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from coordination.errors import OutcomeUnknown, Refused
+from coordination.leader.departures import FOR_REMOVAL
 from coordination.leader.dispatcher import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer
@@ -58,6 +59,18 @@ async def test_what_remains_keeps_its_reason(leader: Journal) -> None:
     await leader.dispatcher.maintenance.mark("w", draining=True, reason="a new disk")
     await leader.dispatcher.maintenance.mark("w", cordoned=False, reason="operator")
     assert mark_of(leader) == (False, True, "a new disk")
+
+
+async def test_only_undrain_ends_a_drain_for_removal(leader: Journal) -> None:
+    maintenance = leader.dispatcher.maintenance
+    await maintenance.mark("w", draining=True, reason=f"{FOR_REMOVAL}sold")
+    await maintenance.mark("w", cordoned=True, reason="odd noises")
+    await maintenance.mark("w", draining=True, reason="fleet down")
+    await leader.dispatcher.leave("w", 10)
+    await leader.dispatcher.heartbeat("w", [], first=True)
+    assert maintenance.removal_ms("w")
+    await maintenance.mark("w", draining=False, reason="operator")
+    assert (maintenance.removal_ms("w"), mark_of(leader)) == (0, (True, False, "fleet down"))
 
 
 async def test_a_node_that_comes_back_gives_up_its_own_notice(leader: Journal) -> None:

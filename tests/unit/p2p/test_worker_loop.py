@@ -64,6 +64,7 @@ class FakeRunner:
     async def stop(self, job: str, attempt: int, *, reason: str, grace_seconds: float) -> None:
         self._check("stop")
         self.stopped.append((job, attempt))
+        self.last_grace_seconds = grace_seconds
 
     async def ack(self, items: list[Key]) -> None:
         self._check("ack")
@@ -503,6 +504,7 @@ async def test_jobs_are_asked_to_end_in_time_though_nobody_leads(worker: Worker)
     worker.dispatcher.nobody_leads = True
     leaving = asyncio.create_task(worker.loop.leave(10))  # less than the grace of 30 s
     await worker.until(lambda: worker.runner.stopped == [("a", 1)])
+    assert worker.runner.last_grace_seconds <= 7, "time remains to copy the last snapshot"
     assert not leaving.done()
     leaving.cancel()
     await asyncio.gather(leaving, return_exceptions=True)

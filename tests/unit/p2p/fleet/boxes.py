@@ -23,6 +23,7 @@ from typing import Any
 import pytest
 import yaml
 
+from coordination.leader.departures import FOR_REMOVAL, Remaining
 from p2p.cli.client import Unreachable
 from p2p.cli.main import main
 from p2p.deploy import host_pool, onhost_archive, orders, package, rolling
@@ -71,6 +72,7 @@ class Box:
     lacks_venv: bool = False
     broken: frozenset[str] = frozenset()  # releases that end as soon as they begin
     draining: str | None = None
+    obstacle: str = ""  # why it cannot hand over its files
 
 
 class Boxes:
@@ -272,7 +274,10 @@ class Boxes:
                 self._wish(self.boxes[body["node"]]).write_text("no vote")  # a node remembers what it was told
                 self._elect()
             case "POST", ["nodes", name, "drain" | "undrain" as mark]:
-                self.boxes[name].draining = body.get("reason") if mark == "drain" else None
+                prefix = FOR_REMOVAL if body.get("remove") else ""
+                self.boxes[name].draining = prefix + body["reason"] if mark == "drain" else None
+                if body.get("deadline_seconds") == 0:
+                    self.boxes[name].jobs = []
             case "POST", ["admin", "shutdown"]:
                 self.stop(box)
             case _:
@@ -281,7 +286,9 @@ class Boxes:
 
     def _member(self, name: str) -> Told:
         box = self.boxes[name]
+        remaining = Remaining(tuple(filter(None, [*box.jobs, box.obstacle])), blocked=bool(box.obstacle))
         return {
+            "departure": remaining.as_json() if (box.draining or "").startswith(FOR_REMOVAL) else None,
             "state": "alive" if box.node else "dead",
             "version": box.node.release.partition("-")[0] if box.node else None,
             "draining": box.draining is not None,

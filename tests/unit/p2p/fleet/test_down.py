@@ -44,6 +44,24 @@ def test_a_host_that_was_taken_out_votes_again_when_it_comes_back(fleet: Boxes) 
     assert all(row["ready"] for row in fleet.json("up")["nodes"]) and fleet.voters == {"h1", "h2", "h3"}
 
 
+def test_remove_refuses_a_node_that_is_not_safe_to_stop_unless_forced(fleet: Boxes) -> None:
+    fleet.boxes["h3"].obstacle = "no node takes the files"
+    refusal = fleet("remove", "h3", code=1)
+    assert "h3 is not safe to stop: no node takes the files" in refusal and "--force" in refusal
+    assert fleet.pids()["h3"] and "h3" in fleet.voters
+    fleet("up")
+    assert not fleet.boxes["h3"].draining
+    assert "stopped by --force: h3 is not safe to stop" in fleet("remove", "h3", "--force")
+    assert fleet.pids()["h3"] is None and not fleet.boxes["h3"].draining
+
+
+def test_remove_waits_for_jobs_or_moves_them_as_asked(fleet: Boxes) -> None:
+    fleet.work("h3", "a job")
+    assert "1 jobs run" in fleet("remove", "h3", code=1) and not fleet.boxes["h3"].draining
+    assert "h3 is not safe to stop: a job" in fleet("remove", "h3", "--drain", "--drain-seconds", "1", code=1)
+    assert fleet.json("remove", "h3", "--kill-jobs")["unsafe"] == []
+
+
 def test_a_box_that_is_gone_is_taken_out_and_its_line_told(fleet: Boxes) -> None:
     gone = fleet.boxes["h3"]
     gone.off = True

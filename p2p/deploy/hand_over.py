@@ -1,0 +1,78 @@
+"""The part of ``p2pctl fleet remove`` that protects data: waits until the leaving nodes are safe to stop."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Collection
+
+from p2p.cli.client import Failed
+from p2p.cli.show import departures
+from p2p.deploy.host import Host, Say
+from p2p.deploy.onhost.protocol import JsonObject
+from p2p.deploy.rolling import POLL_SECONDS
+
+REASON = "fleet remove"  # of a drain that `up` cancels
+LONGEST_POLL_SECONDS = 10.0
+ELECTION_SECONDS = 30.0  # a leaving leader hands over, so requests may fail for a moment
+FORCE = "to remove it anyway, and risk that data: --force"
+
+
+async def hand_over(
+    via: Host, nodes: Collection[str], say: Say, *, move_jobs: bool, seconds: float, force: bool
+) -> list[str]:
+    """Drains these nodes for removal through `via`, which stays, and waits for at most `seconds`. Raises Failed if they
+    are not safe to stop then. With `force` it returns what remains instead."""
+    if not nodes:
+        return []
+    body: JsonObject = {"reason": REASON, "remove": True} | ({"deadline_seconds": 0} if move_jobs else {})
+    try:
+        for node in nodes:
+            await _ask(via, "POST", f"/nodes/{node}/drain", body)
+    except Failed as error:
+        if error.status != 422:  # the field "remove" is unknown
+            raise
+        unsafe = ["the leader runs an older release, so the files of a removed node are not copied first"]
+        if force:
+            return unsafe
+        raise Failed(f"{unsafe[0]}; nothing was stopped", f"first: p2pctl fleet upgrade; {FORCE}") from None
+    unsafe = await _wait(via, nodes, say, seconds)
+    if unsafe and not force:
+        raise Failed(
+            f"{'. '.join(unsafe)}. Nothing was stopped, and the hand-over continues",
+            f"repeat this command to wait again; to keep the node: p2pctl fleet up; {FORCE}",
+        )
+    return unsafe
+
+
+async def _wait(via: Host, nodes: Collection[str], say: Say, seconds: float) -> list[str]:
+    """Returns a line for each node that is not safe to stop."""
+    began, reported = time.monotonic(), list[str]()
+    cancelled = {"safe_to_stop": False, "remaining": ["its removal was cancelled"], "blocked": True}
+    unknown = {"safe_to_stop": False, "remaining": ["the leader does not respond"], "blocked": False}
+    while True:
+        rows = (await _ask(via, "GET", "/nodes"))["nodes"]
+        found = {
+            node: rows[node].get("departure") or cancelled if "mark_reason" in rows.get(node, ()) else unknown
+            for node in nodes
+        }
+        unsafe = {node: departure for node, departure in found.items() if not departure["safe_to_stop"]}
+        lines, passed = departures(unsafe), time.monotonic() - began
+        if all(departure["blocked"] for departure in unsafe.values()) or passed > seconds:
+            return lines
+        for line in lines:
+            if line not in reported:
+                say("", line)
+        reported = lines
+        await asyncio.sleep(min(max(POLL_SECONDS, passed / 20), LONGEST_POLL_SECONDS))
+
+
+async def _ask(via: Host, method: str, path: str, body: JsonObject | None = None) -> JsonObject:
+    until = time.monotonic() + ELECTION_SECONDS
+    while True:
+        try:
+            return await via.ask(method, path, body)
+        except Failed as error:
+            if error.status not in (503, 504) or time.monotonic() > until:
+                raise
+        await asyncio.sleep(POLL_SECONDS)
