@@ -48,6 +48,7 @@ class Membership(Protocol):
 
     def members(self) -> list[Member]: ...
     def refresh(self) -> None: ...
+    def vote_needed(self) -> str: ...
 
 
 class DepartureLoop(Loop):
@@ -145,7 +146,7 @@ class DepartureLoop(Loop):
         has_logs = False
         staying = self._staying(order)
         short = await self._evacuation.survey(staying)
-        vote = ""
+        vote = self._cluster.vote_needed()
         reasons = [vote] if vote else []
         if jobs:
             reasons.append(f"{jobs} {'job has' if jobs == 1 else 'jobs have'} not finished or moved")
