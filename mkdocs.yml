@@ -36,6 +36,7 @@ nav:
       - Alerts: how-to/alerts.md
       - Prometheus and Grafana: monitoring.md
       - Traces of jobs: how-to/traces.md
+      - Backup and restore: how-to/backup.md
       - TLS between nodes: how-to/tls.md
   - Runbooks:
       - Work queue stalls: runbooks/WORK_QUEUE_STALLS.md

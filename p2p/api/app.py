@@ -11,6 +11,7 @@ from aiohttp import web
 from p2p.api import (
     admin,
     alerts,
+    backup,
     curves,
     dashboard,
     description,
@@ -130,7 +131,8 @@ def routes() -> list[web.RouteDef]:
     """All routes of the API, file by file."""
     parts = (
         node, history, gpus, gpu_times, events, jobs, curves, reports, logs, processes, ports, stacks, outputs, files,
-        worker, queue, alerts, schedules, admin, disk, description, trees, old_trees, downloads, peer, dashboard,
+        worker, queue, alerts, schedules, admin, backup, disk, description, trees, old_trees, downloads, peer,
+        dashboard,
     )  # fmt: skip
     return [route for part in parts for route in part.routes if isinstance(route, web.RouteDef)]
 

@@ -30,6 +30,7 @@ _NODES, _EVENTS, _SELF = "p2p.cli.orders_nodes", "p2p.cli.orders_events", "p2p.c
 _ALERTS, _SCHEDULES, _DAEMONS = "p2p.cli.orders_alerts", "p2p.cli.orders_schedules", "p2p.cli.orders_daemons"
 _SBATCH, _SQUEUE = "p2p.cli.slurm.orders_sbatch", "p2p.cli.slurm.orders_squeue"
 _LIVE, _NODE, _FETCH = "p2p.cli.orders_live", "p2p.cli.orders_node", "p2p.cli.orders_fetch"
+_BACKUP = "p2p.cli.orders_backup"
 ORDERS: dict[str, Place] = {
     "submit": Place(module=_SUBMIT, panel=JOBS, help="Submits a job, an array of jobs, or a file of jobs."),
     "jobs": Place(
@@ -101,6 +102,8 @@ ORDERS: dict[str, Place] = {
         whole=True,
     ),
     "recover": Place(module=_STATUS, panel=CLUSTER, help="Goes on alone after the majority was lost for good."),
+    "backup": Place(module=_BACKUP, panel=CLUSTER, help="Back up the running cluster to a folder or an object store."),
+    "restore": Place(module=_BACKUP, panel=CLUSTER, help="Create the data directory of a new cluster from a backup."),
     "completion": Place(module=_SELF, panel=SELF, help="Prints your shell's completion script."),
 }
 

@@ -124,6 +124,12 @@ def _read(given: Mapping[str, str]) -> tuple[str, dict[str, str]]:
     return json.dumps(known) if known else "", {"If-Range": same, "Range": ""} if same else {}
 
 
+def install_command(url: str) -> str:
+    """The command that installs the driver for a URL into this Python environment."""
+    packages = " ".join(filter(None, ("fsspec", _DRIVERS.get(urlsplit(url).scheme))))
+    return f"uv pip install --python {sys.executable} {packages}"
+
+
 def _fetch_by_driver(url: str, target: Path, mark: str) -> str | None:
     scheme = urlsplit(url).scheme
     try:
@@ -131,8 +137,7 @@ def _fetch_by_driver(url: str, target: Path, mark: str) -> str | None:
 
         system, top = url_to_fs(url)
     except ImportError:
-        packages = " ".join(filter(None, ("fsspec", _DRIVERS.get(scheme))))
-        install = f"uv pip install --python {sys.executable} {packages}"
+        install = install_command(url)
         raise CannotFetch(f"{scheme}:// needs a driver in the Python environment of this node: {install}") from None
     found: dict[str, dict[str, Any]] = system.find(top, detail=True)
     files = {name: info for name, info in found.items() if not name.endswith("/")}  # some stores keep folders as files

@@ -202,6 +202,10 @@ def test_daemons_and_alerts(api: Described) -> None:
     no_more_games(api)
 
 
+def test_backup(api: Described) -> None:
+    assert api.ask("POST", "/admin/backup")["archive"] is None
+
+
 def test_schedules(api: Described) -> None:
     api.ask("POST", "/schedules", {"name": "s", "cron": "* * * * *", "job": sh("true", env={"A_TOKEN": "x"})})
     assert api.ask("GET", "/schedules/s")["schedule"]["job"]["env"] == {"A_TOKEN": "***"}

@@ -70,6 +70,29 @@ def conda() -> Path:
     return folder
 
 
+def seaweedfs() -> Path:
+    """Return the `weed` program from conda-forge."""
+    folder = CACHE / "seaweedfs"
+    with _locked():
+        if not (folder / ".complete").exists():
+            shutil.rmtree(folder, ignore_errors=True)
+            channel = ("--override-channels", "--channel", "conda-forge")
+            _run("micromamba", "create", "--yes", "--prefix", str(folder), *channel, "seaweedfs=4.18")
+            (folder / ".complete").touch()
+    return folder / "bin/weed"
+
+
+def s3_driver() -> Path:
+    """Return a folder with s3fs for this interpreter's PYTHONPATH. The project does not depend on it."""
+    folder = CACHE / f"s3fs-{sys.implementation.cache_tag}"
+    with _locked():
+        if not (folder / ".complete").exists():
+            shutil.rmtree(folder, ignore_errors=True)
+            _run(sys.executable, "-m", "pip", "install", "--target", str(folder), "s3fs")
+            (folder / ".complete").touch()
+    return folder
+
+
 @cache
 def python_version() -> str:
     return _run(SYSTEM_PYTHON, "-c", "import sys; print('%d.%d' % sys.version_info[:2])").strip()

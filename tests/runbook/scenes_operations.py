@@ -6,7 +6,6 @@ from __future__ import annotations
 import re
 import shutil
 import signal
-import subprocess
 import threading
 from collections.abc import Callable, Generator
 from pathlib import Path
@@ -283,15 +282,12 @@ def back_up(f: Fleet) -> Steps:
     jobs = {f.here.submit("true", requires={"cpus": 900}) for _ in range(3)}
     f.lead("box-1")
     done = yield
-    assert {"./raft.db", "./state.db"} <= set(done.output.split()), done.output
-    assert not {line for line in done.output.split() if line.startswith(("./jobs", "./runner"))}
+    assert "backup 1 in" in done.output, done.output
     # Every voter is gone, and this is what is left.
-    archive = f["box-3"].home / "backup.tar.gz"
+    backup = f.here.home / "p2p-backup"
     f.wipe(*VOTERS)
     box = f["box-3"]
-    box.data.mkdir(parents=True)
-    subprocess.run(["tar", "-xzf", archive, "-C", box.data], check=True)
-    box.shell("python -m p2p recover --data-dir data/box-3 --i-accept-data-loss")
+    box.shell(f"python -m p2p restore {backup} --data-dir data/box-3")
     box.launch()
     wait_until(box.ready)
     assert {j["id"] for j in box.ask("/jobs?state=pending")["jobs"]} >= jobs

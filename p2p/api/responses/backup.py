@@ -1,0 +1,19 @@
+"""The responses about backups and the archive."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from typing_extensions import TypedDict
+
+from p2p.api.responses import At, says
+
+
+class QueueBackup(TypedDict):
+    """A consistent copy of the queue."""
+
+    cluster: Annotated[str, says("the cluster's id")]
+    applied: Annotated[int, says("the journal index of the copy")]
+    taken_at: At
+    root: Annotated[str, says("the tree that holds the copy, under /trees")]
+    archive: Annotated[str | None, says("the location that the cluster archives to, if any")]

@@ -1,0 +1,54 @@
+"""Deletes old manifests of a backup, and then the objects that no remaining manifest names. Blocks."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+
+from p2p.backup.save import named_trees
+from p2p.files.archive import CHUNKS, TREES, Archive, ManifestKey, chunk_key, in_parallel, tree_key
+from p2p.files.bucket import BucketError
+from p2p.files.content import digests_of
+from p2p.files.download import Stopped
+from p2p.files.link import Links
+
+NEWEST = 3  # manifests of an archive that are always kept
+DELETE_AT_ONCE = 500
+HOUR = 3600
+
+
+def expired(manifests: Sequence[ManifestKey], now: float, keep_hours: float) -> list[ManifestKey]:
+    """Return the manifests, given newest first, that an archive does not keep. It keeps the newest few, and the last
+    one of each hour for `keep_hours`."""
+    recent = (one for one in reversed(manifests) if now - one.taken_at < keep_hours * HOUR)
+    kept = {*manifests[:NEWEST], *{one.taken_at // HOUR: one for one in recent}.values()}
+    return [one for one in manifests if one not in kept]
+
+
+def prune(archive: Archive, cluster: str, old: Collection[ManifestKey], links: Links) -> int:
+    """Delete the manifests `old` and return the number of deleted objects. Nothing is deleted if something that a kept
+    manifest names cannot be read (BadObject). Raises BucketError if another writer is at work, and Stopped."""
+    bucket = archive.bucket
+    kept = [one for one in archive.manifests() if one not in old]
+    queues = {archive.manifest(one.key).queue for one in kept}
+    stored_trees, stored_chunks = bucket.keys(TREES), bucket.keys(CHUNKS)
+    roots = queues.union(*(named_trees(archive, queue) for queue in queues)) & archive.roots()
+    used = set(map(tree_key, roots))
+    for tree in in_parallel(archive.tree, roots):
+        if links.ended:
+            raise Stopped
+        files = (entry for entry in tree.entries if entry.is_file)
+        used.update(chunk_key(digest) for entry in files for digest in digests_of(entry.content))
+    deleted = 0
+    # In this order, an interruption leaves no manifest without its trees, and no tree without its chunks.
+    for keys in ([one.key for one in old], stored_trees, stored_chunks):
+        unused = [key for key in keys if key not in used]
+        for at in range(0, len(unused), DELETE_AT_ONCE):
+            archive.claim(cluster)
+            if archive.manifests()[:1] != kept[:1]:
+                raise BucketError(f"another backup was written to {archive.name} while old ones were being deleted")
+            if links.ended:
+                raise Stopped
+            bucket.delete(unused[at : at + DELETE_AT_ONCE])
+        bucket.flush()
+        deleted += len(unused)
+    return deleted

@@ -1,0 +1,162 @@
+"""Stores a copy of the queue and the trees that it names in a backup. Blocks."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterable, Iterator
+from typing import Protocol
+
+from p2p.files.archive import Archive, BadObject, chunk_key, in_parallel, tree_key
+from p2p.files.content import digest_of, digests_of, read_fully
+from p2p.files.download import BATCH_SPANS, MOST_BATCH_BYTES, TRIES, Stopped, Unavailable, fetch_tree
+from p2p.files.link import Address, LinkBroken, LinkRefused, Links, read_into
+from p2p.files.parts import Part, Parts, batches, ranges
+from p2p.files.scan import Scanned
+from p2p.files.tree import Tree
+
+STATE, TREE_LIST = "state.db", "trees.txt"  # the files in a copy of the queue
+PARALLEL_TREES = 4
+BATCH_BYTES = MOST_BATCH_BYTES // 2  # held in memory for each tree
+
+
+class Source(Protocol):
+    """Where trees are read from. Both methods raise Unavailable."""
+
+    def tree(self, root: str) -> Tree: ...
+
+    def read(self, root: str, parts: Parts, numbers: list[int]) -> list[bytes]:
+        """Return the verified content of these parts."""
+
+
+class NodeSource:
+    """The trees of a cluster, through one node. That node relays requests for trees that it does not have."""
+
+    def __init__(self, node: Address, links: Links) -> None:
+        self._node, self._links = node, links
+
+    def tree(self, root: str) -> Tree:
+        return fetch_tree(root, [self._node], self._links)
+
+    def read(self, root: str, parts: Parts, numbers: list[int]) -> list[bytes]:
+        for attempt in range(1, TRIES + 1):
+            try:
+                return self._read(root, parts, numbers)
+            except (LinkBroken, LinkRefused) as error:
+                problem = str(error)
+                if isinstance(error, LinkRefused) and error.status < 500:
+                    break
+            self._links.wait(0.2 * attempt)
+        raise Unavailable(problem)
+
+    def _read(self, root: str, parts: Parts, numbers: list[int]) -> list[bytes]:
+        chunks = []
+        with self._links.to(self._node) as link, link.get(f"/trees/{root}/parts?parts={ranges(numbers)}") as response:
+            for number in numbers:
+                buffer = bytearray(parts[number].length)
+                read_into(response, memoryview(buffer))
+                if digest_of(buffer) != parts[number].digest:
+                    raise LinkBroken(f"a node's copy is corrupt; check it with POST /trees/{root}/verify?node=NODE")
+                chunks.append(bytes(buffer))
+        return chunks
+
+
+class FolderSource:
+    """One tree in a local folder that does not change."""
+
+    def __init__(self, folder: Scanned) -> None:
+        self._folder = folder
+
+    def tree(self, root: str) -> Tree:
+        return self._folder.tree
+
+    def read(self, root: str, parts: Parts, numbers: list[int]) -> list[bytes]:
+        return [self._read(parts[number]) for number in numbers]
+
+    def _read(self, part: Part) -> bytes:
+        with self._folder.files[part.object].open("rb") as file:
+            return read_fully(file.fileno(), part.length, part.offset)
+
+
+class Saver:
+    """Uploads what the backup lacks. With `verify`, objects that exist are read too, and replaced if they are corrupt.
+    Methods raise BucketError, and Stopped after `links` were ended."""
+
+    def __init__(
+        self,
+        archive: Archive,
+        links: Links,
+        *,
+        verify: bool = False,
+        on_bytes: Callable[[int], None] = lambda size: None,
+    ) -> None:
+        self._archive, self._links, self._verify, self._on_bytes = archive, links, verify, on_bytes
+        self._lock = threading.Lock()
+        self.uploaded_bytes = 0
+        self.repaired: list[str] = []  # what was wrong with each object that was replaced
+
+    def save_all(self, source: Source, roots: Iterable[str], saved: set[str]) -> Iterator[tuple[str, str]]:
+        """Save trees. `saved` has the roots that the backup already lists. Yield the root of each tree that needed
+        work, with the reason why it could not be saved, or ""."""
+
+        def save(root: str) -> tuple[str, str]:
+            try:
+                self.save(source, root, listed=root in saved)
+            except Unavailable as error:
+                return root, str(error)
+            return root, ""
+
+        return in_parallel(save, (root for root in roots if self._verify or root not in saved), PARALLEL_TREES)
+
+    def save(self, source: Source, root: str, *, listed: bool = False) -> None:
+        """Save one tree. `listed`: the backup should have all of it already. Raises Unavailable."""
+        self._check_stopped()
+        tree, problems = None, list[str]()
+        if listed:
+            try:
+                tree = self._archive.tree(root)
+            except BadObject as error:
+                problems.append(str(error))
+        needs_list = tree is None
+        try:
+            tree = tree or source.tree(root)
+            parts = Parts(tree)
+            checked = list(in_parallel(self._problem_with, (parts[number] for number in range(len(parts)))))
+            problems += filter(None, checked) if listed else ()
+            lacking = [number for number, problem in enumerate(checked) if problem]
+            for batch in batches(parts, lacking, size=BATCH_BYTES, spans=BATCH_SPANS):
+                keys = [chunk_key(parts[number].digest) for number in batch]
+                list(in_parallel(self._put, zip(keys, source.read(root, parts, batch), strict=True)))
+        except Unavailable as error:
+            raise Unavailable("; ".join([*problems[:3], str(error)])) from None
+        if needs_list:
+            self._put((tree_key(root), tree.raw))
+        self.repaired += problems
+
+    def _problem_with(self, part: Part) -> str:
+        self._check_stopped()
+        if not self._verify:
+            key = chunk_key(part.digest)
+            return "" if self._archive.bucket.size(key) == part.length else f"{key} is missing"
+        try:
+            self._archive.chunk(part.digest)
+        except BadObject as error:
+            return str(error)
+        return ""
+
+    def _put(self, item: tuple[str, bytes]) -> None:
+        self._check_stopped()
+        self._archive.bucket.put(*item)
+        with self._lock:
+            self.uploaded_bytes += len(item[1])
+            self._on_bytes(len(item[1]))
+
+    def _check_stopped(self) -> None:
+        if self._links.ended:
+            raise Stopped
+
+
+def named_trees(archive: Archive, queue: str) -> dict[str, str]:
+    """Return the description of each tree that a saved copy of the queue names, by root. Raises BadObject."""
+    (entry,) = (entry for entry in archive.tree(queue).entries if entry.path == TREE_LIST.encode())
+    text = b"".join(map(archive.chunk, digests_of(entry.content))).decode()
+    return {line[:64]: line[65:] for line in text.split("\n") if line}
