@@ -90,3 +90,4 @@ nav:
       - "0025. In site-packages everything lies in one folder": decisions/0025-one-folder-in-site-packages.md
       - "0026. Files are known by their digests, and travel beside the journal": decisions/0026-bytes-travel-beside-the-journal.md
       - "0027. A lone job starts when it is committed, not when it is applied": decisions/0027-a-lone-job-starts-when-it-is-committed.md
+      - "0028. Votes follow the machines": decisions/0028-votes-follow-the-machines.md

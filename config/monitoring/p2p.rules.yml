@@ -107,7 +107,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} voters are not alive"
-          description: "The autopilot replaces one that has been dead for 10 minutes if another node can vote."
+          description: "By default a dead voter is replaced within a minute if another node can vote. Start it, or add a node."
           runbook: docs/runbooks/P2P_LEADER_FAILOVER.md#reading-links-and-voters
 
       - alert: P2PFollowerBehind

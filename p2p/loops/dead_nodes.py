@@ -1,8 +1,9 @@
 """Raises an alert for each node that died unexpectedly, with the GPUs and the jobs that were lost with it.
 
 The leader raises it when a node that worked or voted has been dead for a lease. A node that said farewell or drains has
-none, since somebody knows about it. The alert ends when the node is back, when an operator drains it, takes its vote or
-clears the alert, and when gossip forgets the node, a day later.
+none, since somebody knows about it. A spot node or a leaving node has one only while it holds a vote. The alert ends
+when the node is back, when an operator drains it, takes its vote or clears the alert, and when gossip forgets the node,
+a day later.
 
 Followers remember which deaths have had an alert, so that a new leader does not repeat one that an operator has dealt
 with. When very many nodes die at once, somebody is paged twenty times and not a thousand.
@@ -116,7 +117,7 @@ class DeadNodes:
             if death not in self._alerted
             and age >= self._missed_after_seconds
             and self._is_missed(death.node, members.get(NodeId(death.node)))
-            and not self._is_expected(death)
+            and not self._is_expected(death, members.get(NodeId(death.node)))
         ]
         separate = max(MAX_SEPARATE - len(standing), 0) if SHARED_ALERT not in standing else 0
         for death in new[:separate]:
@@ -131,13 +132,14 @@ class DeadNodes:
 
     def _remaining(self, standing: dict[str, dict[str, Any]], dead: Collection[Death], now_ms: int) -> dict[str, str]:
         """The standing alerts that remain, with their messages unchanged."""
-        alive = {member.node for member in self._cluster.members()} - {death.node for death in dead}
+        members = {member.node: member for member in self._cluster.members()}
+        alive = members.keys() - {death.node for death in dead}
         deaths = {death.node: death for death in dead}
         found = {}
         for name, row in standing.items():
             node = name.removeprefix(NODE_DEAD)
             forgotten = node not in deaths and now_ms / 1000 - row["since"] >= REMEMBERED_SECONDS
-            expected = self._is_expected(deaths.get(node, Death(node, "")))
+            expected = self._is_expected(deaths.get(node, Death(node, "")), members.get(NodeId(node)))
             if name != SHARED_ALERT and node not in alive and not forgotten and not expected:
                 found[name] = row["message"]
         return found
@@ -159,7 +161,10 @@ class DeadNodes:
         worked = member is not None and ("caps" in member.meta or node in self._dispatcher.leases.seen_at)
         return worked and member is not None and not member.meta.get("copy")
 
-    def _is_expected(self, death: Death) -> bool:
+    def _is_expected(self, death: Death, member: Member | None) -> bool:
+        short_lived = member is not None and (member.meta.get("spot") or member.meta.get("leaving"))
+        if short_lived and death.node not in self._cluster.voting():
+            return True
         mark = self._dispatcher.maintenance.marks.get(death.node)
         return death in self._cluster.given_up or (mark is not None and bool(mark.draining))
 

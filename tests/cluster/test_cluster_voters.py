@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from tests.cluster.histories import Clients, check
+from tests.inside import p2pctl
 from tests.nodes import NEVER, ClusterProcesses, NodeProcess, wait_until
 from tests.patience import HUNG
 
@@ -165,6 +166,26 @@ def test_the_autopilot_replaces_dead_voters_one_after_another(tmp_path: Path) ->
         cluster.wait_voters(3)
         cluster.leader().kill()  # the first one is still dead: with its vote in the count nobody could lead now
         clients.wait_acks()
+        cluster.mend()
+        clients.stop()
+        check(clients, cluster)
+
+
+@pytest.mark.campaign("crashes")
+def test_with_default_settings_votes_follow_a_crash_and_two_departures(tmp_path: Path) -> None:
+    with ClusterProcesses(tmp_path, 4, settings={}) as cluster, Clients(cluster.start(voters=3).all) as clients:
+        clients.wait_acks()
+        wait_until(lambda: cluster.leader().status()["learners"])
+        crashed = cluster.leader()
+        crashed.kill()
+        wait_until(lambda: voters(cluster.leader()).keys() == {n.node_id for n in cluster.all if n.running}, seconds=60)
+        for _ in range(2):
+            leaving = cluster.leader()
+            assert p2pctl("drain", leaving.node_id, "--remove", via=leaving).code == 0
+            leaving.kill()
+            assert len(voters(cluster.leader())) == 1
+            clients.wait_acks()
+            assert p2pctl("undrain", leaving.node_id, via=cluster.leader()).code == 0
         cluster.mend()
         clients.stop()
         check(clients, cluster)

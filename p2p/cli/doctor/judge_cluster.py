@@ -67,7 +67,7 @@ def alive(c: ClusterFacts) -> list[Finding]:
         if m.state in ("dead", "left") and m.node in refused:
             says, _, fix = refused[m.node].partition(". ")
             found.append(problem("alive", f"it runs, but is not let in: {says}", fix, m.node))
-        elif m.state == "dead":
+        elif m.state == "dead" and not _expected_to_vanish(m):
             since = f" for {ago(m.last_seen_age)}" if m.last_seen_age is not None else ""
             says = f"it is dead: nobody has heard of it{since}"
             if m.visit is not None and m.visit.report is not None:
@@ -82,6 +82,12 @@ def alive(c: ClusterFacts) -> list[Finding]:
             fix = f"start it again, or take its vote: {see(OPERATIONS, 'Remove a node for good')}"
             found.append(warning("alive", "it was stopped, and still has a vote", fix, m.node))
     return found
+
+
+def _expected_to_vanish(m: Member) -> bool:
+    """Whether this is a spot or drained machine without a vote. Gossip lists it for a day after it is gone."""
+    answers = m.visit is not None and m.visit.report is not None
+    return m.draining and m.role == "worker" and not answers
 
 
 def address(c: ClusterFacts) -> list[Finding]:
@@ -243,7 +249,20 @@ def quorum(c: ClusterFacts) -> list[Finding] | None:
     if len(voters) == 1 and len(candidates) >= 3 and c.asked.uptime > YOUNG_SECONDS:
         says = f"only {voters[0]} votes, of {len(candidates)} members: its loss stops the queue"
         found.append(warning("quorum", says, f"p2pctl voters add NODE; {see(OPERATIONS, 'Two boxes only')}"))
-    return found
+    return found + _two_nodes(c, voters)
+
+
+def _two_nodes(c: ClusterFacts, voters: list[str]) -> list[Finding]:
+    """Names the node that a cluster of two cannot lose."""
+    present = sorted(m.node for m in c.members if m.state in ("alive", "suspect"))
+    if len(present) != 2 or not set(voters) <= set(present):
+        return []
+    if len(voters) == 2:
+        says = f"the cluster depends on both {present[0]} and {present[1]}: the loss of either stops the queue"
+    else:
+        (other,) = set(present) - set(voters)
+        says = f"the cluster depends on {voters[0]}, its only voter: its loss stops the queue; that of {other} does not"
+    return [warning("quorum", says, f"add a third node; {see(OPERATIONS, 'Two boxes only')}")]
 
 
 def _absence(c: ClusterFacts, voter: Member | None) -> str:

@@ -19,8 +19,10 @@ from config.settings import build
 from coordination.clock import SystemClock
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.events import EventBus
+from coordination.queue.commands import KEEPING
 from p2p.cluster import cluster as module
 from p2p.cluster import formation, voter_admin
+from p2p.cluster.address_book import AddressBook
 from p2p.cluster.cluster import OWN_CONFLICT_SECONDS, Cluster, ClusterCallbacks
 from p2p.cluster.leader_tracker import Leader, LeaderTracker
 from p2p.cluster.membership.events import Joined
@@ -698,3 +700,51 @@ async def test_who_has_a_copy_and_does_not_belong_is_told_by_who_leads() -> None
     here.gossip.records["c"].state = State.DEAD
     await here._turn()
     assert here.driver.farewells == [v("c")]
+
+
+async def test_leaving_voter_is_refused_the_leadership_and_a_leaving_node_the_vote() -> None:
+    here = Here()
+    for name in "bd":
+        here.gossip.records[name].meta = {"leaving": True}
+    with pytest.raises(Refused, match="b is leaving"):
+        await here.transfer("b")
+    with pytest.raises(Refused, match="d is leaving"):
+        await here._voter_admin.add(here.gossip.records["d"])
+
+
+def test_vote_is_needed_until_the_removal_is_committed() -> None:
+    here = Here("a", "", "a")
+    view, leaving = here.driver.view, {"leaving": True, "entries": KEEPING}
+    here.gossip.records["a"].meta = leaving
+    assert "no leader" in here.vote_needed()
+    here.leadership.learn(Leader(Term(1), NodeId("a"), "a:1"))
+    assert "no other node can take over" in here.vote_needed()
+    here.gossip.records["b"] = FakeGossip._record("b")
+    here.leadership.learn(Leader(Term(2), NodeId("b"), "b:1"))
+    assert "older release" in here.vote_needed()
+    view.config, view.config_index, view.leader = Config((B,)), 1, B
+    assert "not committed" in here.vote_needed()
+    view.commit_index = 1
+    assert here.vote_needed() == ""
+
+
+async def test_standby_of_an_older_release_is_dropped() -> None:
+    here = Here(learners="d")
+    for name in "abc":
+        here.gossip.records[name].meta = {"entries": KEEPING}
+    await here._voter_admin.run_autopilot()
+    assert here.driver.view.config == Config((A, B, C))
+
+
+async def test_removing_a_dead_voter_that_was_already_replaced_succeeds() -> None:
+    here = Here()
+    vars(here.gossip.records["d"]).update(state=State.DEAD, boot="1", meta={"copy": True})
+    await here._voter_admin.remove("d")
+    assert (here.given_up, here.driver.configs) == ({("d", "1")}, [])
+
+
+def test_address_book_lists_living_members_before_replaced_ones(tmp_path: Path) -> None:
+    book = AddressBook(tmp_path / "members.json")
+    for name in "abc":
+        book.note({NodeId(name): f"{name}:1"})
+    assert list(AddressBook(tmp_path / "members.json").addresses) == ["c", "b", "a"]

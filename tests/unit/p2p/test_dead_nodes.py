@@ -119,6 +119,15 @@ async def test_voter_that_was_replaced_before_its_alert_was_due_still_gets_one(w
     assert set(watch.look()) == {"node_dead:v1"}
 
 
+@pytest.mark.parametrize("mark", ["spot", "leaving"])
+async def test_short_lived_node_has_an_alert_only_while_it_holds_a_vote(watch: Watch, mark: str) -> None:
+    watch.gossip.put("w", State.DEAD, caps="x", **{mark: True})
+    watch.gossip.put("v1", State.DEAD, copy=True, **{mark: True})
+    assert set(watch.look()) == {"node_dead:v1"}
+    watch.gossip.voters.remove("v1")
+    assert watch.look() == {}
+
+
 @pytest.mark.parametrize("case", ["left", "drained", "removed before", "neither worked nor voted"])
 async def test_a_node_that_somebody_let_go_is_not_missed(watch: Watch, case: str) -> None:
     state, meta = State.DEAD, {"caps": "x"}

@@ -248,6 +248,16 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         None,
         "4 voters survive no more",
     ),
+    "two nodes are left after a departure": (
+        cluster(
+            member("n3", state="dead", role="worker", draining=True, visit=gone(Outcome.REFUSED)),
+            asked=report("n1", voters=("n2",)),
+        ),
+        "quorum",
+        WARNING,
+        None,
+        "the cluster depends on n2",
+    ),
     "one voter of three members": (
         cluster(asked=report("n1", voters=("n1",))),
         "quorum",
