@@ -101,6 +101,11 @@ tracing:                          # docs/how-to/traces.md; needs the extra "trac
   otlp_endpoint: null             # http://collector:4318, or OTEL_EXPORTER_OTLP_ENDPOINT; null: off
   sample: 1.0                     # the share of jobs that are traced
 
+archive:                          # a continuous backup (docs/how-to/backup.md)
+  url: null                       # s3://bucket/prefix, or a folder that all nodes mount; null: off
+  interval_seconds: 30            # between two backups while the queue changes
+  keep_hours: 24                  # one backup per hour is kept for this long
+
 spot_notices:                     # the notice that a cloud reclaims this machine (docs/how-to/spot.md)
   provider: null                  # aws, gcp or azure
   endpoint: null                  # of its metadata service; null: the provider's usual one

@@ -251,6 +251,23 @@ class FileSettings(Section):
     )
 
 
+class ArchiveSettings(Section):
+    """A continuous backup that also counts as a copy of each file (docs/how-to/backup.md)."""
+
+    url: str | None = Field(
+        None, description="an fsspec URL such as s3://bucket/prefix, or an absolute path on all nodes; null: off"
+    )
+    interval_seconds: float = Field(30, gt=0, description="the pause between two backups while the queue changes")
+    keep_hours: float = Field(24, ge=0, description="one backup per hour is kept for this long")
+
+    @field_validator("url")
+    @classmethod
+    def _location(cls, value: str | None) -> str | None:
+        if value is not None and not re.match(r"/|[a-z][a-z0-9+]*://.", value):
+            raise ValueError("must be a URL like s3://bucket/prefix, or an absolute path")
+        return value
+
+
 class SpotNoticeSettings(Section):
     """Where this machine learns that its cloud is about to reclaim it (docs/how-to/spot.md)."""
 
@@ -330,6 +347,7 @@ class Settings(Section):
     alerts: AlertSettings = AlertSettings()
     tracing: TracingSettings = TracingSettings()
     files: FileSettings = FileSettings()
+    archive: ArchiveSettings = ArchiveSettings()
     spot_notices: SpotNoticeSettings = SpotNoticeSettings()
 
     @field_validator("node_id")

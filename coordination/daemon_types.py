@@ -25,6 +25,7 @@ class DaemonType(StrEnum):
     FILE_KEEPER = "file_keeper"
     FILE_COPIES = "file_copies"
     FILE_ALERTS = "file_alerts"
+    ARCHIVE = "archive"
     DEPARTURE = "departure"
 
 

@@ -29,6 +29,7 @@ const DAEMONS = {
   file_report: ["tells the leader which files this node has", false],
   file_copies: ["keeps as many copies of files as are asked for", true],
   file_keeper: ["deletes files that nothing needs, finds damaged ones", false],
+  archive: ["writes the continuous backup", true],
   departure: ["hands over the vote, jobs and files of a node that leaves", false],
   file_alerts: ["tells of files with too few copies, and of a full share", false],
   node_history: ["remembers an hour of this node", false],
