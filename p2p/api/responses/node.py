@@ -149,6 +149,7 @@ class Mark(TypedDict, total=False):
     mark_reason: str | None
     jobs_left: int
     drained: bool
+    spot: bool
     leaving: bool
     departure: Departure | None
 
