@@ -23,6 +23,7 @@ SNAPSHOT_RESTORED = "its files were restored "
 OUTPUT_ABSENT = "it did not write a declared output: "
 CURVES_INCOMPLETE = "its curves are incomplete: "
 FILES_NOT_KEPT = "not kept from its working directory: "
+FEW_COPIES = "its outputs lacked copies when it finished: "
 INPUTS = "its inputs: "
 NOT_SENT = "missing from its working directory: "
 LFS_POINTER = "Git LFS pointer in its working directory: "
@@ -37,6 +38,7 @@ _OTHERS = (
     OUTPUT_ABSENT,
     CURVES_INCOMPLETE,
     FILES_NOT_KEPT,
+    FEW_COPIES,
     INPUTS,
 )
 

@@ -1,19 +1,23 @@
 """Which node has which trees of files, as the nodes report it. In the leader's memory only: a new leader is told anew.
 
 What a dead node had is remembered, for it may come back with it, and is not counted meanwhile.
+`p2p.loops.file_copies` records here which trees are missing, and which have more copies than they need.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Set
+from collections.abc import Callable, Collection, Iterable, Mapping, Set
+from hashlib import blake2b
 from typing import NamedTuple
+
+from coordination.leader.lost_files import Absence
 
 
 class FilesReport(NamedTuple):
     """What has changed on a node since its report before this one. `life` is one run of its process, and `number`
     counts its reports. With `whole`, `gained` is all that it has, or the beginning of that if there is `more`: nothing
-    counts before the last report of it has come."""
+    counts before the last report of it has come. `free_bytes` is the node's free space for files."""
 
     node: str
     life: str
@@ -22,6 +26,7 @@ class FilesReport(NamedTuple):
     lost: tuple[str, ...] = ()
     whole: bool = False
     more: bool = False
+    free_bytes: int | None = None
 
 
 class FileHolders:
@@ -33,12 +38,21 @@ class FileHolders:
         self._by_node: defaultdict[str, set[str]] = defaultdict(set)
         self._beginnings: dict[str, set[str]] = {}  # of all that a node has, while there is more to come
         self._away: frozenset[str] = frozenset()
+        self._safe: Mapping[str, bool] = {}
+        self.free_bytes: dict[str, int] = {}  # for files, by node
+        self.missing: Mapping[str, Absence] = {}  # needed trees that no live node had in the last survey
+        self.surplus: Mapping[str, int] = {}  # trees that had more copies than this number, which they need
+        self.short: Set[str] = frozenset()  # trees that had too few copies
+        self.is_surveyed = False
+        self.on_missing: Callable[[], None] = lambda: None  # called when `missing` has changed
 
     def report(self, report: FilesReport) -> bool:
         """Takes a report. False: one before it is missing, and the node has to send all that it has."""
         if not report.whole and self._newest.get(report.node) != (report.life, report.number - 1):
             return self._newest.get(report.node) == (report.life, report.number)  # it came twice
         self._newest[report.node] = (report.life, report.number)
+        if report.free_bytes is not None:
+            self.free_bytes[report.node] = report.free_bytes
         gained: Collection[str] = report.gained
         if report.whole:
             self._beginnings[report.node] = set()
@@ -58,6 +72,7 @@ class FileHolders:
         """The node is gone for good."""
         self._newest.pop(node, None)
         self._beginnings.pop(node, None)
+        self.free_bytes.pop(node, None)
         self._lose(node, list(self._by_node.pop(node, ())))
 
     def _lose(self, node: str, roots: Iterable[str]) -> None:
@@ -72,6 +87,33 @@ class FileHolders:
         """These nodes are dead now, and all others are not."""
         self._away = frozenset(nodes)
 
+    def note_safe(self, nodes: Mapping[str, bool]) -> None:
+        """These nodes are alive and staying. The value says whether a node is marked as spot."""
+        self._safe = nodes
+
+    def note_survey(self, missing: Mapping[str, Absence], short: Set[str], surplus: Mapping[str, int]) -> None:
+        is_news = missing != self.missing or not self.is_surveyed
+        self.missing, self.short, self.surplus, self.is_surveyed = missing, short, surplus, True
+        if is_news:
+            self.on_missing()
+
+    def absence(self, root: str) -> Absence | None:
+        """Why a needed tree cannot be read; None if it can, as far as is known."""
+        absence = self.missing.get(root)
+        return None if absence is None or self.holders(root) else absence
+
+    def is_surplus(self, root: str, node: str) -> bool:
+        """Whether enough other nodes keep this tree. The holders of a tree have a fixed order and the first ones keep
+        it, so nodes that ask at the same time cannot each rely on the other."""
+        if root not in self.surplus or node not in self._safe:
+            return False
+
+        def rank(holder: str) -> tuple[bool, bytes]:
+            return self._safe[holder], blake2b(f"{root}{holder}".encode(), digest_size=8).digest()
+
+        ahead = [holder for holder in self.holders(root) if holder in self._safe and rank(holder) < rank(node)]
+        return len(ahead) >= self.surplus[root]
+
     def holders(self, root: str) -> Set[str]:
         """The nodes that have it, without those that are dead."""
         return self.ever_had(root) - self._away
@@ -85,6 +127,14 @@ class FileHolders:
         if node in self._by_node:
             self._by_root[root].add(node)
             self._by_node[node].add(root)
+
+    @property
+    def reported(self) -> Set[str]:
+        """The nodes that have reported to this leader."""
+        return self._by_node.keys()
+
+    def count(self, node: str) -> int:
+        return len(self._by_node.get(node, ()))
 
     def counts(self) -> dict[str, int]:
         """How many trees each node has that has reported to this leader."""

@@ -22,6 +22,7 @@ CAUSES = {
     "preempted": "it made way for more urgent work",
     "drained": "its node was drained",
     "files_missing": "files that it needs could not be had",
+    "outputs_not_stored": "its outputs could not be stored",
     "setup_failed": "its setup failed",
 }
 

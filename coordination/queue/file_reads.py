@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from coordination import job_warnings
 from coordination.queue import log_table
+from coordination.queue.file_owners import FileOwners
 from coordination.queue.snapshot_table import Recorded, recorded
 
 
@@ -97,6 +98,7 @@ class FileReads:
 
     def __init__(self, run: Callable[..., Any]) -> None:
         self._run = run
+        self.owners = FileOwners(run)
 
     def versions(self, name: str) -> list[Version]:
         """All versions of a name, the newest first."""

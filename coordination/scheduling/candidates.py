@@ -16,6 +16,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from coordination.scheduling.fit import MAX_KNOWN_NEEDS, Need, Node, Scoring, without_hints
+from coordination.scheduling.space import shortage
 
 MAX_RANKS = 2_048  # needs remembered; the one longest unused goes
 
@@ -24,6 +25,7 @@ class Candidate(NamedTuple):
     """A node that fits a need now, and the numbers of the GPUs that would serve it. The least is the best."""
 
     detour: int  # 1: a kind of node that is better left to others, or that the job does not prefer
+    shortage: int  # of space for its outputs, see `space.shortage`
     lacks_files: bool  # that the job needs, and that are large
     cost: float
     name: str
@@ -57,6 +59,7 @@ class Candidates:
         self.scored = 0  # how often a node was scored
         self.news: set[str] = set()  # nodes that may take now what they could not before; the planner clears it
         self.has_files: Callable[[str, str], bool] = lambda node, root: True  # whether a node has a tree of files
+        self.free_bytes: Callable[[str], int | None] = lambda node: None  # a node's free space for files
 
     def use(self, scoring: Scoring) -> None:
         """Replaces the scoring."""
@@ -193,7 +196,11 @@ class Candidates:
         if need.prefer == "memory":
             cost = -float(node.total_memory_mb)
         lacks_files = any(not self.has_files(node.name, root) for root in need.files)
-        return Candidate(_detour(need, node), lacks_files, cost, node.name, node.version, gpus, self._scoring.epoch)
+        # Each busy core may be a job that is about to write outputs.
+        short = shortage(self.free_bytes(node.name), 1 + max(node.total_cpu_milli - node.cpu_milli, 0) // 1000)
+        return Candidate(
+            _detour(need, node), short, lacks_files, cost, node.name, node.version, gpus, self._scoring.epoch
+        )
 
     def _top(self, rank: _Rank) -> Candidate | None:
         """The best entry that is still valid. Costs of an older epoch only order the entries: the best of them is

@@ -1,8 +1,9 @@
 """Which trees a node may delete, and whether those that it has are sound. Blocks.
 
-A tree that a name, a job or an array needs is never deleted here; the leader says which these are. Any other one goes
-when it was unused for `keep_unused_hours`, or earlier, the longest unused first, when files take more than their share
-of the disk or something new needs the room. Three rules stand before all that:
+A tree that a name, a job or an array needs is not deleted here, unless this copy is surplus; the leader says which
+these are. Any other one goes when it was unused for `keep_unused_hours`, or earlier, the longest unused first, when
+files take more than their share of the disk or something new needs the room. A surplus copy of a named tree goes only
+when space is needed, because a user may have put it here on purpose. Three rules stand before all that:
 
 - A tree that was used within the last hour stays: perhaps its job is being submitted just now.
 - Nothing is deleted while no leader answers.
@@ -52,7 +53,8 @@ class NoRoom(OSError):
 class Keeper:
     """`needed` asks the leader which of these trees something needs, and raises one of `NO_LEADER` if there is none.
     `reserve_bytes` of the disk are left to others than files. `free_disk` deletes caches outside the store until so
-    many bytes of the disk are free."""
+    many bytes of the disk are free. `surplus` asks the leader which of these needed trees enough other nodes keep; its
+    second argument says whether named trees are included."""
 
     def __init__(
         self,
@@ -62,10 +64,11 @@ class Keeper:
         *,
         reserve_bytes: int = 0,
         free_disk: Callable[[int], object] = lambda size: None,
+        surplus: Callable[[Collection[str], bool], set[str]] = lambda roots, named: set(),
         now: Callable[[], float] = time.time,
     ) -> None:
         self._store, self._settings, self._needed, self._now = store, settings, needed, now
-        self._reserve, self._free_disk = reserve_bytes, free_disk
+        self._reserve, self._free_disk, self._surplus = reserve_bytes, free_disk, surplus
         self._lock = threading.Lock()  # one at a time decides what goes
         self._swept_at = float("-inf")
         self._answers_since: float | None = None  # since when a leader has answered whenever it was asked
@@ -83,7 +86,7 @@ class Keeper:
         with self._lock:
             if self._now() - self._swept_at >= SWEEP_SECONDS:
                 self._sweep()
-            unneeded = self._unneeded()
+            unneeded = self._unneeded(is_pressed=False)
             expired = self._now() - self._settings.keep_unused_hours * 3600
             dropped = sum(self._drop(held) for held in unneeded if held.used_at <= expired)
             if dropped:
@@ -120,6 +123,10 @@ class Keeper:
                     problem += f", and {_size(wanted - size)} are on their way already"
                 raise NoRoom(f"{problem}; {why}")
 
+    def free_bytes(self) -> int:
+        """How many more bytes fit without deleting anything."""
+        return max(self._room(), 0)
+
     def _room(self) -> int:
         """Bytes that can come."""
         on_disk = shutil.disk_usage(self._store.folder).free - self._reserve
@@ -136,7 +143,7 @@ class Keeper:
     def _free(self, lacking: Callable[[], int]) -> int:
         """Deletes trees, the longest unused first, until nothing is lacking or none is left that may go. Returns how
         many."""
-        dropped, unneeded = 0, iter(self._unneeded())
+        dropped, unneeded = 0, iter(self._unneeded(is_pressed=True))
         while (least := lacking()) > 0:
             some = 0
             for held in unneeded:
@@ -150,13 +157,14 @@ class Keeper:
             self._sweep()  # what others share stays, so this may not have been enough
         return dropped
 
-    def _unneeded(self) -> list[Held]:
+    def _unneeded(self, *, is_pressed: bool) -> list[Held]:
         """The trees that may go, the longest unused first."""
         young = self._now() - YOUNG_SECONDS
         old = sorted((held for held in self._store.held() if held.used_at <= young), key=lambda held: held.used_at)
         needed = set[str]()
         for at in range(0, max(len(old), 1), ASK_AT_ONCE):  # once at least, to know whether there is a leader
-            needed |= self._ask([held.root for held in old[at : at + ASK_AT_ONCE]])
+            some = self._ask([held.root for held in old[at : at + ASK_AT_ONCE]])
+            needed |= some - self._surplus(some, is_pressed) if some else some
         return [held for held in old if held.root not in needed] if self._is_settled() else []
 
     def _ask(self, roots: Collection[str]) -> set[str]:

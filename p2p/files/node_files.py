@@ -10,20 +10,23 @@ import asyncio
 import logging
 import random
 import ssl
-from collections.abc import Callable, Collection, Iterable, Sequence
+import time
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeVar
 from urllib.parse import quote
 
 from config.settings import FileSettings
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.file_holders import FilesReport
+from coordination.leader.lost_files import Absence
 from coordination.leader.snapshot_keeper import SnapshotReceipt
 from coordination.leader.snapshot_offers import SnapshotOffer
 from coordination.queue.commands import Began
+from coordination.scheduling.space import shortage
 from p2p.cluster.cluster import Cluster
 from p2p.files.download import Pace, Unavailable, fetch_tree
 from p2p.files.fetches import Fetch, Fetches
@@ -31,6 +34,7 @@ from p2p.files.link import Address, LinkBroken, LinkRefused, Links
 from p2p.files.old_trees import OldTrees
 from p2p.files.parts import Parts
 from p2p.files.store import Missing, Store
+from p2p.files.takers import Taker, preference
 from p2p.files.tree import Tree
 from p2p.files.ways import Ways
 
@@ -41,6 +45,8 @@ THREADS = 16  # that read for others, and hash
 HOLD_SECONDS = 4.0  # a request that takes longer is answered with how far it is; tunnels wait five seconds
 HEARD_SECONDS = 60.0  # for so long the result of reading a copy waits for whoever asked
 KNOWN_TREES = 8
+ASK_THREADS = 64  # more than the leader's repairs occupy, so that the outputs of its own jobs do not wait for them
+SPACE_SECONDS = 60.0  # for so long the free space that another node has reported is believed
 
 
 class LeaderFiles(Protocol):
@@ -49,8 +55,18 @@ class LeaderFiles(Protocol):
     async def report_files(self, report: FilesReport) -> bool: ...
     async def holders(self, roots: Sequence[str]) -> dict[str, list[str]]: ...
     async def needed_files(self, roots: Sequence[str]) -> set[str]: ...
+    async def surplus_files(self, node: str, roots: Sequence[str], *, named: bool) -> set[str]: ...
+    async def missing_files(self, roots: Sequence[str]) -> dict[str, Absence]: ...
     async def offer_snapshots(self, offers: Sequence[SnapshotOffer]) -> SnapshotReceipt: ...
     async def keep(self, worker: str, saved: tuple[Began, ...]) -> None: ...
+
+
+class Copies(NamedTuple):
+    """The nodes that have a tree. If they are fewer than `wanted`, `refusals` says why others have taken no copy."""
+
+    nodes: list[str]
+    wanted: int
+    refusals: list[str]
 
 
 @dataclass
@@ -84,7 +100,7 @@ class NodeFiles:
         self.store, self.leader, self.settings = store, leader, settings
         self._node, self.ways = node, Ways(cluster, node=node, here=here, token=token, tls=tls)
         self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="files")
-        self._ask_threads = ThreadPoolExecutor(THREADS, thread_name_prefix="files-ask")
+        self._ask_threads = ThreadPoolExecutor(ASK_THREADS, thread_name_prefix="files-ask")
         self._asking = Links()  # the orders to other nodes that are under way
         self._fetches = Fetches(
             store,
@@ -98,6 +114,8 @@ class NodeFiles:
         self._known: dict[str, _Known] = {}  # recently requested trees
         self.make_room: Callable[[int], None] = lambda size: None  # raises OSError if there is none; see `keeper`
         self.free_disk: Callable[[int], object] = lambda size: None  # deletes caches until `size` bytes are free
+        self.measure_space: Callable[[], int | None] = lambda: None  # blocks; see `keeper`
+        self._free_on: dict[str, tuple[int | None, float]] = {}  # the free space of other nodes, and when it was heard
         self.on_change: Callable[[], None] = lambda: None  # called when a tree has come
         self.old = OldTrees(self)
 
@@ -120,6 +138,14 @@ class NodeFiles:
         await asyncio.gather(*tasks, return_exceptions=True)
         for pool in (self._threads, self._ask_threads):
             await asyncio.to_thread(pool.shutdown, cancel_futures=True)
+
+    async def free_bytes(self) -> int | None:
+        """How many more bytes of files this node can take; None if that is not known."""
+        return await self.run(self.measure_space)
+
+    @property
+    def node(self) -> str:
+        return self._node
 
     @property
     def left(self) -> dict[str, int]:
@@ -147,6 +173,31 @@ class NodeFiles:
         except (Refused, OutcomeUnknown):
             return None
 
+    async def surplus(self, roots: Sequence[str], *, named: bool) -> set[str]:
+        """Those of these trees of which the copy here is surplus. Empty if no leader responds, or an older one."""
+        try:
+            surplus = await self.leader.surplus_files(self._node, roots, named=named)
+        except (Refused, OutcomeUnknown):
+            return set()
+        return {root for root in surplus if not self.old.is_in_use(root)}
+
+    async def absence(self, root: str) -> Absence | None:
+        """Why no live node has a needed tree. None if one has it, or if no leader responds."""
+        try:
+            return (await self.leader.missing_files([root])).get(root)
+        except (Refused, OutcomeUnknown):
+            return None
+
+    @asynccontextmanager
+    async def _explained(self, root: str) -> AsyncIterator[None]:
+        """Replaces the message of Unavailable if the leader knows that the tree is lost, or its nodes are away."""
+        try:
+            yield
+        except Unavailable:
+            if (absence := await self.absence(root)) is None:
+                raise
+            raise Unavailable(absence.about(root)) from None
+
     def addresses(self, nodes: Iterable[str]) -> list[Address]:
         """The ways to these nodes, but for this one and those that cannot be reached."""
         return self.ways.to(nodes)
@@ -157,7 +208,8 @@ class NodeFiles:
         """Returns when this node has the tree. `hints`: nodes that may have it. Raises Unavailable, or OSError if there
         is no room for it."""
         if not self.store.has(root):
-            await self._fetches.wait(self._fetches.begin(root, hints))
+            async with self._explained(root):
+                await self._fetches.wait(self._fetches.begin(root, hints))
 
     async def _sources(self, fetch: Fetch) -> Sequence[Address]:
         return self.addresses([*await self.holders(fetch.root), *fetch.hints])
@@ -176,7 +228,8 @@ class NodeFiles:
             return known.tree
         with suppress(Missing):
             return await self.run(self.listed, root)
-        return self._remember(await self.run(fetch_tree, root, self.addresses(await self.holders(root)))).tree
+        async with self._explained(root):
+            return self._remember(await self.run(fetch_tree, root, self.addresses(await self.holders(root)))).tree
 
     def _local(self, root: str) -> _Known:
         known = self._known.get(root)
@@ -233,7 +286,10 @@ class NodeFiles:
 
     async def hold(self, root: str, source: str | None) -> dict[str, Any]:
         """Takes a copy, for another node that asked for it. Returns soon, and is asked again: ``{"has", "left", "took",
-        "why"}``, with the bytes that are to come and that came for this."""
+        "why", "free_bytes"}``, with the bytes that are to come, that came for this, and that would still fit."""
+        return {**await self._hold(root, source), "free_bytes": await self.free_bytes()}
+
+    async def _hold(self, root: str, source: str | None) -> dict[str, Any]:
         if self.store.has(root):
             return {"has": True, "left": 0, "took": 0, "why": ""}
         why, fetch = "", self._fetches.begin(root, [source] if source else ())
@@ -249,37 +305,59 @@ class NodeFiles:
     async def spread(self, root: str, copies: int = 0, near: Collection[str] = ()) -> list[str]:
         """Has other nodes take a copy until `copies` have it (0: as the settings say, -1: all), as far as there are so
         many that can. Returns those that have it. `near`: nodes that are asked first, because they have much of it."""
-        others = self.others()
-        wanted = len(others) + 1 if copies < 0 else copies or self.settings.copies
+        return (await self.replicate(root, copies, near)).nodes
+
+    async def replicate(self, root: str, copies: int = 0, near: Collection[str] = ()) -> Copies:
+        """As `spread`, with the reasons for missing copies. A copy on a leaving node is listed but does not count."""
+        risks = self.ways.staying()
+        wanted = len(risks) if copies < 0 else min(copies or self.settings.copies, len(risks))
         has = {self._node} if self.store.has(root) else set()
-        if wanted > len(has) and others:
-            has |= set(await self._known_holders(root) or ()) & set(others)
-        candidates = [node for node in others if node not in has]
+        candidates = [node for node in risks if node != self._node]
+        if wanted > len(has & risks.keys()) and candidates:
+            has |= set(await self._known_holders(root) or ()) & set(candidates)
+        candidates = [node for node in candidates if node not in has]
         random.shuffle(candidates)
-        candidates.sort(key=lambda node: node not in near)
-        while len(has) < wanted and candidates:
-            asked, candidates = candidates[: wanted - len(has)], candidates[wanted - len(has) :]
+        refusals: list[str] = []
+        while (lacking := wanted - len(has & risks.keys())) > 0 and candidates:
+            holders = [Taker(risks[node]) for node in has if node in risks]
+            ranks = {node: preference(Taker(risks[node], self._shortage(node)), holders) for node in candidates}
+            candidates.sort(key=lambda node: (ranks[node][:2], node not in near, ranks[node]))
+            asked, candidates = candidates[:lacking], candidates[lacking:]
             taken = await asyncio.gather(*(self.give(root, node) for node in asked))
             has.update(node for node, why in zip(asked, taken, strict=True) if not why)
-        return sorted(has)
+            refusals += filter(None, taken)
+        return Copies(sorted(has), wanted, refusals if lacking > 0 else [])
+
+    def _shortage(self, node: str) -> int:
+        free_bytes, at = self._free_on.get(node, (None, 0.0))
+        return shortage(free_bytes) if time.monotonic() - at < SPACE_SECONDS else 0
 
     async def give(self, root: str, node: str) -> str:
         """Has a node take a copy, from this one or whoever has it; returns why it does not, or ""."""
         source = f"?source={quote(self._node, safe='')}" if self.store.has(root) else ""
         while True:
-            ways = self.addresses([node])
-            if not ways:
-                return f"{node} cannot be reached"
             try:
-                answer = await asyncio.get_running_loop().run_in_executor(
-                    self._ask_threads, self._post, ways, f"/trees/{root}/hold{source}"
-                )
+                answer = await self._ask(node, f"/trees/{root}/hold{source}")
             except (LinkBroken, LinkRefused) as error:
                 return str(error)
+            self._free_on[node] = answer.get("free_bytes"), time.monotonic()
             if answer.get("has"):
                 return ""
             if answer.get("why"):
                 return f"{node}: {answer['why']}"
+
+    async def _ask(self, node: str, path: str) -> dict[str, Any]:
+        """As `_post`. Gives up when the node is declared dead, which is sooner than its connection times out."""
+        if ways := self.addresses([node]):
+            answer = asyncio.get_running_loop().run_in_executor(self._ask_threads, self._post, ways, path)
+            try:
+                while self.addresses([node]):
+                    await asyncio.wait([answer], timeout=1.0)
+                    if answer.done():
+                        return answer.result()
+            finally:
+                answer.cancel()
+        raise LinkBroken(f"{node} cannot be reached")
 
     def _post(self, ways: Sequence[Address], path: str) -> dict[str, Any]:
         """The answer over the first way that works. Raises LinkBroken or LinkRefused, that of the last."""

@@ -4,6 +4,7 @@ its anchors."""
 from __future__ import annotations
 
 import ssl
+import time
 from collections.abc import Iterable
 from urllib.parse import quote
 
@@ -12,6 +13,7 @@ from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.member import State
 from p2p.cluster.releases import level_of, voters_below
 from p2p.files.link import Address, address
+from p2p.files.takers import is_leaving, risk_of
 from p2p.ids import NodeId
 
 
@@ -27,6 +29,12 @@ class Ways:
         """The other nodes that are alive, and whose release stores files."""
         alive = (member for member in self._cluster.members() if member.state is State.ALIVE)
         return [str(member.node) for member in alive if member.node != self._node and level_of(member) >= FILES]
+
+    def staying(self) -> dict[str, int]:
+        """This node and the `others`, without those that are leaving, each with its risk (`takers.risk_of`)."""
+        nodes, now = {self._node, *self.others()}, time.time()
+        members = (member for member in self._cluster.members() if member.node in nodes and not is_leaving(member))
+        return {str(member.node): risk_of(member, now) for member in members}
 
     def voters_without_files(self) -> list[str]:
         """The voters whose release cannot record files. While there are any, the queue records none."""

@@ -28,6 +28,7 @@ from p2p.worker.job_folders import note_end
 
 REPORT_BATCH = 500
 REPORT_BYTES = 4 << 20  # of results and checkpoints in one report
+OUTPUTS_NOT_STORED = "outputs_not_stored"
 NO_FAILURE = UNSPENT | {"cancelled", "stale", "lease_lost", "runner_stopped"}  # causes that somebody asked for
 
 
@@ -114,8 +115,8 @@ def collect_results(allocations: Allocations, ended: list[tuple[AttemptReport, L
 def result_of(allocations: Allocations, report: AttemptReport, job: LocalJob) -> AttemptDone:
     """What the leader is told of an ended attempt. Reads ``result.json``, and ``checkpoint.json`` if the attempt did
     not complete."""
-    ok = completed(report)
-    error = report.error
+    ok = completed(report) and not job.storage_failure
+    error = job.storage_failure or report.error
     result: bytes | None = None
     checkpoint: bytes | None = None
     warnings: list[str] = []
@@ -144,7 +145,7 @@ def result_of(allocations: Allocations, report: AttemptReport, job: LocalJob) ->
     if over_mb and report.reason != "memory_limit":
         excess = f"it used {over_mb:.0f} MB of memory, more than its limit"
         error = f"{error}; {excess}" if error else excess
-    cause = report.reason or "exit"
+    cause = OUTPUTS_NOT_STORED if job.storage_failure else report.reason or "exit"
     if cause == "exit" and not ok and _ran_out_of_gpu_memory(job, error or ""):
         cause = "cuda_oom"
     if not ok and cause in ("exit", "spawn_failed", SETUP_FAILED):

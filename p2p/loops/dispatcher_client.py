@@ -18,8 +18,10 @@ from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.departures import DepartureOrder, Remaining
 from coordination.leader.dispatcher import Beat, Dispatcher, WorkerCapacity
 from coordination.leader.file_holders import FilesReport
+from coordination.leader.file_reports import surplus_on
 from coordination.leader.leases import ActivityReport, AttemptId, Notice
 from coordination.leader.log_keeper import keep_logs
+from coordination.leader.lost_files import Absence
 from coordination.leader.snapshot_keeper import SnapshotReceipt
 from coordination.leader.snapshot_offers import Candidate, SnapshotOffer
 from coordination.queue.commands import AttemptDone, AttemptLog, Began
@@ -166,7 +168,8 @@ class DispatcherClient:
         """Returns whether the leader could use it, see `FileHolders.report`."""
         if self._local.leads:
             return self._local.report_files(report)
-        return bool((await self._call("files", {"report": tuple(report)}, CALL_SECONDS)).get("taken"))
+        body = {"report": report[:-1], "free_bytes": report.free_bytes}  # an older leader expects seven fields
+        return bool((await self._call("files", body, CALL_SECONDS)).get("taken"))
 
     async def holders(self, roots: Sequence[str]) -> dict[str, list[str]]:
         """The nodes that have each of these trees of files."""
@@ -179,6 +182,22 @@ class DispatcherClient:
         if self._local.leads:
             return await self._local.ask(lambda reader: reader.files.needed(roots))
         return set((await self._call("needed_files", {"roots": list(roots)}, CALL_SECONDS, "needed"))["needed"])
+
+    async def surplus_files(self, node: str, roots: Sequence[str], *, named: bool) -> set[str]:
+        """See `file_reports.surplus_on`."""
+        if self._local.leads:
+            return await surplus_on(self._local, node, roots, named=named)
+        body = {"node": node, "roots": list(roots), "named": named}
+        return set((await self._call("surplus_files", body, CALL_SECONDS, "surplus"))["surplus"])
+
+    async def missing_files(self, roots: Sequence[str]) -> dict[str, Absence]:
+        """Those of these needed trees that no live node has, and why."""
+        body = {"roots": list(roots)}
+        if self._local.leads:
+            response = await _missing_files(self._local, body)
+        else:
+            response = await self._call("missing_files", body, CALL_SECONDS, "missing")
+        return {root: Absence(state, tuple(nodes), certain) for root, state, nodes, certain in response["missing"]}
 
     async def finish(self, items: tuple[AttemptDone, ...]) -> list[Refused | None]:
         if self._local.leads:
@@ -362,6 +381,8 @@ async def _departure(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, 
 async def _files(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
     node, life, number, gained, lost, whole, more = body["report"]
     report = FilesReport(str(node), str(life), int(number), tuple(gained), tuple(lost), bool(whole), bool(more))
+    if body.get("free_bytes") is not None:
+        report = report._replace(free_bytes=int(body["free_bytes"]))
     return {"taken": dispatcher.report_files(report)}
 
 
@@ -372,6 +393,16 @@ async def _holders(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, An
 async def _needed_files(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
     roots = [str(root) for root in body["roots"]]
     return {"needed": list(await dispatcher.ask(lambda reader: reader.files.needed(roots)))}
+
+
+async def _surplus_files(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
+    roots = [str(root) for root in body["roots"]]
+    return {"surplus": list(await surplus_on(dispatcher, str(body["node"]), roots, named=bool(body["named"])))}
+
+
+async def _missing_files(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
+    found = ((str(root), dispatcher.files.absence(str(root))) for root in body["roots"])
+    return {"missing": [[root, *absence] for root, absence in found if absence is not None]}
 
 
 _HANDLERS: dict[str, Handler] = {
@@ -387,6 +418,8 @@ _HANDLERS: dict[str, Handler] = {
     "files": _files,
     "holders": _holders,
     "needed_files": _needed_files,
+    "surplus_files": _surplus_files,
+    "missing_files": _missing_files,
 }
 
 

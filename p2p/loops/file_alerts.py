@@ -1,9 +1,9 @@
-"""Raises an alert when files with a name are on fewer nodes than asked, and when a node's files take more than their
-share of its disk.
+"""Raises alerts when files are lost, when they stay on fewer nodes than asked, and when a node's files take more than
+their share of its disk.
 
-The leader looks after the names: it knows which node has what. A name that has just been given, or whose node has just
-died, gets its copies within minutes (`p2p.loops.file_copies`), so only one that stays short is an alert. What lies on
-the disk is deleted by `p2p.files.keeper`; here is told that there was not enough to delete.
+The leader raises the first two, because it knows which node has what. New files, and those of a node that has just
+died, normally get their copies soon (`p2p.loops.file_copies`), so only a lasting shortfall is an alert. A loss is
+reported immediately. The disk alert means that `p2p.files.keeper` found too little to delete.
 """
 
 from __future__ import annotations
@@ -11,22 +11,35 @@ from __future__ import annotations
 import asyncio
 import shutil
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
 from coordination.alerts import AlertBook
 from coordination.leader.dispatcher import Dispatcher
+from coordination.leader.file_reports import MissingFiles, all_missing
+from coordination.leader.lost_files import LOST, Absence
+from coordination.queue.file_owners import INPUTS, LOGS, NAME, OUTPUTS, SCHEDULE, SNAPSHOT, Owner
 from coordination.queue.file_reads import Version
+from coordination.scheduling.space import shortage
 from p2p.files.node_files import NodeFiles
 from p2p.loops.base import Loop
 
 NAMES, DISK = "files", "file_store"  # the sources of the alerts
-FEW_COPIES, OVER_SHARE = "files_few_copies", "files_over_share"
-INTERVAL_SECONDS, SOON_SECONDS = 30.0, 2.0
+FEW_COPIES, OVER_SHARE, FILES_LOST = "files_few_copies", "files_over_share", "files_lost"
+INTERVAL_SECONDS, LOSS_SECONDS, SOON_SECONDS = 30.0, 5.0, 2.0
 PATIENCE_SECONDS = 300.0  # for so long a name may be short of copies, or the disk of room, without an alert
 GATHER_SECONDS = 30.0  # a new leader hears from all nodes within this time what they have
 PAGE = 1_000
 SHOWN = 5
+FREE_SPACE = "p2pctl files usage shows what takes the space; p2pctl rm JOB and p2pctl files drop NAME free it"
+REMEDIES = {  # by kind of owner, the most important first
+    NAME: "p2pctl files drop NAME@VERSION forgets a version",
+    OUTPUTS: "p2pctl retry JOB runs a job again",
+    SNAPSHOT: "p2pctl retry JOB runs a job again",
+    INPUTS: "a job without its inputs must be cancelled and submitted again",
+    SCHEDULE: "a schedule must be added again",
+    LOGS: "p2pctl rm JOB forgets a job's files and logs",
+}
 
 
 class Short(NamedTuple):
@@ -59,17 +72,20 @@ class FileAlertsLoop(Loop):
         self._monotonic = monotonic
         self.short: int | None = None  # versions with too few copies, as of the newest look; None: another node leads
         self._short_since: dict[tuple[str, int], float] = {}
+        self._trees_short_since: dict[str, float] = {}
         self._over_since: float | None = None
 
     async def turn(self) -> None:
         await self._look_at_disk()
         if not self._dispatcher.leads:
-            self.short, self._short_since, self.interval_seconds = None, {}, SOON_SECONDS
+            self.short, self.interval_seconds = None, SOON_SECONDS
+            self._short_since, self._trees_short_since = {}, {}
         elif self._knows_holders():
-            await self._look_at_names()
-            self.interval_seconds = INTERVAL_SECONDS
+            self._dispatcher.files.on_missing = self.poke
+            has_loss = await self._look_at_copies()
+            self.interval_seconds = LOSS_SECONDS if has_loss else INTERVAL_SECONDS
 
-    # -- names -------------------------------------------------------------------------------------------------------
+    # -- copies ------------------------------------------------------------------------------------------------------
 
     def _alive(self) -> set[str]:
         return {self._node, *self._files.others()}
@@ -79,7 +95,40 @@ class FileAlertsLoop(Loop):
         known = self._alive() <= self._dispatcher.files.counts().keys()
         return known or self._dispatcher.led_for_seconds() >= GATHER_SECONDS
 
-    async def _look_at_names(self) -> None:
+    async def _look_at_copies(self) -> bool:
+        """Returns whether a loss is reported."""
+        # A new leader checks a standing alert itself, but does not wait again.
+        standing, now = self._alerts.names(NAMES), self._monotonic()
+        first = now - PATIENCE_SECONDS if FEW_COPIES in standing and self.short is None else now
+        names, others = await self._short_names(first, now), await self._short_others(first, now)
+        missing, holders = await all_missing(self._dispatcher), self._dispatcher.files
+        if not self._dispatcher.leads:  # the next leader decides about the alerts
+            return False
+        breaches, now_ms = {}, self._dispatcher.now_ms()
+        if names or others:
+            breaches[FEW_COPIES] = _in_words(names, others)
+            if any(shortage(holders.free_bytes.get(node)) for node in self._alive()):
+                breaches[FEW_COPIES] += f". Some nodes are short of space: {FREE_SPACE}"
+        # A standing alert lasts until the files are found, so a new leader does not clear it and raise it again.
+        lost = [one for one in missing if one.absence.state == LOST or FILES_LOST in standing]
+        if lost:
+            breaches[FILES_LOST] = _loss_in_words(lost)
+            self._alerts.raise_alert(FILES_LOST, breaches[FILES_LOST], now_ms, severity="critical", source=NAMES)
+        if holders.is_surveyed or FILES_LOST not in standing:
+            severity = "critical" if any(not one.has for one in names) else "warning"
+            self._alerts.reconcile(NAMES, breaches, now_ms, severity=severity)
+        return FILES_LOST in self._alerts.names(NAMES)
+
+    async def _short_others(self, first: float, now: float) -> list[Owner]:
+        """The jobs and schedules whose trees have been short of copies for too long."""
+        since = {root: self._trees_short_since.get(root, first) for root in self._dispatcher.files.short}
+        self._trees_short_since = since
+        old = [root for root, at in since.items() if now - at >= PATIENCE_SECONDS]
+        owners = await self._dispatcher.ask(lambda reader: reader.files.owners.of_trees(old)) if old else []
+        return [owner for owner in owners if owner.kind != NAME]
+
+    async def _short_names(self, first: float, now: float) -> list[Short]:
+        """The versions that have been short of copies for too long. `first`: since when a new one counts as short."""
         found: list[Short] = []
         after = ("", 0)
         while True:
@@ -88,19 +137,10 @@ class FileAlertsLoop(Loop):
             if len(page) < PAGE:
                 break
             after = (page[-1].name, page[-1].version)
-        if not self._dispatcher.leads:  # any more: the next leader decides about the alert
-            return
         self.short = len(found)
-        # Whoever leads next looks at an alert that stands with its own eyes, but does not wait anew.
-        standing = FEW_COPIES in self._alerts.names(NAMES)
-        now = self._monotonic()
-        first = now - PATIENCE_SECONDS if standing else now
         keys = [(one.version.name, one.version.version) for one in found]
         self._short_since = {key: self._short_since.get(key, first) for key in keys}
-        old = [one for one, key in zip(found, keys, strict=True) if now - self._short_since[key] >= PATIENCE_SECONDS]
-        lost = any(not one.has for one in old)
-        breaches = {FEW_COPIES: _in_words(old)} if old else {}
-        self._alerts.reconcile(NAMES, breaches, self._dispatcher.now_ms(), severity="critical" if lost else "warning")
+        return [one for one, key in zip(found, keys, strict=True) if now - self._short_since[key] >= PATIENCE_SECONDS]
 
     async def _versions(self, after: tuple[str, int]) -> list[Version]:
         return await self._dispatcher.ask(lambda reader: reader.files.all_versions(after, PAGE))
@@ -127,14 +167,29 @@ class FileAlertsLoop(Loop):
         if self._over_since is not None and now - self._over_since >= PATIENCE_SECONDS:
             breaches[OVER_SHARE] = (
                 f"files take {used / 1e9:.1f} GB, {used / disk.total:.0%} of the disk under {store.folder}, and may "
-                f"take {share:.0%} (files.disk_share). Names and jobs need them; p2pctl files drop NAME forgets a name"
+                f"take {share:.0%} (files.disk_share). Names and jobs need them. {FREE_SPACE}"
             )
         self._alerts.reconcile(DISK, breaches, self._dispatcher.now_ms())
 
 
-def _in_words(short: list[Short]) -> str:
-    lost = [one for one in short if not one.has]
-    told = ", ".join(map(str, (lost + [one for one in short if one.has])[:SHOWN]))
-    more = f" and {len(short) - SHOWN} more" if len(short) > SHOWN else ""
+def _in_words(names: list[Short], others: list[Owner]) -> str:
+    lost = [one for one in names if not one.has]
     gone = "; those with 0 are lost unless their nodes come back" if lost else ""
-    return f"files are on fewer nodes than asked: {told}{more}{gone}"
+    return f"files are on fewer nodes than asked: {_first([*lost, *(one for one in names if one.has), *others])}{gone}"
+
+
+def _loss_in_words(lost: list[MissingFiles]) -> str:
+    kinds, owners = list(REMEDIES), dict[Absence, list[Owner]]()
+    for owner, absence in sorted(lost, key=lambda one: kinds.index(one.owner.kind)):
+        owners.setdefault(absence, []).append(owner)
+    losses = [f"{absence} ({_first(list(dict.fromkeys(map(str, some))))})" for absence, some in owners.items()]
+    present = {one.owner.kind for one in lost}
+    remedies = dict.fromkeys(remedy for kind, remedy in REMEDIES.items() if kind in present)
+    return (
+        f"files are {_first(losses, 3)}. p2pctl files missing lists them all. They return if such a node does; "
+        f"otherwise {'; '.join(remedies)}"
+    )
+
+
+def _first(items: Sequence[object], shown: int = SHOWN) -> str:
+    return ", ".join(map(str, items[:shown])) + (f" and {len(items) - shown} more" if len(items) > shown else "")

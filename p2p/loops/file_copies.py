@@ -1,31 +1,44 @@
 """Keeps as many copies of files as are asked for: after a node has died, when one joins, when a copy was damaged.
 
-Only the leader does this, from what the nodes have reported to it. It decides which node takes a copy; the node fetches
-it from those that have it. Copies beyond what is asked for are left to each node's own policy.
+Only the leader does this, from what the nodes have reported to it. A *survey* compares every needed tree with its
+holders. It yields a backlog of trees to copy, the ones with the fewest copies first, and tells `FileHolders` which
+trees are missing and which have surplus copies. Whenever a copy finishes, the next one in the backlog starts. The
+leader only chooses the node (`p2p.files.takers`), which then fetches the tree from its holders.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Set
+import time
+from collections import Counter, deque
+from collections.abc import Callable, Mapping, Set
+from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
 from coordination.leader.dispatcher import Dispatcher
+from coordination.leader.file_holders import FileHolders
+from coordination.leader.lost_files import AWAY, LOST, UNKNOWN, Absence
+from coordination.scheduling.space import shortage
 from p2p.cluster.membership.member import Member, State
 from p2p.files.download import Unavailable
 from p2p.files.node_files import NodeFiles
+from p2p.files.takers import SPOT, Taker, is_leaving, preference, risk_of
 from p2p.ids import NodeId
 from p2p.loops.base import Loop
 
 log = logging.getLogger(__name__)
 
-INTERVAL_SECONDS = 3.0
-GATHER_SECONDS = 60.0  # a new leader waits at most so long for the report of every node
-REFUSED_SECONDS = 60.0  # a node that could not take a copy is not asked for the same one before that
-MOST_AT_ONCE = 8
-MOST_PER_NODE = 2
-PAGE, PAGES_PER_TURN = 1_000, 4
+INTERVAL_SECONDS = 2.0
+GATHER_SECONDS = 60.0  # a new leader waits at most so long for the report of a live node
+REFUSED_SECONDS, URGENT_SECONDS = 60.0, 10.0  # see `_pause`
+REPORT_SECONDS = 10.0  # the queue may name a new tree this long before the report of its node arrives
+LOST_AFTER = 2  # a tree is lost when its holders have been away this many times `files.replace_after_seconds`
+MOST_AT_ONCE = 32
+MOST_PER_NODE = 8
+LOOK_AHEAD = 32  # trees in the backlog that are passed over because their takers are busy
+PAGE = 1_000
+TREES_PER_TURN = 3_000  # with more trees, surveys are that much rarer while no node comes or goes
 
 
 class Members(Protocol):
@@ -36,29 +49,58 @@ class Members(Protocol):
 
 
 class Nodes(NamedTuple):
-    """`present` are those whose copies count: also one that died or left a moment ago, for it may only start anew."""
+    """The members, by what their copies are worth."""
 
-    present: Set[str]
+    counted: Mapping[str, int]  # with their risk; includes a node that went a moment ago, since it may be restarting
     takers: Set[str]
+    unheard: Set[str]  # expected nodes that have not reported to this leader, and so may have any tree
+    away: Set[str]
+    given_up: Set[str]  # away for so long that their files are lost
+
+
+@dataclass
+class _Survey:
+    """`backlog` has (copies that count, root, copies asked for)."""
+
+    backlog: list[tuple[int, str, int]] = field(default_factory=list)
+    missing: dict[str, Absence] = field(default_factory=dict)
+    surplus: dict[str, int] = field(default_factory=dict)
+    unclaimed_since: dict[str, float] = field(default_factory=dict)
+    short: set[str] = field(default_factory=set)
+    trees: int = 0
 
 
 class FileCopiesLoop(Loop):
-    """`short` and `lost` are the trees that had too few copies, and none, when all were looked at last."""
+    """`short` and `lost` are the trees that had too few copies, and none, in the last survey."""
 
     name = "FileCopiesLoop"
 
-    def __init__(self, files: NodeFiles, dispatcher: Dispatcher, cluster: Members, node: str) -> None:
+    def __init__(
+        self,
+        files: NodeFiles,
+        dispatcher: Dispatcher,
+        cluster: Members,
+        node: str,
+        *,
+        monotonic: Callable[[], float] = time.monotonic,
+    ) -> None:
         super().__init__(INTERVAL_SECONDS)
         self._files, self._dispatcher, self._cluster, self._node = files, dispatcher, cluster, node
-        self._after = ""  # the last tree that was looked at
+        self._monotonic = monotonic
         self._under_way: dict[tuple[str, str], asyncio.Task[None]] = {}  # by root and node
-        self._refused: dict[tuple[str, str], float] = {}  # until when
-        self._trees: dict[str, int] = {}  # how many each node has
-        self.short: frozenset[str] = frozenset()
-        self.lost: frozenset[str] = frozenset()
-        self._short: set[str] = set()  # so far in this round
-        self._lost: set[str] = set()
         self.stats.update(copies_made=0, copies_refused=0)
+        self._reset()
+
+    def _reset(self) -> None:
+        """Forgets what was learned in an earlier term."""
+        self._holders: FileHolders = self._dispatcher.files
+        self._nodes = Nodes({}, set(), set(), set(), set())
+        self._backlog: deque[tuple[int, str, int]] = deque()
+        self._refused: dict[tuple[str, str], float] = {}  # until when
+        self._unclaimed_since: dict[str, float] = {}  # of needed trees that no node has reported
+        self._turns_to_skip = 0
+        self.short: Set[str] = frozenset()
+        self.lost: Set[str] = frozenset()
 
     async def run(self) -> None:
         try:
@@ -67,92 +109,201 @@ class FileCopiesLoop(Loop):
             await self._end_all()
 
     async def _end_all(self) -> None:
+        self._backlog.clear()
         tasks = list(self._under_way.values())
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
+    @property
+    def _leads(self) -> bool:
+        return self._dispatcher.leads and self._holders is self._dispatcher.files
+
     async def turn(self) -> None:
-        if not self._dispatcher.leads:
+        if not self._leads:
             await self._end_all()
-            self._after, self._refused, self.short, self.lost = "", {}, frozenset(), frozenset()
-            return
-        nodes = self._look_at_nodes()
-        reported = self._dispatcher.files.counts().keys()
-        if not nodes.takers <= reported and self._dispatcher.led_for_seconds() < GATHER_SECONDS:
-            return
-        nodes = nodes._replace(takers=nodes.takers & reported)
-        self._trees = self._dispatcher.files.counts()
-        now = asyncio.get_running_loop().time()
-        self._refused = {copy: until for copy, until in self._refused.items() if until > now}
-        for _ in range(PAGES_PER_TURN):
-            page = await self._dispatcher.ask(lambda reader: reader.files.wanted_copies(self._after, PAGE))
-            if not self._dispatcher.leads:
+            self._reset()
+            if not self._leads:
                 return
-            for root, copies in page:
-                self._look_at(root, copies, nodes)
-            if len(page) < PAGE:
-                self.short, self.lost = frozenset(self._short), frozenset(self._lost)
-                self._after, self._short, self._lost = "", set(), set()
-                return
-            self._after = page[-1][0]
+        before, self._nodes = self._nodes, self._look_at_nodes()
+        now = self._monotonic()
+        # A refusal may have been a restart, so a node that returns is asked again immediately.
+        self._refused = {
+            copy: until for copy, until in self._refused.items() if until > now and copy[1] in self._nodes.takers
+        }
+        for (root, node), task in self._under_way.items():
+            if node in self._nodes.away or node not in self._nodes.counted or not self._has_source(root):
+                task.cancel()
+        self._turns_to_skip -= 1
+        if self._turns_to_skip < 0 or self._nodes != before:
+            await self._survey()
+        self._start_copies()
 
     def _look_at_nodes(self) -> Nodes:
-        """Also tells `FileHolders` which of them are dead or forgotten."""
-        members = {str(member.node): member.state for member in self._cluster.members()}
-        holders, away = self._dispatcher.files, {node for node, state in members.items() if not state.here}
-        for node in holders.counts().keys() - members.keys():
-            holders.forget(node)
-        holders.note_away(away)
-        patience = self._files.settings.replace_after_seconds
-        gone = {node for node in away if (self._cluster.last_seen_age(NodeId(node)) or 0.0) >= patience}
-        marks = self._dispatcher.maintenance.marks
-        leaving = {node for node, mark in marks.items() if mark.draining}
-        alive = {node for node, state in members.items() if state is State.ALIVE}
-        return Nodes(members.keys() - gone, alive - leaving)
+        """Also tells `FileHolders` which of them are dead, forgotten or safe."""
+        members = {str(member.node): member for member in self._cluster.members()}
+        for node in self._holders.counts().keys() - members.keys():
+            self._holders.forget(node)
+        reported, patience = self._holders.counts().keys(), self._files.settings.replace_after_seconds
+        away_for = {
+            node: float("inf") if is_leaving(member) else self._cluster.last_seen_age(NodeId(node)) or 0.0
+            for node, member in members.items()
+            if not member.state.here
+        }
+        now = time.time()
+        counted = {
+            node: risk_of(member, now)
+            for node, member in members.items()
+            if not is_leaving(member) and away_for.get(node, -1.0) < patience
+        }
+        alive = {node for node in counted if members[node].state is State.ALIVE}
+        draining = {node for node, mark in self._dispatcher.maintenance.marks.items() if mark.draining}
+        led_for = self._dispatcher.led_for_seconds()
+        unheard = {
+            node
+            for node in (counted.keys() | (members.keys() - away_for.keys())) - reported
+            if led_for < GATHER_SECONDS + (patience if node in away_for else 0)
+        }
+        self._holders.note_away(away_for)
+        self._holders.note_safe({node: counted[node] == SPOT for node in alive - draining})
+        given_up = {node for node, seconds in away_for.items() if seconds >= LOST_AFTER * patience}
+        return Nodes(counted, (alive - draining) & reported, unheard, set(away_for), given_up)
 
-    def _look_at(self, root: str, copies: int, nodes: Nodes) -> None:
-        """Has nodes take copies of a tree that has too few."""
-        holders = self._dispatcher.files
-        has = holders.ever_had(root) & nodes.present
-        could = nodes.takers | has
-        wanted = len(could) if copies < 0 else min(copies or self._files.settings.copies, len(could))
-        lacking = wanted - len(has)
-        if lacking <= 0:
+    # -- the survey --------------------------------------------------------------------------------------------------
+
+    async def _survey(self) -> None:
+        survey, after = _Survey(), ""
+        while page := await self._page(after):
+            if not self._leads:
+                return
+            for root, copies in page:
+                self._look_at(root, copies, survey)
+            survey.trees, after = survey.trees + len(page), page[-1][0]
+            if len(page) < PAGE:
+                break
+        self._backlog, self._unclaimed_since = deque(sorted(survey.backlog)), survey.unclaimed_since
+        self._holders.note_survey(survey.missing, survey.short, survey.surplus)
+        self.short = survey.short
+        self.lost = {root for root, absence in survey.missing.items() if absence.state == LOST}
+        self._turns_to_skip = survey.trees // TREES_PER_TURN
+
+    async def _page(self, after: str) -> list[tuple[str, int]]:
+        return await self._dispatcher.ask(lambda reader: reader.files.wanted_copies(after, PAGE))
+
+    def _look_at(self, root: str, copies: int, survey: _Survey) -> None:
+        if not self._has_source(root):
+            survey.missing[root] = self._absence(root, survey)
             return
-        sources = holders.holders(root)
-        if not sources:
-            self._lost.add(root)
-            return
-        self._short.add(root)
+        has = self._counted(root)
+        if copies >= 0 and len(has) > (asked := copies or self._files.settings.copies):
+            survey.surplus[root] = asked
+        if has and self._nodes.unheard:
+            return  # in a rolling restart the other copy is on the previous leader
+        if self._lacking(has, copies) > 0:
+            survey.short.add(root)
+            survey.backlog.append((len(has), root, copies))
+        elif self._only_on_spot(has) and any(self._nodes.counted[node] != SPOT for node in self._nodes.takers):
+            survey.backlog.append((len(has), root, copies))
+
+    def _absence(self, root: str, survey: _Survey) -> Absence:
+        nodes, known = self._nodes, self._holders.missing.get(root)
+        if had := self._holders.ever_had(root):
+            return Absence(LOST if had <= nodes.given_up and not nodes.unheard else AWAY, tuple(sorted(had)))
+        if known is not None and known.nodes and known.is_certain:  # they are forgotten, or back with an empty disk
+            return known._replace(state=LOST)
+        now = self._monotonic()
+        since = survey.unclaimed_since[root] = self._unclaimed_since.get(root, now)
+        suspects = nodes.away - self._holders.reported
+        if may_return := suspects - nodes.given_up:
+            return Absence(AWAY, tuple(sorted(may_return)), is_certain=False)
+        if (known is None or known.state != LOST) and (nodes.unheard or now - since < REPORT_SECONDS):
+            return known or Absence(UNKNOWN)
+        return Absence(LOST, tuple(sorted(suspects)), is_certain=False)
+
+    def _has_source(self, root: str) -> bool:
+        return bool(self._holders.holders(root))
+
+    def _counted(self, root: str) -> Set[str]:
+        return {node for node in self._holders.ever_had(root) if node in self._nodes.counted}
+
+    def _lacking(self, has: Set[str], copies: int) -> int:
+        possible = len(self._nodes.takers) + len(has - self._nodes.takers)
+        return (possible if copies < 0 else min(copies or self._files.settings.copies, possible)) - len(has)
+
+    def _only_on_spot(self, has: Set[str]) -> bool:
+        return all(self._nodes.counted[node] == SPOT for node in has)
+
+    # -- copying -----------------------------------------------------------------------------------------------------
+
+    def _start_copies(self) -> None:
+        """Works through the backlog for as long as a node can take another copy."""
+        waiting: list[tuple[int, str, int]] = []
+        while self._leads and self._backlog and len(self._under_way) < MOST_AT_ONCE and len(waiting) < LOOK_AHEAD:
+            _, root, copies = entry = self._backlog.popleft()
+            if not self._start_copies_of(root, copies):
+                waiting.append(entry)
+        self._backlog.extendleft(reversed(waiting))
+
+    def _start_copies_of(self, root: str, copies: int) -> bool:
+        """Returns False if the tree must be looked at again when a copy has finished."""
+        has = self._counted(root)
         coming = {node for other, node in self._under_way if other == root}
-        # Those that have it give it on, so twice as many may take it at a time.
-        room = min(lacking, 2 * len(sources), MOST_AT_ONCE - len(self._under_way) + len(coming)) - len(coming)
-        candidates = [node for node in nodes.takers - has - coming if (root, node) not in self._refused]
-        for node in sorted(candidates, key=self._load):
-            if room > 0 and self._load(node)[0] < MOST_PER_NODE:
-                room -= 1
-                self._begin(root, node)
+        candidates = {node for node in self._nodes.takers - has - coming if (root, node) not in self._refused}
+        lacking = self._lacking(has, copies)
+        if lacking <= 0 and self._only_on_spot(has):
+            lacking, candidates = 1, {node for node in candidates if self._nodes.counted[node] != SPOT}
+        # The holders serve the new copies, so twice as many nodes may take one at a time.
+        at_once = min(lacking, 2 * len(self._holders.holders(root)))
+        while candidates and len(coming) < at_once:
+            node = self._best(candidates, has | coming)
+            if node is None or len(self._under_way) >= MOST_AT_ONCE:
+                return False
+            candidates.remove(node)
+            coming.add(node)
+            self._begin(root, node)
+        return not coming
 
-    def _load(self, node: str) -> tuple[int, int]:
-        """(copies that it takes now, trees that it has)."""
-        return sum(taker == node for _, taker in self._under_way), self._trees.get(node, 0)
+    def _best(self, candidates: Set[str], has: Set[str]) -> str | None:
+        """None if the best candidates are busy. Waiting for them is better than a copy that must be moved later."""
+        risks, load = self._nodes.counted, Counter(node for _, node in self._under_way)
+        holders = [Taker(risks[node]) for node in has if node in risks]
+
+        def rank(node: str) -> tuple[object, ...]:
+            taker = Taker(risks[node], shortage(self._holders.free_bytes.get(node)))
+            return preference(taker, holders), load[node], self._holders.count(node), node
+
+        best = min(candidates, key=rank)
+        return best if load[best] < MOST_PER_NODE else None
 
     def _begin(self, root: str, node: str) -> None:
-        task = asyncio.create_task(self._copy(root, node), name=f"copy-{root[:12]}-{node}")
-        self._under_way[root, node] = task
-        task.add_done_callback(lambda _: self._under_way.pop((root, node), None))
+        task = self._under_way[root, node] = asyncio.create_task(
+            self._copy(root, node), name=f"copy-{root[:12]}-{node}"
+        )
+
+        def ended(_: asyncio.Task[None]) -> None:
+            del self._under_way[root, node]
+            self._start_copies()
+
+        task.add_done_callback(ended)
 
     async def _copy(self, root: str, node: str) -> None:
-        why = await (self._take(root) if node == self._node else self._files.give(root, node))
+        why = "an unexpected error"
+        try:
+            why = await (self._take(root) if node == self._node else self._files.give(root, node))
+        finally:
+            if why:
+                self._refused[root, node] = self._monotonic() + self._pause(root, node)
         if why:
             log.warning("%s has taken no copy of the files %s: %s", node, root[:12], why)
-            self._refused[root, node] = asyncio.get_running_loop().time() + REFUSED_SECONDS
             self.stats["copies_refused"] += 1
             return
-        self._dispatcher.files.note_copy(root, node)
+        self._holders.note_copy(root, node)
         self.stats["copies_made"] += 1
-        self.poke()  # there is room for another
+
+    def _pause(self, root: str, node: str) -> float:
+        """Seconds until a node is asked for this tree again. A last copy cannot wait long after a passing failure."""
+        is_short_of_space = shortage(self._holders.free_bytes.get(node)) > 0
+        return URGENT_SECONDS if len(self._counted(root)) <= 1 and not is_short_of_space else REFUSED_SECONDS
 
     async def _take(self, root: str) -> str:
         """As `NodeFiles.give`, for this node."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection
+from collections.abc import Awaitable, Callable, Collection
 
 from coordination.errors import Refused, in_words
 from p2p.files.keeper import NO_LEADER, Keeper
@@ -24,22 +24,31 @@ class FileKeeperLoop(Loop):
         super().__init__(INTERVAL_SECONDS)
         self._files, self._event_loop = files, asyncio.get_running_loop()
         self.keeper = Keeper(
-            files.store, files.settings, self._needed, reserve_bytes=reserve_bytes, free_disk=self._free_disk
+            files.store,
+            files.settings,
+            self._needed,
+            reserve_bytes=reserve_bytes,
+            free_disk=self._free_disk,
+            surplus=self._surplus,
         )
-        files.make_room = self.keeper.make_room
+        files.make_room, files.measure_space = self.keeper.make_room, self.keeper.free_bytes
 
     def _free_disk(self, size: int) -> None:
         self._files.free_disk(size)  # the worker sets it later
 
     def _needed(self, roots: Collection[str]) -> set[str]:
-        """On a thread for files."""
-        asked = asyncio.run_coroutine_threadsafe(self._ask(list(roots)), self._event_loop)
-        return asked.result()
+        return self._from_thread(lambda: self._files.leader.needed_files(list(roots)))
 
-    async def _ask(self, roots: list[str]) -> set[str]:
+    def _surplus(self, roots: Collection[str], named: bool) -> set[str]:
+        return self._from_thread(lambda: self._files.surplus(list(roots), named=named))
+
+    def _from_thread(self, question: Callable[[], Awaitable[set[str]]]) -> set[str]:
+        return asyncio.run_coroutine_threadsafe(self._ask(question), self._event_loop).result()
+
+    async def _ask(self, question: Callable[[], Awaitable[set[str]]]) -> set[str]:
         try:
             async with asyncio.timeout(ANSWER_SECONDS):
-                return await self._files.leader.needed_files(roots)
+                return await question()
         except NO_LEADER:
             raise
         except TRANSIENT_ERRORS as error:  # this node leads, and is overloaded or stops

@@ -1,10 +1,11 @@
-"""Tells the leader which trees of files this node has, so that others find them."""
+"""Tells the leader which trees of files this node has, so that others find them, and how much space it has left."""
 
 from __future__ import annotations
 
 import secrets
 
 from coordination.leader.file_holders import FilesReport
+from coordination.scheduling.space import shortage
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.files.node_files import NodeFiles
 from p2p.loops.base import Loop
@@ -24,24 +25,27 @@ class FileReportLoop(Loop):
         self._life, self._number = secrets.token_hex(8), 0
         self._reported: frozenset[str] = frozenset()
         self._told: tuple[object, ...] | None = None  # the leader that knows what was reported
+        self._shortage = 0  # as last reported
         files.on_change = self.poke
 
     async def turn(self) -> None:
+        free_bytes = await self._files.free_bytes()
         leader = self._leadership.leader
         if leader.node is None:
             return
         roots = frozenset(held.root for held in self._files.store.held())
         whole = self._told != (leader.term, leader.node)
-        if roots == self._reported and not whole:
+        if roots == self._reported and not whole and shortage(free_bytes) == self._shortage:
             return
         gained, lost = (roots, frozenset[str]()) if whole else (roots - self._reported, self._reported - roots)
         self._told = None
-        if await self._report(list(gained), list(lost), whole=whole):
+        if await self._report(list(gained), list(lost), free_bytes, whole=whole):
+            self._shortage = shortage(free_bytes)
             self._told, self._reported = (leader.term, leader.node), roots
         else:
             self.poke()  # it has missed one: all of it, at once
 
-    async def _report(self, gained: list[str], lost: list[str], *, whole: bool) -> bool:
+    async def _report(self, gained: list[str], lost: list[str], free_bytes: int | None, *, whole: bool) -> bool:
         """In as many pieces as it takes. Returns whether the leader could use all of them."""
         for at in range(0, max(len(gained), len(lost), 1), MOST_AT_ONCE):
             end = at + MOST_AT_ONCE
@@ -51,6 +55,7 @@ class FileReportLoop(Loop):
                 *(self._node, self._life, self._number, tuple(gained[at:end]), tuple(lost[at:end])),
                 whole=whole and not at,
                 more=more,
+                free_bytes=free_bytes,
             )
             if not await self._files.leader.report_files(report):
                 return False

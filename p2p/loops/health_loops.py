@@ -80,8 +80,9 @@ class HealthMonitorLoop(Loop):
         self._dispatcher.disk_low = free_mb < self._min_free_disk_mb
         low = (
             f"the disk of {self._node} is nearly full: {free_mb} MB are free under {self._data_dir}, and below "
-            f"{self._min_free_disk_mb} MB jobs are refused. Look what takes most with "
-            f"du -shD {self._data_dir}/*; delete what ended jobs have left there: p2pctl clean {self._node}"
+            f"{self._min_free_disk_mb} MB jobs are refused. p2pctl files usage shows the outputs that take the space, "
+            f"and p2pctl rm JOB deletes them. p2pctl clean {self._node} deletes the folders of finished jobs, and "
+            f"du -shD {self._data_dir}/* shows the rest"
         )
         self._alerts.reconcile(
             "disk", {"disk_low": low} if self._dispatcher.disk_low else {}, now_ms, severity="critical"

@@ -2,6 +2,8 @@
 
 `work_folder` builds the directory that a job starts in, and `job_snapshots` restores and protects what it writes. Its
 outputs (`job_outputs`) are published together with its result, once as many nodes have them as the settings say.
+If other nodes refuse their copies, the job completes with a warning. If this node cannot store the outputs at all, the
+attempt fails and says where they are.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from coordination.queue.commands import SETUP_FAILED, UNSPENT
 from coordination.queue.file_table import Outputs
 from p2p.files import outside_links
 from p2p.files.download import Unavailable
-from p2p.files.node_files import NodeFiles
+from p2p.files.node_files import Copies, NodeFiles
 from p2p.files.store import BadPart, Missing
 from p2p.files.tree import BadTree
 from p2p.files.undeclared import UndeclaredFiles
@@ -33,6 +35,7 @@ from p2p.worker.allocations import Key, LocalJob
 log = logging.getLogger(__name__)
 
 AGAIN_SECONDS = 5.0  # between two tries to keep outputs for which there is no room
+TRIES_WITHOUT_ROOM = 7
 UPGRADE_CHECK_SECONDS = 0.5
 TRIES_WHILE_CHANGING = 3  # a process that has outlived the job may still be writing
 
@@ -111,11 +114,16 @@ class JobFiles:
 
     async def _save(self, job: LocalJob, report: AttemptReport, saved: Callable[[], None]) -> None:
         await self._await_upgrade(job)
-        outputs, warnings = await self._take_patiently(job, report)
-        job.outputs_problem = job_warnings.joined(warnings) or ""
+        try:
+            outputs, warnings = await self._take_patiently(job, report)
+        except Exception as error:  # the job must not stay running
+            log.exception("the outputs of job %s", job.id)
+            outputs, warnings = None, self._give_up(job, report, f"{type(error).__name__}: {error}")
         if outputs is not None:
             self._files.on_change()
-            await self._files.spread(outputs.root)
+            if (copies := await self._files.replicate(outputs.root)).refusals:
+                warnings.append(_too_few_copies(copies))
+        job.outputs_problem = job_warnings.joined(warnings) or ""
         job.outputs = outputs.packed() if outputs is not None else b""
         saved()
 
@@ -131,9 +139,9 @@ class JobFiles:
             job.held_progress = b"null"
 
     async def _take_patiently(self, job: LocalJob, report: AttemptReport) -> tuple[Outputs | None, list[str]]:
-        """Outputs wait until there is room for them; nobody deletes them meanwhile. A job that is to go on elsewhere
-        does not wait."""
-        tries = TRIES_WHILE_CHANGING
+        """Outputs wait a while for room, and are not deleted meanwhile. A job that is to go on elsewhere does not
+        wait."""
+        tries, waits = TRIES_WHILE_CHANGING, TRIES_WITHOUT_ROOM
         while True:
             try:
                 return await self._take(job, report)
@@ -145,8 +153,21 @@ class JobFiles:
                 if report.reason in STOPPED_FOR:
                     log.warning("the last files of job %s stay in %s: %s", job.id, job.folder, error)
                     return None, [f"{job_warnings.CHECKPOINT_DROPPED}{error}"]
+                waits -= 1
+                if not waits:
+                    return None, self._give_up(job, report, error.strerror or str(error))
                 log.warning("the outputs of job %s wait: %s", job.id, error.strerror)
                 await asyncio.sleep(AGAIN_SECONDS)
+
+    def _give_up(self, job: LocalJob, report: AttemptReport, cause: str) -> list[str]:
+        """Fails an attempt that would have completed, so that no dependent job starts without its outputs. Any other
+        attempt gets the returned warning."""
+        problem = f"{cause}; its files are in {job.folder} on node {self._files.node}"
+        log.warning("the outputs of job %s cannot be stored: %s", job.id, problem)
+        if not completed(report):
+            return [f"{job_warnings.OUTPUTS_DROPPED}{problem}"]
+        job.storage_failure = f"its process succeeded, but its outputs could not be stored: {problem}"
+        return []
 
     async def _take(self, job: LocalJob, report: AttemptReport) -> tuple[Outputs | None, list[str]]:
         """Records the last snapshot, and returns the outputs and the warnings."""
@@ -169,6 +190,13 @@ class JobFiles:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         await self.snapshots.stop()
+
+
+def _too_few_copies(copies: Copies) -> str:
+    return (
+        f"{job_warnings.FEW_COPIES}they were only on {', '.join(copies.nodes)}, instead of {copies.wanted} nodes "
+        f"({job_warnings.first_of(copies.refusals)}). Copying continues; to free space, see p2pctl files usage"
+    )
 
 
 def has_files(job: LocalJob) -> bool:

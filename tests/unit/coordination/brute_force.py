@@ -175,7 +175,7 @@ class BruteForceCandidates(Candidates):
                 detour = not need.gpus and bool(node.gpus) != (need.prefer == "gpus")
                 lacks = not all(self.has_files(name, root) for root in need.files)
                 cost = -node.total_memory_mb if need.prefer == "memory" else cost
-                found.append(Candidate(detour, lacks, cost, name, node.version, gpus))
+                found.append(Candidate(detour, 0, lacks, cost, name, node.version, gpus))
         yield from sorted(found)
 
     def best(self, need: Need) -> Candidate | None:

@@ -27,6 +27,9 @@ class Node:
         self.led = SimpleNamespace(leader=SimpleNamespace(node="n2", term=1))
         self.loop = FileReportLoop(self, self.led, "n1")  # type: ignore[arg-type]
 
+    async def free_bytes(self) -> None:
+        return None
+
     async def report_files(self, report: FilesReport) -> bool:
         self.reports += 1
         if self.deaf:

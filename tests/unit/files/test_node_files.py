@@ -24,8 +24,8 @@ class Cluster(Gossip):
 
     hidden: Sequence[str] = ()
 
-    def put(self, node: str, state: State = State.ALIVE) -> None:
-        super().put(node, state, entries=LEVEL)
+    def put(self, node: str, state: State = State.ALIVE, **meta: bool) -> None:
+        super().put(node, state, entries=LEVEL, **meta)
 
     def route_to(self, node: str) -> tuple[str | None, tuple[str, ...]]:
         if node != "hidden":
@@ -92,6 +92,25 @@ async def test_copies_that_there_are_already_are_enough(here: SimpleNamespace) -
     here.leader.known = ["n1", "n2"]
     assert await here.files.spread(here.root) == ["n1", "n2"]
     assert not here.given
+
+
+async def test_leaving_nodes_are_given_no_copy_and_do_not_count(here: SimpleNamespace) -> None:
+    here.leader.known = ["n1", "n4"]
+    for node in ("n1", "n2", "n4"):
+        here.cluster.put(node, leaving=True)
+    here.cluster.put("n5")
+    await here.files.spread(here.root)
+    assert sorted(here.given) == ["n3", "n5"]
+
+
+async def test_spot_node_gives_its_copy_to_a_node_that_is_not_spot(here: SimpleNamespace) -> None:
+    for number in (1, 2, *range(4, 30)):
+        here.cluster.put(f"n{number}", spot=True)
+    assert await here.files.spread(here.root, near=["n4"]) == ["n1", "n3"]
+
+
+async def test_missing_copy_comes_with_its_reason(here: SimpleNamespace) -> None:
+    assert await here.files.replicate(here.root, 3) == (["n1", "n3"], 3, ["its disk is full"])
 
 
 async def test_a_copy_on_a_dead_node_is_none(here: SimpleNamespace) -> None:

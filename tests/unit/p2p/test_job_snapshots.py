@@ -13,6 +13,7 @@ from coordination.queue.file_table import Outputs, Saved
 from coordination.queue.snapshot_table import Recorded, Snapshot
 from coordination.scheduling.fit import Offer
 from p2p.files.download import Unavailable
+from p2p.files.node_files import Copies
 from p2p.files.store import Store
 from p2p.loops import job_files, job_snapshots
 from p2p.loops.activity import activity_of
@@ -36,7 +37,7 @@ class Node:
         self.allocations = Allocations("n1", Offer(node="n1", cpus=64), folder / "jobs", "http://127.0.0.1:1", 64)
         self.snapshots = JobSnapshots(self, "n1")
 
-    run = staticmethod(asyncio.to_thread)
+    run, node = staticmethod(asyncio.to_thread), "n1"
 
     def others(self):
         return ["n2", "n3"]
@@ -60,6 +61,9 @@ class Node:
     async def spread(self, root, copies=0, near=()):
         self.copied.append(root)
         return ["n1", *self.takes]
+
+    async def replicate(self, root):
+        return Copies(await self.spread(root), 2, [] if self.takes else ["n2: its disk is full"])
 
     async def discard(self, roots, nodes):
         needed = {tree.root for one in self.recorded[-2:] for tree in one.trees.values()}
@@ -108,6 +112,7 @@ class Node:
             files.save(job, report, done.set)
             await done.wait()
         assert not files.has_left(job, report)
+        return report
 
     async def inherited(self, *names):
         """What a leader sends of the snapshots after these saves."""

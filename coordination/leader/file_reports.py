@@ -1,0 +1,82 @@
+"""Combines what the leader knows about copies (`file_holders`) with whom the trees belong to (`queue.file_owners`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+from typing import Any, NamedTuple, Protocol, TypeVar
+
+from coordination.errors import Refused
+from coordination.leader.file_holders import FileHolders
+from coordination.leader.lost_files import LOST, Absence
+from coordination.queue.commands import KEEPING
+from coordination.queue.file_owners import INPUTS, LOGS, NAME, OUTPUTS, SCHEDULE, SNAPSHOT, Owner
+from coordination.queue.reads import QueueReader
+
+T = TypeVar("T")
+
+
+class Leader(Protocol):
+    """What the reports need of the dispatcher."""
+
+    files: FileHolders
+    level: Callable[[], int]
+
+    async def ask(self, question: Callable[[QueueReader], T]) -> T: ...
+
+
+class MissingFiles(NamedTuple):
+    """A tree that no live node has, and one of its owners."""
+
+    owner: Owner
+    absence: Absence
+
+    def as_json(self) -> dict[str, Any]:
+        return {**self.owner._asdict(), **self.absence.as_json()}
+
+    def warning(self) -> str:
+        """For the record of the job."""
+        advice = {
+            OUTPUTS: f"; to run it again: p2pctl retry {self.owner.id}",
+            INPUTS: "; cancel it and submit it again",
+        }.get(self.owner.kind, "")
+        return f"its {self.owner.subject} are {self.absence}{advice if self.absence.state == LOST else ''}"
+
+
+def _missing(holders: FileHolders, owners: Iterable[Owner]) -> list[MissingFiles]:
+    return [MissingFiles(owner, absence) for owner in owners if (absence := holders.absence(owner.root)) is not None]
+
+
+async def all_missing(leader: Leader) -> list[MissingFiles]:
+    """Everything that was missing in the last survey, is still missing, and still belongs to something."""
+    roots = list(leader.files.missing)
+    return _missing(leader.files, await leader.ask(lambda reader: reader.files.owners.of_trees(roots)) if roots else ())
+
+
+async def missing_of_job(leader: Leader, id: str) -> list[MissingFiles]:
+    """The same for one job or array. Costs nothing while no tree is missing."""
+    if not leader.files.missing:
+        return []
+    return _missing(leader.files, await leader.ask(lambda reader: reader.files.owners.of_job(id)))
+
+
+async def lost_for_retry(leader: Leader, id: str) -> tuple[tuple[str, ...], bool]:
+    """The lost trees that a retry of this job forgets, and whether they justify running a completed job again. Raises
+    Refused (409) if the job could not start."""
+    if not leader.files.missing:
+        return (), False
+    for root in await leader.ask(lambda reader: reader.files.owners.inputs_of(id)):
+        if (absence := leader.files.absence(root)) is not None and absence.state == LOST:
+            raise Refused(409, f"its working directory or inputs are {absence}; submit it again", field="id")
+    lost = [one.owner for one in await missing_of_job(leader, id) if one.absence.state == LOST]
+    if lost and leader.level() < KEEPING:
+        return (), False  # an older voter would apply the entry differently
+    return tuple(sorted({owner.root for owner in lost})), any(owner.kind != LOGS for owner in lost)
+
+
+async def surplus_on(leader: Leader, node: str, roots: Collection[str], *, named: bool) -> set[str]:
+    """Those of these trees that the node may delete because enough others keep them. The files of unfinished jobs stay,
+    since a job may be running in them. `named`: whether named trees are included."""
+    surplus = [root for root in roots if leader.files.is_surplus(root, node)]
+    owners = await leader.ask(lambda reader: reader.files.owners.of_trees(surplus)) if surplus else []
+    staying = {INPUTS, SNAPSHOT, SCHEDULE} | (set() if named else {NAME})
+    return set(surplus) - {owner.root for owner in owners if owner.kind in staying}

@@ -1,0 +1,40 @@
+"""Decides which node should take the next copy of a tree. Pure.
+
+One copy belongs on a machine that is likely to stay: one that is not marked as spot, and preferably one that has been
+up for a while. Apart from that, nodes with more free space come first.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from p2p.cluster.membership.member import Member
+
+ESTABLISHED_SECONDS = 3600.0
+ESTABLISHED, NEW, SPOT = range(3)
+
+
+class Taker(NamedTuple):
+    """A node that may hold copies. `risk` is `ESTABLISHED`, `NEW` or `SPOT`. `shortage`: see `space.shortage`."""
+
+    risk: int
+    shortage: int = 0
+
+
+def is_leaving(member: Member) -> bool:
+    """Whether the node is leaving permanently. It takes no copies, and the ones that it has do not count."""
+    return bool(member.meta.get("leaving"))
+
+
+def risk_of(member: Member, now: float) -> int:
+    """`now` is in unix seconds."""
+    if member.meta.get("spot"):
+        return SPOT
+    return ESTABLISHED if now - member.started_ms / 1000 >= ESTABLISHED_SECONDS else NEW
+
+
+def preference(taker: Taker, holders: Iterable[Taker]) -> tuple[bool, int, int]:
+    """A sort key, the best first. The taker's risk matters only as far as it is lower than that of every holder."""
+    risk = min([taker.risk, *(holder.risk for holder in holders)])
+    return risk == SPOT, taker.shortage, risk
