@@ -112,7 +112,7 @@ spot_notices:                     # the notice that a cloud reclaims this machin
 
 files:                            # what jobs bring and leave (docs/how-to/files.md)
   copies: 2                       # on so many nodes
-  replace_after_seconds: 60       # a node is away for so long: what it had is copied to others
+  replace_after_seconds: 15       # a node is away for so long: what it had is copied to others
   disk_share: 0.5                 # of the disk, on this node
   keep_unused_hours: 24           # files that nothing needs
   bandwidth_mb: 0                 # MB a second that this node fetches at most; 0: no limit

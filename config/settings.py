@@ -237,7 +237,7 @@ class FileSettings(Section):
 
     copies: int = Field(2, ge=1, le=100, description="how many nodes have what jobs leave, and files with a name")
     replace_after_seconds: float = Field(
-        60, ge=0, description="what a node had is copied from others to others once it has been away for so long"
+        15, ge=0, description="the files of a node that has been away this long get new copies"
     )
     disk_share: float = Field(0.5, gt=0, le=1, description="share of its disk that files may take on this node")
     keep_unused_hours: float = Field(
