@@ -61,6 +61,7 @@ nav:
       - The runner: internals/runner.md
       - The file plane: internals/files.md
       - Snapshots of jobs: internals/snapshots.md
+      - Stored logs: internals/logs.md
       - Testing a change: testing.md
       - The lab: lab.md
       - "0001. The journal is Raft's from the first day, with one voter": decisions/0001-the-journal-is-raft-from-the-first-day.md

@@ -42,7 +42,7 @@ from coordination.leader.leader_events import LeaderEvents
 from coordination.leader.queue_stats import QueueStats
 from coordination.leader.recurring import Scheduler
 from coordination.operations import Operations
-from coordination.queue.commands import LEVEL
+from coordination.queue.commands import KEEPING, LEVEL
 from coordination.queue.kinds import Kinds
 from coordination.queue.reads import QueueReader
 from coordination.queue.state_machine import QueueState
@@ -78,6 +78,7 @@ from p2p.loops.gpu_recorder import GpuRecorderLoop
 from p2p.loops.health_loops import HealthMonitorLoop
 from p2p.loops.history_loops import NodeHistoryLoop
 from p2p.loops.job_files import JobFiles
+from p2p.loops.job_logs import JobLogs
 from p2p.loops.job_setup import JobSetup
 from p2p.loops.job_snapshots import JobSnapshots
 from p2p.loops.last_signs import LastSigns
@@ -800,8 +801,9 @@ class Node:
         work_folders = WorkFolders(self.files, setup, allocations)
         job_files = JobFiles(self.files, work_folders, JobSnapshots(self.files, settings.node_id), undeclared)
         self._undo.append(job_files.stop)
+        leader = DispatcherClient(settings.node_id, self.dispatcher, self.leadership, self.peers)
         worker = WorkerPullLoop(
-            DispatcherClient(settings.node_id, self.dispatcher, self.leadership, self.peers),
+            leader,
             allocations,
             (settings.data_dir / "runner").resolve(),
             settings.work,
@@ -809,6 +811,7 @@ class Node:
             lease_seconds=settings.queue.lease_seconds,
             pause=self.leadership.change,
             files=job_files,
+            logs=JobLogs(self.files, allocations, leader.keep_logs, lambda: not voters_below(self.cluster, KEEPING)),
         )
         self._add(DaemonType.WORKER_PULL, worker)
         self._add(DaemonType.GPU_RECORDER, GpuRecorderLoop(self.gpu_record, worker.allocations, gpu_reading))

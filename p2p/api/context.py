@@ -74,6 +74,7 @@ class Context:
     applied_index: Callable[[], int]
     gpu_record: GpuRecord | None = None
     gpus: Callable[[], list[dict[str, Any]]] = list  # of this node, and who has them
+    started_at: float = field(default_factory=time.time)
     stopping: asyncio.Event = field(default_factory=asyncio.Event)
     traffic: Traffic = field(default_factory=Traffic)
     report_files: ReportFiles = field(default_factory=ReportFiles)

@@ -1,7 +1,7 @@
 """``/curves``: the numbers that jobs have reported, each as a chart with a line for each job.
 
 Brings together what `coordination.curves` draws: the result from the journal, and what each attempt has reported from
-the node that had it. An attempt whose node cannot be asked is missing, and the answer says so.
+the node that had it, or from the stored copy. An attempt that has neither is missing, and the answer says so.
 """
 
 from __future__ import annotations
@@ -16,13 +16,16 @@ from aiohttp import web
 
 from coordination.curves import Chart, Curve, Sample, has_too_many, laid_over, of_job, thinned
 from coordination.errors import InvalidInput, Refused
+from p2p.api import stored_logs
 from p2p.api.bodies import ids_in
 from p2p.api.context import Context, answer, context
+from p2p.api.errors import Problem
 from p2p.api.logs import attempt_worker
 from p2p.api.operation import FRESHNESS, fresh, operation, string
 from p2p.api.relay import ask
 from p2p.api.responses.curves import Curves
 from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
+from p2p.files.log_trees import CURVES
 from p2p.worker import progress_log
 from p2p.worker.progress_log import Reported
 from p2p.worker.report_file import TOO_MANY, Window
@@ -116,10 +119,33 @@ async def reported(
 ) -> Reported | str:
     """What an attempt has reported, or why that is not known. Without a window, the samples may be thinned to as many
     as a chart needs. A node of an earlier release returns all samples in both cases."""
+    is_away = node != node_context.settings.node_id and stored_logs.is_away(node_context, node)
+    problems = {}
+    for source in (_from_copy, _from_node) if is_away else (_from_node, _from_copy):
+        found = await source(node_context, job, attempt, node, wanted)
+        if isinstance(found, Reported):
+            return found
+        problems[source] = found
+    return f"{problems[_from_node]}, and {problems[_from_copy]}"
+
+
+async def _from_copy(node_context: Context, job: str, attempt: int, node: str, wanted: Window | None) -> Reported | str:
+    try:
+        copy = await stored_logs.find(node_context, job, attempt, node)
+        if copy is None:
+            return stored_logs.why_none(node_context, node)
+        found = await stored_logs.read_restored(
+            node_context, job, copy, CURVES, lambda folder: progress_log.read(folder, None, wanted)
+        )
+    except (Refused, Problem) as error:
+        return error.detail
+    assert found is not None, "the folder exists"
+    return found if copy.final else found._replace(gaps=(*found.gaps, stored_logs.reach(copy)))
+
+
+async def _from_node(node_context: Context, job: str, attempt: int, node: str, wanted: Window | None) -> Reported | str:
     if node == node_context.settings.node_id:
-        folder = node_context.attempt_folder(job, attempt)
-        found = await asyncio.to_thread(progress_log.read, folder, node_context.report_files, wanted)
-        return found or "it is not kept any more"
+        return await reported_here(node_context, job, attempt, wanted) or "it is not kept any more"
     if not node_context.cluster.knows(node):
         return "the node has gone"
     try:
@@ -136,6 +162,15 @@ async def reported(
         return "it is not kept any more"
     except (PeerUnreachable, Refused):
         return "the node cannot be asked now"
+
+
+async def reported_here(node_context: Context, job: str, attempt: int, wanted: Window | None) -> Reported | None:
+    """What an attempt on this node has reported; None if its folder is gone, or has less than the stored copy."""
+    is_over = node_context.attempt_runs(job, attempt) is False
+    if is_over and await stored_logs.longer_copy(node_context, job, attempt, CURVES):
+        return None
+    folder = node_context.attempt_folder(job, attempt)
+    return await asyncio.to_thread(progress_log.read, folder, node_context.report_files, wanted)
 
 
 def _query(wanted: Window | None) -> str:

@@ -20,8 +20,9 @@ OF_NODE = string("node", "the node whose disk is meant; by default the one that 
 @routes.post("/clean")
 @operation("cleanNode", Cleaned, query=(OF_NODE,), body=Nothing, problems=(404, 502))
 async def clean(request: web.Request, body: Nothing) -> web.StreamResponse:
-    """Deletes folders of ended jobs, with their logs, on this node or on ?node=, until a tenth of its disk is free. The
-    oldest go first, and those of recent failures last. What jobs have left in their output folders stays."""
+    """Deletes folders of ended jobs on this node or on ?node=, until a tenth of its disk is free. The
+    oldest go first, and those of recent failures last. What jobs have left in their output folders stays, and so
+    do their stored logs."""
     if (other := elsewhere(request, OF_NODE.of(request))) is not None:
         return await relay(request, other, f"/clean?{urlencode({'node': other})}")
     return answer(request, {"node": context(request).settings.node_id, **(await context(request).make_room())})

@@ -5,6 +5,8 @@ cap drops old bytes (`p2p.runner.stream`). A client that was cut off adds the nu
 ``X-P2P-Log-Offset`` and asks again with ``offset=`` this sum. It gets the rest: no byte twice, and none is missing that
 is still kept.
 
+If the attempt's node cannot provide the log, the stored copy is sent (`stored_logs`).
+
 Decides which node is asked, and which bytes are sent. Does not decide what is kept (the runner), or how the answer of
 another node gets here (`relay`).
 """
@@ -22,11 +24,14 @@ from urllib.parse import quote, urlencode
 from aiohttp import web
 
 from coordination.errors import InvalidInput, Refused
+from coordination.queue.log_table import StoredLog
+from p2p.api import stored_logs
 from p2p.api.context import Context, context
 from p2p.api.errors import Problem
 from p2p.api.operation import TEXT, DeclaredAnswer, Header, flag, integer, operation, string
 from p2p.api.relay import DIRECT, LIVE, listens, relay
 from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
+from p2p.files.download import Unavailable
 from p2p.runner.stream import KeptRange, Stream
 
 routes = web.RouteTableDef()
@@ -37,6 +42,7 @@ MAX_TAIL = 1_000_000
 MAX_OFFSET = 1 << 59
 LOOK_UP_SECONDS = 2.0
 JOB_ID = re.compile(r"[A-Za-z0-9_-]{1,56}(\.[0-9]{1,7})?")  # a member of an array is <array>.<index>
+COPIED_AT = "X-P2P-Log-Copied-At"
 _RANGE = re.compile(r"bytes=(\d{0,18})-(\d{0,18})")
 STREAM = string("stream", "which output", ("stdout", "stderr"), default="stdout")
 TAIL = integer("tail", "only this many lines at the end", least=0, most=MAX_TAIL)
@@ -67,10 +73,15 @@ def _counts(name: str, about: str) -> Header:
 
 _LOG_HEADERS = (
     _counts("X-P2P-Attempt", "the attempt that wrote it; 0: the job was never placed"),
-    Header(name="X-P2P-Node", about="the node that has the log", schema={"type": "string"}),
+    Header(name="X-P2P-Node", about="the node on which it was written", schema={"type": "string"}),
     _counts("X-P2P-Log-Offset", "the offset of the first byte of this text"),
     _counts("X-P2P-Log-Start", "the first byte that is still kept"),
     _counts("X-P2P-Log-Size", "how many bytes were ever written"),
+    Header(
+        name=COPIED_AT,
+        about="only for a stored copy that may lack the end of the log: when it was made, in unix seconds",
+        schema={"type": "number"},
+    ),
     _counts("X-P2P-Term", "the journal's term"),
     _counts("X-P2P-Index", "the newest journal entry there"),
 )
@@ -120,6 +131,15 @@ class Part(NamedTuple):
     kept: KeptRange
 
 
+class _Log(NamedTuple):
+    """Whose log is requested. `live`: by the job's record the attempt is not over; it may not have started yet."""
+
+    job: str
+    attempt: int
+    node: str
+    live: bool
+
+
 @routes.get("/jobs/{id}/logs")
 @operation(
     "getLogs",
@@ -140,7 +160,8 @@ class Part(NamedTuple):
 async def logs(request: web.Request) -> web.StreamResponse:
     """The output of a job as plain text, of its newest attempt unless ``?attempt=N`` names another. Also
     ``?stream=stdout|stderr``, ``?tail=LINES`` or ``?offset=BYTES``, ``?limit=BYTES``, ``?follow=1``; for a gang
-    ``?rank=N`` or ``?node=NAME``; or a Range header."""
+    ``?rank=N`` or ``?node=NAME``; or a Range header. If the attempt's node is gone or has deleted its folder, the
+    stored copy is sent."""
     wanted = LogRequest.of(request)
     number, rank, node = ATTEMPT.of(request), RANK.of(request), NODE.of(request)
     node_context, job_id = context(request), id_in_path(request)
@@ -162,34 +183,107 @@ async def logs(request: web.Request) -> web.StreamResponse:
             raise Refused(
                 404, f"job {job_id} has no attempt {attempt}; its newest is {job['attempt']}", field="attempt"
             )
-        worker = node or attempt_worker(job, attempt, rank)
-        if worker not in (None, node_context.settings.node_id):
-            if node_context.cluster.knows(worker):
-                query = urlencode({**request.query, "attempt": attempt})
-                path = f"/jobs/{quote(job_id, safe='')}/logs?{query}"
-                return await relay(request, str(worker), path, direct=LIVE if live else "1")
-            if node is not None or not live:
-                raise Refused(404, f"there is no node {str(worker)[:80]} that could be asked", field="node")
-    return await _send_log(request, wanted, job_id, attempt, live=live)
+        worker = node or await _worker_of(node_context, job, attempt, rank)
+        if worker is not None and worker != node_context.settings.node_id:
+            remote = _Log(job_id, attempt, worker, live)
+            if (response := await _send_remote(request, wanted, remote, is_named=node is not None)) is not None:
+                return response
+        elif worker is None and attempt > 0 and (copy := await stored_logs.find(node_context, job_id, attempt, None)):
+            return await _send_copy(request, wanted, _Log(job_id, attempt, copy.worker, live), copy)
+    return await _send_local(request, wanted, _Log(job_id, attempt, node_context.settings.node_id, live))
 
 
-async def _send_log(
-    request: web.Request, wanted: LogRequest, job: str, attempt: int, *, live: bool
-) -> web.StreamResponse:
-    """Sends the log from the files of this node. `live`: by the job's record the attempt is not over; its process may
-    not have started here yet."""
-    node_context, as_of = context(request), context(request).as_of()
+async def _worker_of(node_context: Context, job: dict[str, Any], attempt: int, rank: int | None) -> str | None:
+    """As `attempt_worker`. The members of a gang's earlier attempts are known by their stored logs."""
+    try:
+        return attempt_worker(job, attempt, rank)
+    except Refused:
+        for copy in await stored_logs.recorded(node_context, job["id"], attempt):
+            if copy.rank == rank:
+                return copy.worker
+        raise
+
+
+async def _send_remote(
+    request: web.Request, wanted: LogRequest, log: _Log, *, is_named: bool
+) -> web.StreamResponse | None:
+    """Sends the log of another node, or its stored copy. None: the attempt is live on a node that is not known here.
+    `is_named`: the client has named the node."""
+    node_context = context(request)
+    if stored_logs.is_away(node_context, log.node):
+        if copy := await stored_logs.find(node_context, log.job, log.attempt, log.node):
+            return await _send_copy(request, wanted, log, copy)
+        if not node_context.cluster.knows(log.node):
+            if log.live and not is_named:
+                return None
+            why = stored_logs.why_none(node_context, log.node, live=log.live)
+            raise Refused(404, f"there is no node {log.node[:80]} that could be asked, and {why}", field="node")
+    path = f"/jobs/{quote(log.job, safe='')}/logs?{urlencode({**request.query, 'attempt': log.attempt})}"
+    try:
+        return await relay(request, log.node, path, direct=LIVE if log.live else "1")
+    except Problem as problem:
+        if copy := await stored_logs.find(node_context, log.job, log.attempt, log.node):
+            return await _send_copy(request, wanted, log, copy)
+        problem.detail += f"; {stored_logs.why_none(node_context, log.node, live=log.live)}"
+        raise
+
+
+async def _send_local(request: web.Request, wanted: LogRequest, log: _Log) -> web.StreamResponse:
+    """Sends the log from the files of this node, or its stored copy if that has more."""
+    node_context, (job, attempt, node, live) = context(request), log
     folder = node_context.attempt_folder(job, attempt)
-    runs = node_context.attempt_runs(job, attempt)
-    if attempt > 0 and runs is not True and not await asyncio.to_thread(folder.is_dir):
-        if runs is None:
-            raise Problem(
-                503, f"node {node_context.settings.node_id} has just started and does not know yet what it runs"
-            )
-        if not live:
-            raise Refused(404, f"the logs of attempt {attempt} of job {job} are no longer kept", field="attempt")
-    stream = Stream(str(folder / wanted.stream))
+    stream, runs = Stream(str(folder / wanted.stream)), node_context.attempt_runs(job, attempt)
+    if attempt > 0 and runs is not True:
+        if not await asyncio.to_thread(folder.is_dir):
+            if runs is None:
+                raise Problem(503, f"node {node} has just started and does not know yet what it runs")
+            if not live:
+                if copy := await stored_logs.find(node_context, job, attempt, node):
+                    return await _send_copy(request, wanted, log, copy)
+                why = stored_logs.why_none(node_context, node)
+                detail = f"the logs of attempt {attempt} of job {job} are no longer kept on {node}, and {why}"
+                raise Refused(404, detail, field="attempt")
+        elif not live and (copy := await stored_logs.longer_copy(node_context, job, attempt, (wanted.stream,))):
+            return await _send_copy(request, wanted, log, copy)
     part = await asyncio.to_thread(_part_of, wanted, stream)
+    response, sending = await _begin(request, wanted, log, stream, part)
+    if request.method == "HEAD":
+        return response
+    if wanted.follow and attempt > 0:
+        end = None if wanted.limit is None else part.begin + wanted.limit
+        await _follow(request, sending, folder, (job, attempt), end, live=live)
+    await response.write_eof()
+    return response
+
+
+async def _send_copy(request: web.Request, wanted: LogRequest, log: _Log, copy: StoredLog) -> web.StreamResponse:
+    """Sends a stored copy. A client that follows an attempt which is not over gets no clean end, and so asks again."""
+    stream = (await stored_logs.open_copy(context(request), log.job, copy)).stream(wanted.stream)
+    kept, goes_on = stream.look(), wanted.follow and log.live and not copy.final
+    if wanted.offset is not None and wanted.offset >= kept.size and not copy.final:
+        if goes_on:
+            raise Problem(503, f"node {log.node} cannot be asked now, and the stored copy has no more", field="node")
+        part = Part(wanted.offset, wanted.offset, kept)  # the client has read further while the node was there
+    else:
+        part = await stored_logs.reading(lambda: _part_of(wanted, stream))
+    headers = {} if copy.final else {COPIED_AT: str(copy.at_ms / 1000)}
+    try:
+        response, _ = await _begin(request, wanted, log, stream, part, headers)
+    except Unavailable as error:
+        raise ConnectionResetError(f"the stored copy broke off: {error}") from None
+    if request.method == "HEAD":
+        return response
+    if goes_on and part.end - part.begin != wanted.limit:
+        raise ConnectionResetError("the attempt is not over, and its node cannot be asked")
+    await response.write_eof()
+    return response
+
+
+async def _begin(
+    request: web.Request, wanted: LogRequest, log: _Log, stream: Stream, part: Part, more: dict[str, str] | None = None
+) -> tuple[web.StreamResponse, _Sending]:
+    """Sends the headers, with `more`, and the part. The response is left open."""
+    as_of = context(request).as_of()
     notice = b""
     if not wanted.counts and wanted.tail is None and part.begin > len(_gap_notice(part.begin)):
         notice = _gap_notice(part.begin)  # it takes the place of the last dropped bytes, so that offsets stay right
@@ -197,31 +291,28 @@ async def _send_log(
         "Content-Type": "text/plain; charset=utf-8",
         "X-Content-Type-Options": "nosniff",
         "Accept-Ranges": "bytes",
-        "X-P2P-Attempt": str(attempt),
-        "X-P2P-Node": node_context.settings.node_id,
+        "X-P2P-Attempt": str(log.attempt),
+        "X-P2P-Node": log.node,
         "X-P2P-Log-Offset": str(part.begin - len(notice)),
         "X-P2P-Log-Start": str(part.kept.start),
         "X-P2P-Log-Size": str(part.kept.size),
         "X-P2P-Term": str(as_of["term"]),
         "X-P2P-Index": str(as_of["index"]),
+        **(more or {}),
     }
     if wanted.range is not None:
         headers["Content-Range"] = f"bytes {part.begin}-{part.end - 1}/{part.kept.size}"
         headers["Content-Length"] = str(part.end - part.begin)
     response = web.StreamResponse(status=200 if wanted.range is None else 206, headers=headers)
     await response.prepare(request)
-    if request.method == "HEAD":
-        return response
-    await response.write(notice)
     sending = _Sending(response, stream, part.begin, counts=wanted.counts)
-    await sending.up_to(part.end)
-    if wanted.range is not None and sending.at != part.end:
-        raise ConnectionResetError("the job has emptied its log")  # the announced length cannot be sent
-    if wanted.follow and attempt > 0:
-        end = None if wanted.limit is None else part.begin + wanted.limit
-        await _follow(request, sending, folder, (job, attempt), end, live=live)
-    await response.write_eof()
-    return response
+    if request.method != "HEAD":
+        await response.write(notice)
+        if part.begin < part.end:
+            await sending.up_to(part.end)
+        if wanted.range is not None and sending.at != part.end:
+            raise ConnectionResetError("the job has emptied its log")  # the announced length cannot be sent
+    return response, sending
 
 
 def _part_of(wanted: LogRequest, stream: Stream) -> Part:

@@ -8,8 +8,10 @@ from aiohttp import web
 
 from config.units import LATEST
 from coordination.leader.leader_events import HeardUpTo
+from p2p.api import stored_logs
 from p2p.api.bodies import check_query, query_int, query_number, read_object, read_raw
 from p2p.api.context import answer, context
+from p2p.api.curves import reported_here
 from p2p.api.errors import Problem
 from p2p.api.logs import JOB_ID
 from p2p.api.ports import ports_here
@@ -21,7 +23,6 @@ from p2p.cluster.peer_client import PACKED
 from p2p.cluster.refused_nodes import MOST
 from p2p.loops import dispatcher_client
 from p2p.raft.journal import snapshot
-from p2p.worker import progress_log
 from p2p.worker.report_file import Window
 
 routes = web.RouteTableDef()
@@ -131,11 +132,18 @@ async def progress(request: web.Request) -> web.Response:
     job, attempt = request.match_info["job"], int(request.match_info["attempt"])
     if not JOB_ID.fullmatch(job):
         raise Problem(404, f"there is no job {job[:80]!r}", field="job")  # it must not become the name of a folder
-    folder = context(request).attempt_folder(job, attempt)
-    found = await asyncio.to_thread(progress_log.read, folder, context(request).report_files, wanted)
+    found = await reported_here(context(request), job, attempt, wanted)
     if found is None:
         raise Problem(404, f"attempt {attempt} of job {job} is not kept any more", field="attempt")
     return answer(request, found._asdict())
+
+
+@routes.get("/peer/logs/{job}/{attempt:[0-9]{1,9}}")
+async def logs(request: web.Request) -> web.Response:
+    """The stored copies of an attempt's logs, as this node's copy of the queue records them."""
+    check_query(request)
+    job, attempt = request.match_info["job"], int(request.match_info["attempt"])
+    return answer(request, {"logs": await stored_logs.recorded_here(context(request), job, attempt)})
 
 
 @routes.get("/peer/processes/{job}/{attempt:[0-9]{1,9}}")

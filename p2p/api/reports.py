@@ -14,6 +14,7 @@ from p2p.api.curves import attempts_of, reported
 from p2p.api.logs import JOB, find_one, id_in_path
 from p2p.api.operation import integer, number, operation
 from p2p.api.responses.curves import Reports
+from p2p.api.stored_logs import COPY_FROM
 from p2p.worker.progress_log import Reported
 from p2p.worker.report_file import Window
 
@@ -35,11 +36,13 @@ async def reports(request: web.Request) -> web.Response:
     found = await asyncio.gather(*(reported(node_context, id, attempt, node, wanted) for attempt, node in attempts))
     rows: list[dict[str, Any]] = []
     missing: list[dict[str, Any]] = []
+    warnings: list[str] = []
     for (attempt, node), one in zip(attempts, found, strict=True):
         if isinstance(one, Reported):
             new = (sample for sample in one.samples if sample.at > wanted.after)
             rows += ({"at": sample.at, "attempt": attempt, "numbers": sample.numbers} for sample in new)
+            warnings += [f"attempt {attempt}: {gap}" for gap in one.gaps if gap.startswith(COPY_FROM)]
         else:
             missing.append({"job": id, "attempt": attempt, "node": node, "why": one})
     body = {"job": id, "state": job["state"], "reports": rows[:limit], "more": len(rows) > limit, "missing": missing}
-    return answer(request, body)
+    return answer(request, {**body, "warnings": warnings})

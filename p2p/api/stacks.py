@@ -13,6 +13,7 @@ from urllib.parse import urlencode
 from aiohttp import web
 
 from coordination.errors import Refused
+from p2p.api import stored_logs
 from p2p.api.context import Context, answer, context
 from p2p.api.errors import Problem
 from p2p.api.logs import ATTEMPT, JOB, JOB_ID, NODE, RANK, attempt_worker, find_one, id_in_path
@@ -55,7 +56,18 @@ async def kept(request: web.Request) -> web.Response:
                 return answer(request, await _ask(node_context, Running(job["id"], number, node)))
             except (Refused, Problem) as error:
                 failure = error if error.status != 404 else failure
+            with suppress(Refused, Problem):
+                if text := await _stored_stack(node_context, job["id"], number, node):
+                    return answer(request, {"job": job["id"], "attempt": number, "node": node, "text": text})
     raise failure
+
+
+async def _stored_stack(node_context: Context, job: str, attempt: int, node: str) -> str:
+    """The stacks in the stored copy of an attempt's logs; empty if there are none. Raises Refused and Problem (503)."""
+    copy = await stored_logs.find(node_context, job, attempt, node)
+    if copy is None:
+        return ""
+    return await stored_logs.read_restored(node_context, job, copy, (python_stack.FILE,), python_stack.kept)
 
 
 async def _ask(node_context: Context, running: Running, why: str = "") -> Any:

@@ -22,6 +22,7 @@ from typing import Any, NamedTuple
 
 from p2p.cli import outcome, show_jobs
 from p2p.cli.client import Client, CliError, Failed, Unreachable
+from p2p.cli.show import clock
 
 BRIEF_SECONDS = 10.0  # the patience of `Output.copy`: long enough for an election, or a restart
 PATIENCE_SECONDS = 120.0
@@ -36,6 +37,7 @@ NOT_NOW = (429, 502, 503, 504)
 RANGE_NOT_SATISFIABLE, NOT_FOUND = 416, 404
 
 _NUMBER = re.compile(r"[0-9.]+")
+_SECONDS = re.compile(r"[0-9]{1,11}(\.[0-9]+)?")
 JsonObject = dict[str, Any]
 Sink = Callable[[bytes], None]
 Say = Callable[[str], None]
@@ -175,12 +177,13 @@ class Output:
         self._error: Exception | None = None
         self._last_output = 0.0  # when output last came, in monotonic seconds
         self._writing: set[Source] = set()  # sources whose output is being written, which a slow reader may delay
+        self._notices: set[str] = set()  # about stored copies, each shown once
         self._first = 1  # the attempt to begin with: the newest one, not those before it
 
-    def copy(self) -> None:
-        """Writes what there is now, stdout first; for a gang, the logs that can be had. Raises Failed, Unreachable,
-        Closed."""
-        self._contact = Contact(self._say, BRIEF_SECONDS)
+    def copy(self, patience: float | None = None) -> None:
+        """Writes what there is now, stdout first; for a gang, the logs that can be had. `patience`: how many seconds to
+        retry a log that is unavailable. Raises Failed, Unreachable, Closed."""
+        self._contact = Contact(self._say, BRIEF_SECONDS if patience is None else patience)
         missing: CliError | None = None
         for source in self._sinks:
             try:
@@ -294,6 +297,7 @@ class Output:
                 with self._client.stream(query, silence=SILENCE_SECONDS) as answer:
                     number = _number_in(answer, "X-P2P-Attempt")
                     start = _number_in(answer, "X-P2P-Log-Offset")
+                    self._note_copy(answer, number)
                     if begun and offset is not None and start > offset:
                         self._say(f"{start - offset} bytes of its {source} are no longer kept")
                     offset, begun = start, True
@@ -326,6 +330,20 @@ class Output:
             except (OSError, http.client.HTTPException) as error:
                 why = str(error) or type(error).__name__
                 self._contact.failed(Unreachable(f"the node at {self._client.url} breaks off: {why}"))
+
+    def _note_copy(self, answer: http.client.HTTPResponse, attempt: int) -> None:
+        """Says up to when a log reaches, if it is a copy that was stored while the attempt ran."""
+        if not _SECONDS.fullmatch(at := answer.headers.get("X-P2P-Log-Copied-At", "")):
+            return
+        notice = (
+            f"the log of {self._id}, attempt {attempt}, is a copy from {clock(float(at))}; "
+            f"what was written on {answer.headers.get('X-P2P-Node')} after that is missing"
+        )
+        with self._changed:
+            is_new = notice not in self._notices
+            self._notices.add(notice)
+        if is_new:
+            self._say(notice)
 
     def _write(self, source: Source, chunk: bytes) -> None:
         self._writing.add(source)

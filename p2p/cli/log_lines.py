@@ -45,12 +45,12 @@ def show(client: Client, array: JsonObject, part: Part, sinks_of: SinksOf, say: 
         raise missing
 
 
-def last_lines(client: Client, job: str) -> dict[str, str]:
-    """The last line of what a job has written to stdout and stderr, as far as that can be had."""
+def last_lines(client: Client, job: str, say: Say) -> dict[str, str]:
+    """The last line of what a job has written to stdout and stderr, as far as that can be had now."""
     found = {name: bytearray() for name in ("stdout", "stderr")}
     with suppress(CliError):
         sinks = {Source(name): text.extend for name, text in found.items()}
-        Output(client, job, sinks, lambda text: None, Part(tail=1)).copy()
+        Output(client, job, sinks, say, Part(tail=1)).copy(patience=0.0)
     return {name: line for name, text in found.items() if (line := last_line(text.decode(errors="replace")))}
 
 

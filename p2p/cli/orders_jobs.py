@@ -139,11 +139,15 @@ def why(call: Call, id: Id) -> Answer:
     lines += [show_jobs.line(f"  warning: {warning}") for warning in data["warnings"]]
     if hint := show_jobs.stderr_hint(record):
         lines.append(show_jobs.line(f"  details: {hint}"))
-    if record["state"] == "running" and "counts" not in record and not trouble:
-        data["processes"] = doing = processes.ask(client, record)
-        lines += processes.show(record["id"], doing)
-        data["last_lines"] = said = last_lines(client, record["id"])
+    if record["state"] == "running" and "counts" not in record:
+        if not trouble:
+            data["processes"] = doing = processes.ask(client, record)
+            lines += processes.show(record["id"], doing)
+        notes: list[str] = []
+        data["last_lines"] = said = last_lines(client, record["id"], notes.append)
         lines += [show_jobs.line(f"  {stream}, at last: {text}") for stream, text in said.items()]
+        lines += [show_jobs.line(f"  warning: {note}") for note in notes]
+        data["warnings"] += notes
     lines += processes.stack_hint(client, record)
     return Answer(data, lines)
 

@@ -133,10 +133,10 @@ def clean(
     call: Call,
     node: Annotated[str | None, typer.Argument(metavar="NODE", help="Else the node that is asked.")] = None,
 ) -> Answer:
-    """Makes room on a node's disk: deletes folders of ended jobs, with their logs.
+    """Makes room on a node's disk: deletes folders of ended jobs.
 
     The oldest go first and recent failures last, until a tenth of the disk is free. Files that jobs have left in their
-    output folders stay.
+    output folders stay, and so do their stored logs.
     """
     query = f"?node={quote(node, safe='')}" if node is not None else ""
     response = call.client().post(f"/clean{query}", {})

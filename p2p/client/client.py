@@ -15,6 +15,7 @@ import json
 import secrets
 import sys
 import time
+import warnings
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent import futures
 from itertools import repeat
@@ -46,6 +47,7 @@ PLACES_SECONDS = 30.0
 SILENCE_SECONDS = 40.0
 CALLS = "FUNCTION_CALLS"  # the variable of an array's jobs that says how many there are of all
 AGAIN_SECONDS = 0.5
+LOST_NODE_SECONDS = 120.0  # how long a followed log may be unavailable, until its node returns or its attempt is over
 GONE = (OSError, http.client.HTTPException)
 
 
@@ -238,20 +240,32 @@ class Client:
             return False
 
     def logs(self, job: Named, *, stream: str = "stdout", follow: bool = False) -> Iterator[str]:
-        """The lines that a job has written, of its newest attempt. `follow`: also what it adds, until it has ended."""
+        """The lines that a job has written, of its newest attempt. `follow`: also what it adds, until it has ended.
+
+        Warns if the attempt's node is gone, and the stored copy may lack the end of the log."""
         query: dict[str, Any] = {"stream": stream, "follow": int(follow)}
+        give_up_at = 0.0
         while True:
             path = f"/jobs/{quote(_id(job), safe='')}/logs?{urlencode(query)}"
             try:
                 with self.connection.stream(path, silence=SILENCE_SECONDS) as response:
                     query["attempt"] = response.headers["X-P2P-Attempt"]
                     query["offset"] = int(response.headers["X-P2P-Log-Offset"])
+                    if copied_at := response.headers.get("X-P2P-Log-Copied-At"):
+                        at = time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(float(copied_at)))
+                        warnings.warn(
+                            f"the log of {_id(job)} is a copy from {at}; later lines are missing", stacklevel=2
+                        )
                     while line := response.readline():
                         query["offset"] += len(line)
                         yield line.decode("utf-8", "replace")
                     return
             except GONE:  # it has been silent for a while, or its node has; the rest is asked for
                 if not follow:
+                    raise
+                give_up_at = time.monotonic() + LOST_NODE_SECONDS
+            except Refused as error:
+                if error.status not in NOT_NOW or time.monotonic() > give_up_at:
                     raise
             time.sleep(AGAIN_SECONDS)
 
@@ -262,6 +276,8 @@ class Client:
             page = self.connection.get(f"/jobs/{quote(_id(job), safe='')}/reports?{urlencode({'after': after})}")
             found += page["reports"]
             if not page["more"]:
+                for warning in page.get("warnings", ()):
+                    warnings.warn(f"the reports of {_id(job)}, {warning}", stacklevel=2)
                 return found
             after = page["reports"][-1]["at"]
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 from collections import Counter
+from functools import partial
+from typing import NamedTuple
 
 from coordination import job_warnings
 from coordination.queue.commands import SETUP_FAILED, UNSPENT, AttemptDone
@@ -12,6 +14,8 @@ from coordination.scheduling.cuda_oom import TAIL_BYTES, is_cuda_oom
 from p2p.loops import missing_files
 from p2p.loops.dispatcher_client import LeaderDispatcher
 from p2p.loops.job_files import JobFiles, completed
+from p2p.loops.job_logs import JobLogs, is_long
+from p2p.loops.pending_logs import LogSource
 from p2p.runner.client import AttemptReport, RunnerClient
 from p2p.worker import input_notes, progress_log, python_stack
 from p2p.worker.allocations import (
@@ -32,16 +36,33 @@ OUTPUTS_NOT_STORED = "outputs_not_stored"
 NO_FAILURE = UNSPENT | {"cancelled", "stale", "lease_lost", "runner_stopped"}  # causes that somebody asked for
 
 
+class _Looked(NamedTuple):
+    """What the folders of ended attempts hold."""
+
+    left: list[AttemptReport]  # have files that are not kept yet
+    logs: list[LogSource]  # seen for the first time
+    urgent: set[Key]  # whose results wait for these logs
+    items: tuple[AttemptDone, ...]  # results that wait for nothing
+
+
 class ResultOutbox:
     """Results that no leader has taken yet. The runner keeps each one on disk until it is acknowledged, so no result is
     lost with a report."""
 
     def __init__(
-        self, dispatcher: LeaderDispatcher, allocations: Allocations, stats: Counter[str], files: JobFiles | None = None
+        self,
+        dispatcher: LeaderDispatcher,
+        allocations: Allocations,
+        stats: Counter[str],
+        files: JobFiles | None = None,
+        logs: JobLogs | None = None,
     ) -> None:
-        """`files` keeps what jobs have left; without it nothing is kept."""
+        """`files` keeps what jobs have left, and `logs` their logs; without them nothing is kept."""
         self._dispatcher, self._allocations, self._stats = dispatcher, allocations, stats
-        self._files = files
+        self._files, self._logs = files, logs
+        self._logs_seen: set[Key] = set()
+        # Results that wait for their logs. The report is here once it waits for nothing else.
+        self._awaiting_logs: dict[Key, AttemptReport | None] = {}
         self._reports: dict[Key, AttemptReport] = {}
         self.added, self.delivered = asyncio.Event(), asyncio.Event()
         self.ended: Counter[str] = Counter()  # see `WorkerPullLoop.ended`
@@ -58,32 +79,52 @@ class ResultOutbox:
         del self._reports[report.key]
         files.save(self._allocations.jobs[report.key], report, lambda: self.add(report))
 
-    def _look(
-        self, batch: list[AttemptReport], jobs: list[LocalJob]
-    ) -> tuple[list[AttemptReport], tuple[AttemptDone, ...]]:
-        """Those that have left files which are not kept yet, and the results of the others. Blocks."""
-        files = self._files
-        left: list[AttemptReport] = []
-        others: list[tuple[AttemptReport, LocalJob]] = []
-        for report, job in zip(batch, jobs, strict=True):
-            job.has_folder = job.gets_folder or os.access(job.directory, os.F_OK)
-            if files is not None and job.has_folder and files.has_left(job, report):
-                left.append(report)
+    def _save_logs(self, logs: JobLogs, looked: _Looked, looked_at: list[Key]) -> None:
+        for source in looked.logs:
+            self._logs_seen.add(source.key)
+            if source.key in looked.urgent:
+                self._awaiting_logs[source.key] = None
+                logs.add(source, partial(self._on_logs_saved, source.key))
             else:
-                others.append((report, job))
-        return left, collect_results(self._allocations, others)
+                logs.add(source)
+        for key in self._awaiting_logs.keys() & self._reports.keys() & set(looked_at):
+            self._awaiting_logs[key] = self._reports.pop(key)
+            self._allocations.jobs[key].moves_files = True
+
+    def _on_logs_saved(self, key: Key) -> None:
+        if (report := self._awaiting_logs.pop(key)) is not None:
+            self._allocations.jobs[key].moves_files = False
+            self.add(report)
+
+    def _look(self, ended: list[tuple[AttemptReport, LocalJob]], logs: JobLogs | None) -> _Looked:
+        """Blocks."""
+        files = self._files
+        for _, job in ended:
+            job.has_folder = job.gets_folder or os.access(job.directory, os.F_OK)
+        with_folder = [(job, report) for report, job in ended if job.has_folder]
+        left = {job.key: report for job, report in with_folder if files is not None and files.has_left(job, report)}
+        unseen = [(job, report) for job, report in with_folder if job.key not in self._logs_seen]
+        sources = logs.note(unseen) if logs is not None else []
+        urgent = {job.key for job, report in unseen if job.key in left or is_long(report)}
+        urgent &= {source.key for source in sources}
+        waiting = {*left, *urgent, *list(self._awaiting_logs)}
+        ready = [(report, job) for report, job in ended if job.key not in waiting]
+        return _Looked(list(left.values()), sources, urgent, collect_results(self._allocations, ready))
 
     async def deliver(self, runner: RunnerClient) -> None:
         """Reports a batch to the leader, then acknowledges it to the runner. If either raises, the batch stays in the
         outbox."""
         keys = list(self._reports)[:REPORT_BATCH]
-        batch, jobs = [self._reports[key] for key in keys], [self._allocations.jobs[key] for key in keys]
-        files = self._files
-        left, items = await asyncio.to_thread(self._look, batch, jobs)
+        ended = [(self._reports[key], self._allocations.jobs[key]) for key in keys]
+        files, logs = self._files, self._logs
+        looked = await asyncio.to_thread(self._look, ended, logs if logs is not None and logs.is_possible() else None)
         if files is not None:
-            for report in left:
+            for report in looked.left:
                 self._save_files(files, report)
-        keys = [key for key in keys if key in self._reports][: len(items)]
+        if logs is not None:
+            self._save_logs(logs, looked, keys)
+        items = looked.items
+        keys = [(item.id, item.attempt) for item in items]
         if not keys:
             return
         answers = await self._dispatcher.finish(items)
@@ -95,6 +136,7 @@ class ResultOutbox:
         for key in keys:
             if files is not None:
                 files.snapshots.reported(self._allocations.jobs[key])
+            self._logs_seen.discard(key)
             del self._reports[key]
             del self._allocations.jobs[key]
         self.delivered.set()

@@ -29,6 +29,7 @@ from p2p.loops.dispatcher_client import LeaderDispatcher
 from p2p.loops.gang_ports import GangPorts
 from p2p.loops.heartbeats import Heartbeats
 from p2p.loops.job_files import JobFiles, has_files
+from p2p.loops.job_logs import JobLogs
 from p2p.loops.job_snapshots import TURN_SECONDS
 from p2p.raft.driver import Overloaded
 from p2p.runner.client import ActivitySample, AttemptReport, RunnerBusy, RunnerClient, RunnerUnavailable
@@ -67,9 +68,10 @@ class WorkerPullLoop(Loop):
         lease_seconds: float,
         pause: Callable[[float], Awaitable[Any]] = asyncio.sleep,
         files: JobFiles | None = None,
+        logs: JobLogs | None = None,
     ) -> None:
         """`pause` waits at most so many seconds; it may return as soon as another node leads. `files` brings the files
-        of jobs, and keeps what they leave."""
+        of jobs, and keeps what they leave. `logs` stores their logs."""
         super().__init__(RETRY_SECONDS)
         self._pause = pause
         self._dispatcher, self.allocations, self._settings = dispatcher, allocations, settings
@@ -87,11 +89,11 @@ class WorkerPullLoop(Loop):
         )
         self._ports = GangPorts()
         self._capacity = CapacityReporter(dispatcher, allocations, self._ports)
-        self._files = files
+        self._files, self._logs = files, logs
         if files is not None:
             files.snapshots.runner_pid = lambda: self.runner.runner_pid
         self._folders = asyncio.Lock()  # one thread at a time deletes job folders
-        self._outbox = ResultOutbox(dispatcher, allocations, self.stats, files)
+        self._outbox = ResultOutbox(dispatcher, allocations, self.stats, files, logs)
         self._lost = asyncio.Event()
         # Whether the runner is connected and the leader knows what it runs. Then no other attempt of this node runs.
         self._synced = False
@@ -109,7 +111,8 @@ class WorkerPullLoop(Loop):
 
     async def leave(self, seconds: float) -> None:
         """The machine is taken away in `seconds`: has the jobs here end or move on before. Returns once every end has
-        been reported. A grace period that does not fit is cut short, so that the last snapshot can be copied."""
+        been reported and every log is stored. A grace period that does not fit is cut short, so that the last snapshot
+        can be copied."""
         graces = [job.description.get("grace_seconds", 30.0) for job in self.allocations.jobs.values() if not job.ended]
         self._kill_jobs_at = time.monotonic() + seconds - min(STOP_RESERVE_SECONDS, seconds / 2)
         stop_at = self._kill_jobs_at - max(graces, default=0.0)
@@ -121,9 +124,20 @@ class WorkerPullLoop(Loop):
             while self.allocations.jobs:
                 self._outbox.delivered.clear()
                 await self._outbox.delivered.wait()
+            await self.flush_logs()
         finally:
             stopping.cancel()
             await asyncio.gather(stopping, return_exceptions=True)
+
+    async def flush_logs(self) -> None:
+        """Returns when all that attempts here have written so far is stored. The caller sets the time limit."""
+        if self._logs is not None:
+            await self._logs.flush()
+
+    @property
+    def unstored_logs(self) -> int:
+        """The number of attempts whose logs wait to be stored."""
+        return len(self._logs.unstored) if self._logs is not None else 0
 
     async def _report_leaving(self, stop_at: float) -> None:
         node = self.allocations.node
@@ -170,6 +184,7 @@ class WorkerPullLoop(Loop):
                         ("snapshot", self._take_snapshots),
                         ("warn", self._warn_of_unprotected_files),
                         ("report", self._report),
+                        ("logs", self._store_logs),
                         ("tidy", self._prune_folders),
                     )
                 ]
@@ -430,6 +445,10 @@ class WorkerPullLoop(Loop):
                 log.info("snapshots are offered again: %s", error)
             await asyncio.sleep(TURN_SECONDS)
 
+    async def _store_logs(self) -> None:
+        if self._logs is not None:
+            await self._logs.run()
+
     async def _warn_of_unprotected_files(self) -> None:
         if self._files is not None:
             await unprotected_files.watch(self._files.undeclared, self.allocations)
@@ -492,12 +511,15 @@ class WorkerPullLoop(Loop):
                 next_total = self.ended.total() + settings.keep_folders * PRUNE_EARLY_SHARE
                 if self._files is not None:  # first, so that copies of inputs do not count towards the disk share
                     await asyncio.to_thread(self._files.work.tidy)
+                if self._logs is not None:
+                    await self._logs.load()
                 async with self._folders:
                     self.stats["folders_deleted"] += await asyncio.to_thread(
                         self.allocations.prune,
                         settings.keep_folders,
                         settings.keep_folders_hours,
                         settings.keep_folders_disk_share,
+                        list(self._logs.unstored) if self._logs is not None else (),
                     )
             await asyncio.sleep(PRUNE_CHECK_SECONDS)
 

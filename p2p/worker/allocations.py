@@ -14,7 +14,7 @@ import shutil
 import stat
 import time
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
@@ -251,10 +251,14 @@ class Allocations:
     def attempt_folder(self, job: str, attempt: int) -> Path:
         return attempt_folder(self.folder, job, attempt)
 
+    def directory_of(self, job: str, attempt: int) -> str:
+        """`attempt_folder` as text, which costs less."""
+        return f"{self.folder}/{_folder_name(job, attempt)}"
+
     def add(self, description: dict[str, Any]) -> LocalJob:
         """Registers a claimed job."""
         job_id, attempt = description["id"], description["attempt"]
-        directory = f"{self.folder}/{_folder_name(job_id, attempt)}"
+        directory = self.directory_of(job_id, attempt)
         job = LocalJob(id=job_id, attempt=attempt, description=description, directory=directory)
         job.given_ms = time.time_ns() // 1_000_000
         reading = self.read_gpus() if job.gpus else None
@@ -362,9 +366,9 @@ class Allocations:
         mine = job.gpus
         return min((gpu.memory_mb for gpu in self.total.gpus if gpu.uuid in mine), default=0) if mine else 0
 
-    def prune(self, keep: int, hours: float, disk_share: float = 1.0) -> int:
-        """See `JobFolders.prune`."""
-        busy = {_folder_name(*key) for key in list(self.jobs)}
+    def prune(self, keep: int, hours: float, disk_share: float = 1.0, spared: Iterable[Key] = ()) -> int:
+        """See `JobFolders.prune`. The folders of the attempts in `spared` stay."""
+        busy = {_folder_name(*key) for key in (*list(self.jobs), *spared)}
         return self._folders.prune(busy, keep=keep, hours=hours, disk_share=disk_share)
 
     def make_room(self, free_bytes: int) -> int:

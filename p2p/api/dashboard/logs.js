@@ -112,7 +112,9 @@ export function logView(job) {
         const begin = Number(response.headers.get("X-P2P-Log-Offset") ?? at);
         if (begin > at) take(`\n[${count(begin - at)} bytes are not kept any more]\n`);
         at = begin;
-        say(told, "live");
+        const copiedAt = response.headers.get("X-P2P-Log-Copied-At");
+        const copy = copiedAt && `a copy from ${new Date(copiedAt * 1000).toLocaleString()}; later output is missing`;
+        say(told, copy ?? "live");
         const reader = response.body.getReader();
         for (;;) {
           const { value, done } = await reader.read();
@@ -120,12 +122,12 @@ export function logView(job) {
           tries = 0;
           at += value.length;
           take(decoder.decode(value, { stream: true }));
-          say(told, `live${dropped ? ` · the newest ${count(MOST_CHARS / 1024)} kB` : ""}`);
+          say(told, copy ?? `live${dropped ? ` · the newest ${count(MOST_CHARS / 1024)} kB` : ""}`);
         }
         take(decoder.decode());
         unended.data = "";
         add(plain(rest));
-        say(told, at ? `${count(at)} bytes, complete${dropped ? `; the newest are shown` : ""}` : "nothing was written to it");
+        say(told, at ? `${count(at)} bytes, ${copy ?? "complete"}${dropped ? `; the newest are shown` : ""}` : (copy ?? "nothing was written to it"));
         return undefined;
       } catch (problem) {
         if (signal.aborted) return undefined;

@@ -64,3 +64,4 @@ class Reports(TypedDict):
     reports: list[Report]
     more: Annotated[bool, says("there are more behind these")]
     missing: Annotated[list[MissingAttempt], says("attempts of which nothing is known now")]
+    warnings: Annotated[list[str], says("attempts that are read from a stored copy which may lack their last reports")]

@@ -66,7 +66,8 @@ async def test_what_cannot_be_had_now_is_named(led: Boxes) -> None:
     await led.b.stop()
     led.a.cluster.ways = {"b": (led.b.address, ())}
     told = (await led.a.ask("GET", f"/curves?jobs={job}")).body
-    assert [(one["attempt"], one["node"], one["why"]) for one in told["missing"]] == [
+    assert all(", and no copy is stored: " in one["why"] for one in told["missing"])
+    assert [(one["attempt"], one["node"], one["why"].partition(", and")[0]) for one in told["missing"]] == [
         (1, "b", "the node cannot be asked now"),
         (2, "c", "the node has gone"),
     ]

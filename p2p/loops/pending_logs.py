@@ -1,0 +1,67 @@
+"""The file that lists the ended attempts whose logs are not stored yet, so that a restarted node still stores them.
+
+Like the logs themselves, it is not synced to the disk. Blocks; may be called from any thread.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import threading
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from p2p.worker.allocations import Key
+
+log = logging.getLogger(__name__)
+
+
+class LogSource(NamedTuple):
+    """An attempt whose logs are to be stored. `final`: its process has ended, and its files are whole."""
+
+    job: str
+    attempt: int
+    rank: int
+    final: bool
+
+    @property
+    def key(self) -> Key:
+        return self.job, self.attempt
+
+
+class PendingLogs:
+    """Each line is a JSON list of attempts."""
+
+    def __init__(self, path: Path) -> None:
+        self._path, self._lock = path, threading.Lock()
+        self._listed: dict[Key, LogSource] = {}
+
+    def load(self) -> list[LogSource]:
+        with self._lock:
+            with suppress(OSError):
+                for line in self._path.read_bytes().splitlines():
+                    with suppress(ValueError, TypeError):  # half a line, after a power cut
+                        self._listed.update({one.key: one for one in map(LogSource._make, json.loads(line))})
+            return list(self._listed.values())
+
+    def add(self, sources: Collection[LogSource]) -> None:
+        with self._lock:
+            self._listed.update({source.key: source for source in sources})
+            try:
+                with self._path.open("a", encoding="utf-8") as file:
+                    file.write("\n" + json.dumps(list(sources)))
+            except OSError as error:
+                log.warning("a restart would forget to store the logs of %d attempts: %s", len(sources), error)
+
+    def remove(self, sources: Iterable[LogSource]) -> None:
+        with self._lock, suppress(OSError):  # storing a log again is harmless
+            if not [self._listed.pop(source.key) for source in sources if self._listed.get(source.key) == source]:
+                return
+            if not self._listed:
+                self._path.unlink()
+                return
+            draft = self._path.with_suffix(".new")
+            draft.write_text(json.dumps(list(self._listed.values())), encoding="utf-8")
+            draft.replace(self._path)

@@ -1,0 +1,129 @@
+"""Logs and curves outlive their node and their folder. The worker ``n3`` is killed once; all tests read afterwards."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+import pytest
+
+from p2p import Client
+from tests.inside import p2pctl
+from tests.nodes import ClusterProcesses, NodeProcess, wait_until
+
+LARGE = "".join(f"{n}\n" for n in range(1, 400_001))  # two segments and a rest
+REPORTS = """printf '{"at": 1, "step": 1, "loss": 4}\\n{"at": 2, "step": 2, "loss": 3}\\n' > reports.jsonl"""
+
+
+class Scene(NamedTuple):
+    """`via` is a node that is left. The others are the ids of jobs."""
+
+    via: NodeProcess
+    pruned: str
+    cut_short: str
+    gang: str
+    array: str
+    silent: str
+    running: str
+    last: str
+
+
+def shell(node: NodeProcess, script: str, on: str | None = "n3", **more: Any) -> str:
+    requires = {"cpus": 0, "node": on} if on else {"cpus": 0}
+    return node.submit(command=["sh", "-c", script], requires=requires, **{"max_attempts": 1, **more})
+
+
+def copies(node: NodeProcess, job: str) -> list[Any]:
+    return list(node.request("GET", f"/peer/logs/{job}/1")[1]["logs"])
+
+
+@pytest.fixture(scope="module")
+def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
+    with ClusterProcesses(tmp_path_factory.mktemp("logs"), flags=["--no-populate"]) as cluster:
+        cluster.start(voters=3)
+        via, other, lost = cluster.all
+        running = shell(via, f"echo so far; {REPORTS}; sleep 600", lost_after_seconds=600)
+        gang = shell(via, "echo member on $P2P_NODE_ID", None, nodes=3)
+        array = shell(via, "echo member $P2P_ARRAY_INDEX", array="1-3")
+        silent, pruned = shell(via, "true"), shell(via, "echo pruned", "n1")
+        for job in (gang, array, silent, pruned):
+            via.wait_for(job, "completed")
+
+        cut_short = shell(via, f"echo whole; {REPORTS}", "n2")
+        via.wait_for(cut_short, "completed")
+        other.kill()  # most likely before its batch
+        other.start()
+        wait_until(lambda: copies(via, cut_short))
+        other.kill()
+        for name in ("stdout", "reports.jsonl"):
+            os.truncate(other.data / "jobs" / f"{cut_short}.1" / name, 2)
+        other.start()
+        cluster.wait_voters(3)
+
+        wait_until(lambda: len(copies(via, gang)) == 3)
+        wait_until(lambda: all(copies(via, job) for job in (pruned, running, *(f"{array}.{n}" for n in "123"))))
+        shutil.rmtree(via.data / "jobs" / f"{pruned}.1")
+        last = shell(via, f"seq 400000; echo oops >&2; {REPORTS}; echo stack > .stack.txt; echo 1 > outputs/model")
+        via.wait_for(last, "completed")
+        lost.destroy()
+        cluster.leader(other_than=lost)
+        yield Scene(via, pruned, cut_short, gang, array, silent, running, last)
+
+
+def test_the_log_of_a_job_with_outputs_is_stored_before_its_result(scene):
+    done = p2pctl("logs", scene.last, via=scene.via)
+    assert (done.out, done.err) == (LARGE, "oops\n")
+
+
+@pytest.mark.parametrize(
+    ("query", "text"),
+    [("tail=2", "399999\n400000\n"), ("offset=1048570&limit=20", LARGE[1048570:1048590]), ("follow=1", LARGE)],
+    ids=["tail", "across segments", "follow"],
+)
+def test_parts_of_a_stored_log(scene, query, text):
+    assert scene.via.request("GET", f"/jobs/{scene.last}/logs?{query}") == (200, text)
+
+
+def test_short_jobs_and_gang_members_have_stored_logs(scene):
+    assert p2pctl("logs", scene.array, via=scene.via).out.count("member") == 3
+    assert "member on n3" in p2pctl("logs", scene.gang, via=scene.via).out
+
+
+def test_a_node_falls_back_to_the_copy_if_its_folder_is_deleted_or_cut_short(scene):
+    assert scene.via.request("GET", f"/jobs/{scene.pruned}/logs") == (200, "pruned\n")
+    assert scene.via.request("GET", f"/jobs/{scene.cut_short}/logs") == (200, "whole\n")
+    assert len(Client(scene.via.url).reports(scene.cut_short)) == 2
+
+
+def test_curves_reports_and_stacks_are_stored(scene):
+    curves = scene.via.request("GET", f"/curves?jobs={scene.last}&name=loss")[1]
+    assert (curves["charts"][0]["lines"][0]["points"], curves["missing"]) == ([[1, 4], [2, 3]], [])
+    assert [report["numbers"]["loss"] for report in Client(scene.via.url).reports(scene.last)] == [4, 3]
+    assert scene.via.request("GET", f"/jobs/{scene.last}/stack")[1]["text"].strip() == "stack"
+
+
+def test_readers_say_up_to_when_a_periodic_copy_reaches(scene):
+    done = p2pctl("logs", scene.running, via=scene.via)
+    assert (done.out, done.err.count("is a copy from")) == ("so far\n", 1)
+    assert "is a copy from" in scene.via.request("GET", f"/curves?jobs={scene.running}")[1]["warnings"][0]
+    why = p2pctl("why", scene.running, via=scene.via).out
+    assert "so far" in why
+    assert "is a copy from" in why
+    with pytest.warns(UserWarning, match="is a copy from"):
+        assert list(Client(scene.via.url).logs(scene.running)) == ["so far\n"]
+    with pytest.warns(UserWarning, match="is a copy from"):
+        assert len(Client(scene.via.url).reports(scene.running)) == 2
+
+
+def test_a_follower_that_has_read_beyond_a_periodic_copy_gets_nothing_twice(scene):
+    path = f"/jobs/{scene.running}/logs?offset=100"
+    assert scene.via.request("GET", path) == (200, "")
+    assert scene.via.request("GET", f"{path}&follow=1")[0] == 503
+
+
+def test_an_empty_log_is_not_stored_and_the_error_says_so(scene):
+    status, problem = scene.via.request("GET", f"/jobs/{scene.silent}/logs")
+    assert status == 503
+    assert "no copy is stored: the attempt wrote nothing" in problem["detail"]

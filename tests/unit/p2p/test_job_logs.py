@@ -1,0 +1,142 @@
+"""When the logs of attempts are stored, and which results wait for them."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+from collections import Counter
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from coordination.errors import Refused
+from coordination.scheduling.fit import Offer
+from p2p.files.store import Store
+from p2p.loops import job_logs
+from p2p.loops.attempt_results import ResultOutbox
+from p2p.loops.job_logs import JobLogs
+from p2p.runner.client import AttemptReport
+from p2p.worker.allocations import Allocations
+
+
+class Worker:
+    """A worker whose leader, runner and file transfers are this object. `events` has what the leader has received."""
+
+    def __init__(self, folder: Path, *, is_possible: bool = True) -> None:
+        self.store, self.settings = Store(folder / "files"), SimpleNamespace(copies=2)
+        self.events: list[tuple[str, list[str]]] = []
+        self.refusals: list[Refused] = []
+        self.on_change = self.make_room = lambda *_: None
+        self.allocations = Allocations("w", Offer(node="w", cpus=1, memory_mb=1, disk_mb=1), folder / "jobs", "", 9)
+        self.logs = JobLogs(self, self.allocations, self.record, lambda: is_possible)
+        self.outbox = ResultOutbox(self, self.allocations, Counter(), None, self.logs)
+
+    async def run(self, work, *arguments):
+        return work(*arguments)
+
+    async def spread(self, root, copies, near):
+        return ["w", "other"]
+
+    async def record(self, worker, root, items):
+        if self.refusals:
+            raise self.refusals.pop()
+        self.events.append(("logs", [item.id for item in items]))
+
+    async def finish(self, items):
+        self.events.append(("results", [item.id for item in items]))
+        return [None] * len(items)
+
+    async def ack(self, keys):
+        pass
+
+    def start(self, id, text="text"):
+        job = self.allocations.add({"id": id, "attempt": 1})
+        job.started_ms = 1
+        job.folder.mkdir(parents=True)
+        (job.folder / "stdout").write_text(text)
+        return job
+
+    def end(self, id, text="text", *, seconds=0):
+        self.start(id, text).ended = True
+        self.outbox.add(AttemptReport(id, 1, "exited", None, 1, 1 + seconds * 1000, 0, reason="exit"))
+
+    async def deliver_all(self):
+        while self.allocations.jobs:
+            await self.outbox.added.wait()
+            self.outbox.added.clear()
+            while self.outbox:
+                await self.outbox.deliver(self)
+
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        task = asyncio.create_task(self.logs.run())
+        yield
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+
+
+@pytest.fixture(autouse=True)
+def batches_wait_for_a_flush(monkeypatch):
+    monkeypatch.setattr(job_logs, "BATCH_SECONDS", 3600.0)
+    monkeypatch.setattr(job_logs, "LEADER_RETRY_SECONDS", 0.0)
+
+
+async def test_short_jobs_are_reported_first_and_share_a_tree_also_after_a_restart(tmp_path):
+    before = Worker(tmp_path)
+    for id, text in (("a", "text"), ("silent", ""), ("b", "text"), ("large", "x" * job_logs.OWN_TREE_BYTES)):
+        before.end(id, text)
+    await before.deliver_all()
+    assert before.events == [("results", ["a", "silent", "b", "large"])]
+    for expected in ([("logs", ["a", "b"]), ("logs", ["large"])], []):
+        after = Worker(tmp_path)
+        async with after.running():
+            await after.logs.flush()
+        assert sorted(after.events) == expected
+
+
+async def test_the_result_of_a_long_job_waits_for_its_logs_through_an_election(tmp_path):
+    worker = Worker(tmp_path)
+    worker.refusals = [Refused(503, "no leader")] * 3
+    async with worker.running():
+        worker.end("long", seconds=60)
+        worker.end("short", "")
+        await worker.deliver_all()
+    assert worker.events == [("results", ["short"]), ("logs", ["long"]), ("results", ["long"])]
+
+
+async def test_a_full_disk_does_not_hold_back_a_result(tmp_path, caplog):
+    def no_room(size):
+        raise OSError(errno.ENOSPC, "no room")
+
+    worker = Worker(tmp_path)
+    worker.make_room = no_room
+    async with worker.running():
+        worker.end("long", seconds=60)
+        await worker.deliver_all()
+    assert (worker.events, list(worker.logs.unstored)) == ([("results", ["long"])], [("long", 1)])
+    assert "not stored yet" in caplog.text
+
+
+async def test_nothing_is_stored_while_a_voter_is_older(tmp_path):
+    worker = Worker(tmp_path, is_possible=False)
+    async with worker.running():
+        worker.end("long", seconds=60)
+        await worker.deliver_all()
+        worker.start("running")
+        await worker.logs.flush()
+    assert (worker.events, worker.store.held()) == ([("results", ["long"])], [])
+
+
+async def test_a_running_job_is_copied_again_only_if_it_has_written_more(tmp_path):
+    worker = Worker(tmp_path)
+    job = worker.start("a")
+    async with worker.running():
+        await worker.logs.flush()
+        await worker.logs.flush()
+        assert len(worker.events) == 1
+        (job.folder / "stderr").write_text("more")
+        await worker.logs.flush()
+    assert len(worker.events) == 2
