@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from contextlib import suppress
 from typing import Protocol
 
 from coordination.errors import Refused, in_words
@@ -26,6 +27,7 @@ IDLE_SECONDS, LEAVING_SECONDS = 1.0, 0.3
 LONGEST_PAUSE_SECONDS = 3.0
 BLOCKED_SECONDS = 10.0  # an obstacle that lasts so long needs an operator
 LOG_SECONDS = 5.0
+FLUSH_SECONDS = 1.0
 COPY_SHARE = 1 / 4  # of a notice: reserved for copying what the jobs have saved
 
 
@@ -143,7 +145,7 @@ class DepartureLoop(Loop):
         """Jobs produce logs, and both produce files. They are checked in that order, so that nothing is missed."""
         worker = self._info.worker()
         jobs = max(order.jobs, len(worker.allocations.jobs) if worker is not None else 0)
-        has_logs = False
+        has_logs = worker is not None and not jobs and not await _store_logs(worker)
         staying = self._staying(order)
         short = await self._evacuation.survey(staying)
         vote = self._cluster.vote_needed()
@@ -177,6 +179,15 @@ class DepartureLoop(Loop):
         if text != self._logged and (verdict_changed or now - self._logged_when >= LOG_SECONDS):
             self._logged, self._logged_when = text, now
             log.log(logging.WARNING if remaining.blocked else logging.INFO, "leaving: %s", text)
+
+
+async def _store_logs(worker: WorkerPullLoop) -> bool:
+    """Returns whether all logs are stored. If not, storing continues in the background."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(FLUSH_SECONDS):
+            await worker.flush_logs()
+            return not worker.unstored_logs
+    return False
 
 
 def _describe(short: Shortfall) -> str:

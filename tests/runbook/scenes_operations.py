@@ -115,15 +115,54 @@ def remove_a_node(f: Fleet) -> Steps:
     wait_until(f["box-4"].ready)
     job = f.here.run_for(0.5, requires={"node": "box-4"})
     f.here.order("/admin/voters/add", node="box-4")
-    yield
-    assert f.here.wait_for(job, "completed")["worker"] == "box-4"
-    assert f["box-4"].ask("/status")["peers"]["box-4"]["draining"]
-    yield
+    wait_until(lambda: f.here.job(job)["state"] != "pending")
+    done = yield
+    assert done.output.endswith("box-4 is safe to stop\n")
+    assert f.here.job(job)["state"] == "completed" and f.here.job(job)["worker"] == "box-4"
     wait_until(lambda: not f["box-4"].running)
     wait_until(lambda: f.here.ask("/nodes")["nodes"]["box-4"]["state"] == "left")
     assert "NODE_LEFT node=box-4" in (f.here.project / "logs/coordination.log").read_text()
     assert f.here.status()["voters"] == list(VOTERS)
+    yield
+    assert not f.here.ask("/nodes")["nodes"]["box-4"]["draining"]
     f.wipe("box-4")
+
+
+@scene("From three nodes to one and back")
+def three_to_one_and_back(f: Fleet) -> Steps:
+    """The leader leaves first, and the machines that left are wiped."""
+    leaving, p2pctl = VOTERS[1:], "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE=config/token .venv/bin/p2pctl"
+    f.lead("box-2")
+    places = {f"{name}-{n}": name for name in leaving for n in range(4)}
+    jobs = {
+        text: f.here.submit("sh", "-c", f'echo {text} | tee "$P2P_OUTPUT_DIR/out"', requires={"node": name})
+        for text, name in places.items()
+    }
+    for job in jobs.values():
+        f.here.wait_for(job, "completed")
+    for name in leaving:
+        f[name].shell(f"echo {name} > ~/named; {p2pctl} files put ~/named of-{name}")
+    queued = f.here.submit("true", requires={"labels": {"zone": "moon"}})
+
+    def assert_nothing_is_lost() -> None:
+        for text, job in jobs.items():
+            assert f.here.page(f"/jobs/{job}/files/out") == f"{text}\n".encode()
+        for name in leaving:
+            f.here.shell(f"rm -rf ~/got; {p2pctl} files get of-{name} ~/got; grep -rqx {name} ~/got")
+        assert f.here.job(queued)["state"] == "pending"
+
+    done = yield
+    assert all(f"{name} is safe to stop" in done.output for name in leaving)
+    wait_until(lambda: not any(f[name].running for name in leaving))
+    f.wipe(*leaving)
+    f.wait_voters("box-1")
+    assert_nothing_is_lost()
+    f.here.wait_for(f.here.submit("true"), "completed")
+    yield
+    f.wait_voters(*VOTERS)
+    assert_nothing_is_lost()
+    wait_until(lambda: len(f.here.ask("/files/of-box-2")["versions"][0]["nodes"]) >= 2)
+    f.here.order(f"/jobs/{queued}/cancel")
 
 
 @scene("Rolling restart and upgrade")
