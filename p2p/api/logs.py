@@ -81,6 +81,7 @@ _LOG_HEADERS = (
         name=COPIED_AT,
         about="only for a stored copy that may lack the end of the log: when it was made, in unix seconds",
         schema={"type": "number"},
+        always=False,
     ),
     _counts("X-P2P-Term", "the journal's term"),
     _counts("X-P2P-Index", "the newest journal entry there"),
