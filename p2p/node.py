@@ -58,6 +58,8 @@ from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.peer_client import PeerClient
 from p2p.cluster.releases import voters_below
 from p2p.files import job_storage
+from p2p.files.archive import Archive
+from p2p.files.bucket import open_bucket
 from p2p.files.node_files import NodeFiles
 from p2p.files.store import Store
 from p2p.files.undeclared import UndeclaredFiles
@@ -65,6 +67,7 @@ from p2p.histograms import Traffic
 from p2p.ids import Index, NodeId
 from p2p.loops import alert_loops, gpu_loops
 from p2p.loops.alert_loops import AlertWatchLoop
+from p2p.loops.archive_loop import ArchiveLoop
 from p2p.loops.base import Loop
 from p2p.loops.dead_nodes import DeadNodes
 from p2p.loops.departure import DepartureLoop
@@ -336,6 +339,8 @@ class Node:
             tls=self.tls.client if self.tls else None,
         )
         self._undo.append(self.files.stop)
+        if self.settings.archive.url is not None:
+            self.files.archive = Archive(open_bucket(self.settings.archive.url))
 
     def _start_tracing(self) -> None:
         """Starts the export of traces if a setting asks for it. Raises StartError if the package for it is missing."""
@@ -634,6 +639,18 @@ class Node:
         if settings.spot_notices.provider is not None:
             notices = SpotNoticeLoop(settings.spot_notices, self.leave, self._alerts, self.clock.now_ms)
             self._add(DaemonType.SPOT_NOTICES, notices)
+        if self.files.archive is not None:
+            archive = ArchiveLoop(
+                self.files.archive,
+                settings.archive,
+                self.files,
+                self.dispatcher,
+                alerts,
+                state=state_path(settings.data_dir),
+                cluster=lambda: self.cluster.cluster,
+                applied=lambda: self.driver.applied_index,
+            )
+            self._add(DaemonType.ARCHIVE, archive)
         if self.tls is not None:
             self._add(DaemonType.TLS_WATCH, TlsWatchLoop(self.tls, self._alerts, self.clock.now_ms))
 
@@ -725,6 +742,8 @@ class Node:
             shut_down=self.request_stop,
             seconds_in_socket=self._parts.lag.seconds_in_socket,
         )
+        if isinstance(archive := self.loops.get(ArchiveLoop.name), ArchiveLoop):
+            context.archive_status = archive.status
         reaper = self.loops[JobReaperLoop.name]
         assert isinstance(reaper, JobReaperLoop)
         reaper.last_look = lambda lease: stacks.take_last(context, lease.job, lease.attempt, lease.worker)

@@ -13,6 +13,8 @@ from typing import NamedTuple
 
 from coordination.leader.lost_files import Absence
 
+ARCHIVE = "(archive)"  # listed among the holders of a tree that is in the archive; not a valid node id
+
 
 class FilesReport(NamedTuple):
     """What has changed on a node since its report before this one. `life` is one run of its process, and `number`
@@ -45,6 +47,8 @@ class FileHolders:
         self.short: Set[str] = frozenset()  # trees that had too few copies
         self.is_surveyed = False
         self.on_missing: Callable[[], None] = lambda: None  # called when `missing` has changed
+        self.archived: Set[str] = frozenset()  # see `p2p.loops.archive_loop`
+        self.awaits_archive = False  # there is an archive, and this leader has not read it yet
 
     def report(self, report: FilesReport) -> bool:
         """Takes a report. False: one before it is missing, and the node has to send all that it has."""
@@ -115,8 +119,9 @@ class FileHolders:
         return len(ahead) >= self.surplus[root]
 
     def holders(self, root: str) -> Set[str]:
-        """The nodes that have it, without those that are dead."""
-        return self.ever_had(root) - self._away
+        """The nodes that have it, without those that are dead, and `ARCHIVE` if it is archived."""
+        nodes = self.ever_had(root) - self._away
+        return nodes | {ARCHIVE} if root in self.archived else nodes
 
     def ever_had(self, root: str) -> Set[str]:
         """The nodes that have it, and the dead ones that had it when they died."""

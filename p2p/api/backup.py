@@ -1,4 +1,4 @@
-"""``/admin/backup``: the copy of the queue that ``p2pctl backup`` downloads."""
+"""``/admin/backup``, the copy of the queue that ``p2pctl backup`` downloads, and ``/admin/archive``."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from p2p.api.context import answer, context
 from p2p.api.errors import Problem
 from p2p.api.operation import operation
 from p2p.api.queue import Nothing
-from p2p.api.responses.backup import QueueBackup
+from p2p.api.responses.backup import ArchiveStatus, QueueBackup
 from p2p.backup.queue_copy import QueueCopy, copy_queue
 from p2p.files.durable import delete
 from p2p.files.node_files import NodeFiles
@@ -40,7 +40,17 @@ async def backup(request: web.Request, body: Nothing) -> web.Response:
     node.dispatcher.files.note_copy(root, node.settings.node_id)
     node.files.on_change()
     found = {"cluster": node.cluster.cluster, "applied": copy.applied, "taken_at": copy.taken_at, "root": root}
-    return answer(request, {**found, "archive": None})
+    return answer(request, {**found, "archive": node.files.archive.name if node.files.archive else None})
+
+
+@routes.get("/admin/archive")
+@operation("getArchive", ArchiveStatus)
+async def archive(request: web.Request) -> web.Response:
+    """How far the continuous backup at `archive.url` is behind, as the leader sees it."""
+    node = context(request)
+    node.dispatcher.check_leads()
+    off = {"url": None, "behind_seconds": None, "missing": 0, "error": None}
+    return answer(request, node.archive_status() or off)
 
 
 def _store_copy(files: NodeFiles, data_dir: Path) -> QueueCopy:

@@ -73,6 +73,7 @@ class Context:
     view: Callable[[], View]
     applied_index: Callable[[], int]
     gpu_record: GpuRecord | None = None
+    archive_status: Callable[[], dict[str, Any]] = dict  # empty without an archive
     gpus: Callable[[], list[dict[str, Any]]] = list  # of this node, and who has them
     started_at: float = field(default_factory=time.time)
     stopping: asyncio.Event = field(default_factory=asyncio.Event)

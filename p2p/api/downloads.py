@@ -15,6 +15,7 @@ from urllib.parse import quote, unquote_to_bytes
 from aiohttp import web
 
 from coordination.errors import Refused
+from p2p.api import archived
 from p2p.api.bodies import check_query
 from p2p.api.context import context
 from p2p.api.errors import Problem
@@ -22,6 +23,7 @@ from p2p.api.file_body import Piece, send
 from p2p.api.logs import range_of
 from p2p.api.relay import NO_HEADERS
 from p2p.api.trees import from_elsewhere, root_of
+from p2p.files.archive import Archive
 from p2p.files.link import BYTES
 from p2p.files.store import Missing, Store
 from p2p.files.tree import Entry, Tree, shown
@@ -59,17 +61,35 @@ async def download(
     """Answers with one file of a tree, from this node or another, and with the `added` headers. Raises Refused (404)
     and Problem (404, 416)."""
     files = context(request).files
+
+    async def from_archive(archive: Archive, tree: Tree) -> web.StreamResponse:
+        entry = find(tree, path)
+        span, headers = _describe(request, entry, added)
+        slices = archived.slices_of(entry, span.begin, span.end)
+        return await archived.stream(request, archive, slices, headers, 206 if span.is_part else 200)
+
     try:
         entry = find(await files.run(files.listed, root), path)
         await files.run(_check_content, files.store, entry)
     except Missing:
-        return await from_elsewhere(request, root, f"/trees/{root}/files/{quote(path)}", added=added)
+        return await from_elsewhere(request, root, f"/trees/{root}/files/{quote(path)}", from_archive, added=added)
+    span, headers = _describe(request, entry, added)
+    response = web.StreamResponse(status=206 if span.is_part else 200, headers=headers)
+    await response.prepare(request)
+    if request.method != "HEAD":
+        pieces = [Piece(entry.object, span.begin, span.end - span.begin)] if entry.size else []
+        await send(request, response, files, pieces)
+    return response
+
+
+def _describe(request: web.Request, entry: Entry, added: Mapping[str, str]) -> tuple[Span, dict[str, str]]:
+    """The requested bytes of a file, and the headers of the response."""
     etag = f'"{entry.object}"'
     span = _span(request, entry.size, etag)
     headers = {
         "Content-Type": BYTES,
         "Content-Length": str(span.end - span.begin),
-        "Content-Disposition": disposition(path),
+        "Content-Disposition": disposition(entry.path),
         "X-Content-Type-Options": "nosniff",
         "Accept-Ranges": "bytes",
         "ETag": etag,
@@ -77,12 +97,7 @@ async def download(
     }
     if span.is_part:
         headers["Content-Range"] = f"bytes {span.begin}-{span.end - 1}/{entry.size}"
-    response = web.StreamResponse(status=206 if span.is_part else 200, headers=headers)
-    await response.prepare(request)
-    if request.method != "HEAD":
-        pieces = [Piece(entry.object, span.begin, span.end - span.begin)] if entry.size else []
-        await send(request, response, files, pieces)
-    return response
+    return span, headers
 
 
 def find(tree: Tree, path: bytes) -> Entry:

@@ -9,23 +9,26 @@ wants more asks again, and loses less if a connection breaks.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
+from functools import partial
 
 from aiohttp import web
 
 from coordination.errors import Refused
 from coordination.queue.commands import SNAPSHOTS
+from p2p.api import archived
 from p2p.api.bodies import check_query, query_int, query_text
 from p2p.api.context import answer, context
 from p2p.api.errors import Problem
 from p2p.api.file_body import Piece, send
 from p2p.api.relay import DIRECT, NO_HEADERS, NOT_HERE, elsewhere, relay
 from p2p.cluster.releases import voters_below
+from p2p.files.archive import Archive, in_thread
 from p2p.files.link import BYTES
-from p2p.files.parts import BadParts, Parts, ranges
+from p2p.files.parts import BadParts, Part, Parts, ranges
 from p2p.files.store import BadPart, Incoming, Missing
-from p2p.files.tree import MAX_BYTES, ROOT, BadTree, decode
+from p2p.files.tree import MAX_BYTES, ROOT, BadTree, Tree, decode
 from p2p.raft.storage.room import is_full
 
 routes = web.RouteTableDef()
@@ -247,7 +250,11 @@ async def listing(request: web.Request) -> web.StreamResponse:
     try:
         tree = await files.run(files.store.tree, root)
     except Missing:
-        return await from_elsewhere(request, root, request.rel_url.raw_path_qs)
+
+        async def from_archive(archive: Archive, tree: Tree) -> web.StreamResponse:
+            return web.Response(body=tree.raw, content_type=BYTES)
+
+        return await from_elsewhere(request, root, request.rel_url.raw_path_qs, from_archive)
     return web.Response(body=tree.raw, content_type=BYTES)
 
 
@@ -259,7 +266,7 @@ async def parts(request: web.Request) -> web.StreamResponse:
     try:
         numbered = await files.run(files.numbered, root)
     except Missing:
-        return await from_elsewhere(request, root, request.rel_url.raw_path_qs)
+        return await from_elsewhere(request, root, request.rel_url.raw_path_qs, partial(_archived_parts, request))
     with _parts():
         pieces, size = await files.run(_pieces, numbered, query_text(request, "parts") or "")
     response = web.StreamResponse(headers={"Content-Type": BYTES, "Content-Length": str(size)})
@@ -267,6 +274,17 @@ async def parts(request: web.Request) -> web.StreamResponse:
     if request.method != "HEAD":
         await send(request, response, files, pieces)
     return response
+
+
+async def _archived_parts(request: web.Request, archive: Archive, tree: Tree) -> web.StreamResponse:
+    def choose() -> list[Part]:
+        numbered = Parts(tree)
+        return [numbered[number] for number in numbered.parse(query_text(request, "parts") or "")]
+
+    with _parts():
+        chosen = await context(request).files.run(choose)
+    headers = {"Content-Type": BYTES, "Content-Length": str(_checked(sum(part.length for part in chosen)))}
+    return await archived.stream(request, archive, [archived.Slice(part.digest) for part in chosen], headers)
 
 
 def _pieces(numbered: Parts, text: str) -> tuple[list[Piece], int]:
@@ -284,9 +302,15 @@ def _pieces(numbered: Parts, text: str) -> tuple[list[Piece], int]:
 
 
 async def from_elsewhere(
-    request: web.Request, root: str, path: str, *, added: Mapping[str, str] = NO_HEADERS
+    request: web.Request,
+    root: str,
+    path: str,
+    from_archive: Callable[[Archive, Tree], Awaitable[web.StreamResponse]],
+    *,
+    added: Mapping[str, str] = NO_HEADERS,
 ) -> web.StreamResponse:
-    """The answer to `path` of a node that has the tree, with the `added` headers. Raises Problem (404)."""
+    """The answer to `path` of a node that has the tree, with the `added` headers. If there is no such node and the
+    archive has the tree, the response is that of `from_archive`. Raises Problem (404, 503)."""
     node_context = context(request)
     if DIRECT not in request.headers:
         for node in await node_context.files.holders(root):
@@ -295,5 +319,10 @@ async def from_elsewhere(
                     return await relay(request, node, path, added=added)
                 except Problem:
                     continue  # it does not answer, or has it no more; perhaps another does
+        if (archive := node_context.files.archive) is not None:
+            with archived.errors():
+                tree = await in_thread(archive.find, root)
+            if tree is not None:
+                return await from_archive(archive, tree)
     detail = f"no node that can be reached has the files {root[:12]}"
     raise Problem(404, detail, field="root", headers={NOT_HERE: "1"})

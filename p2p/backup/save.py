@@ -136,7 +136,7 @@ class Saver:
         self._check_stopped()
         if not self._verify:
             key = chunk_key(part.digest)
-            return "" if self._archive.bucket.size(key) == part.length else f"{key} is missing"
+            return "" if self._archive.bucket.has(key) else f"{key} is missing"
         try:
             self._archive.chunk(part.digest)
         except BadObject as error:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from p2p.cli import orders, show
-from p2p.cli.call import Answer, Call, order
+from p2p.cli import archive_status, orders, show
+from p2p.cli.call import Answer, Call, JsonObject, order
+from p2p.cli.client import CliError
 
 app = typer.Typer()
 
@@ -19,7 +21,14 @@ def status(call: Call) -> Answer:
 
     Needs no leader. LAG is how many journal entries a voter's copy lacks, JOBS how many run there.
     """
-    data = orders.status(call.client())
+    client = call.client()
+    data = orders.status(client)
+    archive: JsonObject = {}
+    if data["leader"] is not None:
+        with suppress(CliError):  # an earlier release has no archive
+            archive = client.get("/admin/archive")
+    if line := archive_status.describe(archive):
+        return Answer({**data, "archive": archive}, [*show.status(data), line])
     return Answer(data, show.status(data))
 
 

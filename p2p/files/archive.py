@@ -74,6 +74,7 @@ class Archive:
 
     def __init__(self, bucket: Bucket) -> None:
         self.bucket, self.name = bucket, bucket.name
+        self._found: Tree | None = None
 
     def owner(self) -> str | None:
         """Return the id of the cluster that may write here, or None if there is no backup."""
@@ -151,6 +152,15 @@ class Archive:
             return decode(self._verified(tree_key(root), bytes.fromhex(root)))
         except BadTree as error:
             raise BadObject(f"{tree_key(root)} {error}") from None
+
+    def find(self, root: str) -> Tree | None:
+        """Like `tree`, but return None if the archive does not have it. The last tree that was found is cached, because
+        a download asks for it with every request."""
+        if (tree := self._found) is None or tree.root != root:
+            if not self.bucket.has(tree_key(root)):
+                return None
+            tree = self._found = self.tree(root)
+        return tree
 
     def chunk(self, digest: bytes) -> bytes:
         return self._verified(chunk_key(digest), digest)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import secrets
 from collections.abc import Iterator, Sequence
@@ -30,8 +31,7 @@ class Bucket(Protocol):
     def put(self, key: str, data: bytes) -> None:
         """Create or replace a value atomically."""
 
-    def size(self, key: str) -> int | None:
-        """Return the length of the value, or None if the key does not exist."""
+    def has(self, key: str) -> bool: ...
 
     def keys(self, folder: str) -> list[str]:
         """Return all keys below a folder; with "", all keys."""
@@ -86,12 +86,9 @@ class _Folder:
             finally:
                 draft.unlink(missing_ok=True)
 
-    def size(self, key: str) -> int | None:
+    def has(self, key: str) -> bool:
         with self._errors():
-            try:
-                return (self._path / key).stat().st_size
-            except FileNotFoundError:
-                return None
+            return (self._path / key).is_file()
 
     def keys(self, folder: str) -> list[str]:
         def fail(error: OSError) -> None:
@@ -160,12 +157,17 @@ class _Remote:
             system.pipe_file(draft := f"{folder}/.{secrets.token_hex(8)}", data)
             system.mv(draft, path)
 
-    def size(self, key: str) -> int | None:
+    def has(self, key: str) -> bool:
+        """Reads one byte. For a missing key, `exists` would make a second request to look for a folder."""
         with self._system() as (system, top):
             try:
-                return int(system.info(f"{top}/{key}")["size"])
+                return bool(system.cat_file(f"{top}/{key}", start=0, end=1))
             except FileNotFoundError:
-                return None
+                return False
+            except OSError as error:
+                if error.errno != errno.EINVAL:
+                    raise
+                return False  # the range is invalid, so the object was truncated to nothing
 
     def keys(self, folder: str) -> list[str]:
         with self._system() as (system, top):

@@ -9,6 +9,8 @@ when space is needed, because a user may have put it here on purpose. Three rule
 - Nothing is deleted while no leader answers.
 - Nor in the first minute after one does again: results may have waited for it, and nobody has told it of them yet.
 
+Trees in the archive are a cache: they are evicted when space is short, even if they are needed (`eviction`).
+
 All objects are read once a week, slowly. One that is damaged is deleted, and fetched anew.
 """
 
@@ -19,8 +21,9 @@ import logging
 import shutil
 import threading
 import time
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
+from itertools import chain
 
 from config.settings import FileSettings
 from coordination.errors import OutcomeUnknown, Refused
@@ -35,6 +38,7 @@ SILENCE_SECONDS = 900.0  # not asked for so long: perhaps there was no leader me
 SWEEP_SECONDS = 3600.0
 WEEK_SECONDS = 7 * 86_400.0
 READ_BYTES_PER_SECOND = 50e6
+HEADROOM = 0.25  # archived trees are evicted ahead of need, until this share of the space for files is free
 ASK_AT_ONCE = 1_000
 COMING_SECONDS = 60.0  # room is kept for what has begun to arrive and went on within this time
 NO_LEADER = (Refused, OutcomeUnknown, TimeoutError)
@@ -65,10 +69,12 @@ class Keeper:
         reserve_bytes: int = 0,
         free_disk: Callable[[int], object] = lambda size: None,
         surplus: Callable[[Collection[str], bool], set[str]] = lambda roots, named: set(),
+        evictable: Callable[[], Iterable[Held]] = tuple,
         now: Callable[[], float] = time.time,
     ) -> None:
         self._store, self._settings, self._needed, self._now = store, settings, needed, now
         self._reserve, self._free_disk, self._surplus = reserve_bytes, free_disk, surplus
+        self._evictable = evictable
         self._lock = threading.Lock()  # one at a time decides what goes
         self._swept_at = float("-inf")
         self._answers_since: float | None = None  # since when a leader has answered whenever it was asked
@@ -91,6 +97,8 @@ class Keeper:
             dropped = sum(self._drop(held) for held in unneeded if held.used_at <= expired)
             if dropped:
                 self._sweep()
+            headroom = int(HEADROOM * (self._store.used_bytes + self._room()))
+            dropped += self._drop_until(lambda: headroom - self._room(), self._evictable())
             over = self._store.used_bytes - self.share_bytes()
             return dropped + (self._free(lambda: self._store.used_bytes - self.share_bytes()) if over > 0 else 0)
 
@@ -143,7 +151,10 @@ class Keeper:
     def _free(self, lacking: Callable[[], int]) -> int:
         """Deletes trees, the longest unused first, until nothing is lacking or none is left that may go. Returns how
         many."""
-        dropped, unneeded = 0, iter(self._unneeded(is_pressed=True))
+        return self._drop_until(lacking, chain(self._unneeded(is_pressed=True), self._evictable()))
+
+    def _drop_until(self, lacking: Callable[[], int], trees: Iterable[Held]) -> int:
+        dropped, unneeded = 0, iter(trees)
         while (least := lacking()) > 0:
             some = 0
             for held in unneeded:

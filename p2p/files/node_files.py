@@ -21,13 +21,14 @@ from urllib.parse import quote
 
 from config.settings import FileSettings
 from coordination.errors import OutcomeUnknown, Refused
-from coordination.leader.file_holders import FilesReport
+from coordination.leader.file_holders import ARCHIVE, FilesReport
 from coordination.leader.lost_files import Absence
 from coordination.leader.snapshot_keeper import SnapshotReceipt
 from coordination.leader.snapshot_offers import SnapshotOffer
 from coordination.queue.commands import Began
 from coordination.scheduling.space import shortage
 from p2p.cluster.cluster import Cluster
+from p2p.files.archive import Archive
 from p2p.files.download import Pace, Unavailable, fetch_tree
 from p2p.files.fetches import Fetch, Fetches
 from p2p.files.link import Address, LinkBroken, LinkRefused, Links
@@ -117,6 +118,7 @@ class NodeFiles:
         self.measure_space: Callable[[], int | None] = lambda: None  # blocks; see `keeper`
         self._free_on: dict[str, tuple[int | None, float]] = {}  # the free space of other nodes, and when it was heard
         self.on_change: Callable[[], None] = lambda: None  # called when a tree has come
+        self.archive: Archive | None = None
         self.old = OldTrees(self)
 
     def _make_room(self, size: int) -> None:
@@ -212,7 +214,21 @@ class NodeFiles:
                 await self._fetches.wait(self._fetches.begin(root, hints))
 
     async def _sources(self, fetch: Fetch) -> Sequence[Address]:
-        return self.addresses([*await self.holders(fetch.root), *fetch.hints])
+        return await self._ways_to(fetch.root, fetch.hints)
+
+    async def _ways_to(self, root: str, hints: Iterable[str] = ()) -> list[Address]:
+        """The sources of a tree. The archive is one only if no node is known to have the tree."""
+        known = await self._known_holders(root)
+        ways = self.addresses([*(known or self.others()), *hints])
+        return ways if known and ways else ways + self.ways_to_archive()
+
+    def ways_to_archive(self) -> list[Address]:
+        return [self.ways.own()] if self.archive is not None else []
+
+    async def archived(self, roots: Sequence[str]) -> set[str]:
+        """Those of these trees that this node may evict because the archive has them."""
+        holders = await self.leader.holders(roots)
+        return {root for root, nodes in holders.items() if ARCHIVE in nodes and not self.old.is_in_use(root)}
 
     def numbered(self, root: str) -> Parts:
         """The parts of a tree that is here. Blocks. Raises Missing."""
@@ -229,7 +245,7 @@ class NodeFiles:
         with suppress(Missing):
             return await self.run(self.listed, root)
         async with self._explained(root):
-            return self._remember(await self.run(fetch_tree, root, self.addresses(await self.holders(root)))).tree
+            return self._remember(await self.run(fetch_tree, root, await self._ways_to(root))).tree
 
     def _local(self, root: str) -> _Known:
         known = self._known.get(root)

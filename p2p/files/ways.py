@@ -6,13 +6,14 @@ from __future__ import annotations
 import ssl
 import time
 from collections.abc import Iterable
+from dataclasses import replace
 from urllib.parse import quote
 
 from coordination.queue.commands import FILES
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.member import State
 from p2p.cluster.releases import level_of, voters_below
-from p2p.files.link import Address, address
+from p2p.files.link import DIRECT, Address, address
 from p2p.files.takers import is_leaving, risk_of
 from p2p.ids import NodeId
 
@@ -44,6 +45,11 @@ class Ways:
         """The ways to those of these nodes that are not dead, without this one. Several to a node follow each other."""
         here = {str(member.node) for member in self._cluster.members() if member.state.here} - {self._node}
         return [way for node in dict.fromkeys(nodes) if node in here for way in self._to(node)]
+
+    def own(self) -> Address:
+        """This node, asked as a client would ask it: it relays to other nodes, and falls back to the archive."""
+        way = self._address(self._node, self._here)
+        return replace(way, headers={name: value for name, value in way.headers.items() if name != DIRECT})
 
     def _to(self, node: str) -> list[Address]:
         direct, anchors = self._cluster.route_to(NodeId(node))

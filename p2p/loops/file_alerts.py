@@ -150,7 +150,7 @@ class FileAlertsLoop(Loop):
         for version in versions:
             wanted = len(alive) if version.copies < 0 else min(version.copies or usual, len(alive))
             has = len(alive.intersection(self._dispatcher.files.holders(version.root)))
-            if has < wanted:
+            if has < wanted and version.root not in self._dispatcher.files.archived:
                 yield Short(version, has, wanted)
 
     # -- the disk ----------------------------------------------------------------------------------------------------

@@ -197,6 +197,8 @@ class FileCopiesLoop(Loop):
         has = self._counted(root)
         if copies >= 0 and len(has) > (asked := copies or self._files.settings.copies):
             survey.surplus[root] = asked
+        if copies >= 0 and root in self._holders.archived:
+            return  # the nodes' copies are only a cache
         if has and self._nodes.unheard:
             return  # in a rolling restart the other copy is on the previous leader
         if self._lacking(has, copies) > 0:
@@ -207,6 +209,8 @@ class FileCopiesLoop(Loop):
 
     def _absence(self, root: str, survey: _Survey) -> Absence:
         nodes, known = self._nodes, self._holders.missing.get(root)
+        if self._holders.awaits_archive:
+            return Absence(UNKNOWN)
         if had := self._holders.ever_had(root):
             return Absence(LOST if had <= nodes.given_up and not nodes.unheard else AWAY, tuple(sorted(had)))
         if known is not None and known.nodes and known.is_certain:  # they are forgotten, or back with an empty disk

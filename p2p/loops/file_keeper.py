@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Iterable
 
 from coordination.errors import Refused, in_words
+from p2p.files.eviction import evictable
 from p2p.files.keeper import NO_LEADER, Keeper
 from p2p.files.node_files import NodeFiles
+from p2p.files.store import Held
 from p2p.loops.base import TRANSIENT_ERRORS, Loop
 
 INTERVAL_SECONDS = 300.0
@@ -30,6 +32,7 @@ class FileKeeperLoop(Loop):
             reserve_bytes=reserve_bytes,
             free_disk=self._free_disk,
             surplus=self._surplus,
+            evictable=self._evictable,
         )
         files.make_room, files.measure_space = self.keeper.make_room, self.keeper.free_bytes
 
@@ -41,6 +44,13 @@ class FileKeeperLoop(Loop):
 
     def _surplus(self, roots: Collection[str], named: bool) -> set[str]:
         return self._from_thread(lambda: self._files.surplus(list(roots), named=named))
+
+    def _evictable(self) -> Iterable[Held]:
+        archive = self._files.archive
+        return evictable(self._files.store, archive, self._archived) if archive is not None else ()
+
+    def _archived(self, roots: Collection[str]) -> set[str]:
+        return self._from_thread(lambda: self._files.archived(list(roots)))
 
     def _from_thread(self, question: Callable[[], Awaitable[set[str]]]) -> set[str]:
         return asyncio.run_coroutine_threadsafe(self._ask(question), self._event_loop).result()

@@ -204,6 +204,7 @@ def test_daemons_and_alerts(api: Described) -> None:
 
 def test_backup(api: Described) -> None:
     assert api.ask("POST", "/admin/backup")["archive"] is None
+    assert api.ask("GET", "/admin/archive")["url"] is None
 
 
 def test_schedules(api: Described) -> None:

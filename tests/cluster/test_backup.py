@@ -1,4 +1,4 @@
-"""``p2pctl backup`` and ``restore`` with a folder, on real nodes. tests/lab/test_archive.py uses an S3 server."""
+"""``p2pctl backup`` and ``restore`` with a folder, on real nodes. tests/lab/test_s3.py uses an S3 server."""
 
 from __future__ import annotations
 
@@ -9,7 +9,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
+import yaml
 
+from config.settings import ArchiveSettings
 from p2p.files.archive import chunk_key
 from p2p.files.content import digest_of
 from tests.documents import Page, run
@@ -138,6 +140,8 @@ def test_files_that_no_node_has_are_named(original: Original, backup: Path, tmp_
 
 def test_commands_of_the_page(original: Original, tmp_path: Path) -> None:
     with Page("docs/how-to/backup.md") as page:
+        (settings,) = page.take("yaml")
+        ArchiveSettings(**yaml.safe_load(settings)["archive"])
         printed = run("".join(page.take("bash")), tmp_path, P2P_URL=original.node.url)
     assert "p2pctl node start --node-id new-1 --data-dir data/new-1" in printed
 

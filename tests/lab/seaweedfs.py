@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import http.client
 import json
 import socket
 import subprocess
 import sys
+from collections.abc import Iterable
+from contextlib import closing
 from pathlib import Path
 
 from tests.lab import packages
 from tests.nodes import free_port, wait_until
+from tests.patience import HUNG
 
 BUCKET, KEY, SECRET = "archive", "test-key", "test-secret"
 
@@ -39,7 +43,7 @@ class SeaweedFS:
         command = [
             *(str(packages.seaweedfs()), "server", f"-dir={self._folder}", "-ip=127.0.0.1", "-ip.bind=127.0.0.1"),
             *("-s3", f"-s3.config={self._folder}/s3.json", "-s3.port.iceberg=0", "-master.telemetry=false"),
-            *("-master.volumeSizeLimitMB=64", "-volume.max=100", "-volume.minFreeSpace=0", "-master.raftHashicorp"),
+            *("-master.volumeSizeLimitMB=64", "-volume.max=100", "-volume.minFreeSpace=0"),
             *(f"-{name}={port}" for name, port in self._ports.items()),
         ]
         with (self._folder / "log").open("ab") as log:
@@ -61,6 +65,15 @@ class SeaweedFS:
         for port in self._ports.values():
             for path in Path("/tmp").glob(f"seaweedfs-*-{port}.sock"):
                 path.unlink(missing_ok=True)
+
+    def create(self, keys: Iterable[str]) -> None:
+        """Create small objects through the filer's own API, which is much cheaper than through S3."""
+        with closing(http.client.HTTPConnection("127.0.0.1", self._ports["filer.port"], timeout=HUNG)) as filer:
+            for key in keys:
+                filer.request("PUT", f"/buckets/{BUCKET}/{key}", b"1")
+                response = filer.getresponse()
+                body = response.read()
+                assert response.status < 300, body
 
     def run(self, code: str) -> str:
         """Run Python code in which `s3` is an s3fs client, and return its output."""

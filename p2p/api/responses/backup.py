@@ -17,3 +17,14 @@ class QueueBackup(TypedDict):
     taken_at: At
     root: Annotated[str, says("the tree that holds the copy, under /trees")]
     archive: Annotated[str | None, says("the location that the cluster archives to, if any")]
+
+
+class ArchiveStatus(TypedDict):
+    """The state of the continuous backup."""
+
+    url: Annotated[str | None, says("the leader's archive.url; null if it has none")]
+    behind_seconds: Annotated[
+        float | None, says("seconds since the archive last had everything; null until the leader has found a backup")
+    ]
+    missing: Annotated[int, says("trees that the newest backup lacks, because no node provided them")]
+    error: Annotated[str | None, says("why the archive cannot be written")]

@@ -132,6 +132,7 @@ def ask_cluster(
         "/nodes",
         f"/jobs?state=pending&limit={PENDING_LOOKED_AT}",
         "/alerts",
+        "/admin/archive",
     )
     say("asking for the voters, the queue and the nodes")
     calls: list[Callable[[], Any]] = [partial(asker.get, address, path) for path in pages]

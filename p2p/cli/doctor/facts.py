@@ -158,6 +158,12 @@ class Alert:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ArchiveFacts:
+    description: str
+    behind_seconds: float | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterFacts:
     """All facts that were collected through the node at `url`. None: unknown."""
 
@@ -172,6 +178,7 @@ class ClusterFacts:
     queue: QueueFacts | None = None
     pending: tuple[PendingJob, ...] | None = None
     alerts: tuple[Alert, ...] = ()
+    archive: ArchiveFacts | None = None
     elections: int | None = None  # changes of leader in the last ten minutes
     term_later: int | None = None
     unanswered: tuple[str, ...] = ()  # pages that the node did not answer

@@ -17,6 +17,7 @@ from p2p.cli.doctor.findings import (
     OPERATIONS,
     STALLS,
     Finding,
+    Level,
     ago,
     few,
     problem,
@@ -28,6 +29,7 @@ from p2p.cli.doctor.judge_cluster import Judge, has_leader
 STUCK_TURNS, STUCK_SECONDS = 10.0, 120.0  # no iteration for so many intervals, and at least so long
 STARTING_SECONDS = 10.0
 DISK_LOW_MB, DISK_SCARCE_MB = 256, 1024  # the default of queue.min_free_disk_mb, and four times that
+ARCHIVE_BEHIND_SECONDS = 600.0
 MAX_LISTED = 5
 FAILING, FAILED_SECONDS = 5, 30.0  # so many failed iterations in all, the last of them so recently
 SETTLED_SECONDS = 60.0  # after a change of leader it is normal that loops fail for a while
@@ -206,6 +208,15 @@ def alerts(c: ClusterFacts) -> list[Finding] | None:
     return found
 
 
+def archive(c: ClusterFacts) -> list[Finding]:
+    """How far the archive is behind. Failures to write it are alerts."""
+    if c.archive is None:
+        return []
+    if c.archive.behind_seconds is not None and c.archive.behind_seconds < ARCHIVE_BEHIND_SECONDS:
+        return [Finding("archive", Level.OK, c.archive.description)]
+    return [warning("archive", c.archive.description, "p2pctl alerts; without an alert, an upload is in progress")]
+
+
 def _alerting() -> str:
     return see(STALLS, "Monitoring")
 
@@ -225,6 +236,7 @@ CHECKS: dict[str, tuple[Judge, str]] = {
     "gpus": (gpus, "every GPU is offered, or there is none"),
     "pending": (pending, "every pending job that was looked at fits somewhere"),
     "queue": (queue, "the queue is healthy"),
+    "archive": (archive, "no archive is reported (the setting archive.url)"),
     "alerts": (alerts, "no other alert stands"),
     "answers": (unanswered, "every question was answered"),
 }

@@ -7,9 +7,10 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from p2p.cli import shapes
+from p2p.cli import archive_status, shapes
 from p2p.cli.doctor.facts import (
     Alert,
+    ArchiveFacts,
     ClusterFacts,
     DaemonFacts,
     GpuFacts,
@@ -84,6 +85,16 @@ def cluster(address: str, asked: SelfReport, status: dict[str, Any], pages: Page
         queue=_queue(queue) if queue else None,
         pending=_pending(pages["/jobs"]) if "/jobs" in pages else None,
         alerts=_alerts(pages.get("/alerts"), queue),
+        archive=_archive(pages.get("/admin/archive", {})),
+    )
+
+
+def _archive(page: dict[str, Any]) -> ArchiveFacts | None:
+    description = archive_status.describe(page)
+    return (
+        ArchiveFacts(description=description, behind_seconds=number(page.get("behind_seconds")))
+        if description
+        else None
     )
 
 

@@ -166,6 +166,7 @@ async def test_the_loop_asks_the_leader_and_has_what_is_damaged_fetched(tmp_path
         return await asyncio.to_thread(work, *arguments)
 
     files: Any = SimpleNamespace(
+        archive=None,
         store=box.store,
         settings=FileSettings(),
         leader=SimpleNamespace(needed_files=needed_files),
