@@ -20,6 +20,7 @@ from coordination.daemon_types import DaemonState, DaemonType
 from coordination.errors import InvalidInput, Refused
 from coordination.health import QueueFigures, judge, with_dead_nodes
 from coordination.leader import snapshot_warnings
+from coordination.leader.file_reports import missing_of_job
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.leader_events import LeaderEvents
 from coordination.leader.leases import Lease, Verdict
@@ -306,9 +307,11 @@ class Operations:
             return record, reader.ahead(record["priority"], record["number"]) if record and pending else None
 
         record, ahead = await self._dispatcher.ask(read)
-        if record is None:
-            return await self._array(id)
-        return self._annotate(record, ahead)
+        record = await self._array(id) if record is None else self._annotate(record, ahead)
+        if missing := await missing_of_job(self._dispatcher, id):
+            record["missing_files"] = [one.as_json() for one in missing]
+            record["warnings"] += dict.fromkeys(one.warning() for one in missing)
+        return record
 
     async def _array(self, id: str) -> dict[str, Any]:
         """The summary of an array, or of a member of one that has no record yet."""

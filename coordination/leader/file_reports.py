@@ -69,7 +69,7 @@ async def lost_for_retry(leader: Leader, id: str) -> tuple[tuple[str, ...], bool
             raise Refused(409, f"its working directory or inputs are {absence}; submit it again", field="id")
     lost = [one.owner for one in await missing_of_job(leader, id) if one.absence.state == LOST]
     if lost and leader.level() < KEEPING:
-        return (), False  # an older voter would apply the entry differently
+        raise Refused(409, "a job with lost files can be retried after an upgrade of every voter", field="id")
     return tuple(sorted({owner.root for owner in lost})), any(owner.kind != LOGS for owner in lost)
 
 

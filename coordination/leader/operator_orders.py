@@ -12,6 +12,8 @@ from collections.abc import Callable
 from typing import Any, Protocol, TypeVar
 
 from coordination.leader.batches import entry_slices
+from coordination.leader.file_holders import FileHolders
+from coordination.leader.file_reports import lost_for_retry
 from coordination.leader.leases import LeaseTable
 from coordination.leader.node_maintenance import NodeMaintenance
 from coordination.leader.rounds import PlacementRounds
@@ -29,6 +31,7 @@ RETRY_SLICE = 500
 class OrderedQueue(Protocol):
     """What the orders need of the dispatcher."""
 
+    files: FileHolders
     leases: LeaseTable  # another one each term, as `rounds`
     rounds: PlacementRounds
     maintenance: NodeMaintenance
@@ -74,7 +77,10 @@ class OperatorOrders:
         return cancelled
 
     async def retry(self, job_id: str, *, key: str) -> None:
-        await self._dispatcher.propose(c.Retry(self._dispatcher.now_ms(), job_id, key))
+        """A completed job is accepted only if its outputs are lost."""
+        lost, rerun = await lost_for_retry(self._dispatcher, job_id)
+        command = c.Retry(self._dispatcher.now_ms(), job_id, key, lost=lost, rerun=rerun)
+        await self._dispatcher.propose(command)
 
     async def retry_failed(
         self,

@@ -36,7 +36,7 @@ LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level th
     "Submit": {"ask": 2, "bounded": BOUNDED, "lists": BOUNDED, "asked_ms": 3, "at_once": IN_PARTS},
     "Release": {"ask": 2, "asked_ms": 3, "skip_invalid": 5},
     "Cancel": {"ask": 2, "asked_ms": 3},
-    "Retry": {"ask": 2, "asked_ms": 3},
+    "Retry": {"ask": 2, "asked_ms": 3, "lost": KEEPING, "rerun": KEEPING},
     "Prune": {"made_before_ms": 2},
     "Begin": {"back": 2, "claims": UNCONFIRMED},
     "Lapse": {"may_return": 2, "may_have_started": UNCONFIRMED},
@@ -317,13 +317,16 @@ class Cancel:
 
 @dataclass(frozen=True, slots=True)
 class Retry:
-    """A failed or cancelled job starts over with all its attempts."""
+    """A failed or cancelled job starts over with all its attempts; with `rerun`, also a completed one. The job forgets
+    its outputs, snapshots and logs in the `lost` trees."""
 
     at_ms: int
     id: str
     key: str = ""
     ask: str = ""
     asked_ms: int = 0
+    lost: tuple[str, ...] = ()
+    rerun: bool = False
 
 
 @dataclass(frozen=True, slots=True)

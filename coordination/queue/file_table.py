@@ -135,6 +135,19 @@ class FileTable:
                 (seq, item.attempt, max(rank, 0), *left, int(item.ok), now_ms),
             )
 
+    def forget_lost(self, seq: int, roots: Iterable[str]) -> None:
+        """Job number `seq` forgets what it has in these trees. A snapshot is forgotten as a whole."""
+        for root in roots:
+            for table in ("outputs", "saved_files", "stored_logs"):
+                self._run(f"DELETE FROM {table} WHERE seq = ? AND root = ?", (seq, root))  # noqa: S608 - a constant
+            for (n,) in self._run("SELECT n FROM snapshot_trees WHERE seq = ? AND root = ?", (seq, root)).fetchall():
+                for table in ("snapshots", "snapshot_trees"):
+                    self._run(f"DELETE FROM {table} WHERE seq = ? AND n = ?", (seq, n))  # noqa: S608 - a constant
+
+    def forget_snapshots(self, seq: int) -> None:
+        for table in ("saved_files", "snapshots", "snapshot_trees"):
+            self._run(f"DELETE FROM {table} WHERE seq = ?", (seq,))  # noqa: S608 - a constant
+
     def save(self, seq: int, attempt: int, packed: bytes, now_ms: int) -> None:
         """Records a checkpoint as the newest of its job, unless it is that already."""
         saved = Saved.unpacked(packed)

@@ -99,6 +99,8 @@ EDGES: dict[tuple[JobState | None, JobState], str] = {
     (S.FAILED, S.WAITING): "retried by hand while its array has no turn for it",
     **dict.fromkeys(((S.PENDING, S.RUNNING), (S.WAITING, S.RUNNING), (S.FAILED, S.RUNNING)), BACK),
     (S.FAILED, S.CLAIMED): f"{BACK}, not yet started",
+    (S.COMPLETED, S.PENDING): "retried by hand, because its files are lost",
+    (S.COMPLETED, S.WAITING): "the same, while a dependency is unfinished or its array has no turn for it",
     (S.CANCELLED, S.PENDING): "retried by hand",
     (S.CANCELLED, S.WAITING): "retried by hand while a dependency is unfinished, or its array has no turn for it",
 }  # An attempt that ended before its start was reported passes through running.
@@ -1389,7 +1391,7 @@ class QueueState:
         if first is not None:
             return first
         row = self._row(command.id)
-        if row is None or row.state not in (S.FAILED, S.CANCELLED):
+        if row is None or row.state not in (FINISHED if command.rerun else (S.FAILED, S.CANCELLED)):
             return self._not_now(row, command.id, "retried", "failed or cancelled")
         key, spec, asked = cast(
             Any, self._run("SELECT unique_key, spec, asked FROM jobs WHERE seq = ?", (row.seq,)).fetchone()
@@ -1421,6 +1423,10 @@ class QueueState:
         blockers = self._deps.wait(row.seq, waits)
         if asked is not None:
             row = self._reshape(row, asked, asked=None, failed_on=None)
+        self._files.forget_lost(row.seq, command.lost)
+        if row.state == S.COMPLETED:  # it starts from the beginning
+            self._files.forget_snapshots(row.seq)
+            self._run(self._q["leave_checkpoint"], (None, row.seq))
         self._run(self._q["restart_job"], (state.value, blockers, "retried by hand", row.moves + 1, row.seq))
         self._moved_on(row._replace(worker=None), state, "retried by hand")
         self._tell(E.WORK_QUEUED, row.id, row.kind, state=state.value, reason="retried by hand")

@@ -11,6 +11,8 @@ from aiohttp import web
 from pydantic import AfterValidator, Field
 
 from coordination.errors import Refused
+from coordination.leader.file_reports import all_missing
+from coordination.leader.lost_files import LOST
 from coordination.queue import commands as c
 from coordination.queue.file_names import NAME as FILE_NAME
 from coordination.queue.file_names import check_name, split_version
@@ -22,7 +24,7 @@ from p2p.api.operation import FRESHNESS, fresh, integer, operation, string
 from p2p.api.outputs import holders
 from p2p.api.queue import Nothing
 from p2p.api.relay import elsewhere, relay
-from p2p.api.responses.files import DroppedFiles, FileList, FileVersions, NodeFilesRoom, PutAnswer
+from p2p.api.responses.files import DroppedFiles, FileList, FileVersions, MissingFileList, NodeFilesRoom, PutAnswer
 
 routes = web.RouteTableDef()
 
@@ -82,7 +84,24 @@ async def one(request: web.Request) -> web.Response:
 
 async def _shown(node_context: Context, found: list[Version]) -> list[dict[str, object]]:
     nodes = await holders(node_context, [one.root for one in found])
-    return [{**one.as_json(), "nodes": nodes.get(one.root, [])} for one in found]
+    shown = [{**one.as_json(), "nodes": nodes.get(one.root, [])} for one in found]
+    for row in shown:
+        if (absence := node_context.dispatcher.files.absence(row["root"])) is not None:
+            row["missing"] = str(absence)
+    return shown
+
+
+@routes.get("/missing-files")
+@operation("listMissingFiles", fresh(MissingFileList))
+async def missing(request: web.Request) -> web.Response:
+    """Outputs, snapshots, logs, inputs and named files that no live node has: lost, or on nodes that are away."""
+    node_context = context(request)
+    dispatcher = node_context.dispatcher
+    dispatcher.check_leads()
+    found = sorted(await all_missing(dispatcher), key=lambda one: (one.absence.state != LOST, one.owner))
+    as_of = node_context.as_of()
+    body = {"missing": [one.as_json() for one in found], "complete": dispatcher.files.is_surveyed, "as_of": as_of}
+    return answer(request, body, as_of=as_of)
 
 
 def _named(request: web.Request) -> tuple[str, int]:

@@ -87,7 +87,17 @@ def _table(found: list[JsonObject]) -> Table:
 
 
 def _nodes(version: JsonObject) -> str:
-    return ", ".join(version["nodes"]) or "no node"
+    return ", ".join(version["nodes"]) or version.get("missing", "no node")
+
+
+@order(app, "missing")
+def missing(call: Call) -> Answer:
+    """List outputs, logs, inputs and named files that are lost, or whose nodes are away."""
+    response = call.client().read("/missing-files")
+    rows = [(one["kind"], one["id"], one["message"]) for one in response["missing"]]
+    if rows:
+        return Answer(response, [Table(("KIND", "OF", "STATE"), rows, wide=("OF", "STATE"))])
+    return Answer(response, ["no files are missing" if response["complete"] else "the leader is new: try again soon"])
 
 
 @order(app, "show")

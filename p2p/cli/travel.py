@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 from weakref import WeakSet
 
+from coordination.leader.lost_files import reports_loss
 from p2p.cli import terminal
 from p2p.cli.byte_bar import Bytes, counting
 from p2p.cli.client import Client, CliError, Failed, Unreachable, Usage
@@ -64,6 +65,9 @@ def _errors() -> Iterator[None]:
     except LinkRefused as error:
         raise Failed(str(error), status=error.status) from None
     except (LinkBroken, Unavailable) as error:
+        if reports_loss(str(error)):
+            hint = "p2pctl files missing lists what is lost; p2pctl retry JOB runs a job again"
+            raise Unreachable(str(error), hint) from None
         raise Unreachable(str(error), "try again: it goes on where it was") from None
 
 
@@ -206,6 +210,8 @@ def _fetch(
             way.check()
             if is_superseded():
                 return Superseded(f"{wanted.into}: the job replaced its snapshot during the download")
+            if reports_loss(str(error)):
+                return error
             try:
                 contact.failed(error)
             except CliError as given_up:

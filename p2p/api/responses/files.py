@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Annotated, Literal, NotRequired
 
 from typing_extensions import TypedDict
 
 from p2p.api.responses import AsOf, At, says
-from p2p.api.responses.jobs import FileTree, LeftFiles
+from p2p.api.responses.jobs import FileTree, LeftFiles, MissingTree
 
 
 class FileVersion(TypedDict):
@@ -23,6 +23,7 @@ class FileVersion(TypedDict):
     copies: Annotated[int, says("on so many nodes; 0: as the settings say, -1: on every node")]
     created_at: At
     nodes: Annotated[list[str], says("that have it now")]
+    missing: NotRequired[Annotated[str, says("only if no live node has it: why, such as: lost with node n2")]]
 
 
 class FileList(TypedDict):
@@ -37,6 +38,14 @@ class FileVersions(TypedDict):
 
     name: str
     versions: list[FileVersion]
+    as_of: AsOf
+
+
+class MissingFileList(TypedDict):
+    """Needed files that no live node has."""
+
+    missing: Annotated[list[MissingTree], says("lost ones first")]
+    complete: Annotated[bool, says("false: the leader is new, and has not compared the files with their holders yet")]
     as_of: AsOf
 
 

@@ -130,6 +130,20 @@ class HowFar(TypedDict):
     ]
 
 
+class MissingTree(TypedDict):
+    """Needed files that no live node has."""
+
+    kind: Annotated[Literal["outputs", "snapshot", "logs", "inputs", "name", "schedule"], says("what the files are")]
+    id: Annotated[str, says("the job, array or schedule that they belong to, or name@version")]
+    root: str
+    state: Annotated[
+        Literal["lost", "away", "unknown"],
+        says("away: their nodes may be restarting; unknown: the leader has not heard from every node"),
+    ]
+    nodes: Annotated[list[str], says("the nodes that had them, as far as the leader knows")]
+    message: Annotated[str, says("such as: lost with node n2")]
+
+
 class JobRecord(TypedDict):
     """A job with all its details."""
 
@@ -202,6 +216,7 @@ class JobRecord(TypedDict):
     how_far: NotRequired[Annotated[HowFar | None, says("only if it is in progress; null: its progress does not say")]]
     last_sign_of_life_seconds: NotRequired[Annotated[float, says("only if it is in progress: how long ago that was")]]
     members: NotRequired[Annotated[list[Member], says("only of a gang: the members of its newest attempt")]]
+    missing_files: NotRequired[Annotated[list[MissingTree], says("only if there are any; not in lists")]]
     history: NotRequired[Annotated[list[Transition], says("oldest first; not in lists")]]
     as_of: NotRequired[AsOf]
 
@@ -273,6 +288,7 @@ class ArrayRecord(ArrayRow):
     """An array as a whole; each of its members is a job of its own, `<id>.<index>`."""
 
     left: LeftByMembers
+    missing_files: NotRequired[Annotated[list[MissingTree], says("only if its inputs are missing")]]
     warnings: Annotated[list[str], says("those of the first three completed and running members, and their number")]
 
 

@@ -17,6 +17,8 @@ from p2p.files.node_files import Copies
 from p2p.files.store import Store
 from p2p.loops import job_files, job_snapshots
 from p2p.loops.activity import activity_of
+from p2p.loops import job_files
+from p2p.loops.attempt_results import result_of
 from p2p.loops.job_files import JobFiles
 from p2p.loops.job_snapshots import JobSnapshots
 from p2p.runner.client import AttemptReport
@@ -244,3 +246,25 @@ async def test_checkpoints_are_the_outputs_of_a_job_that_has_no_others(node):
     (node.add("a").checkpoints_folder / "model").write_text("1")
     await node.end(job := node.allocations.jobs["a", 1], exit_code=0)
     assert [entry.path for entry in node.store.tree(Outputs.unpacked(job.outputs).root).entries] == [b"model"]
+
+
+async def test_job_completes_with_a_warning_if_no_node_takes_a_copy_of_its_outputs(node):
+    job, node.takes = node.add("train"), []
+    (job.outputs_folder / "model").write_text("weights")
+    done = result_of(node.allocations, await node.end(job, exit_code=0), job)
+    assert done.ok and done.outputs
+    assert "only on n1, instead of 2 nodes (n2: its disk is full)" in done.error
+
+
+@pytest.mark.parametrize("error", [OSError(28, "No space left on device"), RuntimeError("a defect")])
+async def test_attempt_fails_and_names_its_folder_if_its_outputs_cannot_be_stored(node, monkeypatch, error):
+    def fail(*arguments, **options):
+        raise error
+
+    monkeypatch.setattr(job_files, "AGAIN_SECONDS", 0)
+    monkeypatch.setattr(job_files, "outputs_of", fail)
+    job = node.add("train")
+    (job.outputs_folder / "model").write_text("weights")
+    done = result_of(node.allocations, await node.end(job, exit_code=0), job)
+    assert (done.ok, done.cause) == (False, "outputs_not_stored")
+    assert f"{error.args[-1]}; its files are in {job.folder} on node n1" in done.error
