@@ -20,8 +20,8 @@ from coordination.daemon_types import DaemonState, DaemonType
 from coordination.errors import InvalidInput, Refused
 from coordination.health import QueueFigures, judge, with_dead_nodes
 from coordination.leader import snapshot_warnings
-from coordination.leader.file_reports import missing_of_job
 from coordination.leader.dispatcher import Dispatcher
+from coordination.leader.file_reports import missing_of_job
 from coordination.leader.leader_events import LeaderEvents
 from coordination.leader.leases import Lease, Verdict
 from coordination.leader.queue_stats import MINUTES, QueueStats, history

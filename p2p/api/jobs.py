@@ -362,7 +362,7 @@ async def record(request: web.Request) -> web.Response:
     verbs={
         "cancel": "Cancels an unfinished job, or an array with all its members.",
         "release": "Takes a job in progress from its worker and puts it back into the queue; no attempt is spent.",
-        "retry": "Starts a failed or cancelled job over, with all its attempts; also a completed one that lost outputs.",
+        "retry": "Starts a failed or cancelled job over, with all its attempts, or one that has lost its outputs.",
     },
 )
 async def change(request: web.Request, body: Reason) -> web.Response:

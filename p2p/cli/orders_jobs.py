@@ -201,7 +201,7 @@ def cancel(call: Call, ids: Ids, reason: Reason = "operator") -> Answer:
 
 @order(app, "retry")
 def retry(call: Call, ids: Ids) -> Answer:
-    """Has failed or cancelled jobs start over, with all their attempts."""
+    """Run failed or cancelled jobs again with all their attempts, or completed jobs whose outputs are lost."""
     return _for_each(call, ids, "retry", {})
 
 

@@ -15,7 +15,7 @@ def placed(free_mb: dict[str, int], jobs: int) -> list[str]:
         candidates.put(Node(name, 8000, 8000, 8000, [], {}, 8000, 8000, 8000, {}))
         candidates.open.add(name)
     for _ in range(jobs):
-        found.append(list(candidates.candidates(need))[0].name)
+        found.append(min(candidates.candidates(need)).name)
         candidates.take(need, found[-1], ())
     return found
 

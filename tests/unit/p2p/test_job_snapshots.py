@@ -17,7 +17,6 @@ from p2p.files.node_files import Copies
 from p2p.files.store import Store
 from p2p.loops import job_files, job_snapshots
 from p2p.loops.activity import activity_of
-from p2p.loops import job_files
 from p2p.loops.attempt_results import result_of
 from p2p.loops.job_files import JobFiles
 from p2p.loops.job_snapshots import JobSnapshots
