@@ -37,11 +37,11 @@ def test_picture_in_the_docs_is_the_table_in_the_code() -> None:
     assert found.strip() == drawn(), "redraw it with P2P_REGENERATE=1"
 
 
-def test_every_state_is_reached_and_only_finished_ones_could_be_final() -> None:
+def test_every_state_is_reached_and_a_completed_job_can_only_be_queued_again() -> None:
     assert {new for _, new in EDGES} == set(JobState)
-    left = {old for old, _ in EDGES if old is not None}
-    assert set(JobState) - left == {JobState.COMPLETED}
-    assert {old for old, new in EDGES if old in FINISHED} == {JobState.FAILED, JobState.CANCELLED}
+    assert {old for old, _ in EDGES if old is not None} == set(JobState) >= set(FINISHED)
+    reopened = {new for old, new in EDGES if old == JobState.COMPLETED}
+    assert reopened == {JobState.PENDING, JobState.WAITING}, "only by a retry after its outputs were lost"
 
 
 def test_every_edge_says_why() -> None:
