@@ -324,5 +324,6 @@ async def from_elsewhere(
                 tree = await in_thread(archive.find, root)
             if tree is not None:
                 return await from_archive(archive, tree)
-    detail = f"no node that can be reached has the files {root[:12]}"
+    absence = None if DIRECT in request.headers else await node_context.files.absence(root)
+    detail = absence.about(root) if absence else f"no node that can be reached has the files {root[:12]}"
     raise Problem(404, detail, field="root", headers={NOT_HERE: "1"})

@@ -146,6 +146,7 @@ def test_files_that_a_job_left_and_names_of_files(api: Described) -> None:
     api.ask("POST", "/files", {**body, "root": "ab" * 32}, status=409)
     assert api.ask("GET", "/files?prefix=data")["files"][0]["nodes"] == ["n1"]
     assert api.ask("GET", "/files/data/x@1")["versions"][0]["root"] == left["root"]
+    assert api.ask("GET", "/missing-files")["missing"] == []
     assert api.ask("DELETE", "/files/data/x")["dropped"] == 1
     api.ask("GET", "/files/data/x", status=404)
 
