@@ -22,7 +22,7 @@ from p2p.cli import show, terminal
 from p2p.cli.call import Answer, Call, order
 from p2p.cli.client import Usage
 from p2p.cli.terminal import Table
-from p2p.deploy import orders, package
+from p2p.deploy import hand_over, orders, package
 from p2p.deploy.host_pool import DEFAULT_PARALLEL
 from p2p.deploy.inventory import DEFAULT_FILE, Inventory, load
 from p2p.deploy.onhost.protocol import JsonObject
@@ -239,7 +239,10 @@ def remove(
     voters = f"voters: {', '.join(result['voters'])}"
     out = f"out of the cluster: {', '.join(result['removed'])}"
     warnings = [f"warning: stopped by --force: {line}" for line in result["unsafe"]]
-    return Answer(result, [out, *warnings, f"now take out of {known.path}: {where}", voters])
+    return Answer(
+        result,
+        [out, *warnings, *hand_over.loss_lines(result["lost"]), f"now take out of {known.path}: {where}", voters],
+    )
 
 
 @order(app, "run", remote=False, context_settings={"ignore_unknown_options": True})

@@ -1,4 +1,5 @@
-"""The part of ``p2pctl fleet remove`` that protects data: waits until the leaving nodes are safe to stop."""
+"""The part of ``p2pctl fleet remove`` that protects data: waits until running nodes are safe to stop, and finds out
+what is lost with the others."""
 
 from __future__ import annotations
 
@@ -8,6 +9,7 @@ from collections.abc import Collection
 
 from p2p.cli.client import Failed
 from p2p.cli.show import departures
+from p2p.cli.terminal import plain
 from p2p.deploy.host import Host, Say
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.rolling import POLL_SECONDS
@@ -15,6 +17,9 @@ from p2p.deploy.rolling import POLL_SECONDS
 REASON = "fleet remove"  # of a drain that `up` cancels
 LONGEST_POLL_SECONDS = 10.0
 ELECTION_SECONDS = 30.0  # a leaving leader hands over, so requests may fail for a moment
+SURVEY_SECONDS = 7.0  # the leader has looked at the copies twice this long after a death
+LOSS_SECONDS = 75.0  # a new leader may need a minute to hear from all nodes
+SHOWN = 20
 FORCE = "to remove it anyway, and risk that data: --force"
 
 
@@ -65,6 +70,46 @@ async def _wait(via: Host, nodes: Collection[str], say: Say, seconds: float) -> 
                 say("", line)
         reported = lines
         await asyncio.sleep(min(max(POLL_SECONDS, passed / 20), LONGEST_POLL_SECONDS))
+
+
+async def lost_with(via: Host, nodes: Collection[str]) -> list[JsonObject] | None:
+    """The rows of ``/missing-files`` that may be due to these nodes, which are not running. None if that is unknown."""
+    until = time.monotonic() + LOSS_SECONDS
+    while nodes:
+        rows = (await _ask(via, "GET", "/nodes"))["nodes"]
+        try:
+            report = await _ask(via, "GET", "/missing-files")
+        except Failed as error:
+            if error.status != 404:  # an older release
+                raise
+            return None
+        if report["complete"] and all(_is_long_gone(rows[node]) for node in nodes if node in rows):
+            return [one for one in report["missing"] if not one["nodes"] or set(one["nodes"]).intersection(nodes)]
+        if time.monotonic() > until:
+            return None
+        await asyncio.sleep(POLL_SECONDS)
+    return []
+
+
+def _is_long_gone(row: JsonObject) -> bool:
+    age = row.get("last_seen_age")
+    return row["state"] in ("dead", "left") and (age is None or age >= SURVEY_SECONDS)
+
+
+def check_stopped(lost: list[JsonObject], nodes: Collection[str]) -> None:
+    """Raises Failed if one of these nodes, whose hosts can be reached, could save files by running again."""
+    if holders := sorted({node for one in lost for node in one["nodes"] if node in nodes}):
+        raise Failed(
+            f"{', '.join(holders)}: the node is stopped and has the only copy of some files; nothing was changed",
+            f"list them: p2pctl files missing; start the node first: p2pctl fleet up; {FORCE}",
+        )
+
+
+def loss_lines(lost: list[JsonObject] | None) -> list[str]:
+    if lost is None:
+        return ["warning: the leader cannot say whether files were lost; check later: p2pctl files missing"]
+    lines = [plain(f"lost: {one['kind']} {one['id']}") for one in lost[:SHOWN]]
+    return lines + [f"and {len(lost) - SHOWN} more: p2pctl files missing"] * (len(lost) > SHOWN)
 
 
 async def _ask(via: Host, method: str, path: str, body: JsonObject | None = None) -> JsonObject:

@@ -542,7 +542,11 @@ async def remove(
         if not drain and not kill_jobs:
             _check_no_jobs({name: count for name, look in reached.items() if (count := _running(look))})
         via, running = serving[0], sorted(nodes[name] for name, look in reached.items() if look["node_pid"])
-        await _remove_votes(via, set(nodes.values()).difference(running))
+        down = set(nodes.values()).difference(running)
+        lost = await hand_over.lost_with(via, down)
+        if lost and not force:
+            hand_over.check_stopped(lost, {nodes[name] for name in reached})
+        await _remove_votes(via, down)
         unsafe = await hand_over.hand_over(
             via, running, fleet.say, move_jobs=kill_jobs and not drain, seconds=drain_seconds, force=force
         )
@@ -552,7 +556,7 @@ async def remove(
         for node in running:  # so that a machine of the same name can join
             await via.ask("POST", f"/nodes/{node}/undrain", {})
         voters = await _wait_for_new_voters(via, wanted_voters(fleet.inventory, leaving))
-    return {"removed": sorted(leaving), "gone": gone, "voters": voters, "unsafe": unsafe}
+    return {"removed": sorted(leaving), "gone": gone, "voters": voters, "unsafe": unsafe, "lost": lost}
 
 
 async def _remove_votes(host: Host, nodes: set[str]) -> None:

@@ -1,6 +1,7 @@
 """Copies the needed trees of a leaving node to the nodes that stay, the trees with the fewest copies first.
 
-Only copies that the leader has recorded on a staying node count. Belongs to the event loop.
+Only copies that the leader has recorded on a staying node count, and a tree in the archive needs none. Belongs to
+the event loop.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from coordination.leader.file_holders import ARCHIVE
 from p2p.files.node_files import NodeFiles
 from p2p.files.store import Held
 
@@ -59,7 +61,7 @@ class Evacuation:
         for at in range(0, len(roots), PAGE):
             needed = await self._files.leader.needed_files(roots[at : at + PAGE])
             for root, nodes in (await self._files.leader.holders(list(needed))).items():
-                if len(holders := staying.keys() & nodes) < wanted:
+                if ARCHIVE not in nodes and len(holders := staying.keys() & nodes) < wanted:
                     short[root] = _Short(held[root], holders)
         self._staying, self._short = staying, short
         self._refused = {copy: refusal for copy, refusal in self._refused.items() if copy[0] in short}

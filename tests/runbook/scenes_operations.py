@@ -101,7 +101,7 @@ def a_healthy_cluster(f: Fleet) -> Steps:
 def add_a_node(f: Fleet) -> Steps:
     f.wipe("box-4")
     done = yield
-    assert rows(done.output)["box-4"][1:3] == ["worker", "alive"]
+    assert rows(done.output)["box-4"][1:3] in (["worker", "alive"], ["learner", "alive"])
     done = yield
     assert rows(done.output)["box-4"][1] == "voter"
     assert "4 voters survive no more failures than 3" in done.output

@@ -9,6 +9,7 @@ from typing import Any, cast
 
 import pytest
 
+from coordination.leader.file_holders import ARCHIVE
 from p2p.files import evacuation
 from p2p.files.evacuation import Evacuation, Shortfall
 from p2p.files.store import Held
@@ -60,6 +61,10 @@ async def test_trees_with_the_fewest_copies_on_staying_nodes_go_first(monkeypatc
 
 async def test_one_copy_is_enough_if_one_node_stays() -> None:
     assert await Files(tree={"a"}).evacuation.survey({"a": False}) == Shortfall()
+
+
+async def test_an_archived_tree_needs_no_copy() -> None:
+    assert await Files(tree={ARCHIVE}).evacuation.survey(LONG_LIVED) == Shortfall()
 
 
 async def test_nothing_is_safe_if_no_node_stays() -> None:

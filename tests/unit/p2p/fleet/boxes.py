@@ -92,6 +92,7 @@ class Boxes:
         self.voters: set[str] = set()
         self.leader: str | None = None
         self.tolerance = TOLERANT
+        self.missing: list[Told] = []
         self.did: list[tuple[str, str]] = []  # (host, what it was told to do), but for looks
         self.commands: list[str] = []  # for everybody on the hosts to see
         self.during: Callable[[str, str], Any] = lambda host, op: None
@@ -264,6 +265,8 @@ class Boxes:
                 return 200, self._status(box, node)
             case "GET", ["nodes"]:
                 return 200, {"nodes": {name: self._member(name) for name in self.boxes}}
+            case "GET", ["missing-files"]:
+                return 200, {"missing": self.missing, "complete": True}
             case "GET", ["admin", "voters"]:
                 return (200, self._table()) if self.leader else (503, {"detail": "nobody leads"})
             case "POST", ["admin", "leadership", "transfer"]:

@@ -62,6 +62,15 @@ def test_remove_waits_for_jobs_or_moves_them_as_asked(fleet: Boxes) -> None:
     assert fleet.json("remove", "h3", "--kill-jobs")["unsafe"] == []
 
 
+def test_remove_names_the_files_that_only_a_dead_host_had(fleet: Boxes) -> None:
+    fleet.stop(fleet.boxes["h3"])
+    fleet.missing = [{"kind": "outputs", "id": job, "nodes": [node]} for job, node in (("j3", "h3"), ("j9", "h9"))]
+    assert "h3: the node is stopped and has the only copy" in fleet("remove", "h3", code=1)
+    fleet.boxes["h3"].off = True
+    output = fleet("remove", "h3")
+    assert "lost: outputs j3" in output and "j9" not in output
+
+
 def test_a_box_that_is_gone_is_taken_out_and_its_line_told(fleet: Boxes) -> None:
     gone = fleet.boxes["h3"]
     gone.off = True
