@@ -19,6 +19,7 @@ SOME_OUTPUTS_DROPPED = "left out of its outputs: "
 CHECKPOINT_DROPPED = "its checkpoint was not taken: "
 CHECKPOINT_LOST = "it began anew, "
 SAVE_INTERRUPTED = "its last save is not used for a retry, because it may be incomplete: "
+NOT_RESTORED = "the next attempt does not get the last files of the one that was stopped: "
 SNAPSHOT_RESTORED = "its files were restored "
 OUTPUT_ABSENT = "it did not write a declared output: "
 CURVES_INCOMPLETE = "its curves are incomplete: "
@@ -33,6 +34,7 @@ _OTHERS = (
     CHECKPOINT_DROPPED,
     CHECKPOINT_LOST,
     SAVE_INTERRUPTED,
+    NOT_RESTORED,
     SNAPSHOT_RESTORED,
     OUTPUT_ABSENT,
     CURVES_INCOMPLETE,
@@ -96,10 +98,11 @@ def first_of(problems: Sequence[str]) -> str:
 
 
 def with_late(stored: str | None, attempt: int, rank: int | None, error: str | None) -> str | None:
-    """The ``error`` of a finished job, after an attempt or a member of a gang has reported `error` late. Only its
+    """The ``error`` of a job, after an attempt or a gang member that was stopped has reported `error`. Only its
     warnings about files that were not kept are added, and each only once."""
     prefix = "" if rank is None else f"rank {rank} of attempt {attempt}: "
-    late = [prefix + one for one in split(error).warnings if one.startswith((*_DROPPED, FILES_NOT_KEPT))]
+    about_files = (*_DROPPED, FILES_NOT_KEPT, SAVE_INTERRUPTED, NOT_RESTORED)
+    late = [prefix + one for one in split(error).warnings if one.startswith(about_files)]
     return joined([stored, *(warning for warning in late if warning not in (stored or ""))])
 
 

@@ -239,7 +239,7 @@ class Finish:
     `gang_warnings`: a gang keeps the warnings of every member, and not only those of the last one to complete.
 
     `late_outputs`: the outputs of a cancelled attempt, and of all members of a gang that has failed, are published
-    although their ends are refused."""
+    although their ends are refused. So are those of an attempt that made way."""
 
     at_ms: int
     items: tuple[AttemptDone, ...]

@@ -32,9 +32,7 @@ def normalize(path: str) -> str:
     if _VARIABLE.search(path):
         raise ValueError(f"{shown} has a variable, and variables are not expanded; name the directory above it")
     if len(path) > MAX_CHARS or any(len(step.encode()) > NAME_MAX for step in steps):
-        raise ValueError(
-            f"{shown} is too long: the limit is {MAX_CHARS:,} characters, and {NAME_MAX} bytes per name"
-        )
+        raise ValueError(f"{shown} is too long: the limit is {MAX_CHARS:,} characters, and {NAME_MAX} bytes per name")
     return "/".join(steps) or WHOLE_DIRECTORY
 
 

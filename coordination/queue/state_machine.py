@@ -1046,6 +1046,8 @@ class QueueState:
             self._files.save(row.seq, item.attempt, item.saved, self.now_ms)
         if not item.ok and item.cause in c.UNSPENT:
             self._release(row, item.cause)
+            if command.late_outputs and item.outputs is not None:
+                self._publish_with_warnings(row, item, rank if rank >= 0 else None)
             return None
         self._count_attempt(item.worker, 0 if item.ok else 1)
         self._files.publish(row.seq, item, rank, self.now_ms)
@@ -1130,11 +1132,15 @@ class QueueState:
         member = self._run(self._q["member_of"], (row.seq, row.attempt, item.worker)).fetchone()
         was_here = self._run(self._q["was_claimed_by"], (row.seq, row.attempt, item.worker)).fetchone()
         if member or (was_here and row.state == S.CANCELLED):
-            self._files.publish(row.seq, item._replace(ok=False), cast(int, member[0]) if member else 0, self.now_ms)
-            stored = _single(self._run(self._q["job_error"], (row.seq,)))
-            error = job_warnings.with_late(stored, row.attempt, cast(int, member[0]) if member else None, item.error)
-            if error != stored and len(error or "") <= MAX_ERROR_CHARS:
-                self._run(self._q["set_job_error"], (error, row.seq))
+            self._publish_with_warnings(row, item, cast(int, member[0]) if member else None)
+
+    def _publish_with_warnings(self, row: _Row, item: c.AttemptDone, rank: int | None) -> None:
+        """For an attempt that was stopped, whose error is not the job's. `rank` is None outside a gang."""
+        self._files.publish(row.seq, item._replace(ok=False), rank or 0, self.now_ms)
+        stored = _single(self._run(self._q["job_error"], (row.seq,)))
+        error = job_warnings.with_late(stored, row.attempt, rank, item.error)
+        if error != stored and len(error or "") <= MAX_ERROR_CHARS:
+            self._run(self._q["set_job_error"], (error, row.seq))
 
     def _attempt_failed(
         self,

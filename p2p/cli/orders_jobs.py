@@ -197,7 +197,11 @@ def cancel(call: Call, ids: Ids, reason: Reason = "operator") -> Answer:
 
 @order(app, "retry")
 def retry(call: Call, ids: Ids) -> Answer:
-    """Has failed or cancelled jobs start over, with all their attempts."""
+    """Runs failed or cancelled jobs again, with a full set of attempts.
+
+    A job continues from its last snapshot if it has one with checkpoints or declared outputs (--output). Otherwise it
+    starts from the beginning.
+    """
     return _for_each(call, ids, "retry", {})
 
 

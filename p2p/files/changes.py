@@ -82,6 +82,21 @@ def changes(job: LocalJob) -> Iterator[Change]:
             yield Change(path, status.st_size if stat.S_ISREG(status.st_mode) else 0, stat.S_ISLNK(status.st_mode))
 
 
+def strays(job: LocalJob) -> Iterator[Change]:
+    """The files that a job wrote into its inputs or into directories beside its working directory, relative to the
+    attempt's folder. What is written into a mounted input is in the overlay's scratch directory."""
+    if not has_work_folder(job) or job.started_ms is None:
+        return
+    own = (job.work, job.outputs_folder, job.checkpoints_folder)
+    beside = [path for path in job.folder.glob("*") if path not in own]
+    for top in [*beside, *(job.work / path for path in job.description.get("inputs") or ())]:
+        for place, _, names in os.walk(os.fsencode(top)) if not top.is_symlink() else ():
+            for path in (place + b"/" + name for name in names):
+                status = _status(path)
+                if status and stat.S_ISREG(status.st_mode) and status.st_mtime_ns > job.started_ms * 1_000_000:
+                    yield Change(os.path.relpath(path, os.fsencode(job.folder)), status.st_size, is_link=False)
+
+
 def _version(status: os.stat_result) -> tuple[int, int]:
     return status.st_size, status.st_ctime_ns
 

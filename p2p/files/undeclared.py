@@ -18,15 +18,16 @@ from pathlib import Path
 from typing import NamedTuple
 
 from coordination.job_warnings import FILES_NOT_KEPT, MOST_NAMED, SOME_OUTPUTS_DROPPED, first_of
-from p2p.files.changes import Change, changes, record_start, start_folder
+from p2p.files.changes import Change, changes, record_start, start_folder, strays
 from p2p.files.scan import Scanned, scan
 from p2p.files.tree import MAX_ENTRIES, shown
+from p2p.files.weights import is_weights
 from p2p.worker.allocations import LocalJob
 from p2p.worker.job_folders import protect
 
 log = logging.getLogger(__name__)
 
-LARGE_BYTES = 5_000_000  # files that are not kept cause a warning from this total size
+LARGE_BYTES = 5_000_000  # files that are not kept cause a warning from this total size, and those of a model always
 KEEP_SCRIPT, KEEP_LIST = "keep-files", "keep-files.list"  # in the attempt's folder
 
 
@@ -53,13 +54,13 @@ class UndeclaredFiles:
 
     def has_any(self, job: LocalJob) -> bool:
         """Whether a finished attempt has files for `collect`. Stops at the first one."""
-        return may_fall_back(job) and any(not change.is_link for change in changes(job))
+        return may_fall_back(job) and (any(not one.is_link for one in changes(job)) or bool(self._strays(job)))
 
     def collect(self, job: LocalJob) -> Collected:
         """The outputs of a finished attempt that has no others. Raises BadTree."""
         found = list(changes(job)) if may_fall_back(job) else []
         if all(change.is_link for change in found):
-            return Collected(None, [])
+            return Collected(None, self._strays(job))
         base, found = _relative(job, found)
         kept, left = _within(found, self.limit_bytes)
         scanned = scan(base, [change.path for change in kept], lenient=True)
@@ -68,19 +69,30 @@ class UndeclaredFiles:
             protect(job.folder)
             reason = f"exceeded the limit for undeclared files ({self.limit_bytes >> 20:,} MiB, {MAX_ENTRIES:,} files)"
             warnings.insert(0, f"{SOME_OUTPUTS_DROPPED}{_summary(left)} {reason}. {self._advice(job, base, left)}")
-        return Collected(scanned if scanned.tree.entries else None, warnings)
+        return Collected(scanned if scanned.tree.entries else None, [*warnings, *self._strays(job)])
 
     def left_behind(self, job: LocalJob) -> list[str]:
         """The warnings for a finished attempt that has other outputs, so that its undeclared files are not kept."""
         base, found = _relative(job, list(changes(job)))
-        if _size(found) < LARGE_BYTES:
+        if not _matters(found):
+            return self._strays(job)
+        warning = f"{FILES_NOT_KEPT}{_summary(found)}, outside the job's outputs. {self._advice(job, base, found)}"
+        return [warning, *self._strays(job)]
+
+    def _strays(self, job: LocalJob) -> list[str]:
+        found = list(strays(job))
+        if not _matters(found):
             return []
-        return [f"{FILES_NOT_KEPT}{_summary(found)}, outside the job's outputs. {self._advice(job, base, found)}"]
+        return [
+            f"{FILES_NOT_KEPT}{_summary(found)}, written into an input or above the working directory, where no file "
+            f"is an output. Look in {job.folder} on node {self.node} (host {self.host}), and next time write elsewhere "
+            "in the working directory"
+        ]
 
     def unprotected(self, job: LocalJob) -> str:
         """The warning for a running attempt that has written large files outside its snapshots, or ""."""
         base, found = _relative(job, list(changes(job)))
-        if _size(found) < LARGE_BYTES:
+        if not _matters(found):
             return ""
         advice = f"To protect such files against a node failure, submit the job with {_flags(job, base, found)}"
         return f"no snapshot covers {_summary(found)} in the working directory. {advice}"
@@ -178,6 +190,10 @@ def _totals(found: Sequence[Change]) -> Counter[bytes]:
 
 def _top(change: Change) -> bytes:
     return change.path.partition(b"/")[0]
+
+
+def _matters(found: Sequence[Change]) -> bool:
+    return _size(found) >= LARGE_BYTES or any(change.size and is_weights(change.path) for change in found)
 
 
 def _size(found: Sequence[Change]) -> int:

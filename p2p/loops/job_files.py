@@ -28,6 +28,7 @@ from p2p.loops.job_snapshots import RESTORED, STOPPED_FOR, JobSnapshots
 from p2p.loops.work_folder import NotPrepared, WorkFolders
 from p2p.runner.client import AttemptReport
 from p2p.snapshots.capture import Changed
+from p2p.snapshots.watcher import Final
 from p2p.worker.allocations import Key, LocalJob
 
 log = logging.getLogger(__name__)
@@ -101,7 +102,7 @@ class JobFiles:
         """Whether an ended attempt has left something that is not kept yet. Blocks."""
         if job.outputs is not None or not _is_worth_reading(job, report):
             return False
-        return self.snapshots.has_files(job) or (_publishes(job, report) and self.undeclared.has_any(job))
+        return self.snapshots.has_files(job) or (_publishes(job, report, None) and self.undeclared.has_any(job))
 
     def save(self, job: LocalJob, report: AttemptReport, saved: Callable[[], None]) -> None:
         """Begins to keep what the job has left, unless that is under way; calls `saved` once that is done, and
@@ -156,10 +157,14 @@ class JobFiles:
             if final.interruption and (final.resumes or report.reason in STOPPED_FOR):
                 warnings.append(f"{job_warnings.SAVE_INTERRUPTED}{final.interruption}")
                 log.warning("job %s, attempt %d: %s", *job.key, warnings[0])
-        if not _publishes(job, report):
+        if not _publishes(job, report, final):
             return None, warnings
         choose = partial(outputs_of, job, final, self.undeclared, self._files.store, completed=completed(report))
         outputs, more = await self._files.run(choose)
+        if outputs is not None and report.reason in UNSPENT:
+            advice = "" if warnings else "; to continue from them next time, submit with --output"
+            fetch = f"p2pctl fetch --attempt {job.attempt} {job.id}"
+            warnings.append(f"{job_warnings.NOT_RESTORED}{fetch} downloads them{advice}")
         return outputs, [*more, *warnings]
 
     async def stop(self) -> None:
@@ -187,7 +192,9 @@ def _is_worth_reading(job: LocalJob, report: AttemptReport) -> bool:
     return report.started_ms is not None and not (report.reason == "machine_restarted" and is_protected)
 
 
-def _publishes(job: LocalJob, report: AttemptReport) -> bool:
-    """Whether the end of an attempt carries outputs. If it was given up or made way for others, it has only a snapshot.
-    The members of a gang are given up when one of them fails."""
-    return report.reason not in UNSPENT and (report.reason != "stale" or job.nodes > 1)
+def _publishes(job: LocalJob, report: AttemptReport, final: Final | None) -> bool:
+    """Whether the end of an attempt carries outputs. One that made way publishes only what its snapshot lacks. One
+    that was given up publishes none, except in a gang, whose members are given up when one of them fails."""
+    if report.reason in UNSPENT:
+        return final is None or bool(final.interruption) or not final.written
+    return report.reason != "stale" or job.nodes > 1

@@ -12,6 +12,7 @@ import os
 import time
 from collections.abc import Callable, Collection, Coroutine, Sequence
 from dataclasses import dataclass, field
+from signal import SIGKILL
 from typing import Any
 
 from coordination.errors import OutcomeUnknown, Refused
@@ -58,6 +59,7 @@ class _Attempt:
     copying: asyncio.Task[None] | None = None
     due_at: float = -math.inf
     offered_at: float = -math.inf
+    told_at: float = math.inf  # to stop
     copy_problem: str = ""
     results: set[str] = field(default_factory=set)  # trees that its end is about to publish
 
@@ -206,7 +208,9 @@ class JobSnapshots:
 
         async def look(job: LocalJob) -> None:
             if await self._files.run(self.has_files, job) and not job.ended:
-                await self._files.run((await self._attempt(job)).watcher.before_stop)
+                attempt = await self._attempt(job)
+                attempt.told_at = min(attempt.told_at, time.monotonic())
+                await self._files.run(attempt.watcher.before_stop)
 
         if looks := [self._spawn(look(job), job) for job in jobs if job.started_ms is not None]:
             await asyncio.wait(looks, timeout=STOP_SECONDS)
@@ -217,8 +221,10 @@ class JobSnapshots:
         attempt = await self._attempt(job)
         if attempt.watching is not None:
             attempt.watching.cancel()
+        ended_at = time.monotonic() if report.ended_ms is None else _monotonic(report.ended_ms)
         end = End(
-            at=time.monotonic() if report.ended_ms is None else _monotonic(report.ended_ms),
+            at=ended_at,
+            graceful_from=_graceful_from(attempt, report, ended_at),
             was_asked=report.reason in ASKED_FOR,
             was_killed=report.exit_code is None or report.exit_code in (128 + 9, 128 + 15),  # as a shell reports it
             is_unsynced=report.reason == "machine_restarted",
@@ -259,6 +265,15 @@ class JobSnapshots:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+
+
+def _graceful_from(attempt: _Attempt, report: AttemptReport, ended_at: float) -> float:
+    """See `End.graceful_from`. The runner applies the time limit by itself."""
+    description, told_at = attempt.job.description, attempt.told_at
+    if report.reason == "timeout" and report.started_ms is not None:
+        told_at = _monotonic(report.started_ms) + (description.get("timeout_seconds") or math.inf)
+    is_graceful = report.signal != SIGKILL and ended_at < told_at + description.get("grace_seconds", 30.0)
+    return told_at if is_graceful else math.inf
 
 
 def _monotonic(unix_ms: int) -> float:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from p2p.files.weights import is_weights
 from p2p.snapshots import half_saves, names
 from p2p.snapshots.growth import Growth
 from p2p.snapshots.half_saves import Sign
@@ -22,17 +23,22 @@ from p2p.snapshots.writers import Writers
 # A file that stays open for so long, and grows more slowly than a save would, is not being saved: a memory map, say.
 OPEN_SECONDS, WEIGHTS_OPEN_SECONDS, SAVE_BYTES_PER_SECOND = 30.0, 600.0, 1e6
 DOUBT_SECONDS, CUT_OFF_SECONDS = 20.0, 120.0  # the wait for a save that looks incomplete, and for a file that is
+SIGNAL_SECONDS = 0.25  # within this, a signal has reached all processes of a job
 Borrowed = Mapping[bytes, tuple[int, int]]  # size and modification time, by path
 
 
 class End(NamedTuple):
     """How a process ended. `was_asked`: it had been told to stop. `was_killed`: it died of a signal. `is_unsynced`: its
-    machine restarted, so its last writes may not have reached the disk."""
+    machine restarted, so its last writes may not have reached the disk.
+
+    `graceful_from` is when it got SIGTERM, if all of its processes ended within the grace period. A shell script dies
+    of that signal while the program that it started still saves."""
 
     at: float
     was_asked: bool = False
     was_killed: bool = False
     is_unsynced: bool = False
+    graceful_from: float = math.inf
 
 
 class _Open(NamedTuple):
@@ -116,7 +122,7 @@ class Activity:
 
     def _was_temporary(self, path: bytes, before: Listing) -> bool:
         self._growth.forget(path)
-        is_saved = (before[path].is_directory or names.is_weights(path)) and not names.is_draft(path)
+        is_saved = (before[path].is_directory or is_weights(path)) and not names.is_draft(path)
         return path not in self._base and not is_saved
 
     def _changes(self, before: Listing, temporary: set[bytes], now: float) -> Iterator[Change]:
@@ -149,7 +155,7 @@ class Activity:
         for path, appends in self._writers.open_files(self._places).items():
             if (stamp := self.listing.get(path)) is None or not stamp.is_file:
                 continue
-            if appends and not names.is_weights(path):
+            if appends and not is_weights(path):
                 self._growth.note_appending(path)
             if self._growth.is_log(path):
                 continue
@@ -171,7 +177,7 @@ class Activity:
 
     @staticmethod
     def _is_being_saved(path: bytes, opened: _Open, now: float) -> bool:
-        limit = WEIGHTS_OPEN_SECONDS if names.is_weights(path) or names.is_draft(path) else OPEN_SECONDS
+        limit = WEIGHTS_OPEN_SECONDS if is_weights(path) or names.is_draft(path) else OPEN_SECONDS
         return not names.is_always_open(path) and now - opened.since < limit
 
     def doubt(self) -> str:
@@ -227,7 +233,7 @@ class Activity:
         stop = self._stop
         if stop is None or not stop.was_settled or stop.writing:
             return end.was_asked and self._is_settled(end.at)
-        return not end.was_killed or self._is_settled(end.at)
+        return not end.was_killed or end.graceful_from < math.inf or self._is_settled(end.at)
 
     def interruption(self, end: End) -> str:
         """Why the files that a process left are probably those of half a save; "" if there is no sign of that. Call it
@@ -238,15 +244,17 @@ class Activity:
             return ""
         if end.was_killed and (reason := self._killed_while_writing(end)):
             return reason
-        is_orderly = self.stopped_between_saves(end)
+        is_orderly = self.stopped_between_saves(end) and (not end.was_killed or self._is_settled(end.at))
         signs = self._signs(after_crash=True)
         return next((sign.reason for sign in signs if sign.is_certain or not is_orderly), "")
 
     def _killed_while_writing(self, end: End) -> str:
-        if reason := (self._stop and self._stop.writing) or self._left_open(unchanged=True):
+        stop, changed = self._stop, self.rhythm.changed.values()
+        went_on = any(series.last > end.graceful_from + SIGNAL_SECONDS for series in changed)
+        if reason := (stop and not went_on and stop.writing) or self._left_open(unchanged=True):
             return reason
-        for series in self.rhythm.changed.values():
-            was_closed = self._stop is not None and series.last <= self._stop.at
+        for series in changed:
+            was_closed = (stop is not None and series.last <= stop.at) or series.last > end.graceful_from
             if series.settles_at > end.at and not series.is_chatter and not was_closed:
                 for path in sorted(series.paths)[-half_saves.MOST_READ :]:
                     if self._may_be_partial(path, self.listing.get(path)):

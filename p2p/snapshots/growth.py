@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from dataclasses import dataclass
 
+from p2p.files.weights import is_weights
 from p2p.snapshots import names
 from p2p.snapshots.places import Stamp
 
@@ -26,7 +27,7 @@ class Growth:
 
     def is_log(self, path: bytes) -> bool:
         known = self._files.get(path)
-        return names.is_log(path) if known is None else known.appends >= APPENDS and not names.is_weights(path)
+        return names.is_log(path) if known is None else known.appends >= APPENDS and not is_weights(path)
 
     def tail(self, path: bytes) -> bytes:
         known = self._files.get(path)

@@ -8,6 +8,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator
 from typing import NamedTuple
 
+from p2p.files.weights import is_weights
 from p2p.snapshots import names
 from p2p.snapshots.places import Listing, parent_of, user_path
 
@@ -67,7 +68,7 @@ def _smaller(paths: Collection[bytes], listing: Listing, before: Listing) -> Ite
             least[series] = min(least.get(series, stamp.size), stamp.size)
     for path in paths:
         size, usual = listing[path].size, before[path].size if path in before else least.get(names.series_of(path), 0)
-        if not size and (usual or names.is_weights(path)):
+        if not size and (usual or is_weights(path)):
             yield Sign(path, f"{user_path(path)} is empty")
         elif size < SMALLER * usual and names.may_be_weights(path):
             yield Sign(path, f"{user_path(path)} is smaller than in the previous save")

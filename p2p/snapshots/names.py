@@ -5,13 +5,12 @@ from __future__ import annotations
 import re
 from functools import lru_cache
 
+from p2p.files.weights import is_weights
+
 _NUMBERED = re.compile(rb"[A-Za-z0-9]*[0-9][A-Za-z0-9]*(?:\.[0-9]+)*")
 _COUNTED = re.compile(rb"([A-Za-z]+)[0-9]+")
 _LOG = re.compile(
     rb"tfevents|\.(?:log|out|err|csv|tsv|jsonl|ndjson|wandb)$|(?:^|[._-])(?:logs?|stdout|stderr)(?:\.txt)?$"
-)
-_WEIGHTS = re.compile(
-    rb"\.(?:pt|pth|ckpt|safetensors|bin|distcp|pkl|pickle|npy|npz|keras|msgpack|joblib|onnx|zip|tar)$|\.data-\d+-of-\d+$"
 )
 _DRAFT = re.compile(
     rb"[.-](?:tmp|temp|new|part|partial)(?:-\d+)?$|^tmp(?:-|[a-z0-9_]{8}(?:\.|$))|^\.(?:.*[._-])?(?:tmp|temp|new|draft)"
@@ -43,11 +42,6 @@ def series_of(path: bytes) -> bytes:
 
 def is_log(path: bytes) -> bool:
     return _LOG.search(_name(path)) is not None
-
-
-def is_weights(path: bytes) -> bool:
-    """Whether it has the suffix of a format that is useless until the file is complete."""
-    return _WEIGHTS.search(path) is not None
 
 
 def may_be_weights(path: bytes) -> bool:

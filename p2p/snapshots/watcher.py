@@ -17,7 +17,7 @@ from p2p.files.tree import BadTree, Tree
 from p2p.snapshots import names
 from p2p.snapshots.activity import Activity, End, Period
 from p2p.snapshots.capture import Capture, Changed, Files
-from p2p.snapshots.places import CHECKPOINTS, DECLARED, parent_of, user_path
+from p2p.snapshots.places import CHECKPOINTS, DECLARED, Listing, parent_of, user_path
 from p2p.snapshots.restore import Contents
 from p2p.snapshots.writers import Writers
 
@@ -62,6 +62,7 @@ class Final(NamedTuple):
     skipped: list[str]
     outside_links: list[str]
     resumes: bool  # see `Snapshot`
+    written: list[bytes]  # the paths of the listing, without those that came unchanged with the working directory
 
 
 class Watcher:
@@ -79,6 +80,7 @@ class Watcher:
         self._activity, self.capture, self._writers, self._clock = activity, capture, writers, clock
         self._lock = threading.Lock()
         self._in_gang = self.is_wanted = in_gang  # `is_wanted`: take a snapshot even if nothing has changed
+        self._given: Listing | None = None  # what the working directory had in the places, if that is known
         self._is_as_restored = False  # and no snapshot has been taken since
         self._obstacle = self._unreadable = ""
         self._costs = (0.0, 0.0)  # CPU seconds of the last two looks
@@ -101,6 +103,7 @@ class Watcher:
         self._activity.accept_present()
         self._is_as_restored = bool(contents.entries) and not self._in_gang
         listing = self._activity.listing
+        self._given = None if contents.entries else listing
         restored = (entry for path, entry in contents.entries.items() if entry.is_file and path in listing)
         self.capture.known = {
             entry.path: (listing[entry.path], entry._replace(mode=listing[entry.path].mode))
@@ -275,7 +278,9 @@ class Watcher:
                     self.capture.store(files, [outputs])
             skipped = {path: text for path, text in sorted(files.skipped.items()) if not path.startswith(CHECKPOINTS)}
             links = [skipped.pop(path) for path in sorted(files.outside_links) if path.startswith(DECLARED)]
-            return Final(taken, outputs, checkpoints, interruption, list(skipped.values()), links, _resumes(files))
+            written = [path for path, stamp in files.listing.items() if (self._given or {}).get(path) != stamp]
+            problems = list(skipped.values())
+            return Final(taken, outputs, checkpoints, interruption, problems, links, _resumes(files), written)
 
     def _needs_last_snapshot(self, files: Files, ending: str) -> bool:
         """A completed job has its outputs instead. A directory that is found empty may have been wiped, so it replaces

@@ -41,10 +41,10 @@ def read(folder):
 
 
 class Puppet:
-    def __init__(self, cluster, **fields):
+    def __init__(self, cluster, id=None, **fields):
         self.cluster = cluster
         fields = {"max_attempts": 9, "retry_backoff_seconds": 0, "requires": {"cpus": 0.1}, **fields}
-        self.id = self.node.submit(command=[sys.executable, "-c", PUPPET], **fields)
+        self.id = id or self.node.submit(command=[sys.executable, "-c", PUPPET], **fields)
 
     @property
     def node(self):
@@ -149,6 +149,32 @@ def test_a_cancelled_job_leaves_its_files(cluster):
     assert node.request("POST", f"/jobs/{job.id}/cancel")[0] == 200
     wait_until(lambda: job.record["outputs"])
     assert (job.file("out/model.pt"), job.record["snapshot"]["final"]) == ("m", True)
+
+
+def test_a_save_on_sigterm_counts_although_the_shell_around_it_is_killed(cluster):
+    """The first attempt runs into its time limit. The next one completes if it finds the save."""
+    saver = "trap 'sleep 0.1; echo saved > state; exit' TERM; sleep 1000 & wait"
+    script = f'if [ -e state ]; then cp state "$P2P_OUTPUT_DIR"; else sh -c "{saver}"; fi; true'
+    fields = {"outputs": ["state"], "timeout_seconds": 2, "max_attempts": 5, "retry_backoff_seconds": 0}
+    job = cluster["n1"].submit(command=["bash", "-c", script], requires={"cpus": 0.1}, **fields)
+    assert cluster["n1"].wait_for(job, "completed", "failed")["state"] == "completed"
+
+
+def test_a_drained_job_that_declared_nothing_says_where_its_files_are(cluster, tmp_path):
+    (tmp_path / "main.py").touch()
+    submit = ["p2pctl", "submit", "--working-dir", ".", "--cpus", "0.1", "--", "sh", "-c", "echo 1 > model; sleep 1000"]
+    done = subprocess.run(
+        submit, cwd=tmp_path, env=activated(P2P_URL=cluster["n1"].url), capture_output=True, check=True
+    )
+    job = Puppet(cluster, done.stdout.decode().strip())
+    node, folder = job.running(1)
+    wait_until((folder / "work/model").exists)
+    node.request("POST", f"/nodes/{node.node_id}/drain", {"deadline_seconds": 0})
+    job.running(2)
+    node.request("POST", f"/nodes/{node.node_id}/undrain")
+    assert f"fetch --attempt 1 {job.id}" in job.record["warnings"][0]
+    assert job.file("model", "?attempt=1") is not None
+    node.request("POST", f"/jobs/{job.id}/cancel")
 
 
 def test_a_misspelled_output_is_reported(cluster):

@@ -174,3 +174,13 @@ def test_job_without_a_working_directory_gets_no_manifest(tmp_path: Path) -> Non
     job = started(tmp_path, working_dir=None)
     write(job.work, "result")
     assert kept(job) == [] and not (job.folder / MANIFEST).exists()
+
+
+@pytest.mark.parametrize("path", ["work/model.pt", "work/data/embeddings.npy", "models/model.pt"])
+def test_even_a_small_model_that_is_not_kept_is_named(tmp_path: Path, path: str) -> None:
+    job = started(tmp_path, "data/given.npy", inputs={"data": {}})
+    os.utime(job.work / "data/given.npy", (0, 0))
+    job.started_ms = 1
+    write(job.folder, path)
+    (warning,) = UndeclaredFiles().left_behind(job)
+    assert (path.removeprefix("work/") in warning, "given" in warning) == (True, False)

@@ -235,6 +235,21 @@ async def test_what_is_kept_of_an_attempt_depends_on_its_end(node, how, endings,
     assert ([one.ending for one in node.recorded], bool(job.outputs)) == (endings, has_outputs)
 
 
+async def test_a_placeholder_in_a_declared_output_does_not_hide_the_files_written_elsewhere(node):
+    job = node.add("a", output_paths=["checkpoints"], working_dir="0" * 64)
+    (job.work / "checkpoints").mkdir(parents=True)
+    (job.work / "checkpoints/.gitkeep").touch()
+    await node.snapshots.restore(job)
+    job.started_ms = 5
+    (job.work / "model.pt").write_text("weights")
+    await node.end(job, exit_code=0)
+    kept = [entry.path for entry in node.store.tree(Outputs.unpacked(job.outputs).root).entries]
+    assert (kept, job.outputs_problem) == (
+        [b"checkpoints/.gitkeep", b"model.pt"],
+        "it did not write a declared output: 'checkpoints'",
+    )
+
+
 async def test_checkpoints_are_the_outputs_of_a_job_that_has_no_others(node):
     (node.add("a").checkpoints_folder / "model").write_text("1")
     await node.end(job := node.allocations.jobs["a", 1], exit_code=0)
