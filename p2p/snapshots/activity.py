@@ -83,7 +83,7 @@ class Activity:
         self.listing: Listing = {}
         self._base: Listing = {}  # of the last snapshot
         self.looked = started  # when the last look began
-        self.is_busy = False  # the last look found changes other than in logs
+        self.changed_at = -math.inf  # when a look last found changes other than in logs
         self.logs_grew = False  # since the last snapshot
         self.period = Period(started, started)
         self.open: dict[bytes, _Open] = {}  # files that were open for writing when that was last checked
@@ -105,7 +105,7 @@ class Activity:
     def look(self, *, is_due: bool = True, latest: float = math.inf) -> None:
         """Notes what has changed since the last look, and no later than `latest`."""
         began, before = self._clock(), self.listing
-        self.listing, self.is_busy = self._list(), False
+        self.listing = self._list()
         if self.listing != before:
             now = min(self._clock(), latest)
             temporary = [path for path in before.keys() - self.listing.keys() if self._was_temporary(path, before)]
@@ -113,7 +113,7 @@ class Activity:
             self.rhythm.note(changes, looked=self.looked, now=now, is_due=is_due)
             for path in temporary:
                 self.rhythm.forget(path)
-            self.is_busy = bool(changes)
+            self.changed_at = now if changes else self.changed_at
         self.looked = began
         if any(not series.is_chatter for series in self.rhythm.changed.values()):
             self.period.is_open = False

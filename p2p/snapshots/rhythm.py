@@ -20,6 +20,7 @@ SHORTEST_QUIET_SECONDS = 0.01  # a tick of the file system's clock
 NEXT_SAVE_SECONDS = 5.0  # after such a pause, another file of a series belongs to another save
 PATIENCE_SECONDS, SHARDS_PATIENCE_SECONDS, LONGEST_PATIENCE_SECONDS = 4.0, 30.0, 600.0
 MOST_HASTE = 4
+REWRITES = 3  # of one file in a row, whose pauses replace the earlier ones
 
 
 class Change(NamedTuple):
@@ -43,6 +44,7 @@ class Series:
     since: float = 0.0  # the first change after the last snapshot, or when `pause` was last revised
     revisions: int = 0  # how often it has changed throughout its patience
     has_repeated: bool = False  # it has been saved more than once since the last snapshot
+    rewrites: tuple[float, ...] = ()  # the pauses before the last rewrites of its only file
     snapshots: int = 0  # that found it changed
     partners: frozenset[bytes] = frozenset()  # the series that all of those found changed
     paths: set[bytes] = field(default_factory=set)  # that differ from the last snapshot
@@ -63,6 +65,14 @@ class Series:
     @property
     def settles_at(self) -> float:
         return self.last + self.quiet
+
+    def is_next(self, path: bytes) -> bool:
+        """Whether a path that changes after a long pause belongs to another save. A shard does only in a new directory,
+        such as ``step-2/``."""
+        if path in self.paths or not names.is_shard(self.pattern):
+            return path not in self.paths
+        directory = path.rpartition(b"/")[0]
+        return not names.is_shard(directory) and all(other.rpartition(b"/")[0] != directory for other in self.paths)
 
     @property
     def is_chatter(self) -> bool:
@@ -128,9 +138,13 @@ class Rhythm:
             series.pause, series.inner_pause, series.since = pause, 0.0, change.at
         else:
             series.pause, series.inner_pause = max(series.pause, pause), max(series.inner_pause, pause)
-            is_next_save = pause >= NEXT_SAVE_SECONDS and change.path not in series.paths
-            if (change.is_repeat and is_measured) or (is_next_save and not names.is_shard(series.pattern)):
+            if (change.is_repeat and is_measured) or (pause >= NEXT_SAVE_SECONDS and series.is_next(change.path)):
                 series.pause, series.has_repeated = series.inner_pause, True
+        # A status file stands still during each save of the weights. That one long pause is not its rhythm.
+        is_rewrite = change.is_repeat and is_measured and len(series.paths) == 1 and change.path in series.paths
+        series.rewrites = (*series.rewrites[1 - REWRITES :], pause) if is_rewrite else ()
+        if len(series.rewrites) == REWRITES and not names.may_be_weights(series.pattern):
+            series.pause = series.inner_pause = max(series.rewrites)
         series.last = max(series.last, change.at)
         series.paths.add(change.path)
 

@@ -161,7 +161,7 @@ class Watcher:
         activity, now = self._activity, self._clock()
         unsettled = [series for series in activity.rhythm.changed.values() if series.settles_at > now]
         delay = min((series.quiet / 4 for series in activity.rhythm.changed.values()), default=IDLE_SECONDS)
-        delay = min(delay, BUSY_SECONDS if activity.is_busy else IDLE_SECONDS)
+        delay = min(delay, BUSY_SECONDS if now - activity.changed_at < IDLE_SECONDS else IDLE_SECONDS)
         if unsettled:
             delay = min(delay, max(series.settles_at for series in unsettled) - now)
         return max(delay, SHORTEST_SECONDS, self._cost / BUSY_SHARE)
