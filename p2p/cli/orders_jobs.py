@@ -201,7 +201,12 @@ def cancel(call: Call, ids: Ids, reason: Reason = "operator") -> Answer:
 
 @order(app, "retry")
 def retry(call: Call, ids: Ids) -> Answer:
-    """Run failed or cancelled jobs again with all their attempts, or completed jobs whose outputs are lost."""
+    """Runs failed or cancelled jobs again, with a full set of attempts. Also accepts a completed job whose outputs are
+    lost.
+
+    A job continues from its last snapshot if it has one with checkpoints or declared outputs (--output). Otherwise it
+    starts from the beginning.
+    """
     return _for_each(call, ids, "retry", {})
 
 
