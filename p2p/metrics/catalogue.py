@@ -102,7 +102,7 @@ FAMILIES: tuple[Family, ...] = (
     _family("p2p_elections_lost_total", "counter", "Candidacies of this node that were lost or given up"),
     _family("p2p_leaderships_lost_total", "counter", "How often this node led and had to stop"),
     _family("p2p_voters", "gauge", "Voters by what gossip says of them here", "state", by="copy"),
-    _family("p2p_learners", "gauge", "Members that are being brought up to date to vote later", by="copy"),
+    _family("p2p_learners", "gauge", "Standbys, and members that are catching up to vote", by="copy"),
     _family("p2p_quorum", "gauge", "How many voters must answer for anything to be written", by="copy"),
     # -- the journal
     _family("p2p_journal_term", "gauge", "The newest term this node knows"),

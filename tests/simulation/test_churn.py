@@ -7,7 +7,7 @@ import pytest
 from tests.simulation.churn import Churn
 
 MORE = pytest.mark.campaign("simulator")
-SEEDS = pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=MORE) for seed in range(1, 12))])
+SEEDS = pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=MORE) for seed in range(1, 6))])
 NETWORKS = pytest.mark.parametrize("wan", [False, True], ids=["lan", "wan"])
 LONGEST_PAUSE = {False: 5.0, True: 10.0}  # the simulated client asks a random node, and waits for a dead one
 

@@ -192,7 +192,7 @@ class BriefStatus(TypedDict):
     leader_id: str | None
     term: int
     voters: list[str]
-    learners: Annotated[list[str], says("nodes that are becoming voters")]
+    learners: Annotated[list[str], says("standbys, and nodes that are becoming voters")]
     alive_peers: int
     total_peers: int
     uptime_seconds: float
