@@ -273,8 +273,8 @@ class ArrayTable:
 
     def forget(self, array: Array) -> None:
         """Deletes an array, once none of its members is left."""
-        for table in ("arrays", "needed_files"):
-            self._run(f"DELETE FROM {table} WHERE seq = ?", (array.seq,))  # noqa: S608 - two literals
+        for table in ("arrays", "needed_files", "kept_jobs", "deleted_files"):
+            self._run(f"DELETE FROM {table} WHERE seq = ?", (array.seq,))  # noqa: S608 - a constant
         del self._sizes[array.seq]
         self._seqs.remove(array.seq)
         for kept in (self._known, self._dirty, self.touched, self._templates):

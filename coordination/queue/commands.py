@@ -450,15 +450,31 @@ class DropFiles:
     version: int
 
 
+@dataclass(frozen=True, slots=True)
+class DeleteFiles:
+    """Deletes the outputs, snapshots and checkpoints of finished jobs, and notes `reason` in their records. With `logs`
+    also their stored logs. With `inputs` also their working directories and inputs, so that they cannot be retried.
+
+    Unfinished jobs are skipped, and so are pinned ones unless `force` is set. The id of an array does not include its
+    members. The result is a `deleted_files.Deleted`."""
+
+    at_ms: int
+    ids: tuple[str, ...]
+    reason: str
+    logs: bool = False
+    inputs: bool = False
+    force: bool = False
+
+
 _COMMANDS = (
     Submit, Claim, Begin, Finish, Expire, Release, Cancel, Retry, Wake, Clear, Prune, ForgetWorkers,
     ClaimGang, MarkNode, RetryMany, PutSchedule, DropSchedule, RunSchedule, Lay, PutFiles, DropFiles, KeepSnapshots,
-    KeepLogs,
+    KeepLogs, DeleteFiles,
 )  # fmt: skip
 Command = (
     Submit | Claim | Begin | Finish | Expire | Release | Cancel | Retry | Wake | Clear | Prune | ForgetWorkers
     | ClaimGang | MarkNode | RetryMany | PutSchedule | DropSchedule | RunSchedule | Lay | PutFiles | DropFiles
-    | KeepSnapshots | KeepLogs
+    | KeepSnapshots | KeepLogs | DeleteFiles
 )  # fmt: skip
 _TYPES: dict[str, type[Any]] = {kind.__name__: kind for kind in _COMMANDS}
 _ITEMS: dict[str, tuple[int, type[Any]]] = {

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
 from coordination import job_warnings
-from coordination.queue import log_table
+from coordination.queue import deleted_files, log_table
 from coordination.queue.file_owners import FileOwners
 from coordination.queue.snapshot_table import Recorded, recorded
 
@@ -173,6 +173,10 @@ class FileReads:
             "snapshot": snapshots[0].as_json() if snapshots else None,
             "checkpoints": [one.as_json() for one in saved],
         }
+
+    def deletion(self, seq: int) -> dict[str, Any]:
+        """The field ``files_deleted`` in the record of job or array number `seq`, if it has one."""
+        return deleted_files.field_of(self._run, seq)
 
     def logs_of(self, job: str, attempt: int) -> list[log_table.StoredLog]:
         """The stored logs of an attempt, by rank."""

@@ -13,6 +13,7 @@ from coordination.queue import commands as c
 # A final copy is never replaced: after a power cut the node may send what is left of the same log.
 _ADD = (
     "INSERT INTO stored_logs SELECT seq, ?2, ?7, ?3, ?8, ?4, ?5, ?6 FROM jobs WHERE id = ?1 AND attempt >= ?2 "
+    "AND NOT EXISTS (SELECT 1 FROM deleted_files d WHERE d.seq = jobs.seq AND d.logs) "
     "ON CONFLICT (seq, attempt, worker) DO UPDATE "
     "SET root = excluded.root, size = excluded.size, at_ms = excluded.at_ms, final = excluded.final "
     "WHERE NOT stored_logs.final AND (excluded.final OR excluded.at_ms >= stored_logs.at_ms)"
@@ -36,7 +37,7 @@ class StoredLog(NamedTuple):
 
 
 def add(run: Callable[..., Any], command: c.KeepLogs) -> None:
-    """Records the copies, except those of jobs that the queue has forgotten. `run` executes a statement."""
+    """Records the copies, unless the job or its logs were deleted. `run` executes a statement."""
     for item in command.items:
         run(_ADD, (*item, command.worker, command.root))
 

@@ -214,6 +214,7 @@ class QueueReader:
         record["warnings"] += self.files.superseded_inputs(record)
         record["outputs"] = [{**left._asdict(), "ok": bool(left.ok)} for left in self.files.left_by(cast(int, row[0]))]
         record |= self.files.saved_by(cast(int, row[0]), completed=record["state"] == "completed")
+        record |= self.files.deletion(cast(int, row[0]))
         if history:
             record["history"] = [
                 {"at": at / 1000, "state": state, "attempt": attempt, "worker": worker, "reason": reason}
@@ -241,6 +242,7 @@ class QueueReader:
         members = self._members(id)
         warnings = [*self._member_warnings(id, *members), *self._failure_hints(*members)]
         warnings += self.files.superseded_inputs(record)
+        record |= self.files.deletion(members[0])
         return {**record, "left": self.files.left_between(*members), "warnings": warnings}
 
     def _failure_hints(self, first: int, last: int) -> list[str]:

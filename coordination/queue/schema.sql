@@ -157,6 +157,14 @@ CREATE TABLE stored_logs (
 ) WITHOUT ROWID;
 CREATE INDEX stored_logs_by_root ON stored_logs (root);
 
+-- Jobs and arrays that are pinned, and when their outputs were fetched. An array's pin covers its members.
+CREATE TABLE kept_jobs (seq INTEGER PRIMARY KEY, pinned INTEGER NOT NULL DEFAULT 0, fetched_ms INTEGER);
+
+-- Jobs and arrays whose files were deleted (coordination/queue/deleted_files). `logs`, `inputs`: those were deleted too.
+CREATE TABLE deleted_files (
+    seq INTEGER PRIMARY KEY, at_ms INTEGER NOT NULL, reason TEXT NOT NULL, logs INTEGER NOT NULL, inputs INTEGER NOT NULL
+);
+
 -- The trees that jobs and arrays need, for as long as there is a record of them.
 CREATE TABLE needed_files (seq INTEGER NOT NULL, root TEXT NOT NULL, PRIMARY KEY (seq, root)) WITHOUT ROWID;
 CREATE INDEX needed_by_root ON needed_files (root);

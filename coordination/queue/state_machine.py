@@ -27,7 +27,7 @@ from coordination.errors import Refused
 from coordination.events import Event
 from coordination.events import EventType as E
 from coordination.queue import commands as c
-from coordination.queue import log_table
+from coordination.queue import deleted_files, log_table
 from coordination.queue.arrays import MOST_AT_ONCE, UNFINISHED, Array, ArrayTable
 from coordination.queue.bulk import Bulk, are_alike
 from coordination.queue.causes import RETRY
@@ -200,6 +200,7 @@ class QueueState:
             c.DropFiles: lambda _, command: self._files.drop(command),
             c.KeepSnapshots: self._on_keep_snapshots,
             c.KeepLogs: lambda index, command: log_table.add(self._run, command),
+            c.DeleteFiles: lambda _, command: deleted_files.delete(self._run, self._arrays, command, self.now_ms),
         }
 
     def _restore(self) -> None:
@@ -1399,6 +1400,8 @@ class QueueState:
         row = self._row(command.id)
         if row is None or row.state not in (FINISHED if command.rerun else (S.FAILED, S.CANCELLED)):
             return self._not_now(row, command.id, "retried", "failed or cancelled")
+        if deleted_files.lacks_inputs(self._run, self._arrays, row.seq):
+            return Refused(409, "its working directory and inputs were deleted; submit it again", field="id")
         key, spec, asked = cast(
             Any, self._run("SELECT unique_key, spec, asked FROM jobs WHERE seq = ?", (row.seq,)).fetchone()
         )
@@ -1430,6 +1433,7 @@ class QueueState:
         if asked is not None:
             row = self._reshape(row, asked, asked=None, failed_on=None)
         self._files.forget_lost(row.seq, command.lost)
+        deleted_files.reset(self._run, self._arrays, row.seq)
         if row.state == S.COMPLETED:  # it starts from the beginning
             self._files.forget_snapshots(row.seq)
             self._run(self._q["leave_checkpoint"], (None, row.seq))

@@ -101,6 +101,15 @@ class FileTree(TypedDict):
     files: int
 
 
+class FilesDeleted(TypedDict):
+    """When and why the outputs, snapshots and checkpoints of a job were deleted."""
+
+    at: At
+    reason: str
+    logs: Annotated[bool, says("whether its logs were deleted too")]
+    inputs: Annotated[bool, says("whether its working directory and inputs were deleted too, which prevents a retry")]
+
+
 class SnapshotMember(TypedDict):
     """The files of one process in a snapshot. A tree that would be empty is null."""
 
@@ -191,6 +200,7 @@ class JobRecord(TypedDict):
     outputs: Annotated[list[LeftFiles], says("the newest attempt first")]
     snapshot: Annotated[JobSnapshot | None, says("the newest; a completed job keeps one only for its checkpoints")]
     checkpoints: Annotated[list[SavedFiles], says("what it has saved in $P2P_CHECKPOINT_DIR, the newest first")]
+    files_deleted: NotRequired[Annotated[FilesDeleted, says("only if its files were deleted")]]
     depends_on: list[str]
     unfinished_dependencies: int
     unique_key: str | None
@@ -288,6 +298,7 @@ class ArrayRecord(ArrayRow):
     """An array as a whole; each of its members is a job of its own, `<id>.<index>`."""
 
     left: LeftByMembers
+    files_deleted: NotRequired[Annotated[FilesDeleted, says("only if its files were deleted")]]
     missing_files: NotRequired[Annotated[list[MissingTree], says("only if its inputs are missing")]]
     warnings: Annotated[list[str], says("those of the first three completed and running members, and their number")]
 

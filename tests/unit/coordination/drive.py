@@ -39,6 +39,8 @@ TABLES = (
     "snapshot_trees",
     "needed_files",
     "stored_logs",
+    "kept_jobs",
+    "deleted_files",
 )
 
 

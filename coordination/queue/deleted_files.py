@@ -1,0 +1,93 @@
+"""Deletes the files of finished jobs from the queue, and records when and why (`commands.DeleteFiles`).
+
+Only the queue's references are deleted here. The nodes delete a tree once nothing else needs it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from coordination.queue import commands as c
+from coordination.queue.arrays import ArrayTable
+
+UNKNOWN, UNFINISHED, PINNED = "unknown", "unfinished", "pinned"
+
+_FIND = "SELECT seq, finished_ms FROM jobs WHERE id = ?1 UNION ALL SELECT seq, finished_ms FROM arrays WHERE id = ?1"
+# A repetition keeps the first time and reason.
+_NOTE = (
+    "INSERT INTO deleted_files VALUES (?,?,?,?,?) "
+    "ON CONFLICT (seq) DO UPDATE SET logs = max(logs, excluded.logs), inputs = max(inputs, excluded.inputs)"
+)
+
+
+class Deleted(NamedTuple):
+    """The result of a `DeleteFiles`."""
+
+    ids: list[str]
+    skipped: dict[str, str]  # id -> UNKNOWN, UNFINISHED or PINNED
+    roots: list[str]  # the trees that these jobs have given up; something else may still need them
+
+
+def delete(run: Callable[..., Any], arrays: ArrayTable, command: c.DeleteFiles, now_ms: int) -> Deleted:
+    """Applies the command. `run` executes a statement."""
+    arrays.flush()  # an array may have finished earlier in this batch
+    ids, skipped, roots = [], {}, set[str]()
+    for id in command.ids:
+        seq, finished_ms = run(_FIND, (id,)).fetchone() or (None, None)
+        if seq is None or finished_ms is None:
+            skipped[id] = UNKNOWN if seq is None else UNFINISHED
+        elif not command.force and _is_pinned(run, _with_array(arrays, seq)):
+            skipped[id] = PINNED
+        else:
+            ids.append(id)
+            inputs = command.inputs and bool(run("SELECT 1 FROM needed_files WHERE seq = ?", (seq,)).fetchall())
+            roots |= _forget(run, seq, command)
+            run(_NOTE, (seq, now_ms, command.reason, int(command.logs), int(inputs)))
+    return Deleted(ids, skipped, sorted(roots))
+
+
+def _with_array(arrays: ArrayTable, seq: int) -> tuple[int, int]:
+    """The number of a job and that of its array, or its own number twice."""
+    array = arrays.of(seq)
+    return seq, seq if array is None else array.seq
+
+
+def _is_pinned(run: Callable[..., Any], seqs: tuple[int, int]) -> bool:
+    return run("SELECT 1 FROM kept_jobs WHERE seq IN (?, ?) AND pinned", seqs).fetchone() is not None
+
+
+def _forget(run: Callable[..., Any], seq: int, command: c.DeleteFiles) -> set[str]:
+    def take(table: str) -> set[str]:
+        rows = run(f"DELETE FROM {table} WHERE seq = ? RETURNING root", (seq,))  # noqa: S608 - a constant
+        return {root for (root,) in rows}
+
+    saved = take("saved_files") | take("snapshot_trees")
+    run("DELETE FROM snapshots WHERE seq = ?", (seq,))
+    if saved:  # a retry must not resume from a checkpoint.json whose files are gone
+        run("UPDATE jobs SET checkpoint = NULL WHERE seq = ?", (seq,))
+    roots = saved | take("outputs")
+    if command.logs:
+        roots |= take("stored_logs")
+    if command.inputs:
+        roots |= take("needed_files")
+    return roots
+
+
+def lacks_inputs(run: Callable[..., Any], arrays: ArrayTable, seq: int) -> bool:
+    """Whether the working directory and inputs of job number `seq` were deleted, so that it cannot run again."""
+    query = "SELECT 1 FROM deleted_files WHERE seq IN (?, ?) AND inputs"
+    return run(query, _with_array(arrays, seq)).fetchone() is not None
+
+
+def reset(run: Callable[..., Any], arrays: ArrayTable, seq: int) -> None:
+    """Job number `seq` runs again and will have new files."""
+    run("DELETE FROM deleted_files WHERE seq IN (?, ?)", _with_array(arrays, seq))
+
+
+def field_of(run: Callable[..., Any], seq: int) -> dict[str, Any]:
+    """The field ``files_deleted`` of a job's or an array's record. Empty if nothing was deleted."""
+    row = run("SELECT at_ms, reason, logs, inputs FROM deleted_files WHERE seq = ?", (seq,)).fetchone()
+    if row is None:
+        return {}
+    return {"files_deleted": {"at": row[0] / 1000, "reason": row[1], "logs": bool(row[2]), "inputs": bool(row[3])}}
