@@ -221,12 +221,14 @@ async def in_thread(work: Callable[..., R], *arguments: Any) -> R:
     return await asyncio.wrap_future(_start(work, *arguments))
 
 
-def in_parallel(work: Callable[[T], R], items: Iterable[T], most: int = PARALLEL) -> Iterator[R]:
-    """Like `map`, with several calls running at a time."""
+def in_parallel(
+    work: Callable[[T], R], items: Iterable[T], most: int = PARALLEL, *, seconds: float | None = None
+) -> Iterator[R]:
+    """Like `map`, with several calls running at a time. Raises TimeoutError after `seconds` without a result."""
     running: deque[Future[R]] = deque()
     for item in items:
         running.append(_start(work, item))
         if len(running) >= most:
-            yield running.popleft().result()
+            yield running.popleft().result(seconds)
     while running:
-        yield running.popleft().result()
+        yield running.popleft().result(seconds)

@@ -16,6 +16,7 @@ log = logging.getLogger(__name__)
 
 IN_USE_SECONDS = 10.0  # a tree that has just been fetched is about to be used
 MOUNTED_SECONDS = 3600.0  # a tree that a job has mounted is touched more often than this
+RESPONSE_SECONDS = 30.0  # arriving files wait meanwhile, and a driver may retry for minutes
 ASK_AT_ONCE = 1_000
 
 
@@ -36,11 +37,11 @@ def evictable(store: Store, archive: Archive, archived: Callable[[Collection[str
         for held in (held for held in page if held.root in roots):
             try:
                 _verify(store, archive, held.root)
+            except (BucketError, TimeoutError) as error:
+                log.warning("nothing is evicted while the archive is unavailable: %s", str(error) or "no response")
+                return
             except (Missing, OSError) as error:
                 log.warning("files %s are not evicted: %s", held.root[:12], error)
-            except BucketError as error:
-                log.warning("nothing is evicted while the archive is unavailable: %s", error)
-                return
             else:
                 yield held
 
@@ -57,8 +58,11 @@ def _verify(store: Store, archive: Archive, root: str) -> None:
             log.warning("repairing the archive: %s", error)
             archive.bucket.put(chunk_key(part.digest), data)
 
+    def verify_list(raw: bytes) -> None:
+        if archive.bucket.get(tree_key(root)) != raw:
+            archive.bucket.put(tree_key(root), raw)
+
     tree = store.tree(root)
     parts = Parts(tree)
-    list(in_parallel(verify_part, (parts[number] for number in range(len(parts)))))
-    if archive.bucket.get(tree_key(root)) != tree.raw:
-        archive.bucket.put(tree_key(root), tree.raw)
+    list(in_parallel(verify_part, (parts[number] for number in range(len(parts))), seconds=RESPONSE_SECONDS))
+    list(in_parallel(verify_list, [tree.raw], seconds=RESPONSE_SECONDS))

@@ -21,7 +21,7 @@ from coordination.leader.file_holders import FileHolders
 from p2p.backup.prune import HOUR, expired, prune
 from p2p.backup.queue_copy import QueueCopy, copy_queue
 from p2p.backup.save import FolderSource, NodeSource, Saver, named_trees
-from p2p.files.archive import Archive, BadObject, Manifest, in_thread
+from p2p.files.archive import Archive, BadObject, Manifest, NotOwner, in_thread
 from p2p.files.bucket import BucketError
 from p2p.files.download import Stopped
 from p2p.files.durable import delete
@@ -140,6 +140,8 @@ class ArchiveLoop(Loop):
             await self._prune(links)
         except (BucketError, BadObject, OSError) as error:
             self._failed(error)
+            if isinstance(error, NotOwner):  # the new owner may delete objects, so nodes must keep what they have
+                self._holders.archived = {root for root in self._holders.archived if not self._holders.ever_had(root)}
             self._failures += 1
             if self._failures > 1:  # a single failure is retried without an alert
                 self._error, self._is_known = str(error), True

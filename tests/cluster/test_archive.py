@@ -99,14 +99,17 @@ def test_objects_that_no_manifest_names_are_deleted(node: NodeProcess) -> None:
 
 def test_cluster_stops_writing_to_an_archive_that_was_taken_over(node: NodeProcess, tmp_path: Path) -> None:
     archive = archive_of(node)
+    put(node, "early", b"early")
     wait_archived(node)
+    assert "(archive)" in str(node.request("GET", "/files/early")[1])
     assert f"archive {archive}: up to date" in p2pctl("status", via=node).out
-    assert f"archive {archive}: up to date" in str(p2pctl("doctor", "--json", via=node).out)
+    assert f"{archive}: up to date" in p2pctl("doctor", "--json", via=node).out
     p2pctl("backup", archive, via=node).refused(USAGE, "is the cluster's archive")
     assert p2pctl("restore", archive, "--data-dir", tmp_path / "new", "--take-over").code == DONE
     put(node, "late", b"late")
     assert "belongs to cluster" in wait_until(lambda: alerts(node).get("archive_failing"))
     assert not (archive / chunk_key(digest_of(b"late"))).exists()
+    assert "(archive)" not in str(node.request("GET", "/files/early")[1])
     assert "behind; it cannot be written" in p2pctl("status", via=node).out
     assert p2pctl("backup", archive, via=node).code == REFUSED
 

@@ -90,7 +90,7 @@ def cluster(address: str, asked: SelfReport, status: dict[str, Any], pages: Page
 
 
 def _archive(page: dict[str, Any]) -> ArchiveFacts | None:
-    description = archive_status.describe(page)
+    description = archive_status.describe(page).removeprefix("archive ")
     return (
         ArchiveFacts(description=description, behind_seconds=number(page.get("behind_seconds")))
         if description
