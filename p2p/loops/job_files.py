@@ -140,7 +140,7 @@ class JobFiles:
             job.held_progress = b"null"
 
     async def _take_patiently(self, job: LocalJob, report: AttemptReport) -> tuple[Outputs | None, list[str]]:
-        """Outputs wait a while for room, and are not deleted meanwhile. A job that is to go on elsewhere does not
+        """Outputs wait a while for room, and are not deleted meanwhile. A job that continues elsewhere does not
         wait."""
         tries, waits = TRIES_WHILE_CHANGING, TRIES_WITHOUT_ROOM
         while True:

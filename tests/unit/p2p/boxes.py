@@ -132,6 +132,9 @@ class KnownFiles:
     def __init__(self, queue: Queue) -> None:
         self._queue = queue
 
+    async def missing_files(self, roots: Sequence[str]) -> dict[str, Any]:
+        return {}
+
     async def report_files(self, report: object) -> bool:
         return True
 
