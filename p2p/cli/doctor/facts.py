@@ -100,6 +100,7 @@ class Member:
     gpus: tuple[GpuFacts, ...] = ()
     gpu_error: str | None = None
     draining: bool = False
+    spot: bool = False
     cordoned: bool = False
     mark_reason: str | None = None
     visit: Visit | None = None  # None: it was not visited

@@ -87,7 +87,7 @@ def alive(c: ClusterFacts) -> list[Finding]:
 def _expected_to_vanish(m: Member) -> bool:
     """Whether this is a spot or drained machine without a vote. Gossip lists it for a day after it is gone."""
     answers = m.visit is not None and m.visit.report is not None
-    return m.draining and m.role == "worker" and not answers
+    return (m.spot or m.draining) and m.role == "worker" and not answers
 
 
 def address(c: ClusterFacts) -> list[Finding]:

@@ -248,9 +248,9 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         None,
         "4 voters survive no more",
     ),
-    "two nodes are left after a departure": (
+    "two nodes are left after a spot node vanished": (
         cluster(
-            member("n3", state="dead", role="worker", draining=True, visit=gone(Outcome.REFUSED)),
+            member("n3", state="dead", role="worker", spot=True, visit=gone(Outcome.REFUSED)),
             asked=report("n1", voters=("n2",)),
         ),
         "quorum",
