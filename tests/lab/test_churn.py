@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -41,16 +42,24 @@ class Churn:
         self.project.path("addresses.new").replace(self.project.path("addresses"))
 
     def replace(self, times, *, every, notice):
-        """The newcomer is started first. Nobody tells the cluster that the old host is gone."""
+        """Each newcomer is installed while the previous host leaves. Nobody tells the cluster that a host is gone."""
         last = time.monotonic()
-        for _ in range(times):
-            self._add()
-            self._up()
-            time.sleep(max(last + every - time.monotonic(), 0))  # the pace of the provider; it synchronises nothing
-            host, interval, last = next(iter(self.lab.hosts.values())), time.monotonic() - last, time.monotonic()
-            host.spot_notice(NOTICE_SECONDS) if notice else host.cut_power()
-            print(f"{host.name} went after {interval:.0f} s, and took {time.monotonic() - last:.0f} s", flush=True)
-            del self.lab.hosts[host.name], self.lab.inventory["hosts"][host.name]
+        with ThreadPoolExecutor(1) as provider:
+            leaving = provider.submit(lambda: None)
+            for _ in range(times):
+                self._add()
+                self._up()
+                leaving.result()
+                time.sleep(max(last + every - time.monotonic(), 0))  # the provider's pace; it synchronises nothing
+                name, interval, last = next(iter(self.lab.hosts)), time.monotonic() - last, time.monotonic()
+                del self.lab.inventory["hosts"][name]
+                leaving = provider.submit(self._take_away, self.lab.hosts.pop(name), interval, notice)
+            leaving.result()
+
+    def _take_away(self, host, interval, notice):
+        began = time.monotonic()
+        host.spot_notice(NOTICE_SECONDS) if notice else host.cut_power()
+        print(f"{host.name} went after {interval:.0f} s, and took {time.monotonic() - began:.0f} s", flush=True)
 
     def report(self):
         self.project.write({"stop": ""})
