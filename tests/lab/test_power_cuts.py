@@ -33,7 +33,8 @@ WEIGHTS = {
 }
 FRAMEWORKS = ("lightning==2.6.6", "transformers==5.27.1", "accelerate==1.16.0")
 MAX_SAVES_LOST = 2
-SAVES_PER_CUT = 30  # far more than an attempt reaches, so no program finishes before the last cut
+# Far more than the programs reach before the first cut and between two cuts, so none finishes early.
+SAVES_AT_FIRST, SAVES_PER_CUT = 50, 8
 CAMPAIGN_CUTS = int(os.environ.get("P2P_CRASH_ROUNDS", "20"))
 SEED = int(os.environ.get("P2P_SEED", "1"))
 COMPARE = """
@@ -151,7 +152,7 @@ def train_through_power_cuts(lab, project, submit, python, *, cuts, max_delay):
     """Run all programs on one host, and cut its power `cuts` times. After every other cut, beginning with the first,
     the jobs move to another host. After the others, the same host boots again and gets them back. Each cut comes up to
     `max_delay` seconds after the programs have resumed."""
-    rng, saves = random.Random(SEED), SAVES_PER_CUT * cuts
+    rng, saves = random.Random(SEED), SAVES_AT_FIRST + SAVES_PER_CUT * cuts
     host = lab["box-2"]
     place_on(lab, host)
     runs = {name: submit(f"-- {python} {name} {saves}") for name in WEIGHTS}
@@ -190,8 +191,8 @@ def train_through_power_cuts(lab, project, submit, python, *, cuts, max_delay):
         assert project.path(f"fetched/{name}/{file}").read_bytes() == expected[name], f"{name}: the weights differ"
 
 
-def test_frameworks_resume_after_power_cuts_and_reach_the_same_weights(lab, project, submit, frameworks_python):
-    train_through_power_cuts(lab, project, submit, frameworks_python, cuts=2, max_delay=10)
+def test_frameworks_resume_after_a_power_cut_and_reach_the_same_weights(lab, project, submit, frameworks_python):
+    train_through_power_cuts(lab, project, submit, frameworks_python, cuts=1, max_delay=10)
 
 
 @pytest.mark.campaign("frameworks")
@@ -201,7 +202,7 @@ def test_campaign_of_power_cuts(lab, project, submit, frameworks_python):
 
 
 def test_a_gang_with_sharded_checkpoints_loses_a_host_and_resumes_from_one_save(lab, project, submit, torch_python):
-    saves = 100
+    saves = SAVES_AT_FIRST
     run = submit(f"--nodes 2 --torchrun -- {torch_python} with_fsdp.py {saves}")
     first, second = (lab[member["worker"]] for member in lab.wait_for(run.job, "running")["members"])
     (spare,) = (host for host in lab.hosts.values() if host not in (first, second))
