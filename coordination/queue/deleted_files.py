@@ -5,7 +5,8 @@ Only the queue's references are deleted here. The nodes delete a tree once nothi
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 from coordination.queue import commands as c
@@ -91,3 +92,9 @@ def field_of(run: Callable[..., Any], seq: int) -> dict[str, Any]:
     if row is None:
         return {}
     return {"files_deleted": {"at": row[0] / 1000, "reason": row[1], "logs": bool(row[2]), "inputs": bool(row[3])}}
+
+
+def describe(files_deleted: Mapping[str, Any]) -> str:
+    """``deleted on 2026-01-31 at 12:00 UTC: requested by ada``."""
+    when = time.strftime("%Y-%m-%d at %H:%M UTC", time.gmtime(files_deleted["at"]))
+    return f"deleted on {when}: {files_deleted['reason']}"

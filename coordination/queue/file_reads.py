@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from coordination import job_warnings
-from coordination.queue import deleted_files, log_table
+from coordination.queue import deleted_files, file_usage, log_table
 from coordination.queue.file_owners import FileOwners
 from coordination.queue.snapshot_table import Recorded, recorded
 
@@ -177,6 +177,14 @@ class FileReads:
     def deletion(self, seq: int) -> dict[str, Any]:
         """The field ``files_deleted`` in the record of job or array number `seq`, if it has one."""
         return deleted_files.field_of(self._run, seq)
+
+    def usage(self, tree_sizes: Mapping[str, int], limit: int) -> dict[str, Any]:
+        """See `file_usage.usage`."""
+        return file_usage.usage(self._run, tree_sizes, limit)
+
+    def targets(self, id: str) -> list[file_usage.Target]:
+        """See `file_usage.targets`."""
+        return file_usage.targets(self._run, id)
 
     def logs_of(self, job: str, attempt: int) -> list[log_table.StoredLog]:
         """The stored logs of an attempt, by rank."""

@@ -23,6 +23,7 @@ from p2p.api import (
     gpus,
     held_open,
     history,
+    job_space,
     jobs,
     logs,
     node,
@@ -132,7 +133,7 @@ def routes() -> list[web.RouteDef]:
     parts = (
         node, history, gpus, gpu_times, events, jobs, curves, reports, logs, processes, ports, stacks, outputs, files,
         worker, queue, alerts, schedules, admin, backup, disk, description, trees, old_trees, downloads, peer,
-        dashboard,
+        job_space, dashboard,
     )  # fmt: skip
     return [route for part in parts for route in part.routes if isinstance(route, web.RouteDef)]
 

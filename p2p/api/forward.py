@@ -54,6 +54,7 @@ WRITE_SECONDS, READ_SECONDS, PAGE_SECONDS = 10.0, 2.0, 0.8
 LONGEST_SECONDS = 600.0
 # How much longer these may take: a claim is held open until there is work, a new voter has to catch up.
 LONG_ANSWERS = {"/worker/claim": 60.0, "/admin/voters/add": 70.0, "/admin/voters/remove": 70.0}
+LONG_ANSWERS |= {"/file-usage": 10.0, "/delete-job-files": 30.0}  # these ask every node
 LATE_SECONDS = 1.0  # how much later than the deadline the leader's answer to a write may come
 LOOK_SECONDS = 0.25
 CONNECT_SECONDS = 1.0

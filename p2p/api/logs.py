@@ -24,6 +24,7 @@ from urllib.parse import quote, urlencode
 from aiohttp import web
 
 from coordination.errors import InvalidInput, Refused
+from coordination.queue import deleted_files
 from coordination.queue.log_table import StoredLog
 from p2p.api import stored_logs
 from p2p.api.context import Context, context
@@ -176,6 +177,9 @@ async def logs(request: web.Request) -> web.StreamResponse:
             raise Refused(409, f"{job_id} is an array; ask for a member's log: /jobs/{job_id}.INDEX/logs", field="id")
         if not job.get("folder", True):  # a leader of an earlier build does not say
             raise Refused(404, f"job {job['id']} has no logs: it was submitted without a folder", field="id")
+        if job.get("files_deleted", {}).get("logs"):
+            why = deleted_files.describe(job["files_deleted"])
+            raise Refused(404, f"the logs of job {job['id']} were {why}", field="id")
         if wanted.follow and number is None and job["attempt"] == 0:
             job = await _first_attempt(request, job)
         job_id, attempt = job["id"], number or job["attempt"]

@@ -15,6 +15,7 @@ from urllib.parse import quote, urlencode
 from aiohttp import web
 
 from coordination.errors import OutcomeUnknown, Refused
+from coordination.queue import deleted_files
 from p2p.api.context import Context, answer, context
 from p2p.api.downloads import download, path_in
 from p2p.api.logs import JOB, find_job, id_in_path
@@ -115,11 +116,13 @@ async def one_file(request: web.Request) -> web.StreamResponse:
 
 
 async def _job(request: web.Request) -> dict[str, Any]:
-    """The record of the job in the path. Raises Refused (404, 409 for an array)."""
+    """The record of the job in the path. Raises Refused: 404, also if its files were deleted, and 409 for an array."""
     id = id_in_path(request)
     job = await find_job(context(request), id)
     if "counts" in job:
         raise Refused(409, f"{id} is an array; ask for a member's files: /jobs/{id}.INDEX/files", field="id")
+    if "files_deleted" in job and not job["outputs"] and not job["snapshot"]:
+        raise Refused(404, f"the files of job {id} were {deleted_files.describe(job['files_deleted'])}", field="id")
     return job
 
 

@@ -46,6 +46,7 @@ ORDERS: dict[str, Place] = {
         help="Lists, shows, puts, gets and drops files that jobs share.",
         whole=True,
     ),
+    "rm": Place(module="p2p.cli.orders_space", panel=JOBS, help="Delete the files and logs of finished jobs."),
     "port-forward": Place(
         module="p2p.cli.orders_ports", panel=JOBS, help="Brings a web page that a job serves to your machine."
     ),

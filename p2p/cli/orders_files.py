@@ -16,6 +16,7 @@ from p2p.cli.complete import a_file
 from p2p.cli.file_names import new_name, read_name
 from p2p.cli.landing import Wanted
 from p2p.cli.orders_output import say
+from p2p.cli.orders_space import usage
 from p2p.cli.results import differing
 from p2p.cli.show import age, files_of, size_of
 from p2p.cli.terminal import Table, plain
@@ -98,6 +99,9 @@ def missing(call: Call) -> Answer:
     if rows:
         return Answer(response, [Table(("KIND", "OF", "STATE"), rows, wide=("OF", "STATE"))])
     return Answer(response, ["no files are missing" if response["complete"] else "the leader is new: try again soon"])
+
+
+order(app, "usage")(usage)
 
 
 @order(app, "show")

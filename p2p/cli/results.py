@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from p2p.cli import outcome
 from p2p.cli.landing import Landed, Wanted
-from p2p.cli.show import span
+from p2p.cli.show import clock, span
 from p2p.files.selection import Selection
 
 JsonObject = dict[str, Any]
@@ -171,11 +171,13 @@ class Nothing(NamedTuple):
     state: str
     has_left: bool
     output_paths: tuple[str, ...] = ()
+    files_deleted: JsonObject | None = None
 
     @classmethod
     def of(cls, record: JsonObject) -> Nothing:
         has_left = bool(record.get("outputs") or record.get("snapshot"))
-        return cls(record["id"], record["state"], has_left, tuple(record.get("output_paths") or ()))
+        output_paths = tuple(record.get("output_paths") or ())
+        return cls(record["id"], record["state"], has_left, output_paths, record.get("files_deleted"))
 
 
 def why_nothing(jobs: Iterable[Nothing], choice: Choice) -> list[tuple[str, str]]:
@@ -188,6 +190,8 @@ def why_nothing(jobs: Iterable[Nothing], choice: Choice) -> list[tuple[str, str]
 
 def _why(job: Nothing, choice: Choice) -> tuple[str, str]:
     is_over = job.state in outcome.FINISHED
+    if job.files_deleted and not job.has_left:
+        return f"{job.state}, but its files were {deletion(job.files_deleted)}", "see its record: p2pctl job {id}"
     if job.state != "completed" and (choice.completed or (choice.failed and not is_over)):
         return f"{job.state}, so it is skipped", "fetch its newest files with: p2pctl fetch {id}"
     if choice.checkpoints:
@@ -205,6 +209,11 @@ def _why(job: Nothing, choice: Choice) -> tuple[str, str]:
     if not is_over:
         return f"{job.state}, and has no files yet", "fetch them as they appear: p2pctl fetch --watch {id}"
     return f"{job.state}, and left no files", "see why: p2pctl why {id}"
+
+
+def deletion(files_deleted: JsonObject) -> str:
+    """When and why the files of a job were deleted."""
+    return f"deleted on {clock(files_deleted['at'])} ({files_deleted['reason']})"
 
 
 def differing(landed: Landed) -> str:

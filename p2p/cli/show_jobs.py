@@ -12,6 +12,7 @@ from typing import Any
 from coordination.progress import WAITS_FOR_UPGRADE
 from p2p.cli import outcome
 from p2p.cli.members import members, name_of, time_left
+from p2p.cli.results import deletion
 from p2p.cli.show import age, clock, files_of, last_line, size_of, span
 from p2p.cli.terminal import Table, plain
 
@@ -117,6 +118,8 @@ def job(record: JsonObject, now: float, node_trouble: str = "") -> list[str | Ta
             lines.append(_fact(name, json.dumps(record[name])))
     if snapshot := _snapshot(record, now):
         lines.append(_fact("snapshot", snapshot))
+    if deleted := record.get("files_deleted"):
+        lines.append(_fact("files", deletion(deleted) + ", including its logs" * deleted["logs"]))
     shown: list[str | Table] = [*lines, *(_fact("left", text) for text in files_left(record))]
     if record.get("history"):
         story = [

@@ -14,6 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from coordination.errors import OutcomeUnknown, Refused
+from p2p.files.keeper import ASK_AT_ONCE
 from p2p.files.link import Address, Link, LinkBroken, LinkRefused
 
 if TYPE_CHECKING:
@@ -67,6 +68,31 @@ class OldTrees:
             await self._files.run(store.sweep)
             self._sweep_at = began + (time.monotonic() - began) / SWEEP_SHARE
         return True
+
+    async def free(self, roots: Collection[str]) -> tuple[int, bool]:
+        """Deletes the copies here of those trees that nothing needs, and frees their space now. Returns the bytes, and
+        whether no tree had to stay because it is in use or there is no leader."""
+        store, wanted = self._files.store, set(roots)
+        here = [held for held in store.held() if held.root in wanted]
+        dropped, complete = 0, True
+        for at in range(0, len(here), ASK_AT_ONCE):
+            some = here[at : at + ASK_AT_ONCE]
+            try:
+                needed = await self._files.leader.needed_files([held.root for held in some])
+            except (Refused, OutcomeUnknown):
+                complete = False
+                break
+            for root, _, _, used_at in (held for held in some if held.root not in needed):
+                if not self.is_in_use(root) and await self._files.run(partial(store.drop, root, unused_since=used_at)):
+                    dropped += 1
+                elif store.has(root):
+                    complete = False
+        if not dropped:
+            return 0, complete
+        before = store.used_bytes
+        after = await self._files.run(store.sweep)
+        self._files.on_change()
+        return max(before - after, 0), complete
 
 
 def _ask_to_drop(way: Address, root: str) -> None:

@@ -12,7 +12,7 @@ import os
 import shutil
 import stat
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -121,6 +121,17 @@ class JobFolders:
             too_much -= sizes[folder]
             del kept[folder]
         return kept
+
+
+def delete_attempts(root: Path, may_go: Callable[[str, int], bool]) -> int:
+    """Deletes the folders for which `may_go(job, attempt)` is true. Returns the bytes of files without other links."""
+    freed = 0
+    for folder in list(root.iterdir()) if root.is_dir() else ():
+        job, _, attempt = folder.name.rpartition(".")
+        if attempt.isdecimal() and may_go(job, int(attempt)):
+            freed += sum(min(one.st_size, one.st_blocks * 512) for one in _statuses(folder) if one.st_nlink == 1)
+            _delete(folder)
+    return freed
 
 
 def _delete(folder: Path) -> None:
