@@ -40,8 +40,8 @@ queue:
   lease_seconds: 30               # how long a silent worker keeps its jobs
   heartbeat_seconds: 5            # how often a worker renews them; at most half a lease
   max_unfinished: 2000000         # beyond it submits get 429
-  keep_finished: 200000           # finished jobs remembered; the oldest go first
-  keep_finished_hours: 336
+  keep_finished: null             # finished jobs remembered; null: 200,000, and jobs with outputs stay beyond that
+  keep_finished_hours: null       # null: 14 days, and jobs with outputs stay until space is needed
   min_free_disk_mb: 256           # below it submits get 507
 
 work:

@@ -91,8 +91,12 @@ class QueueSettings(Section):
         return self
 
     max_unfinished: int = Field(2_000_000, ge=1, description="submits beyond this many unfinished jobs get 429")
-    keep_finished: int = Field(200_000, ge=0, description="finished jobs remembered; the oldest go first")
-    keep_finished_hours: FiniteFloat = Field(24 * 14, gt=0, description="finished jobs older than this are forgotten")
+    keep_finished: int | None = Field(
+        None, ge=0, description="finished jobs remembered; unset: 200,000, and jobs with outputs stay beyond that"
+    )
+    keep_finished_hours: FiniteFloat | None = Field(
+        None, gt=0, description="finished jobs older than this are deleted; unset: 14 days, and jobs with outputs stay"
+    )
     min_free_disk_mb: int = Field(256, ge=0, description="below this much free disk submits get 507")
 
 

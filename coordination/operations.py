@@ -300,14 +300,17 @@ class Operations:
 
     async def job(self, id: str) -> dict[str, Any]:
         """The whole record of a job, with its history and, while it is pending, `why_pending`. Raises Refused (404)."""
+        kept: dict[str, Any] = {}
 
         def read(reader: QueueReader) -> tuple[dict[str, Any] | None, int | None]:
             record = reader.job(id)
+            kept.update(reader.retention.fields(id))
             pending = record is not None and record["state"] == "pending"
             return record, reader.ahead(record["priority"], record["number"]) if record and pending else None
 
         record, ahead = await self._dispatcher.ask(read)
         record = await self._array(id) if record is None else self._annotate(record, ahead)
+        record |= kept
         if missing := await missing_of_job(self._dispatcher, id):
             record["missing_files"] = [one.as_json() for one in missing]
             record["warnings"] += dict.fromkeys(one.warning() for one in missing)
@@ -512,7 +515,10 @@ class Operations:
 
     async def purge_failed(self, max_age_hours: Any = 24) -> dict[str, Any]:
         hours = check_number("max_age_hours", max_age_hours, most=1e6)
-        return {"purged": await self._dispatcher.purge(("failed",), older_than_ms=int(hours * 3_600_000))}
+        before = self._dispatcher.now_ms() - int(hours * 3_600_000)
+        purged = await self._dispatcher.purge(("failed",), older_than_ms=int(hours * 3_600_000))
+        pinned = await self._dispatcher.ask(lambda reader: reader.retention.pinned_failures(before))
+        return {"purged": purged} | ({"pinned": pinned} if pinned else {})
 
     async def clear_inactive_workers(self, threshold_seconds: Any = 300) -> dict[str, Any]:
         seconds = check_number("threshold_seconds", threshold_seconds)

@@ -38,6 +38,7 @@ from coordination.event_log import EventLog
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
 from coordination.leader.dispatcher import Dispatcher
+from coordination.leader.file_expiry import FileExpiry
 from coordination.leader.leader_events import LeaderEvents
 from coordination.leader.queue_stats import QueueStats
 from coordination.leader.recurring import Scheduler
@@ -631,7 +632,8 @@ class Node:
         reserve_bytes = settings.queue.min_free_disk_mb << 20
         self._add(DaemonType.FILE_KEEPER, FileKeeperLoop(self.files, reserve_bytes=reserve_bytes))
         self._add(DaemonType.FILE_COPIES, FileCopiesLoop(self.files, self.dispatcher, self.cluster, settings.node_id))
-        watch_files = FileAlertsLoop(self.files, self.dispatcher, self._alerts, node=settings.node_id)
+        expiry = FileExpiry(self.dispatcher, settings.queue, settings.files.copies)
+        watch_files = FileAlertsLoop(self.files, self.dispatcher, self._alerts, node=settings.node_id, expiry=expiry)
         self._add(DaemonType.FILE_ALERTS, watch_files)
         leader = DispatcherClient(settings.node_id, self.dispatcher, self.leadership, self.peers)
         self._departure = DepartureLoop(settings.node_id, info, self.cluster, leader, self.files)

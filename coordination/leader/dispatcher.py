@@ -34,6 +34,7 @@ from coordination.leader.leases import ActivityReport, AttemptId, Lease, LeaseTa
 from coordination.leader.node_maintenance import NodeMaintenance
 from coordination.leader.operator_orders import OperatorOrders
 from coordination.leader.proposals import Journal, Proposals
+from coordination.leader.retention import Retention
 from coordination.leader.rounds import ENDS_SLACK_MS, HUNG_UP, PlacementRounds, WorkerCapacity
 from coordination.leader.snapshot_keeper import SnapshotKeeper
 from coordination.queue import commands as c
@@ -154,6 +155,7 @@ class Dispatcher:
         self.retry_failed = orders.retry_failed
         self.clear = orders.clear
         self.purge = orders.purge
+        self.retention = Retention(self, self._forgetting)
         self.clear_inactive_workers = orders.clear_inactive_workers
         self.forget_machines = orders.forget_machines
 

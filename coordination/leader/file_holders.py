@@ -19,7 +19,8 @@ ARCHIVE = "(archive)"  # listed among the holders of a tree that is in the archi
 class FilesReport(NamedTuple):
     """What has changed on a node since its report before this one. `life` is one run of its process, and `number`
     counts its reports. With `whole`, `gained` is all that it has, or the beginning of that if there is `more`: nothing
-    counts before the last report of it has come. `free_bytes` is the node's free space for files."""
+    counts before the last report of it has come. `free_bytes` is the node's free space for files.
+    `lacking_bytes` is how much more it needs than it can free itself, if it has measured that since its last report."""
 
     node: str
     life: str
@@ -29,6 +30,7 @@ class FilesReport(NamedTuple):
     whole: bool = False
     more: bool = False
     free_bytes: int | None = None
+    lacking_bytes: int | None = None
 
 
 class FileHolders:
@@ -42,6 +44,7 @@ class FileHolders:
         self._away: frozenset[str] = frozenset()
         self._safe: Mapping[str, bool] = {}
         self.free_bytes: dict[str, int] = {}  # for files, by node
+        self.lacking_bytes: dict[str, int] = {}  # by node; see `file_expiry`
         self.missing: Mapping[str, Absence] = {}  # needed trees that no live node had in the last survey
         self.surplus: Mapping[str, int] = {}  # trees that had more copies than this number, which they need
         self.short: Set[str] = frozenset()  # trees that had too few copies
@@ -57,6 +60,8 @@ class FileHolders:
         self._newest[report.node] = (report.life, report.number)
         if report.free_bytes is not None:
             self.free_bytes[report.node] = report.free_bytes
+        if report.lacking_bytes is not None:
+            self.lacking_bytes[report.node] = report.lacking_bytes
         gained: Collection[str] = report.gained
         if report.whole:
             self._beginnings[report.node] = set()
@@ -77,6 +82,7 @@ class FileHolders:
         self._newest.pop(node, None)
         self._beginnings.pop(node, None)
         self.free_bytes.pop(node, None)
+        self.lacking_bytes.pop(node, None)
         self._lose(node, list(self._by_node.pop(node, ())))
 
     def _lose(self, node: str, roots: Iterable[str]) -> None:

@@ -37,7 +37,7 @@ LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level th
     "Release": {"ask": 2, "asked_ms": 3, "skip_invalid": 5},
     "Cancel": {"ask": 2, "asked_ms": 3},
     "Retry": {"ask": 2, "asked_ms": 3, "lost": KEEPING, "rerun": KEEPING},
-    "Prune": {"made_before_ms": 2},
+    "Prune": {"made_before_ms": 2, "only": KEEPING, "only_until_ms": KEEPING},
     "Begin": {"back": 2, "claims": UNCONFIRMED},
     "Lapse": {"may_return": 2, "may_have_started": UNCONFIRMED},
     "Began": {"checkpoint": 2, "saved": FILES},
@@ -351,7 +351,10 @@ class Clear:
 class Prune:
     """Deletes finished jobs (never others): those of `states` that ended before `before_ms`, and the oldest ones beyond
     `keep`. At most `limit` jobs; repeated until the result is 0. Idempotency keys that no caller gave (`keys`) are
-    deleted if they are older than `made_before_ms`."""
+    deleted if they are older than `made_before_ms`. Pinned jobs and arrays are never deleted.
+
+    `only`: the numbers of the jobs to delete, in place of those that the limits select. A job that is unfinished or
+    finished after `only_until_ms` has been retried meanwhile, and stays. The result is how many were deleted."""
 
     at_ms: int
     states: tuple[str, ...]
@@ -359,6 +362,18 @@ class Prune:
     keep: int
     limit: int
     made_before_ms: int = 0
+    only: tuple[int, ...] = ()
+    only_until_ms: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class MarkJobs:
+    """Pins or unpins jobs and arrays, or records a fetch or a deletion warning (`kept_jobs`). The result is the ids
+    that exist."""
+
+    at_ms: int
+    ids: tuple[str, ...]
+    mark: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -469,12 +484,12 @@ class DeleteFiles:
 _COMMANDS = (
     Submit, Claim, Begin, Finish, Expire, Release, Cancel, Retry, Wake, Clear, Prune, ForgetWorkers,
     ClaimGang, MarkNode, RetryMany, PutSchedule, DropSchedule, RunSchedule, Lay, PutFiles, DropFiles, KeepSnapshots,
-    KeepLogs, DeleteFiles,
+    KeepLogs, MarkJobs, DeleteFiles,
 )  # fmt: skip
 Command = (
     Submit | Claim | Begin | Finish | Expire | Release | Cancel | Retry | Wake | Clear | Prune | ForgetWorkers
     | ClaimGang | MarkNode | RetryMany | PutSchedule | DropSchedule | RunSchedule | Lay | PutFiles | DropFiles
-    | KeepSnapshots | KeepLogs | DeleteFiles
+    | KeepSnapshots | KeepLogs | MarkJobs | DeleteFiles
 )  # fmt: skip
 _TYPES: dict[str, type[Any]] = {kind.__name__: kind for kind in _COMMANDS}
 _ITEMS: dict[str, tuple[int, type[Any]]] = {

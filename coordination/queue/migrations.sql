@@ -100,7 +100,11 @@ CREATE TABLE IF NOT EXISTS stored_logs (
     PRIMARY KEY (seq, attempt, worker)
 ) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS stored_logs_by_root ON stored_logs (root);
-CREATE TABLE IF NOT EXISTS kept_jobs (seq INTEGER PRIMARY KEY, pinned INTEGER NOT NULL DEFAULT 0, fetched_ms INTEGER);
+CREATE TABLE IF NOT EXISTS kept_jobs (
+    seq INTEGER PRIMARY KEY, pinned INTEGER NOT NULL DEFAULT 0, fetched_ms INTEGER,
+    warned_ms INTEGER
+);
+CREATE INDEX IF NOT EXISTS kept_jobs_warned ON kept_jobs (seq) WHERE warned_ms IS NOT NULL;
 CREATE TABLE IF NOT EXISTS deleted_files (
     seq INTEGER PRIMARY KEY, at_ms INTEGER NOT NULL, reason TEXT NOT NULL, logs INTEGER NOT NULL, inputs INTEGER NOT NULL
 );

@@ -1,7 +1,7 @@
 """What the queue forgets: finished jobs and arrays, idempotency keys, and the sums of minutes long past.
 
-Decides what is old enough to be deleted. Unfinished jobs never are, nor jobs with dependents that are still to be
-released. The command (`commands.Prune`) limits how much one entry deletes; the leader repeats it until nothing is left.
+Decides what is old enough to be deleted. Unfinished and pinned jobs never are, nor jobs with dependents that are still
+to be released. The command (`commands.Prune`) limits how much one entry deletes; the leader repeats it as needed.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from coordination.queue import keys
 from coordination.queue.arrays import ArrayTable
 from coordination.queue.dependencies import Dependencies
 from coordination.queue.job import FINISHED, JobState
+from coordination.queue.kept_jobs import IS_PINNED
 from coordination.queue.pending_lanes import PendingLanes
 
 MAX_KEYS = 500_000
@@ -52,10 +53,16 @@ class Pruning:
                 self._arrays.forget(self._arrays.at(seq))
         self._forget_keys(command.made_before_ms, now_ms)
         self._run("DELETE FROM minutes WHERE minute < ?", (now_ms // 60_000 - KEPT_MINUTES,))
-        return len(old), gone
+        return len(gone if command.only else old), gone
 
     def _old_jobs(self, command: c.Prune) -> list[int]:
         """The oldest jobs that ended before the time given, or that are beyond the number to keep."""
+        if command.only:
+            query = (
+                "SELECT j.seq FROM json_each(?) e CROSS JOIN jobs j ON j.seq = e.value "  # noqa: S608 - constants
+                f"WHERE j.finished_ms <= ? AND NOT {IS_PINNED}"
+            )
+            return [seq for (seq,) in self._run(query, (json.dumps(command.only), command.only_until_ms))]
         old: list[tuple[int, int]] = []  # number, and when it ended
         for state in command.states:
             assert JobState(state) in FINISHED, f"a clean-up never deletes a {state} job"

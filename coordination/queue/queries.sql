@@ -94,6 +94,7 @@ SELECT seq FROM arrays INDEXED BY arrays_unfinished WHERE finished_ms IS NULL AN
 
 -- name: empty_arrays | finished arrays without any job, old enough to forget
 SELECT seq FROM arrays INDEXED BY arrays_empty WHERE finished_ms IS NOT NULL AND made = pruned AND finished_ms < ?
+AND NOT EXISTS (SELECT 1 FROM kept_jobs p WHERE p.seq = arrays.seq AND p.pinned)
 ORDER BY finished_ms, seq LIMIT ?
 
 -- name: claimable | those of these jobs (a JSON list of numbers) that are pending, as their next attempts begin
@@ -239,8 +240,10 @@ SELECT seq FROM jobs INDEXED BY jobs_by_state WHERE state = ? AND seq <= ? ORDER
 SELECT id FROM jobs j INDEXED BY jobs_held WHERE worker = ? AND state IN ('claimed', 'running')
 AND NOT EXISTS (SELECT 1 FROM members m WHERE m.seq = j.seq AND m.attempt = j.attempt) ORDER BY seq
 
--- name: done_before | finished jobs old enough to forget
-SELECT seq, finished_ms FROM jobs INDEXED BY jobs_done WHERE state = ? AND state IN ('completed', 'failed', 'cancelled') AND finished_ms < ?
+-- name: done_before | finished jobs old enough to forget, without pinned ones
+SELECT seq, finished_ms FROM jobs j INDEXED BY jobs_done WHERE state = ? AND state IN ('completed', 'failed', 'cancelled') AND finished_ms < ?
+AND NOT EXISTS (SELECT 1 FROM kept_jobs p WHERE p.pinned AND p.seq IN
+    (j.seq, (SELECT a.seq FROM arrays a WHERE a.id = substr(j.id, 1, instr(j.id, '.') - 1))))
 ORDER BY finished_ms, seq LIMIT ?
 
 -- name: forgotten_jobs | what is counted of these jobs (a JSON list of numbers), and where a spec would name a list

@@ -28,6 +28,7 @@ from coordination.queue.error_groups import FailedJob, error_key
 from coordination.queue.failed_attempts import FailedAttempt, failed_attempts
 from coordination.queue.file_reads import FileReads
 from coordination.queue.job_list import JobList
+from coordination.queue.kept_jobs import RetentionReads
 from coordination.queue.lane import shown_hints, shown_requires
 from coordination.queue.sql import statements
 from coordination.queue.tries import CompletedJob, HistoryStep, TriedJob
@@ -123,6 +124,7 @@ class QueueReader:
         self._q = statements()
         self._open()
         self.files = FileReads(self._execute)
+        self.retention = RetentionReads(self._execute)
         self.list = JobList(self._execute, lambda id: self.job(id, history=False), self.array_row)
         self._ended = EndedJobs(self._execute, lambda id: self.job(id, history=False))
 

@@ -158,7 +158,11 @@ CREATE TABLE stored_logs (
 CREATE INDEX stored_logs_by_root ON stored_logs (root);
 
 -- Jobs and arrays that are pinned, and when their outputs were fetched. An array's pin covers its members.
-CREATE TABLE kept_jobs (seq INTEGER PRIMARY KEY, pinned INTEGER NOT NULL DEFAULT 0, fetched_ms INTEGER);
+CREATE TABLE kept_jobs (
+    seq INTEGER PRIMARY KEY, pinned INTEGER NOT NULL DEFAULT 0, fetched_ms INTEGER,
+    warned_ms INTEGER                          -- since when an alert has warned of their deletion
+);
+CREATE INDEX kept_jobs_warned ON kept_jobs (seq) WHERE warned_ms IS NOT NULL;
 
 -- Jobs and arrays whose files were deleted (coordination/queue/deleted_files). `logs`, `inputs`: those were deleted too.
 CREATE TABLE deleted_files (

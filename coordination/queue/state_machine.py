@@ -27,7 +27,7 @@ from coordination.errors import Refused
 from coordination.events import Event
 from coordination.events import EventType as E
 from coordination.queue import commands as c
-from coordination.queue import deleted_files, log_table
+from coordination.queue import deleted_files, kept_jobs, log_table
 from coordination.queue.arrays import MOST_AT_ONCE, UNFINISHED, Array, ArrayTable
 from coordination.queue.bulk import Bulk, are_alike
 from coordination.queue.causes import RETRY
@@ -188,6 +188,7 @@ class QueueState:
             c.Wake: self._on_wake,
             c.Clear: self._on_clear,
             c.Prune: self._on_prune,
+            c.MarkJobs: self._on_mark_jobs,
             c.ForgetWorkers: self._on_forget_workers,
             c.ClaimGang: self._on_claim_gang,
             c.MarkNode: self._on_mark_node,
@@ -1501,6 +1502,10 @@ class QueueState:
         for state_kind_group in gone:
             self._counts[state_kind_group] -= 1
         return old
+
+    def _on_mark_jobs(self, index: int, command: c.MarkJobs) -> list[str]:
+        self._flush()
+        return kept_jobs.mark(self._run, command, self.now_ms)
 
     def _on_forget_workers(self, index: int, command: c.ForgetWorkers) -> int:
         self._flush()  # what follows deletes the counts of workers

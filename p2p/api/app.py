@@ -34,6 +34,7 @@ from p2p.api import (
     processes,
     queue,
     reports,
+    retention,
     schedules,
     stacks,
     trees,
@@ -132,6 +133,7 @@ def routes() -> list[web.RouteDef]:
     """All routes of the API, file by file."""
     parts = (
         node, history, gpus, gpu_times, events, jobs, curves, reports, logs, processes, ports, stacks, outputs, files,
+        retention,
         worker, queue, alerts, schedules, admin, backup, disk, description, trees, old_trees, downloads, peer,
         job_space, dashboard,
     )  # fmt: skip

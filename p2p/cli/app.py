@@ -54,6 +54,7 @@ ORDERS: dict[str, Place] = {
     "why": Place(module=_JOBS, panel=JOBS, help="Says why a job waits, or how it ended."),
     "stack": Place(module=_JOBS, panel=JOBS, help="Shows where in its Python code a job is."),
     "cancel": Place(module=_JOBS, panel=JOBS, help="Cancels jobs, whole arrays or single members."),
+    "keep": Place(module="p2p.cli.orders_keep", panel=JOBS, help="Pin jobs against automatic deletion."),
     "retry": Place(module=_JOBS, panel=JOBS, help="Runs failed or cancelled jobs again, with a full set of attempts."),
     "release": Place(module=_JOBS, panel=JOBS, help="Takes jobs away from their nodes and queues them again."),
     "sbatch": Place(

@@ -24,7 +24,7 @@ from p2p.cli.ids import full_id, is_whole
 from p2p.cli.job_changes import Ask, JobChanges, record_of
 from p2p.cli.landing import Landed
 from p2p.cli.orders_output import Interrupted, say
-from p2p.cli.results import TRIES, Choice, Left, Place, folder_of, left_by, places
+from p2p.cli.results import TRIES, Choice, Left, Place, folder_of, is_final_result, left_by, places, record_batches
 from p2p.files.download import Unavailable, fetch_tree
 from p2p.files.selection import Selection
 
@@ -149,6 +149,7 @@ class _Fetching:
         self._folders: dict[str, Path] = {}  # by job
         self._fetched: dict[str, tuple[object, ...]] = {}  # job -> the version that its folder has
         self._with_checkpoints: dict[str, list[tuple[str, str | None]]] = {}  # job -> roots of checkpoints and outputs
+        self._final: dict[str, Left] = {}  # job -> its final result
         self.had_files = False
 
     def run(self, where: list[Place]) -> None:
@@ -186,6 +187,8 @@ class _Fetching:
         left = left_by(record, self._folders[record["id"]], self._choice)
         self._report.saw(record, left)
         self._note_checkpoints(record, left)
+        if left is not None and is_final_result(record, left, self._selection):
+            self._final[left.job] = left
         return left
 
     def _bring(self, found: list[Left]) -> None:
@@ -199,7 +202,7 @@ class _Fetching:
 
     def _download(self, found: list[Left]) -> list[Left]:
         """Returns those that were superseded."""
-        lefts, superseded = iter(found), list[Left]()
+        lefts, superseded, complete = iter(found), list[Left](), list[str]()
 
         def came(_: object, landed: Landed | CliError) -> None:
             left, self.had_files = next(lefts), True
@@ -211,6 +214,8 @@ class _Fetching:
                 self._report.failed(left, landed)
             else:
                 self._report.landed(left, landed)
+                if self._final.get(left.job) is left and not landed.differing and not landed.conflicts:
+                    complete.append(left.job)
 
         if found:
             travel.fetch_all(
@@ -220,6 +225,9 @@ class _Fetching:
                 patience=PATIENCE_SECONDS if self._watch else BRIEF_SECONDS,
                 is_superseded=lambda number: self._is_superseded(found[number]),
             )
+        with suppress(CliError):  # an older node, or no permission; the outputs then count as never fetched
+            for batch in record_batches(complete):
+                self._client.post("/retention/fetched", {"ids": batch})
         return superseded
 
     def _is_superseded(self, left: Left) -> bool:

@@ -116,7 +116,8 @@ def purge_failed(
 ) -> Answer:
     """Forgets jobs that failed long ago; their records are gone then."""
     response = call.client().post("/work_queue/purge_failed", {"max_age_hours": max_age})
-    return Answer(response, [f"{count(response['purged'], 'failed job')} forgotten"])
+    pinned = f"; {count(response['pinned'], 'pinned job')} kept" if response.get("pinned") else ""
+    return Answer(response, [f"{count(response['purged'], 'failed job')} forgotten{pinned}"])
 
 
 @order(app, "clear-inactive-workers")

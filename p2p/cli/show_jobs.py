@@ -6,6 +6,7 @@ from __future__ import annotations
 import json
 import re
 import shlex
+import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -111,6 +112,13 @@ def job(record: JsonObject, now: float, node_trouble: str = "") -> list[str | Ta
     if hint := stderr_hint(record):
         lines.append(_fact("details", hint))
     lines += [_fact("warning", warning) for warning in outcome.warnings(record)]
+    if record.get("pinned"):
+        lines.append(_fact("pinned", "never deleted automatically (p2pctl keep --undo removes the pin)"))
+    elif (expires := record.get("files_expire_at")) and "files_deleted" not in record:
+        when = time.strftime("%Y-%m-%d %H:%M", time.localtime(expires))
+        lines.append(
+            _fact("warning", f"its outputs were never fetched and may be deleted from {when}; see p2pctl keep")
+        )
     if node_trouble:
         lines.append(_fact("but", node_trouble))
     for name in ("progress", "checkpoint", "result"):

@@ -82,6 +82,11 @@ class Connection:
         headers |= submitter.header_of(os.environ)
         return self._until_answered("POST", path, json.dumps(body).encode(), headers, ANSWER_SECONDS)
 
+    def notify(self, path: str, body: Any) -> None:
+        """Sends an optional POST once, and ignores the response and any failure."""
+        with suppress(OSError, http.client.HTTPException):
+            self._exchange("POST", path, json.dumps(body).encode(), {}, ANSWER_SECONDS)
+
     def delete(self, path: str) -> dict[str, Any]:
         return self._until_answered("DELETE", path, b"{}", {}, ANSWER_SECONDS)
 

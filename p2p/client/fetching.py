@@ -9,7 +9,18 @@ from pathlib import Path
 from p2p.cli import outcome
 from p2p.cli.job_changes import JobChanges, JsonObject, record_of
 from p2p.cli.landing import land
-from p2p.cli.results import TRIES, Choice, Nothing, conflicts, differing, folder_of, left_by, why_nothing
+from p2p.cli.results import (
+    TRIES,
+    Choice,
+    Nothing,
+    conflicts,
+    differing,
+    folder_of,
+    is_final_result,
+    left_by,
+    record_batches,
+    why_nothing,
+)
 from p2p.client.connection import Connection
 from p2p.files.download import Unavailable
 from p2p.files.selection import Selection
@@ -22,14 +33,17 @@ def fetch(
 ) -> None:
     """Raises Unavailable and OSError."""
     choice, nothing, had_files = Choice(checkpoints=checkpoints), list[Nothing](), False
+    complete: list[str] = []
     for record in JobChanges(connection.get, id).all():
         folder = into if record["id"] == id else folder_of(record, into)
         for line in outcome.warning_lines(record):
             log.warning("%s", line)
-        if _fetch_job(connection, record, folder, choice, selection, overwrite=overwrite):
+        if _fetch_job(connection, record, folder, choice, selection, complete, overwrite=overwrite):
             had_files = True
         else:
             nothing.append(Nothing.of(record))
+    for batch in record_batches(complete):
+        connection.notify("/retention/fetched", {"ids": batch})
     for message, _ in why_nothing(nothing, choice):
         log.warning("%s", message)
     for kind, pattern in selection.unmatched() if had_files else ():
@@ -37,9 +51,17 @@ def fetch(
 
 
 def _fetch_job(
-    connection: Connection, record: JsonObject, folder: Path, choice: Choice, selection: Selection, *, overwrite: bool
+    connection: Connection,
+    record: JsonObject,
+    folder: Path,
+    choice: Choice,
+    selection: Selection,
+    complete: list[str],
+    *,
+    overwrite: bool,
 ) -> bool:
-    """Returns whether the job has files. If its snapshot is deleted during the download, the newest one is fetched."""
+    """Returns whether the job has files. If its snapshot is deleted during the download, the newest one is fetched.
+    The job is added to `complete` if its whole final result has arrived."""
     left, tries_left = left_by(record, folder, choice), TRIES
     while left is not None:
         try:
@@ -58,5 +80,7 @@ def _fetch_job(
             log.warning("%s: local files differ and were left alone (see overwrite=): %s", left.job, differing(landed))
         if landed.conflicts:
             log.warning("%s: %s", left.job, conflicts(landed))
+        if is_final_result(record, left, selection) and not landed.differing and not landed.conflicts:
+            complete.append(left.job)
         return True
     return False

@@ -39,6 +39,8 @@ SWEEP_SECONDS = 3600.0
 WEEK_SECONDS = 7 * 86_400.0
 READ_BYTES_PER_SECOND = 50e6
 HEADROOM = 0.25  # archived trees are evicted ahead of need, until this share of the space for files is free
+LOW_SPACE = 0.1  # with less than this share free, the leader is asked to delete the files of finished jobs
+REFUSED_SECONDS = 2 * 86_400.0  # room for a refused tree is requested for longer than a deletion warning takes
 ASK_AT_ONCE = 1_000
 COMING_SECONDS = 60.0  # room is kept for what has begun to arrive and went on within this time
 NO_LEADER = (Refused, OutcomeUnknown, TimeoutError)
@@ -83,6 +85,7 @@ class Keeper:
         self._reading: Iterator[int] | None = None
         self._to_read = 0.0  # bytes that are due; below zero after a large file
         self._place = store.folder / "read"  # names the object that was read last
+        self._refused = (0, float("-inf"))  # the size of the last tree that found no room, and when
         self.is_stopping = False
 
     # -- what goes ---------------------------------------------------------------------------------------------------
@@ -124,6 +127,8 @@ class Keeper:
                 except NO_LEADER:
                     why = "there is no leader to say whether others may go"
             if wanted > (room := self._room()):
+                if size <= (self._store.used_bytes + room) // 2:  # a huge upload must not displace everything else
+                    self._refused = size, self._now()
                 problem = (
                     f"there is no room for {_size(size)} of files on this node: {_size(max(room, 0))} are free for them"
                 )
@@ -134,6 +139,23 @@ class Keeper:
     def free_bytes(self) -> int:
         """How many more bytes fit without deleting anything."""
         return max(self._room(), 0)
+
+    def lacking_bytes(self) -> int:
+        """How much space only the deletion of needed trees can free. Raises one of `NO_LEADER`."""
+        room, (refused, refused_at) = self._room(), self._refused
+        if room >= refused or self._now() - refused_at >= REFUSED_SECONDS:
+            refused, self._refused = 0, (0, refused_at)
+        lacking = max(int(LOW_SPACE * (self._store.used_bytes + room)), refused) - room
+        if lacking <= 0:
+            return 0
+        # Unneeded trees count even if they are too young to be dropped yet.
+        held = list(self._store.held())
+        for at in range(0, len(held), ASK_AT_ONCE):
+            page = held[at : at + ASK_AT_ONCE]
+            needed = self._needed([one.root for one in page])
+            needed -= self._surplus(needed, True) if needed else needed
+            lacking -= sum(one.size for one in page if one.root not in needed)
+        return max(lacking, 0)
 
     def _room(self) -> int:
         """Bytes that can come."""

@@ -116,6 +116,7 @@ class NodeFiles:
         self.make_room: Callable[[int], None] = lambda size: None  # raises OSError if there is none; see `keeper`
         self.free_disk: Callable[[int], object] = lambda size: None  # deletes caches until `size` bytes are free
         self.measure_space: Callable[[], int | None] = lambda: None  # blocks; see `keeper`
+        self.lacking_bytes: int | None = None  # measured by the keeper, and not yet reported to the leader
         self._free_on: dict[str, tuple[int | None, float]] = {}  # the free space of other nodes, and when it was heard
         self.on_change: Callable[[], None] = lambda: None  # called when a tree has come
         self.archive: Archive | None = None

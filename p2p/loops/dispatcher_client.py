@@ -168,7 +168,8 @@ class DispatcherClient:
         """Returns whether the leader could use it, see `FileHolders.report`."""
         if self._local.leads:
             return self._local.report_files(report)
-        body = {"report": report[:-1], "free_bytes": report.free_bytes}  # an older leader expects seven fields
+        # An older leader expects seven fields.
+        body = {"report": report[:7], "free_bytes": report.free_bytes, "lacking_bytes": report.lacking_bytes}
         return bool((await self._call("files", body, CALL_SECONDS)).get("taken"))
 
     async def holders(self, roots: Sequence[str]) -> dict[str, list[str]]:
@@ -383,6 +384,8 @@ async def _files(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]
     report = FilesReport(str(node), str(life), int(number), tuple(gained), tuple(lost), bool(whole), bool(more))
     if body.get("free_bytes") is not None:
         report = report._replace(free_bytes=int(body["free_bytes"]))
+    if body.get("lacking_bytes") is not None:
+        report = report._replace(lacking_bytes=int(body["lacking_bytes"]))
     return {"taken": dispatcher.report_files(report)}
 
 

@@ -4,6 +4,8 @@ their share of its disk.
 The leader raises the first two, because it knows which node has what. New files, and those of a node that has just
 died, normally get their copies soon (`p2p.loops.file_copies`), so only a lasting shortfall is an alert. A loss is
 reported immediately. The disk alert means that `p2p.files.keeper` found too little to delete.
+
+The leader also runs `file_expiry` here, and raises its warning about unfetched outputs.
 """
 
 from __future__ import annotations
@@ -16,6 +18,7 @@ from typing import NamedTuple
 
 from coordination.alerts import AlertBook
 from coordination.leader.dispatcher import Dispatcher
+from coordination.leader.file_expiry import FileExpiry
 from coordination.leader.file_reports import MissingFiles, all_missing
 from coordination.leader.lost_files import LOST, Absence
 from coordination.queue.file_owners import INPUTS, LOGS, NAME, OUTPUTS, SCHEDULE, SNAPSHOT, Owner
@@ -26,6 +29,7 @@ from p2p.loops.base import Loop
 
 NAMES, DISK = "files", "file_store"  # the sources of the alerts
 FEW_COPIES, OVER_SHARE, FILES_LOST = "files_few_copies", "files_over_share", "files_lost"
+RETENTION, EXPIRING, EXPIRY_SECONDS = "retention", "outputs_expiring", 60.0
 INTERVAL_SECONDS, LOSS_SECONDS, SOON_SECONDS = 30.0, 5.0, 2.0
 PATIENCE_SECONDS = 300.0  # for so long a name may be short of copies, or the disk of room, without an alert
 GATHER_SECONDS = 30.0  # a new leader hears from all nodes within this time what they have
@@ -65,11 +69,12 @@ class FileAlertsLoop(Loop):
         alerts: AlertBook,
         *,
         node: str,
+        expiry: FileExpiry | None = None,
         monotonic: Callable[[], float] = time.monotonic,
     ) -> None:
         super().__init__(SOON_SECONDS)
         self._files, self._dispatcher, self._alerts, self._node = files, dispatcher, alerts, node
-        self._monotonic = monotonic
+        self._monotonic, self._expiry, self._expired_at = monotonic, expiry, float("-inf")
         self.short: int | None = None  # versions with too few copies, as of the newest look; None: another node leads
         self._short_since: dict[tuple[str, int], float] = {}
         self._trees_short_since: dict[str, float] = {}
@@ -84,6 +89,15 @@ class FileAlertsLoop(Loop):
             self._dispatcher.files.on_missing = self.poke
             has_loss = await self._look_at_copies()
             self.interval_seconds = LOSS_SECONDS if has_loss else INTERVAL_SECONDS
+            await self._expire()
+
+    async def _expire(self) -> None:
+        if self._expiry is None or self._monotonic() - self._expired_at < EXPIRY_SECONDS:
+            return
+        self._expired_at = self._monotonic()
+        message = await self._expiry.run(self._alive())
+        if self._dispatcher.leads:
+            self._alerts.reconcile(RETENTION, {EXPIRING: message} if message else {}, self._dispatcher.now_ms())
 
     # -- copies ------------------------------------------------------------------------------------------------------
 

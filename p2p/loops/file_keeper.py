@@ -25,6 +25,7 @@ class FileKeeperLoop(Loop):
         """`reserve_bytes` of the disk are left to others than files. Made on the event loop."""
         super().__init__(INTERVAL_SECONDS)
         self._files, self._event_loop = files, asyncio.get_running_loop()
+        self._has_lacked = False
         self.keeper = Keeper(
             files.store,
             files.settings,
@@ -64,6 +65,12 @@ class FileKeeperLoop(Loop):
         except TRANSIENT_ERRORS as error:  # this node leads, and is overloaded or stops
             raise Refused(503, in_words(error)) from None
 
+    async def _report_lack(self) -> None:
+        lacking = await self._files.run(self.keeper.lacking_bytes)
+        if lacking or self._has_lacked:
+            self._files.lacking_bytes, self._has_lacked = lacking, True
+            self._files.on_change()
+
     async def turn(self) -> None:
         self.keeper.is_stopping = False
         try:
@@ -73,6 +80,7 @@ class FileKeeperLoop(Loop):
                 self._files.fetch_soon(root)
             try:
                 self.stats["deleted"] += await self._files.run(self.keeper.tidy)
+                await self._report_lack()
             except NO_LEADER as error:
                 self._failed(error)  # nothing is deleted until there is one
         except asyncio.CancelledError:

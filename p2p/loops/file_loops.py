@@ -35,7 +35,8 @@ class FileReportLoop(Loop):
             return
         roots = frozenset(held.root for held in self._files.store.held())
         whole = self._told != (leader.term, leader.node)
-        if roots == self._reported and not whole and shortage(free_bytes) == self._shortage:
+        is_same = shortage(free_bytes) == self._shortage and self._files.lacking_bytes is None
+        if roots == self._reported and not whole and is_same:
             return
         gained, lost = (roots, frozenset[str]()) if whole else (roots - self._reported, self._reported - roots)
         self._told = None
@@ -51,11 +52,14 @@ class FileReportLoop(Loop):
             end = at + MOST_AT_ONCE
             more = end < max(len(gained), len(lost))
             self._number += 1
+            # Sent once: the leader subtracts what it deletes, so a repetition would make it delete twice as much.
+            lacking_bytes, self._files.lacking_bytes = self._files.lacking_bytes, None
             report = FilesReport(
                 *(self._node, self._life, self._number, tuple(gained[at:end]), tuple(lost[at:end])),
                 whole=whole and not at,
                 more=more,
                 free_bytes=free_bytes,
+                lacking_bytes=lacking_bytes,
             )
             if not await self._files.leader.report_files(report):
                 return False

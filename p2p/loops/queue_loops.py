@@ -90,8 +90,4 @@ class QueueMaintenanceLoop(Loop):
             self._pruned_at = now
             self.stats["workers_forgotten"] += await self._dispatcher.clear_inactive_workers(SILENT_WORKER_MS)
             await self._dispatcher.forget_machines(SILENT_WORKER_MS)
-            self.stats["jobs_pruned"] += await self._dispatcher.purge(
-                ("completed", "failed", "cancelled"),
-                older_than_ms=int(self._policy.keep_finished_hours * 3_600_000),
-                keep=self._policy.keep_finished,
-            )
+            self.stats["jobs_pruned"] += await self._dispatcher.retention.prune(self._policy)

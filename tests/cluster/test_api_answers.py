@@ -184,6 +184,8 @@ def test_the_queue_and_its_recoveries(api: Described) -> None:
         ("release_stuck", {}),
     ):
         api.ask("POST", f"/work_queue/{name}", body)
+    for name in ("keep", "fetched"):
+        assert api.ask("POST", f"/retention/{name}", {"ids": ["none"]})["unknown"] == ["none"]
     api.ask("POST", "/populator/populate", {"force": False})
     api.ask("GET", "/populator")
     no_more_games(api)

@@ -542,5 +542,5 @@ def monitoring(d: Deployment) -> Steps:
 @scene("Retention")
 def retention(d: Deployment) -> Steps:
     done = yield
-    assert "keep_finished=200000" in done.output
+    assert "keep_finished=None" in done.output
     d.start()

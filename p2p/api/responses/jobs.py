@@ -110,6 +110,13 @@ class FilesDeleted(TypedDict):
     inputs: Annotated[bool, says("whether its working directory and inputs were deleted too, which prevents a retry")]
 
 
+class MarkedJobs(TypedDict):
+    """The result of pinning jobs or of recording a fetch."""
+
+    ids: Annotated[list[str], says("the jobs and arrays that were found")]
+    unknown: Annotated[list[str], says("the ids that were not found")]
+
+
 class SnapshotMember(TypedDict):
     """The files of one process in a snapshot. A tree that would be empty is null."""
 
@@ -200,6 +207,9 @@ class JobRecord(TypedDict):
     outputs: Annotated[list[LeftFiles], says("the newest attempt first")]
     snapshot: Annotated[JobSnapshot | None, says("the newest; a completed job keeps one only for its checkpoints")]
     checkpoints: Annotated[list[SavedFiles], says("what it has saved in $P2P_CHECKPOINT_DIR, the newest first")]
+    pinned: NotRequired[Annotated[bool, says("only if it or its array is pinned against automatic deletion")]]
+    fetched_at: NotRequired[Annotated[At, says("only if its final result was fetched")]]
+    files_expire_at: NotRequired[Annotated[At, says("the earliest deletion of unfetched outputs, if planned")]]
     files_deleted: NotRequired[Annotated[FilesDeleted, says("only if its files were deleted")]]
     depends_on: list[str]
     unfinished_dependencies: int
@@ -298,6 +308,7 @@ class ArrayRecord(ArrayRow):
     """An array as a whole; each of its members is a job of its own, `<id>.<index>`."""
 
     left: LeftByMembers
+    pinned: NotRequired[Annotated[bool, says("only if it or its array is pinned against automatic deletion")]]
     files_deleted: NotRequired[Annotated[FilesDeleted, says("only if its files were deleted")]]
     missing_files: NotRequired[Annotated[list[MissingTree], says("only if its inputs are missing")]]
     warnings: Annotated[list[str], says("those of the first three completed and running members, and their number")]

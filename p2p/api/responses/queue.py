@@ -175,6 +175,7 @@ class Cleared(TypedDict):
 
 class Purged(TypedDict):
     purged: Annotated[int, says("how many")]
+    pinned: NotRequired[Annotated[int, says("how many stay because they are pinned, if any")]]
 
 
 class Retried(TypedDict):

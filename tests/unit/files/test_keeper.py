@@ -188,3 +188,14 @@ async def test_the_loop_asks_the_leader_and_has_what_is_damaged_fetched(tmp_path
     assert loop.errors == 1
     assert loop.last_error == "Refused: nobody leads"
     files.make_room(1_000)
+
+
+def test_space_is_lacking_only_if_unneeded_trees_cannot_free_it(tmp_path: Path) -> None:
+    box = Box(tmp_path, room=3_100)
+    box.needed = {box.add(name) for name in "abc"}
+    assert box.keeper.lacking_bytes() == pytest.approx(210, abs=2)
+    with pytest.raises(OSError, match="no room"):
+        box.keeper.make_room(1_000)
+    assert box.keeper.lacking_bytes() == pytest.approx(900, abs=2)
+    box.needed.pop()
+    assert box.keeper.lacking_bytes() == 0

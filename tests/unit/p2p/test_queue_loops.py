@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
 
 from config.settings import QueueSettings
 from p2p.loops.queue_loops import IDLE_SECONDS, WAITING_SECONDS, QueueMaintenanceLoop
@@ -15,6 +14,7 @@ class FakeDesk:
 
     def __init__(self) -> None:
         self.looks = self.ticks = 0
+        self.retention = self
 
     async def wake_due(self) -> int:
         self.looks += 1
@@ -28,7 +28,7 @@ class FakeDesk:
 
     async def forget_machines(self, silent_ms: int) -> None: ...
 
-    async def purge(self, states: tuple[str, ...], **limits: Any) -> int:
+    async def prune(self, policy: QueueSettings) -> int:
         return 2
 
     def mono_ms(self) -> int:

@@ -1,0 +1,106 @@
+"""Deletes the files of finished jobs when nodes need the space, and warns before unfetched outputs are deleted.
+
+Each node reports how many bytes it lacks beyond what it can drop itself (`p2p.files.keeper`). The start of a warning is
+stored in the queue, so a change of leader does not restart its day.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from functools import partial
+
+from config.settings import QueueSettings
+from coordination.leader.dispatcher import Dispatcher
+from coordination.leader.retention import HOUR_MS, PAGE
+from coordination.queue import commands as c
+from coordination.queue.kept_jobs import UNWARN, WARN, WARNING_MS, FinishedJob
+from coordination.queue.reads import QueueReader
+
+REPORT_SECONDS = 660.0  # every node has measured its space twice within this time
+SHOWN = 20
+
+
+class FileExpiry:
+    """`copies` is the number of nodes that keep each output."""
+
+    def __init__(self, dispatcher: Dispatcher, policy: QueueSettings, copies: int) -> None:
+        self._dispatcher, self._policy, self._copies = dispatcher, policy, copies
+
+    async def run(self, alive: Collection[str]) -> str | None:
+        """Deletes what is due. Returns the message of the alert if unfetched outputs are to be deleted."""
+        leader, hours = self._dispatcher, self._policy.keep_finished_hours
+        if leader.level() < c.KEEPING:
+            return None
+        lacking = {node: size for node in alive if (size := leader.files.lacking_bytes.get(node, 0)) > 0}
+        if len(alive) - len(lacking) >= min(self._copies, len(alive)) or leader.files.awaits_archive:
+            lacking = {}  # new files still find enough nodes
+        jobs = await self._with_results() if lacking or hours is not None else []
+        causes, now = [], leader.now_ms()
+        expiring = await self._free(jobs, lacking) if lacking else []
+        if expiring:
+            causes.append(f"space is needed on {', '.join(sorted(lacking)[:SHOWN])}")
+        if hours is not None:
+            before = now + WARNING_MS - int(hours * HOUR_MS)
+            if old := [job for job in jobs if not job.is_fetched and job.finished_ms < before]:
+                causes.append(f"queue.keep_finished_hours is {hours:g}")
+                expiring += old
+        warned = await leader.ask(lambda reader: reader.retention.warned())
+        if leader.led_for_seconds() < REPORT_SECONDS:  # the nodes may not have reported their space to this leader yet
+            expiring += [job for job in warned if job.has_results and job.warned_ms is not None and not job.is_pinned]
+        by_id = {job.id: job for job in sorted(expiring, key=lambda job: job.finished_ms)}
+        await leader.retention.mark([job.id for job in warned if job.id not in by_id], UNWARN)
+        await leader.retention.mark([job.id for job in by_id.values() if job.warned_ms is None], WARN)
+        return _in_words(list(by_id), causes) if by_id else None
+
+    async def _with_results(self) -> list[FinishedJob]:
+        jobs: list[FinishedJob] = []
+        after: int | None = 0
+        while after is not None:
+            page, after = await self._dispatcher.ask(partial(_with_results, after))
+            jobs += page
+        return jobs
+
+    async def _free(self, jobs: list[FinishedJob], lacking: dict[str, int]) -> list[FinishedJob]:
+        """Chooses jobs until no node lacks space, and deletes their files. Returns those that need a warning first."""
+        leader, now = self._dispatcher, self._dispatcher.now_ms()
+        left, counted, waiting = dict(lacking), set[str](), []
+        for job in sorted(jobs, key=lambda job: (not job.is_fetched, job.finished_ms, job.seq)):
+            if max(left.values()) <= 0:
+                break
+            sizes = await leader.ask(partial(_sizes, job.seq))
+            holders = {root: leader.files.holders(root) for root in sizes if root not in leader.files.archived}
+            full = sorted({node for nodes in holders.values() for node in nodes if left.get(node, 0) > 0})
+            if not full:
+                continue
+            freed = {
+                node: sum(sizes[root] for root, nodes in holders.items() if node in nodes and root not in counted)
+                for node in left
+            }
+            counted.update(holders)
+            if job.needs_warning(now):
+                waiting.append(job)
+            else:
+                command = c.DeleteFiles(now, (job.id,), f"space was needed on {', '.join(full)}")
+                if not (await leader.propose(command)).ids:
+                    continue  # it was pinned or retried meanwhile
+                for node, size in freed.items():  # until the node measures again
+                    leader.files.lacking_bytes[node] = leader.files.lacking_bytes.get(node, 0) - size
+            left = {node: size - freed[node] for node, size in left.items()}
+        return waiting
+
+
+def _with_results(after: int, reader: QueueReader) -> tuple[list[FinishedJob], int | None]:
+    return reader.retention.with_results(after, PAGE)
+
+
+def _sizes(seq: int, reader: QueueReader) -> dict[str, int]:
+    return reader.retention.sizes(seq)
+
+
+def _in_words(ids: list[str], causes: list[str]) -> str:
+    jobs = ", ".join(ids[:SHOWN]) + (f" and {len(ids) - SHOWN} more" if len(ids) > SHOWN else "")
+    because = f", because {' and '.join(causes)}" if causes else ""
+    return (
+        f"outputs that were never fetched will be deleted after a day's warning{because}: {jobs}. p2pctl job JOB "
+        "shows when; p2pctl fetch JOB downloads them, and p2pctl keep JOB prevents the deletion"
+    )

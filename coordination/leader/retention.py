@@ -1,0 +1,114 @@
+"""Deletes the records of finished jobs by age and by count, and records pins and fetches.
+
+Pinned jobs always stay. Jobs with results are exempt from a limit unless it is set explicitly. Many jobs may stay, so
+each limit has a cursor behind the jobs that it has spared, and those are examined again only once an hour.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+
+from config.settings import QueueSettings
+from coordination.errors import Refused
+from coordination.leader.operator_orders import OrderedQueue
+from coordination.queue import commands as c
+from coordination.queue.kept_jobs import FinishedJob
+from coordination.queue.keys import AGE_MS
+from coordination.queue.reads import QueueReader
+
+HOUR_MS = 3_600_000
+DEFAULT_AGE_MS, DEFAULT_COUNT = 14 * 24 * HOUR_MS, 200_000
+PAGE = 2_000
+MOST_SPARED = 5 * PAGE  # in one pass, which delays the rest of the queue's maintenance
+STATES = ("completed", "failed", "cancelled")
+NEVER = 1 << 62
+
+
+@dataclass(slots=True)
+class _Cursor:
+    started_ms: int = 0
+    after: tuple[int, int] = (-1, 0)
+    spared: int = 0  # jobs before `after` that still exist
+
+
+class Retention:
+    """`forgetting` is held while jobs are deleted, see `OperatorOrders`."""
+
+    def __init__(self, dispatcher: OrderedQueue, forgetting: asyncio.Lock) -> None:
+        self._dispatcher, self._forgetting = dispatcher, forgetting
+        self._by_age, self._by_count = _Cursor(), _Cursor()
+        self._pruned_ms = 0
+
+    async def mark(self, ids: Sequence[str], mark: str) -> list[str]:
+        """Returns the ids that exist. Raises Refused (409) while a voter runs an older release."""
+        if self._dispatcher.level() < c.KEEPING:
+            raise Refused(409, "pins and fetches can be recorded after an upgrade of every voter", field="ids")
+        found: list[str] = []
+        for at in range(0, len(ids), PAGE):
+            command = c.MarkJobs(self._dispatcher.now_ms(), tuple(ids[at : at + PAGE]), mark)
+            found += await self._dispatcher.propose(command)
+        return found
+
+    async def prune(self, policy: QueueSettings) -> int:
+        """Applies both limits, and returns how many jobs were deleted."""
+        now = self._dispatcher.now_ms()
+        hours, count = policy.keep_finished_hours, policy.keep_finished
+        before = now - (DEFAULT_AGE_MS if hours is None else int(hours * HOUR_MS))
+
+        def has_files(job: FinishedJob) -> bool:
+            """The record also stays for a while to explain why the files are gone."""
+            return job.has_results or (job.deleted_ms is not None and job.deleted_ms > now - DEFAULT_AGE_MS)
+
+        # After a pause another node may have led, so the cursors are out of date.
+        is_stale, self._pruned_ms = not 0 <= now - self._pruned_ms < HOUR_MS, now
+        self._by_age, self._by_count = (
+            _Cursor(now) if is_stale or cursor.spared < PAGE or now - cursor.started_ms >= HOUR_MS else cursor
+            for cursor in (self._by_age, self._by_count)
+        )
+        stays = has_files if hours is None else lambda job: job.needs_warning(now)
+        deleted = await self._sweep(self._by_age, before, NEVER, stays)
+        total = await self._dispatcher.ask(lambda reader: reader.retention.finished_count())
+        excess = total - self._by_count.spared - (DEFAULT_COUNT if count is None else count)
+        deleted += await self._sweep(self._by_count, NEVER, excess, has_files if count is None else lambda job: False)
+        await self._delete(c.Prune(now, (), before, -1, PAGE, now - AGE_MS))  # empty arrays, old keys and sums
+        return deleted
+
+    async def _sweep(self, cursor: _Cursor, before_ms: int, most: int, stays: Callable[[FinishedJob], bool]) -> int:
+        """Examines at most `most` of the oldest jobs behind the cursor, and returns how many were deleted."""
+        deleted, enough = 0, cursor.spared + MOST_SPARED
+        while most > 0 and cursor.spared < enough:
+            jobs = await self._dispatcher.ask(partial(_oldest, cursor.after, before_ms, min(most, PAGE)))
+            if not jobs:
+                break
+            if self._dispatcher.level() < c.KEEPING:
+                return deleted + await self._sweep_in_upgrade(cursor, jobs, stays)
+            only = tuple(job.seq for job in jobs if not job.is_pinned and not stays(job))
+            now, last = self._dispatcher.now_ms(), jobs[-1]
+            command = c.Prune(now, STATES, 0, -1, PAGE, now - AGE_MS, only, last.finished_ms)
+            gone = await self._delete(command) if only else 0
+            cursor.after, cursor.spared = (last.finished_ms, last.seq), cursor.spared + len(jobs) - gone
+            deleted, most = deleted + gone, most - len(jobs)
+        return deleted
+
+    async def _sweep_in_upgrade(
+        self, cursor: _Cursor, jobs: list[FinishedJob], stays: Callable[[FinishedJob], bool]
+    ) -> int:
+        """An older voter cannot skip jobs, so deletion stops at the first job that stays."""
+        if cursor.spared:
+            return 0
+        number = next((at for at, job in enumerate(jobs) if job.is_pinned or stays(job)), len(jobs))
+        if not number:
+            return 0
+        now = self._dispatcher.now_ms()
+        return await self._delete(c.Prune(now, STATES, jobs[number - 1].finished_ms + 1, -1, number, now - AGE_MS))
+
+    async def _delete(self, command: c.Prune) -> int:
+        async with self._forgetting:
+            return int(await self._dispatcher.propose(command))
+
+
+def _oldest(after: tuple[int, int], before_ms: int, limit: int, reader: QueueReader) -> list[FinishedJob]:
+    return reader.retention.oldest(after, before_ms, limit)

@@ -1,0 +1,50 @@
+"""``/retention``: pin jobs against automatic deletion, and record that their outputs were fetched."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from aiohttp import web
+from pydantic import Field, StrictBool
+
+from coordination.queue.job import StrictModel, Text
+from coordination.queue.kept_jobs import FETCHED, PIN, UNPIN
+from p2p.api.context import answer, context
+from p2p.api.operation import operation
+from p2p.api.responses.jobs import MarkedJobs
+
+routes = web.RouteTableDef()
+MOST_IDS = 1_000
+EXAMPLE = {"ids": ["1m85kfb2b77y6kh4qe0b0"]}
+
+
+class FetchedBody(StrictModel):
+    """The jobs whose final results were downloaded completely."""
+
+    ids: Annotated[list[Text], Field(max_length=MOST_IDS, description="ids of jobs or array members")]
+
+
+class KeepBody(StrictModel):
+    """The jobs to pin or unpin."""
+
+    ids: Annotated[list[Text], Field(max_length=MOST_IDS, description="ids of jobs, arrays or array members")]
+    pinned: StrictBool = Field(default=True, description="false removes the pins")
+
+
+@routes.post("/retention/keep")
+@operation("keepJobs", MarkedJobs, body=KeepBody, example=EXAMPLE, problems=(409,))
+async def keep(request: web.Request, body: KeepBody) -> web.Response:
+    """Pins jobs or arrays, so that their records, files and logs are never deleted automatically."""
+    return await _mark(request, body.ids, PIN if body.pinned else UNPIN)
+
+
+@routes.post("/retention/fetched")
+@operation("recordFetch", MarkedJobs, body=FetchedBody, example=EXAMPLE, problems=(409,))
+async def fetched(request: web.Request, body: FetchedBody) -> web.Response:
+    """Records that the outputs of jobs were fetched. They are then deleted first, and without a warning."""
+    return await _mark(request, body.ids, FETCHED)
+
+
+async def _mark(request: web.Request, ids: list[str], mark: str) -> web.Response:
+    found = await context(request).dispatcher.retention.mark(ids, mark)
+    return answer(request, {"ids": found, "unknown": sorted(set(ids) - set(found))})
