@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+import time
 from contextlib import closing
 from typing import Annotated, Any
 
@@ -34,6 +35,7 @@ LIMIT = integer("limit", "at most so many rows in each list", least=1, most=1_00
 USER = Header(name=submitter.HEADER, about="who asks, for the records of the jobs", schema={"type": "string"})
 LARGE_TREES = 200  # of each node, whose sizes are reported
 JOBS_PER_ENTRY = 500
+IN_USE_SECONDS = 4.0
 FREE_SECONDS = 7.0  # a node that takes longer continues in the background
 
 
@@ -191,6 +193,17 @@ async def free(request: web.Request) -> web.Response:
 
 
 async def _free_here(node_context: Context, wanted: _ToFree) -> dict[str, Any]:
+    """Waits briefly for files that are still in use, as those of a job that has only just finished are."""
+    freed, until = 0, time.monotonic() + IN_USE_SECONDS
+    while True:
+        size, complete = await _free_unused(node_context, wanted)
+        freed += size
+        if complete or time.monotonic() >= until:
+            return {"bytes": freed, "complete": complete}
+        await asyncio.sleep(IN_USE_SECONDS / 10)
+
+
+async def _free_unused(node_context: Context, wanted: _ToFree) -> tuple[int, bool]:
     """The folders go first: their files may be hard links to the content of the trees."""
     busy = []
 
@@ -204,4 +217,4 @@ async def _free_here(node_context: Context, wanted: _ToFree) -> dict[str, Any]:
 
     in_folders = await asyncio.to_thread(delete_attempts, node_context.settings.data_dir / "jobs", may_go)
     in_trees, complete = await node_context.files.old.free(wanted.roots)
-    return {"bytes": in_folders + in_trees, "complete": complete and not busy}
+    return in_folders + in_trees, complete and not busy

@@ -241,9 +241,9 @@ class Client:
         headers = self._headers()
         if body is not None:
             headers["Content-Type"] = "application/json"
+            headers |= submitter.header_of(os.environ)
         if key is not None:
             headers["Idempotency-Key"] = key
-            headers |= submitter.header_of(os.environ)
             headers["X-P2P-Asked-As"] = key  # once one request of this name is refused, later ones are refused too
         try:
             self.has_written = self.has_written or method != "GET"

@@ -90,8 +90,10 @@ def _usage_tables(usage: JsonObject) -> Iterator[str | Table]:
                 yield f"and {more:,} more; see --limit"
             yield ""
     sizes = ("used_bytes", "limit_bytes", "disk_free_bytes")
-    rows = [(one["node"], *(size_of(one[size]) for size in sizes)) for one in usage["nodes"]]
-    yield Table(("NODE", "USED", "ALLOWED", "DISK FREE"), [*rows, *((node, "?", "?", "?") for node in usage["silent"])])
+    nodes = [(one["node"], *(size_of(one[size]) for size in sizes)) for one in usage["nodes"]]
+    yield Table(
+        ("NODE", "USED", "ALLOWED", "DISK FREE"), [*nodes, *((node, "?", "?", "?") for node in usage["silent"])]
+    )
     yield ""
     if not usage["size"]:
         yield "No job or name has files."

@@ -52,6 +52,13 @@ async def test_lost_outputs_are_reported_until_the_job_is_retried(watch: Watch) 
     assert await watch.look() == {} and await warnings(watch, "train") == []
 
 
+async def test_report_clears_when_the_files_of_the_job_are_deleted(watch: Watch) -> None:
+    survey(watch, LOST, OUTPUT)
+    assert "files_lost" in await watch.look()
+    watch.office.apply(c.DeleteFiles(watch.office.clock.now, ("train",), "requested by ada"))
+    assert await watch.look() == {} and await warnings(watch, "train") == []
+
+
 async def test_report_clears_when_a_holder_returns(watch: Watch) -> None:
     survey(watch, LOST, OUTPUT)
     assert await watch.look()
