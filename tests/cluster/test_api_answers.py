@@ -147,6 +147,10 @@ def test_files_that_a_job_left_and_names_of_files(api: Described) -> None:
     assert api.ask("GET", "/files?prefix=data")["files"][0]["nodes"] == ["n1"]
     assert api.ask("GET", "/files/data/x@1")["versions"][0]["root"] == left["root"]
     assert api.ask("GET", "/missing-files")["missing"] == []
+    assert api.ask("GET", "/file-usage")["names"] == [{"name": "data/x", "versions": 1, "size": left["size"]}]
+    assert api.ask("POST", "/delete-job-files", {"ids": [job]})["jobs"] == 1
+    assert api.ask("GET", f"/jobs/{job}")["files_deleted"]["logs"]
+    api.ask("POST", "/delete-job-files", {"ids": ["none"]}, status=404)
     assert api.ask("DELETE", "/files/data/x")["dropped"] == 1
     api.ask("GET", "/files/data/x", status=404)
 
