@@ -6,7 +6,7 @@ from typing import Annotated
 
 from typing_extensions import TypedDict
 
-from p2p.api.responses import says
+from p2p.api.responses import AsOf, says
 
 Bytes = Annotated[int, says("bytes of one copy")]
 
@@ -70,6 +70,7 @@ class FileUsage(TypedDict):
     size: Annotated[int, says("bytes of all jobs and names")]
     nodes: list[NodeUsage]
     silent: Annotated[list[str], says("nodes that did not respond")]
+    as_of: AsOf
 
 
 class DeletedJobFiles(TypedDict):
