@@ -19,6 +19,8 @@ A, B, C, D = "a", "b", "c", "d"
 class Node:
     """n1, with a leader that hears its reports unless it is `deaf`."""
 
+    lacking_bytes: int | None = None
+
     def __init__(self) -> None:
         self.has: list[str] = []
         self.holders, self.deaf, self.reports = FileHolders(), False, 0
