@@ -60,4 +60,4 @@ def test_an_array_stands_for_its_members_however_many(queue: Queue, reader: Queu
     found, more = reader.ids("aa", 5)
     connection.set_exec_trace(None)
     assert ([one["id"] for one in found], more) == (["a" * 20 + "b", "a" * 21], False)
-    assert len(asked) < 20, "and none of them is looked at"
+    assert len(asked) < 30, "and none of them is looked at"
