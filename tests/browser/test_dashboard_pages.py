@@ -166,7 +166,7 @@ def test_files_that_a_job_left_are_shown_and_saved_under_their_names(tab: Watche
     page.get_by_role("link", name="models/best").click()
     expect(page.get_by_role("row", name="1 7 B 1 data")).to_be_visible()
     tab.go("#/nodes/n1")
-    expect(page.locator(".facts-list")).to_contain_text(re.compile(r"Files\d+ B of [\d.]+ [GT]B, \d+ folder"))
+    expect(page.locator(".facts-list")).to_contain_text(re.compile(r"Files[\d.]+ k?B of [\d.]+ [GT]B, \d+ folder"))
     node.request("DELETE", "/files/models/best")
 
 

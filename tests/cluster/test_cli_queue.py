@@ -205,7 +205,7 @@ def test_the_shell_is_offered_orders_flags_and_what_the_node_knows(desk: NodePro
         assert said.err == ""
         return said.out.split()
 
-    assert offered("re") == ["retry", "release", "retry-failed", "release-stuck", "recover"]
+    assert offered("re") == ["retry", "release", "retry-failed", "release-stuck", "recover", "restore"]
     assert offered("job", job[:-3]) == [job]
     array = p2pctl("submit", "--array", "1-3", "--", "true", via=desk).out.split()[0]
     assert offered("job", array[:-3]) == [array]

@@ -145,6 +145,7 @@ def test_every_command_of_the_http_reference_is_understood(tmp_path: Path) -> No
         for command in commands:
             ours = command.replace("localhost:8770", node.address).replace("gpu-07", node.node_id).strip()
             ours = re.sub(r'"id": "\w+"', f'"id": "{job}"', ours)
+            ours = re.sub(r'"ids": \["\w+"\]', f'"ids": ["{job}"]', ours)
             ours = re.sub(r'"root": "\w+"', f'"root": "{root}"', ours)
             subject = node.node_id if "/nodes/$ID" in ours else left if "/files/$FILE" in ours else job
             name = "models/best" if "/files/$NAME" in ours else "nightly"
