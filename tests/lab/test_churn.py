@@ -74,8 +74,9 @@ def churn():
         yield Churn(lab)
 
 
+@pytest.mark.campaign("churn")
 def test_nothing_is_lost_when_machines_are_replaced(churn):
-    """The pace depends on the speed of this machine, so the power cut comes last, and pauses are not judged."""
+    """A short version. Its pace depends on the speed of this machine, so pauses are not judged."""
     churn.replace(1, every=0, notice=True)
     churn.replace(1, every=0, notice=False)
     assert churn.report()["lost"] == []
