@@ -125,9 +125,10 @@ class Capture:
                     if handle is not None:
                         self._copy(files, path, handle, log_tail(path))
 
-    def link(self, files: Files) -> None:
+    def link(self, files: Files, is_log: Callable[[bytes], bool]) -> None:
         """Stages the files of a job that has ended. Those in its own folder are linked instead of copied, and become
-        read-only. Raises Changed, OSError, and BadTree if there is no room for files that stay on the host anyway."""
+        read-only. Another process may append to a log during the copy, and any other write raises Changed. Also raises
+        OSError, and BadTree if there is no room for files that stay on the host anyway."""
         shared = [place for place in self._places.all if not self._places.is_private(place)]
         self._read_links(files)
         unknown = self._unknown(files)
@@ -141,7 +142,7 @@ class Capture:
         for path in others:
             with ExitStack() as stack:
                 if (handle := self._open(files, path, stack)) is not None:
-                    self._copy(files, path, handle, b"")
+                    self._copy(files, path, handle, b"" if is_log(path) else None)
 
     def _link(self, files: Files, path: bytes) -> bool:
         """A file that has other hard links may be the user's own, which must stay writable."""
@@ -235,7 +236,7 @@ def _is_as_listed(handle: int, stamp: Stamp, log_tail: bytes | None) -> bool:
     now = os.fstat(handle)
     if now.st_ino != stamp.inode:
         return False
-    if log_tail is not None:
+    if log_tail or (log_tail is not None and now.st_size > stamp.size):  # without a tail, only growth shows an append
         return now.st_size >= stamp.size and ends_with(handle, stamp.size, log_tail)
     return (now.st_size, now.st_mtime_ns) == (stamp.size, stamp.mtime_ns)
 

@@ -229,14 +229,19 @@ class Watcher:
         return drafts | {path for path in inside if names.is_draft(path.split(b"/")[1])}
 
     def _store(
-        self, files: Files, ending: str, without: Collection[bytes], more: Collection[Tree] = ()
+        self, files: Files, ending: str, without: Collection[bytes], complete: tuple[Tree, Tree] | None = None
     ) -> Snapshot | None:
-        """Puts the trees of a snapshot into the store, and `more` with them."""
+        """Puts the trees of a snapshot into the store. `complete` has the outputs and the checkpoints with nothing left
+        out, which are stored too."""
         if not files.listing and self._in_gang:
             return None
-        whole, checkpoints = files.whole(without), files.checkpoints(without)
-        outputs = files.outputs(without)
-        self.capture.store(files, [tree for tree in (whole, outputs, checkpoints, *more) if tree.entries])
+        whole = files.whole(without)
+        if complete is None or without:
+            outputs, checkpoints = files.outputs(without), files.checkpoints(without)
+        else:
+            outputs, checkpoints = complete
+        trees = {tree.root: tree for tree in (whole, outputs, checkpoints, *(complete or ())) if tree.entries}
+        self.capture.store(files, trees.values())
         newest = max(
             (path for path in files.listing if parent_of(path) == CHECKPOINTS and path not in without),
             key=lambda path: (files.listing[path].mtime_ns, path),
@@ -264,13 +269,13 @@ class Watcher:
                 activity.look(latest=end.at)
             interruption = "" if ending == COMPLETED else activity.interruption(end)
             with self.capture.of(activity.listing) as files:
-                self.capture.link(files)
+                self.capture.link(files, lambda path: activity.log_tail(path) is not None)
                 self.capture.read(files)
                 outputs, checkpoints = files.outputs(), files.checkpoints()
                 taken = None
                 if self._needs_last_snapshot(files, ending) and not interruption:
                     drafts = self._drafts(files, all_new=not end.was_asked or end.was_killed)
-                    snapshot = self._store(files, ending, () if ending == COMPLETED else drafts, [outputs, checkpoints])
+                    snapshot = self._store(files, ending, () if ending == COMPLETED else drafts, (outputs, checkpoints))
                     is_last_word = ending == COMPLETED or activity.stopped_between_saves(end)
                     period = activity.taken()
                     taken = Taken(snapshot, end.at, Period(period.since, math.inf if is_last_word else end.at))

@@ -274,3 +274,39 @@ def test_no_file_of_one_member_is_restored_below_a_link_of_another(order):
     for entry in entries:
         contents.add(entry, None)
     assert (list(contents.entries), contents.conflicts) == ([entries[0].path], {entries[1].path})
+
+
+def during_the_next_copy(monkeypatch, action):
+    copy_range = capture.copy_range
+
+    def copy_and_act(*arguments):
+        monkeypatch.setattr(capture, "copy_range", copy_range)
+        length = copy_range(*arguments)
+        action()
+        return length
+
+    monkeypatch.setattr(capture, "copy_range", copy_and_act)
+
+
+@pytest.mark.parametrize(
+    ("name", "new"), [("model.pt", b"new weights"), ("model.pt", b"new, longer weights"), ("train.log", b"new weights")]
+)
+def test_a_host_file_that_is_rewritten_during_the_final_copy_is_read_again(tmp_path, monkeypatch, name, new):
+    job = Attempt(tmp_path, cwd=str(tmp_path))
+    job.write(name, b"old weights")
+    job.advance(1)
+    during_the_next_copy(monkeypatch, lambda: job.write(name, new, "r+b"))
+    with pytest.raises(capture.Changed, match=name):
+        job.end(COMPLETED)
+    (entry,) = job.end(COMPLETED).outputs.entries
+    assert job.store.object_path(entry.object).read_bytes() == new
+
+
+def test_a_host_log_may_grow_during_the_final_copy(tmp_path, monkeypatch):
+    job = Attempt(tmp_path, cwd=str(tmp_path))
+    job.write("train.log", b"one\n")
+    job.run(2)
+    job.write("train.log", b"two\n", "ab")
+    during_the_next_copy(monkeypatch, lambda: job.write("train.log", b"three\n", "ab"))
+    (entry,) = job.end(COMPLETED).outputs.entries
+    assert job.store.object_path(entry.object).read_bytes() == b"one\ntwo\n"
