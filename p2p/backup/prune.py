@@ -26,14 +26,18 @@ def expired(manifests: Sequence[ManifestKey], now: float, keep_hours: float) -> 
 
 def prune(archive: Archive, cluster: str, old: Collection[ManifestKey], links: Links) -> int:
     """Delete the manifests `old` and return the number of deleted objects. Nothing is deleted if something that a kept
-    manifest names cannot be read (BadObject). Raises BucketError if another writer is at work, and Stopped."""
+    manifest names cannot be read (BadObject). Raises BucketError if another writer is at work or a listing is
+    incomplete, and Stopped."""
     bucket = archive.bucket
     kept = [one for one in archive.manifests() if one not in old]
     queues = {archive.manifest(one.key).queue for one in kept}
     stored_trees, stored_chunks = bucket.keys(TREES), bucket.keys(CHUNKS)
-    roots = queues.union(*(named_trees(archive, queue) for queue in queues)) & archive.roots()
-    used = set(map(tree_key, roots))
-    for tree in in_parallel(archive.tree, roots):
+    named = {tree_key(root): root for root in queues.union(*(named_trees(archive, queue) for queue in queues))}
+    used = named.keys() & stored_trees
+    # A tree that could not be saved is not listed. Any other gap would make needed chunks look unused.
+    if not kept or any(in_parallel(bucket.has, named.keys() - used)):
+        raise BucketError(f"the listing of {archive.name} is incomplete, so nothing was deleted")
+    for tree in in_parallel(archive.tree, [named[key] for key in used]):
         if links.ended:
             raise Stopped
         files = (entry for entry in tree.entries if entry.is_file)

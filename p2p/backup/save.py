@@ -61,7 +61,7 @@ class NodeSource:
 
 
 class FolderSource:
-    """One tree in a local folder that does not change."""
+    """One tree in a local folder."""
 
     def __init__(self, folder: Scanned) -> None:
         self._folder = folder
@@ -73,8 +73,12 @@ class FolderSource:
         return [self._read(parts[number]) for number in numbers]
 
     def _read(self, part: Part) -> bytes:
-        with self._folder.files[part.object].open("rb") as file:
-            return read_fully(file.fileno(), part.length, part.offset)
+        path = self._folder.files[part.object]
+        with path.open("rb") as file:
+            data = read_fully(file.fileno(), part.length, part.offset)
+        if digest_of(data) != part.digest:
+            raise Unavailable(f"{path} changed while it was read")
+        return data
 
 
 class Saver:

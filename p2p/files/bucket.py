@@ -172,7 +172,7 @@ class _Remote:
     def keys(self, folder: str) -> list[str]:
         with self._system() as (system, top):
             try:
-                paths = system.find(f"{top}/{folder}")
+                paths = system.find(f"{top}/{folder}") if system.async_impl else _walk(system, f"{top}/{folder}")
             except FileNotFoundError:
                 return []
             return [path.removeprefix(f"{top}/") for path in paths if not path.endswith("/")]
@@ -191,3 +191,14 @@ class _Remote:
 
     def flush(self) -> None:
         """An acknowledged upload is durable."""
+
+
+def _walk(system: Any, folder: str) -> list[str]:
+    """Return the files below a folder. fsspec's generic `find` would omit every folder that it fails to list."""
+    paths = []
+    for entry in system.ls(folder, detail=True):
+        if entry["type"] != "directory":
+            paths.append(entry["name"])
+        elif entry["name"].rstrip("/") != folder.rstrip("/"):
+            paths += _walk(system, entry["name"])
+    return paths

@@ -23,7 +23,7 @@ from p2p.backup.queue_copy import QueueCopy, copy_queue
 from p2p.backup.save import FolderSource, NodeSource, Saver, named_trees
 from p2p.files.archive import Archive, BadObject, Manifest, NotOwner, in_thread
 from p2p.files.bucket import BucketError
-from p2p.files.download import Stopped
+from p2p.files.download import Stopped, Unavailable
 from p2p.files.durable import delete
 from p2p.files.link import Links
 from p2p.files.node_files import NodeFiles
@@ -138,7 +138,7 @@ class ArchiveLoop(Loop):
             await self._save(folder, links)
             self._error, self._failures, self._is_known = "", 0, True
             await self._prune(links)
-        except (BucketError, BadObject, OSError) as error:
+        except (BucketError, BadObject, Unavailable, OSError) as error:
             self._failed(error)
             if isinstance(error, NotOwner):  # the new owner may delete objects, so nodes must keep what they have
                 self._holders.archived = {root for root in self._holders.archived if not self._holders.ever_had(root)}
