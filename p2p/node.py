@@ -68,6 +68,7 @@ from p2p.histograms import Traffic
 from p2p.ids import Index, NodeId
 from p2p.loops import alert_loops, gpu_loops
 from p2p.loops.alert_loops import AlertWatchLoop
+from p2p.loops.archive_leader import LeaderCheck
 from p2p.loops.archive_loop import ArchiveLoop
 from p2p.loops.base import Loop
 from p2p.loops.dead_nodes import DeadNodes
@@ -648,6 +649,9 @@ class Node:
                 self.files,
                 self.dispatcher,
                 alerts,
+                leader_check=LeaderCheck(
+                    self.files.archive.name, self.leadership, self.peers, alerts, self.clock.now_ms
+                ),
                 state=state_path(settings.data_dir),
                 cluster=lambda: self.cluster.cluster,
                 applied=lambda: self.driver.applied_index,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterable, Iterator
+from itertools import compress
 from typing import Protocol
 
 from p2p.files.archive import Archive, BadObject, chunk_key, in_parallel, tree_key
@@ -17,6 +18,7 @@ from p2p.files.tree import Tree
 STATE, TREE_LIST = "state.db", "trees.txt"  # the files in a copy of the queue
 PARALLEL_TREES = 4
 BATCH_BYTES = MOST_BATCH_BYTES // 2  # held in memory for each tree
+SMALL_BYTES, SAMPLE = 64 << 10, 16  # see `Saver._probably_new`
 
 
 class Source(Protocol):
@@ -124,9 +126,11 @@ class Saver:
         try:
             tree = tree or source.tree(root)
             parts = Parts(tree)
-            checked = list(in_parallel(self._problem_with, (parts[number] for number in range(len(parts)))))
+            new = set() if listed or self._verify else self._probably_new(parts)
+            others = [number for number in range(len(parts)) if number not in new]
+            checked = list(in_parallel(self._problem_with, (parts[number] for number in others)))
             problems += filter(None, checked) if listed else ()
-            lacking = [number for number, problem in enumerate(checked) if problem]
+            lacking = sorted(new.union(compress(others, checked)))
             for batch in batches(parts, lacking, size=BATCH_BYTES, spans=BATCH_SPANS):
                 keys = [chunk_key(parts[number].digest) for number in batch]
                 list(in_parallel(self._put, zip(keys, source.read(root, parts, batch), strict=True)))
@@ -135,6 +139,15 @@ class Saver:
         if needs_list:
             self._put((tree_key(root), tree.raw))
         self.repaired += problems
+
+    def _probably_new(self, parts: Parts) -> set[int]:
+        """Return the small parts if the backup has none of a sample of them. Checking for a small part costs as much as
+        uploading it, so they are uploaded unchecked."""
+        small = [number for number in range(len(parts)) if parts[number].length <= SMALL_BYTES]
+        if len(small) < 2 * SAMPLE:
+            return set()
+        sample = (parts[small[n * len(small) // SAMPLE]] for n in range(SAMPLE))
+        return set(small) if all(list(in_parallel(self._problem_with, sample))) else set()
 
     def _problem_with(self, part: Part) -> str:
         self._check_stopped()

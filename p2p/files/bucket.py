@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import secrets
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import cached_property
@@ -21,9 +22,11 @@ class BucketError(Exception):
 
 
 class Bucket(Protocol):
-    """All methods raise BucketError. `name` is the location without credentials."""
+    """All methods raise BucketError. `name` is the location without credentials. `responded_at` is the monotonic
+    time at which the last call returned or failed."""
 
     name: str
+    responded_at: float
 
     def get(self, key: str) -> bytes | None:
         """Return the value, or None if the key does not exist."""
@@ -56,6 +59,7 @@ class _Folder:
 
     def __init__(self, path: Path) -> None:
         self._path, self.name = path, str(path)
+        self.responded_at = time.monotonic()
 
     @contextmanager
     def _errors(self) -> Iterator[None]:
@@ -63,6 +67,8 @@ class _Folder:
             yield
         except OSError as error:
             raise BucketError(f"{self.name}: {error.strerror or error}") from None
+        finally:
+            self.responded_at = time.monotonic()
 
     def get(self, key: str) -> bytes | None:
         with self._errors():
@@ -118,6 +124,7 @@ class _Remote:
 
     def __init__(self, url: str) -> None:
         self._url, self.name = url, shown(url).rstrip("/")
+        self.responded_at = time.monotonic()
 
     @cached_property
     def _opened(self) -> tuple[Any, str]:
@@ -138,6 +145,8 @@ class _Remote:
             raise
         except Exception as error:  # each driver has its own exceptions
             raise BucketError(without_passwords(f"{self.name}: {type(error).__name__}: {error}")) from None
+        finally:
+            self.responded_at = time.monotonic()
 
     def get(self, key: str) -> bytes | None:
         with self._system() as (system, top):

@@ -27,6 +27,7 @@ from p2p.files.download import Stopped, Unavailable
 from p2p.files.durable import delete
 from p2p.files.link import Links
 from p2p.files.node_files import NodeFiles
+from p2p.loops.archive_leader import LeaderCheck
 from p2p.loops.base import Loop
 
 log = logging.getLogger(__name__)
@@ -36,6 +37,7 @@ FAILING, INCOMPLETE, NOT_PRUNED = "archive_failing", "archive_incomplete", "arch
 LOOK_SECONDS = 1.0
 IDLE_ROUNDS = 20  # while the queue is unchanged, the archive is checked once in this many intervals
 PRUNE_HOURS = 6.0  # an expired manifest is deleted at this age at the latest
+STALLED_SECONDS = 600.0  # a round is reported as failing after this long without a response of the store
 SHOWN = 5
 
 
@@ -52,13 +54,14 @@ class ArchiveLoop(Loop):
         dispatcher: Dispatcher,
         alerts: AlertBook,
         *,
+        leader_check: LeaderCheck,
         state: Path,
         cluster: Callable[[], str],
         applied: Callable[[], int],
     ) -> None:
         super().__init__(min(LOOK_SECONDS, settings.interval_seconds))
         self._archive, self._settings, self._files = archive, settings, files
-        self._dispatcher, self._alerts = dispatcher, alerts
+        self._dispatcher, self._alerts, self._leader_check = dispatcher, alerts, leader_check
         self._state, self._cluster, self._applied = state, cluster, applied
         self._round: asyncio.Task[None] | None = None
         self._holders = FileHolders()
@@ -66,6 +69,7 @@ class ArchiveLoop(Loop):
 
     def _reset(self) -> None:
         self._ended_at = float("-inf")  # monotonic time of the last round's end
+        self._started_at = float("inf")  # monotonic time of the current round's start
         self._newest: Manifest | None = None
         self._current_at: float | None = None  # when the archive last had everything, in unix seconds
         self._error, self._failures, self._prune_error = "", 0, ""
@@ -103,7 +107,9 @@ class ArchiveLoop(Loop):
         if not self._dispatcher.leads:
             await self._end_round()
             self._reset()
+            await self._leader_check.run(leads=False)
             return
+        await self._leader_check.run(leads=True)
         if self._holders is not self._dispatcher.files:  # a new term
             await self._end_round()
             self._reset()
@@ -118,8 +124,16 @@ class ArchiveLoop(Loop):
         pause = self._settings.interval_seconds * (IDLE_ROUNDS if is_idle else 1)
         if self._round is None and time.monotonic() - self._ended_at >= pause:
             self._round = asyncio.create_task(self._run_round(), name="archive")
+            self._started_at = time.monotonic()
+        elif self._round is not None and self._is_stalled():
+            self._error = f"{self._archive.name} has not responded for {STALLED_SECONDS / 60:g} minutes"
+            self._is_known = True
         if self._is_known:
             self._alerts.reconcile(SOURCE, self._breaches(), self._dispatcher.now_ms(), worse_after_seconds=HOUR)
+
+    def _is_stalled(self) -> bool:
+        """A request to a hung mount or driver never fails, and cannot be interrupted."""
+        return time.monotonic() - max(self._started_at, self._archive.bucket.responded_at) >= STALLED_SECONDS
 
     def _breaches(self) -> dict[str, str]:
         found = {}

@@ -118,6 +118,14 @@ def test_cluster_stops_writing_to_an_archive_that_was_taken_over(node: NodeProce
     wait_until(lambda: "archive_failing" not in alerts(node))
 
 
+def test_follower_reports_a_leader_that_does_not_write_its_archive(node: NodeProcess, tmp_path: Path) -> None:
+    flags = ["--no-populate", "--no-worker", "--no-voter", "--peers", node.address]
+    with NodeProcess(tmp_path / "n2", flags, {"archive": {"url": str(tmp_path / "other")}}, node_id="n2") as follower:
+        message = wait_until(lambda: alerts(follower).get("archive_differs"))
+    assert f"nothing is written to {tmp_path / 'other'}" in message
+    assert f"the leader n1 archives to {archive_of(node)}" in message
+
+
 def test_archive_keeps_the_newest_manifests_and_one_per_hour() -> None:
     now = 100 * HOUR
     manifests = [ManifestKey(1_000 - n, now - 1 - n * 600, str(n)) for n in range(30)]

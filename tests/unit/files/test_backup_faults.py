@@ -2,12 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
+import threading
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 from fsspec.implementations.local import LocalFileSystem
 
+from config.settings import ArchiveSettings
+from coordination.alerts import AlertBook
+from coordination.events import EventBus
+from coordination.leader.file_holders import FileHolders
 from p2p.backup.prune import prune
 from p2p.backup.save import STATE, TREE_LIST, FolderSource, Saver
 from p2p.files.archive import CHUNKS, MANIFESTS, TREES, Archive, Manifest, chunk_key, tree_key
@@ -16,6 +24,7 @@ from p2p.files.content import digest_of
 from p2p.files.download import Unavailable
 from p2p.files.link import Links
 from p2p.files.scan import Scanned, scan
+from p2p.loops import archive_loop
 
 MODEL = chunk_key(digest_of(b"model"))
 
@@ -84,3 +93,41 @@ def test_file_that_changed_after_its_scan_is_not_uploaded(archive: Archive, tmp_
     with pytest.raises(Unavailable):
         save(archive, files)
     assert not archive.bucket.has(chunk_key(digest_of(b"before")))
+
+
+def test_new_small_files_cost_one_request_each_and_saved_ones_are_not_uploaded_again(
+    archive: Archive, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    asked, has = list[str](), archive.bucket.has
+    monkeypatch.setattr(archive.bucket, "has", lambda key: asked.append(key) or has(key))
+    contents = {str(number): f"file {number}" for number in range(100)}
+    save(archive, folder_with(tmp_path / "first", contents))
+    assert len(asked) < 20
+    assert all(has(chunk_key(digest_of(text.encode()))) for text in contents.values())
+
+    second, saver = folder_with(tmp_path / "second", {**contents, "0": "new"}), Saver(archive, Links())
+    saver.save(FolderSource(second), second.tree.root)
+    assert saver.uploaded_bytes == len("new") + len(second.tree.raw)
+
+
+async def test_store_that_never_responds_raises_an_alert(
+    archive: Archive, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    is_over, alerts = threading.Event(), AlertBook(EventBus())
+    monkeypatch.setattr(archive.bucket, "keys", lambda folder: is_over.wait() and [])
+    monkeypatch.setattr(archive_loop, "STALLED_SECONDS", 0.0)
+    dispatcher: Any = SimpleNamespace(leads=True, files=FileHolders(), now_ms=lambda: 0)
+    files: Any = SimpleNamespace(store=SimpleNamespace(folder=tmp_path))
+    check: Any = SimpleNamespace(run=lambda leads: asyncio.sleep(0))
+    options: Any = {"leader_check": check, "state": tmp_path, "cluster": lambda: "c", "applied": lambda: 3}
+    loop = archive_loop.ArchiveLoop(archive, ArchiveSettings(), files, dispatcher, alerts, **options)
+    try:
+        for _ in range(2):
+            await loop.turn()
+            await asyncio.sleep(0)
+        assert "has not responded" in loop.status()["error"]
+        assert [alert["alert"] for alert in alerts.standing()] == ["archive_failing"]
+    finally:
+        dispatcher.leads = False
+        await loop.turn()
+        is_over.set()
