@@ -29,9 +29,10 @@ from coordination.queue.log_table import StoredLog
 from p2p.api import stored_logs
 from p2p.api.context import Context, context
 from p2p.api.errors import Problem
+from p2p.api.leader_lookup import from_leader
 from p2p.api.operation import TEXT, DeclaredAnswer, Header, flag, integer, operation, string
 from p2p.api.relay import DIRECT, LIVE, listens, relay
-from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
+from p2p.cluster.peer_client import PeerRefused
 from p2p.files.download import Unavailable
 from p2p.runner.stream import KeptRange, Stream
 
@@ -41,7 +42,6 @@ FOLLOW_SECONDS = 0.2
 START_SECONDS = 10.0  # how long after the acknowledgement of its claim an attempt may have no folder yet
 MAX_TAIL = 1_000_000
 MAX_OFFSET = 1 << 59
-LOOK_UP_SECONDS = 2.0
 JOB_ID = re.compile(r"[A-Za-z0-9_-]{1,56}(\.[0-9]{1,7})?")  # a member of an array is <array>.<index>
 COPIED_AT = "X-P2P-Log-Copied-At"
 _RANGE = re.compile(r"bytes=(\d{0,18})-(\d{0,18})")
@@ -388,21 +388,11 @@ async def find_one(node_context: Context, job_id: str, what: str) -> dict[str, A
 
 async def find_job(node_context: Context, job_id: str) -> dict[str, Any]:
     """The job's record, from the leader, or from the copy here if there is no leader. Raises Refused (404, 503)."""
-    if not node_context.dispatcher.leads:
-        leader = node_context.leadership.leader
-        if leader.address is not None and leader.node != node_context.settings.node_id:
-            try:
-                path = f"/jobs/{quote(job_id, safe='')}"
-                job = await node_context.peers.call("GET", leader.address, path, seconds=LOOK_UP_SECONDS)
-                return dict(job)
-            except PeerRefused as error:
-                if error.status == 404:
-                    raise Refused(404, error.detail, field="id") from None
-            except PeerUnreachable:
-                pass  # from the copy, then
-        if not node_context.has_copy():
-            raise Refused(503, "there is no leader now, and this node has no copy of the queue")
-    return await node_context.operations.job(job_id)
+    try:
+        job = await from_leader(node_context, f"/jobs/{quote(job_id, safe='')}")
+    except PeerRefused as error:
+        raise Refused(404, error.detail, field="id") from None
+    return job if job is not None else await node_context.operations.job(job_id)
 
 
 def attempt_worker(job: dict[str, Any], attempt: int, rank: int | None) -> str | None:

@@ -16,7 +16,8 @@ from coordination.queue.commands import KEEPING
 from coordination.queue.log_table import StoredLog
 from p2p.api.context import Context
 from p2p.api.errors import Problem
-from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
+from p2p.api.leader_lookup import from_leader
+from p2p.cluster.peer_client import PeerRefused
 from p2p.cluster.releases import is_below, voters_below
 from p2p.files.download import Unavailable
 from p2p.files.log_trees import StoredAttempt, written_in
@@ -27,7 +28,6 @@ from p2p.runner.stream import Stream
 
 T = TypeVar("T")
 
-LOOK_UP_SECONDS = 2.0
 COPY_FROM = "this is a copy from "
 
 
@@ -38,21 +38,13 @@ async def recorded_here(node_context: Context, job: str, attempt: int) -> list[S
 
 async def recorded(node_context: Context, job: str, attempt: int) -> list[StoredLog]:
     """The copies of an attempt by rank, from the leader if there is one. Raises Refused (503)."""
-    if not node_context.dispatcher.leads:
-        leader = node_context.leadership.leader
-        if leader.address is not None and leader.node != node_context.settings.node_id:
-            try:
-                path = f"/peer/logs/{quote(job, safe='')}/{attempt}"
-                response = await node_context.peers.call("GET", leader.address, path, seconds=LOOK_UP_SECONDS)
-                return [StoredLog(*row) for row in response["logs"]]
-            except PeerRefused as error:
-                if error.status == 404:  # a leader of an earlier release
-                    return []
-            except PeerUnreachable:
-                pass
-        if not node_context.has_copy():
-            raise Refused(503, "there is no leader now, and this node has no copy of the queue")
-    return await recorded_here(node_context, job, attempt)
+    try:
+        response = await from_leader(node_context, f"/peer/logs/{quote(job, safe='')}/{attempt}")
+    except PeerRefused:  # a leader of an earlier release
+        return []
+    if response is None:
+        return await recorded_here(node_context, job, attempt)
+    return [StoredLog(*row) for row in response["logs"]]
 
 
 async def find(node_context: Context, job: str, attempt: int, node: str | None) -> StoredLog | None:

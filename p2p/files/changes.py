@@ -19,6 +19,7 @@ from typing import NamedTuple
 import msgpack
 
 from p2p.files.choose import MADE_ANEW, MARKS, OF_A_NODE
+from p2p.syscalls import READ_NO_FOLLOW
 from p2p.worker.allocations import LocalJob
 
 MANIFEST = "work.manifest"
@@ -163,7 +164,7 @@ def _is_core_dump(work: Path, path: bytes) -> bool:
     if not _CORE_NAME.fullmatch(path.rpartition(b"/")[2]):
         return False
     try:
-        handle = os.open(work / os.fsdecode(path), os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW | os.O_CLOEXEC)
+        handle = os.open(work / os.fsdecode(path), READ_NO_FOLLOW)
         try:
             return _ELF_CORE.match(os.read(handle, 18)) is not None
         finally:

@@ -28,6 +28,7 @@ from itertools import chain
 from config.settings import FileSettings
 from coordination.errors import OutcomeUnknown, Refused
 from p2p.files.download import Pace
+from p2p.files.sizes import size_text
 from p2p.files.store import Held, Store
 
 log = logging.getLogger(__name__)
@@ -129,11 +130,10 @@ class Keeper:
             if wanted > (room := self._room()):
                 if size <= (self._store.used_bytes + room) // 2:  # a huge upload must not displace everything else
                     self._refused = size, self._now()
-                problem = (
-                    f"there is no room for {_size(size)} of files on this node: {_size(max(room, 0))} are free for them"
-                )
+                free = size_text(max(room, 0))
+                problem = f"there is no room for {size_text(size)} of files on this node: {free} are free for them"
                 if wanted > size:
-                    problem += f", and {_size(wanted - size)} are on their way already"
+                    problem += f", and {size_text(wanted - size)} are on their way already"
                 raise NoRoom(f"{problem}; {why}")
 
     def free_bytes(self) -> int:
@@ -258,7 +258,3 @@ class Keeper:
             self._place.write_text(id)
             yield last  # only now: nobody may go on from here before tomorrow, or after a restart
         self._place.unlink(missing_ok=True)
-
-
-def _size(size: int) -> str:
-    return f"{size / 1e9:.1f} GB" if size >= 1e9 else f"{max(size / 1e6, 0.1) if size else 0:.1f} MB"

@@ -10,18 +10,19 @@ import json
 import os
 import stat
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cached_property, partial
 from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
+from coordination.job_warnings import MOST_NAMED, first_of
 from p2p.files.choose import MADE_ANEW, MARKS, OF_ENVIRONMENT, OWN, Chosen
 from p2p.files.omitted import ENVIRONMENT, LFS, Collector, Ignored, Omitted, as_line
+from p2p.syscalls import READ_NO_FOLLOW
 
 LARGE_BYTES = 10_000_000
-MAX_NAMED = 3
 MAX_FIELD_BYTES = 1_500  # every job of an array stores the field
 MAX_ENTRIES, MAX_SECONDS = 5_000, 1.0  # for measuring one pattern, and for measuring all of them
 MAX_PEEKED = 200  # entries of a directory that are searched for Python files
@@ -69,7 +70,7 @@ class NotSent:
         pointers = Collector()
         for path in self.pointers:
             pointers.add(path, partial(Ignored, path, LFS))
-        for omitted in pointers.summary(lambda asked: [LFS] * len(asked))[:MAX_NAMED]:
+        for omitted in pointers.summary(lambda asked: [LFS] * len(asked))[:MOST_NAMED]:
             yield LFS, omitted.pattern
         for pattern, rule, _, _ in self._chosen.omitted:
             if not pattern.endswith("/") or rule == ENVIRONMENT:
@@ -131,11 +132,6 @@ class NotSent:
         return f"{'the rest of ' * is_partly_sent}{large.pattern} {'over ' * (not large.is_complete)}{amount}"
 
 
-def first_of(names: Sequence[str]) -> str:
-    more = len(names) - MAX_NAMED
-    return ", ".join(names[:MAX_NAMED]) + (f" and {more:,} more" if more > 0 else "")
-
-
 def _first_names(directory: Path, limit: int) -> list[str]:
     with suppress(OSError), os.scandir(directory) as entries:
         return [entry.name for entry in islice(entries, limit)]
@@ -148,7 +144,7 @@ def _has_python_files(directory: Path) -> bool:
 
 def _is_pointer(path: Path) -> bool:
     try:
-        handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK)
+        handle = os.open(path, READ_NO_FOLLOW)
     except OSError:
         return False  # the upload reports it
     try:

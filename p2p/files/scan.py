@@ -12,6 +12,7 @@ from pathlib import Path
 from p2p.files.content import CHUNK_BYTES, digest_of, hash_file, read_fully
 from p2p.files.remembered import RememberedFolder
 from p2p.files.tree import MAX_PATH, BadTree, Entry, Tree, check_entry, shown, tree_of
+from p2p.syscalls import READ_NO_FOLLOW
 
 TRIES = 3  # of a file that is written while it is read
 THREADS = min(4, os.cpu_count() or 1)
@@ -175,7 +176,7 @@ def _read(path: bytes, name: bytes, before: os.stat_result) -> tuple[Entry | Bad
         return BadTree(f"{shown(name)} is too long a name"), before
     handle = -1
     try:
-        handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK)  # it may be a pipe by now
+        handle = os.open(path, READ_NO_FOLLOW)  # it may be a pipe by now
         for _ in range(TRIES):
             size, chunks = _hash(handle, before.st_size)
             after = os.fstat(handle)

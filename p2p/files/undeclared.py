@@ -20,6 +20,7 @@ from typing import NamedTuple
 from coordination.job_warnings import FILES_NOT_KEPT, MOST_NAMED, SOME_OUTPUTS_DROPPED, first_of
 from p2p.files.changes import Change, changes, record_start, start_folder, strays
 from p2p.files.scan import Scanned, scan
+from p2p.files.sizes import size_text
 from p2p.files.tree import MAX_ENTRIES, shown
 from p2p.files.weights import is_weights
 from p2p.worker.allocations import LocalJob
@@ -173,12 +174,8 @@ def _flags(job: LocalJob, base: Path, found: Sequence[Change]) -> str:
 
 def _summary(found: Sequence[Change]) -> str:
     """``2 files (1.3 GB, the largest is 'out/ckpt.pt')``"""
-    largest, size = shown(max(found, key=lambda change: change.size).path), _size_text(_size(found))
+    largest, size = shown(max(found, key=lambda change: change.size).path), size_text(_size(found))
     return f"{largest} ({size})" if len(found) == 1 else f"{len(found):,} files ({size}, the largest is {largest})"
-
-
-def _size_text(size: int) -> str:
-    return f"{size / 1e9:,.1f} GB" if size >= 1e9 else f"{size / 1e6:.1f} MB" if size >= 1e5 else f"{size:,} bytes"
 
 
 def _totals(found: Sequence[Change]) -> Counter[bytes]:

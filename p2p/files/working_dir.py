@@ -8,9 +8,10 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
+from coordination.job_warnings import first_of
 from p2p.files import outside_links
 from p2p.files.choose import OWN, choose
-from p2p.files.not_sent import NotSent, first_of
+from p2p.files.not_sent import NotSent
 from p2p.files.tree import BadTree
 
 

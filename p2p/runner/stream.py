@@ -22,11 +22,12 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+from p2p.syscalls import READ_NO_FOLLOW
+
 CHUNK = 64 << 10
 MAX_FILE_BYTES = 1 << 40  # of a file with a hole; ext4 ends at 16 TiB, where the job's writes would fail
 CUTTING_SECONDS = 1.0  # a cut takes milliseconds; a longer one was interrupted when its runner ended
 _LOOK_AGAIN_SECONDS = 0.002
-_FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC  # a job may have put a pipe or a link there
 
 
 class Cut(NamedTuple):
@@ -183,7 +184,7 @@ class Stream:
 def _opened(path: str) -> Iterator[int]:
     """A descriptor, or -1 if there is no regular file."""
     try:
-        fd = os.open(path, _FLAGS)
+        fd = os.open(path, READ_NO_FOLLOW)
     except OSError as error:
         if error.errno not in (errno.ENOENT, errno.ELOOP, errno.ENXIO, errno.ENOTDIR):
             raise

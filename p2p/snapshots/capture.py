@@ -22,12 +22,12 @@ from p2p.files.tree import BadTree, Entry, Tree, tree_of
 from p2p.snapshots import manifest
 from p2p.snapshots.growth import ends_with
 from p2p.snapshots.manifest import Manifest
-from p2p.snapshots.places import CHECKPOINTS, DECLARED, OUTPUTS, Listing, Places, Stamp, parent_of, user_path
-from p2p.syscalls import copy_range
+from p2p.snapshots.names import parent_of
+from p2p.snapshots.places import CHECKPOINTS, DECLARED, OUTPUTS, Listing, Places, Stamp, user_path
+from p2p.syscalls import READ_NO_FOLLOW, copy_range
 
 STAGING = "staging"  # in the store's folder
 PINNED = 100  # the newest files are opened at once, so that the job can replace or delete them during the copy
-_READ = os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
 class Changed(Exception):
@@ -158,7 +158,7 @@ class Capture:
 
     def _open(self, files: Files, path: bytes, stack: ExitStack) -> int | None:
         try:
-            handle = os.open(self._places.locate(path), _READ)
+            handle = os.open(self._places.locate(path), READ_NO_FOLLOW)
         except PermissionError as error:
             files.skipped[path] = f"{_relative(path)} cannot be read: {error.strerror}"
             return None

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from p2p.files.weights import is_weights
 from p2p.snapshots import names
 from p2p.snapshots.places import Stamp
+from p2p.syscalls import READ_NO_FOLLOW
 
 TAIL_BYTES = 64
 APPENDS = 3  # of whole lines, after which a file of any name is a log
@@ -45,7 +46,7 @@ class Growth:
         known = self._files.setdefault(path, _File(b"", APPENDS if names.is_log(path) else 0))
         old_end = before.size if before is not None else 0
         try:
-            handle = os.open(location, os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW | os.O_CLOEXEC)
+            handle = os.open(location, READ_NO_FOLLOW)
             try:
                 is_kept = ends_with(handle, old_end, known.tail)
                 known.tail = os.pread(handle, min(now.size, TAIL_BYTES), max(now.size - TAIL_BYTES, 0))

@@ -10,7 +10,9 @@ from typing import NamedTuple
 
 from p2p.files.weights import is_weights
 from p2p.snapshots import names
-from p2p.snapshots.places import Listing, parent_of, user_path
+from p2p.snapshots.names import parent_of
+from p2p.snapshots.places import Listing, user_path
+from p2p.syscalls import READ_NO_FOLLOW
 
 MOST_READ = 200  # of the changed files, the newest
 ZIP_END_BYTES = 22 + 65_535  # the end record and the longest comment
@@ -99,7 +101,7 @@ def is_whole(location: bytes) -> bool | None:
     """Whether a file is complete, if its format shows that: ZIP (``torch.save``, ``.npz``, ``.keras``), safetensors,
     pickle or JSON. Otherwise None."""
     try:
-        handle = os.open(location, os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW | os.O_CLOEXEC)
+        handle = os.open(location, READ_NO_FOLLOW)
         try:
             return _is_whole(handle, os.fstat(handle).st_size, names.suffix(location))
         finally:

@@ -66,3 +66,7 @@ def is_draft(path: bytes) -> bool:
 def is_always_open(path: bytes) -> bool:
     """Whether it is a lock file or a database, which a program keeps open for writing between saves."""
     return _ALWAYS_OPEN.search(_name(path)) is not None
+
+
+def parent_of(path: bytes) -> bytes:
+    return path.rpartition(b"/")[0]

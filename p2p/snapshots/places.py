@@ -140,10 +140,6 @@ def _is_foreign(place: Place, entries: Iterable[os.DirEntry[bytes]]) -> bool:
     return names >= _NODE_DATA or (place.is_project and not names.isdisjoint(_ENVIRONMENT))
 
 
-def parent_of(path: bytes) -> bytes:
-    return path.rpartition(b"/")[0]
-
-
 def user_path(path: bytes) -> str:
     """A path of a listing as the job's author knows it."""
     prefix, _, inside = path.partition(b"/")

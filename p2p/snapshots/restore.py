@@ -22,7 +22,8 @@ from p2p.files.store import Store
 from p2p.files.tree import Entry, Tree, check_entry
 from p2p.snapshots import manifest
 from p2p.snapshots.manifest import Manifest
-from p2p.snapshots.places import CHECKPOINTS, Place, Places, Stamp, list_place, parent_of
+from p2p.snapshots.names import parent_of
+from p2p.snapshots.places import CHECKPOINTS, Place, Places, Stamp, list_place
 
 ASIDE = ".p2p-replaced"  # beside an output in a directory of the host
 

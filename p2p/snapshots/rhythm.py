@@ -71,8 +71,8 @@ class Series:
         such as ``step-2/``."""
         if path in self.paths or not names.is_shard(self.pattern):
             return path not in self.paths
-        directory = path.rpartition(b"/")[0]
-        return not names.is_shard(directory) and all(other.rpartition(b"/")[0] != directory for other in self.paths)
+        directory = names.parent_of(path)
+        return not names.is_shard(directory) and all(names.parent_of(other) != directory for other in self.paths)
 
     @property
     def is_chatter(self) -> bool:
@@ -119,7 +119,7 @@ class Rhythm:
     def _add(self, pattern: bytes, change: Change) -> Series:
         """The time before a first save includes the program's start, so half of it is taken as the pause. Where new
         names keep appearing, it is the time since the previous one."""
-        kind = (pattern.rpartition(b"/")[0], names.suffix(pattern))
+        kind = (names.parent_of(pattern), names.suffix(pattern))
         before = self._newcomers.get(kind)
         pause = max((change.at - self._started) / 2, 2 * FIRST_QUIET_SECONDS)
         if before is not None and change.at - self._oldest_change(change.at) >= pause:

@@ -17,7 +17,8 @@ from p2p.files.tree import BadTree, Tree
 from p2p.snapshots import names
 from p2p.snapshots.activity import Activity, End, Period
 from p2p.snapshots.capture import Capture, Changed, Files
-from p2p.snapshots.places import CHECKPOINTS, DECLARED, Listing, parent_of, user_path
+from p2p.snapshots.names import parent_of
+from p2p.snapshots.places import CHECKPOINTS, DECLARED, Listing, user_path
 from p2p.snapshots.restore import Contents
 from p2p.snapshots.writers import Writers
 

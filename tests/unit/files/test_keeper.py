@@ -110,7 +110,7 @@ def test_room_is_made_by_what_was_unused_for_longest(tmp_path: Path) -> None:
     with pytest.raises(OSError, match="4\\.5 MB") as refused:
         box.keeper.make_room(4_500_000)
     assert refused.value.errno == errno.ENOSPC
-    assert "no room for 4.5 MB of files on this node: 0.1 MB are free" in str(refused.value)
+    assert "no room for 4.5 MB of files on this node: 3,500 bytes are free" in str(refused.value)
     assert roots[0] in box.roots()
 
 
