@@ -38,7 +38,7 @@ log = logging.getLogger(__name__)
 SEVERITIES = ("info", "warning", "critical")
 # Sources whose alerts belong to the leader, whichever node that is.
 SHARED = frozenset(
-    {"queue", "cordon", "node", "members", "other_code", "work", "files", "archive", "retention", "operator"}
+    {"queue", "cordon", "node", "members", "other_code", "work", "files", "archive", "retention", "pruning", "operator"}
 )
 MAX_MESSAGE = 2_000
 FLAPPING_SECONDS = 3_600.0  # an alert that was raised before within this time is cleared more slowly

@@ -25,6 +25,7 @@ OUTPUT_ABSENT = "it did not write a declared output: "
 CURVES_INCOMPLETE = "its curves are incomplete: "
 FILES_NOT_KEPT = "not kept from its working directory: "
 FEW_COPIES = "its outputs lacked copies when it finished: "
+FEW_LOG_COPIES = "its logs lacked copies when it finished: "
 INPUTS = "its inputs: "
 NOT_SENT = "missing from its working directory: "
 LFS_POINTER = "Git LFS pointer in its working directory: "
@@ -41,6 +42,7 @@ _OTHERS = (
     CURVES_INCOMPLETE,
     FILES_NOT_KEPT,
     FEW_COPIES,
+    FEW_LOG_COPIES,
     INPUTS,
 )
 

@@ -21,7 +21,7 @@ from coordination.errors import InvalidInput, Refused
 from coordination.health import QueueFigures, judge, with_dead_nodes
 from coordination.leader import snapshot_warnings
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.file_reports import missing_of_job
+from coordination.leader.file_reports import missing_of_job, single_log_copies
 from coordination.leader.leader_events import LeaderEvents
 from coordination.leader.leases import Lease, Verdict
 from coordination.leader.queue_stats import MINUTES, QueueStats, history
@@ -301,10 +301,13 @@ class Operations:
     async def job(self, id: str) -> dict[str, Any]:
         """The whole record of a job, with its history and, while it is pending, `why_pending`. Raises Refused (404)."""
         kept: dict[str, Any] = {}
+        limit = self._dispatcher.retention.count_limit
 
         def read(reader: QueueReader) -> tuple[dict[str, Any] | None, int | None]:
             record = reader.job(id)
             kept.update(reader.retention.fields(id))
+            if limit is not None and any(j.has_unfetched and not j.is_pinned for j in reader.retention.finished([id])):
+                kept["files_expire_after_jobs"] = limit
             pending = record is not None and record["state"] == "pending"
             return record, reader.ahead(record["priority"], record["number"]) if record and pending else None
 
@@ -314,13 +317,17 @@ class Operations:
         if missing := await missing_of_job(self._dispatcher, id):
             record["missing_files"] = [one.as_json() for one in missing]
             record["warnings"] += dict.fromkeys(one.warning() for one in missing)
+        if warnings := await single_log_copies(self._dispatcher, record, self._dispatcher.now_ms()):
+            record["warnings"] += warnings
         return record
 
     async def _array(self, id: str) -> dict[str, Any]:
         """The summary of an array, or of a member of one that has no record yet."""
         record = await self._dispatcher.ask(lambda reader: reader.array(id) or reader.member_to_come(id))
         if record is None:
-            raise Refused(404, f"there is no job {id[:80]!r}", field="id")
+            limit = self._dispatcher.retention.count_limit
+            hint = "" if limit is None else f"; only the newest {limit:,} finished jobs are kept (queue.keep_finished)"
+            raise Refused(404, f"there is no job {id[:80]!r}{hint}", field="id")
         if "counts" in record and _has_in_progress(record):
             record["warnings"] += snapshot_warnings.of_array(self._dispatcher.leases, record["id"])
         return _hide_secrets(record)

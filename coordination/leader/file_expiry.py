@@ -1,7 +1,8 @@
 """Deletes the files of finished jobs when nodes need the space, and warns before unfetched outputs are deleted.
 
 Each node reports how many bytes it lacks beyond what it can drop itself (`p2p.files.keeper`). The start of a warning is
-stored in the queue, so a change of leader does not restart its day.
+stored in the queue, so a change of leader does not restart its day. An explicit count limit does not wait for a
+warning: its alert starts when jobs are close to the limit, and a second alert names those deleted unfetched.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from collections.abc import Collection
 from functools import partial
 
 from config.settings import QueueSettings
+from coordination.alerts import AlertBook
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.retention import HOUR_MS, PAGE
 from coordination.queue import commands as c
@@ -18,6 +20,9 @@ from coordination.queue.reads import QueueReader
 
 REPORT_SECONDS = 660.0  # every node has measured its space twice within this time
 SHOWN = 20
+ADVICE = "p2pctl job JOB shows when; p2pctl fetch JOB downloads them, and p2pctl keep JOB prevents the deletion"
+NEAR_LIMIT = 0.8  # the alert names a job once this share of queue.keep_finished has finished after it
+PRUNING, DELETED = "pruning", "outputs_deleted"  # the source and the name of an alert
 
 
 class FileExpiry:
@@ -25,6 +30,8 @@ class FileExpiry:
 
     def __init__(self, dispatcher: Dispatcher, policy: QueueSettings, copies: int) -> None:
         self._dispatcher, self._policy, self._copies = dispatcher, policy, copies
+        self._deleted_count, self._deleted_ids = 0, list[str]()  # since the alert was raised; only the last ids
+        self._deleted_ms: int | None = None
 
     async def run(self, alive: Collection[str]) -> str | None:
         """Deletes what is due. Returns the message of the alert if unfetched outputs are to be deleted."""
@@ -34,7 +41,8 @@ class FileExpiry:
         lacking = {node: size for node in alive if (size := leader.files.lacking_bytes.get(node, 0)) > 0}
         if len(alive) - len(lacking) >= min(self._copies, len(alive)) or leader.files.awaits_archive:
             lacking = {}  # new files still find enough nodes
-        jobs = await self._with_results() if lacking or hours is not None else []
+        has_limit = hours is not None or self._policy.keep_finished is not None
+        jobs = await self._with_results() if lacking or has_limit else []
         causes, now = [], leader.now_ms()
         expiring = await self._free(jobs, lacking) if lacking else []
         if expiring:
@@ -50,7 +58,34 @@ class FileExpiry:
         by_id = {job.id: job for job in sorted(expiring, key=lambda job: job.finished_ms)}
         await leader.retention.mark([job.id for job in warned if job.id not in by_id], UNWARN)
         await leader.retention.mark([job.id for job in by_id.values() if job.warned_ms is None], WARN)
-        return _in_words(list(by_id), causes) if by_id else None
+        warnings = [_after_a_day(list(by_id), causes)] if by_id else []
+        warnings += await self._near_count_limit(jobs)
+        return ". ".join([*warnings, ADVICE]) if warnings else None
+
+    async def _near_count_limit(self, jobs: list[FinishedJob]) -> list[str]:
+        """The warning about the unfetched results that the count limit deletes next, if there are any."""
+        count, unfetched = self._policy.keep_finished, sorted(job for job in jobs if job.has_unfetched)
+        if count is None or not unfetched:
+            return []
+        edge = await self._dispatcher.ask(lambda reader: reader.retention.behind_newest(int(count * NEAR_LIMIT)))
+        ids = [job.id for job in unfetched if edge is not None and (job.finished_ms, job.seq) <= edge]
+        when = f"as soon as {count:,} newer jobs have finished (queue.keep_finished)"
+        return [f"results that were never fetched will be deleted {when}: {_listed(ids)}"] if ids else []
+
+    def report_deletions(self, alerts: AlertBook) -> None:
+        """Raises the alert about results that the count limit has deleted, and clears it a day after the last one."""
+        retention, now = self._dispatcher.retention, self._dispatcher.now_ms()
+        new, retention.deleted_unfetched = retention.deleted_unfetched, []
+        if DELETED not in alerts.names(PRUNING):
+            self._deleted_count, self._deleted_ids, self._deleted_ms = 0, [], None
+        elif self._deleted_ms is None:  # an earlier leader has raised it
+            self._deleted_ms = now
+        if new:
+            self._deleted_count, self._deleted_ms = self._deleted_count + len(new), now
+            self._deleted_ids = [*self._deleted_ids, *new][-SHOWN:]
+            alerts.raise_alert(DELETED, _deleted(self._deleted_count, self._deleted_ids), now, source=PRUNING)
+        elif self._deleted_ms is not None and now - self._deleted_ms >= WARNING_MS:
+            alerts.clear_alert(DELETED, now)
 
     async def _with_results(self) -> list[FinishedJob]:
         jobs: list[FinishedJob] = []
@@ -97,10 +132,18 @@ def _sizes(seq: int, reader: QueueReader) -> dict[str, int]:
     return reader.retention.sizes(seq)
 
 
-def _in_words(ids: list[str], causes: list[str]) -> str:
-    jobs = ", ".join(ids[:SHOWN]) + (f" and {len(ids) - SHOWN} more" if len(ids) > SHOWN else "")
+def _listed(ids: list[str]) -> str:
+    return ", ".join(ids[:SHOWN]) + (f" and {len(ids) - SHOWN} more" if len(ids) > SHOWN else "")
+
+
+def _after_a_day(ids: list[str], causes: list[str]) -> str:
     because = f", because {' and '.join(causes)}" if causes else ""
+    return f"results that were never fetched will be deleted after a day's warning{because}: {_listed(ids)}"
+
+
+def _deleted(count: int, last: list[str]) -> str:
+    which = ", most recently" if count > len(last) else ""
     return (
-        f"outputs that were never fetched will be deleted after a day's warning{because}: {jobs}. p2pctl job JOB "
-        "shows when; p2pctl fetch JOB downloads them, and p2pctl keep JOB prevents the deletion"
+        f"queue.keep_finished has deleted {count:,} job{'s' * (count != 1)} whose results were never fetched{which}: "
+        f"{', '.join(last)}. To keep results, raise or remove that setting, or pin jobs with p2pctl keep JOB"
     )

@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection, Iterable
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from coordination.errors import Refused
+from coordination.job_warnings import FEW_LOG_COPIES
 from coordination.leader.file_holders import FileHolders
 from coordination.leader.lost_files import LOST, Absence
 from coordination.queue.commands import KEEPING
@@ -13,6 +14,7 @@ from coordination.queue.file_owners import INPUTS, LOGS, NAME, OUTPUTS, SCHEDULE
 from coordination.queue.reads import QueueReader
 
 T = TypeVar("T")
+REPORTED_MS = 10_000  # a node has reported its copy of a log so long after the job has finished
 
 
 class Leader(Protocol):
@@ -57,6 +59,21 @@ async def missing_of_job(leader: Leader, id: str) -> list[MissingFiles]:
     if not leader.files.missing:
         return []
     return _missing(leader.files, await leader.ask(lambda reader: reader.files.owners.of_job(id)))
+
+
+async def single_log_copies(leader: Leader, record: dict[str, Any], now_ms: int) -> list[str]:
+    """Warnings for the record of a finished job whose logs should be on several nodes and are on one. The result of a
+    short job is reported before its logs are stored, so it cannot contain this warning."""
+    files, finished_at = leader.files, record.get("finished_at")
+    if not files.short or finished_at is None or now_ms - finished_at * 1000 < REPORTED_MS:
+        return []
+    if any(FEW_LOG_COPIES in warning for warning in record["warnings"]):
+        return []
+    owners = await leader.ask(lambda reader: reader.files.owners.of_job(record["id"]))
+    holders = [files.holders(owner.root) for owner in owners if owner.kind == LOGS and owner.root in files.short]
+    nodes = sorted({node for some in holders if len(some) == 1 for node in some})
+    advice = "Copying continues; to free space, see p2pctl files usage"
+    return [f"its logs are only on {', '.join(nodes)}, without a second copy. {advice}"] if nodes else []
 
 
 async def lost_for_retry(leader: Leader, id: str) -> tuple[tuple[str, ...], bool]:

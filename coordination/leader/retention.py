@@ -7,17 +7,21 @@ each limit has a cursor behind the jobs that it has spared, and those are examin
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import islice
 
 from config.settings import QueueSettings
 from coordination.errors import Refused
 from coordination.leader.operator_orders import OrderedQueue
 from coordination.queue import commands as c
-from coordination.queue.kept_jobs import FinishedJob
+from coordination.queue.kept_jobs import FETCHED, FinishedJob
 from coordination.queue.keys import AGE_MS
 from coordination.queue.reads import QueueReader
+
+log = logging.getLogger(__name__)
 
 HOUR_MS = 3_600_000
 DEFAULT_AGE_MS, DEFAULT_COUNT = 14 * 24 * HOUR_MS, 200_000
@@ -25,6 +29,7 @@ PAGE = 2_000
 MOST_SPARED = 5 * PAGE  # in one pass, which delays the rest of the queue's maintenance
 STATES = ("completed", "failed", "cancelled")
 NEVER = 1 << 62
+MOST_PARTS = 100_000  # jobs of which only one part was fetched
 
 
 @dataclass(slots=True)
@@ -41,6 +46,9 @@ class Retention:
         self._dispatcher, self._forgetting = dispatcher, forgetting
         self._by_age, self._by_count = _Cursor(), _Cursor()
         self._pruned_ms = 0
+        self._parts: dict[str, tuple[str, int]] = {}  # job -> the part of its results that was fetched, and when
+        self.count_limit: int | None = None  # queue.keep_finished, as last applied
+        self.deleted_unfetched: list[str] = []  # by the count limit, until `file_expiry` has reported them
 
     async def mark(self, ids: Sequence[str], mark: str) -> list[str]:
         """Returns the ids that exist. Raises Refused (409) while a voter runs an older release."""
@@ -52,10 +60,29 @@ class Retention:
             found += await self._dispatcher.propose(command)
         return found
 
+    async def record_part(self, ids: Sequence[str], part: str) -> list[str]:
+        """Notes that the outputs or the checkpoints of finished jobs were fetched, and returns the ids that exist.
+
+        A job is marked once both parts were fetched. The first is only kept in memory, so the job remains unfetched if
+        the leader changes in between."""
+        jobs = await self._dispatcher.ask(lambda reader: reader.retention.finished(ids))
+        complete, now = [], self._dispatcher.now_ms()
+        for job in jobs:
+            earlier, at_ms = self._parts.pop(job.id, (part, now))
+            if earlier != part and at_ms >= job.finished_ms:
+                complete.append(job.id)
+            else:
+                self._parts[job.id] = part, now
+        for id in list(islice(self._parts, max(len(self._parts) - MOST_PARTS, 0))):
+            del self._parts[id]
+        await self.mark(complete, FETCHED)
+        return [job.id for job in jobs]
+
     async def prune(self, policy: QueueSettings) -> int:
         """Applies both limits, and returns how many jobs were deleted."""
         now = self._dispatcher.now_ms()
         hours, count = policy.keep_finished_hours, policy.keep_finished
+        self.count_limit = count
         before = now - (DEFAULT_AGE_MS if hours is None else int(hours * HOUR_MS))
 
         def has_files(job: FinishedJob) -> bool:
@@ -89,6 +116,7 @@ class Retention:
             now, last = self._dispatcher.now_ms(), jobs[-1]
             command = c.Prune(now, STATES, 0, -1, PAGE, now - AGE_MS, only, last.finished_ms)
             gone = await self._delete(command) if only else 0
+            await self._note_unfetched(cursor, [job for job in jobs if not job.is_pinned and not stays(job)])
             cursor.after, cursor.spared = (last.finished_ms, last.seq), cursor.spared + len(jobs) - gone
             deleted, most = deleted + gone, most - len(jobs)
         return deleted
@@ -103,7 +131,19 @@ class Retention:
         if not number:
             return 0
         now = self._dispatcher.now_ms()
-        return await self._delete(c.Prune(now, STATES, jobs[number - 1].finished_ms + 1, -1, number, now - AGE_MS))
+        gone = await self._delete(c.Prune(now, STATES, jobs[number - 1].finished_ms + 1, -1, number, now - AGE_MS))
+        await self._note_unfetched(cursor, jobs[:number])
+        return gone
+
+    async def _note_unfetched(self, cursor: _Cursor, chosen: list[FinishedJob]) -> None:
+        """The count limit cannot wait for a warning, so what it has deleted unfetched is reported afterwards."""
+        ids = [job.id for job in chosen if job.has_unfetched]
+        if cursor is not self._by_count or not ids:
+            return
+        # A job stays if it was pinned or retried meanwhile, or if others still wait for it.
+        if gone := await self._dispatcher.ask(lambda reader: reader.retention.absent(ids)):
+            log.warning("queue.keep_finished has deleted jobs whose results were never fetched: %s", " ".join(gone))
+            self.deleted_unfetched += gone
 
     async def _delete(self, command: c.Prune) -> int:
         async with self._forgetting:

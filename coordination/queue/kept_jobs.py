@@ -5,7 +5,8 @@ The leader decides what is deleted (`coordination.leader.retention`). Here are i
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import json
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from coordination.queue import commands as c
@@ -42,6 +43,11 @@ _OLDEST = (
     "WHERE state = ? AND state IN ('completed', 'failed', 'cancelled') AND (finished_ms, j.seq) > (?, ?) "
     "AND finished_ms < ? ORDER BY finished_ms, j.seq LIMIT ?"
 )
+_NEWEST = " UNION ALL ".join(
+    "SELECT finished_ms, seq FROM jobs INDEXED BY jobs_done "  # noqa: S608 - constants
+    f"WHERE state = '{state.value}' AND state IN ('completed', 'failed', 'cancelled')"
+    for state in FINISHED
+)
 _WITH_FILES = (
     "SELECT seq FROM outputs WHERE seq > ?1 UNION SELECT seq FROM snapshot_trees WHERE seq > ?1 ORDER BY seq LIMIT ?2"
 )
@@ -69,10 +75,14 @@ class FinishedJob(NamedTuple):
     warned_ms: int | None
     deleted_ms: int | None  # when its files were deleted
 
+    @property
+    def has_unfetched(self) -> bool:
+        return self.has_results and not self.is_fetched
+
     def needs_warning(self, now_ms: int) -> bool:
         """Whether it has results that were neither fetched nor named by an alert for long enough."""
         is_warned = self.warned_ms is not None and now_ms - self.warned_ms >= WARNING_MS
-        return self.has_results and not self.is_fetched and not is_warned
+        return self.has_unfetched and not is_warned
 
 
 def mark(run: Callable[..., Any], command: c.MarkJobs, now_ms: int) -> list[str]:
@@ -93,13 +103,27 @@ class RetentionReads:
     def __init__(self, run: Callable[..., Any]) -> None:
         self._run = run
 
-    def _jobs(self, condition: str, values: tuple[int, ...] = ()) -> list[FinishedJob]:
+    def _jobs(self, condition: str, values: tuple[int | str, ...] = ()) -> list[FinishedJob]:
         query = f"SELECT {_COLUMNS} FROM jobs j {_KEPT} WHERE j.finished_ms IS NOT NULL AND {condition}"  # noqa: S608
         return [FinishedJob(*row) for row in self._run(query, values)]
 
     def finished_count(self) -> int:
         query = "SELECT coalesce(sum(n), 0) FROM counts WHERE state IN ('completed', 'failed', 'cancelled')"
         return int(self._run(query, ()).fetchall()[0][0])
+
+    def finished(self, ids: Sequence[str]) -> list[FinishedJob]:
+        """Those of these jobs that have finished."""
+        return self._jobs("j.id IN (SELECT value FROM json_each(?))", (json.dumps(list(ids)),))
+
+    def absent(self, ids: Sequence[str]) -> list[str]:
+        """Those of these jobs that have no record."""
+        query = "SELECT e.value FROM json_each(?) e WHERE NOT EXISTS (SELECT 1 FROM jobs j WHERE j.id = e.value)"
+        return [id for (id,) in self._run(query, (json.dumps(list(ids)),))]
+
+    def behind_newest(self, count: int) -> tuple[int, int] | None:
+        """The finish time and number of the job after which `count` others have finished, if there is one."""
+        rows = self._run(f"{_NEWEST} ORDER BY 1 DESC, 2 DESC LIMIT 1 OFFSET ?", (count,)).fetchall()
+        return (rows[0][0], rows[0][1]) if rows else None
 
     def oldest(self, after: tuple[int, int], before_ms: int, limit: int) -> list[FinishedJob]:
         """The oldest jobs that finished before `before_ms`, starting behind `after` (a finish time and a number)."""

@@ -4,13 +4,14 @@ it."""
 from __future__ import annotations
 
 import shutil
+from contextlib import suppress
 from typing import Annotated
 from urllib.parse import quote
 
 from aiohttp import web
 from pydantic import AfterValidator, Field
 
-from coordination.errors import Refused
+from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.file_reports import all_missing
 from coordination.leader.lost_files import LOST
 from coordination.queue import commands as c
@@ -20,6 +21,7 @@ from coordination.queue.file_reads import Version
 from coordination.queue.job import Root, ShortWord, StrictModel, Whole
 from p2p.api.context import Context, answer, context
 from p2p.api.history import NODE
+from p2p.api.job_space import free_trees
 from p2p.api.operation import FRESHNESS, fresh, integer, operation, string
 from p2p.api.outputs import holders
 from p2p.api.queue import Nothing
@@ -140,11 +142,20 @@ def _check_there(node_context: Context, root: str) -> None:
 @routes.delete("/files/{name:.+}")
 @operation("dropFiles", fresh(DroppedFiles), body=Nothing, path=NAME, problems=(404,))
 async def drop(request: web.Request, body: Nothing) -> web.Response:
-    """Forgets a name, or one version of it. The bytes go when nothing else needs them."""
+    """Forgets a name, or one version of it, and frees the space on all nodes. Content that a job or another name needs
+    stays."""
     node_context = context(request)
     name, version = _named(request)
-    dropped = await node_context.dispatcher.propose(c.DropFiles(node_context.dispatcher.now_ms(), name, version))
-    return answer(request, {"name": name, "dropped": dropped}, as_of=node_context.as_of())
+    dispatcher = node_context.dispatcher
+    versions = await dispatcher.ask(lambda reader: reader.files.versions(name))
+    dropped = await dispatcher.propose(c.DropFiles(dispatcher.now_ms(), name, version))
+    roots = [one.root for one in versions if not version or one.version == version]
+    needed = set[str]()
+    with suppress(Refused, OutcomeUnknown):  # the name is dropped, so losing the leadership now is not an error
+        needed = await node_context.files.leader.needed_files(roots)
+    freed = await free_trees(node_context, set(roots) - needed)
+    result = {"name": name, "dropped": dropped, "still_needed": sum(root in needed for root in roots), **freed}
+    return answer(request, result, as_of=node_context.as_of())
 
 
 @routes.get("/nodes/{id}/files")

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 import time
+from collections.abc import Collection
 from contextlib import closing
 from typing import Annotated, Any
 
@@ -124,14 +125,21 @@ async def delete(request: web.Request, body: JobsToClear) -> web.Response:
     arrays = {id for id, some in found.items() if len(some) > 1}
     attempts = {id: target.attempt for id, target in targets.items() if id not in skipped and id not in arrays}
     freed = await _free_everywhere(node_context, _ToFree(attempts=attempts, roots=sorted(roots)))
-    result = {
-        "jobs": len(attempts),
-        "skipped": list(skipped),
+    result = {"jobs": len(attempts), "skipped": list(skipped), **_summary(freed)}
+    return answer(request, result, as_of=node_context.as_of())
+
+
+async def free_trees(node_context: Context, roots: Collection[str]) -> dict[str, Any]:
+    """Deletes those of these trees that nothing needs, on all nodes. Returns `freed_bytes`, `nodes` and `later`."""
+    return _summary(await _free_everywhere(node_context, _ToFree(attempts={}, roots=sorted(roots))) if roots else {})
+
+
+def _summary(freed: dict[str, dict[str, Any]]) -> dict[str, Any]:
+    return {
         "freed_bytes": sum(one["bytes"] for one in freed.values()),
         "nodes": {node: one["bytes"] for node, one in freed.items() if one["bytes"]},
         "later": [node for node, one in freed.items() if not one["complete"]],
     }
-    return answer(request, result, as_of=node_context.as_of())
 
 
 def _checked(found: dict[str, list[Target]], body: JobsToClear) -> dict[str, Target]:
@@ -215,6 +223,7 @@ async def _free_unused(node_context: Context, wanted: _ToFree) -> tuple[int, boo
             return False
         return True
 
-    in_folders = await asyncio.to_thread(delete_attempts, node_context.settings.data_dir / "jobs", may_go)
+    folders = node_context.settings.data_dir / "jobs"
+    in_folders = await asyncio.to_thread(delete_attempts, folders, may_go) if wanted.attempts else 0
     in_trees, complete = await node_context.files.old.free(wanted.roots)
     return in_folders + in_trees, complete and not busy

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 from aiohttp import web
 from pydantic import Field, StrictBool
@@ -22,6 +22,9 @@ class FetchedBody(StrictModel):
     """The jobs whose final results were downloaded completely."""
 
     ids: Annotated[list[Text], Field(max_length=MOST_IDS, description="ids of jobs or array members")]
+    part: Literal["all", "outputs", "checkpoints"] = Field(
+        default="all", description="what was downloaded; a job counts as fetched after `all`, or after both other parts"
+    )
 
 
 class KeepBody(StrictModel):
@@ -41,10 +44,15 @@ async def keep(request: web.Request, body: KeepBody) -> web.Response:
 @routes.post("/retention/fetched")
 @operation("recordFetch", MarkedJobs, body=FetchedBody, example=EXAMPLE, problems=(409,))
 async def fetched(request: web.Request, body: FetchedBody) -> web.Response:
-    """Records that the outputs of jobs were fetched. They are then deleted first, and without a warning."""
-    return await _mark(request, body.ids, FETCHED)
+    """Records that the results of jobs were fetched. They are then deleted first, and without a warning."""
+    if body.part == "all":
+        return await _mark(request, body.ids, FETCHED)
+    return _marked(request, body.ids, await context(request).dispatcher.retention.record_part(body.ids, body.part))
 
 
 async def _mark(request: web.Request, ids: list[str], mark: str) -> web.Response:
-    found = await context(request).dispatcher.retention.mark(ids, mark)
+    return _marked(request, ids, await context(request).dispatcher.retention.mark(ids, mark))
+
+
+def _marked(request: web.Request, ids: list[str], found: list[str]) -> web.Response:
     return answer(request, {"ids": found, "unknown": sorted(set(ids) - set(found))})

@@ -18,14 +18,14 @@ from p2p.cli.call import Answer, Call, JsonObject, order
 from p2p.cli.client import Client, CliError, Failed, Usage
 from p2p.cli.complete import a_job
 from p2p.cli.failover import FailoverClient
+from p2p.cli.fetch_record import FinalResult, final_result, is_among, request_bodies
 from p2p.cli.fetch_report import FetchReport
 from p2p.cli.follow import BRIEF_SECONDS, PATIENCE_SECONDS, Contact, get_with_retries
 from p2p.cli.ids import full_id, is_whole
 from p2p.cli.job_changes import Ask, JobChanges, record_of
 from p2p.cli.landing import Landed
 from p2p.cli.orders_output import Interrupted, say
-from p2p.cli.results import TRIES, Choice, Left, Place, folder_of, is_final_result, left_by, places, record_batches
-from p2p.files.download import Unavailable, fetch_tree
+from p2p.cli.results import TRIES, Choice, Left, Place, folder_of, left_by, places
 from p2p.files.selection import Selection
 
 app = typer.Typer()
@@ -149,7 +149,7 @@ class _Fetching:
         self._folders: dict[str, Path] = {}  # by job
         self._fetched: dict[str, tuple[object, ...]] = {}  # job -> the version that its folder has
         self._with_checkpoints: dict[str, list[tuple[str, str | None]]] = {}  # job -> roots of checkpoints and outputs
-        self._final: dict[str, Left] = {}  # job -> its final result
+        self._final: dict[str, FinalResult] = {}  # job -> its final result
         self.had_files = False
 
     def run(self, where: list[Place]) -> None:
@@ -187,8 +187,8 @@ class _Fetching:
         left = left_by(record, self._folders[record["id"]], self._choice)
         self._report.saw(record, left)
         self._note_checkpoints(record, left)
-        if left is not None and is_final_result(record, left, self._selection):
-            self._final[left.job] = left
+        if left is not None and (final := final_result(record, left, self._selection)):
+            self._final[left.job] = final
         return left
 
     def _bring(self, found: list[Left]) -> None:
@@ -202,7 +202,7 @@ class _Fetching:
 
     def _download(self, found: list[Left]) -> list[Left]:
         """Returns those that were superseded."""
-        lefts, superseded, complete = iter(found), list[Left](), list[str]()
+        lefts, superseded, complete = iter(found), list[Left](), list[FinalResult]()
 
         def came(_: object, landed: Landed | CliError) -> None:
             left, self.had_files = next(lefts), True
@@ -214,8 +214,9 @@ class _Fetching:
                 self._report.failed(left, landed)
             else:
                 self._report.landed(left, landed)
-                if self._final.get(left.job) is left and not landed.differing and not landed.conflicts:
-                    complete.append(left.job)
+                final = self._final.get(left.job)
+                if final and final.left is left and not landed.differing and not landed.conflicts:
+                    complete.append(final)
 
         if found:
             travel.fetch_all(
@@ -226,8 +227,8 @@ class _Fetching:
                 is_superseded=lambda number: self._is_superseded(found[number]),
             )
         with suppress(CliError):  # an older node, or no permission; the outputs then count as never fetched
-            for batch in record_batches(complete):
-                self._client.post("/retention/fetched", {"ids": batch})
+            for body in request_bodies(complete, self._client.way):
+                self._client.post("/retention/fetched", body)
         return superseded
 
     def _is_superseded(self, left: Left) -> bool:
@@ -251,13 +252,6 @@ class _Fetching:
 
     def _mention_checkpoints(self) -> None:
         for job, roots in list(self._with_checkpoints.items())[:MOST_COMPARED]:
-            if not all(self._is_among(*pair) for pair in roots):
+            if not all(is_among(*pair, self._client.way) for pair in roots):
                 say(f"{job} also has files in $P2P_CHECKPOINT_DIR: p2pctl fetch --checkpoints {job}")
                 return
-
-    def _is_among(self, checkpoints: str, outputs: str | None) -> bool:
-        with suppress(Unavailable):
-            way = [self._client.way()]
-            have = {entry.content for entry in fetch_tree(outputs, way).entries} if outputs else set()
-            return all(entry.content in have for entry in fetch_tree(checkpoints, way).entries if entry.size)
-        return False

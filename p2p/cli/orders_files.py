@@ -16,7 +16,7 @@ from p2p.cli.complete import a_file
 from p2p.cli.file_names import new_name, read_name
 from p2p.cli.landing import Wanted
 from p2p.cli.orders_output import say
-from p2p.cli.orders_space import usage
+from p2p.cli.orders_space import WHEN_FREED, freed_lines, usage
 from p2p.cli.results import differing
 from p2p.cli.show import age, files_of, size_of
 from p2p.cli.terminal import Table, plain
@@ -192,7 +192,7 @@ def get(
 
 @order(app, "drop")
 def drop(call: Call, name: Name) -> Answer:
-    """Drops a name, or one version of it. The bytes go when no job needs them any more."""
+    """Drop a name, or one version of it, and free its space unless a job or another name needs the content."""
     client = call.client()
     base, version, wants_newest = read_name(name)
     if wants_newest:
@@ -200,4 +200,11 @@ def drop(call: Call, name: Name) -> Answer:
     response = client.delete(f"/files/{quote(f'{base}@{version}' if version else base)}")
     count = response["dropped"]
     which = f"version {version}" if version else f"{count} version{'s' * (count != 1)}"
-    return Answer(response, [f"dropped {which} of {response['name']}"])
+    action = f"dropped {which} of {response['name']}"
+    if "freed_bytes" not in response:  # the leader runs an older release
+        return Answer(response, [f"{action}; the space is freed {WHEN_FREED}"])
+    lines = freed_lines(action, response)
+    if needed := response["still_needed"]:
+        subject = "1 version still takes" if needed == 1 else f"{needed} versions still take"
+        lines.append(f"{subject} space, because a job or another name needs the content; see p2pctl files usage")
+    return Answer(response, lines)

@@ -17,6 +17,7 @@ from p2p.cli.terminal import Table
 
 app = typer.Typer()
 PARTS = ("outputs", "snapshots", "logs", "inputs")
+WHEN_FREED = "after files.keep_unused_hours without use, or after an hour if a node needs it"
 
 
 @order(app, "rm")
@@ -44,14 +45,21 @@ def rm(
         if error.field == "force":
             raise Failed(error.sentence, "to delete its files anyway, add --force", status=error.status) from None
         raise
-    count, where = response["jobs"], ", ".join(f"{size_of(size)} on {node}" for node, size in response["nodes"].items())
-    freed = where if len(response["nodes"]) == 1 else size_of(response["freed_bytes"]) + (f" ({where})" * bool(where))
-    lines = [f"deleted the files of {count:,} job{'s' * (count != 1)}; freed {freed}"]
-    if response["later"]:
-        lines.append(f"not finished on {named(response['later'])}: the space there is freed later")
+    count = response["jobs"]
+    lines = freed_lines(f"deleted the files of {count:,} job{'s' * (count != 1)}", response)
     if response["skipped"]:
         lines.append(f"skipped, because they were retried, pinned or pruned meanwhile: {named(response['skipped'])}")
     return Answer(response, lines, int(bool(response["skipped"])))
+
+
+def freed_lines(action: str, response: JsonObject) -> list[str]:
+    """The `action`, with how much space it has freed on which nodes."""
+    where = ", ".join(f"{size_of(size)} on {node}" for node, size in response["nodes"].items())
+    freed = where if len(response["nodes"]) == 1 else size_of(response["freed_bytes"]) + (f" ({where})" * bool(where))
+    lines = [f"{action}; freed {freed}"]
+    if response["later"]:
+        lines.append(f"not finished on {named(response['later'])}: the space there is freed later, {WHEN_FREED}")
+    return lines
 
 
 def usage(

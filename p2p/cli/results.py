@@ -87,12 +87,6 @@ class Left(NamedTuple):
         return f"{self.state}; {what}"
 
 
-def is_final_result(record: JsonObject, left: Left, selection: Selection) -> bool:
-    """Whether a download of `left` counts as a fetch of the job, after which its files may be deleted unannounced."""
-    is_last = record.get("finished_at") is not None and left.attempt == record["attempt"] and not left.is_partial
-    return is_last and selection.is_everything and not (left.checkpoints and record.get("outputs"))
-
-
 def record_batches(ids: list[str]) -> list[list[str]]:
     """The ids, in as few requests to ``/retention`` as possible."""
     return [ids[at : at + 1_000] for at in range(0, len(ids), 1_000)]

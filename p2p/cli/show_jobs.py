@@ -116,9 +116,10 @@ def job(record: JsonObject, now: float, node_trouble: str = "") -> list[str | Ta
         lines.append(_fact("pinned", "never deleted automatically (p2pctl keep --undo removes the pin)"))
     elif (expires := record.get("files_expire_at")) and "files_deleted" not in record:
         when = time.strftime("%Y-%m-%d %H:%M", time.localtime(expires))
-        lines.append(
-            _fact("warning", f"its outputs were never fetched and may be deleted from {when}; see p2pctl keep")
-        )
+        lines.append(_fact("warning", f"{_unfetched(record)} and may be deleted from {when}; see p2pctl keep"))
+    if (limit := record.get("files_expire_after_jobs")) is not None:
+        when = f"once {limit:,} newer jobs have finished (queue.keep_finished)"
+        lines.append(_fact("warning", f"{_unfetched(record)} and will be deleted {when}; see p2pctl keep"))
     if node_trouble:
         lines.append(_fact("but", node_trouble))
     for name in ("progress", "checkpoint", "result"):
@@ -142,6 +143,12 @@ def job(record: JsonObject, now: float, node_trouble: str = "") -> list[str | Ta
         ]
         shown += ["", Table(("WHEN", "STATE", "TRY", "NODE", "WHY"), story, wide=("WHY",))]
     return shown
+
+
+def _unfetched(record: JsonObject) -> str:
+    if any(member["checkpoints"] for member in (record.get("snapshot") or {}).get("members", ())):
+        return "its results, which include checkpoints (fetch --checkpoints), were not all fetched"
+    return "its outputs were never fetched"
 
 
 def _facts(record: JsonObject, now: float) -> list[str]:

@@ -7,6 +7,7 @@ import time
 from pathlib import Path
 
 from p2p.cli import outcome
+from p2p.cli.fetch_record import FinalResult, final_result, request_bodies
 from p2p.cli.job_changes import JobChanges, JsonObject, record_of
 from p2p.cli.landing import land
 from p2p.cli.results import (
@@ -16,9 +17,7 @@ from p2p.cli.results import (
     conflicts,
     differing,
     folder_of,
-    is_final_result,
     left_by,
-    record_batches,
     why_nothing,
 )
 from p2p.client.connection import Connection
@@ -33,7 +32,7 @@ def fetch(
 ) -> None:
     """Raises Unavailable and OSError."""
     choice, nothing, had_files = Choice(checkpoints=checkpoints), list[Nothing](), False
-    complete: list[str] = []
+    complete: list[FinalResult] = []
     for record in JobChanges(connection.get, id).all():
         folder = into if record["id"] == id else folder_of(record, into)
         for line in outcome.warning_lines(record):
@@ -42,8 +41,8 @@ def fetch(
             had_files = True
         else:
             nothing.append(Nothing.of(record))
-    for batch in record_batches(complete):
-        connection.notify("/retention/fetched", {"ids": batch})
+    for body in request_bodies(complete, connection.address):
+        connection.notify("/retention/fetched", body)
     for message, _ in why_nothing(nothing, choice):
         log.warning("%s", message)
     for kind, pattern in selection.unmatched() if had_files else ():
@@ -56,12 +55,12 @@ def _fetch_job(
     folder: Path,
     choice: Choice,
     selection: Selection,
-    complete: list[str],
+    complete: list[FinalResult],
     *,
     overwrite: bool,
 ) -> bool:
     """Returns whether the job has files. If its snapshot is deleted during the download, the newest one is fetched.
-    The job is added to `complete` if its whole final result has arrived."""
+    The job is added to `complete` if a whole part of its final result has arrived."""
     left, tries_left = left_by(record, folder, choice), TRIES
     while left is not None:
         try:
@@ -80,7 +79,7 @@ def _fetch_job(
             log.warning("%s: local files differ and were left alone (see overwrite=): %s", left.job, differing(landed))
         if landed.conflicts:
             log.warning("%s: %s", left.job, conflicts(landed))
-        if is_final_result(record, left, selection) and not landed.differing and not landed.conflicts:
-            complete.append(left.job)
+        if (final := final_result(record, left, selection)) and not landed.differing and not landed.conflicts:
+            complete.append(final)
         return True
     return False

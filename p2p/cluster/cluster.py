@@ -44,7 +44,7 @@ from p2p.cluster.transport.links import RAFT, Links
 from p2p.cluster.transport.streams import TunnelError
 from p2p.cluster.transport.tunnel import CHANNEL as TUNNEL
 from p2p.cluster.transport.tunnel import Tunnel
-from p2p.cluster.voter_admin import TRANSFER_SECONDS, VoterAdmin
+from p2p.cluster.voter_admin import TRANSFER_SECONDS, VoteNeeded, VoterAdmin
 from p2p.cluster.voter_alerts import VoterAlerts
 from p2p.cluster.voter_levels import VoterLevels
 from p2p.ids import ClusterId, NodeId, Term, VoterId, disk_of, node_of, voter_id
@@ -560,10 +560,10 @@ class Cluster:
         voters = self.view().config.voters
         return not voters or voters == (self.me,)
 
-    def vote_needed(self) -> str:
-        """Why the cluster still depends on this node for the queue, or an empty string if it does not. The leader's
-        autopilot releases a node that announces ``leaving``. Makes no request, so it can be polled."""
-        return self._voter_admin.vote_needed() if self.cluster else ""
+    def vote_needed(self) -> VoteNeeded:
+        """Why the cluster still depends on this node for the queue, if it does. The leader's autopilot releases a node
+        that announces ``leaving``. Makes no request, so it can be polled."""
+        return self._voter_admin.vote_needed() if self.cluster else VoteNeeded()
 
     def has_copy(self) -> bool:
         """Whether the queue is replicated to this node."""

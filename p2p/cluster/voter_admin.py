@@ -9,13 +9,14 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from config.settings import ClusterSettings
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.events import EventType as E
+from coordination.job_warnings import first_of
 from coordination.queue.commands import KEEPING
 from p2p.cluster import autopilot, autopilot_facts, fault_tolerance
 from p2p.cluster.autopilot_facts import Follower, Policy
@@ -41,6 +42,13 @@ CATCH_UP_SECONDS = 60.0
 SILENT_SECONDS = Timers().longest_election  # a voter that has not responded for this long does not count as healthy
 TRANSFER_SECONDS = 2.0
 SUCCESSION_SECONDS = 6.0  # an election after the leader was removed, on machines that have other things to do
+
+
+class VoteNeeded(NamedTuple):
+    """Why the cluster still depends on a node for the queue. `reason` is empty if it does not."""
+
+    reason: str = ""
+    blocked: bool = False  # waiting does not help: an operator has to act
 
 
 class VoterAdmin:
@@ -229,28 +237,30 @@ class VoterAdmin:
             levels[node] = announced_number(member, "entries") if member is not None else self._levels.last(node)
         return levels
 
-    def vote_needed(self) -> str:
+    def vote_needed(self) -> VoteNeeded:
         """See `Cluster.vote_needed`. Unlike the other methods, this one is called on any node."""
         view, leader = self._view, self._leadership.leader.node
         if self._me not in view.config.everyone:
             # Until its removal is committed, another leader could still count on this node. If gossip knows a leader
             # that sends this node nothing, the node has only missed the commit.
             pending = view.config_index > view.commit_index and (view.leader is not None or leader is None)
-            return "its removal from the voters is not committed yet" if pending else ""
+            return VoteNeeded("its removal from the voters is not committed yet" if pending else "")
         holds = "it votes" if self._me in view.config.voters else "it holds a copy of the queue"
         if leader is None:
-            return f"{holds}, and the cluster has no leader that could release it"
+            return VoteNeeded(f"{holds}, and the cluster has no leader that could release it")
         if not self.is_leaving(self._me):
-            return f"{holds} and has not announced that it is leaving"
+            return VoteNeeded(f"{holds} and has not announced that it is leaving")
         known = {member.voter: member for member in self._members()}
         if announced_number(self._gossip.member(leader), "entries") < KEEPING:
-            return f"{holds}, and the leader runs an older release: run p2pctl voters remove {node_of(self._me)}"
+            advice = f"run p2pctl voters remove {node_of(self._me)}"
+            return VoteNeeded(f"{holds}, and the leader runs an older release: {advice}", blocked=True)
         staying = [v for v in view.config.everyone if v in known and known[v].alive_for > 0 and not known[v].leaving]
         if not staying and not autopilot.eligible(view.config, known):
-            return f"{holds}, and no other node can take over the queue: start one that may vote"
+            why, advice = _why_no_successor(known.values()), "start a node that may vote"
+            return VoteNeeded(f"{holds}, and no other node can take over the queue{why}: {advice}", blocked=True)
         if leader == node_of(self._me):
-            return "it leads until a successor has caught up"
-        return f"{holds} until the leader has released it"
+            return VoteNeeded("it leads until a successor has caught up")
+        return VoteNeeded(f"{holds} until the leader has released it")
 
     # -- the status ----------------------------------------------------------------------------------------------
 
@@ -347,3 +357,14 @@ def announced_number(member: Member | None, key: str) -> int:
 
 def _int(value: Any) -> int:
     return value if isinstance(value, int) and not isinstance(value, bool) else 0
+
+
+def _why_no_successor(members: Iterable[autopilot_facts.Member]) -> str:
+    """Why the live nodes that stay are not eligible, in parentheses. Empty if there are no such nodes."""
+    nodes: dict[str, list[str]] = {}
+    for member in members:
+        if member.alive_for > 0 and not member.leaving:
+            why = "started with --no-voter" if member.wish is False else "accepting no connections"
+            nodes.setdefault(why, []).append(node_of(member.voter))
+    causes = [f"{why}: {first_of(sorted(names))}" for why, names in nodes.items()]
+    return f" ({'; '.join(causes)})" if causes else ""

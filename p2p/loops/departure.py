@@ -16,6 +16,7 @@ from typing import Protocol
 from coordination.errors import Refused, in_words
 from coordination.leader.departures import DepartureOrder, Remaining
 from p2p.cluster.membership.member import Member
+from p2p.cluster.voter_admin import VoteNeeded
 from p2p.files.evacuation import Evacuation, Shortfall
 from p2p.files.node_files import NodeFiles
 from p2p.loops.base import TRANSIENT_ERRORS, Loop
@@ -50,7 +51,7 @@ class Membership(Protocol):
 
     def members(self) -> list[Member]: ...
     def refresh(self) -> None: ...
-    def vote_needed(self) -> str: ...
+    def vote_needed(self) -> VoteNeeded: ...
 
 
 class DepartureLoop(Loop):
@@ -148,7 +149,7 @@ class DepartureLoop(Loop):
         has_logs = worker is not None and not jobs and not await _store_logs(worker)
         staying = self._staying(order)
         short = await self._evacuation.survey(staying)
-        vote = self._cluster.vote_needed()
+        vote, is_vote_blocked = self._cluster.vote_needed()
         reasons = [vote] if vote else []
         if jobs:
             reasons.append(f"{jobs} {'job has' if jobs == 1 else 'jobs have'} not finished or moved")
@@ -162,7 +163,7 @@ class DepartureLoop(Loop):
         elif short.refusal:
             obstacle = f"no node takes the files ({short.refusal})"
         now = time.monotonic()
-        self._obstacle_since = (self._obstacle_since or now) if obstacle else None
+        self._obstacle_since = (self._obstacle_since or now) if obstacle or is_vote_blocked else None
         blocked = self._obstacle_since is not None and now - self._obstacle_since >= BLOCKED_SECONDS
         return Remaining(tuple(filter(None, [*reasons, obstacle])), blocked, bool(vote), jobs, short.files, short.bytes)
 

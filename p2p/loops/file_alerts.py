@@ -92,7 +92,10 @@ class FileAlertsLoop(Loop):
             await self._expire()
 
     async def _expire(self) -> None:
-        if self._expiry is None or self._monotonic() - self._expired_at < EXPIRY_SECONDS:
+        if self._expiry is None or not self._dispatcher.leads:
+            return
+        self._expiry.report_deletions(self._alerts)
+        if self._monotonic() - self._expired_at < EXPIRY_SECONDS:
             return
         self._expired_at = self._monotonic()
         message = await self._expiry.run(self._alive())

@@ -16,6 +16,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from coordination import job_warnings
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.queue.commands import AttemptLog
 from p2p.files.log_trees import TreeWriter, Written, written_in
@@ -214,6 +215,8 @@ class JobLogs:
         except Exception as error:
             is_expected = isinstance(error, OSError | Missing | Refused)
             log.warning("the logs of %d attempts are not stored yet: %s", len(batch), error, exc_info=not is_expected)
+            if not isinstance(error, Refused):  # the leader runs an older release, which does not store logs
+                self._warn(batch, f"they could not be stored ({error}), so only {self._allocations.node} had them")
             batch = self._postpone(batch)
         await asyncio.to_thread(self._pending.remove, [one.task.source for one in batch])
         done = [one.task for one in batch if self._tasks.get(one.task.source.key) is one.task]
@@ -221,6 +224,13 @@ class JobLogs:
             del self._tasks[task.source.key]
             _notify(task)
         self._progress.set()
+
+    def _warn(self, batch: list[_Found], problem: str) -> None:
+        """Adds a warning to the results that wait for this batch. The leader warns about the others."""
+        for one in batch:
+            job = self._allocations.jobs.get(one.task.source.key)
+            if job is not None and one.files and one.task.waiters:
+                job.logs_problem = f"{job_warnings.FEW_LOG_COPIES}{problem}. To free space, see p2pctl files usage"
 
     def _postpone(self, batch: list[_Found]) -> list[_Found]:
         """Results do not wait for another try. Returns the attempts that are given up."""
@@ -240,7 +250,9 @@ class JobLogs:
         files.on_change()
         earlier = [last for one in batch if (last := self._periodic.get(one.task.source.key)) is not None]
         near = {node for last in earlier for node in last.nodes}  # these have the segments already
-        nodes = await files.spread(root, min(files.settings.copies, 2), near=near)  # the leader arranges more
+        nodes, _, refusals = await files.replicate(root, min(files.settings.copies, 2), near)  # the leader adds more
+        if refusals:
+            self._warn(batch, f"they were only on {', '.join(nodes)} ({job_warnings.first_of(refusals)})")
         await self._record_patiently(root, items)
         for one in batch:
             if (last := self._periodic.get(one.task.source.key)) is not None:

@@ -79,6 +79,7 @@ class LocalJob:
     held_progress: bytes | None = None  # JSON: why its files cannot be stored yet, shown as its progress
     outputs: bytes | None = None  # what it has left, once that is kept; empty: nothing could be
     outputs_problem: str = ""
+    logs_problem: str = ""  # why its final logs are not on two nodes
     storage_failure: str = ""  # why it fails although its process succeeded
     saved: bytes | None = None  # its last $P2P_CHECKPOINT_DIR, while some voter predates snapshots
     saved_problem: str = ""  # warnings from the restoration of its snapshot

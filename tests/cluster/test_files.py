@@ -241,7 +241,7 @@ def test_names_of_files_are_taken_as_they_are_typed(cluster: ClusterProcesses, t
     for line, offered in (("files get mod", "models/best"), ("files get models/best@", "models/best@2\nmodels/best@1")):
         words = {"COMP_WORDS": f"p2pctl {line}", "COMP_CWORD": "3", "_P2PCTL_COMPLETE": "complete_bash"}
         assert orders.p2pctl(via=asked, **words).out.strip() == offered
-    assert files("drop", "models/best@latest") == "dropped version 2 of models/best\n"
-    assert files("drop", "models/best") == "dropped 1 version of models/best\n"
+    assert files("drop", "models/best@latest").startswith("dropped version 2 of models/best; freed ")
+    assert files("drop", "models/best").startswith("dropped 1 version of models/best; freed ")
     assert "p2pctl files" in files("get", "models/best", code=REFUSED)
     assert "PATH comes first" in files("put", "models/best", "folder", code=USAGE).replace("path", "PATH")

@@ -1,12 +1,14 @@
-"""``p2pctl keep`` and the record of a fetch, against a real node."""
+"""``p2pctl keep``, ``files drop`` and the record of a fetch, against a real node."""
 
 from __future__ import annotations
 
+import random
+from collections.abc import Callable
 from pathlib import Path
 
 from p2p.client.client import Client
 from tests.inside import p2pctl
-from tests.nodes import NodeProcess
+from tests.nodes import NodeProcess, wait_until
 
 WRITE = ("--cpus", "0.1", "--", "sh", "-c", 'echo 1 > "$P2P_OUTPUT_DIR/a"; echo 2 > "$P2P_OUTPUT_DIR/b"')
 
@@ -24,3 +26,43 @@ def test_pins_and_complete_fetches_are_recorded(running_node: NodeProcess, tmp_p
     Client(node.url).fetch(other, tmp_path / "client")
     for id in (job, other):
         assert "fetched_at" in p2pctl("job", id, "--json", via=node).json
+
+
+def test_job_with_checkpoints_counts_as_fetched_only_with_them(running_node: NodeProcess, tmp_path: Path) -> None:
+    node = running_node
+    save = 'echo weights > "$P2P_CHECKPOINT_DIR/model"; echo 1 > "$P2P_OUTPUT_DIR/a"'
+    both, other, copied = (
+        p2pctl("submit", "--cpus", "0.1", "--", "sh", "-c", script, via=node).id
+        for script in (save, save, save + '; cp "$P2P_CHECKPOINT_DIR/model" "$P2P_OUTPUT_DIR"')
+    )
+    p2pctl("wait", both, other, copied, via=node)
+
+    def fetched() -> list[str]:
+        return [id for id in (both, other, copied) if "fetched_at" in p2pctl("job", id, "--json", via=node).json]
+
+    p2pctl("fetch", both, copied, tmp_path / "outputs", via=node)
+    Client(node.url).fetch(other, tmp_path / "client")
+    assert fetched() == [copied]
+    p2pctl("fetch", "--checkpoints", both, tmp_path / "checkpoints", via=node)
+    Client(node.url).fetch(other, tmp_path / "client-checkpoints", checkpoints=True)
+    assert fetched() == [both, other, copied]
+
+
+def test_job_mentions_an_explicit_count_limit(start_node: Callable[..., NodeProcess], tmp_path: Path) -> None:
+    node = start_node("--no-populate", queue={"keep_finished": 7})
+    job = p2pctl("submit", *WRITE, via=node).id
+    p2pctl("wait", job, via=node)
+    wait_until(lambda: "once 7 newer jobs have finished" in p2pctl("job", job, via=node).out)
+    p2pctl("fetch", job, tmp_path / "out", via=node)
+    assert "newer jobs" not in p2pctl("job", job, via=node).out
+    assert "queue.keep_finished" in p2pctl("job", "0" * len(job), via=node).err
+
+
+def test_files_drop_frees_space_unless_the_content_is_needed(running_node: NodeProcess, tmp_path: Path) -> None:
+    node, path = running_node, tmp_path / "data"
+    path.write_bytes(random.Random(1).randbytes(2_000_000))
+    for name in ("drop/a", "drop/b"):
+        p2pctl("files", "put", path, name, via=node)
+    assert "1 version still takes space" in p2pctl("files", "drop", "drop/a", via=node).out
+    assert p2pctl("files", "get", "drop/b", tmp_path / "back", via=node).code == 0
+    assert p2pctl("files", "drop", "drop/b", "--json", via=node).json["freed_bytes"] >= 2_000_000

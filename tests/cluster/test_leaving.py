@@ -79,3 +79,10 @@ def test_a_drain_for_removal_reports_what_remains_and_survives_a_restart(
     assert p2pctl("undrain", "n1", via=node).out == "n1 takes work\n"
     wait_until(lambda: node._led("GET", "/nodes")[1]["nodes"]["n1"]["departure"] is None)
     assert node.request("POST", "/nodes/n1/cordon", {"remove": True})[0] == 422
+
+
+def test_drain_for_removal_gives_up_if_no_other_node_may_vote(tmp_path: Path) -> None:
+    with ClusterProcesses(tmp_path, 2, flags=["--no-populate"], settings=QUICK, each={"n2": ["--no-voter"]}) as cluster:
+        blocked = p2pctl("drain", "n1", "--remove", "--within", "25s", via=cluster.start().all[0])
+        assert blocked.code == 1, blocked.out
+        assert "n1 is not safe to stop: it votes" in blocked.out and "--no-voter" in blocked.out

@@ -60,6 +60,10 @@ class PutAnswer(TypedDict):
 class DroppedFiles(TypedDict):
     name: str
     dropped: Annotated[int, says("how many versions are forgotten")]
+    still_needed: Annotated[int, says("how many of them have content that a job or another name needs")]
+    freed_bytes: Annotated[int, says("on all nodes together")]
+    nodes: Annotated[dict[str, int], says("the bytes freed on each node that freed any")]
+    later: Annotated[list[str], says("nodes that are down or busy, and delete their copies later")]
 
 
 class LeftFilesThere(LeftFiles):

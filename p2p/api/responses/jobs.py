@@ -209,6 +209,9 @@ class JobRecord(TypedDict):
     checkpoints: Annotated[list[SavedFiles], says("what it has saved in $P2P_CHECKPOINT_DIR, the newest first")]
     pinned: NotRequired[Annotated[bool, says("only if it or its array is pinned against automatic deletion")]]
     fetched_at: NotRequired[Annotated[At, says("only if its final result was fetched")]]
+    files_expire_after_jobs: NotRequired[
+        Annotated[int, says("only with unfetched results: `queue.keep_finished`, if that is set")]
+    ]
     files_expire_at: NotRequired[Annotated[At, says("the earliest deletion of unfetched outputs, if planned")]]
     files_deleted: NotRequired[Annotated[FilesDeleted, says("only if its files were deleted")]]
     depends_on: list[str]

@@ -5,10 +5,13 @@ from __future__ import annotations
 import pytest
 
 from config.settings import QueueSettings
+from coordination.alerts import AlertBook
 from coordination.errors import Refused
+from coordination.events import EventBus
 from coordination.leader import file_expiry, retention
 from coordination.leader.file_expiry import FileExpiry
 from coordination.leader.file_holders import FilesReport
+from coordination.leader.file_reports import single_log_copies
 from coordination.queue import commands as c
 from coordination.queue.file_table import Outputs
 from coordination.queue.kept_jobs import FETCHED, PIN, UNPIN
@@ -162,3 +165,63 @@ async def test_warning_starts_again_after_the_pressure_has_ended(leader):
     leader.lack(50)
     assert "model" in await leader.expire()
     assert leader.deleted("model") == []
+
+
+async def test_explicit_count_limit_warns_about_unfetched_outputs_and_reports_their_deletion(leader, caplog):
+    for id in ("unseen", "seen", "pinned"):
+        leader.run(id, 5)
+    await leader.mark(FETCHED, "seen")
+    await leader.mark(PIN, "pinned")
+    leader.run("recent", 5)
+    assert await leader.expire(keep_finished=5) is None
+    leader.run("a")
+    assert "(queue.keep_finished): unseen." in await leader.expire(keep_finished=5)
+    assert await leader.prune(keep_finished=5) == 0
+    for id in "bc":
+        leader.run(id)
+    assert await leader.prune(keep_finished=5) == 2, "the warning does not delay the deletion"
+    assert "never fetched: unseen" in caplog.text
+
+    alerts = AlertBook(EventBus())
+    expiry = FileExpiry(leader.dispatcher, QueueSettings(keep_finished=5), 1)
+    expiry.report_deletions(alerts)
+    leader.clock.advance(DAY - 1)
+    expiry.report_deletions(alerts)
+    [alert] = alerts.standing()
+    assert alert["alert"] == "outputs_deleted" and "1 job" in alert["message"] and ": unseen." in alert["message"]
+    leader.clock.advance(1)
+    expiry.report_deletions(alerts)
+    assert alerts.standing() == []
+
+
+async def test_fetch_of_one_part_before_a_retry_does_not_count(leader):
+    leader.run("model", 5, ok=False)
+    record_part = leader.dispatcher.retention.record_part
+    assert await record_part(["model", "typo"], "outputs") == ["model"]
+    await record_part(["model"], "outputs")
+    assert "fetched_at" not in leader.reader.retention.fields("model")
+    leader.clock.advance(1)
+    leader.apply(c.Retry(leader.clock.now, "model"))
+    leader.apply(c.Claim(leader.clock.now, "n", (c.Pick(leader.reader.job("model")["number"], None),)))
+    leader.apply(c.Finish(leader.clock.now, (c.AttemptDone("model", 2, "n", True, None, None, 0, False, 1, "exit"),)))
+    await record_part(["model"], "checkpoints")
+    assert "fetched_at" not in leader.reader.retention.fields("model")
+    await record_part(["model"], "outputs")
+    assert "fetched_at" in leader.reader.retention.fields("model")
+
+
+async def test_logs_of_a_short_job_that_stay_on_one_node_give_a_warning(leader):
+    leader.run("short")
+    root, files = "f" * 64, leader.dispatcher.files
+    leader.apply(c.KeepLogs(leader.clock.now, (c.AttemptLog("short", 1, 0, 5, leader.clock.now, True),), "n", root))
+    files.report(FilesReport("n", "life", 1, (root,), whole=True))
+    files.note_survey({}, {root}, {})
+
+    async def warnings():
+        return await single_log_copies(leader.dispatcher, leader.reader.job("short"), leader.clock.now)
+
+    assert await warnings() == [], "the report of the second node may be on its way"
+    leader.clock.advance(60_000)
+    assert "its logs are only on n" in (await warnings())[0]
+    files.report(FilesReport("other", "life", 1, (root,), whole=True))
+    assert await warnings() == []

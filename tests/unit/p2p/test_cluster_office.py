@@ -716,16 +716,16 @@ def test_vote_is_needed_until_the_removal_is_committed() -> None:
     here = Here("a", "", "a")
     view, leaving = here.driver.view, {"leaving": True, "entries": KEEPING}
     here.gossip.records["a"].meta = leaving
-    assert "no leader" in here.vote_needed()
+    assert "no leader" in here.vote_needed().reason
     here.leadership.learn(Leader(Term(1), NodeId("a"), "a:1"))
-    assert "no other node can take over" in here.vote_needed()
+    assert "no other node can take over" in here.vote_needed().reason
     here.gossip.records["b"] = FakeGossip._record("b")
     here.leadership.learn(Leader(Term(2), NodeId("b"), "b:1"))
-    assert "older release" in here.vote_needed()
+    assert "older release" in here.vote_needed().reason and here.vote_needed().blocked
     view.config, view.config_index, view.leader = Config((B,)), 1, B
-    assert "not committed" in here.vote_needed()
+    assert "not committed" in here.vote_needed().reason
     view.commit_index = 1
-    assert here.vote_needed() == ""
+    assert here.vote_needed() == ("", False)
 
 
 async def test_standby_of_an_older_release_is_dropped() -> None:

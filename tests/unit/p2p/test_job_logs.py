@@ -14,6 +14,7 @@ import pytest
 
 from coordination.errors import Refused
 from coordination.scheduling.fit import Offer
+from p2p.files.node_files import Copies
 from p2p.files.store import Store
 from p2p.loops import job_logs
 from p2p.loops.attempt_results import ResultOutbox
@@ -29,6 +30,8 @@ class Worker:
         self.store, self.settings = Store(folder / "files"), SimpleNamespace(copies=2)
         self.events: list[tuple[str, list[str]]] = []
         self.refusals: list[Refused] = []
+        self.copies = Copies(["other", "w"], 2, [])
+        self.errors: list[str | None] = []  # of the results
         self.on_change = self.make_room = lambda *_: None
         self.allocations = Allocations("w", Offer(node="w", cpus=1, memory_mb=1, disk_mb=1), folder / "jobs", "", 9)
         self.logs = JobLogs(self, self.allocations, self.record, lambda: is_possible)
@@ -37,8 +40,8 @@ class Worker:
     async def run(self, work, *arguments):
         return work(*arguments)
 
-    async def spread(self, root, copies, near):
-        return ["w", "other"]
+    async def replicate(self, root, copies, near):
+        return self.copies
 
     async def record(self, worker, root, items):
         if self.refusals:
@@ -47,6 +50,7 @@ class Worker:
 
     async def finish(self, items):
         self.events.append(("results", [item.id for item in items]))
+        self.errors += [item.error for item in items]
         return [None] * len(items)
 
     async def ack(self, keys):
@@ -118,6 +122,18 @@ async def test_a_full_disk_does_not_hold_back_a_result(tmp_path, caplog):
         await worker.deliver_all()
     assert (worker.events, list(worker.logs.unstored)) == ([("results", ["long"])], [("long", 1)])
     assert "not stored yet" in caplog.text
+    assert "its logs lacked copies" in worker.errors[0] and "no room" in worker.errors[0]
+
+
+@pytest.mark.parametrize("refusals", [[], ["other: no room"]], ids=["single node", "refused"])
+async def test_result_has_a_warning_if_no_node_takes_a_second_copy_of_the_logs(tmp_path, refusals):
+    worker = Worker(tmp_path)
+    worker.copies = Copies(["w"], 1 + len(refusals), refusals)
+    async with worker.running():
+        worker.end("long", seconds=60)
+        await worker.deliver_all()
+    [error] = worker.errors
+    assert "only on w (other: no room)" in error if refusals else error is None
 
 
 async def test_nothing_is_stored_while_a_voter_is_older(tmp_path):
