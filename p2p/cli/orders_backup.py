@@ -7,7 +7,7 @@ import shlex
 import socket
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Annotated
 
@@ -45,6 +45,14 @@ def _open(location: str) -> Archive:
     return Archive(open_bucket(location))
 
 
+def _is_same(first: str | None, second: str) -> bool:
+    """Whether two locations are the same, also if one reaches the folder through a link."""
+    with suppress(OSError):
+        if first is not None and Path(first).samefile(second):
+            return True
+    return first == second
+
+
 @order(app, "backup")
 def backup(
     call: Call,
@@ -70,16 +78,21 @@ def backup(
     call.timeout = call.timeout or COPY_SECONDS
     client = call.client()
     copy = client.post("/admin/backup", {})
+    is_archive = _is_same(copy["archive"], archive.name)
+    if is_archive and keep is not None:
+        raise Usage(
+            f"--keep: {archive.name} is the cluster's archive", "its retention is the setting archive.keep_hours"
+        )
     with _errors("earlier backups are unchanged"), counting("saving", quiet=client.quiet) as bar:
         archive.claim(copy["cluster"], take_over=take_over)
-        if copy["archive"] == archive.name and not verify:
+        if is_archive and not verify:
             if not take_over:
                 raise Usage(f"{archive.name} is the cluster's archive, which the leader writes", "see p2pctl status")
             return Answer({"dest": archive.name}, [plain(f"cluster {copy['cluster']} now owns {archive.name}")])
         saver = Saver(archive, links, verify=verify, on_bytes=bar.add)
         copy, trees, missing = _save(client, archive, saver, NodeSource(client.way(), links), copy)
         number = None
-        if copy["archive"] != archive.name:
+        if not is_archive:
             manifest = Manifest(copy["cluster"], copy["applied"], copy["taken_at"], copy["root"], sorted(missing))
             number = archive.publish(manifest)
     lines = [f"repaired: {problem}" for problem in saver.repaired]

@@ -118,6 +118,13 @@ def test_cluster_stops_writing_to_an_archive_that_was_taken_over(node: NodeProce
     wait_until(lambda: "archive_failing" not in alerts(node))
 
 
+def test_backup_never_prunes_the_archive_beside_the_leader(node: NodeProcess, tmp_path: Path) -> None:
+    (tmp_path / "link").symlink_to(archive_of(node))
+    wait_archived(node)
+    p2pctl("backup", tmp_path / "link", "--keep", 1, via=node).refused(USAGE, "is the cluster's archive")
+    p2pctl("backup", archive_of(node), "--verify", "--keep", 1, via=node).refused(USAGE, "archive.keep_hours")
+
+
 def test_follower_reports_a_leader_that_does_not_write_its_archive(node: NodeProcess, tmp_path: Path) -> None:
     flags = ["--no-populate", "--no-worker", "--no-voter", "--peers", node.address]
     with NodeProcess(tmp_path / "n2", flags, {"archive": {"url": str(tmp_path / "other")}}, node_id="n2") as follower:
