@@ -27,6 +27,7 @@ from coordination.scheduling.fit import Offer, Shape, take, with_defaults
 from p2p.raft.storage.room import is_full, take_room
 from p2p.runner.client import StartSpec
 from p2p.runner.environment import Environment
+from p2p.syscalls import READ_NO_FOLLOW
 from p2p.worker import experiment_trackers, job_environment, overlays
 from p2p.worker.gpu_accounting import CpuWork, GpuGrant, ownership
 from p2p.worker.gpus import Gpu, Reading, free_mb, unattributed_mb
@@ -437,7 +438,7 @@ def _write_input(job: LocalJob, name: str, text: str) -> None:
 def read_end(path: Path, max_bytes: int) -> str:
     """The last bytes of a plain file as text; empty if it cannot be read."""
     try:
-        handle = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW | os.O_CLOEXEC)
+        handle = os.open(path, READ_NO_FOLLOW)
     except OSError:
         return ""
     try:
@@ -456,7 +457,7 @@ def read_json(path: str | Path, limit: int, notes: list[str] | None = None) -> b
     Raises ValueError with a sentence if the content is not JSON or too large."""
     try:
         # Neither blocks nor follows links: a job may leave a pipe or a link of that name.
-        handle = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW | os.O_CLOEXEC)
+        handle = os.open(path, READ_NO_FOLLOW)
     except FileNotFoundError:
         return None
     except OSError as error:

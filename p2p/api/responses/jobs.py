@@ -77,13 +77,18 @@ class LeftFiles(TypedDict):
     ok: Annotated[bool, says("whether the attempt completed")]
 
 
-class SavedTree(TypedDict):
-    """A checkpoint with weights."""
+class FileTree(TypedDict):
+    """A tree of files."""
 
-    name: str
     root: Annotated[str, says("the digest of the list of its files")]
     size: Annotated[int, says("bytes")]
     files: int
+
+
+class SavedTree(FileTree):
+    """A checkpoint with weights."""
+
+    name: str
 
 
 class SavedFiles(SavedTree):
@@ -91,14 +96,6 @@ class SavedFiles(SavedTree):
 
     attempt: Annotated[int, says("the one that saved it")]
     at: At
-
-
-class FileTree(TypedDict):
-    """A tree of files."""
-
-    root: Annotated[str, says("the digest of the list of its files")]
-    size: Annotated[int, says("bytes")]
-    files: int
 
 
 class FilesDeleted(TypedDict):
