@@ -24,6 +24,7 @@ from p2p.api.errors import Problem
 from p2p.api.file_body import Piece, send
 from p2p.api.relay import DIRECT, NO_HEADERS, NOT_HERE, elsewhere, relay
 from p2p.cluster.releases import voters_below
+from p2p.files import bundles
 from p2p.files.archive import Archive, in_thread
 from p2p.files.link import BYTES
 from p2p.files.parts import BadParts, Part, Parts, ranges
@@ -45,6 +46,15 @@ def root_of(request: web.Request) -> str:
     if not ROOT.fullmatch(root):
         raise Refused(404, f"{root[:80]!r} is no root of a tree: 64 hexadecimal digits", field="root")
     return root
+
+
+def _roots_of(request: web.Request) -> list[str]:
+    """The roots in ?roots=. Raises Problem (400)."""
+    check_query(request, "roots")
+    roots = (query_text(request, "roots") or "").split(",")
+    if len(roots) > bundles.MOST_TREES or not all(map(ROOT.fullmatch, roots)):
+        raise Problem(400, f"must be 1 to {bundles.MOST_TREES} roots, separated by commas", field="roots")
+    return roots
 
 
 # -- what comes ------------------------------------------------------------------------------------------------------
@@ -225,6 +235,13 @@ async def hold(request: web.Request) -> web.StreamResponse:
     return answer(request, await context(request).files.hold(root_of(request), query_text(request, "source")))
 
 
+@routes.post("/trees/hold")
+async def hold_bundle(request: web.Request) -> web.Response:
+    """Has this node take copies of the small trees among ?roots=: ``{"has", "done"}``. Responds within seconds, and is
+    called again until it is done."""
+    return answer(request, await context(request).files.hold_bundle(_roots_of(request)))
+
+
 @routes.post("/trees/{root}/verify")
 async def verify(request: web.Request) -> web.StreamResponse:
     """Has this node, or ?node=, read its copy, and fetch anew what is damaged: ``{"sound"}``. That is null while it
@@ -240,6 +257,13 @@ async def verify(request: web.Request) -> web.StreamResponse:
 
 
 # -- what goes -------------------------------------------------------------------------------------------------------
+
+
+@routes.get("/trees")
+async def bundle(request: web.Request) -> web.Response:
+    """The small trees among ?roots= that this node has, as a bundle (`p2p.files.bundles`)."""
+    files = context(request).files
+    return web.Response(body=await files.run(bundles.pack, files.store, _roots_of(request)), content_type=BYTES)
 
 
 @routes.get("/trees/{root}")

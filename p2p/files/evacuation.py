@@ -10,11 +10,12 @@ import asyncio
 import random
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Set
 from dataclasses import dataclass
 from typing import NamedTuple
 
 from coordination.leader.file_holders import ARCHIVE
+from p2p.files.bulk_copies import BulkCopies
 from p2p.files.node_files import NodeFiles
 from p2p.files.store import Held
 
@@ -51,6 +52,7 @@ class Evacuation:
         self._copying: dict[tuple[str, str], asyncio.Task[None]] = {}  # by root and node
         self._given: dict[tuple[str, str], float] = {}  # when
         self._refused: dict[tuple[str, str], tuple[float, str]] = {}  # when, and why
+        self._bulk = BulkCopies(files.give_bundle, self._note_bundle)
 
     async def survey(self, staying: Mapping[str, bool]) -> Shortfall:
         """`staying` maps each node that stays to whether it is a spot machine. Raises Refused or OutcomeUnknown if no
@@ -77,9 +79,17 @@ class Evacuation:
             if root in short and node in staying:
                 short[root].holders.add(node)
         missing = [(n, one.held.size, root) for root, one in short.items() for n in range(len(one.holders), wanted)]
-        self._queue = [root for _, _, root in sorted(missing, reverse=True)]
+        urgent_first = [root for _, _, root in sorted(missing)]
+        self._bulk.plan({root: to for root in dict.fromkeys(urgent_first) if (to := self._choose_node(root))})
+        self._queue = [root for root in reversed(urgent_first) if root not in self._bulk]
         self._start_copies()
         return shortfall
+
+    def _note_bundle(self, node: str, taken: Set[str], left_out: Set[str]) -> None:
+        self._given.update(((root, node), time.monotonic()) for root in taken)
+        self._queue += left_out & self._short.keys()
+        self._start_copies()
+        self._on_idle()
 
     def _common_refusal(self) -> str:
         copies = [(root, node) for root, one in self._short.items() for node in self._staying.keys() - one.holders]
@@ -124,6 +134,7 @@ class Evacuation:
             self._on_idle()
 
     async def stop(self) -> None:
+        await self._bulk.stop()
         tasks = list(self._copying.values())
         self._queue = []
         for task in tasks:

@@ -11,7 +11,8 @@ import secrets
 import shutil
 import threading
 import time
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Protocol
 
@@ -36,7 +37,7 @@ class Objects(Protocol):
 
     def has_object(self, id: str, size: int) -> bool: ...
 
-    def complete(self, arrival: Incoming, objects: Collection[str], losses: int) -> bool: ...
+    def complete(self, arrivals: Mapping[Incoming, Collection[str]], losses: int) -> bool: ...
 
 
 class Incoming:
@@ -173,18 +174,34 @@ class Incoming:
         """Makes the tree one of the store, once nothing is missing. Safe to repeat. Raises Missing if an object that
         was here has been found damaged meanwhile, and deleted: `missing` has its parts."""
         with self._whole:
-            if missing := self.missing():
-                raise Missing(f"{len(missing)} parts of {self.tree.root[:12]} have not come")
             while not self._finished:
-                self.touched_at, losses = time.time(), self._store.losses
-                here = {entry.name for entry in os.scandir(self.folder)}
-                gone = [
-                    id for id, size in self.sizes.items() if id not in here and not self._store.has_object(id, size)
-                ]
-                if gone:
-                    self._set_missing(self.parts.of_objects(gone))
-                    raise Missing(f"{len(gone)} files of {self.tree.root[:12]} were damaged on this disk")
-                self._finished = self._store.complete(self, [id for id in self.sizes if id in here], losses)
+                losses = self._store.losses
+                self._finished = self._store.complete({self: self._waiting_objects()}, losses)
+
+    def _waiting_objects(self) -> list[str]:
+        """The objects in this arrival's folder. Raises Missing unless the store has all the others."""
+        if missing := self.missing():
+            raise Missing(f"{len(missing)} parts of {self.tree.root[:12]} have not come")
+        self.touched_at = time.time()
+        here = {entry.name for entry in os.scandir(self.folder)}
+        if gone := [id for id, size in self.sizes.items() if id not in here and not self._store.has_object(id, size)]:
+            self._set_missing(self.parts.of_objects(gone))
+            raise Missing(f"{len(gone)} files of {self.tree.root[:12]} were damaged on this disk")
+        return [id for id in self.sizes if id in here]
+
+
+def finish_together(store: Objects, arrivals: Iterable[Incoming]) -> None:
+    """Finishes the complete arrivals, with as many flushes as one of them needs. `Store.has` tells which succeeded."""
+    with ExitStack() as locks:
+        losses, ready = store.losses, {}
+        for arrival in sorted(set(arrivals), key=lambda one: one.tree.root):  # one order of locks, so no deadlock
+            locks.enter_context(arrival._whole)
+            if not arrival._finished:
+                with suppress(Missing):
+                    ready[arrival] = arrival._waiting_objects()
+        if ready and store.complete(ready, losses):
+            for arrival in ready:
+                arrival._finished = True
 
 
 def _link(source: Path, target: Path) -> bool:

@@ -28,7 +28,9 @@ from coordination.leader.snapshot_offers import SnapshotOffer
 from coordination.queue.commands import Began
 from coordination.scheduling.space import shortage
 from p2p.cluster.cluster import Cluster
+from p2p.files import bundles
 from p2p.files.archive import Archive
+from p2p.files.bulk_copies import BundleFetches
 from p2p.files.download import Pace, Unavailable, fetch_tree
 from p2p.files.fetches import Fetch, Fetches
 from p2p.files.link import Address, LinkBroken, LinkRefused, Links
@@ -103,9 +105,10 @@ class NodeFiles:
         self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="files")
         self._ask_threads = ThreadPoolExecutor(ASK_THREADS, thread_name_prefix="files-ask")
         self._asking = Links()  # the orders to other nodes that are under way
+        self._pace, self._bundles = Pace(settings.bandwidth_mb * 1e6), BundleFetches(self._fetch_bundles)
         self._fetches = Fetches(
             store,
-            Pace(settings.bandwidth_mb * 1e6),
+            self._pace,
             sources=self._sources,
             make_room=self._make_room,
             on_arrival=self._tell_change,
@@ -135,6 +138,7 @@ class NodeFiles:
     async def stop(self) -> None:
         self._asking.end()
         await self._fetches.stop()
+        await self._bundles.stop()
         tasks = [*self._soon, *self._checks.values()]
         for task in tasks:
             task.cancel()
@@ -318,6 +322,38 @@ class NodeFiles:
         except (Unavailable, OSError) as error:
             why = str(error)
         return {"has": self.store.has(root), "left": fetch.left, "took": fetch.took, "why": why}
+
+    async def hold_bundle(self, roots: Sequence[str]) -> dict[str, Any]:
+        """As `hold`, for the small trees among these: ``{"has", "done"}``, with the roots that this node has now."""
+        done = await self._bundles.wait(roots, HOLD_SECONDS)
+        return {"has": [root for root in roots if self.store.has(root)], "done": done}
+
+    async def _fetch_bundles(self, roots: Collection[str]) -> None:
+        holders: dict[str, list[str]] = {}
+        with suppress(Refused, OutcomeUnknown):
+            holders = await self.leader.holders(list(roots))
+        for node in {node for nodes in holders.values() for node in nodes}:
+            wanted = [root for root, nodes in holders.items() if node in nodes and not self.store.has(root)]
+            if wanted and (ways := self.addresses([node])):
+                await asyncio.get_running_loop().run_in_executor(self._ask_threads, self._fetch_bundle, wanted, ways[0])
+                self.on_change()
+
+    def _fetch_bundle(self, roots: Sequence[str], way: Address) -> None:
+        with suppress(LinkBroken, LinkRefused), self._asking.to(way) as link:
+            bundle = bundles.download(link, roots)
+            bundles.unpack(self.store, bundle, roots, self.make_room)
+            self._pace.spend(len(bundle), self._asking)
+
+    async def give_bundle(self, roots: Sequence[str], node: str) -> set[str]:
+        """Has a node, which may be this one, take the small trees among these. Returns those that it has afterwards."""
+        path = f"/trees/hold?roots={','.join(roots)}"
+        while True:
+            try:
+                answer = await (self.hold_bundle(roots) if node == self._node else self._ask(node, path))
+            except (LinkBroken, LinkRefused):
+                return set()  # also from an older release
+            if answer["done"]:
+                return set(answer["has"])
 
     async def spread(self, root: str, copies: int = 0, near: Collection[str] = ()) -> list[str]:
         """Has other nodes take a copy until `copies` have it (0: as the settings say, -1: all), as far as there are so

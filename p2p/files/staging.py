@@ -58,7 +58,7 @@ class Staging:
         """For `Incoming`, which downloads all objects for which this is false."""
         return id not in self._uses or id in self._downloaded
 
-    def complete(self, arrival: Incoming, objects: Collection[str], losses: int) -> bool:
+    def complete(self, arrivals: Mapping[Incoming, Collection[str]], losses: int) -> bool:
         return True
 
     def download(self, tree: Tree, way: Address, local: Chunks, begin: Begin) -> None:

@@ -83,6 +83,9 @@ class Store:
     def has(self, root: str) -> bool:
         return root in self._held
 
+    def find(self, root: str) -> Held | None:
+        return self._held.get(root)
+
     def held(self) -> list[Held]:
         """All complete trees."""
         return list(self._held.values())
@@ -174,41 +177,47 @@ class Store:
                 arrival.finish()
         self.touch(tree.root)
 
-    def complete(self, arrival: Incoming, objects: Collection[str], losses: int) -> bool:
-        """Puts the objects that wait in the arrival's folder, and then its tree, under their final names. Nothing
-        deletes them before that, since the arrival is known. False: some object has been deleted since `losses` was
-        read, and it must be looked again whether all are here."""
-        tree, folder = arrival.tree, arrival.folder
-        sync_files([folder / id for id in objects], folder)
-        executable = {entry.object for entry in tree.entries if entry.is_file and entry.mode & 0o111}
-        changed = {self._objects / id[:2] for id in objects}
+    def complete(self, arrivals: Mapping[Incoming, Collection[str]], losses: int) -> bool:
+        """Moves the given objects of each arrival, and then its tree, to their final names. Nothing deletes them before
+        that, since the arrival is known. Returns False if an object has been deleted since `losses` was read: the
+        caller must check again that all are here."""
+        waiting = {id: arrival for arrival, objects in arrivals.items() for id in objects}
+        lists = [arrival.folder / "tree" for arrival in arrivals]
+        sync_files([*(arrival.folder / id for id, arrival in waiting.items()), *lists], self.folder)
+        entries = (entry for arrival in arrivals for entry in arrival.tree.entries)
+        executable = {entry.object for entry in entries if entry.is_file and entry.mode & 0o111}
+        changed = {self._objects / prefix for prefix in {id[:2] for id in waiting}}
         for place in list(changed):
             if not place.exists():
                 place.mkdir(mode=0o700, exist_ok=True)
                 changed.add(self._objects)
-        here, final = os.fspath(folder), os.fspath(self._objects)
-        for id in objects:  # for thousands of files a Path each takes longer than what is done with it
-            os.chmod(f"{here}/{id}", 0o555 if id in executable else 0o444)  # noqa: PTH101
-            os.replace(f"{here}/{id}", f"{final}/{id[:2]}/{id[2:]}")  # noqa: PTH105
+        for id, arrival in waiting.items():  # for thousands of files a Path each takes longer than the work
+            os.chmod(f"{arrival.folder}/{id}", 0o555 if id in executable else 0o444)  # noqa: PTH101
+            os.replace(f"{arrival.folder}/{id}", f"{self._objects}/{id[:2]}/{id[2:]}")  # noqa: PTH105
             self.used_bytes += arrival.sizes[id]
-        for id in executable.difference(objects):
+        for id in executable.difference(waiting):
             with suppress(OSError):  # another tree has brought it, without that permission
                 self.object_path(id).chmod(0o555)
-        sync_files([folder / "tree"], folder)
-        sync_names(changed, folder)
-        held = Held(tree.root, tree.size, tree.files, time.time())
+        sync_names(changed, self.folder)
         with self._lock:
             if self.losses != losses:
                 return False
-            os.utime(folder / "tree")
-            (folder / "tree").replace(self._file_of(held))
-            self._held[tree.root] = held
-            self._arrivals.pop(tree.root, None)
-            self.lost.discard(tree.root)
-            rest = self._throw_away(folder)
+            leftovers = [self._publish(arrival) for arrival in arrivals]
         sync_names([self._trees], self._trees)
-        delete(rest)
+        for folder in leftovers:
+            delete(folder)
         return True
+
+    def _publish(self, arrival: Incoming) -> Path:
+        """Makes an arrival a tree of the store, and returns its folder for deletion."""
+        tree, folder = arrival.tree, arrival.folder
+        held = Held(tree.root, tree.size, tree.files, time.time())
+        os.utime(folder / "tree")
+        (folder / "tree").replace(self._file_of(held))
+        self._held[tree.root] = held
+        self._arrivals.pop(tree.root, None)
+        self.lost.discard(tree.root)
+        return self._throw_away(folder)
 
     # -- out of it ---------------------------------------------------------------------------------------------------
 

@@ -3,7 +3,8 @@
 Only the leader does this, from what the nodes have reported to it. A *survey* compares every needed tree with its
 holders. It yields a backlog of trees to copy, the ones with the fewest copies first, and tells `FileHolders` which
 trees are missing and which have surplus copies. Whenever a copy finishes, the next one in the backlog starts. The
-leader only chooses the node (`p2p.files.takers`), which then fetches the tree from its holders.
+leader only chooses the node (`p2p.files.takers`), which then fetches the tree from its holders. The small trees of a
+long backlog are copied in bundles (`p2p.files.bulk_copies`).
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from coordination.leader.file_holders import FileHolders
 from coordination.leader.lost_files import AWAY, LOST, UNKNOWN, Absence
 from coordination.scheduling.space import shortage
 from p2p.cluster.membership.member import Member, State
+from p2p.files.bulk_copies import BulkCopies
 from p2p.files.download import Unavailable
 from p2p.files.node_files import NodeFiles
 from p2p.files.takers import SPOT, Taker, is_leaving, preference, risk_of
@@ -68,6 +70,8 @@ class _Survey:
     unclaimed_since: dict[str, float] = field(default_factory=dict)
     short: set[str] = field(default_factory=set)
     trees: int = 0
+    takers: dict[str, str] = field(default_factory=dict)  # for bundles, by root
+    best_takers: dict[frozenset[str], list[str]] = field(default_factory=dict)  # by the nodes that have a tree
 
 
 class FileCopiesLoop(Loop):
@@ -88,6 +92,7 @@ class FileCopiesLoop(Loop):
         self._files, self._dispatcher, self._cluster, self._node = files, dispatcher, cluster, node
         self._monotonic = monotonic
         self._under_way: dict[tuple[str, str], asyncio.Task[None]] = {}  # by root and node
+        self._bulk = BulkCopies(files.give_bundle, self._note_bundle)
         self.stats.update(copies_made=0, copies_refused=0)
         self._reset()
 
@@ -96,6 +101,7 @@ class FileCopiesLoop(Loop):
         self._holders: FileHolders = self._dispatcher.files
         self._nodes = Nodes({}, set(), set(), set(), set())
         self._backlog: deque[tuple[int, str, int]] = deque()
+        self._bundled: dict[str, tuple[int, str, int]] = {}  # entries of the backlog, by root
         self._refused: dict[tuple[str, str], float] = {}  # until when
         self._unclaimed_since: dict[str, float] = {}  # of needed trees that no node has reported
         self._turns_to_skip = 0
@@ -110,6 +116,7 @@ class FileCopiesLoop(Loop):
 
     async def _end_all(self) -> None:
         self._backlog.clear()
+        await self._bulk.stop()
         tasks = list(self._under_way.values())
         for task in tasks:
             task.cancel()
@@ -181,7 +188,11 @@ class FileCopiesLoop(Loop):
             survey.trees, after = survey.trees + len(page), page[-1][0]
             if len(page) < PAGE:
                 break
-        self._backlog, self._unclaimed_since = deque(sorted(survey.backlog)), survey.unclaimed_since
+        survey.backlog.sort()
+        self._bulk.plan({root: survey.takers[root] for _, root, _ in survey.backlog if root in survey.takers})
+        self._bundled = {entry[1]: entry for entry in survey.backlog if entry[1] in self._bulk}
+        self._backlog = deque(entry for entry in survey.backlog if entry[1] not in self._bundled)
+        self._unclaimed_since = survey.unclaimed_since
         self._holders.note_survey(survey.missing, survey.short, survey.surplus)
         self.short = survey.short
         self.lost = {root for root, absence in survey.missing.items() if absence.state == LOST}
@@ -204,6 +215,10 @@ class FileCopiesLoop(Loop):
         if self._lacking(has, copies) > 0:
             survey.short.add(root)
             survey.backlog.append((len(has), root, copies))
+            if (key := frozenset(has)) not in survey.best_takers:
+                survey.best_takers[key] = self._best_takers(has, self._nodes.takers - has)
+            if takers := survey.best_takers[key]:
+                survey.takers[root] = takers[int(root[:8], 16) % len(takers)]
         elif self._only_on_spot(has) and any(self._nodes.counted[node] != SPOT for node in self._nodes.takers):
             survey.backlog.append((len(has), root, copies))
 
@@ -269,15 +284,25 @@ class FileCopiesLoop(Loop):
 
     def _best(self, candidates: Set[str], has: Set[str]) -> str | None:
         """None if the best candidates are busy. Waiting for them is better than a copy that must be moved later."""
-        risks, load = self._nodes.counted, Counter(node for _, node in self._under_way)
-        holders = [Taker(risks[node]) for node in has if node in risks]
-
-        def rank(node: str) -> tuple[object, ...]:
-            taker = Taker(risks[node], shortage(self._holders.free_bytes.get(node)))
-            return preference(taker, holders), load[node], self._holders.count(node), node
-
-        best = min(candidates, key=rank)
+        load = Counter(node for _, node in self._under_way)
+        best = min(self._best_takers(has, candidates), key=lambda node: (load[node], self._holders.count(node), node))
         return best if load[best] < MOST_PER_NODE else None
+
+    def _best_takers(self, has: Set[str], candidates: Set[str]) -> list[str]:
+        """The candidates that suit a tree on these nodes equally well."""
+        risks, free_bytes = self._nodes.counted, self._holders.free_bytes
+        holders = [Taker(risks[node]) for node in has if node in risks]
+        ranks = {node: preference(Taker(risks[node], shortage(free_bytes.get(node))), holders) for node in candidates}
+        best = min(ranks.values(), default=None)
+        return [node for node, rank in ranks.items() if rank == best]
+
+    def _note_bundle(self, node: str, taken: Set[str], left_out: Set[str]) -> None:
+        for root in taken:
+            self._holders.note_copy(root, node)
+        self.stats["copies_made"] += len(taken)
+        entries = [self._bundled[root] for root in left_out & self._bundled.keys()]
+        self._backlog.extendleft(sorted(entries, reverse=True))
+        self._start_copies()
 
     def _begin(self, root: str, node: str) -> None:
         task = self._under_way[root, node] = asyncio.create_task(

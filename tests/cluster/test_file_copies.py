@@ -9,6 +9,7 @@ import ssl
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -134,6 +135,18 @@ def test_the_promoted_models_are_brought_to_every_node(cluster: Sharing, folder:
     assert sync_models(n2, "--verify", "models/best")[0] == 0
     assert "models/best@1" in sync_models(n2, "--prune", "models/best")[1]
     assert sync_models(n2, "--prune", "models/best") == (0, "there are no old versions\n")
+
+
+@pytest.mark.parametrize(("source", "taker"), [("n1", "n2"), (HIDDEN, "n1"), ("n2", HIDDEN)])
+def test_small_trees_are_copied_in_one_bundle(cluster: Sharing, tmp_path: Path, source: str, taker: str) -> None:
+    roots = []
+    for size in (0, 10, 1_000_000):
+        (folder := tmp_path / str(size)).mkdir()
+        (folder / f"from-{source}").write_bytes(b"x" * size)
+        roots.append(cluster.put(folder, f"bundle/{source}-{size}", cluster[source], copies=1).tree.root)
+        wait_until(lambda size=size: cluster.having(f"bundle/{source}-{size}") == {source})
+    with closing(Link(way(cluster[taker]))) as link:
+        wait_until(lambda: link.post(f"/trees/hold?roots={','.join(roots)}") == {"has": roots[:2], "done": True})
 
 
 def test_a_flipped_byte_on_a_disk_is_found_and_fetched_anew(cluster: Sharing, folder: Path, tmp_path: Path) -> None:

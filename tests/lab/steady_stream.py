@@ -9,7 +9,8 @@ import subprocess
 import threading
 import time
 import urllib.request
-from itertools import count, pairwise
+from concurrent.futures import ThreadPoolExecutor
+from itertools import chain, count, pairwise
 from pathlib import Path
 
 TOKEN = Path("~/config/token").expanduser().read_text().strip()
@@ -69,24 +70,29 @@ def put_files():
         time.sleep(5)
 
 
+def losses_of_job(number):
+    job = jobs[number]
+    while (state := json.loads(request(f"/jobs/{job}", seconds=20))["state"]) not in ("completed", "failed"):
+        time.sleep(0.5)
+    lost = [] if state == "completed" else [f"job {job} is {state}"]
+    expected = {"logs": f"log of {number}\n"}
+    if has_output(number):
+        expected["files/result"] = f"output of {number}\n"
+    for path, text in expected.items():
+        if (found := request(f"/jobs/{job}/{path}", seconds=20, patience=1)) != text:
+            lost.append(f"{path} of job {job}: {found!r}")
+    return lost
+
+
+def losses_of_name(name):
+    got = Path(f"got-{Path(name).name}")
+    subprocess.run(["p2pctl", "--url", addresses()[0], "files", "get", name, got], capture_output=True, check=False)
+    return [] if got.exists() and got.read_text() == name else [f"the named file {name}"]
+
+
 def losses():
-    for number, job in jobs.items():
-        while (state := json.loads(request(f"/jobs/{job}", seconds=20))["state"]) not in ("completed", "failed"):
-            time.sleep(0.5)
-        expected = {"logs": f"log of {number}\n"} | (
-            {"files/result": f"output of {number}\n"} if has_output(number) else {}
-        )
-        if state != "completed":
-            yield f"job {job} is {state}"
-        for path, text in expected.items():
-            if (found := request(f"/jobs/{job}/{path}", seconds=20, patience=1)) != text:
-                yield f"{path} of job {job}: {found!r}"
-    for number, name in enumerate(names):
-        subprocess.run(
-            ["p2pctl", "--url", addresses()[0], "files", "get", name, f"got-{number}"], capture_output=True, check=False
-        )
-        if not Path(f"got-{number}").exists() or Path(f"got-{number}").read_text() != name:
-            yield f"the named file {name}"
+    with ThreadPoolExecutor(4) as pool:
+        return [*chain(*pool.map(losses_of_job, jobs), *pool.map(losses_of_name, names))]
 
 
 if __name__ == "__main__":
@@ -95,4 +101,4 @@ if __name__ == "__main__":
     submit_jobs()
     putting.join()
     pause = max(later - earlier for earlier, later in pairwise(acknowledged_at)) - 0.5
-    print(json.dumps({"jobs": len(jobs), "names": len(names), "longest_pause": pause, "lost": list(losses())}))
+    print(json.dumps({"jobs": len(jobs), "names": len(names), "longest_pause": pause, "lost": losses()}))

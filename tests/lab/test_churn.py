@@ -38,6 +38,9 @@ class Churn:
 
     def _up(self):
         self.lab.up()
+        self._list_addresses()
+
+    def _list_addresses(self):
         self.project.write({"addresses.new": " ".join(f"{host.address}:8770" for host in self.lab.hosts.values())})
         self.project.path("addresses.new").replace(self.project.path("addresses"))
 
@@ -62,6 +65,7 @@ class Churn:
         print(f"{host.name} went after {interval:.0f} s, and took {time.monotonic() - began:.0f} s", flush=True)
 
     def report(self):
+        self._list_addresses()
         self.project.write({"stop": ""})
         report = json.loads(self._stream.communicate(timeout=900)[0])
         print(report)
@@ -74,7 +78,6 @@ def churn():
         yield Churn(lab)
 
 
-@pytest.mark.campaign("churn")
 def test_nothing_is_lost_when_machines_are_replaced(churn):
     """A short version. Its pace depends on the speed of this machine, so pauses are not judged."""
     churn.replace(1, every=0, notice=True)

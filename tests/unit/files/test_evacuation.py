@@ -43,6 +43,12 @@ class Files:
         self.having[root].add(node)
         return ""
 
+    async def give_bundle(self, roots, node):
+        small = {root for root in roots if root != "large"}
+        for root in small:
+            self.having[root].add(node)
+        return small
+
     async def copy(self, staying: dict[str, bool]) -> Shortfall:
         """Returns what was missing before."""
         self._idle.clear()
@@ -57,6 +63,13 @@ async def test_trees_with_the_fewest_copies_on_staying_nodes_go_first(monkeypatc
     assert await files.copy(LONG_LIVED) == Shortfall(files=3, bytes=30, trees=3, only_here=2)
     assert [root for root, _ in files.given] == ["with_leaver", "zero", "half", "with_leaver", "zero"]
     assert await files.evacuation.survey(LONG_LIVED) == Shortfall()
+
+
+async def test_many_small_trees_are_copied_in_bundles() -> None:
+    files = Files(large={"a"}, **{f"small{n}": {"a"} for n in range(250)})
+    while await files.evacuation.survey(LONG_LIVED) != Shortfall():
+        await asyncio.sleep(0)
+    assert files.given == [("large", "b")]
 
 
 async def test_one_copy_is_enough_if_one_node_stays() -> None:

@@ -37,6 +37,8 @@ class Keeper:
         self.office, self.cluster = office, Cluster()
         self.asked: list[tuple[str, str]] = []
         self.answers: dict[str, str] = {}  # why a node takes nothing
+        self.small: set[str] = set()
+        self.bundles: list[list[str]] = []
         self.settings = SimpleNamespace(copies=2, replace_after_seconds=PATIENCE)
         self.gate = asyncio.Event()
         self.gate.set()
@@ -47,6 +49,10 @@ class Keeper:
         self.asked.append((root, node))
         await self.gate.wait()
         return self.answers.get(node, "")
+
+    async def give_bundle(self, roots, node):
+        self.bundles.append(list(roots))
+        return self.small.intersection(roots)
 
     async def ensure(self, root: str) -> None:
         await self.give(root, "n1")
@@ -98,6 +104,18 @@ async def test_what_a_dead_node_had_is_copied_once_it_stays_away(keeper: Keeper)
     assert keeper.office.dispatcher.files.holders(A) == {"n1"}, "and cannot be asked for it meanwhile"
     keeper.cluster.gone_for = PATIENCE
     assert await keeper.turn() == [(A, "n3")]
+
+
+async def test_small_trees_of_a_long_backlog_are_copied_in_bundles(keeper: Keeper) -> None:
+    large, *small = roots = many(250)
+    for root in roots:
+        keeper.name(root)
+    keeper.small = set(small)
+    keeper.join("n1", *roots)
+    keeper.join("n2")
+    assert await keeper.turn() == [(large, "n2")]
+    assert [len(bundle) for bundle in keeper.bundles] == [100, 100, 50]
+    assert keeper.office.dispatcher.files.count("n2") == keeper.loop.stats["copies_made"] == 250
 
 
 async def test_what_every_node_is_to_have_comes_to_one_that_joins(keeper: Keeper) -> None:
