@@ -74,7 +74,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "p2pctl gives up on a folder of which a file changes on its way": Fault(
         "45ba8c3",
-        "p2p/cli/travel.py",
+        "p2p/cli/transfers.py",
         "for _ in range(READS - 1):",
         "for _ in range(0):",
         "tests/cluster/test_working_folder.py::test_a_file_that_changes_on_its_way_is_read_again",
@@ -506,7 +506,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "one long command pads every line of a pipe": Fault(
         "2c0ef32",
-        "p2p/cli/terminal.py",
+        "p2p/cli/output/terminal.py",
         "min(width, MOST_PADDING)",
         "width",
         "tests/unit/p2p/cli/test_terminal.py::test_one_long_cell_does_not_pad_every_other_line_of_a_pipe",

@@ -24,13 +24,13 @@ EPILOG = f"""{EXIT_CODES}
 The token is read from --token-file, RINGRIFT_CLUSTER_AUTH_TOKEN_FILE or RINGRIFT_CLUSTER_AUTH_TOKEN, never from the
 command line."""
 
-_STATUS, _VOTERS, _JOBS = "p2p.cli.orders_cluster", "p2p.cli.orders_voters", "p2p.cli.orders_jobs"
-_OUTPUT, _SUBMIT, _QUEUE = "p2p.cli.orders_output", "p2p.cli.orders_submit", "p2p.cli.orders_queue"
-_NODES, _EVENTS, _SELF = "p2p.cli.orders_nodes", "p2p.cli.orders_events", "p2p.cli.orders_self"
-_ALERTS, _SCHEDULES, _DAEMONS = "p2p.cli.orders_alerts", "p2p.cli.orders_schedules", "p2p.cli.orders_daemons"
+_STATUS, _VOTERS, _JOBS = "p2p.cli.commands.cluster", "p2p.cli.commands.voters", "p2p.cli.commands.jobs"
+_OUTPUT, _SUBMIT, _QUEUE = "p2p.cli.commands.logs", "p2p.cli.commands.submit", "p2p.cli.commands.queue"
+_NODES, _EVENTS, _SELF = "p2p.cli.commands.nodes", "p2p.cli.commands.events", "p2p.cli.commands.completion"
+_ALERTS, _SCHEDULES, _DAEMONS = "p2p.cli.commands.alerts", "p2p.cli.commands.schedules", "p2p.cli.commands.daemons"
 _SBATCH, _SQUEUE = "p2p.cli.slurm.orders_sbatch", "p2p.cli.slurm.orders_squeue"
-_LIVE, _NODE, _FETCH = "p2p.cli.orders_live", "p2p.cli.orders_node", "p2p.cli.orders_fetch"
-_BACKUP = "p2p.cli.orders_backup"
+_LIVE, _NODE, _FETCH = "p2p.cli.commands.live", "p2p.cli.commands.node", "p2p.cli.commands.fetch"
+_BACKUP = "p2p.cli.commands.backup"
 ORDERS: dict[str, Place] = {
     "submit": Place(module=_SUBMIT, panel=JOBS, help="Submits a job, an array of jobs, or a file of jobs."),
     "jobs": Place(
@@ -41,20 +41,20 @@ ORDERS: dict[str, Place] = {
     "wait": Place(module=_OUTPUT, panel=JOBS, help="Waits until jobs have ended, and ends with their exit code."),
     "fetch": Place(module=_FETCH, panel=JOBS, help="Fetches what a job has left in $P2P_OUTPUT_DIR."),
     "files": Place(
-        module="p2p.cli.orders_files",
+        module="p2p.cli.commands.files",
         panel=JOBS,
         help="Lists, shows, puts, gets and drops files that jobs share.",
         whole=True,
     ),
-    "rm": Place(module="p2p.cli.orders_space", panel=JOBS, help="Delete the files and logs of finished jobs."),
+    "rm": Place(module="p2p.cli.commands.space", panel=JOBS, help="Delete the files and logs of finished jobs."),
     "port-forward": Place(
-        module="p2p.cli.orders_ports", panel=JOBS, help="Brings a web page that a job serves to your machine."
+        module="p2p.cli.commands.ports", panel=JOBS, help="Brings a web page that a job serves to your machine."
     ),
-    "plot": Place(module="p2p.cli.orders_plot", panel=JOBS, help="Draws the numbers that jobs report, such as loss."),
+    "plot": Place(module="p2p.cli.commands.plot", panel=JOBS, help="Draws the numbers that jobs report, such as loss."),
     "why": Place(module=_JOBS, panel=JOBS, help="Says why a job waits, or how it ended."),
     "stack": Place(module=_JOBS, panel=JOBS, help="Shows where in its Python code a job is."),
     "cancel": Place(module=_JOBS, panel=JOBS, help="Cancels jobs, whole arrays or single members."),
-    "keep": Place(module="p2p.cli.orders_keep", panel=JOBS, help="Pin jobs against automatic deletion."),
+    "keep": Place(module="p2p.cli.commands.keep", panel=JOBS, help="Pin jobs against automatic deletion."),
     "retry": Place(module=_JOBS, panel=JOBS, help="Runs failed or cancelled jobs again, with a full set of attempts."),
     "release": Place(module=_JOBS, panel=JOBS, help="Takes jobs away from their nodes and queues them again."),
     "sbatch": Place(
@@ -84,7 +84,7 @@ ORDERS: dict[str, Place] = {
     "top": Place(module=_LIVE, panel=NODES, help="Watches nodes, GPUs and jobs live, like htop."),
     "status": Place(module=_STATUS, panel=NODES, help="Shows the nodes: role, state, lag."),
     "nodes": Place(module=_NODES, panel=NODES, help="Lists the nodes: what each has, and whether it takes work."),
-    "gpus": Place(module="p2p.cli.orders_gpus", panel=NODES, help="Shows who has the GPUs, and since when."),
+    "gpus": Place(module="p2p.cli.commands.gpus", panel=NODES, help="Shows who has the GPUs, and since when."),
     "workers": Place(module=_QUEUE, panel=NODES, help="Lists who has asked for work, and has done how much."),
     "drain": Place(module=_NODES, panel=NODES, help="Prepare a node for a restart, or for its removal."),
     "undrain": Place(module=_NODES, panel=NODES, help="Lets a drained node take work again."),
@@ -98,7 +98,7 @@ ORDERS: dict[str, Place] = {
     "voters": Place(module=_VOTERS, panel=CLUSTER, help="Lists, adds and removes voters.", whole=True),
     "doctor": Place(module=_LIVE, panel=CLUSTER, help="Finds out what is wrong, and says how to mend it."),
     "fleet": Place(
-        module="p2p.deploy.cli",
+        module="p2p.cli.commands.fleet",
         panel=CLUSTER,
         help="Installs, starts, upgrades and stops nodes on many hosts, by ssh.",
         whole=True,

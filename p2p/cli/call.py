@@ -19,9 +19,9 @@ from typing import Annotated, Any, NamedTuple
 import typer
 
 from config.access import DEFAULT_PORT, SettingsError, read_token
-from p2p.cli import terminal
 from p2p.cli.client import Client, Usage
-from p2p.cli.terminal import Table
+from p2p.cli.output import terminal
+from p2p.cli.output.terminal import Table
 
 JsonObject = dict[str, Any]
 Shown = Sequence[str | Table]

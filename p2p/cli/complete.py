@@ -37,7 +37,7 @@ def _completer(find: Callable[[Any, str], Iterable[tuple[str, str]]]) -> Callabl
 
 
 def _harmless(text: Any) -> str:
-    from p2p.cli.terminal import plain
+    from p2p.cli.output.terminal import plain
 
     return plain(text)[:60]
 

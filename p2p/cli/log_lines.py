@@ -12,8 +12,8 @@ from urllib.parse import quote
 from p2p.cli import outcome
 from p2p.cli.client import Client, CliError
 from p2p.cli.follow import Contact, Output, Part, Say, Sink, Source, get_with_retries
+from p2p.cli.output.cluster import last_line
 from p2p.cli.pages import pages
-from p2p.cli.show import last_line
 
 LOOK_SECONDS, LONGEST_SECONDS = 0.5, 10.0
 JsonObject = dict[str, Any]

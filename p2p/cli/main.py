@@ -14,9 +14,10 @@ from collections.abc import Sequence
 
 import typer
 
-from p2p.cli import interrupts, terminal
+from p2p.cli import interrupts
 from p2p.cli.call import Call
 from p2p.cli.client import CliError, Failed
+from p2p.cli.output import terminal
 
 INTERRUPTED = 130
 UNPROCESSABLE = 422

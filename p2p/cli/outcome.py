@@ -7,8 +7,8 @@ import signal
 from typing import Any
 
 from coordination import job_warnings
-from p2p.cli.show import last_line, span
-from p2p.cli.terminal import plain
+from p2p.cli.output.cluster import last_line, span
+from p2p.cli.output.terminal import plain
 
 NO_CODE, CANCELLED, TOO_LATE = 120, 121, 124
 FINISHED = ("completed", "failed", "cancelled")

@@ -10,9 +10,9 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 from p2p.cli.client import Client, CliError
+from p2p.cli.output.cluster import size_of, span
+from p2p.cli.output.terminal import Table, plain
 from p2p.cli.parallel import at_once
-from p2p.cli.show import size_of, span
-from p2p.cli.terminal import Table, plain
 
 JsonObject = dict[str, Any]
 ASK_SECONDS = 8.0

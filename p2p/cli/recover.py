@@ -18,8 +18,8 @@ from typing import Any
 import apsw
 
 from coordination.queue import commands
-from p2p.cli import show
 from p2p.cli.client import Failed, Usage
+from p2p.cli.output import cluster as show
 from p2p.ids import Index, NodeId, node_of
 from p2p.raft.effects import Config
 from p2p.raft.journal import snapshot

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from p2p.cli import outcome
 from p2p.cli.landing import Landed, Wanted
-from p2p.cli.show import clock, span
+from p2p.cli.output.cluster import clock, span
 from p2p.files.selection import Selection
 
 JsonObject = dict[str, Any]

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from coordination.troubles import lasting
-from p2p.cli.plain import plain
+from p2p.cli.output.plain import plain
 
 MAX_ITEMS = 2_000  # of each list (members, jobs, alerts); the rest is ignored
 

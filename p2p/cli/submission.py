@@ -16,8 +16,9 @@ from pathlib import Path
 from typing import IO, Any
 
 from config.documents import Unreadable, decode
-from p2p.cli import terminal, units
+from p2p.cli import units
 from p2p.cli.client import Failed, Usage
+from p2p.cli.output import terminal
 
 # flag -> (path of its field in the body, function that parses the value)
 Reading = Callable[[Any], Any]

@@ -16,8 +16,9 @@ from typing import Any
 
 import typer
 
-from p2p.cli import terminal, travel
+from p2p.cli import transfers as travel
 from p2p.cli.client import Client, Usage
+from p2p.cli.output import terminal
 from p2p.files.choose import Chosen, folders_above
 from p2p.files.tree import BadTree, Tree
 from p2p.files.working_dir import WorkingDir

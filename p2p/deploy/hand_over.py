@@ -8,8 +8,8 @@ import time
 from collections.abc import Collection
 
 from p2p.cli.client import Failed
-from p2p.cli.show import departures
-from p2p.cli.terminal import plain
+from p2p.cli.output.cluster import departures
+from p2p.cli.output.terminal import plain
 from p2p.deploy.host import Host, Say
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.rolling import POLL_SECONDS

@@ -16,8 +16,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from coordination.leader.departures import FOR_REMOVAL
-from p2p.cli import show
 from p2p.cli.client import CliError, Failed
+from p2p.cli.output import cluster as show
 from p2p.deploy import hand_over
 from p2p.deploy import package as packages
 from p2p.deploy.certificates import authority_of

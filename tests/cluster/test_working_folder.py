@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from p2p.cli import travel, working_folder
+from p2p.cli import transfers as travel
+from p2p.cli import working_folder
 from tests.changing_files import rewrite_after_reading
 from tests.inside import p2pctl
 from tests.nodes import ROOT, NodeProcess, wait_until

@@ -201,7 +201,7 @@ def main() -> int:
     _set_back()
     _sicken()
     _take_time()
-    import p2p.cli.orders_voters
+    import p2p.cli.commands.voters
     import p2p.loops.job_loops
     import p2p.main  # noqa: F401
     import tests.runbook.repl  # noqa: F401

@@ -18,7 +18,7 @@ FAULTS = {
     "an apology or a shout": re.compile(r"!$|\b([Ss]orry|[Oo]ops|[Pp]lease|[Uu]nfortunately)\b"),
 }
 MOST_CHARACTERS = 420
-LAID_OUT = ("p2p/cli/top/", "p2p/deploy/cli.py")  # keys and commands beside each other
+LAID_OUT = ("p2p/cli/top/", "p2p/cli/commands/fleet.py")  # keys and commands beside each other
 
 
 def wrong(sentence: Sentence, names: frozenset[str]) -> list[str]:

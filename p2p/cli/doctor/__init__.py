@@ -27,8 +27,8 @@ from p2p.cli.doctor.asking import Progress, ask_cluster, is_this_machine
 from p2p.cli.doctor.facts import ClusterFacts, Visit
 from p2p.cli.doctor.findings import Finding, Level
 from p2p.cli.doctor.machine import MachineFacts, inspect_machine, token_source
+from p2p.cli.output.plain import plain
 from p2p.cli.parallel import at_once
-from p2p.cli.plain import plain
 
 JsonObject = dict[str, Any]
 MACHINE_SECONDS = 5.0

@@ -21,8 +21,8 @@ import psutil
 from p2p.cli.client import connection_to
 from p2p.cli.doctor import reading
 from p2p.cli.doctor.facts import Clock, ClusterFacts, Member, Outcome, Visit
+from p2p.cli.output.plain import plain
 from p2p.cli.parallel import at_once
-from p2p.cli.plain import plain
 from p2p.cli.shapes import number, table
 
 CONNECT_SECONDS, ANSWER_SECONDS = 1.0, 1.5

@@ -22,7 +22,7 @@ import psutil
 
 from config.access import SettingsError, read_token
 from config.settings import Settings, load
-from p2p.cli.plain import plain, plain_lines
+from p2p.cli.output.plain import plain, plain_lines
 
 LOG_BYTES, LOG_LINES = 64 << 10, 40
 DRIVER_SECONDS = 3.0

@@ -7,8 +7,8 @@ import sys
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from p2p.cli import terminal
 from p2p.cli.doctor.findings import Level
+from p2p.cli.output import terminal
 
 JsonObject = dict[str, Any]
 WORDS = {Level.OK: "ok", Level.WARNING: "warning", Level.PROBLEM: "PROBLEM"}

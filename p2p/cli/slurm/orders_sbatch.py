@@ -13,9 +13,9 @@ import typer
 
 from config import documents
 from config.documents import Unreadable
-from p2p.cli import terminal
 from p2p.cli.call import Answer, Call, order
 from p2p.cli.client import Client, Usage
+from p2p.cli.output import terminal
 from p2p.cli.slurm import options, prologue, script
 from p2p.cli.slurm.job_numbers import number_of
 from p2p.cli.slurm.options import Given
@@ -72,7 +72,7 @@ def srun(
     It takes the options of `p2pctl sbatch`. Ctrl-C leaves the job running, and says how to end it. Within a job of
     `p2pctl sbatch` there is a program srun, which starts a task on the job's own nodes.
     """
-    from p2p.cli.orders_output import show_to_the_end
+    from p2p.cli.commands.logs import show_to_the_end
 
     line, command = options.parse(words or [])
     _share(call, line)
@@ -153,7 +153,7 @@ def _answer(call: Call, client: Client, job: Options, response: dict[str, Any]) 
     told = number if job.text("parsable") is not None else f"Submitted batch job {number}"
     if job.text("wait") is None:
         return Answer(data, [told])
-    from p2p.cli.orders_output import until_over
+    from p2p.cli.commands.logs import until_over
 
     if not call.as_json:
         terminal.out(told)

@@ -12,9 +12,10 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from config import submitter
-from p2p.cli import submission, terminal
+from p2p.cli import submission
 from p2p.cli.client import Client, CliError, Failed, Usage
 from p2p.cli.ids import full_id
+from p2p.cli.output import terminal
 from p2p.cli.output_options import InvalidOutput
 from p2p.cli.slurm import file_names, prologue, values
 from p2p.cli.slurm.exports import exported
@@ -76,7 +77,7 @@ def body_of(
 def _placed(client: Client, job: Options, flags: dict[str, Any], command: list[str]) -> dict[str, Any]:
     """The body of the job, with the directory in which it starts."""
     if (upload := job.text("working-dir")) is not None:
-        from p2p.cli.orders_submit import with_folder
+        from p2p.cli.commands.submit import with_folder
 
         flags["cwd"] = job.text("chdir")
         return with_folder(client, flags, command, upload, no_cwd=False, yes=job.text("yes") is not None)

@@ -14,7 +14,7 @@ import sys
 from dataclasses import asdict
 from typing import Any
 
-from p2p.cli import terminal
+from p2p.cli.output import terminal
 from p2p.cli.top.fetch import Fetcher
 from p2p.cli.top.screen import Screen, console_of, once
 

@@ -13,12 +13,12 @@ from typing import Any, NamedTuple
 from rich.cells import cell_len
 from rich.text import Text
 
-from p2p.cli.members import CELLS, MARKS, Members
-from p2p.cli.show import span
+from p2p.cli.output.arrays import CELLS, MARKS, Members
+from p2p.cli.output.cluster import span
+from p2p.cli.output.widths import told_apart
 from p2p.cli.top.fetch import WHICH, State
 from p2p.cli.top.picture import UNHEARD, JobRow, NodeRow, Picture
 from p2p.cli.top.view import JOBS, NODES, View
-from p2p.cli.widths import told_apart
 
 BLOCKS, SPARKS = " ▏▎▍▌▋▊▉█", "▁▂▃▄▅▆▇█"
 PLAIN_BLOCKS, PLAIN_SPARKS = " #", ".:-=+*#@"

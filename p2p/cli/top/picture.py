@@ -10,10 +10,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from p2p.cli import shapes
-from p2p.cli.members import Members, members, name_of, time_left
-from p2p.cli.plain import plain
+from p2p.cli.output.arrays import Members, members, name_of, time_left
+from p2p.cli.output.jobs import short_why
+from p2p.cli.output.plain import plain
 from p2p.cli.shapes import MAX_ITEMS, name, names, number, rows, table, whole
-from p2p.cli.show_jobs import short_why
 
 MINUTES = 60
 UNHEARD = "unheard"  # a voter that the asked node has not heard from since it started

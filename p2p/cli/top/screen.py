@@ -21,7 +21,7 @@ from typing import Any
 from rich.console import Console, Group
 from rich.text import Text
 
-from p2p.cli import terminal
+from p2p.cli.output import terminal
 from p2p.cli.top import draw
 from p2p.cli.top.fetch import Fetcher
 from p2p.cli.top.view import Order, View

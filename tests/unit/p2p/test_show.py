@@ -6,7 +6,9 @@ from typing import Any
 
 import pytest
 
-from p2p.cli import orders, show, terminal
+from p2p.cli import cluster_requests as orders
+from p2p.cli.output import cluster as show
+from p2p.cli.output import terminal
 
 ROW = {"node": "b", "disk": "d" * 32, "state": "alive", "leads": False, "match_index": 90, "contact_age_seconds": 0.1}
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from p2p.cli import show_queue
-from p2p.cli.terminal import Table
+from p2p.cli.output import queue as show_queue
+from p2p.cli.output.terminal import Table
 from p2p.deploy import inventory
 
 

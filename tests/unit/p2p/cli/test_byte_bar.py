@@ -7,8 +7,8 @@ import sys
 
 import pytest
 
-from p2p.cli import byte_bar
-from p2p.cli.show import size_of
+from p2p.cli.output import byte_bar
+from p2p.cli.output.cluster import size_of
 from tests.patience import HUNG
 
 

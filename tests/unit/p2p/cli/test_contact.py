@@ -7,8 +7,10 @@ from contextlib import AbstractContextManager
 
 import pytest
 
-from p2p.cli import follow, orders_nodes, orders_output
+from p2p.cli import follow
 from p2p.cli.client import Client, Failed, Unreachable
+from p2p.cli.commands import logs as orders_output
+from p2p.cli.commands import nodes as orders_nodes
 from tests.nodes import free_port
 
 

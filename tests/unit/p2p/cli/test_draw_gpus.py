@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from p2p.cli import draw_gpus, show_gpus
-from p2p.cli.terminal import Table, aligned
+from p2p.cli.output import gpu_timeline as draw_gpus
+from p2p.cli.output import gpus as show_gpus
+from p2p.cli.output.terminal import Table, aligned
 
 
 def bar(job: str | None, began: float, ended: float, busy: float | None = 90) -> dict[str, Any]:

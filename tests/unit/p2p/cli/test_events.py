@@ -10,10 +10,11 @@ from contextlib import contextmanager
 
 import pytest
 
-from p2p.cli import event_lines, orders_events
 from p2p.cli.client import Client
+from p2p.cli.commands import events as orders_events
+from p2p.cli.commands.events import lines
 from p2p.cli.main import main
-from p2p.cli.orders_events import lines
+from p2p.cli.output import event_lines
 
 HEAD = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\n"
 REFUSAL = b'HTTP/1.1 401 Unauthorized\r\nContent-Length: 15\r\n\r\n{"detail": "x"}'

@@ -12,7 +12,7 @@ from urllib.parse import parse_qsl, urlsplit
 import pytest
 
 from p2p import Client
-from p2p.cli import orders_fetch
+from p2p.cli.commands import fetch as orders_fetch
 from p2p.cli.job_changes import JobChanges
 from tests.inside import p2pctl
 from tests.orders import Said

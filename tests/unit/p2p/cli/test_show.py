@@ -6,8 +6,13 @@ from typing import Any
 
 import pytest
 
-from p2p.cli import orders, orders_jobs, show, show_jobs, show_queue, terminal
-from p2p.cli.terminal import Table
+from p2p.cli import cluster_requests as orders
+from p2p.cli.commands import jobs as orders_jobs
+from p2p.cli.output import cluster as show
+from p2p.cli.output import jobs as show_jobs
+from p2p.cli.output import queue as show_queue
+from p2p.cli.output import terminal
+from p2p.cli.output.terminal import Table
 
 NOW = 10_000.0
 

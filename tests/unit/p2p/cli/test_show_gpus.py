@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from p2p.cli import show_gpus, terminal
-from p2p.cli.terminal import Table
+from p2p.cli.output import gpus as show_gpus
+from p2p.cli.output import terminal
+from p2p.cli.output.terminal import Table
 
 NOW = 1_000_000.0
 

@@ -6,9 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2p.cli import outcome, terminal, widths
-from p2p.cli.sinks import TerminalFilter
-from p2p.cli.terminal import Table
+from p2p.cli import outcome
+from p2p.cli.output import terminal, widths
+from p2p.cli.output.sinks import TerminalFilter
+from p2p.cli.output.terminal import Table
 
 CONTROLS = [chr(n) for n in (*range(0x20), *range(0x7F, 0xA0), 0x2028, 0x202E, 0x2066)]
 

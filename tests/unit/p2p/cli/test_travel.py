@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from p2p.cli import travel
+from p2p.cli import transfers as travel
 from p2p.cli.client import Client, CliError, Unreachable
 from p2p.cli.landing import Landed
-from p2p.cli.travel import Wanted
+from p2p.cli.transfers import Wanted
 from p2p.files import link, staging
 from p2p.files.scan import scan
 from tests.patience import HUNG

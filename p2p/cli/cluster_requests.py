@@ -1,0 +1,151 @@
+"""The requests behind ``status``, ``leader``, ``transfer`` and ``voters``. Returns the data that ``--json`` prints;
+`show` makes lines of it."""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+from p2p.cli.client import Client, CliError, Failed
+from p2p.cli.output.cluster import gone_for
+
+JsonObject = dict[str, Any]
+
+
+def voters(node: Client) -> JsonObject:
+    """``/admin/voters``: the voters as the leader sees them."""
+    return node.get("/admin/voters")
+
+
+def add_voter(node: Client, name: str) -> JsonObject:
+    """Returns the new list of voters. The request ends when the node votes, which takes as long as it needs to catch
+    up."""
+    return node.post("/admin/voters/add", {"node": name})
+
+
+def remove_voter(node: Client, name: str) -> JsonObject:
+    return node.post("/admin/voters/remove", {"node": name})
+
+
+def leader(node: Client) -> JsonObject:
+    """``{"leader", "term", "since", "seconds"}``. Raises Failed if there is no leader, with what the asked node knows
+    of it."""
+    try:
+        voters_page = node.get("/admin/voters")
+    except Failed as error:
+        if error.status != 503:
+            raise
+        own_status = node.get("/status?consistency=stale")
+        why = cut_off(own_status) or own_status.get("not_ready") or str(error)
+        raise Failed(
+            f"there is no leader now: {own_status['node_id']} is in term {own_status['term']} ({why})", error.hint
+        ) from None
+    since = voters_page.get("leader_since")
+    return {
+        "leader": voters_page.get("leader"),
+        "term": voters_page["term"],
+        "since": since,
+        "seconds": round(max(time.time() - since, 0.0), 1) if since else None,
+    }
+
+
+def cut_off(status: JsonObject) -> str:
+    """Why the node of this ``/status`` cannot take part in an election: it reaches too few other voters. Empty if it
+    reaches enough, or does not say."""
+    voters, missing = status.get("voters") or (), status.get("unreached_voters") or ()
+    needed, reached = len(voters) // 2 + 1, len(voters) - len(missing)
+    if not missing or reached >= needed:
+        return ""
+    return f"it reaches {reached} of {len(voters)} voters, and needs {needed}: no way to {' and '.join(missing)}"
+
+
+def transfer(node: Client, to: str | None) -> JsonObject:
+    """Returns ``{"leader", "term"}`` of the new leader."""
+    return node.post("/admin/leadership/transfer", {"to": to} if to else {})
+
+
+def _departures(node: Client, members: JsonObject) -> JsonObject:
+    """The ``departure`` of each node. Only the leader knows it, and is asked only while a node is leaving."""
+    if not any(member.get("leaving") for member in members.values()):
+        return {}
+    try:
+        return {name: row.get("departure") for name, row in node.get("/nodes")["nodes"].items()}
+    except CliError:
+        return {}
+
+
+def status(node: Client) -> JsonObject:
+    """``{"asked", "leader", "term", "cluster", "nodes": [{node, role, state, lag, …}], …}``. Works without a leader;
+    the lags are not known then."""
+    node_status = node.get("/status?consistency=stale")
+    voters_page: JsonObject = {}
+    if node_status.get("leader_id") is not None:
+        try:
+            voters_page = node.get("/admin/voters")
+        except CliError:
+            pass  # its lags are not known, then
+    try:
+        alerts = node.get("/alerts")["alerts"]
+    except CliError:
+        alerts = (node_status.get("work_queue") or {}).get("alerts") or []  # the leader's
+    rows = {row["node"]: row for key in ("voters", "learners") for row in voters_page.get(key, ())}
+    departures = _departures(node, node_status.get("peers") or {})
+    nodes = []
+    for name, member in sorted((node_status.get("peers") or {}).items()):
+        row = rows.get(name)
+        nodes.append(
+            {
+                "node": name,
+                "role": "learner" if name in (node_status.get("learners") or ()) else member["role"],
+                "state": member["state"],
+                "state_for": gone_for(member) or member["state"],
+                "lag": _lag(voters_page, row),
+                "jobs": member["running_jobs"] if member["state"] in ("alive", "suspect") else None,
+                "alerts": member.get("alerts"),
+                "address": member["address"],
+                "version": member["version"],
+                "draining": bool(member.get("draining")),
+                "spot": bool(member.get("spot")),
+                "departure": departures.get(name),
+            }
+        )
+    known = {row["node"] for row in nodes}
+    queue = node_status.get("work_queue") or {}
+    for name in sorted({*rows, *(node_status.get("voters") or ()), *(node_status.get("learners") or ())} - known):
+        row = rows.get(name)  # a voter that gossip has never heard of, or has forgotten
+        state = row["state"] if row is not None else "not heard of"
+        role = "learner" if name in (node_status.get("learners") or ()) else "voter"
+        nodes.append(
+            {
+                "node": name,
+                "role": role,
+                "state": state,
+                "state_for": state,
+                "lag": _lag(voters_page, row),
+                "jobs": None,
+            }
+            | {"alerts": None, "address": None, "version": None, "draining": False, "spot": False, "departure": None}
+        )
+    return {
+        "asked": node_status["node_id"],
+        "cluster": node_status.get("cluster_id"),
+        "leader": node_status.get("leader_id"),
+        "term": node_status["term"],
+        "voters": node_status.get("voters") or [],
+        "fault_tolerance": voters_page.get("fault_tolerance"),
+        "not_ready": node_status.get("not_ready"),
+        "cut_off": cut_off(node_status) or None,
+        "alerts": alerts,
+        "nodes": nodes,
+        "queue": {"as_of": node_status.get("as_of"), **queue} if queue else None,
+    }
+
+
+def _lag(voters_page: JsonObject, row: JsonObject | None) -> int | None:
+    """How many entries a voter's copy lacks; None for a node without a copy, and if it is not known."""
+    if row is None:
+        return None
+    if row.get("leads"):
+        return 0
+    match = row.get("match_index")
+    return max(int(voters_page["last_index"]) - int(match), 0) if match is not None else None

@@ -1,0 +1,45 @@
+"""``daemons``: lists and controls the background loops of one node."""
+
+from __future__ import annotations
+
+from typing import Annotated
+from urllib.parse import quote
+
+import typer
+
+from p2p.cli.call import Answer, Call, listing, order
+from p2p.cli.complete import a_daemon
+from p2p.cli.output import queue as show_queue
+
+app = typer.Typer(help="Lists, restarts, starts and stops a node's background loops.")
+Type = Annotated[str, typer.Argument(metavar="TYPE", help="Such as queue_populator.", autocompletion=a_daemon)]
+
+
+@listing(app)
+def daemons(call: Call) -> Answer:
+    """Lists the background loops of the node that is asked, and how they are."""
+    response = call.client().get("/daemons")
+    return Answer(response, show_queue.daemons(response))
+
+
+@order(app, "restart")
+def restart(call: Call, type: Type) -> Answer:
+    """Restarts a background loop of the node that is asked."""
+    return _order(call, type, "restart")
+
+
+@order(app, "start")
+def start(call: Call, type: Type) -> Answer:
+    """Starts a background loop of the node that is asked."""
+    return _order(call, type, "start")
+
+
+@order(app, "stop")
+def stop(call: Call, type: Type) -> Answer:
+    """Stops a background loop of the node that is asked."""
+    return _order(call, type, "stop")
+
+
+def _order(call: Call, type: str, verb: str) -> Answer:
+    response = call.client().post(f"/daemons/{quote(type, safe='')}/{verb}", {})
+    return Answer(response, [f"{response['daemon']} is {response['state']}"])

@@ -1,0 +1,259 @@
+"""``fetch``: downloads the files of jobs, once or until the jobs have finished.
+
+`results` decides which files those are and where they go, `travel` downloads them, and `fetch_report` prints.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from p2p.cli import outcome
+from p2p.cli import transfers as travel
+from p2p.cli.call import Answer, Call, JsonObject, order
+from p2p.cli.client import Client, CliError, Failed, Usage
+from p2p.cli.commands.logs import Interrupted, say
+from p2p.cli.complete import a_job
+from p2p.cli.failover import FailoverClient
+from p2p.cli.fetch_record import FinalResult, final_result, is_among, request_bodies
+from p2p.cli.follow import BRIEF_SECONDS, PATIENCE_SECONDS, Contact, get_with_retries
+from p2p.cli.ids import full_id, is_whole
+from p2p.cli.job_changes import Ask, JobChanges, record_of
+from p2p.cli.landing import Landed
+from p2p.cli.output import terminal
+from p2p.cli.output.fetch_report import FetchReport
+from p2p.cli.results import TRIES, Choice, Left, Place, folder_of, left_by, places
+from p2p.files.selection import Selection
+
+app = typer.Typer()
+LOOK_SECONDS = 0.5
+IDLE_FACTOR = 10  # a watch waits this many times as long as its requests took
+NOT_FOUND = 404
+MOST_COMPARED = 3  # jobs whose checkpoint files are looked for among their outputs
+
+
+@order(app, "fetch")
+def fetch(
+    call: Call,
+    words: Annotated[
+        list[str],
+        typer.Argument(
+            metavar="ID… [FOLDER]",
+            help="Jobs, arrays or members (ARRAY.INDEX), and the destination folder. Write ./NAME for a folder that "
+            "looks like an id.",
+            autocompletion=a_job,
+        ),
+    ],
+    watch: Annotated[
+        bool, typer.Option("--watch", "-w", help="Update the folder with each new snapshot until all jobs finish.")
+    ] = False,
+    include: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--include", metavar="PATTERN", help="Fetch only files that match (.gitignore syntax). Repeatable."
+        ),
+    ] = None,
+    exclude: Annotated[
+        list[str] | None,
+        typer.Option("--exclude", metavar="PATTERN", help="Skip files that match (.gitignore syntax). Repeatable."),
+    ] = None,
+    checkpoints: Annotated[
+        bool, typer.Option("--checkpoints", help="Fetch the files of $P2P_CHECKPOINT_DIR instead of the outputs.")
+    ] = False,
+    completed: Annotated[bool, typer.Option("--completed", help="Skip jobs that have not completed.")] = False,
+    failed: Annotated[
+        bool,
+        typer.Option(
+            "--failed", help="Put the files of failed and cancelled jobs into attempt-N; skip unfinished jobs."
+        ),
+    ] = False,
+    attempt: Annotated[
+        int | None,
+        typer.Option(
+            "--attempt", metavar="N", help="Fetch the files of this attempt, into attempt-N unless it completed."
+        ),
+    ] = None,
+    overwrite: Annotated[
+        bool, typer.Option("--overwrite", help="Replace local files that differ, even if you changed or created them.")
+    ] = False,
+) -> Answer:
+    """Download the outputs of jobs: their --output paths and the contents of $P2P_OUTPUT_DIR.
+
+    A job that is running, has failed or was cancelled gives its newest files. The output names its state and their age.
+
+    One job's files go into FOLDER itself, an array's into FOLDER/INDEX, and those of several jobs into FOLDER/ID. The
+    default FOLDER is the job's id. The files of a gang's members are merged.
+
+    Run the command again to update the folder or to resume a download. Only changed files are downloaded. Files that
+    fetch wrote for the same job are replaced or deleted to follow the job. Files that you changed or created are left
+    alone, and named if they differ from the job's.
+
+    The exit code is 1 if none of the jobs has a final result: the files of a completed job, or those that you asked for
+    with --failed or --attempt. It is also 1 if a file was left alone, or if the node dropped a result, such as a link
+    that leads out of the outputs.
+    """
+    if completed and failed:
+        raise Usage("--completed and --failed exclude each other")
+    client = call.client(FailoverClient if watch else Client)
+    contact = Contact(say)
+    ask: Ask = (lambda path: get_with_retries(client, path, contact)) if watch else client.read
+    ids, folder = _sorted_out(words, lambda text: full_id(client, text, ask=ask))
+    choice, selection = Choice(attempt, failed, completed, checkpoints), Selection(include or (), exclude or ())
+    report = FetchReport(choice, selection, as_json=call.as_json)
+    fetching = _Fetching(client, ask, report, choice, selection, overwrite=overwrite, watch=watch)
+    try:
+        if isinstance(client, FailoverClient):
+            client.find_other_nodes()
+        fetching.run(places(ids, folder))
+    except KeyboardInterrupt:
+        raise Interrupted("interrupted; what has come stays", "run the same command again to resume") from None
+    return report.answer(had_files=fetching.had_files)
+
+
+def _sorted_out(words: list[str], find: Callable[[str], str]) -> tuple[list[str], Path | None]:
+    """The whole ids, and the folder if the last word is one. What may be both is an id only if there is such a job."""
+    *others, last = words
+    if others and not is_whole(last) and ("/" in last or last in (".", "..") or Path(last).is_dir()):
+        return [find(word) for word in others], Path(last)
+    ids = [find(word) for word in others]
+    try:
+        return [*ids, find(last)], None
+    except Failed as error:
+        if not others or error.status != NOT_FOUND or is_whole(last):
+            raise
+    except Usage:
+        if not others or not last:
+            raise
+    return ids, Path(last)
+
+
+class _Fetching:
+    """Finds the jobs that have new files, and downloads those."""
+
+    def __init__(
+        self,
+        client: Client,
+        ask: Ask,
+        report: FetchReport,
+        choice: Choice,
+        selection: Selection,
+        *,
+        overwrite: bool,
+        watch: bool,
+    ) -> None:
+        self._client, self._ask, self._report, self._choice = client, ask, report, choice
+        self._selection, self._overwrite, self._watch = selection, overwrite, watch
+        self._folders: dict[str, Path] = {}  # by job
+        self._fetched: dict[str, tuple[object, ...]] = {}  # job -> the version that its folder has
+        self._with_checkpoints: dict[str, list[tuple[str, str | None]]] = {}  # job -> roots of checkpoints and outputs
+        self._final: dict[str, FinalResult] = {}  # job -> its final result
+        self.had_files = False
+
+    def run(self, where: list[Place]) -> None:
+        followed = [(JobChanges(self._ask, id), folder) for id, folder in where]
+        self._bring(self._look(followed))
+        while self._watch and not all(changes.is_over for changes, _ in followed):
+            if self.had_files:
+                self._report.unmatched_patterns(" so far")
+            self._bring(self._wait(followed))
+        self._mention_checkpoints()
+
+    def _wait(self, followed: list[tuple[JobChanges, Path]]) -> list[Left]:
+        """Returns when there are new files, or all jobs have finished."""
+        pause = LOOK_SECONDS
+        with terminal.progress("waiting", None) as bar:
+            while True:
+                bar.say("; ".join(outcome.counts(one.record) for one, _ in followed if "counts" in one.record))
+                time.sleep(pause)
+                began = time.monotonic()
+                if (found := self._look(followed)) or all(changes.is_over for changes, _ in followed):
+                    return found
+                pause = min(max(LOOK_SECONDS, IDLE_FACTOR * (time.monotonic() - began)), BRIEF_SECONDS)
+
+    def _look(self, followed: list[tuple[JobChanges, Path]]) -> list[Left]:
+        found: dict[str, Left | None] = {}
+        for changes, folder in followed:
+            members = {}
+            for record in changes.changed() if self._watch else changes.all():
+                self._folders[record["id"]] = folder_of(record, folder)
+                members[record["id"]] = self._choose(record)
+            found |= sorted(members.items(), key=lambda member: (len(member[0]), member[0]))
+        return [left for left in found.values() if left and self._fetched.get(left.job) != left.version]
+
+    def _choose(self, record: JsonObject) -> Left | None:
+        left = left_by(record, self._folders[record["id"]], self._choice)
+        self._report.saw(record, left)
+        self._note_checkpoints(record, left)
+        if left is not None and (final := final_result(record, left, self._selection)):
+            self._final[left.job] = final
+        return left
+
+    def _bring(self, found: list[Left]) -> None:
+        """A snapshot may be deleted while it is downloaded. Then the job's newest files are fetched instead."""
+        for _ in range(TRIES):
+            superseded = self._download(found)
+            found = [left for one in superseded if (left := self._choose(record_of(self._ask, one.job)))]
+        for left in found:
+            text = f"{left.job} replaces its snapshots faster than they download; skip large files with --exclude"
+            self._report.failed(left, CliError(text))
+
+    def _download(self, found: list[Left]) -> list[Left]:
+        """Returns those that were superseded."""
+        lefts, superseded, complete = iter(found), list[Left](), list[FinalResult]()
+
+        def came(_: object, landed: Landed | CliError) -> None:
+            left, self.had_files = next(lefts), True
+            if isinstance(landed, travel.Superseded):
+                superseded.append(left)
+                return
+            self._fetched[left.job] = left.version
+            if isinstance(landed, CliError):
+                self._report.failed(left, landed)
+            else:
+                self._report.landed(left, landed)
+                final = self._final.get(left.job)
+                if final and final.left is left and not landed.differing and not landed.conflicts:
+                    complete.append(final)
+
+        if found:
+            travel.fetch_all(
+                self._client,
+                [left.wanted(self._selection, overwrite=self._overwrite) for left in found],
+                came,
+                patience=PATIENCE_SECONDS if self._watch else BRIEF_SECONDS,
+                is_superseded=lambda number: self._is_superseded(found[number]),
+            )
+        with suppress(CliError):  # an older node, or no permission; the outputs then count as never fetched
+            for body in request_bodies(complete, self._client.way):
+                self._client.post("/retention/fetched", body)
+        return superseded
+
+    def _is_superseded(self, left: Left) -> bool:
+        """Runs on the thread of a failed transfer. If the node is down, the request also makes a watch turn to another
+        node."""
+        with suppress(CliError):
+            newest = left_by(record_of(self._client.get, left.job), self._folders[left.job], self._choice)
+            return newest is None or newest.parts != left.parts
+        return False
+
+    def _note_checkpoints(self, record: JsonObject, left: Left | None) -> None:
+        outputs = {part.rank: part.root for part in left.parts} if left else {}
+        members = (record.get("snapshot") or {}).get("members", ())
+        roots = [(one["checkpoints"]["root"], outputs.get(one["rank"])) for one in members if one["checkpoints"]]
+        self._with_checkpoints.pop(record["id"], None)
+        is_skipped = left is None and (
+            self._choice.completed or self._choice.failed or self._choice.attempt is not None
+        )
+        if not self._choice.checkpoints and not is_skipped and (other := [one for one in roots if one[0] != one[1]]):
+            self._with_checkpoints[record["id"]] = other
+
+    def _mention_checkpoints(self) -> None:
+        for job, roots in list(self._with_checkpoints.items())[:MOST_COMPARED]:
+            if not all(is_among(*pair, self._client.way) for pair in roots):
+                say(f"{job} also has files in $P2P_CHECKPOINT_DIR: p2pctl fetch --checkpoints {job}")
+                return

@@ -1,0 +1,210 @@
+"""``files``: names for files, with versions."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+from typing import Annotated
+from urllib.parse import quote, urlencode
+
+import typer
+
+from p2p.cli import transfers as travel
+from p2p.cli.call import Answer, Call, JsonObject, listing, order
+from p2p.cli.client import Client, Usage
+from p2p.cli.commands.logs import say
+from p2p.cli.commands.space import WHEN_FREED, freed_lines, usage
+from p2p.cli.complete import a_file
+from p2p.cli.file_names import new_name, read_name
+from p2p.cli.landing import Wanted
+from p2p.cli.output.cluster import age, files_of, size_of
+from p2p.cli.output.terminal import Table, plain
+from p2p.cli.results import differing
+
+app = typer.Typer(help="Lists, shows, puts, gets and drops files that jobs share.")
+PAGE = 1_000
+Name = Annotated[
+    str,
+    typer.Argument(
+        metavar="NAME",
+        help="Such as models/best; models/best@3 is one of its versions.",
+        autocompletion=a_file,
+    ),
+]
+
+
+@listing(app)
+def files(call: Call) -> Answer:
+    """Lists the names of files: newest version, size, and which nodes have it."""
+    return _list(call, "")
+
+
+@order(app, "list")
+def list_them(
+    call: Call,
+    prefix: Annotated[
+        str, typer.Argument(metavar="PREFIX", help="Only names that begin so.", autocompletion=a_file)
+    ] = "",
+) -> Answer:
+    """Lists the names of files: newest version, size, and which nodes have it."""
+    return _list(call, prefix.removeprefix("./"))
+
+
+def _list(call: Call, prefix: str) -> Answer:
+    client, found, after = call.client(), list[JsonObject](), ""
+    while True:
+        response = client.read(f"/files?{urlencode({'prefix': prefix, 'after': after, 'limit': PAGE})}")
+        found += response["files"]
+        if len(response["files"]) < PAGE:
+            break
+        after = found[-1]["name"]
+    if found:
+        return Answer({**response, "files": found}, [_table(found)])
+    hint = (
+        f"no name begins with {prefix!r}: p2pctl files"
+        if prefix
+        else "there are no files: p2pctl files put FOLDER NAME"
+    )
+    return Answer(response, [hint])
+
+
+def _table(found: list[JsonObject]) -> Table:
+    now = time.time()
+    rows = [
+        (
+            one["name"],
+            str(one["version"]),
+            one["kind"],
+            f"{one['files']:,}",
+            size_of(one["size"]),
+            age(now - one["created_at"]),
+            " ".join(one["tags"]) or "-",
+            _nodes(one),
+        )
+        for one in found
+    ]
+    head = ("NAME", "VERSION", "KIND", "FILES", "SIZE", "AGE", "TAGS", "ON")
+    return Table(head, rows, wide=("NAME", "TAGS", "ON"), spare=("TAGS", "KIND", "AGE"))
+
+
+def _nodes(version: JsonObject) -> str:
+    return ", ".join(version["nodes"]) or version.get("missing", "no node")
+
+
+@order(app, "missing")
+def missing(call: Call) -> Answer:
+    """List outputs, logs, inputs and named files that are lost, or whose nodes are away."""
+    response = call.client().read("/missing-files")
+    rows = [(one["kind"], one["id"], one["message"]) for one in response["missing"]]
+    if rows:
+        return Answer(response, [Table(("KIND", "OF", "STATE"), rows, wide=("OF", "STATE"))])
+    return Answer(response, ["no files are missing" if response["complete"] else "the leader is new: try again soon"])
+
+
+order(app, "usage")(usage)
+
+
+@order(app, "show")
+def show(call: Call, name: Name) -> Answer:
+    """Shows the versions of a name: size, tags, and which nodes have each."""
+    response = _versions(call.client(), name)
+    rows = [
+        (
+            f"{one['name']}@{one['version']}",
+            one["kind"],
+            f"{one['files']:,}",
+            size_of(one["size"]),
+            age(time.time() - one["created_at"]),
+            " ".join(one["tags"]) or "-",
+            {0: "-", -1: "all"}.get(one["copies"], str(one["copies"])),
+            _nodes(one),
+        )
+        for one in response["versions"]
+    ]
+    head = ("VERSION", "KIND", "FILES", "SIZE", "AGE", "TAGS", "COPIES", "ON")
+    return Answer(response, [Table(head, rows, wide=("TAGS", "ON"), spare=("KIND", "COPIES", "AGE"))])
+
+
+def _versions(client: Client, text: str) -> JsonObject:
+    """The versions of a name as somebody typed it; only the one that it names, if it names one. Raises Usage,
+    Failed."""
+    name, version, wants_newest = read_name(text)
+    response = client.read(f"/files/{quote(f'{name}@{version}' if version else name)}")
+    return {**response, "versions": response["versions"][:1]} if wants_newest else response
+
+
+@order(app, "put")
+def put(
+    call: Call,
+    path: Annotated[Path, typer.Argument(metavar="PATH", help="A folder or a file of this machine.")],
+    name: Name,
+    kind: Annotated[str, typer.Option("--kind", metavar="KIND", help="A word for what it is, such as model.")] = "data",
+    tag: Annotated[list[str] | None, typer.Option("--tag", metavar="WORD", help="May be repeated.")] = None,
+    copies: Annotated[int, typer.Option("--copies", metavar="N", help="On so many nodes; -1: on every one.")] = 0,
+    keep: Annotated[int, typer.Option("--keep", metavar="N", help="Keeps only so many versions.")] = 0,
+) -> Answer:
+    """Gives a folder or a file a name in the cluster; jobs ask for it with --input NAME.
+
+    It becomes the newest version of that name. Only what has changed since another version is sent.
+    """
+    if not path.exists():
+        turned = "the path comes first: p2pctl files put PATH NAME" if Path(name).exists() else ""
+        raise Usage(f"PATH: there is no {str(path)!r}", turned)
+    name = new_name(name)
+    client = call.client()
+    scanned = travel.read(client, path)
+    for left_out in scanned.skipped:
+        say(f"left out: {left_out}")
+    tree, sent = travel.send_newest(client, scanned, lambda: travel.read(client, path), copies=max(copies, 0))
+    body = {"name": name, "root": tree.root, "size": tree.size, "files": tree.files, "kind": kind, "tags": tag or []}
+    response = client.post_once("/files", {**body, "copies": copies, "keep": keep})
+    what = f"{files_of(tree.files)}, {size_of(tree.size)}"
+    news = f"{size_of(sent)} sent" if response["created"] else "as it was already"
+    return Answer({**response, "root": tree.root, "sent": sent}, [f"{name}@{response['version']}: {what}, {news}"])
+
+
+@order(app, "get")
+def get(
+    call: Call,
+    name: Name,
+    target: Annotated[
+        Path | None, typer.Argument(metavar="[PATH]", help="Where to; without it a new folder or file here.")
+    ] = None,
+) -> Answer:
+    """Fetches files by their name.
+
+    A folder's files come into PATH itself, as with rsync. What is there already is never changed: what is equal is not
+    fetched again, what differs is left alone and named, and then the exit code is 1.
+    """
+    client = call.client()
+    found = _versions(client, name)["versions"][0]
+    last = found["name"].rpartition("/")[2]
+    wanted = Wanted({0: found["root"]}, target or Path(last), found["created_at"], last, keeps_modes=True)
+    landed = travel.fetch(client, wanted)
+    what = f"{files_of(landed.files)}, {size_of(landed.size)}" if landed.is_new else "there already"
+    which = f"{found['name']}@{found['version']}"
+    lines = [f"{plain(landed.path)}: {which}, {what}"] if landed.is_new or not landed.differing else []
+    if landed.differing:
+        say(f"left alone, for it differs from {which}: {differing(landed)}")
+    data = {**found, "path": str(landed.path), "new_files": landed.files, "differing": list(landed.differing)}
+    return Answer(data, lines, int(bool(landed.differing)))
+
+
+@order(app, "drop")
+def drop(call: Call, name: Name) -> Answer:
+    """Drop a name, or one version of it, and free its space unless a job or another name needs the content."""
+    client = call.client()
+    base, version, wants_newest = read_name(name)
+    if wants_newest:
+        version = _versions(client, name)["versions"][0]["version"]
+    response = client.delete(f"/files/{quote(f'{base}@{version}' if version else base)}")
+    count = response["dropped"]
+    which = f"version {version}" if version else f"{count} version{'s' * (count != 1)}"
+    action = f"dropped {which} of {response['name']}"
+    if "freed_bytes" not in response:  # the leader runs an older release
+        return Answer(response, [f"{action}; the space is freed {WHEN_FREED}"])
+    lines = freed_lines(action, response)
+    if needed := response["still_needed"]:
+        subject = "1 version still takes" if needed == 1 else f"{needed} versions still take"
+        lines.append(f"{subject} space, because a job or another name needs the content; see p2pctl files usage")
+    return Answer(response, lines)

@@ -1,0 +1,40 @@
+"""``keep``: pins jobs against automatic deletion."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from p2p.cli.call import Answer, Call, order
+from p2p.cli.client import Failed
+from p2p.cli.commands.jobs import Ids
+from p2p.cli.ids import full_ids
+from p2p.cli.output.terminal import plain
+from p2p.cli.results import record_batches
+
+app = typer.Typer()
+
+
+@order(app, "keep")
+def keep(
+    call: Call, ids: Ids, undo: Annotated[bool, typer.Option("--undo", help="Remove the pins.")] = False
+) -> Answer:
+    """Pin jobs, so that their records, files and logs are never deleted automatically.
+
+    The pin of an array covers all its members. A job can be pinned before it finishes.
+    """
+    client, done, unknown = call.client(), list[str](), list[str]()
+    for batch in record_batches(full_ids(client, ids)):
+        response = client.post("/retention/keep", {"ids": batch, "pinned": not undo})
+        done += response["ids"]
+        unknown += response["unknown"]
+    verb = "unpinned" if undo else "pinned"
+    if unknown:
+        hint = "pin the array if a member has no record yet"
+        raise Failed(f"there is no job {', '.join(unknown)}", f"{verb}: {', '.join(done)}" if done else hint)
+    lines = []
+    for id in done:
+        is_covered = undo and "." in id and client.get(f"/jobs/{id}").get("pinned")
+        lines.append(plain(f"{id} is still pinned by its array" if is_covered else f"{id} is {verb}"))
+    return Answer({"ids": done, "pinned": not undo}, lines)

@@ -1,0 +1,164 @@
+"""``nodes``, ``drain``, ``undrain``, ``cordon``, ``uncordon``."""
+
+from __future__ import annotations
+
+import time
+from typing import Annotated
+from urllib.parse import quote
+
+import typer
+
+from p2p.cli.call import Answer, Call, JsonObject, order
+from p2p.cli.client import Client, CliError, Failed
+from p2p.cli.commands.logs import say, time_of
+from p2p.cli.complete import a_node
+from p2p.cli.follow import Contact
+from p2p.cli.output import queue as show_queue
+from p2p.cli.output import terminal
+from p2p.cli.output.cluster import count, size_of
+from p2p.cli.output.terminal import plain
+
+app = typer.Typer()
+LOOK_SECONDS = 0.5
+BLOCKED, TOO_LATE = 1, 124
+REPORT_SECONDS = 10.0
+
+Node = Annotated[str, typer.Argument(metavar="NODE", help="The node's id.", autocompletion=a_node)]
+Reason = Annotated[str, typer.Option("--reason", metavar="TEXT", help="Shown with the node, and in the log.")]
+
+
+@order(app, "nodes")
+def nodes(call: Call) -> Answer:
+    """Lists the nodes: what each has, what runs there, whether it takes work, and how many alerts stand there."""
+    response = call.client().get("/nodes")
+    return Answer(response, show_queue.nodes(response))
+
+
+@order(app, "drain")
+def drain(
+    call: Call,
+    node: Node,
+    deadline: Annotated[
+        str | None,
+        typer.Option("--deadline", metavar="TIME", help="What still runs then is asked to end, and goes elsewhere."),
+    ] = None,
+    wait: Annotated[bool, typer.Option("--wait", help="Ends when nothing runs there any more.")] = False,
+    within: Annotated[
+        str | None,
+        typer.Option("--within", metavar="TIME", help="Longest wait for --wait or --remove; then exit with 124."),
+    ] = None,
+    remove: Annotated[
+        bool,
+        typer.Option("--remove", help="Also hand over the node's vote and files, and wait until it is safe to stop."),
+    ] = False,
+    reason: Reason = "operator",
+) -> Answer:
+    """Prepare a node for a restart, or for its removal: let its jobs finish and give it no new ones.
+
+    A plain drain leaves the node's vote and files where they are. Use --remove before you give up the machine. It exits
+    with 0 once the node is safe to stop, and with 1 if that needs your help, for example a node with free space.
+
+    A drain lasts until `p2pctl undrain`, even across restarts or if you interrupt this command.
+    """
+    body: JsonObject = {"reason": reason, "remove": True} if remove else {"reason": reason}
+    if deadline is not None:
+        body["deadline_seconds"] = time_of("deadline", deadline)
+    limit = time_of("within", within)
+    until = None if limit is None else time.monotonic() + limit
+    client = call.client()
+    try:
+        response = client.post(f"/nodes/{quote(node, safe='')}/drain", body)
+    except Failed as error:
+        if error.field == "remove":
+            raise Failed("the leader runs an older release without --remove", "finish the upgrade first") from None
+        raise
+    if remove:
+        return _until_safe(client, node, response, until)
+    if wait:
+        response = _until_drained(client, node, response, until)
+    return Answer(response, [show_queue.marked(response)], TOO_LATE if wait and not response.get("drained") else 0)
+
+
+def _until_safe(client: Client, node: str, response: JsonObject, until: float | None) -> Answer:
+    contact, reported_at = Contact(say), time.monotonic()
+    with terminal.progress(f"removing {terminal.plain(node)}", total=None) as bar:
+        while True:
+            shown, departure = show_queue.marked(response), response.get("departure")
+            if not departure or not response.get("draining"):
+                return Answer(response, [plain(f"{node} is not safe to stop: its removal was cancelled")], BLOCKED)
+            if departure["safe_to_stop"]:
+                return Answer(response, [shown])
+            if departure["blocked"] or (until is not None and time.monotonic() > until):
+                hint = plain(f"it remains drained for removal; to cancel that: p2pctl undrain {node}")
+                return Answer(response, [shown, hint], BLOCKED if departure["blocked"] else TOO_LATE)
+            bar.say(plain("; ".join(departure["remaining"])))
+            if time.monotonic() - reported_at >= REPORT_SECONDS:
+                reported_at = time.monotonic()
+                say(shown)
+            time.sleep(LOOK_SECONDS)
+            try:
+                row = client.get("/nodes")["nodes"].get(node, {})
+            except CliError as error:
+                contact.failed(error)
+                continue
+            contact.answered()
+            if not row or "mark_reason" in row:  # without a leader, a node that has no copy of the queue knows no marks
+                response = {"node": node, **row}
+
+
+def _until_drained(client: Client, node: str, response: JsonObject, until: float | None) -> JsonObject:
+    contact = Contact(say)
+    with terminal.progress(f"draining {terminal.plain(node)}", total=None) as bar:
+        while not response.get("drained") and response.get("draining"):
+            if until is not None and time.monotonic() > until:
+                break
+            bar.say(f"{response.get('jobs_left', '?')} jobs left")
+            time.sleep(LOOK_SECONDS)
+            try:
+                response = {"node": node, **client.get("/nodes")["nodes"].get(node, {})}
+            except CliError as error:  # the drain itself is on a majority's disks
+                contact.failed(error)
+            else:
+                contact.answered()
+    return response
+
+
+@order(app, "undrain")
+def undrain(call: Call, node: Node, reason: Reason = "operator") -> Answer:
+    """Lets a drained node take work again. This also cancels a drain for removal."""
+    return _mark(call, node, "undrain", reason)
+
+
+@order(app, "clean")
+def clean(
+    call: Call,
+    node: Annotated[str | None, typer.Argument(metavar="NODE", help="Else the node that is asked.")] = None,
+) -> Answer:
+    """Makes room on a node's disk: deletes folders of ended jobs.
+
+    The oldest go first and recent failures last, until a tenth of the disk is free. Files that jobs have left in their
+    output folders stay, and so do their stored logs.
+    """
+    query = f"?node={quote(node, safe='')}" if node is not None else ""
+    response = call.client().post(f"/clean{query}", {})
+    free = size_of(response["free_mb"] * 1_048_576)
+    return Answer(
+        response, [plain(f"{response['node']}: {count(response['folders'], 'folder')} deleted, {free} are free")]
+    )
+
+
+@order(app, "cordon")
+def cordon(call: Call, node: Node, reason: Reason = "operator") -> Answer:
+    """Gives a node no new work; what runs there goes on."""
+    return _mark(call, node, "cordon", reason)
+
+
+@order(app, "uncordon")
+def uncordon(call: Call, node: Node, reason: Reason = "operator") -> Answer:
+    """Lets a cordoned node take work again."""
+    return _mark(call, node, "uncordon", reason)
+
+
+def _mark(call: Call, node: str, verb: str, reason: str) -> Answer:
+    response = call.client().post(f"/nodes/{quote(node, safe='')}/{verb}", {"reason": reason})
+    return Answer(response, [show_queue.marked(response)])

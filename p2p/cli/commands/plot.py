@@ -1,0 +1,171 @@
+"""``plot``: the numbers that jobs report, drawn in the terminal."""
+
+from __future__ import annotations
+
+import difflib
+import shutil
+import sys
+from collections.abc import Sequence
+from typing import Annotated, Any
+from urllib.parse import urlencode
+
+import typer
+
+from p2p.cli.call import Answer, Call, order
+from p2p.cli.client import Failed
+from p2p.cli.commands.jobs import Ids
+from p2p.cli.ids import full_ids
+from p2p.cli.output import terminal
+from p2p.cli.output.chart import COLOURS, LETTERS, Style, draw, figure
+from p2p.cli.output.cluster import count, span
+
+app = typer.Typer()
+Json = dict[str, Any]
+
+MOST_CHARTS = 4  # unless some are named
+MOST_WARNINGS = 5
+MOST_LINES = len(LETTERS)
+TALL, LOW = 12, 7  # rows of a single chart, and of each of several
+WIDEST = 110
+WORDS = {"time": "time", "index": "place in the list", "job": "the jobs in their order"}
+
+
+@order(app, "plot")
+def plot(
+    call: Call,
+    ids: Ids,
+    metric: Annotated[
+        list[str] | None,
+        typer.Option("--metric", "-m", metavar="NAME", help="Only this number, such as loss; may be repeated."),
+    ] = None,
+    over: Annotated[
+        str | None,
+        typer.Option("--over", metavar="NAME", help="Draws them over time, or over another number, such as epoch."),
+    ] = None,
+) -> Answer | None:
+    """Draws the numbers that jobs report in progress.json and result.json, such as loss and accuracy.
+
+    Several jobs are laid over each other, and so are the members of an array. Where each of them has a single value, as
+    after a sweep, one line joins them. The same charts, to be shared: /dashboard#/compare?jobs=ID,ID.
+    """
+    client = call.client()
+    query = {"jobs": ",".join(full_ids(client, ids)), **({"over": over} if over is not None else {})}
+    answer = client.read(f"/curves?{urlencode(query)}")
+    warnings = [] if call.as_json else answer.get("warnings", [])
+    for warning in warnings[:MOST_WARNINGS]:
+        terminal.err(terminal.plain(f"p2pctl: warning: {warning}"))
+    if len(warnings) > MOST_WARNINGS:
+        terminal.err(f"p2pctl: and {count(len(warnings) - MOST_WARNINGS, 'more warning')}; --json lists all of them")
+    if metric:
+        answer["charts"] = _named(answer["charts"], metric)
+    if call.as_json:
+        return Answer(answer)
+    for missing in answer["missing"]:
+        terminal.err(
+            terminal.plain(
+                f"p2pctl: attempt {missing['attempt']} of {missing['job']} on {missing['node']}: {missing['why']}"
+            )
+        )
+    if not answer["charts"]:
+        raise Failed(
+            "nothing to draw: no numbers were reported",
+            'a job reports them in $P2P_JOB_DIR/progress.json, such as {"step": 10, "loss": 2.5}',
+        )
+    _show(answer, all_of_them=bool(metric))
+    return None
+
+
+def _named(charts: Sequence[Json], wanted: Sequence[str]) -> list[Json]:
+    """The charts that are asked for: by their name, or by the end of it. Raises Failed."""
+    found: list[Json] = []
+    names = list(dict.fromkeys(chart["name"] for chart in charts))
+    for name in wanted:
+        low = name.lower()
+        some = [one for one in names if one.lower() == low] or [one for one in names if one.lower().endswith(f".{low}")]
+        if not some:
+            near = difflib.get_close_matches(name, names, 1)
+            hint = f"did you mean {near[0]}?" if near else f"there are: {', '.join(names[:20]) or 'none'}"
+            raise Failed(f"no number {name[:80]!r} was reported", hint)
+        found += [chart for chart in charts if chart["name"] in some and chart not in found]
+    return found
+
+
+def _show(answer: Json, *, all_of_them: bool) -> None:
+    charts = answer["charts"]
+    below = {chart["over"] for chart in charts}  # what others are drawn over
+    moving = [
+        chart
+        for chart in charts
+        if all_of_them or (chart["name"] not in below and any(_changes(line) for line in chart["lines"]))
+    ]
+    shown = moving if all_of_them else moving[:MOST_CHARTS]
+    names = {job["id"]: job["name"] or "" for job in answer["jobs"]}
+    coloured = terminal.colours(sys.stdout)
+    style = Style(coloured=coloured, braille=_writes("⣿"))
+    for number, chart in enumerate(shown):
+        if number:
+            terminal.out("")
+        for row in _chart(chart, names, style, TALL if len(shown) == 1 else LOW):
+            terminal.out(row)
+    still = [chart for chart in charts if chart not in moving]
+    if not shown:
+        terminal.show(
+            [f"{chart['name']}: {figure(line['points'][-1][1])}" for chart in still for line in chart["lines"]]
+        )
+    if more := [chart["name"] for chart in moving if chart not in shown]:
+        terminal.err(terminal.plain(f"p2pctl: with --metric also: {', '.join(dict.fromkeys(more))}"))
+
+
+def _changes(line: Json) -> bool:
+    return len({y for _, y in line["points"]}) > 1
+
+
+def _writes(text: str) -> bool:
+    """Whether stdout can show these characters."""
+    try:
+        text.encode(sys.stdout.encoding or "ascii")
+    except UnicodeEncodeError:
+        return False
+    return True
+
+
+def _chart(chart: Json, names: dict[str, str], style: Style, height: int) -> list[str]:
+    """The lines of the terminal: a title, the plot with its axes, and what each line is."""
+    lines = chart["lines"][:MOST_LINES]
+    x, over = chart["over"], WORDS.get(chart["over"], chart["over"])
+    room = min(shutil.get_terminal_size().columns, WIDEST)
+    values = [y for line in lines for _, y in line["points"]]
+    margin = max(len(figure(value)) for value in (min(values), max(values))) + 1
+    drawing = draw([line["points"] for line in lines], max(room - margin - 2, 10), height, style)
+    side, corner, floor = ("│", "└", "─") if _writes("│└─") else ("|", "+", "-")
+    labels = {0: figure(drawing.top), height - 1: figure(drawing.bottom)}
+    show = span if x == "time" else figure
+    left, right = show(drawing.left), show(drawing.right)
+    width = room - margin - 2
+    rows = [f"{terminal.plain(chart['name'])} over {terminal.plain(over)}"]
+    rows += [f"{labels.get(n, ''):>{margin}} {side}{row}" for n, row in enumerate(drawing.rows)]
+    rows.append(f"{'':>{margin}} {corner}{floor * width}")
+    rows.append(f"{'':>{margin}}  {left}{right:>{max(width - len(left), len(right) + 1)}}")
+    if len(lines[0]["jobs"]) > 1:
+        rows += _ends(lines[0], names)
+    elif len(lines) > 1:
+        rows += [_legend(n, line, names, style) for n, line in enumerate(lines)]
+    if len(chart["lines"]) > len(lines):
+        rows.append(f"and {count(len(chart['lines']) - len(lines), 'more job')}: name some of them")
+    return rows
+
+
+def _legend(number: int, line: Json, names: dict[str, str], style: Style) -> str:
+    (job,) = line["jobs"]
+    text = terminal.plain(f"{job}  {figure(line['points'][-1][1]):>8}  {names.get(job, '')}").rstrip()
+    mark = f"\x1b[{COLOURS[number]}m━━\x1b[0m" if style.coloured and style.braille else LETTERS[number]
+    return f"{mark} {text}"
+
+
+def _ends(line: Json, names: dict[str, str]) -> list[str]:
+    """Of one line for many jobs: which has the least, and which the most."""
+    by_value = sorted(zip((y for _, y in line["points"]), line["jobs"], strict=True), key=lambda pair: pair[0])
+    return [
+        terminal.plain(f"{word} {figure(value)}: {job} {names.get(job, '')}").rstrip()
+        for word, (value, job) in (("least", by_value[0]), ("most ", by_value[-1]))
+    ]

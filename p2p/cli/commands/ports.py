@@ -1,0 +1,121 @@
+"""``port-forward``: a port of a job, on this machine."""
+
+from __future__ import annotations
+
+import json
+import socket
+import time
+from contextlib import suppress
+from typing import Annotated
+from urllib.parse import quote
+
+import typer
+
+from p2p.cli.call import Call, JsonObject, order
+from p2p.cli.client import Client, CliError, Failed, Usage
+from p2p.cli.commands.jobs import Id
+from p2p.cli.ids import full_id
+from p2p.cli.output import terminal
+from p2p.cli.port_forward import Target, serve
+
+app = typer.Typer()
+HERE = "127.0.0.1"
+PORTS = range(1, 1 << 16)
+LOOK_SECONDS = 0.5
+NOT_YET = (409, 503)  # it has not begun, or its node cannot be asked now
+
+
+class NotYet(CliError):
+    """The job does not listen on this port, or not yet."""
+
+
+@order(app, "port-forward")
+def port_forward(
+    call: Call,
+    id: Id,
+    port: Annotated[
+        str | None,
+        typer.Argument(
+            metavar="[[HERE:]PORT]", help="The job's port, and the one on this machine if it is to be another."
+        ),
+    ] = None,
+    member: Annotated[
+        int | None, typer.Option("--member", "--rank", metavar="N", help="Of a gang: the member of this rank.")
+    ] = None,
+) -> None:
+    """Brings a port on which a job listens to this machine: the page of TensorBoard, Jupyter or Dask, for example.
+
+    It works through any node, also for jobs on machines that nobody can reach, and until Ctrl-C. It waits until the job
+    listens. Without PORT it is the only one that the job has. If the job begins again elsewhere, the port follows it.
+    """
+    ours, theirs = _ports(port)
+    client = call.client()
+    id = full_id(client, id)
+    path = f"/jobs/{quote(id, safe='')}/ports{f'?rank={member}' if member is not None else ''}"
+
+    def now() -> Target:
+        """Where it is after an attempt that may have been another; a program may take any free port each time."""
+        told = client.get(path)
+        is_same = any(one["port"] == found.port for one in told["ports"])
+        return _target(told, found.port if is_same else theirs)
+
+    with suppress(KeyboardInterrupt):
+        found = _when_it_listens(client, id, path, theirs)
+        with _listener(ours, found.port) as listener:
+            here = listener.getsockname()[1]
+            if call.as_json:
+                terminal.out(json.dumps({"url": f"http://{HERE}:{here}", **found._asdict()}))
+            else:
+                terminal.out(f"http://{HERE}:{here} is port {found.port} of job {id} on {found.node}, until Ctrl-C")
+            serve(client, listener, now, terminal.err)
+
+
+def _when_it_listens(client: Client, id: str, path: str, port: int | None) -> Target:
+    """Raises CliError, also if the job has ended."""
+    is_said = False
+    while True:
+        try:
+            return _target(client.get(path), port)
+        except (NotYet, Failed) as error:
+            later = isinstance(error, NotYet) or error.status in NOT_YET
+            if not later or client.get(f"/jobs/{quote(id, safe='')}")["finished_at"] is not None:
+                raise
+            if not is_said:
+                terminal.err(f"p2pctl: {error.sentence}: this waits for it")
+                is_said = True
+        time.sleep(LOOK_SECONDS)
+
+
+def _ports(text: str | None) -> tuple[int | None, int | None]:
+    """The port here and that of the job, as far as they are given. Raises Usage."""
+    if text is None:
+        return None, None
+    ours, colon, theirs = text.rpartition(":")
+    given = [ours, theirs] if colon else [theirs]
+    if not all(word.isascii() and word.isdecimal() and len(word) < 6 and int(word) in PORTS for word in given):
+        raise Usage(f"{text!r} is no port: it looks like 8888, or 9000:8888 for port 9000 here")
+    return (int(ours) if colon else None), int(theirs)
+
+
+def _target(told: JsonObject, port: int | None) -> Target:
+    """Raises NotYet if the job has no such port, and Usage if it has several and none is named."""
+    ports = {one["port"]: one["command"] for one in told["ports"]}
+    known = ", ".join(f"{number} ({command})" for number, command in ports.items())
+    if port is None and len(ports) > 1:
+        sentence = f"job {told['job']} listens on several ports: {known}"
+        raise Usage(sentence, f"name one: p2pctl port-forward {told['job']} {min(ports)}")
+    wanted: int | None = port or next(iter(ports), None)
+    if wanted is None or wanted not in ports:
+        what = f"port {port}{f', but on {known}' if ports else ''}" if port else "any port"
+        raise NotYet(f"job {told['job']} does not listen on {what}")
+    return Target(told["node"], told["job"], told["attempt"], wanted)
+
+
+def _listener(port: int | None, preferred: int) -> socket.socket:
+    """On this machine alone. The job's own number if nobody has it here, and else any. Raises Usage."""
+    try:
+        return socket.create_server((HERE, port or preferred))
+    except OSError as error:
+        if port is not None:
+            raise Usage(f"port {port} here: {error.strerror}") from None
+        return socket.create_server((HERE, 0))

@@ -1,0 +1,188 @@
+"""``stats``, ``stuck``, ``failures``, ``clear`` and the like: orders about the queue as a whole."""
+
+from __future__ import annotations
+
+import sys
+import time
+from typing import Annotated
+from urllib.parse import urlencode
+
+import typer
+
+from p2p.cli.call import Answer, Call, JsonObject, order
+from p2p.cli.client import Failed, Usage
+from p2p.cli.complete import a_group, a_kind, a_node
+from p2p.cli.ids import full_id
+from p2p.cli.output import failures as show_failures
+from p2p.cli.output import queue as show_queue
+from p2p.cli.output import terminal
+from p2p.cli.output.cluster import count
+
+app = typer.Typer()
+HOUR = 3_600.0
+
+
+@order(app, "stats")
+def stats(call: Call) -> Answer:
+    """Shows the queue at a glance: how much waits, runs and has ended, by kind, and whether it is healthy."""
+    response = call.client().get("/work_queue_status")
+    return Answer(response, show_queue.stats(response))
+
+
+@order(app, "stuck")
+def stuck(
+    call: Call,
+    threshold: Annotated[
+        float | None, typer.Option("--threshold", metavar="SECONDS", help="In progress for at least so long.")
+    ] = None,
+) -> Answer:
+    """Lists jobs that are in progress without a sign of life, and what is wrong with each."""
+    query = f"?threshold_seconds={threshold:g}" if threshold is not None else ""
+    response = call.client().get(f"/work_queue/stuck{query}")
+    return Answer(response, show_queue.stuck(response))
+
+
+@order(app, "failures")
+def failures(
+    call: Call,
+    node: Annotated[
+        str | None,
+        typer.Option(
+            "--node", metavar="NODE", help="The attempts of the last day that failed there.", autocompletion=a_node
+        ),
+    ] = None,
+    limit: Annotated[int, typer.Option("--limit", metavar="N", help="Shows at most so many.")] = 20,
+) -> Answer:
+    """Lists the newest jobs that failed for good, with their errors, and says on which nodes attempts have failed.
+
+    Attempts count where they failed, also those of jobs that succeeded later. With --node it lists those of one node.
+    """
+    client = call.client()
+    if node is not None:
+        found = client.read(f"/work_queue/failed_attempts?{urlencode({'node': node, 'limit': limit})}")
+        return Answer(found, show_failures.of_node(node, found, time.time()))
+    response = client.read(f"/work_queue/failures?limit={limit}")
+    try:
+        attempts = client.read("/work_queue/failed_attempts?limit=1")
+    except Failed:  # the leader runs an earlier release
+        attempts = {"nodes": [], "whole": True}
+    shown = [*show_queue.failures(response, time.time()), *show_failures.by_node(attempts)]
+    return Answer({**response, "nodes": attempts["nodes"]}, shown)
+
+
+@order(app, "retry-failed")
+def retry_failed(
+    call: Call,
+    kind: Annotated[
+        str | None, typer.Option("--kind", metavar="KIND", help="Only jobs of this kind.", autocompletion=a_kind)
+    ] = None,
+    group: Annotated[
+        str | None, typer.Option("--group", metavar="GROUP", help="Only jobs of this group.", autocompletion=a_group)
+    ] = None,
+    array: Annotated[str | None, typer.Option("--array", metavar="ID", help="Only members of this array.")] = None,
+    max_age: Annotated[
+        float | None, typer.Option("--max-age", metavar="HOURS", help="Only jobs that failed so recently.")
+    ] = None,
+    limit: Annotated[int | None, typer.Option("--limit", metavar="N", help="At most so many, newest first.")] = None,
+) -> Answer:
+    """Has failed jobs start over, with all their attempts, and says how many."""
+    client = call.client()
+    array = full_id(client, array) if array is not None else None
+    wanted = {"kind": kind, "group": group, "array": array, "max_age_hours": max_age, "limit": limit}
+    body = {name: value for name, value in wanted.items() if value is not None}
+    response = client.post("/work_queue/retry_failed", body)
+    return Answer(response, [f"{count(response['retried'], 'job')} to start over"])
+
+
+@order(app, "release-stuck")
+def release_stuck(
+    call: Call,
+    threshold: Annotated[
+        float, typer.Option("--threshold", metavar="SECONDS", help="In progress for at least so long.")
+    ] = HOUR,
+) -> Answer:
+    """Puts jobs without a sign of life back into the queue; no attempt is spent."""
+    response = call.client().post("/work_queue/release_stuck", {"threshold_seconds": threshold})
+    return Answer(
+        response,
+        [f"{count(response['released'], 'stuck job')} put back into the queue", *map(terminal.plain, response["ids"])],
+    )
+
+
+@order(app, "purge-failed")
+def purge_failed(
+    call: Call,
+    max_age: Annotated[
+        float, typer.Option("--max-age", metavar="HOURS", help="Those that failed longer ago than this.")
+    ] = 24.0,
+) -> Answer:
+    """Forgets jobs that failed long ago; their records are gone then."""
+    response = call.client().post("/work_queue/purge_failed", {"max_age_hours": max_age})
+    pinned = f"; {count(response['pinned'], 'pinned job')} kept" if response.get("pinned") else ""
+    return Answer(response, [f"{count(response['purged'], 'failed job')} forgotten{pinned}"])
+
+
+@order(app, "clear-inactive-workers")
+def clear_inactive_workers(
+    call: Call,
+    threshold: Annotated[float, typer.Option("--threshold", metavar="SECONDS", help="Silent for so long.")] = 300.0,
+) -> Answer:
+    """Forgets workers that have been silent; their jobs go back into the queue."""
+    response = call.client().post("/work_queue/clear_inactive_workers", {"threshold_seconds": threshold})
+    return Answer(response, [f"{count(response['cleared'], 'silent worker')} forgotten"])
+
+
+@order(app, "clear")
+def clear(
+    call: Call,
+    include_running: Annotated[
+        bool, typer.Option("--include-running", help="Cancels what is in progress as well.")
+    ] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Does it without asking.")] = False,
+) -> Answer:
+    """Cancels every job that has not started, after asking whether that is meant."""
+    client = call.client()
+    if not yes:
+        confirm(_clear_question(client.get("/work_queue_status"), include_running))
+    response = client.post("/work_queue/clear", {"include_running": include_running})
+    return Answer(response, [f"{count(response['cleared'], 'job')} cancelled"])
+
+
+def _clear_question(response: JsonObject, include_running: bool) -> str:
+    waiting = response["pending"] + response["waiting"] + response.get("array_members_to_come", 0)
+    running = f", and {response['in_progress']} in progress" if include_running else ""
+    return f"Cancel {count(waiting, 'job')} not started yet{running}?"
+
+
+def confirm(question: str) -> None:
+    """Asks a person, and returns if the answer is yes. Raises Usage without a terminal, and Abort."""
+    if not (terminal.is_terminal(sys.stdin) and terminal.is_terminal(sys.stderr)):
+        raise Usage("--yes: is needed where nobody can be asked", "nothing was changed")
+    typer.confirm(question, abort=True, err=True)
+
+
+@order(app, "populate")
+def populate(
+    call: Call, force: Annotated[bool, typer.Option("--force", help="Even if it is switched off, or not due.")] = False
+) -> Answer:
+    """Fills the queue now with what config/jobs.yaml says, and says how many jobs were added."""
+    response = call.client().post("/populator/populate", {"force": force})
+    return Answer(response, [f"{count(response['added'], 'job')} added"])
+
+
+@order(app, "populator")
+def populator(call: Call) -> Answer:
+    """Says how the populator is: what it last did, and why it adds nothing to a kind."""
+    response = call.client().get("/populator")
+    return Answer(
+        response,
+        show_queue.populator(response, time.time()),
+        int(not response["is_healthy"] and response["details"]["enabled"]),
+    )
+
+
+@order(app, "workers")
+def workers(call: Call) -> Answer:
+    """Lists the nodes that have asked for work: how much they have, and have done."""
+    response = call.client().get("/work_assignment_status")
+    return Answer(response, show_queue.workers(response, time.time()))

@@ -1,0 +1,110 @@
+"""``rm`` deletes the files of jobs, and ``files usage`` shows which jobs take the space."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Annotated
+
+import typer
+
+from p2p.cli.call import Answer, Call, JsonObject, order
+from p2p.cli.client import Failed
+from p2p.cli.complete import a_job
+from p2p.cli.ids import full_ids
+from p2p.cli.output.cluster import size_of
+from p2p.cli.output.terminal import Table
+from p2p.cli.results import named
+
+app = typer.Typer()
+PARTS = ("outputs", "snapshots", "logs", "inputs")
+WHEN_FREED = "after files.keep_unused_hours without use, or after an hour if a node needs it"
+
+
+@order(app, "rm")
+def rm(
+    call: Call,
+    ids: Annotated[
+        list[str],
+        typer.Argument(metavar="ID…", help="Finished jobs, arrays or members (ARRAY.INDEX).", autocompletion=a_job),
+    ],
+    force: Annotated[bool, typer.Option("--force", help="Delete the files of pinned jobs too.")] = False,
+    inputs: Annotated[
+        bool,
+        typer.Option("--inputs", help="Also delete the working directory and inputs. The job then cannot be retried."),
+    ] = False,
+) -> Answer:
+    """Delete the outputs, snapshots, checkpoints and logs of finished jobs, on all nodes.
+
+    The record of a job stays. Content that another job or a name needs stays too. Nothing is deleted if one of the jobs
+    is unfinished, or pinned without --force.
+    """
+    client = call.client()
+    try:
+        response = client.post("/delete-job-files", {"ids": full_ids(client, ids), "force": force, "inputs": inputs})
+    except Failed as error:
+        if error.field == "force":
+            raise Failed(error.sentence, "to delete its files anyway, add --force", status=error.status) from None
+        raise
+    count = response["jobs"]
+    lines = freed_lines(f"deleted the files of {count:,} job{'s' * (count != 1)}", response)
+    if response["skipped"]:
+        lines.append(f"skipped, because they were retried, pinned or pruned meanwhile: {named(response['skipped'])}")
+    return Answer(response, lines, int(bool(response["skipped"])))
+
+
+def freed_lines(action: str, response: JsonObject) -> list[str]:
+    """The `action`, with how much space it has freed on which nodes."""
+    where = ", ".join(f"{size_of(size)} on {node}" for node, size in response["nodes"].items())
+    freed = where if len(response["nodes"]) == 1 else size_of(response["freed_bytes"]) + (f" ({where})" * bool(where))
+    lines = [f"{action}; freed {freed}"]
+    if response["later"]:
+        lines.append(f"not finished on {named(response['later'])}: the space there is freed later, {WHEN_FREED}")
+    return lines
+
+
+def usage(
+    call: Call,
+    limit: Annotated[int, typer.Option("--limit", metavar="N", min=1, max=1_000, help="Rows in each table.")] = 10,
+) -> Answer:
+    """Show what takes the space for files: by job, user and name, and on each node."""
+    response = call.client().read(f"/file-usage?limit={limit}")
+    return Answer(response, list(_usage_tables(response)))
+
+
+def _usage_tables(usage: JsonObject) -> Iterator[str | Table]:
+    jobs = [
+        (
+            job["id"],
+            job["name"] or "-",
+            job["user"] or "-",
+            job["state"] + ", pinned" * job["pinned"],
+            *(size_of(job[part]) if job[part] else "-" for part in (*PARTS, "size")),
+        )
+        for job in usage["jobs"]
+    ]
+    parts = tuple(part.upper() for part in PARTS)
+    tables = {"jobs": Table(("JOB", "NAME", "USER", "STATE", *parts, "SIZE"), jobs, wide=("NAME",), spare=parts[::-1])}
+    for key, head, label, count in (
+        ("users", "USER", "user", "jobs"),
+        ("job_names", "JOB NAME", "name", "jobs"),
+        ("names", "NAMED FILES", "name", "versions"),
+    ):
+        rows = [(one[label] or "-", f"{one[count]:,}", size_of(one["size"])) for one in usage[key]]
+        tables[key] = Table((head, count.upper(), "SIZE"), rows, wide=(head,))
+    for key, table in tables.items():
+        if usage[key]:
+            yield table
+            if more := usage["counts"][key] - len(usage[key]):
+                yield f"and {more:,} more; see --limit"
+            yield ""
+    sizes = ("used_bytes", "limit_bytes", "disk_free_bytes")
+    nodes = [(one["node"], *(size_of(one[size]) for size in sizes)) for one in usage["nodes"]]
+    yield Table(
+        ("NODE", "USED", "ALLOWED", "DISK FREE"), [*nodes, *((node, "?", "?", "?") for node in usage["silent"])]
+    )
+    yield ""
+    if not usage["size"]:
+        yield "No job or name has files."
+        return
+    yield f"{size_of(usage['size'])} in total for one copy. Shared content is counted for each owner."
+    yield "To free space: p2pctl rm JOB (add --inputs for INPUTS), or p2pctl files drop NAME"

@@ -1,0 +1,197 @@
+"""Turns the data of ``status``, ``leader`` and ``voters`` into lines and tables. Decides what a person sees of it;
+`terminal` decides how it looks."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from typing import Any
+
+from coordination.troubles import lasting
+from coordination.wording import count as count
+from coordination.wording import span as span
+from p2p.cli.output.terminal import Table, plain
+
+JsonObject = dict[str, Any]
+MOST_TROUBLES = 3
+FRESH_SECONDS = 1.0  # a follower's copy that is up to date is never older
+
+
+def voters(data: JsonObject) -> list[str | Table]:
+    rows = []
+    for kind, key in (("voter", "voters"), ("learner", "learners")):
+        for row in data.get(key, ()):
+            leads = row.get("leads")
+            lag = (
+                0 if leads else data["last_index"] - row["match_index"] if row.get("match_index") is not None else None
+            )
+            rows.append(
+                [
+                    row["node"],
+                    "leader" if leads else kind,
+                    _trouble(row),
+                    _number(lag),
+                    "-" if leads or row.get("contact_age_seconds") is None else span(row["contact_age_seconds"]),
+                    row["disk"][:8],
+                ]
+            )
+    count = len(data.get("voters", ()))
+    return [
+        Table(("NODE", "ROLE", "STATE", "LAG", "HEARD", "DISK"), rows),
+        f"{count} voter{'s' * (count != 1)} of {data['voter_target']} wanted; term {data['term']}; "
+        f"autopilot: {data['autopilot']}",
+        *_warnings(count),
+        *fault_tolerance(data),
+    ]
+
+
+def _trouble(row: JsonObject) -> str:
+    if row.get("lost_entries"):
+        return f"{row['state']}, lost entries"
+    if row.get("diverged"):
+        return f"{row['state']}, another queue"
+    return f"{row['state']}, unfit" if row.get("ready") is False and row["state"] == "alive" else str(row["state"])
+
+
+def _warnings(voters: int) -> list[str]:
+    if voters and voters % 2 == 0:
+        return [f"{voters} voters survive no more failures than {voters - 1}: add one, or remove one"]
+    return []
+
+
+def fault_tolerance(data: JsonObject) -> list[str]:
+    """The leader's warning if the cluster cannot survive a failure. Leaders of older releases send none."""
+    warning = (data.get("fault_tolerance") or {}).get("warning")
+    return [plain(warning)] if warning else []
+
+
+def leader(data: JsonObject) -> list[str]:
+    since = data.get("since")
+    when = f", since {clock(since)} ({span(data['seconds'])})" if since else ""
+    return [f"{data['leader']} leads term {data['term']}{when}"]
+
+
+def transfer(data: JsonObject) -> list[str]:
+    return [f"{data['leader']} leads term {data['term']}"]
+
+
+def status(data: JsonObject) -> list[str | Table]:
+    rows = [
+        [
+            n["node"],
+            n["role"],
+            n["state_for"]
+            + (", leaving" if n.get("departure") else ", draining" if n["draining"] else "")
+            + (", spot" if n.get("spot") else ""),
+            _number(n["lag"]),
+            _number(n["jobs"]),
+            _number(n["alerts"]),
+            n["address"] or "-",
+            n["version"] or "-",
+        ]
+        for n in data["nodes"]
+    ]
+    leads = f"{data['leader']} leads term {data['term']}" if data["leader"] else f"no leader (term {data['term']})"
+    head = ("NODE", "ROLE", "STATE", "LAG", "JOBS", "ALERTS", "ADDRESS", "VERSION")
+    shown: list[str | Table] = [
+        *_troubles(data["alerts"]),
+        Table(head, rows, spare=("VERSION", "LAG", "ALERTS", "ADDRESS")),
+    ]
+    shown.append(plain(f"{leads}; cluster {data['cluster'] or '-'}; as {data['asked']} sees it"))
+    if data["cut_off"]:
+        shown.append(plain(f"{data['asked']} is cut off: {data['cut_off']}"))
+    elif data["not_ready"]:
+        shown.append(plain(f"{data['asked']} is not ready: {data['not_ready']}"))
+    shown += departures({n["node"]: n.get("departure") for n in data["nodes"]})
+    shown += fault_tolerance(data)
+    return [*shown, *(_queue(data["queue"]) if data["queue"] else ["queue: nothing is known of it here"])]
+
+
+def departures(by_node: dict[str, JsonObject | None]) -> list[str]:
+    """A line for each leaving node."""
+    return [
+        plain(
+            f"{node} is safe to stop"
+            if departure["safe_to_stop"]
+            else f"{node} is not safe to stop: {'; '.join(departure['remaining'])}"
+        )
+        for node, departure in sorted(by_node.items())
+        if departure
+    ]
+
+
+def _troubles(alerts: Sequence[JsonObject]) -> list[str]:
+    """What is wrong, before all that is well."""
+    standing = lasting(alerts)
+    lines = [plain(f"{alert['severity']}: {alert['message']}") for alert in standing[:MOST_TROUBLES]]
+    more = len(standing) - len(lines)
+    return [*lines, *([f"and {count(more, 'more alert')}: p2pctl alerts"] if more else []), *([""] if lines else [])]
+
+
+def _queue(queue: JsonObject) -> list[str]:
+    """One line on the queue, with its age if it is a copy, and a second one if the queue is unhealthy."""
+    old = copy_age(queue)
+    line = (
+        f"queue{f' ({old})' if old else ''}: {queue['in_progress']} in progress, {queue['pending']} pending, "
+        f"{queue['waiting']} waiting; last hour: {queue['completed_hour']} completed, {queue['failed_hour']} failed"
+    )
+    health = queue.get("health") or {}
+    return [line] if health.get("is_healthy", True) else [line, plain(f"the queue is unwell: {health['message']}")]
+
+
+def copy_age(data: JsonObject) -> str:
+    """``a copy, 3.0 s old``; empty if the data is current."""
+    as_of = data.get("as_of") or {}
+    if as_of.get("consistency") != "stale":
+        return ""
+    old = as_of.get("age_seconds")
+    if old is None:
+        return "a copy of unknown age"
+    return f"a copy, {span(old)} old" if old > FRESH_SECONDS else ""
+
+
+def gone_for(member: JsonObject) -> str:
+    """``dead for 12 s``; empty for a member that is alive or unknown."""
+    if member.get("state") in (None, "alive"):
+        return ""
+    since = member.get("last_seen_age")
+    if since is None:
+        return str(member["state"])
+    return (
+        f"{member['state']}, heard {age(since)}"
+        if member["state"] == "suspect"
+        else f"{member['state']} for {span(since)}"
+    )
+
+
+def clock(unix: float) -> str:
+    """Local time with its zone."""
+    return time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(unix))
+
+
+def _number(value: Any) -> str:
+    return "-" if value is None else str(value)
+
+
+def size_of(size: float) -> str:
+    """``1.3 GB``"""
+    for unit in ("B", "kB", "MB", "GB"):
+        if size < 999.5:
+            return f"{size:.0f} {unit}" if unit == "B" or size >= 99.95 else f"{size:.3g} {unit}"
+        size /= 1000
+    return f"{size:.3g} TB"
+
+
+def files_of(count: int) -> str:
+    """``1 file``, ``1,234 files``"""
+    return f"{count:,} file{'s' * (count != 1)}"
+
+
+def last_line(text: str) -> str:
+    """Of a traceback this has the error."""
+    return text.rstrip().rpartition("\n")[2].strip()
+
+
+def age(seconds: float) -> str:
+    """``3 min ago``."""
+    return f"{span(max(seconds, 0.0))} ago"

@@ -1,0 +1,52 @@
+"""Turns failed attempts into lines: how many there are on each node, and whether the node is to be looked at."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from p2p.cli.output.cluster import age, count
+from p2p.cli.output.terminal import Table, plain
+
+JsonObject = dict[str, Any]
+MOST_NODES = 10
+
+
+def by_node(data: JsonObject) -> list[str | Table]:
+    """A sentence for each node on which attempts have failed in the last day."""
+    nodes = data["nodes"]
+    if not nodes:
+        return []
+    shown: list[str | Table] = ["", *(_sentence(node) for node in nodes[:MOST_NODES])]
+    if len(nodes) > MOST_NODES:
+        shown.append(f"and {count(len(nodes) - MOST_NODES, 'more node')}")
+    return [*shown, *_not_all(data)]
+
+
+def of_node(node: str, data: JsonObject, now: float) -> list[str | Table]:
+    """The attempts that failed on one node."""
+    if not data["attempts"]:
+        return [plain(f"{node}: no attempt has failed there in the last day"), *_not_all(data)]
+    rows = [
+        [one["job"], str(one["attempt"]), age(now - one["at"]), _then(one), one["cause"]] for one in data["attempts"]
+    ]
+    table = Table(("ID", "TRY", "WHEN", "JOB NOW", "WHY"), rows, wide=("WHY",), spare=("TRY",))
+    return [*(_sentence(found) for found in data["nodes"]), *_not_all(data), "", table]
+
+
+def _sentence(node: JsonObject) -> str:
+    """``n3: 14 failed attempts of 12 jobs in the last day; 11 of them succeeded on another node: look at n3``"""
+    text = (
+        f"{node['node']}: {count(node['attempts'], 'failed attempt')} of {count(node['jobs'], 'job')} in the last day"
+    )
+    if node["succeeded_elsewhere"]:
+        text += f"; {node['succeeded_elsewhere']} of the jobs succeeded on another node"
+    return plain(text + (f": look at {node['node']}" if node["suspect"] else ""))
+
+
+def _not_all(data: JsonObject) -> list[str]:
+    return [] if data["whole"] else ["there are so many jobs that only the newest were looked at"]
+
+
+def _then(one: JsonObject) -> str:
+    """How the job is now."""
+    return f"{one['state']} on {one['worker']}" if one["worker"] not in (None, one["node"]) else str(one["state"])

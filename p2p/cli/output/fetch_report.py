@@ -1,0 +1,167 @@
+"""What ``fetch`` prints while it works and at its end, its ``--json`` document, and its exit code."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections import Counter
+
+from coordination.job_warnings import drops_results
+from p2p.cli import outcome
+from p2p.cli.call import Answer, JsonObject
+from p2p.cli.client import CliError, Failed
+from p2p.cli.commands.logs import say
+from p2p.cli.landing import Landed
+from p2p.cli.output import terminal
+from p2p.cli.output.cluster import files_of, size_of
+from p2p.cli.results import Choice, Left, Nothing, Part, conflicts, differing, named, why_nothing
+from p2p.files.selection import Selection
+
+MOST_WARNED = 10  # jobs whose warnings are printed
+
+
+class FetchReport:
+    """Keeps the newest outcome for each job. While watching, each warning is printed only once."""
+
+    def __init__(self, choice: Choice, selection: Selection, *, as_json: bool) -> None:
+        self._choice, self._selection, self._as_json = choice, selection, as_json
+        self._nothing: dict[str, Nothing] = {}
+        self._fetched: dict[str, tuple[Left, Landed]] = {}
+        self._new_files: dict[str, Counter[int]] = {}  # by job and rank, of the jobs for which something was written
+        self._problems: dict[str, CliError] = {}
+        self._warnings: dict[str, list[str]] = {}
+        self._said: set[str] = set()
+        self._dropped = False
+
+    def saw(self, record: JsonObject, left: Left | None) -> None:
+        """Notes a job's record, and what will be fetched of it."""
+        id = record["id"]
+        if left is None:
+            self._nothing[id] = Nothing.of(record)
+        else:
+            self._nothing.pop(id, None)
+        if record["state"] == "running" and (problem := (record.get("progress") or {}).get("checkpoint_error")):
+            self._say_once(f"warning: {id}: {problem}", key=f"{id} snapshot")
+        # The warnings are those of the newest attempt. They do not concern the files of another one.
+        if (outcome.is_over(record) if left is None else left.attempt == record["attempt"]) and outcome.warnings(
+            record
+        ):
+            self._warnings[id] = outcome.warnings(record)
+            if not self._choice.checkpoints and (left is not None or record["state"] == "completed"):
+                self._dropped |= any(map(drops_results, self._warnings[id]))
+            for line in outcome.warning_lines(record) if len(self._warnings) <= MOST_WARNED else ():
+                self._say_once(line)
+
+    def failed(self, left: Left, error: CliError) -> None:
+        self._problems[left.job] = error
+        self._say_once(error.sentence)
+
+    def landed(self, left: Left, landed: Landed) -> None:
+        self._problems.pop(left.job, None)
+        before = self._fetched.get(left.job)
+        if not landed.selected and not landed.is_new and before is None:
+            return
+        self._fetched[left.job] = left, landed
+        has_other_state = left.is_partial if before is None else before[0].state != left.state
+        if landed.is_new or has_other_state:
+            self._new_files.setdefault(left.job, Counter()).update(landed.files_by_rank)
+            if not self._as_json:
+                terminal.show([_line(left, landed, name_state=before is not None)])
+        if landed.differing:
+            self._say_once(f"left alone, for it differs from what {left.job} has left: {differing(landed)}")
+        if landed.conflicts:
+            self._say_once(f"warning: {left.job}: {conflicts(landed)}")
+
+    def unmatched_patterns(self, when: str = "") -> None:
+        for kind, pattern in self._selection.unmatched():
+            self._say_once(f"warning: --{kind} {pattern!r} matches no file{when}")
+
+    def _say_once(self, text: str, key: str = "") -> None:
+        if (key or text) not in self._said:
+            self._said.add(key or text)
+            say(text)
+
+    def answer(self, *, had_files: bool) -> Answer:
+        """Raises Failed if there was nothing to fetch. `had_files`: some job has files, selected or not."""
+        nothing = sorted(self._nothing.values(), key=lambda job: (len(job.id), job.id))
+        reasons = why_nothing(nothing, self._choice)
+        if len(self._warnings) > MOST_WARNED:
+            say(f"warning: {len(self._warnings):,} jobs have warnings; --json lists all of them")
+        if had_files and not self._problems:
+            self.unmatched_patterns()
+        if not self._fetched and not self._problems:
+            if had_files:
+                reasons.insert(0, ("--include and --exclude select no file", "quote patterns, as in --include '*.csv'"))
+            sentence, hint = reasons[0] if reasons else ("there is nothing to fetch", "")
+            raise Failed("; ".join([sentence, *(more for more, _ in reasons[1:])]), hint)
+        partial = [left.job for left, _ in self._fetched.values() if left.is_partial]
+        has_no_result = len(partial) == len(self._fetched)
+        differs = any(landed.differing for _, landed in self._fetched.values())
+        if not self._as_json:
+            for sentence, hint in reasons:
+                say(f"{sentence}; {hint}")
+            if partial:
+                say(f"{named(partial)}: the fetched files are not a final result")
+            if skipped := [left for left, _ in self._fetched.values() if left.skips_end]:
+                first = skipped[0]
+                option = "--failed" if first.state in outcome.FINISHED else f"--attempt {first.attempt}"
+                say(
+                    f"{named([left.job for left in skipped])}: the files are from the last consistent snapshot; "
+                    f"for those at the end of the attempt: p2pctl fetch {option} {first.job}"
+                )
+            if differs:
+                say("to replace the files that were left alone, add --overwrite")
+            if self._problems:
+                say("run the same command again to fetch what is missing")
+        there = sum(job not in self._new_files and not one.differing for job, (_, one) in self._fetched.items())
+        codes = [error.code for error in self._problems.values()]
+        return Answer(
+            self._document(),
+            [f"{there} {'was' if there == 1 else 'were'} there already"] if there else [],
+            codes[0] if codes else int(differs or self._dropped or has_no_result),
+        )
+
+    def _document(self) -> JsonObject:
+        rows: dict[bool, list[JsonObject]] = {False: [], True: []}
+        for left, landed in self._fetched.values():
+            rows[left.is_partial] += [self._row(left, part, landed) for part in left.parts]
+        return {
+            "fetched": rows[False],
+            "partial": rows[True],
+            "nothing": [job._asdict() for job in self._nothing.values()],
+            "problems": [
+                {"job": job, "error": error.sentence, "exit_code": error.code} for job, error in self._problems.items()
+            ],
+            "warnings": [{"job": job, "warning": one} for job, some in self._warnings.items() for one in some],
+            "unmatched_patterns": [pattern for _, pattern in self._selection.unmatched()],
+        }
+
+    def _row(self, left: Left, part: Part, landed: Landed) -> JsonObject:
+        """A path that is in no rank's own folder is listed in the first rank's row."""
+        folders = {f"rank-{one.rank}": one for one in left.parts} if left.rank_folders else {}
+        folder = f"rank-{part.rank}" if left.rank_folders else ""
+        own = [path for path in landed.differing if folders.get(path.partition("/")[0], left.parts[0]) == part]
+        return {
+            "job": left.job,
+            "state": left.state,
+            "attempt": left.attempt,
+            **part._asdict(),
+            "into": str(left.into / folder),
+            "ended_at": None if left.is_snapshot else left.at,
+            "snapshot_at": left.at if left.is_snapshot else None,
+            "new_files": self._new_files.get(left.job, Counter())[part.rank],
+            "differing": [os.path.relpath(path, folder) if folder else path for path in own],
+            "conflicts": [
+                {"path": os.fsdecode(one.path), "kept_at": os.fsdecode(one.kept_at)}
+                for one in landed.conflicts
+                if one.rank == part.rank
+            ],
+        }
+
+
+def _line(left: Left, landed: Landed, *, name_state: bool) -> str:
+    """``results/3: 2 files, 1.2 MB, 1 deleted (running; snapshot taken 4 s ago)``."""
+    what = f"{files_of(landed.files)}, {size_of(landed.size)}" if landed.is_new else "up to date"
+    deleted = f", {landed.deleted:,} deleted" if landed.deleted else ""
+    origin = left.origin(time.time()) if left.is_partial else left.state if name_state else ""
+    return f"{terminal.plain(left.into)}: {what}{deleted}{f' ({origin})' if origin else ''}"

@@ -1,0 +1,147 @@
+"""Turns the GPUs, and who has them, into lines and tables."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from p2p.cli.output.cluster import count, span
+from p2p.cli.output.terminal import NOTHING, Table, plain
+
+JsonObject = dict[str, Any]
+Shown = list[str | Table]
+HEAD = ("NODE", "GPU", "FOR", "BUSY", "MEMORY", "USER", "JOB", "NAME", "GROUP", "MODEL")
+SPARE = ("MODEL", "GROUP", "MEMORY", "USER")
+SLIGHT_SHARE = 0.05  # of a GPU's memory: a desktop, or a monitoring agent
+APART = 30.0  # per cent: GPUs of one line that differ by more show the least and the most
+
+
+def held(data: JsonObject, now: float, *, by_node: bool) -> Shown:
+    """A line for the totals, then one for the GPUs of a node that the same jobs have."""
+    if not data["gpus"]:
+        return ["there is no GPU", *unasked(data)]
+    alike: dict[Any, list[JsonObject]] = {}
+    for gpu in data["gpus"]:
+        alike.setdefault(_holders(gpu), []).append(gpu)
+    lines = list(alike.values())
+    if not by_node:
+        lines.sort(key=lambda gpus: _since(gpus[0], now))
+    rows = [row for gpus in lines for row in _rows(gpus, now)]
+    return [totals(data["totals"]), Table(HEAD, rows, wide=("NAME", "MODEL"), spare=SPARE), *unasked(data)]
+
+
+def totals(totals: JsonObject) -> str:
+    """``12 of 16 GPUs are allocated, 3 are free, 1 is held by other programs``."""
+    words = {
+        "free": "free",
+        "stranger": "held by other programs",
+        "unhealthy": "unhealthy",
+        "unknown": "not known, for their nodes do not answer",
+    }
+    rest = [f"{totals[state]} {text}" for state, text in words.items() if totals.get(state) or state == "free"]
+    return f"{totals['allocated']} of {count(totals['all'], 'GPU')} allocated; {', '.join(rest)}"
+
+
+def unasked(data: JsonObject) -> list[str]:
+    return [plain(f"did not answer: {', '.join(data['unreachable'])}")] if data.get("unreachable") else []
+
+
+def indexes(numbers: list[int]) -> str:
+    """``0-3,6``."""
+    runs: list[list[int]] = []
+    for number in sorted(numbers):
+        if runs and number == runs[-1][-1] + 1:
+            runs[-1].append(number)
+        else:
+            runs.append([number])
+    return ",".join(f"{run[0]}-{run[-1]}" if len(run) > 1 else str(run[0]) for run in runs)
+
+
+def _holders(gpu: JsonObject) -> tuple[Any, ...]:
+    """What GPUs of one line have in common. One with a story of its own has a line of its own."""
+    jobs = tuple((job["id"], job["attempt"]) for job in gpu["jobs"])
+    return gpu["node"], gpu["model"], gpu["state"], jobs, gpu["uuid"] if gpu["why"] or _strangers(gpu) else ""
+
+
+def _since(gpu: JsonObject, now: float) -> tuple[int, float, str]:
+    """The order of "longest held first"; then what other programs hold, what is unhealthy, what is free."""
+    states = ("allocated", "stranger", "unhealthy", "unknown", "free")
+    place = states.index(gpu["state"]) if gpu["state"] in states else len(states)
+    return place, min((job["since"] or now for job in gpu["jobs"]), default=now), gpu["node"]
+
+
+def _rows(gpus: list[JsonObject], now: float) -> list[list[str]]:
+    """A row for each job that has these GPUs, and one for what else there is to say of them."""
+    gpu = gpus[0]
+    place = [gpu["node"], indexes([one["index"] for one in gpus])]
+    figures = [_busy([one["utilization"] for one in gpus]), _memory(gpus)]
+    rows = [
+        [
+            *place,
+            span(max(now - job["since"], 0.0)) if job["since"] else NOTHING,
+            *figures,
+            job["user"] or NOTHING,
+            job["id"],
+            (job["name"] or job["kind"] or NOTHING) + (f" ({job['share']:g} of it)" if job["share"] < 1 else ""),
+            job["group"] or NOTHING,
+            gpu["model"],
+        ]
+        for job in gpu["jobs"]
+    ]
+    told = [("unhealthy", gpu["why"])] if gpu["why"] else []
+    told += [("not a job", _stranger(one)) for one in _strangers(gpu)]
+    told = told or ([] if rows else [(gpu["state"], NOTHING)])
+    return rows + [[*place, NOTHING, *figures, NOTHING, what, story, NOTHING, gpu["model"]] for what, story in told]
+
+
+def _strangers(gpu: JsonObject) -> list[JsonObject]:
+    """The processes of others that a job would notice."""
+    slight = gpu["memory_mb"] * SLIGHT_SHARE
+    return [one for one in gpu["strangers"] if one["memory_mb"] is None or one["memory_mb"] > slight]
+
+
+def _stranger(process: JsonObject) -> str:
+    holds = "" if process["memory_mb"] is None else f" holds {_gib(process['memory_mb'])}"
+    return f"{process['name'] or 'a program'}, pid {process['pid']}{holds}"
+
+
+def _busy(figures: list[float | None]) -> str:
+    known = [figure for figure in figures if figure is not None]
+    if not known:
+        return NOTHING
+    low, high = min(known), max(known)
+    return f"{low:.0f}-{high:.0f}%" if high - low > APART else f"{sum(known) / len(known):.0f}%"
+
+
+def _memory(gpus: list[JsonObject]) -> str:
+    """``48/80G`` of the fullest."""
+    used = [gpu["used_mb"] for gpu in gpus if gpu["used_mb"] is not None]
+    return f"{max(used) / 1024:.0f}/{_gib(gpus[0]['memory_mb'])}" if used else _gib(gpus[0]["memory_mb"])
+
+
+def _gib(mb: float) -> str:
+    return f"{mb / 1024:.0f}G"
+
+
+def hours(data: JsonObject) -> Shown:
+    """GPU hours by group, kind or user; what nobody had comes last."""
+    rows = [[row["of"] or "not known", _hours(row["allocated_hours"]), *_busy_hours(row)] for row in data["rows"]]
+    allocated, there = sum(row["allocated_hours"] for row in data["rows"]), data["present_hours"]
+    if not rows and not there:
+        return ["nothing has been written down of GPUs in this time", *unasked(data)]
+    rows.append(["(no job)", _hours(max(there - allocated, 0.0)), NOTHING, NOTHING])
+    days = (data["until"] - data["since"]) / 86_400
+    head = f"GPU hours by {data['by']} in the last {'day' if days < 2 else f'{days:.0f} days'}"
+    return [head, Table((data["by"].upper(), "ALLOCATED", "BUSY", "BUSY SHARE"), rows), *unasked(data)]
+
+
+def _busy_hours(row: JsonObject) -> tuple[str, str]:
+    """How many hours the GPUs worked, and which share. For the time that nobody watched the share is taken to be the
+    same."""
+    if not row["measured_hours"]:
+        return NOTHING, NOTHING
+    share = row["busy_hours"] / row["measured_hours"]
+    return _hours(row["allocated_hours"] * share), f"{100 * share:.0f}%"
+
+
+def _hours(hours: float) -> str:
+    return f"{hours:,.1f}" if hours < 100 else f"{hours:,.0f}"

@@ -1,0 +1,304 @@
+"""Turns jobs into a table, and one job into its details and history. Decides what is shown of a record; `terminal`
+decides how it looks."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+import time
+from collections.abc import Iterator
+from typing import Any
+
+from coordination.progress import WAITS_FOR_UPGRADE
+from p2p.cli import outcome
+from p2p.cli.output.arrays import members, name_of, time_left
+from p2p.cli.output.cluster import age, clock, files_of, last_line, size_of, span
+from p2p.cli.output.terminal import Table, plain
+from p2p.cli.results import deletion
+
+JsonObject = dict[str, Any]
+_HEAD = ("ID", "STATE", "KIND", "NODE", "AGE", "TIME", "TRY", "FILES", "NAME", "COMMAND", "DETAILS")
+SILENT_SECONDS = 60.0  # shorter pauses are usual
+_NOWHERE = re.compile(r"^fits on (?:no node|none of \d+ nodes?), even when idle: ")
+_SPARE = ("KIND", "TRY", "FILES", "AGE", "COMMAND", "TIME", "NODE")
+
+
+def table(jobs: list[JsonObject], now: float) -> Table:
+    """A row for each job or array."""
+    rows = [
+        [
+            job["id"],
+            job["state"],
+            job["kind"],
+            job.get("worker") or "-",
+            span(max(now - job["created_at"], 0)) if job.get("created_at") else "-",
+            span(taken(job, now)) if has_run(job) else "-",
+            _attempts(job),
+            size_of(sum(one["size"] for one in result_of(job))) if result_of(job) else "-",
+            name_of(job) or "-",
+            command(job),
+            details(job) or "-",
+        ]
+        for job in jobs
+    ]
+    return Table(
+        _HEAD,
+        rows,
+        wide=("NAME", "COMMAND", "DETAILS"),
+        spare=_SPARE,
+        instead={"COMMAND": "NAME"},
+        least={"DETAILS": 36},
+    )
+
+
+def _attempts(job: JsonObject) -> str:
+    if "attempt" not in job:
+        return "-"
+    return f"{job['attempt']} of {job['max_attempts']}" if job.get("max_attempts") else str(job["attempt"])
+
+
+def details(record: JsonObject) -> str:
+    """What a list says of a job or an array beside its state: how far it is, why it waits, why it has failed."""
+    all_ = members(record)
+    if all_ is None:
+        warnings = [f"warning: {one}" for one in outcome.warnings(record)]
+        return _held(record) or short_why(record) or "; ".join(filter(None, [*warnings, far(record)]))
+    waits = short_why({**record, "state": "pending"}) if record.get("why_pending") else ""
+    if waits and not any(all_.counts[state] for state in ("completed", "failed", "running")):
+        return f"{waits}; array of {all_.size}"
+    return f"{all_.bar()} {all_.in_words()}{waits and f'; {waits}'}"
+
+
+def _held(record: JsonObject) -> str:
+    """Why the result of a job waits for an upgrade; empty if it does not."""
+    progress = record.get("progress")
+    return str(progress.get(WAITS_FOR_UPGRADE, "")) if isinstance(progress, dict) else ""
+
+
+def far(record: JsonObject) -> str:
+    """``step 1635 of 4000, 12 min left``; empty if a job does not say."""
+    told = record.get("how_far")
+    if not told:
+        return ""
+    return f"{told['says']}, {time_left(told['seconds_left'])}" if told.get("seconds_left") else str(told["says"])
+
+
+def short_why(record: JsonObject) -> str:
+    """Why a job has not started, or has failed; for one that is tried again, the previous error. It is for lists, which
+    often show only its beginning."""
+    state = record.get("state")
+    if state in ("running", "claimed", "completed"):
+        return ""
+    order = {"pending": ("why_pending", "error"), "cancelled": ("reason",)}.get(str(state), ("error", "why_pending"))
+    texts = (outcome.cause(record) if name == "error" else record.get(name) for name in order)
+    text = str(next(filter(None, texts), ""))
+    return _NOWHERE.sub("fits nowhere: ", last_line(text))
+
+
+def job(record: JsonObject, now: float, node_trouble: str = "") -> list[str | Table]:
+    """All details of a job. `node_trouble` is what is wrong with the node that has it."""
+    over = outcome.is_over(record)
+    head = f"{record['id']} is {record['state']}"
+    if record.get("reason") and not over:
+        head += f" ({(record.get('history') or [{}])[-1].get('says') or record['reason']})"
+    lines = [line(head), *_facts(record, now)]
+    if outcome.is_over(record) and record["state"] != "completed":
+        lines.append(_fact("why", outcome.why(record)))
+    elif record.get("why_pending"):
+        lines.append(_fact("why", record["why_pending"]))
+    if not over and outcome.cause(record):
+        lines.append(_fact("last error", outcome.why(record)))
+    if hint := stderr_hint(record):
+        lines.append(_fact("details", hint))
+    lines += [_fact("warning", warning) for warning in outcome.warnings(record)]
+    if record.get("pinned"):
+        lines.append(_fact("pinned", "never deleted automatically (p2pctl keep --undo removes the pin)"))
+    elif (expires := record.get("files_expire_at")) and "files_deleted" not in record:
+        when = time.strftime("%Y-%m-%d %H:%M", time.localtime(expires))
+        lines.append(_fact("warning", f"{_unfetched(record)} and may be deleted from {when}; see p2pctl keep"))
+    if (limit := record.get("files_expire_after_jobs")) is not None:
+        when = f"once {limit:,} newer jobs have finished (queue.keep_finished)"
+        lines.append(_fact("warning", f"{_unfetched(record)} and will be deleted {when}; see p2pctl keep"))
+    if node_trouble:
+        lines.append(_fact("but", node_trouble))
+    for name in ("progress", "checkpoint", "result"):
+        if record.get(name) is not None:
+            lines.append(_fact(name, json.dumps(record[name])))
+    if snapshot := _snapshot(record, now):
+        lines.append(_fact("snapshot", snapshot))
+    if deleted := record.get("files_deleted"):
+        lines.append(_fact("files", deletion(deleted) + ", including its logs" * deleted["logs"]))
+    shown: list[str | Table] = [*lines, *(_fact("left", text) for text in files_left(record))]
+    if record.get("history"):
+        story = [
+            [
+                clock(row["at"]),
+                row["state"],
+                str(row["attempt"] or "-"),
+                row["worker"] or "-",
+                row.get("says") or row["reason"] or "-",
+            ]
+            for row in record["history"]
+        ]
+        shown += ["", Table(("WHEN", "STATE", "TRY", "NODE", "WHY"), story, wide=("WHY",))]
+    return shown
+
+
+def _unfetched(record: JsonObject) -> str:
+    if any(member["checkpoints"] for member in (record.get("snapshot") or {}).get("members", ())):
+        return "its results, which include checkpoints (fetch --checkpoints), were not all fetched"
+    return "its outputs were never fetched"
+
+
+def _facts(record: JsonObject, now: float) -> list[str]:
+    facts: list[tuple[str, Any]] = [
+        ("name", record.get("name")),
+        ("kind", record["kind"]),
+        ("command", command(record)),
+        ("user", record.get("user")),
+        ("group", record.get("group")),
+        ("priority", record.get("priority")),
+        ("requires", _named(record.get("requires"))),
+        ("avoids", _named(record.get("placement_hints"))),
+        ("params", _named(record.get("params"))),
+        ("env", _named(record.get("env"))),
+        ("cwd", record.get("cwd")),
+        ("working dir", (record.get("working_dir") or "")[:12]),
+        ("links", ", ".join(f"{path} -> {target}" for path, target in (record.get("links") or {}).items())),
+        ("setup", record.get("setup")),
+        ("inputs", _inputs(record.get("inputs") or {})),
+        ("outputs", shlex.join(record.get("output_paths") or ())),
+        ("depends on", " ".join(record.get("depends_on") or ())),
+        ("members", f"{record['count']}: {outcome.counts(record)}" if "counts" in record else None),
+        ("how far", details(record) if "counts" in record else far(record)),
+        ("node", record.get("worker")),
+        ("gpus", " ".join(record.get("gpus") or ())),
+        ("attempt", f"{record['attempt']} of {record['max_attempts']}" if "number" in record else None),
+        ("time limit", span(record["timeout_seconds"]) if record.get("timeout_seconds") else None),
+        ("unique key", record.get("unique_key")),
+        ("submitted", _when(record.get("created_at"), now)),
+        ("started", _when(record.get("started_at"), now)),
+        ("ended", _when(record.get("finished_at"), now)),
+        ("took" if outcome.is_over(record) else "runs for", span(taken(record, now)) if has_run(record) else None),
+    ]  # fmt: skip
+    return [_fact(name, value) for name, value in facts if value not in (None, "", [])]
+
+
+def _snapshot(record: JsonObject, now: float) -> str:
+    """The age and size of the latest snapshot. A completed job has its result instead."""
+    if "snapshot" not in record or record["state"] == "completed":  # arrays and older nodes have no such field
+        return ""
+    snapshot = record["snapshot"]
+    if snapshot is None:
+        expected = record.get("output_paths") and record["attempt"]
+        return "" if not expected else "none" if outcome.is_over(record) else "none yet"
+    parts = [age(now - snapshot["at"]), files_of(snapshot["files"]), size_of(snapshot["size"])]
+    if snapshot["final"] or snapshot["attempt"] != record["attempt"]:
+        parts.append(f"{'at the end of' if snapshot['final'] else 'during'} attempt {snapshot['attempt']}")
+    return f"{', '.join(parts)}: p2pctl fetch {record['id']}"
+
+
+def result_of(record: JsonObject) -> list[JsonObject]:
+    """What the completed attempt of a job has left; of a gang a row for each member that has left something. A member
+    that ended well in an attempt that failed is none of it."""
+    if record["state"] != "completed":
+        return []
+    return [one for one in record.get("outputs") or () if one["attempt"] == record["attempt"]]
+
+
+def files_left(record: JsonObject) -> Iterator[str]:
+    """A line for the result, and one for what all other attempts have left."""
+    if record.get("left", {}).get("files"):
+        left = record["left"]
+        jobs = f"by {left['jobs']:,} of {record['count']:,}"
+        yield f"{files_of(left['files'])}, {size_of(left['size'])}, {jobs}: p2pctl fetch {record['id']}"
+    result = result_of(record)
+    others = [one for one in record.get("outputs") or () if one not in result]
+    for rows, flag in ((result, ""), (others, f" --attempt {others[0]['attempt']}" if others else "")):
+        if rows:
+            count, size = (sum(one[name] for one in rows) for name in ("files", "size"))
+            tries = sorted({one["attempt"] for one in rows})
+            by = f", by attempt {', '.join(map(str, tries))}, not the result" if flag else ""
+            yield f"{files_of(count)}, {size_of(size)}{by}: p2pctl fetch{flag} {record['id']}"
+
+
+def _inputs(inputs: JsonObject) -> str:
+    """``data/images@3``, and where it is if that is not its name."""
+    shown = []
+    for path, one in inputs.items():
+        name = one.get("url") or f"{one['name']}@{one['version']}"
+        shown.append(name if path == one.get("name") else f"{name} at {path}")
+    return ", ".join(shown)
+
+
+def why(record: JsonObject, now: float) -> str:
+    """Why the job is in its state; for one that is tried again, also the previous error."""
+    reason = _why(record, now)
+    return (
+        reason if outcome.is_over(record) or not outcome.cause(record) else f"{reason}; before: {outcome.why(record)}"
+    )
+
+
+def stderr_hint(record: JsonObject) -> str:
+    """The command that shows the rest of a failed job's error, if `why` shows only its last line."""
+    shortened = record["state"] == "failed" and outcome.is_shortened(record)
+    return f"p2pctl logs {record['id']} --stream stderr" if shortened else ""
+
+
+def _why(record: JsonObject, now: float) -> str:
+    match record["state"]:
+        case "completed" if "counts" not in record:
+            how = "it exited with code 0, but with warnings," if outcome.warnings(record) else "it ended well"
+            return f"{how} on {record.get('worker') or 'its node'}, {age(now - (record['finished_at'] or now))}"
+        case "failed" | "cancelled":
+            return outcome.counts(record) if "counts" in record else outcome.why(record)
+        case "claimed" | "running" if held := _held(record):
+            return held
+        case "claimed":
+            return f"{record['worker']} has taken it and is about to start it"
+        case "running" if "counts" not in record:
+            whose = f", submitted by {record['user']}" if record.get("user") else ""
+            silent = record.get("last_sign_of_life_seconds") or 0.0
+            quiet = f"; no sign of life for {span(silent)}" if silent > SILENT_SECONDS else ""
+            since = age(now - record["started_at"])
+            return f"{record['worker']} runs attempt {record['attempt']}, started {since}{whose}{quiet}"
+    if "counts" in record:
+        return outcome.counts(record)
+    return str(record.get("why_pending") or record.get("reason") or "nothing is known of that")
+
+
+def has_run(record: JsonObject) -> bool:
+    """Whether `taken` is known. A job that waits for its next attempt, or was cancelled while waiting, still has the
+    start time of its last attempt, but not the time when that ended."""
+    if record["state"] == "cancelled":
+        return bool(record.get("started_at") and (record.get("worker") or record.get("nodes", 1) > 1))
+    return bool(record.get("started_at")) and record["state"] not in ("waiting", "pending", "claimed")
+
+
+def taken(record: JsonObject, now: float) -> float:
+    """Seconds from the job's start to its end, or until now. Only for a job that `has_run`."""
+    return max(float(record.get("finished_at") or now) - float(record["started_at"]), 0.0)
+
+
+def command(record: JsonObject) -> str:
+    return shlex.join(record.get("command") or ())
+
+
+def line(text: str) -> str:
+    """The text on one line, safe for a terminal."""
+    return plain(text)
+
+
+def _fact(name: str, value: Any) -> str:
+    return plain(f"  {name + ':':<12} {value}")
+
+
+def _named(values: JsonObject | None) -> str:
+    return " ".join(
+        f"{name}={value if isinstance(value, str) else json.dumps(value)}" for name, value in (values or {}).items()
+    )
+
+
+def _when(at: float | None, now: float) -> str | None:
+    return f"{clock(at)} ({age(now - at)})" if at else None

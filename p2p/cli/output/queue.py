@@ -1,0 +1,233 @@
+"""Turns the queue, nodes, alerts, daemons, schedules and events into lines and tables."""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+from typing import Any
+
+from coordination.troubles import worst_first
+from p2p.cli.output.cluster import age, clock, copy_age, count, departures, gone_for, last_line, span
+from p2p.cli.output.terminal import Table, plain
+
+JsonObject = dict[str, Any]
+Shown = list[str | Table]
+_STATES = ("waiting", "pending", "claimed", "running", "completed", "failed", "cancelled")
+
+
+def stats(data: JsonObject) -> Shown:
+    oldest = f"; the oldest for {span(data['oldest_item_age_seconds'])}" if data["pending"] else ""
+    to_come = f", {data['array_members_to_come']} array members to come" if data.get("array_members_to_come") else ""
+    shown: Shown = [
+        f"{data['pending']} pending{oldest}; {data['in_progress']} in progress; {data['waiting']} waiting{to_come}",
+        f"in the last hour {data['completed_hour']} completed and {data['failed_hour']} failed",
+        f"{count(data['active_workers'], 'active worker')}; {count(data['stalled'], 'stalled job')}",
+        plain(f"health: {data['health']['message']}"),
+        *_copy(data),
+    ]
+    rows = [[kind, *(str(by.get(state, 0)) for state in _STATES)] for kind, by in sorted(data["by_kind"].items())]
+    if rows:
+        shown += ["", Table(("KIND", *(state.upper() for state in _STATES)), rows)]
+    if data.get("alerts"):
+        shown += ["", *alerts({"alerts": data["alerts"]})]
+    return shown
+
+
+def _copy(data: JsonObject) -> list[str]:
+    """Says that the data is a copy, and how old; nothing if it is the leader's current data."""
+    old = copy_age(data)
+    return [f"this is {old}: no leader has answered since"] if old else []
+
+
+def stuck(data: JsonObject) -> Shown:
+    if not data["jobs"]:
+        return ["no job is stuck"]
+    rows = [
+        [row["id"], row["kind"], row["worker"], span(row["seconds_in_progress"]), row["reason"]] for row in data["jobs"]
+    ]
+    return [Table(("ID", "KIND", "NODE", "FOR", "WHY"), rows, wide=("WHY",), spare=("KIND",))]
+
+
+def failures(data: JsonObject, now: float) -> Shown:
+    """Members of one array that failed alike are one row: the newest, and how many there are."""
+    if not data["jobs"]:
+        return ["no job has failed for good"]
+    alike: dict[tuple[str, str], list[JsonObject]] = {}
+    for row in data["jobs"]:
+        array, _, member = row["id"].partition(".")
+        alike.setdefault((array if member else row["id"], last_line(row["error"] or "-")), []).append(row)
+    rows = [
+        [
+            row["id"] + (f" and {len(same) - 1} more" if len(same) > 1 else ""),
+            row["kind"],
+            row["worker"] or "-",
+            age(now - row["failed_at"]) if row["failed_at"] else "-",
+            "-" if row["exit_code"] is None else str(row["exit_code"]),
+            last_line(row["error"] or "-"),
+        ]
+        for same in alike.values()
+        for row in same[:1]
+    ]
+    head = ("ID", "KIND", "NODE", "WHEN", "EXIT", "ERROR")
+    return [Table(head, rows, wide=("ERROR",), spare=("EXIT", "KIND", "NODE", "WHEN"), least={"ERROR": 40})]
+
+
+def populator(data: JsonObject, now: float) -> Shown:
+    details = data["details"]
+    last = details.get("last_populate_time")
+    shown: Shown = [
+        plain(f"{'well: ' if data['is_healthy'] else 'not well: ' * details['enabled']}{data['message']}"),
+        f"last filled {age(now - last) if last else 'never'}; {details.get('items_added_hour', 0)} added in the hour",
+    ]
+    rows = [[kind, str(why)] for kind, why in sorted((details.get("kinds") or {}).items())]
+    return [*shown, "", Table(("KIND", "WHY"), rows)] if rows else shown
+
+
+def workers(data: JsonObject, now: float) -> Shown:
+    if not data:
+        return ["no node has asked for work yet"]
+    rows = [
+        [
+            name,
+            str(row["assigned"]),
+            str(row["completed"]),
+            str(row["failed"]),
+            age(now - row["last_heartbeat"]) if row["last_heartbeat"] else "-",
+        ]
+        for name, row in data.items()
+    ]
+    return [Table(("NODE", "ASSIGNED", "COMPLETED", "FAILED", "HEARD"), rows)]
+
+
+def alerts(data: JsonObject) -> Shown:
+    """Each alert with its whole message on a line of its own: that ends with what to do."""
+    shown: Shown = []
+    for row in worst_first({"severity": "warning", **row} for row in data["alerts"]):
+        where = f", on {row['node']}" if row.get("node") else ""
+        severity = "over" if row.get("over") else row["severity"] or "warning"
+        shown += [
+            plain(f"{severity}: {row['alert']}{where}, since {clock(row['since'])}"),
+            f"  {plain(row['message'])}",
+        ]
+    if not shown:
+        shown.append("no alert stands")
+    if data.get("unreachable"):
+        shown.append(plain(f"could not be asked: {', '.join(data['unreachable'])}"))
+    return shown
+
+
+def daemons(data: JsonObject) -> Shown:
+    rows = [
+        [name, row["state"], clock(row["since"]), str(row["restarts"]), row["last_error"] or "-"]
+        for name, row in data.items()
+    ]
+    return [
+        Table(("DAEMON", "STATE", "SINCE", "RESTARTS", "LAST ERROR"), rows, wide=("LAST ERROR",), spare=("RESTARTS",))
+    ]
+
+
+def schedules(data: JsonObject, now: float) -> Shown:
+    if not data["schedules"]:
+        return ["there are no schedules"]
+    rows = []
+    for row in data["schedules"]:
+        body = row["schedule"]
+        due = row["next_due_at"]
+        rows.append(
+            [
+                row["name"],
+                body["cron"],
+                body.get("timezone", "UTC"),
+                clock(due) if due else "never",
+                str(row["runs"]),
+                row["last_job"] or "-",
+                row["origin"],
+                row["note"] or "-",
+            ]
+        )
+    head = ("NAME", "CRON", "ZONE", "NEXT", "RUNS", "LAST JOB", "FROM", "NOTE")
+    return [Table(head, rows, wide=("NOTE",), spare=("FROM", "RUNS", "ZONE", "NOTE"))]
+
+
+def nodes(data: JsonObject) -> Shown:
+    rows = []
+    for name, node in sorted(data["nodes"].items(), key=lambda item: by_number(item[0])):
+        has = node.get("resources") or {}
+        rows.append(
+            [
+                name,
+                node["role"],
+                _state(node),
+                str(node["running_jobs"]) if node["state"] in ("alive", "suspect") else "-",
+                f"{has['cpus']:g}" if has.get("cpus") is not None else "-",
+                _gib(has.get("memory_mb")),
+                _gib(has.get("disk_mb")),
+                _gpus(has.get("gpus") or []),
+                " ".join(f"{k}={v}" for k, v in sorted((has.get("labels") or {}).items())) or "-",
+                str(node["alerts"]) if node.get("alerts") is not None else "-",
+                node.get("address") or "-",
+            ]
+        )
+    head = ("NODE", "ROLE", "STATE", "JOBS", "CPUS", "MEMORY", "DISK", "GPUS", "LABELS", "ALERTS", "ADDRESS")
+    spare = ("ADDRESS", "LABELS", "DISK", "ALERTS", "ROLE", "MEMORY", "CPUS")
+    table = Table(head, rows, wide=("LABELS", "GPUS"), spare=spare, least={"GPUS": 24})
+    return [table, *departures({name: node.get("departure") for name, node in data["nodes"].items()}), *_copy(data)]
+
+
+def by_number(name: str) -> list[tuple[int, str]]:
+    """The order of names in which n2 comes before n10."""
+    return [(int(part), "") if part.isascii() and part.isdigit() else (-1, part) for part in re.split(r"(\d+)", name)]
+
+
+def _state(node: JsonObject) -> str:
+    words = [gone_for(node) or str(node["state"])]
+    if node.get("departure"):
+        words.append("safe to stop" if node["departure"]["safe_to_stop"] else "leaving")
+    elif node.get("draining"):
+        left = node.get("jobs_left")
+        words.append("drained" if node.get("drained") else f"draining ({left} left)" if left else "draining")
+    if node.get("cordoned"):
+        words.append("cordoned")
+    if node.get("spot"):
+        words.append("spot")
+    return ", ".join(words)
+
+
+def _gib(mb: float | None) -> str:
+    return "-" if mb is None else f"{mb / 1024:.0f}G" if mb >= 10_240 else f"{mb:.0f}M"
+
+
+def _gpus(gpus: list[JsonObject]) -> str:
+    """``4x A100 (80G)``."""
+    kinds: dict[tuple[str, Any], int] = {}
+    for gpu in gpus:
+        key = (str(gpu.get("model") or "?").removeprefix("NVIDIA "), gpu.get("memory_mb"))
+        kinds[key] = kinds.get(key, 0) + 1
+    return ", ".join(f"{n}x {model} ({_gib(memory)})" for (model, memory), n in kinds.items()) or "-"
+
+
+def marked(data: JsonObject) -> str:
+    """The state of a node after it was drained, cordoned, or the opposite."""
+    name = data["node"]
+    if data.get("draining") and data.get("departure"):
+        return departures({name: data["departure"]})[0]
+    if data.get("draining"):
+        left = data.get("jobs_left")
+        return plain(
+            f"{name} is drained: it may be restarted. Before removing it: p2pctl drain {name} --remove"
+            if data.get("drained")
+            else f"{name} drains: {count(left or 0, 'job')} left"
+        )
+    return plain(f"{name} is cordoned: nothing new is placed there" if data.get("cordoned") else f"{name} takes work")
+
+
+def event(number: int | None, body: JsonObject) -> str:
+    """An event as a line of coordination.log."""
+    when = time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(body.get("at") or 0))
+    fields = " ".join(
+        f"{name}={value if isinstance(value, str) and value and ' ' not in value else json.dumps(value)}"
+        for name, value in body.items()
+        if name not in ("event", "at")
+    )
+    return plain(f"{when} {body.get('event', '?')} {fields}".rstrip())

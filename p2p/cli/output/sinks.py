@@ -1,0 +1,173 @@
+"""Sinks for a job's output. A pipe or a file gets every byte. A terminal gets the output without control sequences. The
+output of a gang comes line by line with the member's rank before each, as docker compose shows its containers.
+
+A job's output is untrusted: a few bytes can set a title, clear the screen, reprogram a key, or have the terminal type
+into the shell. Colours, carriage returns and backspaces pass, because progress bars need them. ``--raw`` lets
+everything pass.
+"""
+
+from __future__ import annotations
+
+import codecs
+import json
+import os
+import re
+import sys
+import threading
+from collections.abc import Callable, Mapping, Sequence
+from typing import TextIO
+
+from p2p.cli.follow import Closed, Sink, Source
+from p2p.cli.output import terminal
+
+# Colours are kept; every other escape sequence (ECMA-48 §5.4, §5.6: CSI, and strings such as OSC up to their end) goes.
+_COLOUR = r"\x1b\[[0-9;:]*m"
+_SEQUENCE = r"\x1b\[[0-?]*[ -/]*[@-~]|\x1b[]PX^_][^\x07\x1b\x9c]*(?:\x07|\x1b\\|\x9c)|\x1b[ -/]*[0-Z\\-~]"
+_OTHER = "[\x00-\x07\x0b\x0c\x0e-\x1a\x1c-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]"
+_STEERING = re.compile(f"({_COLOUR})|{_SEQUENCE}|{_OTHER}|\x1b(?=.)", re.DOTALL)
+_UNFINISHED = re.compile(r"\x1b(?:\[[0-?]*[ -/]*|[]PX^_][^\x07\x1b\x9c]*\x1b?|[ -/]*)?$")
+LONGEST_LINE = 1 << 16
+MOST_HELD = 256  # characters of an unfinished sequence; a longer one is not a colour
+
+
+class TerminalFilter:
+    """Removes from a stream of bytes what could control a terminal, even if a sequence is split between two pieces."""
+
+    def __init__(self) -> None:
+        self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
+        self._pending = ""
+
+    def feed(self, data: bytes) -> bytes:
+        """The safe part of what has arrived so far."""
+        text = self._pending + self._decoder.decode(data)
+        cut = _UNFINISHED.search(text)
+        at = cut.start() if cut and len(text) - cut.start() <= MOST_HELD else len(text)
+        text, self._pending = text[:at], text[at:]
+        return _STEERING.sub(lambda m: m[1] or "", text).encode()
+
+
+class Lines:
+    """Passes on whole lines, each changed by `shape`, so that lines of several members do not mix; those for which it
+    returns None are left out. A line without an end is passed on at the log's end, or at LONGEST_LINE."""
+
+    def __init__(self, write: Sink, shape: Callable[[bytes], bytes | None]) -> None:
+        self._write, self._shape, self._pending = write, shape, bytearray()
+
+    def __call__(self, data: bytes) -> None:
+        self._pending += data
+        cut = self._pending.rfind(b"\n") + 1
+        if not data or len(self._pending) - cut > LONGEST_LINE:
+            cut = len(self._pending)
+        if cut:
+            lines = bytes(self._pending[:cut]).removesuffix(b"\n").split(b"\n")
+            del self._pending[:cut]
+            shaped = b"".join(line + b"\n" for line in map(self._shape, lines) if line is not None)
+            if shaped:
+                self._write(shaped)
+
+
+def sink(stream: TextIO, *, raw: bool, ignore_closed: bool = False) -> Sink:
+    """Writes to the stream's file descriptor without its buffer, because a thread that is killed must not hold the
+    buffer's lock. When the reader has closed the stream it raises Closed, or with `ignore_closed` discards the rest."""
+    return _filtered(stream, _writer(stream, ignore_closed=ignore_closed), raw=raw)
+
+
+def members(stream: TextIO, ranks: Sequence[int], *, raw: bool, ignore_closed: bool = False) -> dict[int, Sink]:
+    """A sink for each member of a gang; all write to this stream."""
+    into, lock = _writer(stream, ignore_closed=ignore_closed), threading.Lock()
+    width = len(str(max(ranks)))
+
+    def write(data: bytes) -> None:
+        with lock:
+            into(data)
+
+    return {rank: _filtered(stream, Lines(write, _marked(rank, width)), raw=raw) for rank in ranks}
+
+
+def _marked(number: int, width: int) -> Callable[[bytes], bytes]:
+    return lambda line: b"%*d | " % (width, number) + line
+
+
+def of_array_member(index: int, width: int, *, raw: bool = False) -> dict[Source, Sink]:
+    """Sinks for one member of an array, with its index before each line."""
+    return {
+        Source(name): _filtered(stream, Lines(_writer(stream, ignore_closed=False), _marked(index, width)), raw=raw)
+        for name, stream in (("stdout", sys.stdout), ("stderr", sys.stderr))
+    }
+
+
+def matching(sinks: Mapping[Source, Sink], pattern: re.Pattern[bytes]) -> dict[Source, Sink]:
+    """The same sinks for only the lines in which the pattern is found."""
+    return {source: Lines(into, lambda line: line if pattern.search(line) else None) for source, into in sinks.items()}
+
+
+def documents(ranks: Sequence[int], **more: object) -> dict[Source, Sink]:
+    """Sinks that write every line of stdout and stderr (of a gang, of each member's) to stdout as a JSON document, in
+    which `more` stands too."""
+    into, lock = _writer(sys.stdout, ignore_closed=False), threading.Lock()
+
+    def write(data: bytes) -> None:
+        with lock:
+            into(data)
+
+    def as_json(source: Source) -> Callable[[bytes], bytes]:
+        whose = {**more, "stream": source.stream} | ({} if source.rank is None else {"member": source.rank})
+        return lambda line: json.dumps({**whose, "text": line.decode("utf-8", "replace")}).encode()
+
+    sources = [Source(stream, rank) for stream in ("stdout", "stderr") for rank in ranks or (None,)]
+    return {source: Lines(write, as_json(source)) for source in sources}
+
+
+def _filtered(stream: TextIO, write: Sink, *, raw: bool) -> Sink:
+    if raw or not terminal.is_terminal(stream):
+        return write
+    terminal_filter = TerminalFilter()
+
+    def write_filtered(data: bytes) -> None:
+        shown = terminal_filter.feed(data) if data else b""
+        if shown or not data:  # an empty piece means the end of the log
+            write(shown)
+
+    return write_filtered
+
+
+def _writer(stream: TextIO, *, ignore_closed: bool) -> Sink:
+    stream.flush()
+    descriptor = stream.fileno()
+
+    def write(data: bytes) -> None:
+        while data:
+            try:
+                data = data[os.write(descriptor, data) :]
+            except BrokenPipeError:
+                if not ignore_closed:
+                    raise Closed from None
+                terminal.silence(stream)
+            except BlockingIOError:
+                _wait_until_writable(descriptor)
+
+    return write
+
+
+def _wait_until_writable(number: int) -> None:
+    import select
+
+    select.select([], [number], [])
+
+
+def both(*, raw: bool = False, ignore_closed: bool = False) -> dict[Source, Sink]:
+    """Sinks that write the job's stdout to ours, and its stderr to ours."""
+    return {
+        Source("stdout"): sink(sys.stdout, raw=raw, ignore_closed=ignore_closed),
+        Source("stderr"): sink(sys.stderr, raw=raw, ignore_closed=ignore_closed),
+    }
+
+
+def of_members(ranks: Sequence[int], *, raw: bool = False, ignore_closed: bool = False) -> dict[Source, Sink]:
+    """The same sinks for each of these members of a gang."""
+    streams = {"stdout": sys.stdout, "stderr": sys.stderr}
+    return {
+        Source(name, rank): into
+        for name, stream in streams.items()
+        for rank, into in members(stream, ranks, raw=raw, ignore_closed=ignore_closed).items()
+    }

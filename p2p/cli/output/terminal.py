@@ -1,0 +1,321 @@
+"""Writes to the terminal. Decides how tables look and when there are colours, and escapes everything that could control
+the terminal.
+
+Columns are as wide as their content. On a terminal headings are bold, states have colours, and long columns (a command,
+an error) are cut to the window; in a pipe or a file nothing is cut. Colours are for terminals only, and never with
+NO_COLOR (no-color.org). Names, errors and command lines are untrusted: control characters are shown as ``\\x1b``, and
+rich's markup stays text.
+"""
+
+from __future__ import annotations
+
+import io
+import os
+import re
+import shutil
+import stat
+import sys
+import threading
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
+from typing import Any, TextIO
+
+from p2p.cli.output.widths import beginning, told_apart
+from p2p.cli.output.widths import width as _width
+
+# Control characters (C0, DEL, C1), line and paragraph separators, and characters that change the writing direction.
+_STEERING = re.compile("[\x00-\x1f\x7f-\x9f\u2028\u2029\u200e\u200f\u202a-\u202e\u2066-\u2069\ud800-\udfff]")
+_BOLD, _DIM, _RED, _GREEN, _YELLOW, _CYAN = "1", "2", "31", "32", "33", "36"
+STYLES = {
+    "alive": _GREEN, "completed": _GREEN, "running": _CYAN, "claimed": _CYAN, "leader": _BOLD,
+    "failed": _RED, "dead": _RED, "critical": _RED, "cancelled": _YELLOW, "suspect": _YELLOW,
+    "warning": _YELLOW, "waiting": _DIM, "left": _DIM,
+}  # fmt: skip
+GAP, MIN_WIDE = 2, 16
+MOST_PADDING = 60  # of a cell in a pipe, where none is cut
+NOTHING = "-"
+NAMES = frozenset({"NAME", "NODE", "JOB", "LABELS"})  # of these any part may be what tells two rows apart
+
+
+@dataclass(frozen=True, slots=True)
+class Table:
+    """Rows of text under a heading. The cells are untrusted. Columns are named by their heading:
+
+    - `states`: words in these columns have colours.
+    - `wide`: may be cut on a terminal.
+    - `least`: wide column -> how many characters of it are worth more than the spare columns; otherwise MIN_WIDE.
+    - `spare`: are left out if the terminal is still too narrow, the first of them first.
+    - `instead`: left-out column -> the column that then shows its cell, in rows where that column is empty.
+
+    In a pipe nothing is cut or left out.
+    """
+
+    head: Sequence[str]
+    rows: Sequence[Sequence[str]]
+    states: frozenset[str] = field(default_factory=lambda: frozenset({"STATE", "ROLE", "SEVERITY"}))
+    wide: tuple[str, ...] = ()
+    spare: tuple[str, ...] = ()
+    instead: Mapping[str, str] = field(default_factory=dict)
+    least: Mapping[str, int] = field(default_factory=dict)
+
+    def without(self, names: Collection[str]) -> Table:
+        """The same table without these columns."""
+        head = list(self.head)
+        from_ = {head.index(into): head.index(name) for name, into in self.instead.items() if name in names}
+        kept = [at for at, name in enumerate(head) if name not in names]
+        rows = [[row[from_.get(at, at) if row[at] == NOTHING else at] for at in kept] for row in self.rows]
+        return replace(self, head=[head[at] for at in kept], rows=rows)
+
+
+def plain(text: Any) -> str:
+    """Untrusted text on one line, with control characters escaped."""
+    return _STEERING.sub(lambda m: " " if m[0] in "\n\t" else repr(m[0])[1:-1], str(text))
+
+
+def colours(stream: TextIO) -> bool:
+    """Whether this stream is a terminal whose user wants colours."""
+    return is_terminal(stream) and not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
+
+
+def is_terminal(stream: TextIO) -> bool:
+    return bool(stream.isatty())
+
+
+def open_closed() -> None:
+    """Replaces streams that were closed (``p2pctl jobs >&-``), for which Python has None, by /dev/null. Characters that
+    a stream cannot encode (on a latin-1 terminal) are written as ``\\u2026``."""
+    sys.stdout = sys.stdout or open(os.devnull, "w", encoding="utf-8")  # noqa: PTH123, SIM115 - as long as we run
+    sys.stderr = sys.stderr or open(os.devnull, "w", encoding="utf-8")  # noqa: PTH123, SIM115
+    for stream in (sys.stdout, sys.stderr):
+        if isinstance(stream, io.TextIOWrapper):
+            stream.reconfigure(errors="backslashreplace")
+
+
+def out(text: str) -> bool:
+    """Writes a line to stdout. Returns whether anybody reads it (`write`)."""
+    return write(text, sys.stdout)
+
+
+def err(text: str) -> None:
+    """A line to stderr."""
+    write(text, sys.stderr)
+
+
+def write(text: str, to: TextIO, *, end: str = "\n") -> bool:
+    """Writes a line. When the reader has closed the stream (``p2pctl jobs | head``), this and all later output is
+    discarded, and the call that notices it returns False."""
+    encoding = to.encoding or "utf-8"
+    try:
+        print(text.encode(encoding, "backslashreplace").decode(encoding), file=to, end=end, flush=True)
+    except BrokenPipeError:
+        silence(to)
+        return False
+    return True
+
+
+def silence(stream: TextIO) -> None:
+    """Discards all further output to this stream, because nobody reads it any more."""
+    nowhere = os.open(os.devnull, os.O_WRONLY)
+    os.dup2(nowhere, stream.fileno())
+    os.close(nowhere)
+
+
+def show(what: Iterable[str | Table]) -> None:
+    """Writes lines and tables to stdout. Control characters in the lines are escaped here, so that no order can forget
+    it."""
+    lines: list[str] = []
+    room = _columns() if is_terminal(sys.stdout) else None
+    for one in what:
+        if isinstance(one, Table):
+            lines += aligned(one, room=room, coloured=colours(sys.stdout))
+        else:
+            lines += [plain(line) for line in one.split("\n")]
+    if lines:
+        out("\n".join(lines))
+
+
+class StreamedTable:
+    """A table that is printed in pieces: the heading once, then rows. Columns are as wide as the widest cell so far.
+    Columns that were left out of the first piece stay out."""
+
+    def __init__(self) -> None:
+        self._widths: list[int] = []
+        self._left_out: frozenset[str] = frozenset()
+
+    def show(self, piece: Table) -> bool:
+        """Writes rows to stdout. Returns whether anybody reads them."""
+        room = _columns() if is_terminal(sys.stdout) else None
+        first = not self._widths
+        if first and room is not None:
+            self._left_out = left_out(piece, room)
+        piece = replace(piece.without(self._left_out), spare=())
+        lines = aligned(piece, room=room, coloured=colours(sys.stdout), min_widths=self._widths)
+        rows = [[plain(cell) for cell in line] for line in (piece.head, *piece.rows)]
+        self._widths = _widths(rows, self._widths)
+        return out("\n".join(lines if first else lines[1:]))
+
+
+def left_out(table: Table, room: int) -> frozenset[str]:
+    """The spare columns that do not fit into `room` characters; columns without content are the first to go."""
+    rows = [[plain(cell) for cell in line] for line in (table.head, *table.rows)]
+    needs = {
+        name: MIN_WIDE if name in table.instead.values() else _least(table, name, width)
+        for name, width in zip(table.head, _widths(rows, ()), strict=True)
+    }
+    silent = {name for at, name in enumerate(table.head) if all(row[at] in (NOTHING, "") for row in rows[1:])}
+    removed: set[str] = set()
+    for name in sorted(table.spare, key=lambda name: name not in silent):
+        if sum(needs.values()) + GAP * (len(needs) - 1) <= room:
+            break
+        removed.add(name)
+        del needs[name]
+    return frozenset(removed)
+
+
+def aligned(
+    table: Table, *, room: int | None = None, coloured: bool = False, min_widths: Sequence[int] = ()
+) -> list[str]:
+    """The lines of the table, with columns as wide as their content and at least `min_widths`. With `room`, spare
+    columns are left out and wide ones cut so that a line fits. If that is not enough, the terminal breaks the line,
+    because half an id is worse. Without `room` no cell is cut, and a very long cell shifts only its own line."""
+    if room is not None:
+        table = table.without(left_out(table, room))
+    rows = [[plain(cell) for cell in line] for line in (table.head, *table.rows)]
+    widths = _widths(rows, min_widths)
+    if room is not None:
+        widths = _cut(table, widths, room)
+    short = {
+        name: told_apart({row[at] for row in rows[1:]}, widths[at])
+        for at, name in enumerate(table.head)
+        if name in NAMES and room is not None
+    }
+    shown = []
+    for number, row in enumerate(rows):
+        cells = []
+        for name, cell, width in zip(table.head, row, widths, strict=True):
+            text = cell if _width(cell) <= width else short.get(name, {}).get(cell) or beginning(cell, width)
+            code = _code(name, text, table, number == 0) if coloured else ""
+            pad = " " * ((width if room is not None else min(width, MOST_PADDING)) - _width(text))
+            cells.append(f"\x1b[{code}m{text}\x1b[0m{pad}" if code else text + pad)
+        shown.append((" " * GAP).join(cells).rstrip())
+    return shown
+
+
+def _least(table: Table, name: str, width: int) -> int:
+    """How narrow a column may become whose content is `width` wide."""
+    return min(width, table.least.get(name, MIN_WIDE)) if name in table.wide else width
+
+
+def _cut(table: Table, widths: list[int], room: int) -> list[int]:
+    """Shares the remaining width between the wide columns: first each gets the least that says something, then what it
+    needs. What one does not need, the next may have."""
+    wide = [at for at, name in enumerate(table.head) if name in table.wide]
+    left = room - sum(widths) - GAP * (len(widths) - 1) + sum(widths[at] for at in wide)
+    cut = [0 if at in wide else width for at, width in enumerate(widths)]
+    for wanted in (
+        {at: min(widths[at], MIN_WIDE) for at in wide},
+        {at: _least(table, table.head[at], widths[at]) for at in wide},
+        {at: widths[at] for at in wide},
+    ):
+        for number, at in enumerate(sorted(wide, key=lambda at: wanted[at] - cut[at])):
+            more = min(wanted[at] - cut[at], max(left // (len(wide) - number), 0))
+            cut[at] += more
+            left -= more
+    return [max(width, min(widths[at], MIN_WIDE)) if at in wide else width for at, width in enumerate(cut)]
+
+
+def _widths(rows: Sequence[Sequence[str]], min_widths: Sequence[int]) -> list[int]:
+    """The width of each column. The cells are escaped already."""
+    found = [max(map(_width, column)) for column in zip(*rows, strict=True)]
+    return [max(pair) for pair in zip(found, min_widths, strict=True)] if min_widths else found
+
+
+def _code(column: str, text: str, table: Table, is_head: bool) -> str:
+    """The SGR code of a cell (ECMA-48 §8.3.117)."""
+    if is_head:
+        return "1"
+    return STYLES.get(re.split(r"[ ,]", text, maxsplit=1)[0], "") if column in table.states else ""
+
+
+def _columns() -> int:
+    return shutil.get_terminal_size().columns
+
+
+def console(stream: TextIO) -> Any:
+    """A rich console that changes nothing by itself: no markup, no emoji, no highlighting."""
+    from rich.console import Console
+
+    return Console(
+        file=stream, markup=False, emoji=False, highlight=False, no_color=not colours(stream), soft_wrap=False
+    )
+
+
+class Bar:
+    """A progress bar on stderr. Does nothing if stderr is not a terminal."""
+
+    def __init__(self, bar: Any = None, task: Any = None) -> None:
+        self._bar, self._task = bar, task
+
+    def done(self, count: int) -> None:
+        """Sets how many are done."""
+        if self._bar is not None:
+            self._bar.update(self._task, completed=count)
+
+    def say(self, text: str) -> None:
+        """Sets the text that says what is being done now."""
+        if self._bar is not None:
+            self._bar.update(self._task, said=plain(text))
+
+
+@contextmanager
+def progress(what: str, total: int | None) -> Iterator[Bar]:
+    """Shows the progress of something that may take longer than a second. It disappears at the end."""
+    if not is_terminal(sys.stderr) or os.environ.get("TERM") == "dumb":
+        yield Bar()
+        return
+    from rich.progress import BarColumn, MofNCompleteColumn, Progress, SpinnerColumn, TextColumn, TimeElapsedColumn
+
+    count = [BarColumn(), MofNCompleteColumn()] if total is not None and total > 1 else []
+    text = [TextColumn("{task.description}", markup=False), TextColumn("{task.fields[said]}", markup=False)]
+    shown = console(sys.stderr)
+    spinner = SpinnerColumn("line" if shown.options.ascii_only else "dots")
+    with Progress(spinner, *text, *count, TimeElapsedColumn(), console=shown, transient=True) as bar:
+        yield Bar(bar, bar.add_task(what, total=total, said=""))
+
+
+@contextmanager
+def into_a_file(what: str) -> Iterator[Bar]:
+    """`progress` for output that is written to stdout piece by piece, shown only if stdout is a file. On a terminal the
+    output itself shows the progress. The program behind a pipe (``| less``) may draw on the terminal too."""
+    try:
+        is_file = stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode)
+    except (OSError, ValueError):
+        is_file = False
+    if not is_file:
+        yield Bar()
+        return
+    with progress(what, None) as bar:
+        yield bar
+
+
+@contextmanager
+def busy(what: str) -> Iterator[None]:
+    """Shows that a request is under way, if it takes longer than a second."""
+    if not is_terminal(sys.stderr) or os.environ.get("TERM") == "dumb":
+        yield
+        return
+    over = threading.Event()
+
+    def show_later() -> None:
+        if not over.wait(1.0):
+            with progress(what, None):
+                over.wait()
+
+    thread = threading.Thread(target=show_later, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        over.set()
+        thread.join()
