@@ -51,9 +51,9 @@ from coordination.scheduling.planner import PlanPolicy
 from coordination.unified_queue_populator import Populator
 from p2p.alerting.notifier import AlertNotifier
 from p2p.api import app as api
-from p2p.api import stacks
-from p2p.api.context import Context
-from p2p.api.listener import listen
+from p2p.api.routes import stacks
+from p2p.api.server.context import Context
+from p2p.api.server.listener import listen
 from p2p.cluster.cluster import Cluster, ClusterCallbacks
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.peer_client import PeerClient

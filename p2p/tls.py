@@ -3,7 +3,7 @@
 Decides what is trusted: whoever has a certificate of the cluster's own CA is a node of the cluster, at whatever address
 it is dialled (docs/decisions/0022). People's programs check the node's certificate and name as they do elsewhere. They
 need no certificate of their own, as the token says who they are. Which requests need a node's certificate is decided by
-`p2p.api.security`.
+`p2p.api.server.security`.
 """
 
 from __future__ import annotations

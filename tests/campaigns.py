@@ -33,7 +33,7 @@ CAMPAIGNS = {
                 "p2p/raft/messages.py",
                 "p2p/raft/effects.py",
             ),
-            *("p2p/cluster/autopilot*.py", "p2p/api/forward.py", "coordination/queue/*"),
+            *("p2p/cluster/autopilot*.py", "p2p/api/server/forward.py", "coordination/queue/*"),
             *("tests/simulation/*", "tests/seeds/*"),
         ),
     ),

@@ -112,7 +112,7 @@ FAULTS: dict[str, Fault] = {
     # Arrays
     "the log of an array's member is not found": Fault(
         "c374349",
-        "p2p/api/logs.py",
+        "p2p/api/routes/logs.py",
         r'r"[A-Za-z0-9_-]{1,56}(\.[0-9]{1,7})?"',
         'r"[A-Za-z0-9_-]{1,64}"',
         "tests/unit/p2p/test_forward.py::test_the_log_of_an_arrays_member_is_found_by_its_name",
@@ -196,21 +196,21 @@ FAULTS: dict[str, Fault] = {
     # Transport
     "a node behind NAT cannot be asked while one of its tunnels is down": Fault(
         "a513b85",
-        "p2p/api/relay.py",
+        "p2p/api/server/relay.py",
         "if NO_TUNNEL not in response.headers:",
         "if True:",
         "tests/unit/p2p/test_cluster_relay.py::test_an_anchor_without_the_tunnel_is_not_the_last_word",
     ),
     "silent connections keep everybody else out of a node with TLS": Fault(
         "7f79995",
-        "p2p/api/tls_listener.py",
+        "p2p/api/server/tls_listener.py",
         "next(iter(self._handshakes)).cancel()",
         "connection.close()\n                continue",
         "tests/unit/p2p/api/test_secure_door.py::test_the_oldest_silent_connection_gives_way_to_the_newest",
     ),
     "the commonest refusal hides every other in the log": Fault(
         "09160a1",
-        "p2p/api/listener.py",
+        "p2p/api/server/listener.py",
         '_refusals.log(logging.INFO, cause, "%s", sentence)',
         '_refusals.log(logging.INFO, "", "%s", sentence)',
         "tests/unit/p2p/api/test_secure_door.py::test_one_cause_of_refusals_keeps_no_other_out_of_the_log",
@@ -255,14 +255,14 @@ FAULTS: dict[str, Fault] = {
     # The HTTP API
     "what was acknowledged is denied by a leader that was deposed": Fault(
         "03f5825",
-        "p2p/api/context.py",
+        "p2p/api/server/context.py",
         'return int(status["journal"]["commit_index"]) if confirmed else None',
         'return int(status["journal"]["commit_index"])',
         "tests/unit/p2p/test_forward.py::test_only_a_leader_that_a_majority_confirms_knows_that_there_is_no_such_entry",
     ),
     "a wrong method waits for a leader": Fault(
         "c02caa1",
-        "p2p/api/forward.py",
+        "p2p/api/server/forward.py",
         "if kind == LOCAL or request.match_info.http_exception is not None:",
         "if kind == LOCAL:",
         "tests/unit/p2p/test_forward.py::test_what_there_is_not_is_refused_without_the_leader",
@@ -270,7 +270,7 @@ FAULTS: dict[str, Fault] = {
     # Who may ask
     "any user of a machine can ask what is for nodes only": Fault(
         "d730226",
-        "p2p/api/security.py",
+        "p2p/api/server/security.py",
         "request.method in SAFE_METHODS and not is_private(request.path)",
         "request.method in SAFE_METHODS",
         "tests/unit/p2p/api/test_security.py::test_what_is_for_nodes_needs_the_token_on_the_same_machine_too",
@@ -422,7 +422,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a node that has nobody to ask forgets what it refused": Fault(
         "f207d4d",
-        "p2p/api/forward.py",
+        "p2p/api/server/forward.py",
         "REQUEST_NAME.set(RequestName(forwarded.name, forwarded.at_ms))\n            return",
         "return",
         "tests/unit/p2p/test_forward.py::test_a_node_that_has_nobody_else_to_ask_knows_what_it_refused",
@@ -464,21 +464,21 @@ FAULTS: dict[str, Fault] = {
     ),
     "a node that was stopped takes what lay in its socket for new": Fault(
         "01e4a34",
-        "p2p/api/forward.py",
+        "p2p/api/server/forward.py",
         "time.time() - self._context.seconds_in_socket()",
         "time.time()",
         "tests/unit/p2p/test_forward.py::test_what_lay_in_the_socket_of_a_stopped_node_was_asked_before_it_was_stopped",
     ),
     "a leader that is cut off denies what its successor has acknowledged": Fault(
         "fb612aa",
-        "p2p/api/context.py",
+        "p2p/api/server/context.py",
         "and await self._leads_for_sure() and",
         "and",
         "tests/unit/p2p/test_forward.py::test_a_leader_that_is_cut_off_denies_no_entry",
     ),
     "a submit gives up while its leader falls": Fault(
         "fb612aa",
-        "p2p/api/forward.py",
+        "p2p/api/server/forward.py",
         "if problem.status not in (503, 504) or isinstance(problem, Defect):",
         "if True:",
         "tests/unit/p2p/test_forward.py::test_a_desk_that_has_not_heard_of_its_fall_yet_does_not_give_up",
@@ -520,7 +520,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "everybody reads jobs through a proxy on the same machine": Fault(
         "3992194",
-        "p2p/api/security.py",
+        "p2p/api/server/security.py",
         " and not _came_through_proxy(request)):",
         "):",
         "tests/unit/p2p/api/test_security.py::test_who_comes_through_a_proxy_on_the_same_machine_needs_the_token",
@@ -541,7 +541,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "whoever connects to the events again hears all of them again": Fault(
         "8be570c",
-        "p2p/api/events.py",
+        "p2p/api/routes/events.py",
         "if last:  # an",
         "if after is None and last:  # an",
         "tests/unit/p2p/test_passed_on.py::test_whoever_connects_again_to_the_same_address_hears_only_the_rest",

@@ -167,7 +167,7 @@ _TIME = WithJsonSchema(
         ]
     }
 )
-# ``x-or``: what is accepted besides what pydantic describes (`p2p.api.openapi` writes it out).
+# ``x-or``: what is accepted besides what pydantic describes (`p2p.api.server.openapi` writes it out).
 _AS_WRITTEN: dict[str, Any] = {"x-or": [{"type": "number"}, {"type": "boolean"}]}
 _WITH_UNIT: dict[str, Any] = {"x-or": [{"type": "string", "pattern": "^ *[+.]?[0-9]"}]}
 _NO_NUL: dict[str, Any] = {"pattern": "^[^\\x00]*$"}
@@ -180,7 +180,7 @@ Number = Annotated[float, BeforeValidator(_not_bool)]
 Seconds = Annotated[float, BeforeValidator(_seconds), Field(json_schema_extra=_WITH_UNIT)]
 Mib = Annotated[int, BeforeValidator(_mib), Field(json_schema_extra=_WITH_UNIT)]
 ShortWord = Annotated[str, Field(min_length=1, max_length=64, pattern=WORD)]
-# A node that describes its API says which kinds it knows where this is (`p2p.api.openapi`).
+# A node that describes its API says which kinds it knows where this is (`p2p.api.server.openapi`).
 KindName = Annotated[ShortWord, Field(json_schema_extra={"x-kind": True})]
 Scalar = Annotated[Annotated[Text, Field(max_length=10_000)] | bool | int | float, AfterValidator(_fits_64_bits)]
 

@@ -8,12 +8,12 @@ from collections.abc import Awaitable, Callable
 
 from aiohttp import web
 
-from p2p.api import (
+from p2p.api import dashboard
+from p2p.api.routes import (
     admin,
     alerts,
     backup,
     curves,
-    dashboard,
     description,
     disk,
     downloads,
@@ -21,7 +21,6 @@ from p2p.api import (
     files,
     gpu_times,
     gpus,
-    held_open,
     history,
     job_space,
     jobs,
@@ -40,13 +39,14 @@ from p2p.api import (
     trees,
     worker,
 )
-from p2p.api.bodies import JSON_TYPE, MAX_REQUEST_BYTES, check_content_type
-from p2p.api.context import CONTEXT, Context
-from p2p.api.errors import Problem, problem_of
-from p2p.api.forward import Forwarder
-from p2p.api.relay import DIRECT
-from p2p.api.security import PEER_PATHS, SAFE_METHODS, Gate, host_names
-from p2p.api.traffic import counting
+from p2p.api.server import held_open
+from p2p.api.server.bodies import JSON_TYPE, MAX_REQUEST_BYTES, check_content_type
+from p2p.api.server.context import CONTEXT, Context
+from p2p.api.server.errors import Problem, problem_of
+from p2p.api.server.forward import Forwarder
+from p2p.api.server.relay import DIRECT
+from p2p.api.server.security import PEER_PATHS, SAFE_METHODS, Gate, host_names
+from p2p.api.server.traffic import counting
 from p2p.cluster.refused_nodes import ASKER, STRANGER
 
 COMPRESS_BYTES = 32 << 10

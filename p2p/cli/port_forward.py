@@ -1,4 +1,4 @@
-"""Connections to a port on this machine, carried to a port of a job: see `p2p.api.ports`."""
+"""Connections to a port on this machine, carried to a port of a job: see `p2p.api.routes.ports`."""
 
 from __future__ import annotations
 

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from p2p.api.app import routes
-from p2p.api.openapi import AUTH, INFO, PROBLEMS, describe
-from p2p.api.security import OPEN_FILES, OPEN_PATHS, SAFE_METHODS
+from p2p.api.server.openapi import AUTH, INFO, PROBLEMS, describe
+from p2p.api.server.security import OPEN_FILES, OPEN_PATHS, SAFE_METHODS
 from p2p.reference.fields import plain, rows_of, table, type_of
 
 HEAD = """# HTTP API

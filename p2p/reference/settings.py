@@ -14,7 +14,7 @@ from config.settings import Settings, parser
 from coordination.queue.kinds import Catalogue, Kind, Populate
 from coordination.queue.schedules import Schedule
 from coordination.queue.training_loops import TrainingLoop
-from p2p.api.openapi import normalized
+from p2p.api.server.openapi import normalized
 from p2p.reference.fields import table, type_of, value_of
 
 HEAD = """# Settings

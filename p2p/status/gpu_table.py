@@ -1,7 +1,7 @@
 """Who has this node's GPUs now: for each GPU the jobs that were given it, and the strangers that hold its memory.
 
 Decides when a GPU counts as free. What a job may have is decided by placement, and whose a process is by
-`p2p.worker.gpu_accounting`. `p2p.api.gpus` puts the tables of all nodes together.
+`p2p.worker.gpu_accounting`. `p2p.api.routes.gpus` puts the tables of all nodes together.
 """
 
 from __future__ import annotations

@@ -19,9 +19,9 @@ import psutil
 import pytest
 from aiohttp import web
 
-from p2p.api.errors import problem_of
-from p2p.api.security import Gate
-from p2p.api.socket_owner import socket_owner
+from p2p.api.server.errors import problem_of
+from p2p.api.server.security import Gate
+from p2p.api.server.socket_owner import socket_owner
 from tests.nodes import NodeProcess, free_port, wait_until
 from tests.patience import HUNG
 

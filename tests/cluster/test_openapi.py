@@ -25,7 +25,7 @@ EXAMPLES = 15 if ROUNDS else 5
 PHASES = "examples,coverage,fuzzing,stateful"
 SECONDS = 3600.0  # far more than a run takes on any machine
 TOKEN = "a-token-of-the-tests-only"
-# Of the project's own words for what must not happen (`p2p.api.errors`), and Python's.
+# Of the project's own words for what must not happen (`p2p.api.server.errors`), and Python's.
 TROUBLE = ("Traceback", "unexpected error")
 
 

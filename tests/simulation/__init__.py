@@ -9,7 +9,7 @@
     desk.py       what only a leader does: claims, leases, mending the voter set
     disk.py       its disk; model.py: its state machine, or real.py: the real queue and the real leases
     requests.py   clients and workers, and what they ask
-    forward.py    what a node does with an order of theirs: p2p.api.forward in small
+    forward.py    what a node does with an order of theirs: p2p.api.server.forward in small
     nemesis.py    the faults; exams.py: one exact disturbance of a healthy cluster, with a bound for its end
     checkers.py   what must never be true: each a small class that is told what happened, knows no simulator
     watch.py      tells the checkers, from the true disks

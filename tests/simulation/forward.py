@@ -1,4 +1,4 @@
-"""What a node does with an order that a client gives it: `p2p.api.forward` in small.
+"""What a node does with an order that a client gives it: `p2p.api.server.forward` in small.
 
 It asks its own desk if it leads, else whom it believes to lead, and asks again, with the same key and name, when
 another leads or nothing was done. What it has given up may still arrive: TCP keeps what a cut link does not carry.

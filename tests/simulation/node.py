@@ -514,7 +514,7 @@ class Node:
             leader.enter(leader.ask, request, 0)
 
     def take(self, request: Request) -> None:
-        """A client's order, with all that `p2p.api.forward` does for it."""
+        """A client's order, with all that `p2p.api.server.forward` does for it."""
         Forward(self, request)
 
     def propose(self, request: Request) -> None:

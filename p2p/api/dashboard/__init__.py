@@ -21,8 +21,8 @@ from importlib import resources
 
 from aiohttp import web
 
-from p2p.api.errors import Problem
-from p2p.api.operation import ETAG, IF_NONE_MATCH, UNCHANGED, DeclaredAnswer, operation
+from p2p.api.server.errors import Problem
+from p2p.api.server.operation import ETAG, IF_NONE_MATCH, UNCHANGED, DeclaredAnswer, operation
 
 routes = web.RouteTableDef()
 

@@ -11,7 +11,7 @@ const MOST = 200;
 
 const keyOf = (one) => `${one.attempt}.${one.rank}.${one.isSnapshot ? 1 : 0}`;
 
-/** The trees of a job's latest snapshot that no published outputs supersede (as in `p2p.api.outputs`), then its published outputs. */
+/** The trees of a job's latest snapshot that no published outputs supersede (as in `p2p.api.routes.outputs`), then its published outputs. */
 function treesOf({ outputs: left = [], snapshot, state }) {
   if (!snapshot || state === "completed") return left;
   const supersedes = (one) => one.attempt > snapshot.attempt || (one.attempt === snapshot.attempt && (one.ok || snapshot.final));

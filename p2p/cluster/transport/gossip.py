@@ -6,7 +6,7 @@ decides everything about members. The shell decides when a join is tried again, 
 
 ::
 
-    p2p/api/peer ── body ──> handle ──┐                       ┌──> Reply ──> response
+    p2p/api/routes/peer ── body ──> handle ──┐                       ┌──> Reply ──> response
                                       ├── core.step(event) ───┼──> Send  ──> Poster.post ──> Answered | Failed ──┐
     timer ── Tick ────────────────────┤                       └──> Changed, Hinted, … ──> callbacks              │
                                       └───────────────────────────────────────────────────────────────────────────┘

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from p2p.api.app import routes
-from p2p.api.openapi import declared
+from p2p.api.server.openapi import declared
 from tests.documents import Page
 from tests.nodes import ROOT
 from tests.patience import HUNG

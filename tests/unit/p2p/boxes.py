@@ -36,8 +36,8 @@ from coordination.queue.reads import QueueReader
 from coordination.queue.state_machine import QueueState
 from coordination.unified_queue_populator import Populator
 from p2p.api import app as api
-from p2p.api.context import Context
-from p2p.api.listener import listen
+from p2p.api.server.context import Context
+from p2p.api.server.listener import listen
 from p2p.cluster.clocks import Clocks
 from p2p.cluster.leader_tracker import NOBODY, Leader, LeaderTracker
 from p2p.cluster.membership.member import State

@@ -12,7 +12,7 @@ import aiohttp
 import pytest
 
 from coordination.queue import commands as c
-from p2p.api import relay
+from p2p.api.server import relay
 from p2p.cluster.transport.streams import NoTunnel, TunnelLost
 from p2p.ids import NodeId
 from tests.unit.p2p.boxes import SECONDS, Boxes, boxes

@@ -20,7 +20,7 @@ from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.dispatcher import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer
-from p2p.api import forward
+from p2p.api.server import forward
 from p2p.cli.client import Client
 from p2p.cluster.leader_tracker import Leader
 from p2p.ids import NodeId, Term
@@ -661,7 +661,7 @@ async def test_an_answer_tells_the_newest_entry_that_it_has(led: Boxes) -> None:
 
 async def test_a_leader_that_is_cut_off_denies_no_entry(led: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its successor may have acknowledged what it has never seen."""
-    monkeypatch.setattr("p2p.api.context.MIN_INDEX_SECONDS", 0.05)
+    monkeypatch.setattr("p2p.api.server.context.MIN_INDEX_SECONDS", 0.05)
     assert (await led.a.ask("GET", "/jobs?min_index=99999")).status == 409
 
     async def unconfirmed() -> int:
@@ -672,7 +672,7 @@ async def test_a_leader_that_is_cut_off_denies_no_entry(led: Boxes, monkeypatch:
 
 
 async def test_an_index_that_does_not_come_is_503(led: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("p2p.api.context.MIN_INDEX_SECONDS", 0.05)
+    monkeypatch.setattr("p2p.api.server.context.MIN_INDEX_SECONDS", 0.05)
     answer = await led.b.ask("GET", "/jobs?min_index=99999")
     assert (answer.status, answer.body["field"]) == (503, "min_index")
 
@@ -682,7 +682,7 @@ async def test_only_a_leader_that_a_majority_confirms_knows_that_there_is_no_suc
     led: Boxes, monkeypatch: pytest.MonkeyPatch, consistency: str, status: int
 ) -> None:
     """One that was deposed, or was elected a moment ago, knows of less than was acknowledged."""
-    monkeypatch.setattr("p2p.api.context.MIN_INDEX_SECONDS", 0.05)
+    monkeypatch.setattr("p2p.api.server.context.MIN_INDEX_SECONDS", 0.05)
 
     async def told(method: str, address: str, path: str, **_: Any) -> Any:
         return {"journal": {"commit_index": 7}, "as_of": {"consistency": consistency}}

@@ -20,7 +20,7 @@ from prometheus_client.parser import text_string_to_metric_families as parse
 import p2p.api
 from coordination.events import Event
 from coordination.events import EventType as E
-from p2p.api import traffic as api_traffic
+from p2p.api.server import traffic as api_traffic
 from p2p.histograms import HistogramSnapshot
 from p2p.metrics import exposition
 from p2p.metrics.catalogue import CATALOGUE, FAMILIES, MAX_KINDS, OTHER, REASONS

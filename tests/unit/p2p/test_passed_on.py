@@ -16,9 +16,10 @@ from aiohttp import web
 from coordination.events import Event
 from coordination.events import EventType as E
 from coordination.queue import commands as c
-from p2p.api import event_relay, events
-from p2p.api.event_relay import EventRelay
-from p2p.api.relay import DIRECT
+from p2p.api.routes import events
+from p2p.api.server import event_relay
+from p2p.api.server.event_relay import EventRelay
+from p2p.api.server.relay import DIRECT
 from p2p.ids import NodeId
 from tests.unit.coordination.drive import new_job
 from tests.unit.p2p.boxes import SECONDS, Box, Boxes, boxes

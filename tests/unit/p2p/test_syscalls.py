@@ -16,7 +16,7 @@ import pytest
 
 from coordination.shared_log import LogEnd, WrittenEvents
 from p2p import syscalls
-from p2p.api import file_body
+from p2p.api.server import file_body
 from p2p.files import durable
 from p2p.files.copy_folder import copy_folder
 from p2p.runner import processes

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from coordination.queue import commands as c
-from p2p.api import peer
-from p2p.api.bodies import check_query
+from p2p.api.routes import peer
+from p2p.api.server.bodies import check_query
 from p2p.worker import progress_log
 from tests.unit.p2p.boxes import Box, Boxes, boxes
 

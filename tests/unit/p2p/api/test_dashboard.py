@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from p2p.api import dashboard
-from p2p.api.forward import LOCAL, where
+from p2p.api.server.forward import LOCAL, where
 from tests.nodes import ROOT
 
 FOLDER = ROOT / "p2p/api/dashboard"

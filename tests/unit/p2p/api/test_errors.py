@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from p2p.api.errors import problem_of
+from p2p.api.server.errors import problem_of
 from p2p.cluster.transport.gossip import GossipStopped
 from p2p.raft.driver import Stopped
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from coordination.queue import commands as c
-from p2p.api import held_open
+from p2p.api.server import held_open
 from tests.unit.p2p.boxes import Answer, Box, Boxes, boxes
 
 ENDLESS = "300"  # no test waits for so long

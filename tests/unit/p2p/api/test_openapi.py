@@ -13,8 +13,8 @@ import jsonschema_rs
 import pytest
 
 from p2p.api.app import routes
-from p2p.api.openapi import AUTH, INTERNAL, Declared, declared, describe, public
-from p2p.api.operation import operation_of
+from p2p.api.server.openapi import AUTH, INTERNAL, Declared, declared, describe, public
+from p2p.api.server.operation import operation_of
 
 KINDS = ["command", "training"]
 
@@ -194,5 +194,5 @@ def test_a_declared_operation_is_told_by_its_own_module() -> None:
 
 
 def test_a_node_that_nobody_asks_does_not_load_what_describes_it() -> None:
-    code = "import sys, p2p.api.app as app; assert app.routes() and 'p2p.api.openapi' not in sys.modules"
+    code = "import sys, p2p.api.app as app; assert app.routes() and 'p2p.api.server.openapi' not in sys.modules"
     subprocess.run([sys.executable, "-c", code], check=True)

@@ -11,7 +11,7 @@ import pytest
 from coordination.queue import commands as c
 from coordination.queue.file_table import Outputs
 from coordination.queue.snapshot_table import FAILED, RUNNING, Snapshot
-from p2p.api.downloads import disposition
+from p2p.api.routes.downloads import disposition
 from p2p.files.scan import scan
 from tests.unit.p2p.boxes import Boxes, boxes
 

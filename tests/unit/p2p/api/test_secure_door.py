@@ -8,7 +8,7 @@ import ssl
 
 import pytest
 
-from p2p.api import listener, tls_listener
+from p2p.api.server import listener, tls_listener
 from tests.patience import HUNG
 
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from p2p.api.socket_owner import ask_kernel, read_proc_net, socket_owner
+from p2p.api.server.socket_owner import ask_kernel, read_proc_net, socket_owner
 
 Ends = tuple[Any, Any]
 
@@ -37,7 +37,7 @@ def test_both_ways_to_ask_tell_the_owner(ends: Ends) -> None:
 
 
 def test_the_table_is_read_where_the_kernel_is_not_to_be_asked(ends: Ends, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("p2p.api.socket_owner._SOCK_DIAG_BY_FAMILY", 99)  # which it does not know
+    monkeypatch.setattr("p2p.api.server.socket_owner._SOCK_DIAG_BY_FAMILY", 99)  # which it does not know
     assert ask_kernel(*ends) is None
     assert socket_owner(*ends) == os.getuid()
 

@@ -15,9 +15,11 @@ import aiohttp
 import pytest
 
 from coordination.leader.file_holders import FilesReport
-from p2p.api import app, file_body, trees
-from p2p.api.file_body import Piece
-from p2p.api.listener import listen
+from p2p.api import app
+from p2p.api.routes import trees
+from p2p.api.server import file_body
+from p2p.api.server.file_body import Piece
+from p2p.api.server.listener import listen
 from p2p.files.content import CHUNK_BYTES
 from p2p.files.link import BYTES
 from p2p.files.parts import Parts

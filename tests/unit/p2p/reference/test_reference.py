@@ -14,7 +14,7 @@ from coordination.events import EVENTS, EventType
 from coordination.queue.kinds import Catalogue, Kind, Populate
 from coordination.queue.schedules import Schedule
 from p2p.api.app import routes
-from p2p.api.openapi import declared
+from p2p.api.server.openapi import declared
 from p2p.reference.__main__ import PAGES, main
 from p2p.reference.fields import plain, type_of
 from tests.nodes import ROOT

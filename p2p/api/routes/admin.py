@@ -1,0 +1,66 @@
+"""``/admin/*``: orders of operators about voters, the leadership and elections."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from aiohttp import web
+from pydantic import Field
+
+from coordination.queue.job import StrictModel, Text
+from p2p.api.responses.node import Led, Standing, Voters
+from p2p.api.routes.queue import Nothing
+from p2p.api.server.context import answer, context
+from p2p.api.server.operation import CONSISTENCY, fresh, operation
+
+routes = web.RouteTableDef()
+
+NodeName = Annotated[Text, Field(min_length=1, max_length=63)]
+
+
+class NodeBody(StrictModel):
+    """Which node."""
+
+    node: NodeName = Field(description="the node's id")
+
+
+class TransferBody(StrictModel):
+    """Which voter shall lead."""
+
+    to: NodeName | None = Field(None, description="a voter; by default the leader's best heir")
+
+
+@routes.get("/admin/voters")
+@operation("listVoters", fresh(Voters), query=(CONSISTENCY,))
+async def voters(request: web.Request) -> web.Response:
+    """The voters, as the leader sees them, each with its disk and how much of the journal it has."""
+    node_context = context(request)
+    return answer(request, await node_context.cluster.voters(), as_of=node_context.as_of())
+
+
+@routes.post("/admin/voters/add")
+@operation("addVoter", Voters, body=NodeBody, example={"node": "gpu-07"}, problems=(404, 409))
+async def add(request: web.Request, body: NodeBody) -> web.Response:
+    """Makes a member a learner, which becomes a voter as soon as it has caught up."""
+    return answer(request, await context(request).cluster.add_voter(body.node))
+
+
+@routes.post("/admin/voters/remove")
+@operation("removeVoter", Voters, body=NodeBody, example={"node": "gpu-07"}, problems=(404, 409))
+async def remove(request: web.Request, body: NodeBody) -> web.Response:
+    """Takes a member's vote away; it stays a member. If it leads, the answer comes once another voter leads."""
+    return answer(request, await context(request).cluster.remove_voter(body.node))
+
+
+@routes.post("/admin/leadership/transfer")
+@operation("transferLeadership", Led, body=TransferBody, example={"to": "gpu-07"}, problems=(409,))
+async def transfer(request: web.Request, body: TransferBody) -> web.Response:
+    """Hands the leadership over to another voter; answers when that one leads."""
+    return answer(request, await context(request).cluster.transfer(body.to))
+
+
+@routes.post("/admin/election/start")
+@operation("startElection", Led | Standing, body=Nothing, problems=(409,))
+async def election(request: web.Request, body: Nothing) -> web.Response:
+    """Makes the leader hand over to its best heir; without a leader, this voter stands for election at once."""
+    return answer(request, await context(request).cluster.start_election())

@@ -1,0 +1,109 @@
+"""``/alerts``: the alerts that stand, on all nodes; raising and clearing them by hand.
+
+Each node keeps its own alerts, and gossip carries only their number. So the node that is asked requests them from all
+nodes that have some, at the same time and with a short timeout, and names those that it could not reach. A page that
+waited for a sick node would be of no use when there is one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any, Literal
+
+from aiohttp import web
+from pydantic import Field
+
+from coordination.queue.job import StrictModel, Text
+from coordination.troubles import rank
+from p2p.api.responses.queue import AlertCleared, AlertRaised, Alerts
+from p2p.api.server.context import Context, answer, context
+from p2p.api.server.gather import gather
+from p2p.api.server.operation import flag, fresh, operation
+from p2p.status.node_status import alerts_of
+
+routes = web.RouteTableDef()
+
+THIS_NODE_ONLY = flag("here", "1: only the alerts of the node that is asked")
+MAX_ASKED = 16
+PRINTED = dict.fromkeys(("name", "message"), "it has printable characters only")
+
+
+class AlertBody(StrictModel):
+    """An alert that an operator or a script raises."""
+
+    name: Text = Field(
+        min_length=1, max_length=100, description="its name; only one alert of this name stands at a time"
+    )
+    message: Text = Field("", max_length=2_000, description="what is wrong; by default the name")
+    severity: Literal["info", "warning", "critical"] = Field("warning", description="how bad it is")
+
+
+class AlertName(StrictModel):
+    """Which alert is over."""
+
+    name: Text = Field(min_length=1, max_length=100, description="what it is called")
+
+
+@routes.get("/alerts")
+@operation("listAlerts", fresh(Alerts), query=(THIS_NODE_ONLY,))
+async def standing(request: web.Request) -> web.Response:
+    """The alerts that stand, on all nodes, the oldest first; with ?here=1 only those of this node."""
+    node_context = context(request)
+    alerts = _rows(node_context.settings.node_id, node_context.alerts())
+    unreachable: list[str] = []
+    if not THIS_NODE_ONLY.of(request):
+        others = _nodes_with_alerts(node_context)
+        found, silent = await gather(
+            node_context, others[:MAX_ASKED], "/alerts?here=1", lambda node, body: _rows(node, body["alerts"])
+        )
+        alerts += [row for rows in found.values() for row in rows]
+        unreachable = [*silent, *others[MAX_ASKED:]]
+    alerts.sort(key=lambda row: (row["since"], row["node"], row["alert"]))
+    as_of = node_context.as_of("stale")  # alerts are in no journal, so no list of all of them is the newest
+    return answer(request, {"alerts": alerts, "unreachable": unreachable, "as_of": as_of}, as_of=as_of)
+
+
+@routes.post("/alerts")
+@operation(
+    "raiseAlert",
+    AlertRaised,
+    body=AlertBody,
+    beyond=PRINTED,
+    example={"name": "backup", "message": "the backup failed"},
+)
+async def raise_alert(request: web.Request, body: AlertBody) -> web.Response:
+    """Raises an alert, unless it stands already with this severity or a higher one."""
+    return answer(request, await context(request).operations.raise_alert(body.name, body.message, body.severity))
+
+
+@routes.post("/alerts/clear")
+@operation("clearAlert", AlertCleared, body=AlertName, beyond=PRINTED, example={"name": "backup"})
+async def clear_alert(request: web.Request, body: AlertName) -> web.Response:
+    """Clears an alert that was raised by hand or by a script."""
+    return answer(request, await context(request).operations.clear_alert(body.name))
+
+
+def _nodes_with_alerts(node_context: Context) -> list[str]:
+    """The other nodes that are present and have alerts, as gossip reports them."""
+    own_id = node_context.settings.node_id
+    return sorted(
+        str(member.node)
+        for member in node_context.cluster.members()
+        if member.node != own_id and member.state.here and alerts_of(member.meta)
+    )
+
+
+def _rows(node: str, alerts: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
+    return [
+        {
+            "node": node,
+            "alert": str(alert["alert"]),
+            "severity": str(alert["severity"]),
+            "message": str(alert["message"]),
+            "since": float(alert["since"]),
+            "source": str(alert["source"]),
+            "over": (over := alert.get("over") is True),  # a node of an earlier release does not say
+            "rank": rank(str(alert["alert"]), str(alert["severity"]), over=over),
+        }
+        for alert in alerts
+    ]

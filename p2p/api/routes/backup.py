@@ -1,0 +1,65 @@
+"""``/admin/backup``, the copy of the queue that ``p2pctl backup`` downloads, and ``/admin/archive``."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from pathlib import Path
+
+from aiohttp import web
+
+from p2p.api.responses.backup import ArchiveStatus, QueueBackup
+from p2p.api.routes.queue import Nothing
+from p2p.api.server.context import answer, context
+from p2p.api.server.errors import Problem
+from p2p.api.server.operation import operation
+from p2p.backup.queue_copy import QueueCopy, copy_queue
+from p2p.files.durable import delete
+from p2p.files.node_files import NodeFiles
+from p2p.raft.recovery import state_path
+from p2p.raft.storage.room import is_full
+
+routes = web.RouteTableDef()
+
+
+@routes.post("/admin/backup")
+@operation("copyQueue", QueueBackup, body=Nothing, problems=(507,))
+async def backup(request: web.Request, body: Nothing) -> web.Response:
+    """Copies the queue, with every acknowledged write, into a tree on the leader. The tree expires like any unused
+    one."""
+    node = context(request)
+    node.dispatcher.check_leads()
+    await node.read_index()
+    try:
+        copy = await asyncio.to_thread(_store_copy, node.files, node.settings.data_dir)
+    except OSError as error:
+        if not is_full(error):
+            raise
+        raise Problem(507, f"the leader has no room for a copy of the queue: {error.strerror}") from None
+    root = copy.files.tree.root
+    node.dispatcher.files.note_copy(root, node.settings.node_id)
+    node.files.on_change()
+    found = {"cluster": node.cluster.cluster, "applied": copy.applied, "taken_at": copy.taken_at, "root": root}
+    return answer(request, {**found, "archive": node.files.archive.name if node.files.archive else None})
+
+
+@routes.get("/admin/archive")
+@operation("getArchive", ArchiveStatus)
+async def archive(request: web.Request) -> web.Response:
+    """How far the continuous backup at `archive.url` is behind, as the leader sees it."""
+    node = context(request)
+    node.dispatcher.check_leads()
+    off = {"url": None, "behind_seconds": None, "missing": 0, "error": None}
+    return answer(request, node.archive_status() or off)
+
+
+def _store_copy(files: NodeFiles, data_dir: Path) -> QueueCopy:
+    """Blocks. The store's own limit is not checked, so that a cluster with full stores can still be backed up."""
+    folder = files.store.folder / "staging" / f"queue-{secrets.token_hex(8)}"
+    folder.parent.mkdir(mode=0o700, exist_ok=True)
+    try:
+        copy = copy_queue(state_path(data_dir), folder)
+        files.store.add(copy.files.tree, copy.files.files, link=True)
+    finally:
+        delete(folder)
+    return copy

@@ -1,0 +1,215 @@
+"""``/curves``: the numbers that jobs have reported, each as a chart with a line for each job.
+
+Brings together what `coordination.curves` draws: the result from the journal, and what each attempt has reported from
+the node that had it, or from the stored copy. An attempt that has neither is missing, and the answer says so.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+from urllib.parse import quote, urlencode
+
+from aiohttp import web
+
+from coordination.curves import Chart, Curve, Sample, has_too_many, laid_over, of_job, thinned
+from coordination.errors import InvalidInput, Refused
+from p2p.api.responses.curves import Curves
+from p2p.api.routes import stored_logs
+from p2p.api.routes.logs import attempt_worker
+from p2p.api.server.bodies import ids_in
+from p2p.api.server.context import Context, answer, context
+from p2p.api.server.errors import Problem
+from p2p.api.server.operation import FRESHNESS, fresh, operation, string
+from p2p.api.server.relay import ask
+from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
+from p2p.files.log_trees import CURVES
+from p2p.worker import progress_log
+from p2p.worker.progress_log import Reported
+from p2p.worker.report_file import TOO_MANY, Window
+
+routes = web.RouteTableDef()
+
+MOST_JOBS = 100
+MOST_ATTEMPTS = 10  # of a job, the newest
+MOST_POINTS, LEAST_POINTS, ALL_POINTS = 500, 20, 100_000  # of a line, and of an answer
+ASK_SECONDS = 1.0
+JOBS = replace(
+    string("jobs", "ids with commas between them; an array stands for its members", more={"minLength": 1}),
+    required=True,
+)
+NAME = string("name", "only this number, such as train.loss")
+OVER = string("over", "what to draw it over: time, or another number; by default the step that came with it")
+
+
+@routes.get("/curves")
+@operation(
+    "getCurves",
+    fresh(Curves),
+    query=(JOBS, NAME, OVER, *FRESHNESS),
+    problems=(404,),
+    beyond={"jobs": f"these are at most {MOST_JOBS} jobs, all of which exist"},
+)
+async def curves(request: web.Request) -> web.Response:
+    """What jobs have reported in `progress.json` and `result.json`: a chart for each number, a line for each job. Where
+    every job has a single value, one line joins them."""
+    node_context = context(request)
+    name, over = NAME.of(request), OVER.of(request)
+    as_of = await node_context.read_point(request)
+    jobs = await _jobs(node_context, JOBS.of(request) or "")
+    wanted = [(job, attempt, node) for job in jobs for attempt, node in attempts_of(job)]
+    found = await asyncio.gather(*(reported(node_context, job["id"], attempt, node) for job, attempt, node in wanted))
+    missing: list[dict[str, Any]] = []
+    warnings = [f"{job['id']}, result.json: {TOO_MANY}" for job in jobs if has_too_many(job.get("result"))]
+    by_job: dict[str, list[Reported]] = {job["id"]: [] for job in jobs}
+    for (job, attempt, node), one in zip(wanted, found, strict=True):
+        if isinstance(one, Reported):
+            by_job[job["id"]].append(one)
+            warnings += [f"{job['id']}, attempt {attempt}: {gap}" for gap in one.gaps]
+        else:
+            missing.append({"job": job["id"], "attempt": attempt, "node": node, "why": one})
+    charts = await asyncio.to_thread(_charts, jobs, by_job, name, over)
+    body = {
+        "jobs": [{"id": job["id"], "name": job["name"], "state": job["state"]} for job in jobs],
+        "charts": charts,
+        "missing": missing,
+        "warnings": warnings,
+        "as_of": as_of,
+    }
+    return answer(request, body, as_of=as_of)
+
+
+async def _jobs(node_context: Context, text: str) -> list[dict[str, Any]]:
+    """The records of the jobs, and of the members of the arrays. Raises InvalidInput and Refused (404)."""
+    ids = ids_in(text)
+    if not ids:
+        raise InvalidInput("jobs", "is needed: ids with commas between them")
+    found: list[dict[str, Any]] = []
+    for id in ids:
+        if len(found) >= MOST_JOBS:
+            break
+        try:
+            record = await node_context.operations.job(id)
+        except Refused as error:
+            error.field = "jobs"
+            raise
+        if "counts" in record:
+            page = await node_context.operations.jobs(filters={}, limit=MOST_JOBS + 1, before=None, array=id)
+            members = sorted(page["jobs"], key=lambda job: job["number"])
+            # A list has no history, which says who had the earlier attempts.
+            found += [job if job["attempt"] < 2 else await node_context.operations.job(job["id"]) for job in members]
+        else:
+            found.append(record)
+    if len(found) > MOST_JOBS or len(ids) > MOST_JOBS:
+        raise InvalidInput("jobs", f"are more than {MOST_JOBS}: name some of them")
+    return found
+
+
+def attempts_of(job: dict[str, Any]) -> list[tuple[int, str]]:
+    """(attempt, the node that had it) of the newest attempts, the oldest first."""
+    newest: int = job["attempt"]
+    numbers = range(max(newest - MOST_ATTEMPTS, 0) + 1, newest + 1)
+    return [(number, node) for number in numbers if (node := attempt_worker(job, number, None)) is not None]
+
+
+async def reported(
+    node_context: Context, job: str, attempt: int, node: str, wanted: Window | None = None
+) -> Reported | str:
+    """What an attempt has reported, or why that is not known. Without a window, the samples may be thinned to as many
+    as a chart needs. A node of an earlier release returns all samples in both cases."""
+    is_away = node != node_context.settings.node_id and stored_logs.is_away(node_context, node)
+    problems = {}
+    for source in (_from_copy, _from_node) if is_away else (_from_node, _from_copy):
+        found = await source(node_context, job, attempt, node, wanted)
+        if isinstance(found, Reported):
+            return found
+        problems[source] = found
+    return f"{problems[_from_node]}, and {problems[_from_copy]}"
+
+
+async def _from_copy(node_context: Context, job: str, attempt: int, node: str, wanted: Window | None) -> Reported | str:
+    try:
+        copy = await stored_logs.find(node_context, job, attempt, node)
+        if copy is None:
+            return stored_logs.why_none(node_context, node)
+        found = await stored_logs.read_restored(
+            node_context, job, copy, CURVES, lambda folder: progress_log.read(folder, None, wanted)
+        )
+    except (Refused, Problem) as error:
+        return error.detail
+    assert found is not None, "the folder exists"
+    return found if copy.final else found._replace(gaps=(*found.gaps, stored_logs.reach(copy)))
+
+
+async def _from_node(node_context: Context, job: str, attempt: int, node: str, wanted: Window | None) -> Reported | str:
+    if node == node_context.settings.node_id:
+        return await reported_here(node_context, job, attempt, wanted) or "it is not kept any more"
+    if not node_context.cluster.knows(node):
+        return "the node has gone"
+    try:
+        path = f"/peer/progress/{quote(job, safe='')}/{attempt}"
+        try:
+            told = await ask(node_context, node, f"{path}?{_query(wanted)}", seconds=ASK_SECONDS)
+        except PeerRefused as error:
+            if error.status != 422:
+                raise
+            told = await ask(node_context, node, path, seconds=ASK_SECONDS)  # an earlier release takes no query
+        samples = [Sample(at, numbers) for at, numbers in told["samples"]]
+        return Reported(samples, told["last"], tuple(told.get("gaps", ())))
+    except PeerRefused:
+        return "it is not kept any more"
+    except (PeerUnreachable, Refused):
+        return "the node cannot be asked now"
+
+
+async def reported_here(node_context: Context, job: str, attempt: int, wanted: Window | None) -> Reported | None:
+    """What an attempt on this node has reported; None if its folder is gone, or has less than the stored copy."""
+    is_over = node_context.attempt_runs(job, attempt) is False
+    if is_over and await stored_logs.longer_copy(node_context, job, attempt, CURVES):
+        return None
+    folder = node_context.attempt_folder(job, attempt)
+    return await asyncio.to_thread(progress_log.read, folder, node_context.report_files, wanted)
+
+
+def _query(wanted: Window | None) -> str:
+    if wanted is None:
+        return "thinned=1"
+    return urlencode({"limit": wanted.limit} | ({"after": repr(wanted.after)} if wanted.after >= 0 else {}))
+
+
+def _began_at(job: dict[str, Any]) -> float:
+    """When its first attempt began; 0 if none has."""
+    starts = [row["at"] for row in job.get("history", ()) if row["state"] in ("claimed", "running")]
+    return float(min(starts, default=job["started_at"] or 0.0))
+
+
+def _charts(
+    jobs: Sequence[dict[str, Any]], reported: dict[str, list[Reported]], name: str | None, over: str | None
+) -> list[dict[str, Any]]:
+    """Takes a while for many jobs."""
+    drawn: dict[str, list[Curve]] = {}
+    for job in jobs:
+        attempts = reported[job["id"]]
+        found = of_job(
+            [attempt.samples for attempt in attempts],
+            attempts[-1].last if attempts else None,
+            job.get("result"),
+            job["finished_at"] or 0.0,
+            began_at=_began_at(job),
+            over=over,
+        )
+        drawn[job["id"]] = [curve for curve in found if name in (None, curve.name)]
+    charts = laid_over(drawn)
+    lines = sum(len(chart.lines) for chart in charts)
+    most = max(LEAST_POINTS, min(MOST_POINTS, ALL_POINTS // max(lines, 1)))
+    return [_shown(chart, most) for chart in charts]
+
+
+def _shown(chart: Chart, most: int) -> dict[str, Any]:
+    lines = [
+        {"jobs": line.jobs, "points": line.points if len(line.jobs) > 1 else thinned(line.points, most)}
+        for line in chart.lines
+    ]
+    return {"name": chart.name, "over": chart.x, "lines": lines}

@@ -1,0 +1,74 @@
+"""``/openapi.json``: the description of this API, for programs.
+
+`openapi` makes it, when it is first requested.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import json
+from collections.abc import Sequence
+from importlib import import_module
+from typing import Any, NamedTuple
+
+from aiohttp import web
+
+from p2p.api.server.context import Context, context
+from p2p.api.server.operation import ETAG, IF_NONE_MATCH, JSON, UNCHANGED, DeclaredAnswer, operation
+
+routes = web.RouteTableDef()
+
+OPENAPI_ANSWER = DeclaredAnswer(shape=dict[str, Any], about="OpenAPI 3.1", headers=(ETAG,))
+
+
+class Description(NamedTuple):
+    """The description as it is sent."""
+
+    body: bytes
+    etag: str
+
+
+class Describer:
+    """Makes the description once, off the event loop."""
+
+    def __init__(self, routes: Sequence[web.RouteDef]) -> None:
+        self._routes = routes
+        self._made: asyncio.Future[Description] | None = None
+
+    async def description(self, node_context: Context) -> Description:
+        """The description; the first call makes it."""
+        if self._made is None:
+            version = node_context.node_status()["version"]
+            self._made = asyncio.ensure_future(asyncio.to_thread(self._make, node_context, version))
+        return await asyncio.shield(self._made)  # a client that hangs up cancels it for nobody else
+
+    def _make(self, node_context: Context, version: str) -> Description:
+        openapi = import_module("p2p.api.server.openapi")  # slow to import, so not before it is needed
+        described = openapi.describe(
+            self._routes,
+            version=version,
+            secured=node_context.settings.auth_token is not None,
+            kinds=node_context.dispatcher.kinds.names,
+        )
+        body = json.dumps(described, separators=(",", ":")).encode("ascii")
+        return Description(body, f'"{hashlib.sha256(body).hexdigest()[:32]}"')
+
+
+DESCRIBER: web.AppKey[Describer] = web.AppKey("describer", Describer)
+
+
+def prepare(app: web.Application, routes: Sequence[web.RouteDef]) -> None:
+    """Gives the app its `Describer`, with the routes to describe."""
+    app[DESCRIBER] = Describer(routes)
+
+
+@routes.get("/openapi.json")
+@operation("openapi", {200: OPENAPI_ANSWER, 304: UNCHANGED}, headers=(IF_NONE_MATCH,))
+async def openapi(request: web.Request) -> web.Response:
+    """This description. It changes only with the node's version, so clients can use If-None-Match."""
+    described = await request.app[DESCRIBER].description(context(request))
+    known = request.headers.get("If-None-Match", "")
+    if described.etag in known or known.strip() == "*":
+        return web.Response(status=304, headers={"ETag": described.etag})
+    return web.Response(body=described.body, content_type=JSON, headers={"ETag": described.etag})

@@ -1,0 +1,143 @@
+"""One file of a tree as a download: with ranges, so that one that broke off goes on, and under its own name.
+
+What is in these files comes from jobs, and a browser that asks this node trusts its answers. So every file is bytes to
+be saved: none is ever shown, or run, as a page of this node.
+"""
+
+from __future__ import annotations
+
+import re
+from bisect import bisect_left
+from collections.abc import Mapping
+from typing import NamedTuple
+from urllib.parse import quote, unquote_to_bytes
+
+from aiohttp import web
+
+from coordination.errors import Refused
+from p2p.api.routes import archived
+from p2p.api.routes.logs import range_of
+from p2p.api.routes.trees import from_elsewhere, root_of
+from p2p.api.server.bodies import check_query
+from p2p.api.server.context import context
+from p2p.api.server.errors import Problem
+from p2p.api.server.file_body import Piece, send
+from p2p.api.server.relay import NO_HEADERS
+from p2p.files.archive import Archive
+from p2p.files.link import BYTES
+from p2p.files.store import Missing, Store
+from p2p.files.tree import Entry, Tree, shown
+
+routes = web.RouteTableDef()
+
+_NOT_PLAIN = re.compile(r"[^ !#$&-\[\]-~]")  # nor quotes, backslashes and per cent, which clients read differently
+
+
+class Span(NamedTuple):
+    """The bytes of a file from `begin` to `end`. `is_part`: they are what a Range header asked for."""
+
+    begin: int
+    end: int
+    is_part: bool
+
+
+@routes.get(r"/trees/{root}/files/{path:[\s\S]+}")  # a name may have line ends
+async def one_file(request: web.Request) -> web.StreamResponse:
+    """One file of a tree."""
+    check_query(request)
+    return await download(request, root_of(request), path_in(request))
+
+
+def path_in(request: web.Request) -> bytes:
+    """The path of a file behind ``/…/…/files/``. On a disk it is bytes, which need not be UTF-8, so they are taken out
+    of the request as they came."""
+    raw = request.rel_url.raw_path.split("/", 4)[4]
+    return unquote_to_bytes(raw.encode("utf-8", "surrogateescape"))
+
+
+async def download(
+    request: web.Request, root: str, path: bytes, *, added: Mapping[str, str] = NO_HEADERS
+) -> web.StreamResponse:
+    """Answers with one file of a tree, from this node or another, and with the `added` headers. Raises Refused (404)
+    and Problem (404, 416)."""
+    files = context(request).files
+
+    async def from_archive(archive: Archive, tree: Tree) -> web.StreamResponse:
+        entry = find(tree, path)
+        span, headers = _describe(request, entry, added)
+        slices = archived.slices_of(entry, span.begin, span.end)
+        return await archived.stream(request, archive, slices, headers, 206 if span.is_part else 200)
+
+    try:
+        entry = find(await files.run(files.listed, root), path)
+        await files.run(_check_content, files.store, entry)
+    except Missing:
+        return await from_elsewhere(request, root, f"/trees/{root}/files/{quote(path)}", from_archive, added=added)
+    span, headers = _describe(request, entry, added)
+    response = web.StreamResponse(status=206 if span.is_part else 200, headers=headers)
+    await response.prepare(request)
+    if request.method != "HEAD":
+        pieces = [Piece(entry.object, span.begin, span.end - span.begin)] if entry.size else []
+        await send(request, response, files, pieces)
+    return response
+
+
+def _describe(request: web.Request, entry: Entry, added: Mapping[str, str]) -> tuple[Span, dict[str, str]]:
+    """The requested bytes of a file, and the headers of the response."""
+    etag = f'"{entry.object}"'
+    span = _span(request, entry.size, etag)
+    headers = {
+        "Content-Type": BYTES,
+        "Content-Length": str(span.end - span.begin),
+        "Content-Disposition": disposition(entry.path),
+        "X-Content-Type-Options": "nosniff",
+        "Accept-Ranges": "bytes",
+        "ETag": etag,
+        **added,
+    }
+    if span.is_part:
+        headers["Content-Range"] = f"bytes {span.begin}-{span.end - 1}/{entry.size}"
+    return span, headers
+
+
+def find(tree: Tree, path: bytes) -> Entry:
+    """The file with this path. Raises Refused (404)."""
+    entry = _first_from(tree, path)
+    if entry is not None and entry.path == path and entry.is_file:
+        return entry
+    if entry is not None and entry.path == path and entry.is_link:
+        raise Refused(404, f"{shown(path)} is a link to {shown(entry.content)}; ask for that", field="path")
+    inside = _first_from(tree, path + b"/")
+    if (entry is not None and entry.path == path) or (inside is not None and inside.path.startswith(path + b"/")):
+        raise Refused(404, f"{shown(path)} is a folder; ask for the files in it", field="path")
+    raise Refused(404, f"there is no file {shown(path)}", field="path")
+
+
+def _first_from(tree: Tree, path: bytes) -> Entry | None:
+    """The first entry that does not come before this path."""
+    at = bisect_left(tree.entries, path, key=lambda entry: entry.path)
+    return tree.entries[at] if at < len(tree.entries) else None
+
+
+def _check_content(store: Store, entry: Entry) -> None:
+    if entry.size and not store.has_object(entry.object, entry.size):
+        raise Missing(f"the content {entry.object[:12]} is gone")
+
+
+def _span(request: web.Request, size: int, etag: str) -> Span:
+    """Which bytes are wanted. With If-Range, a part only of the very file that the client has begun with."""
+    wanted = range_of(request.headers.get("Range"))
+    if wanted is None or request.headers.get("If-Range", etag) != etag:
+        return Span(0, size, is_part=False)
+    first, last = wanted
+    begin = max(0, size - (last or 0)) if first is None else first
+    end = size if first is None or last is None else min(size, last + 1)
+    if begin >= end:
+        raise Problem(416, f"it has {size} bytes", field="Range", headers={"Content-Range": f"bytes */{size}"})
+    return Span(begin, end, is_part=True)
+
+
+def disposition(path: bytes) -> str:
+    """Has a client save a file under its name, whatever that has in it (RFC 6266, appendix D)."""
+    name = path.rpartition(b"/")[2].decode("utf-8", "replace")
+    return f"attachment; filename=\"{_NOT_PLAIN.sub('_', name)}\"; filename*=UTF-8''{quote(name, safe='')}"

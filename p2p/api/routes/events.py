@@ -1,0 +1,243 @@
+"""``/events``: everything that happens, as server-sent events, as complete through one node as through any other.
+
+A node that has a copy of the queue sends the events of its own bus. One that has none also sends those of another node
+(`event_relay`). A slow listener loses the oldest events and is sent their number; so is one that comes back when the
+events that it missed are no longer remembered.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+from aiohttp import web
+
+from coordination.errors import InvalidInput
+from coordination.events import Event, EventBus
+from p2p.api.server.bodies import ids_in
+from p2p.api.server.context import Context, context
+from p2p.api.server.errors import Problem
+from p2p.api.server.event_relay import LOST, REPLAYED, EventRelay
+from p2p.api.server.operation import DeclaredAnswer, Header, integer, operation, string
+from p2p.api.server.relay import DIRECT, relay
+
+routes = web.RouteTableDef()
+
+SSE_QUEUE = 1_000
+AFTER = integer("after", "begin with the remembered events after this number; 0: all of them", least=0, most=1 << 60)
+LAST_EVENT = Header(
+    name="Last-Event-ID",
+    about="like ?after=, and used instead of it; a browser sends it when it connects again",
+    schema={"type": "string", "pattern": "^[0-9]{1,17}$"},
+)
+STREAM = DeclaredAnswer(
+    media="text/event-stream",
+    about="a message for each event: its number as id, its name as event, and a JSON object as data "
+    "(docs/reference/events.md). A listener that is too slow gets `LOST` with the number of events that it missed",
+)
+NO_SOURCE = "; no node that has a copy of the queue can be asked now"
+JOBS = string("jobs", "only events of these: ids with commas between them; an array stands for its members")
+GROUP = string("group", "only events of jobs of this group")
+SSE_PING_SECONDS = 15.0
+MAX_LISTENERS = 100
+MAX_NODES = 200  # how many nodes may read the events here for their own listeners
+
+
+class _Feed:
+    """The bounded queue between the bus and one listener."""
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._waiting: list[tuple[int, Event]] = []
+        self._wake = asyncio.Event()
+        self.lost = 0
+        self.idle = False
+
+    def on_events(self, batch: list[tuple[int, Event]]) -> None:
+        self._loop.call_soon_threadsafe(self._take, batch)
+
+    def _take(self, batch: list[tuple[int, Event]]) -> None:
+        self._waiting.extend(batch)
+        over = len(self._waiting) - SSE_QUEUE
+        if over > 0:
+            del self._waiting[:over]
+            self.lost += over
+        self._wake.set()
+
+    async def next(self) -> list[tuple[int, Event]]:
+        try:
+            async with asyncio.timeout(SSE_PING_SECONDS):
+                await self._wake.wait()
+            self.idle = False
+        except TimeoutError:
+            self.idle = True
+        self._wake.clear()
+        batch, self._waiting = self._waiting, []
+        return batch
+
+    def lose(self, n: int) -> None:
+        """Counts `n` events that were lost before they reached this node."""
+        self.lost += n
+        self._wake.set()
+
+    def stop(self) -> None:
+        """Wakes the listener, which then sees that the node is stopping."""
+        self._wake.set()
+
+
+class _Listeners:
+    """The listeners of this node: `people` (any client), and `nodes`, which send the events on to theirs. `relayed` are
+    those of `people` that also get the events of another node."""
+
+    def __init__(self, node_context: Context) -> None:
+        self.people: set[_Feed] = set()
+        self.nodes: set[_Feed] = set()
+        self.relay = EventRelay(node_context)
+        self.relay.on_lost = self._lost
+        self.relayed: set[_Feed] = set()
+
+    def _lost(self, n: int) -> None:
+        for feed in self.relayed:
+            feed.lose(n)
+
+    async def stop(self) -> None:
+        for feed in (*self.people, *self.nodes):
+            feed.stop()
+        await self.relay.stop()
+
+
+_listeners = web.AppKey("listeners", _Listeners)
+
+
+@routes.get("/events", allow_head=False)
+@operation("events", STREAM, query=(AFTER, JOBS, GROUP), headers=(LAST_EVENT,), problems=(429,))
+async def events(request: web.Request) -> web.StreamResponse:
+    """All events, as server-sent events, or those of some jobs; ``?after=N`` (or Last-Event-ID) begins with those after
+    number N."""
+    node_context, listeners = context(request), request.app[_listeners]
+    from_node = DIRECT in request.headers
+    if GROUP.of(request) is not None and not node_context.has_copy() and not from_node:
+        return await _from_copy(request)
+    feeds, limit = (listeners.nodes, MAX_NODES) if from_node else (listeners.people, MAX_LISTENERS)
+    if len(feeds) >= limit:
+        raise Problem(429, f"{limit} listeners are connected already")
+    after = _after(request)
+    if from_node and not node_context.has_copy():
+        raise Problem(503, f"node {node_context.settings.node_id} has no copy of the queue")
+    feed = _Feed()
+    feeds.add(feed)
+    try:
+        if from_node or node_context.has_copy():
+            return await _stream(request, feed, node_context.bus, after, relayed=False)
+        async with _relayed(listeners, feed) as bus:
+            return await _stream(request, feed, bus, after, relayed=True)
+    finally:
+        feeds.discard(feed)
+
+
+async def _from_copy(request: web.Request) -> web.StreamResponse:
+    """The stream of a node that knows the groups of jobs."""
+    copies = context(request).cluster.copies()
+    if not copies:
+        raise Problem(503, "this node has no copy of the queue, and knows no node that has one")
+    return await relay(request, str(copies[0][0]), request.rel_url.raw_path_qs)
+
+
+class _Wanted:
+    """Which events a listener has asked for."""
+
+    def __init__(self, request: web.Request) -> None:
+        self._context, self._group = context(request), GROUP.of(request)
+        jobs = JOBS.of(request)
+        self._jobs = None if jobs is None else ids_in(jobs)
+
+    async def of(self, batch: list[tuple[int, Event]]) -> list[tuple[int, Event]]:
+        if self._jobs is not None:
+            batch = [item for item in batch if self._is_named(str(item[1].fields.get("job", "")))]
+        if self._group is not None and batch:
+            jobs = {str(event.fields["job"]) for _, event in batch if "job" in event.fields}
+            groups = await self._context.dispatcher.ask(lambda reader: reader.groups(jobs))
+            batch = [item for item in batch if groups.get(str(item[1].fields.get("job"))) == self._group]
+        return batch
+
+    def _is_named(self, job: str) -> bool:
+        assert self._jobs is not None
+        return job in self._jobs or job.partition(".")[0] in self._jobs
+
+
+@asynccontextmanager
+async def _relayed(listeners: _Listeners, feed: _Feed) -> AsyncIterator[EventBus]:
+    listeners.relayed.add(feed)
+    try:
+        yield await listeners.relay.join()
+    finally:
+        listeners.relay.leave()
+        listeners.relayed.discard(feed)
+
+
+def _after(request: web.Request) -> int | None:
+    """The number after which a listener wants the remembered events; None: it wants none. Raises InvalidInput."""
+    after = AFTER.of(request)
+    last = request.headers.get("Last-Event-ID", "")
+    if last:  # an EventSource connects again to the same address, ?after= included
+        if not (last.isascii() and last.isdigit() and len(last) < 18):
+            raise InvalidInput("Last-Event-ID", "must be the number of an event")
+        after = int(last)
+    return after
+
+
+async def _stream(
+    request: web.Request, feed: _Feed, bus: EventBus, after: int | None, *, relayed: bool
+) -> web.StreamResponse:
+    """Sends events until the listener hangs up or the node stops. It also ends if the node's copy of the queue is taken
+    away, for then its own bus lacks events: the listener connects again, and gets the rest from another node."""
+    node_context, wanted = context(request), _Wanted(request)
+    response = web.StreamResponse(headers={"Content-Type": "text/event-stream", "Cache-Control": "no-store"})
+    await response.prepare(request)
+    unsubscribe = bus.subscribe(feed.on_events)
+    try:
+        forgotten = bus.forgotten(after) if after else 0
+        if forgotten:
+            await response.write(_lost(forgotten))
+        replay = bus.tail(after) if after is not None else []
+        for number, event in await wanted.of(replay):
+            await response.write(_sse(number, event))
+        if after is not None:
+            await response.write(f"{REPLAYED}\n\n".encode())
+        newest = replay[-1][0] if replay else 0
+        while not node_context.stopping.is_set() and (relayed or node_context.has_copy()):
+            for number, event in await wanted.of(await feed.next()):
+                if number > newest:
+                    await response.write(_sse(number, event))
+            if feed.lost:
+                lost, feed.lost = feed.lost, 0
+                await response.write(_lost(lost))
+            if feed.idle:
+                disconnected = relayed and not request.app[_listeners].relay.connected
+                await response.write(f": ping{NO_SOURCE if disconnected else ''}\n\n".encode())
+    finally:
+        unsubscribe()
+    return response
+
+
+def _lost(n: int) -> bytes:
+    return f'event: {LOST}\ndata: {{"events": {n}}}\n\n'.encode()
+
+
+def _sse(number: int, event: Event) -> bytes:
+    body: dict[str, Any] = event.as_json()
+    return f"id: {number}\nevent: {event.type}\ndata: {json.dumps(body)}\n\n".encode()
+
+
+def prepare(app: web.Application, node_context: Context) -> None:
+    """Gives the app its list of listeners, and ends their connections when the node stops."""
+    listeners = app[_listeners] = _Listeners(node_context)
+    node_context.traffic.listeners = lambda: len(listeners.people) + len(listeners.nodes)
+
+    async def stop(app: web.Application) -> None:
+        await app[_listeners].stop()
+
+    app.on_shutdown.append(stop)

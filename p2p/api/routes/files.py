@@ -1,0 +1,176 @@
+"""``/files``: names for files, with versions. Only what a node has can be given a name: ``p2pctl files put`` brings
+it."""
+
+from __future__ import annotations
+
+import shutil
+from contextlib import suppress
+from typing import Annotated
+from urllib.parse import quote
+
+from aiohttp import web
+from pydantic import AfterValidator, Field
+
+from coordination.errors import OutcomeUnknown, Refused
+from coordination.leader.file_reports import all_missing
+from coordination.leader.lost_files import LOST
+from coordination.queue import commands as c
+from coordination.queue.file_names import NAME as FILE_NAME
+from coordination.queue.file_names import check_name, split_version
+from coordination.queue.file_reads import Version
+from coordination.queue.job import Root, ShortWord, StrictModel, Whole
+from p2p.api.responses.files import DroppedFiles, FileList, FileVersions, MissingFileList, NodeFilesRoom, PutAnswer
+from p2p.api.routes.history import NODE
+from p2p.api.routes.job_space import free_trees
+from p2p.api.routes.outputs import holders
+from p2p.api.routes.queue import Nothing
+from p2p.api.server.context import Context, answer, context
+from p2p.api.server.operation import FRESHNESS, fresh, integer, operation, string
+from p2p.api.server.relay import elsewhere, relay
+
+routes = web.RouteTableDef()
+
+NAME = {"name": ("the name, such as models/best; name@3 is one of its versions", {"type": "string", "minLength": 1})}
+PREFIX = string("prefix", "only names that begin so")
+AFTER = string("after", "only names behind this one: the last of the page before")
+LIMIT = integer("limit", "at most so many", least=1, most=1_000, default=1_000)
+MOST_BYTES = 1 << 60
+_NAME = Field(json_schema_extra={"pattern": f"^{FILE_NAME.pattern}$"})
+EXAMPLE = {"name": "models/best", "root": "5f" * 32, "size": 48_000_000, "files": 3, "kind": "model"}
+
+
+class NewFiles(StrictModel):
+    """A name for a tree that a node has."""
+
+    name: Annotated[str, Field(max_length=200), _NAME, AfterValidator(check_name)] = Field(
+        description="such as models/best"
+    )
+    root: Root = Field(description="the digest of the list of its files")
+    size: Whole = Field(ge=0, le=MOST_BYTES, description="bytes of its files")
+    files: Whole = Field(ge=0, le=1_000_000, description="how many there are")
+    kind: ShortWord = Field("data", description="a word for what it is, such as model")
+    tags: Annotated[list[ShortWord], Field(max_length=20)] = Field(
+        default_factory=list, description="words to find it by"
+    )
+    copies: Whole = Field(0, ge=-1, le=100, description="on so many nodes; 0: as the settings say, -1: on every node")
+    keep: Whole = Field(0, ge=0, le=1_000_000, description="only so many versions are kept; 0: all")
+
+
+@routes.get("/files")
+@operation("listFiles", fresh(FileList), query=(PREFIX, AFTER, LIMIT, *FRESHNESS))
+async def listing(request: web.Request) -> web.Response:
+    """Names, each with its newest version and the nodes that have it."""
+    node_context = context(request)
+    as_of = await node_context.read_point(request)
+    prefix, after, limit = PREFIX.of(request) or "", AFTER.of(request) or "", LIMIT.of(request)
+    found = await node_context.dispatcher.ask(
+        lambda reader: reader.files.newest(prefix=prefix, after=after, limit=limit)
+    )
+    return answer(request, {"files": await _shown(node_context, found), "as_of": as_of}, as_of=as_of)
+
+
+@routes.get("/files/{name:.+}")
+@operation("getFiles", fresh(FileVersions), query=FRESHNESS, path=NAME, problems=(404,))
+async def one(request: web.Request) -> web.Response:
+    """The versions of a name, the newest first."""
+    node_context = context(request)
+    name, version = _named(request)
+    as_of = await node_context.read_point(request)
+    found = await node_context.dispatcher.ask(lambda reader: reader.files.versions(name))
+    found = [one for one in found if version in (0, one.version)]
+    if not found:
+        raise Refused(404, f"there are no files {request.match_info['name'][:200]!r}", field="name")
+    body = {"name": name, "versions": await _shown(node_context, found), "as_of": as_of}
+    return answer(request, body, as_of=as_of)
+
+
+async def _shown(node_context: Context, found: list[Version]) -> list[dict[str, object]]:
+    nodes = await holders(node_context, [one.root for one in found])
+    shown = [{**one.as_json(), "nodes": nodes.get(one.root, [])} for one in found]
+    for row in shown:
+        if (absence := node_context.dispatcher.files.absence(row["root"])) is not None:
+            row["missing"] = str(absence)
+    return shown
+
+
+@routes.get("/missing-files")
+@operation("listMissingFiles", fresh(MissingFileList))
+async def missing(request: web.Request) -> web.Response:
+    """Outputs, snapshots, logs, inputs and named files that no live node has: lost, or on nodes that are away."""
+    node_context = context(request)
+    dispatcher = node_context.dispatcher
+    dispatcher.check_leads()
+    found = sorted(await all_missing(dispatcher), key=lambda one: (one.absence.state != LOST, one.owner))
+    as_of = node_context.as_of()
+    body = {"missing": [one.as_json() for one in found], "complete": dispatcher.files.is_surveyed, "as_of": as_of}
+    return answer(request, body, as_of=as_of)
+
+
+def _named(request: web.Request) -> tuple[str, int]:
+    """Raises Refused (404)."""
+    try:
+        return split_version(request.match_info["name"])
+    except ValueError as error:
+        raise Refused(404, str(error), field="name") from None
+
+
+@routes.post("/files")
+@operation("putFiles", fresh(PutAnswer), body=NewFiles, example=EXAMPLE, problems=(409,))
+async def put(request: web.Request, body: NewFiles) -> web.Response:
+    """Gives files that a node has a name. They become its newest version, unless they are that already."""
+    node_context = context(request)
+    dispatcher = node_context.dispatcher
+    dispatcher.check_leads()
+    _check_there(node_context, body.root)
+    if dispatcher.level() < c.FILES:
+        raise Refused(503, "a voter of an earlier version knows no names of files; upgrade it first")
+    fields = body.model_dump()
+    made = await dispatcher.propose(c.PutFiles(dispatcher.now_ms(), **{**fields, "tags": tuple(body.tags)}))
+    return answer(request, made, as_of=node_context.as_of())
+
+
+def _check_there(node_context: Context, root: str) -> None:
+    """Raises Refused (409) if no node has this tree, and 503 if one that may have it has not told this leader yet."""
+    known = node_context.dispatcher.files
+    if not known.holders(root):
+        silent = {node_context.settings.node_id, *node_context.files.others()} - known.counts().keys()
+        if silent:
+            raise Refused(503, f"{min(silent)} has not said yet which files it has")
+        raise Refused(409, "no node has these files: p2pctl files put brings them, and gives the name", field="root")
+
+
+@routes.delete("/files/{name:.+}")
+@operation("dropFiles", fresh(DroppedFiles), body=Nothing, path=NAME, problems=(404,))
+async def drop(request: web.Request, body: Nothing) -> web.Response:
+    """Forgets a name, or one version of it, and frees the space on all nodes. Content that a job or another name needs
+    stays."""
+    node_context = context(request)
+    name, version = _named(request)
+    dispatcher = node_context.dispatcher
+    versions = await dispatcher.ask(lambda reader: reader.files.versions(name))
+    dropped = await dispatcher.propose(c.DropFiles(dispatcher.now_ms(), name, version))
+    roots = [one.root for one in versions if not version or one.version == version]
+    needed = set[str]()
+    with suppress(Refused, OutcomeUnknown):  # the name is dropped, so losing the leadership now is not an error
+        needed = await node_context.files.leader.needed_files(roots)
+    freed = await free_trees(node_context, set(roots) - needed)
+    result = {"name": name, "dropped": dropped, "still_needed": sum(root in needed for root in roots), **freed}
+    return answer(request, result, as_of=node_context.as_of())
+
+
+@routes.get("/nodes/{id}/files")
+@operation("nodeFiles", NodeFilesRoom, path=NODE, problems=(404, 502))
+async def room(request: web.Request) -> web.StreamResponse:
+    """How much room files take on a node, and how much they may take."""
+    node, files = request.match_info["id"], context(request).files
+    if elsewhere(request, node, field="id") is not None:
+        return await relay(request, node, f"/nodes/{quote(node, safe='')}/files")
+    disk = await files.run(shutil.disk_usage, files.store.folder)
+    body = {
+        "node": node,
+        "trees": len(files.store.held()),
+        "used_bytes": files.store.used_bytes,
+        "limit_bytes": int(disk.total * files.settings.disk_share),
+        "coming_bytes": sum(files.left.values()),
+    }
+    return answer(request, body)

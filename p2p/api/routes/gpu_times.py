@@ -1,0 +1,75 @@
+"""``/gpus/timeline`` and ``/gpus/hours``: who had the GPUs. Each node has written that down of its own
+(`p2p.worker.gpu_record`), so the node that is asked asks the others (`gather`)."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import Any
+
+from aiohttp import web
+
+from p2p.api.responses.gpus import GpuHours, GpuTimeline
+from p2p.api.routes.gpus import THIS_NODE_ONLY, nodes_with_gpus
+from p2p.api.server.context import Context, answer, context
+from p2p.api.server.gather import gather
+from p2p.api.server.operation import integer, operation, string
+from p2p.worker import gpu_bars
+from p2p.worker.gpu_record import KEPT_HOURS, Piece
+
+routes = web.RouteTableDef()
+
+HOURS = integer("hours", "how many hours back from now", least=1, most=KEPT_HOURS, default=24)
+DAYS = integer("days", "how many days back from now", least=1, most=KEPT_HOURS // 24, default=7)
+BY = string("by", "whose hours are added up", gpu_bars.BY, default="group")
+
+
+@routes.get("/gpus/timeline")
+@operation("gpuTimeline", GpuTimeline, query=(HOURS, THIS_NODE_ONLY))
+async def timeline(request: web.Request) -> web.Response:
+    """Which job had which GPU in the last ?hours= (24), and when the GPUs were idle."""
+    node_context, hours, until = context(request), HOURS.of(request), time.time()
+    since = until - 3_600 * hours
+    own = await _own(node_context, since, lambda pieces: gpu_bars.bars(pieces, _ms(since), _ms(until)))
+    parts, unreachable = {node_context.settings.node_id: own}, []
+    if not THIS_NODE_ONLY.of(request):
+        others, gone = nodes_with_gpus(node_context)
+        path = f"/gpus/timeline?hours={hours}&here=1"
+        found, silent = await gather(node_context, [*others], path, lambda _, body: list(body["gpus"]))
+        parts |= found
+        unreachable = sorted([*silent, *gone])
+    gpus = [{**gpu, "node": node} for node in sorted(parts) for gpu in parts[node]]
+    return answer(request, {"since": since, "until": until, "gpus": gpus, "unreachable": unreachable})
+
+
+@routes.get("/gpus/hours")
+@operation("gpuHours", GpuHours, query=(BY, DAYS, THIS_NODE_ONLY))
+async def hours(request: web.Request) -> web.Response:
+    """GPU hours of the last ?days= (7) by group, kind or user: how many were allocated, and how many were busy."""
+    node_context, by, days, until = context(request), BY.of(request), DAYS.of(request), time.time()
+    since = until - 86_400 * days
+    parts = [await _own(node_context, since, lambda pieces: gpu_bars.hours(pieces, by, _ms(since)))]
+    unreachable: list[str] = []
+    if not THIS_NODE_ONLY.of(request):
+        others, gone = nodes_with_gpus(node_context)
+        path = f"/gpus/hours?by={by}&days={days}&here=1"
+        found, silent = await gather(node_context, [*others], path, lambda _, body: gpu_bars.together([body]))
+        parts += found.values()
+        unreachable = sorted([*silent, *gone])
+    total = gpu_bars.together(parts)
+    return answer(request, {"since": since, "until": until, "by": by, **total, "unreachable": unreachable})
+
+
+async def _own(node_context: Context, since: float, read: Any) -> Any:
+    """What `read` makes of this node's own record."""
+    record = node_context.gpu_record
+
+    def look() -> Any:
+        pieces: list[Piece] = record.since(_ms(since)) if record is not None else []
+        return read(pieces)
+
+    return await asyncio.to_thread(look)
+
+
+def _ms(seconds: float) -> int:
+    return int(seconds * 1000)

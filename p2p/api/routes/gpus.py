@@ -1,0 +1,56 @@
+"""``/gpus``: every GPU of the cluster, and who has it. Each node knows that of its own, so the node that is asked asks
+the others (`gather`). `p2p.status.gpu_table` makes the rows."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Any
+
+from aiohttp import web
+
+from p2p.api.responses.gpus import Gpus
+from p2p.api.server.context import Context, answer, context
+from p2p.api.server.gather import gather
+from p2p.api.server.operation import flag, operation
+from p2p.status.gpu_table import STATES, unknown_rows
+
+routes = web.RouteTableDef()
+
+THIS_NODE_ONLY = flag("here", "1: only the GPUs of the node that is asked")
+
+
+@routes.get("/gpus")
+@operation("listGpus", Gpus, query=(THIS_NODE_ONLY,))
+async def gpus(request: web.Request) -> web.Response:
+    """Every GPU of the cluster, the job that has it, since when, and how busy it is."""
+    node_context = context(request)
+    rows = {node_context.settings.node_id: node_context.gpus()}
+    unreachable: list[str] = []
+    if not THIS_NODE_ONLY.of(request):
+        others, gone = nodes_with_gpus(node_context)
+        found, silent = await gather(node_context, [*others], "/gpus?here=1", _rows)
+        rows |= found | {node: unknown_rows(others[node]) for node in silent}
+        unreachable = sorted([*silent, *gone])
+    shown = [{**row, "node": node} for node in sorted(rows) for row in rows[node]]
+    counts = Counter(row["state"] for row in shown)
+    totals = {"all": len(shown), **{state: counts[state] for state in STATES}}
+    return answer(request, {"gpus": shown, "totals": totals, "unreachable": unreachable})
+
+
+def _rows(_: str, body: dict[str, Any]) -> list[dict[str, Any]]:
+    return [{**row, "state": str(row["state"])} for row in body["gpus"]]
+
+
+def nodes_with_gpus(node_context: Context) -> tuple[dict[str, list[dict[str, Any]]], list[str]]:
+    """The other nodes that are present and have GPUs, with what is known of these; and those that had some and are
+    dead."""
+    present, dead = {}, []
+    for node, member in node_context.nodes().items():
+        known = (member.get("resources") or {}).get("gpus") or []
+        if node == node_context.settings.node_id or not (known or member.get("gpu_free_gb") is not None):
+            continue
+        if member["state"] in ("alive", "suspect"):
+            present[node] = known
+        elif member["state"] == "dead":
+            dead.append(node)
+    return present, dead

@@ -1,0 +1,29 @@
+"""``/nodes/{id}/history``: the past hour of a node. Only that node has it; any other node passes the request on."""
+
+from __future__ import annotations
+
+from urllib.parse import quote
+
+from aiohttp import web
+
+from p2p.api.responses.node import NodeHistory
+from p2p.api.server.context import answer, context
+from p2p.api.server.operation import integer, operation
+from p2p.api.server.relay import elsewhere, relay
+from p2p.worker.usage_history import MINUTES
+
+routes = web.RouteTableDef()
+
+NODE = {"id": ("the node's id", {"type": "string", "minLength": 1})}
+LAST_MINUTES = integer("minutes", "how many minutes back from now", least=1, most=MINUTES, default=MINUTES)
+
+
+@routes.get("/nodes/{id}/history")
+@operation("nodeHistory", NodeHistory, query=(LAST_MINUTES,), path=NODE, problems=(404, 502))
+async def node_history(request: web.Request) -> web.StreamResponse:
+    """One node in the last ?minutes= (60): CPU, memory, disk, running jobs and GPUs, a sample every ten seconds."""
+    minutes = LAST_MINUTES.of(request)
+    node = request.match_info["id"]
+    if elsewhere(request, node, field="id") is not None:
+        return await relay(request, node, f"/nodes/{quote(node, safe='')}/history?minutes={minutes}")
+    return answer(request, context(request).history.page(node, minutes))

@@ -1,0 +1,229 @@
+"""``/file-usage`` shows what takes the space for files, and ``/delete-job-files`` frees it.
+
+The leader answers both. It asks each node for its part through ``/peer/usage`` and ``/trees/free``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import time
+from collections.abc import Collection
+from contextlib import closing
+from typing import Annotated, Any
+
+from aiohttp import web
+from pydantic import Field, ValidationError
+
+from config import submitter
+from coordination.errors import Refused
+from coordination.queue import commands as c
+from coordination.queue.file_usage import Target
+from coordination.queue.job import Root, StrictModel
+from p2p.api.responses.space import DeletedJobFiles, FileUsage
+from p2p.api.routes.worker import JobId
+from p2p.api.server.bodies import check_query, read_raw
+from p2p.api.server.context import Context, answer, context
+from p2p.api.server.gather import AT_ONCE, gather
+from p2p.api.server.operation import FRESHNESS, Header, fresh, integer, operation
+from p2p.cluster.releases import voters_below
+from p2p.files.link import Address, Link, LinkBroken, LinkRefused
+from p2p.worker.job_folders import delete_attempts
+
+routes = web.RouteTableDef()
+
+LIMIT = integer("limit", "at most so many rows in each list", least=1, most=1_000, default=20)
+USER = Header(name=submitter.HEADER, about="who asks, for the records of the jobs", schema={"type": "string"})
+LARGE_TREES = 200  # of each node, whose sizes are reported
+JOBS_PER_ENTRY = 500
+IN_USE_SECONDS = 4.0
+FREE_SECONDS = 7.0  # a node that takes longer continues in the background
+
+
+class JobsToClear(StrictModel):
+    """Finished jobs whose files are to be deleted."""
+
+    ids: Annotated[list[JobId], Field(min_length=1, max_length=1_000)] = Field(description="jobs, arrays or members")
+    force: bool = Field(False, description="also if they are pinned")
+    inputs: bool = Field(False, description="also their working directories and inputs, which prevents a retry")
+
+
+class _ToFree(StrictModel):
+    attempts: dict[str, int]  # job -> its newest attempt
+    roots: list[Root]
+
+
+@routes.get("/file-usage")
+@operation("fileUsage", fresh(FileUsage), query=(LIMIT, *FRESHNESS))
+async def usage(request: web.Request) -> web.Response:
+    """What takes the space for files: by job, user and name, and how much each node uses."""
+    node_context, limit = context(request), LIMIT.of(request)
+    as_of = await node_context.read_point(request)
+    found, silent = await gather(node_context, _others(node_context), "/peer/usage", lambda _, body: dict(body))
+    found[node_context.settings.node_id] = await _usage_here(node_context)
+    sizes = {root: size for one in found.values() for root, size in one.pop("large_trees").items()}
+    body = await node_context.dispatcher.ask(lambda reader: reader.files.usage(sizes, limit))
+    nodes = [{"node": node, **found[node]} for node in sorted(found)]
+    return answer(request, {**body, "nodes": nodes, "silent": silent, "as_of": as_of}, as_of=as_of)
+
+
+@routes.get("/peer/usage")
+async def usage_of_node(request: web.Request) -> web.Response:
+    """The space for files on this node, and the sizes of its largest trees."""
+    check_query(request)
+    return answer(request, await _usage_here(context(request)))
+
+
+async def _usage_here(node_context: Context) -> dict[str, Any]:
+    files = node_context.files
+    disk = await asyncio.to_thread(shutil.disk_usage, files.store.folder)
+    largest = sorted(files.store.held(), key=lambda held: -held.size)[:LARGE_TREES]
+    return {
+        "used_bytes": files.store.used_bytes,
+        "limit_bytes": int(disk.total * files.settings.disk_share),
+        "disk_free_bytes": disk.free,
+        "large_trees": {held.root: held.size for held in largest},
+    }
+
+
+def _others(node_context: Context) -> list[str]:
+    """The other members, including those that are down."""
+    return sorted({str(node) for node in node_context.cluster.names()} - {node_context.settings.node_id})
+
+
+@routes.post("/delete-job-files")
+@operation(
+    "deleteJobFiles",
+    fresh(DeletedJobFiles),
+    body=JobsToClear,
+    example={"ids": ["01jb2x7k3m9qv4c8d5e6f"]},
+    headers=(USER,),
+    problems=(404, 409),
+)
+async def delete(request: web.Request, body: JobsToClear) -> web.Response:
+    """Deletes the outputs, snapshots, checkpoints and logs of finished jobs on all nodes. The records stay, and get the
+    field `files_deleted`. Content that another job or a name needs stays too.
+
+    Nothing is deleted if one of the jobs is unknown, unfinished, or pinned without `force`. Safe to repeat."""
+    node_context = context(request)
+    dispatcher = node_context.dispatcher
+    dispatcher.check_leads()
+    if dispatcher.level() < c.KEEPING:
+        older = ", ".join(voters_below(node_context.cluster, c.KEEPING)) or "unknown"
+        raise Refused(409, f"files of jobs can be deleted once every voter is upgraded; on an older release: {older}")
+    user = submitter.name_in(request.headers.get(submitter.HEADER))
+    reason = f"requested by {user or 'a user'}"
+    found = await dispatcher.ask(lambda reader: {id: reader.files.targets(id) for id in body.ids})
+    targets = _checked(found, body)
+    ids, roots, skipped = list(targets), set[str](), dict[str, str]()
+    for at in range(0, len(ids), JOBS_PER_ENTRY):
+        some = tuple(ids[at : at + JOBS_PER_ENTRY])
+        command = c.DeleteFiles(dispatcher.now_ms(), some, reason, logs=True, inputs=body.inputs, force=body.force)
+        deleted = await dispatcher.propose(command)
+        roots.update(deleted.roots)
+        skipped |= deleted.skipped
+    arrays = {id for id, some in found.items() if len(some) > 1}
+    attempts = {id: target.attempt for id, target in targets.items() if id not in skipped and id not in arrays}
+    freed = await _free_everywhere(node_context, _ToFree(attempts=attempts, roots=sorted(roots)))
+    result = {"jobs": len(attempts), "skipped": list(skipped), **_summary(freed)}
+    return answer(request, result, as_of=node_context.as_of())
+
+
+async def free_trees(node_context: Context, roots: Collection[str]) -> dict[str, Any]:
+    """Deletes those of these trees that nothing needs, on all nodes. Returns `freed_bytes`, `nodes` and `later`."""
+    return _summary(await _free_everywhere(node_context, _ToFree(attempts={}, roots=sorted(roots))) if roots else {})
+
+
+def _summary(freed: dict[str, dict[str, Any]]) -> dict[str, Any]:
+    return {
+        "freed_bytes": sum(one["bytes"] for one in freed.values()),
+        "nodes": {node: one["bytes"] for node, one in freed.items() if one["bytes"]},
+        "later": [node for node, one in freed.items() if not one["complete"]],
+    }
+
+
+def _checked(found: dict[str, list[Target]], body: JobsToClear) -> dict[str, Target]:
+    """All targets by id. Raises Refused (404, 409)."""
+    for id, some in found.items():
+        if not some:
+            raise Refused(404, f"there is no job {id!r}; nothing was deleted", field="ids")
+        if body.inputs and "." in id:
+            raise Refused(409, f"{id} shares its inputs with its array; name the array instead", field="inputs")
+        for target in some:
+            if not target.is_finished:
+                raise Refused(409, f"{target.id} has not finished; cancel it first. Nothing was deleted", field="ids")
+            if target.is_pinned and not body.force:
+                raise Refused(409, f"{target.id} is pinned; nothing was deleted", field="force")
+    return {target.id: target for some in found.values() for target in some}
+
+
+async def _free_everywhere(node_context: Context, wanted: _ToFree) -> dict[str, dict[str, Any]]:
+    """The result of ``/trees/free`` on each node. Any node may have the folder of an attempt."""
+    files, raw, room = node_context.files, wanted.model_dump_json().encode(), asyncio.Semaphore(AT_ONCE)
+    own, alive = node_context.settings.node_id, set(files.others())
+
+    async def free_on(node: str) -> dict[str, Any]:
+        if node == own:
+            return await _free_here(node_context, wanted)
+        async with room:
+            for way in files.addresses([node] if node in alive else []):
+                try:
+                    return await asyncio.to_thread(_ask_to_free, way, raw)
+                except (LinkBroken, LinkRefused):
+                    continue
+        return {"bytes": 0, "complete": False}
+
+    tasks = {node: asyncio.create_task(free_on(node)) for node in (own, *_others(node_context))}
+    for task in tasks.values():
+        _FREEING.add(task)
+        task.add_done_callback(_FREEING.discard)
+    await asyncio.wait(tasks.values(), timeout=FREE_SECONDS)
+    return {node: task.result() if task.done() else {"bytes": 0, "complete": False} for node, task in tasks.items()}
+
+
+_FREEING: set[asyncio.Task[dict[str, Any]]] = set()  # the event loop keeps only weak references
+
+
+def _ask_to_free(way: Address, raw: bytes) -> dict[str, Any]:
+    with closing(Link(way)) as link:
+        return link.post("/trees/free", raw)
+
+
+@routes.post("/trees/free")
+async def free(request: web.Request) -> web.Response:
+    """Deletes the folders of these attempts, and those of these trees that nothing needs: ``{"bytes", "complete"}``."""
+    check_query(request)
+    try:
+        wanted = _ToFree.model_validate_json(await read_raw(request))
+    except ValidationError:
+        raise Refused(422, "must be a JSON object with attempts and roots", field="(body)") from None
+    return answer(request, await _free_here(context(request), wanted))
+
+
+async def _free_here(node_context: Context, wanted: _ToFree) -> dict[str, Any]:
+    """Waits briefly for files that are still in use, as those of a job that has only just finished are."""
+    freed, until = 0, time.monotonic() + IN_USE_SECONDS
+    while True:
+        size, complete = await _free_unused(node_context, wanted)
+        freed += size
+        if complete or time.monotonic() >= until:
+            return {"bytes": freed, "complete": complete}
+        await asyncio.sleep(IN_USE_SECONDS / 10)
+
+
+async def _free_unused(node_context: Context, wanted: _ToFree) -> tuple[int, bool]:
+    """The folders go first: their files may be hard links to the content of the trees."""
+    busy = []
+
+    def may_go(job: str, attempt: int) -> bool:
+        if attempt > wanted.attempts.get(job, 0):
+            return False
+        if node_context.attempt_runs(job, attempt) is not False:  # a cancelled job may still be stopping
+            busy.append(job)
+            return False
+        return True
+
+    folders = node_context.settings.data_dir / "jobs"
+    in_folders = await asyncio.to_thread(delete_attempts, folders, may_go) if wanted.attempts else 0
+    in_trees, complete = await node_context.files.old.free(wanted.roots)
+    return in_folders + in_trees, complete and not busy

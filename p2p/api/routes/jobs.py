@@ -1,0 +1,383 @@
+"""``/jobs``: submit jobs, read them, cancel, release and retry them."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from aiohttp import web
+from pydantic import Field
+
+from config import submitter
+from coordination.errors import InvalidInput, Refused
+from coordination.operations import check_text
+from coordination.queue import trace
+from coordination.queue.ended_jobs import MARK, mark_of
+from coordination.queue.ended_jobs import STATES as ENDED_STATES
+from coordination.queue.job import MAX_BATCH_JOBS, JobSpec, JobState, StrictModel, Text
+from coordination.queue.job_list import CURSOR as CURSOR_PATTERN
+from coordination.queue.job_list import FIRST, place_of
+from coordination.queue.reads import MAX_PAGE
+from p2p.api.responses.jobs import (
+    ArrayRecord,
+    JobList,
+    JobPage,
+    JobRecord,
+    KnownIds,
+    MemberToCome,
+    Submitted,
+    SubmittedBatch,
+)
+from p2p.api.server.bodies import (
+    SMALL_BYTES,
+    decode,
+    digest_of,
+    each_job,
+    ids_in,
+    is_batch_text,
+    is_msgpack,
+    read_raw,
+)
+from p2p.api.server.context import answer, context, idempotency_key
+from p2p.api.server.errors import Problem, problem_of
+from p2p.api.server.held_open import seconds_of, until
+from p2p.api.server.operation import FRESHNESS, KEY, KEY_RETURNED, WAIT, Header, Link, fresh, integer, operation, string
+
+routes = web.RouteTableDef()
+
+MAX_TEXT, MOST_IDS = 200, 300
+JOB = {"id": ("a job, an array, or a member of one: <array>.<index>", {"type": "string", "minLength": 1})}
+LOCATION = Header(
+    name="Location", about="the path of the job; none for a batch", schema={"type": "string"}, always=False
+)
+USER = Header(
+    name=submitter.HEADER,
+    about=f"who submits it, for jobs without a `user`; percent-encoded UTF-8, of which {submitter.MAX_CHARS} "
+    "characters are kept",
+    schema={"type": "string"},
+)
+STATE = string("state", "only jobs in this state", tuple(JobState))
+KIND = string("kind", "only jobs of this kind, or of the kind with this alias", more={"x-kind": True})
+GROUP = string("group", "only jobs of this group")
+WORKER = string("worker", "only jobs that this node has, or had last")
+ARRAY = string("array", "only the members of this array")
+CONTAINS = string(
+    "q",
+    "only jobs with this text, in upper or lower case, in their id, name, kind, group, worker, command or error",
+    more={"minLength": 1, "maxLength": MAX_TEXT},
+)
+LIMIT = integer(
+    "limit", "at most this many; a page may have fewer and yet not be the last", least=1, most=MAX_PAGE, default=100
+)
+ENDED_AFTER = string(
+    "ended_after",
+    "only jobs that have ended since, the first first: unix seconds, or the `cursor` of the page before",
+    more={"pattern": MARK},
+)
+JOBS = string("jobs", "with ended_after: only these, ids with commas between them; an array stands for its members")
+PREFIX = string("prefix", "the beginning of the id; without it every id matches", more={"maxLength": MAX_TEXT})
+ID_LIMIT = integer("limit", "at most this many", least=1, most=100, default=10)
+CURSOR = integer("cursor", "the `cursor` of the page before, to read the next one", least=0, most=1 << 60)
+PLACE = string("cursor", "the `cursor` of the page before, to read the next one", more={"pattern": CURSOR_PATTERN})
+FILTERS = {"state": STATE, "kind": KIND, "grp": GROUP, "worker": WORKER}  # by column
+
+
+# What is checked of a job beyond its schema, by field.
+CHECKED_OF_A_JOB = {
+    "(body)": "a job has at most a mebibyte",
+    "kind": "the kind exists",
+    "name": "it has printable characters only",
+    "command": "it is given if the kind has none of its own",
+    "params": "the command of the kind uses them; whole numbers have at most 64 bits",
+    "requires": "gpu_share is for one GPU only; gpu_model is a valid pattern; not_labels does not forbid what labels "
+    "requires; sizes are valid",
+    "timeout_seconds": "a time with a unit is valid, and not too long",
+    "retry_backoff_seconds": "likewise",
+    "grace_seconds": "likewise",
+    "lost_after_seconds": "likewise",
+    "depends_on": "these jobs exist, and have not failed",
+    "not_before": "the time is valid, and has an offset from UTC",
+    "env": "it has no variable that the node sets itself",
+    "cwd": "it begins with / or ~/; with `working_dir` it is a path inside that folder",
+    "setup": "there is a `working_dir`",
+    "links": "there is a `working_dir`; each path is inside it, overlaps no other link or input, and holds no output",
+    "not_sent": "there is a `working_dir`; it has at most 4,000 characters",
+    "inputs": "there are files of these names",
+    "outputs": "each is a relative path without `..`, `~`, patterns or variables, and is not inside an input; in an "
+    "array with an absolute `cwd`, each has `{array_index}`",
+    "folder": "it is true with `working_dir`, `inputs`, `outputs` or `stdin`",
+    "no_retry_exit_codes": "each is a number from 1 to 255, or a range of them",
+    "array": "it is a list of indexes, with at most 100,000 members and 512 MiB in all",
+}
+
+
+class Reason(StrictModel):
+    """The reason of an order, for the job's history."""
+
+    reason: Text = Field("operator", min_length=1, max_length=500, description="is written into the job's history")
+
+
+class Batch(StrictModel):
+    """Many jobs, of which all are accepted or none. A job may depend on one before it in the batch: `#0` is the
+    first."""
+
+    jobs: list[JobSpec] = Field(min_length=1, max_length=MAX_BATCH_JOBS, description="the jobs, in order")
+
+
+@routes.post("/jobs")
+@operation(
+    "submit",
+    {
+        201: fresh(Submitted | SubmittedBatch, "accepted: a majority has it on disk", KEY_RETURNED, LOCATION),
+        200: fresh(Submitted | SubmittedBatch, "all of these jobs existed already", KEY_RETURNED, LOCATION),
+    },
+    reads=JobSpec | Batch,
+    example={"command": ["python", "train.py"], "requires": {"gpus": 1, "gpu_memory_mb": 16000}, "priority": 60},
+    headers=(KEY, USER),
+    problems=(409, 507),
+    links=(
+        *(
+            Link(to=to, parameters={"id": "$response.body#/id"})
+            for to in ("getJob", "cancelJob", "releaseJob", "retryJob", "getLogs")
+        ),
+        Link(to="getJob", parameters={"id": "$response.body#/ids/0"}),
+    ),
+    beyond=CHECKED_OF_A_JOB,
+)
+async def submit(request: web.Request) -> web.Response:
+    """Submits a job, or many at once. The body of many is ``{"jobs": […]}``. Answers 201 with the id or ids, or 200 if
+    all of the jobs existed already."""
+    operations = context(request).operations
+    raw = await read_raw(request)
+    key = idempotency_key(request)
+    headers = {"Idempotency-Key": key}
+    digest = await digest_of(raw)
+    batch, body = _split(raw, packed=is_msgpack(request))
+    try:
+        user = submitter.name_in(request.headers.get(submitter.HEADER))
+        submitted = await operations.submit(
+            body, key=key, digest=digest, batch=batch, env=_trace_of(request), user=user
+        )
+    except Exception as error:
+        if isinstance(error, Refused) and batch and error.field.startswith("depends_on"):
+            error.field = f"jobs[0].{error.field}"  # to the queue a batch of one is a single job
+        raise problem_of(error, key) from error
+    created = any(submitted["created"]) if batch else submitted["created"]
+    location = {} if batch else {"Location": f"/jobs/{submitted['id']}"}
+    return answer(
+        request,
+        submitted,
+        status=201 if created else 200,
+        as_of=context(request).as_of(),
+        headers={**headers, **location},
+    )
+
+
+def _trace_of(request: web.Request) -> dict[str, str]:
+    """The caller's trace, which its jobs continue. A malformed one is ignored (W3C Trace Context)."""
+    header = request.headers.get("traceparent", "")
+    return {trace.VARIABLE: header.strip()} if trace.parse_traceparent(header) is not None else {}
+
+
+def _split(raw: bytes, *, packed: bool) -> tuple[bool, Any]:
+    """(whether the body is a batch, the job or the jobs). A large JSON batch becomes a stream of jobs."""
+    if not packed and len(raw) > SMALL_BYTES:
+        try:
+            text = raw.decode("utf-8")
+        except UnicodeDecodeError as error:
+            raise Problem(400, f"is not UTF-8: {error.reason} at byte {error.start}", field="(body)") from None
+        if is_batch_text(text):
+            return True, each_job(text)
+    body = decode(raw, packed=packed)
+    if isinstance(body, list):
+        raise Problem(400, 'must be an object; a batch is {"jobs": […]}', field="(body)")
+    if not isinstance(body, dict):
+        raise Problem(400, "must be an object: a job", field="(body)")
+    if "jobs" not in body:
+        return False, body
+    if set(body) != {"jobs"}:
+        other = next(name for name in body if name != "jobs")
+        raise InvalidInput(str(other), 'a batch has the one field "jobs"')
+    jobs = body["jobs"]
+    if not isinstance(jobs, list):
+        raise InvalidInput("jobs", "must be a list of jobs")
+    if not jobs:
+        raise InvalidInput("jobs", "is empty")
+    if len(jobs) > MAX_BATCH_JOBS:
+        raise InvalidInput("jobs", f"at most {MAX_BATCH_JOBS} jobs a batch; these are {len(jobs)}")
+    return True, jobs
+
+
+def _filters(request: web.Request) -> dict[str, str]:
+    """The wanted values by column."""
+    wanted = {column: value for column, query in FILTERS.items() if (value := query.of(request)) is not None}
+    if "kind" in wanted:
+        wanted["kind"] = context(request).dispatcher.kinds.canonical(wanted["kind"])
+    return wanted
+
+
+@routes.get("/jobs")
+@operation(
+    "listJobs",
+    fresh(JobPage),
+    query=(STATE, KIND, GROUP, WORKER, ARRAY, CONTAINS, LIMIT, CURSOR, ENDED_AFTER, JOBS, WAIT, *FRESHNESS),
+    problems=(404, 429),
+    beyond={
+        "q": "it has printable characters only",
+        "ended_after": "it is not given together with array, q or cursor",
+        "jobs": f"it is given with ended_after only; these are at most {MOST_IDS} jobs, all of which exist",
+        "wait": "it is given with ended_after only",
+    },
+    links=(Link(to="listJobs", parameters={"cursor": "$response.body#/cursor"}),),
+)
+async def listing(request: web.Request) -> web.Response:
+    """A page of jobs, newest first. `?q=` searches their texts; `?cursor=` reads the next page. With `?ended_after=`
+    those that have ended, as they end: `?wait=30` waits for the next one. Give the page's `cursor` as `ended_after` to
+    go on: no job is missed, and one may come twice."""
+    if ENDED_AFTER.of(request) is not None:
+        return await _ended(request)
+    for needs_it in (JOBS, WAIT):
+        if needs_it.name in request.query:
+            raise InvalidInput(needs_it.name, "goes with ended_after only")
+    as_of = await context(request).read_point(request)
+    text = CONTAINS.of(request)
+    if text is not None:
+        check_text("q", text, most=MAX_TEXT)
+    page = await context(request).operations.jobs(
+        filters=_filters(request),
+        limit=LIMIT.of(request),
+        before=CURSOR.of(request),
+        array=ARRAY.of(request),
+        text=text,
+    )
+    return answer(request, {**page, "as_of": as_of}, as_of=as_of)
+
+
+async def _ended(request: web.Request) -> web.Response:
+    for other in (ARRAY, CONTAINS, CURSOR):
+        if other.name in request.query:
+            raise InvalidInput("ended_after", f"goes with no {other.name}")
+    node_context, limit, filters = context(request), LIMIT.of(request), _filters(request)
+    ids = _ids(JOBS.of(request))
+    try:
+        after = mark_of(ENDED_AFTER.of(request) or "")
+    except ValueError as error:
+        raise InvalidInput("ended_after", str(error)) from None
+
+    async def look() -> tuple[dict[str, Any], dict[str, Any]]:
+        nonlocal after
+        as_of = await node_context.read_point(request)
+        while True:
+            page = await node_context.operations.ended(after, limit, filters=filters, ids=ids)
+            before, after = after, mark_of(page["cursor"])
+            if page["jobs"] or after == before:  # an empty page may have passed many other jobs
+                return page, as_of
+
+    page, as_of = await until(
+        request, look, lambda found: bool(found[0]["jobs"]), seconds=seconds_of(request), jobs=ids
+    )
+    return answer(request, {**page, "as_of": as_of}, as_of=as_of)
+
+
+def _ids(text: str | None) -> list[str] | None:
+    """Raises InvalidInput."""
+    if text is None:
+        return None
+    ids = ids_in(text)
+    if not 0 < len(ids) <= MOST_IDS:
+        raise InvalidInput("jobs", f"must be 1 to {MOST_IDS} ids with commas between them")
+    return ids
+
+
+@routes.get("/job_list")
+@operation(
+    "listForPeople",
+    fresh(JobList),
+    query=(STATE, KIND, GROUP, LIMIT, PLACE, *FRESHNESS),
+    links=(Link(to="listForPeople", parameters={"cursor": "$response.body#/cursor"}),),
+)
+async def people_list(request: web.Request) -> web.Response:
+    """The jobs as people read them: an array is one row; what runs comes first, then what waits, then what has
+    ended, the newest first. With `?state=` an array is there if a member of it is in that state. ``/jobs?array=``
+    lists the members."""
+    as_of = await context(request).read_point(request)
+    cursor = PLACE.of(request)
+    try:
+        after = place_of(cursor) if cursor is not None else FIRST
+    except ValueError as error:
+        raise InvalidInput("cursor", str(error)) from None
+    page = await context(request).operations.job_list(_filters(request), LIMIT.of(request), after)
+    return answer(request, {**page, "as_of": as_of}, as_of=as_of)
+
+
+@routes.get("/job_ids")
+@operation(
+    "listJobIds",
+    fresh(KnownIds),
+    query=(PREFIX, ID_LIMIT, *FRESHNESS),
+    beyond={"prefix": "it has printable characters only"},
+)
+async def ids(request: web.Request) -> web.Response:
+    """The jobs and arrays whose id begins with `?prefix=`, the newest first. Answers ``{"ids", "more"}``; an array
+    stands for all its members. Every other path takes complete ids only."""
+    as_of = await context(request).read_point(request)
+    prefix = PREFIX.of(request) or ""
+    if prefix:
+        check_text("prefix", prefix, most=MAX_TEXT)
+    found = await context(request).operations.ids(prefix, ID_LIMIT.of(request))
+    return answer(request, {**found, "as_of": as_of}, as_of=as_of)
+
+
+@routes.get("/jobs/{id}")
+@operation(
+    "getJob",
+    fresh(JobRecord | ArrayRecord | MemberToCome),
+    query=(WAIT, *FRESHNESS),
+    path=JOB,
+    problems=(404, 429),
+)
+async def record(request: web.Request) -> web.Response:
+    """One job with its history, and why it is pending. `?wait=30` answers when it has ended, or after 30 seconds."""
+    node_context, id = context(request), request.match_info["id"]
+
+    async def look() -> tuple[dict[str, Any], dict[str, Any]]:
+        as_of = await node_context.read_point(request)
+        return await node_context.operations.job(id), as_of
+
+    def has_ended(found: tuple[dict[str, Any], dict[str, Any]]) -> bool:
+        return found[0]["state"] in ENDED_STATES
+
+    job, as_of = await until(request, look, has_ended, seconds=seconds_of(request), jobs=[id])
+    return answer(request, {**job, "as_of": as_of}, as_of=as_of)
+
+
+@routes.post("/jobs/{id}/{verb:cancel|release|retry}")
+@operation(
+    "{verb}Job",
+    fresh(JobRecord | ArrayRecord | MemberToCome, "the job as it is now", KEY_RETURNED),
+    body=Reason,
+    headers=(KEY,),
+    path=JOB,
+    problems=(404, 409),
+    beyond={"reason": "it has printable characters only"},
+    verbs={
+        "cancel": "Cancels an unfinished job, or an array with all its members.",
+        "release": "Takes a job in progress from its worker and puts it back into the queue; no attempt is spent.",
+        "retry": "Starts a failed or cancelled job over, with all its attempts, or one that has lost its outputs.",
+    },
+)
+async def change(request: web.Request, body: Reason) -> web.Response:
+    """Answers 200 with the job, 404 if there is none, and 409 if its state does not allow this."""
+    operations = context(request).operations
+    job_id, verb = request.match_info["id"], request.match_info["verb"]
+    key = idempotency_key(request)
+    try:
+        match verb:
+            case "cancel":
+                job = await operations.cancel(job_id, body.reason, key=key)
+            case "release":
+                job = await operations.release(job_id, body.reason, key=key)
+            case _:
+                job = await operations.retry(job_id, key=key)
+    except Refused as error:
+        raise problem_of(error, key) from error
+    return answer(request, job, as_of=context(request).as_of(), headers={"Idempotency-Key": key})

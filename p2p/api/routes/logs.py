@@ -1,0 +1,476 @@
+"""``/jobs/{id}/logs``: the output of a job, live while it runs and also afterwards, through any node.
+
+An offset is the number of bytes that the attempt had ever written to the stream before; it stays valid when the log's
+cap drops old bytes (`p2p.runner.stream`). A client that was cut off adds the number of bytes that it has read to
+``X-P2P-Log-Offset`` and asks again with ``offset=`` this sum. It gets the rest: no byte twice, and none is missing that
+is still kept.
+
+If the attempt's node cannot provide the log, the stored copy is sent (`stored_logs`).
+
+Decides which node is asked, and which bytes are sent. Does not decide what is kept (the runner), or how the answer of
+another node gets here (`relay`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import AsyncIterator, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, NamedTuple
+from urllib.parse import quote, urlencode
+
+from aiohttp import web
+
+from coordination.errors import InvalidInput, Refused
+from coordination.queue import deleted_files
+from coordination.queue.log_table import StoredLog
+from p2p.api.routes import stored_logs
+from p2p.api.server.context import Context, context
+from p2p.api.server.errors import Problem
+from p2p.api.server.leader_lookup import from_leader
+from p2p.api.server.operation import TEXT, DeclaredAnswer, Header, flag, integer, operation, string
+from p2p.api.server.relay import DIRECT, LIVE, listens, relay
+from p2p.cluster.peer_client import PeerRefused
+from p2p.files.download import Unavailable
+from p2p.runner.stream import KeptRange, Stream
+
+routes = web.RouteTableDef()
+
+FOLLOW_SECONDS = 0.2
+START_SECONDS = 10.0  # how long after the acknowledgement of its claim an attempt may have no folder yet
+MAX_TAIL = 1_000_000
+MAX_OFFSET = 1 << 59
+JOB_ID = re.compile(r"[A-Za-z0-9_-]{1,56}(\.[0-9]{1,7})?")  # a member of an array is <array>.<index>
+COPIED_AT = "X-P2P-Log-Copied-At"
+_RANGE = re.compile(r"bytes=(\d{0,18})-(\d{0,18})")
+STREAM = string("stream", "which output", ("stdout", "stderr"), default="stdout")
+TAIL = integer("tail", "only this many lines at the end", least=0, most=MAX_TAIL)
+OFFSET = integer(
+    "offset",
+    "from this byte on, counted from the attempt's first; the node then adds no remarks to the text",
+    least=0,
+    most=MAX_OFFSET,
+)
+LIMIT = integer("limit", "at most this many bytes", least=0, most=MAX_OFFSET)
+FOLLOW = flag(
+    "follow", "1: also what the job adds, until the attempt is over; a clean end of the answer means that it is"
+)
+ATTEMPT = integer("attempt", "which attempt; by default the newest", least=1, most=1 << 31)
+RANK = integer("rank", "of a gang: the member of this rank", least=0, most=1 << 20)
+NODE = string("node", "of a gang: the member on this node")
+RANGE = Header(
+    name="Range",
+    about="a range of all bytes that were ever written (RFC 9110 §14); not together with follow, tail, offset or limit",
+    schema={"type": "string"},
+)
+JOB = {"id": ("a job, or a member of an array: <array>.<index>", {"type": "string", "minLength": 1})}
+
+
+def _counts(name: str, about: str) -> Header:
+    return Header(name=name, about=about, schema={"type": "integer", "minimum": 0})
+
+
+_LOG_HEADERS = (
+    _counts("X-P2P-Attempt", "the attempt that wrote it; 0: the job was never placed"),
+    Header(name="X-P2P-Node", about="the node on which it was written", schema={"type": "string"}),
+    _counts("X-P2P-Log-Offset", "the offset of the first byte of this text"),
+    _counts("X-P2P-Log-Start", "the first byte that is still kept"),
+    _counts("X-P2P-Log-Size", "how many bytes were ever written"),
+    Header(
+        name=COPIED_AT,
+        about="only for a stored copy that may lack the end of the log: when it was made, in unix seconds",
+        schema={"type": "number"},
+        always=False,
+    ),
+    _counts("X-P2P-Term", "the journal's term"),
+    _counts("X-P2P-Index", "the newest journal entry there"),
+)
+_CONTENT_RANGE = Header(name="Content-Range", about="which bytes these are", schema={"type": "string"})
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LogRequest:
+    """Which part of a log is requested. `range` is (first, last) of a Range header; (None, n): the last n bytes."""
+
+    stream: str
+    follow: bool
+    tail: int | None
+    offset: int | None
+    limit: int | None
+    range: tuple[int | None, int | None] | None
+
+    @classmethod
+    def of(cls, request: web.Request) -> LogRequest:
+        """Reads a request. Raises InvalidInput. An invalid Range header is ignored, as RFC 9110 §14.2 says."""
+        wanted = cls(
+            stream=STREAM.of(request),
+            follow=FOLLOW.of(request),
+            tail=TAIL.of(request),
+            offset=OFFSET.of(request),
+            limit=LIMIT.of(request),
+            range=range_of(request.headers.get("Range")),
+        )
+        if wanted.tail is not None and wanted.offset is not None:
+            raise InvalidInput("tail", "goes with no offset: one counts lines from the end, the other is a place")
+        if wanted.range is not None and (wanted.follow or {wanted.tail, wanted.offset, wanted.limit} != {None}):
+            raise InvalidInput("Range", "goes with none of follow, tail, offset and limit")
+        return wanted
+
+    @property
+    def counts(self) -> bool:
+        """Whether the client counts bytes, because it has named an offset or a range. Then the text has no remarks of
+        the node, and a gap breaks the connection off."""
+        return self.offset is not None or self.range is not None
+
+
+class Part(NamedTuple):
+    """The bytes to send: from offset `begin` to `end`. With ``follow`` more may come after `end`."""
+
+    begin: int
+    end: int
+    kept: KeptRange
+
+
+class _Log(NamedTuple):
+    """Whose log is requested. `live`: by the job's record the attempt is not over; it may not have started yet."""
+
+    job: str
+    attempt: int
+    node: str
+    live: bool
+
+
+@routes.get("/jobs/{id}/logs")
+@operation(
+    "getLogs",
+    {
+        200: DeclaredAnswer(media=TEXT, about="the log, as the job wrote it", headers=_LOG_HEADERS),
+        206: DeclaredAnswer(media=TEXT, about="the part that Range asked for", headers=(*_LOG_HEADERS, _CONTENT_RANGE)),
+    },
+    query=(STREAM, TAIL, OFFSET, LIMIT, FOLLOW, ATTEMPT, RANK, NODE),
+    headers=(RANGE,),
+    path=JOB,
+    problems=(404, 409, 416, 502, 503),
+    beyond={
+        "tail": "it is not given together with offset",
+        "rank": "it is not given together with node",
+        "Range": "it is not given together with follow, tail, offset or limit",
+    },
+)
+async def logs(request: web.Request) -> web.StreamResponse:
+    """The output of a job as plain text, of its newest attempt unless ``?attempt=N`` names another. Also
+    ``?stream=stdout|stderr``, ``?tail=LINES`` or ``?offset=BYTES``, ``?limit=BYTES``, ``?follow=1``; for a gang
+    ``?rank=N`` or ``?node=NAME``; or a Range header. If the attempt's node is gone or has deleted its folder, the
+    stored copy is sent."""
+    wanted = LogRequest.of(request)
+    number, rank, node = ATTEMPT.of(request), RANK.of(request), NODE.of(request)
+    node_context, job_id = context(request), id_in_path(request)
+    if rank is not None and node is not None:
+        raise InvalidInput("rank", "goes with no node: give one of them")
+    if DIRECT in request.headers and number is not None:
+        attempt, live = number, request.headers[DIRECT] == LIVE
+    else:
+        job = await find_job(node_context, job_id)
+        if "counts" in job:
+            raise Refused(409, f"{job_id} is an array; ask for a member's log: /jobs/{job_id}.INDEX/logs", field="id")
+        if not job.get("folder", True):  # a leader of an earlier build does not say
+            raise Refused(404, f"job {job['id']} has no logs: it was submitted without a folder", field="id")
+        if job.get("files_deleted", {}).get("logs"):
+            why = deleted_files.describe(job["files_deleted"])
+            raise Refused(404, f"the logs of job {job['id']} were {why}", field="id")
+        if wanted.follow and number is None and job["attempt"] == 0:
+            job = await _first_attempt(request, job)
+        job_id, attempt = job["id"], number or job["attempt"]
+        live = job["finished_at"] is None and attempt == job["attempt"]
+        if attempt > job["attempt"]:
+            raise Refused(
+                404, f"job {job_id} has no attempt {attempt}; its newest is {job['attempt']}", field="attempt"
+            )
+        worker = node or await _worker_of(node_context, job, attempt, rank)
+        if worker is not None and worker != node_context.settings.node_id:
+            remote = _Log(job_id, attempt, worker, live)
+            if (response := await _send_remote(request, wanted, remote, is_named=node is not None)) is not None:
+                return response
+        elif worker is None and attempt > 0 and (copy := await stored_logs.find(node_context, job_id, attempt, None)):
+            return await _send_copy(request, wanted, _Log(job_id, attempt, copy.worker, live), copy)
+    return await _send_local(request, wanted, _Log(job_id, attempt, node_context.settings.node_id, live))
+
+
+async def _worker_of(node_context: Context, job: dict[str, Any], attempt: int, rank: int | None) -> str | None:
+    """As `attempt_worker`. The members of a gang's earlier attempts are known by their stored logs."""
+    try:
+        return attempt_worker(job, attempt, rank)
+    except Refused:
+        for copy in await stored_logs.recorded(node_context, job["id"], attempt):
+            if copy.rank == rank:
+                return copy.worker
+        raise
+
+
+async def _send_remote(
+    request: web.Request, wanted: LogRequest, log: _Log, *, is_named: bool
+) -> web.StreamResponse | None:
+    """Sends the log of another node, or its stored copy. None: the attempt is live on a node that is not known here.
+    `is_named`: the client has named the node."""
+    node_context = context(request)
+    if stored_logs.is_away(node_context, log.node):
+        if copy := await stored_logs.find(node_context, log.job, log.attempt, log.node):
+            return await _send_copy(request, wanted, log, copy)
+        if not node_context.cluster.knows(log.node):
+            if log.live and not is_named:
+                return None
+            why = stored_logs.why_none(node_context, log.node, live=log.live)
+            raise Refused(404, f"there is no node {log.node[:80]} that could be asked, and {why}", field="node")
+    path = f"/jobs/{quote(log.job, safe='')}/logs?{urlencode({**request.query, 'attempt': log.attempt})}"
+    try:
+        return await relay(request, log.node, path, direct=LIVE if log.live else "1")
+    except Problem as problem:
+        if copy := await stored_logs.find(node_context, log.job, log.attempt, log.node):
+            return await _send_copy(request, wanted, log, copy)
+        problem.detail += f"; {stored_logs.why_none(node_context, log.node, live=log.live)}"
+        raise
+
+
+async def _send_local(request: web.Request, wanted: LogRequest, log: _Log) -> web.StreamResponse:
+    """Sends the log from the files of this node, or its stored copy if that has more."""
+    node_context, (job, attempt, node, live) = context(request), log
+    folder = node_context.attempt_folder(job, attempt)
+    stream, runs = Stream(str(folder / wanted.stream)), node_context.attempt_runs(job, attempt)
+    if attempt > 0 and runs is not True:
+        if not await asyncio.to_thread(folder.is_dir):
+            if runs is None:
+                raise Problem(503, f"node {node} has just started and does not know yet what it runs")
+            if not live:
+                if copy := await stored_logs.find(node_context, job, attempt, node):
+                    return await _send_copy(request, wanted, log, copy)
+                why = stored_logs.why_none(node_context, node)
+                detail = f"the logs of attempt {attempt} of job {job} are no longer kept on {node}, and {why}"
+                raise Refused(404, detail, field="attempt")
+        elif not live and (copy := await stored_logs.longer_copy(node_context, job, attempt, (wanted.stream,))):
+            return await _send_copy(request, wanted, log, copy)
+    part = await asyncio.to_thread(_part_of, wanted, stream)
+    response, sending = await _begin(request, wanted, log, stream, part)
+    if request.method == "HEAD":
+        return response
+    if wanted.follow and attempt > 0:
+        end = None if wanted.limit is None else part.begin + wanted.limit
+        await _follow(request, sending, folder, (job, attempt), end, live=live)
+    await response.write_eof()
+    return response
+
+
+async def _send_copy(request: web.Request, wanted: LogRequest, log: _Log, copy: StoredLog) -> web.StreamResponse:
+    """Sends a stored copy. A client that follows an attempt which is not over gets no clean end, and so asks again."""
+    stream = (await stored_logs.open_copy(context(request), log.job, copy)).stream(wanted.stream)
+    kept, goes_on = stream.look(), wanted.follow and log.live and not copy.final
+    if wanted.offset is not None and wanted.offset >= kept.size and not copy.final:
+        if goes_on:
+            raise Problem(503, f"node {log.node} cannot be asked now, and the stored copy has no more", field="node")
+        part = Part(wanted.offset, wanted.offset, kept)  # the client has read further while the node was there
+    else:
+        part = await stored_logs.reading(lambda: _part_of(wanted, stream))
+    headers = {} if copy.final else {COPIED_AT: str(copy.at_ms / 1000)}
+    try:
+        response, _ = await _begin(request, wanted, log, stream, part, headers)
+    except Unavailable as error:
+        raise ConnectionResetError(f"the stored copy broke off: {error}") from None
+    if request.method == "HEAD":
+        return response
+    if goes_on and part.end - part.begin != wanted.limit:
+        raise ConnectionResetError("the attempt is not over, and its node cannot be asked")
+    await response.write_eof()
+    return response
+
+
+async def _begin(
+    request: web.Request, wanted: LogRequest, log: _Log, stream: Stream, part: Part, more: dict[str, str] | None = None
+) -> tuple[web.StreamResponse, _Sending]:
+    """Sends the headers, with `more`, and the part. The response is left open."""
+    as_of = context(request).as_of()
+    notice = b""
+    if not wanted.counts and wanted.tail is None and part.begin > len(_gap_notice(part.begin)):
+        notice = _gap_notice(part.begin)  # it takes the place of the last dropped bytes, so that offsets stay right
+    headers = {
+        "Content-Type": "text/plain; charset=utf-8",
+        "X-Content-Type-Options": "nosniff",
+        "Accept-Ranges": "bytes",
+        "X-P2P-Attempt": str(log.attempt),
+        "X-P2P-Node": log.node,
+        "X-P2P-Log-Offset": str(part.begin - len(notice)),
+        "X-P2P-Log-Start": str(part.kept.start),
+        "X-P2P-Log-Size": str(part.kept.size),
+        "X-P2P-Term": str(as_of["term"]),
+        "X-P2P-Index": str(as_of["index"]),
+        **(more or {}),
+    }
+    if wanted.range is not None:
+        headers["Content-Range"] = f"bytes {part.begin}-{part.end - 1}/{part.kept.size}"
+        headers["Content-Length"] = str(part.end - part.begin)
+    response = web.StreamResponse(status=200 if wanted.range is None else 206, headers=headers)
+    await response.prepare(request)
+    sending = _Sending(response, stream, part.begin, counts=wanted.counts)
+    if request.method != "HEAD":
+        await response.write(notice)
+        if part.begin < part.end:
+            await sending.up_to(part.end)
+        if wanted.range is not None and sending.at != part.end:
+            raise ConnectionResetError("the job has emptied its log")  # the announced length cannot be sent
+    return response, sending
+
+
+def _part_of(wanted: LogRequest, stream: Stream) -> Part:
+    """Finds the requested bytes. Blocks. Raises Problem (416) if they do not exist, or are not kept any more."""
+    kept = stream.look()
+    begin, end = kept.start, kept.size
+    if wanted.range is not None:
+        first, last = wanted.range
+        if first is None:
+            begin = max(kept.start, kept.size - (last or 0))
+        else:
+            begin, end = max(kept.start, first), min(kept.size, MAX_OFFSET if last is None else last + 1)
+        if begin >= end:
+            raise _out_of_range(kept, "Range")
+    elif wanted.offset is not None:
+        if wanted.offset > kept.size:
+            raise _out_of_range(kept, "offset")
+        begin = max(kept.start, wanted.offset)
+    elif wanted.tail is not None:
+        begin = stream.last_lines(wanted.tail, kept)
+    if wanted.limit is not None:
+        end = min(end, begin + wanted.limit)
+    return Part(begin, end, kept)
+
+
+def _out_of_range(kept: KeptRange, field: str) -> Problem:
+    headers = {
+        "Content-Range": f"bytes */{kept.size}",
+        "X-P2P-Log-Start": str(kept.start),
+        "X-P2P-Log-Size": str(kept.size),
+    }
+    return Problem(
+        416, f"{kept.size} bytes were written so far, of which those from {kept.start} on are kept", field=field,
+        headers=headers,
+    )  # fmt: skip
+
+
+def range_of(header: str | None) -> tuple[int | None, int | None] | None:
+    """(first, last) of a Range header; (None, n): the last n bytes. None if there is none, or if it is to be ignored:
+    one that is invalid, and several ranges at once (RFC 9110 §14.2)."""
+    match = _RANGE.fullmatch(header.strip()) if header else None
+    if match is None or match[0] == "bytes=-":
+        return None
+    first, last = (int(text) if text else None for text in match.groups())
+    return None if first is not None and last is not None and last < first else (first, last)
+
+
+def _gap_notice(dropped: int) -> bytes:
+    return b"[p2p: %d bytes were dropped here, the log is capped]\n" % dropped
+
+
+def id_in_path(request: web.Request) -> str:
+    """The id of a job, which may become the name of a folder. Raises Refused (404) for what is none."""
+    job_id = request.match_info["id"]
+    if not JOB_ID.fullmatch(job_id):
+        raise Refused(404, f"there is no job {job_id[:80]!r}", field="id")
+    return job_id
+
+
+async def find_one(node_context: Context, job_id: str, what: str) -> dict[str, Any]:
+    """As `find_job`, for what only a single job has. Raises Refused (409) for an array, with the path ``…/what`` of its
+    members."""
+    job = await find_job(node_context, job_id)
+    if "counts" in job:
+        raise Refused(409, f"{job_id} is an array; ask for a member: /jobs/{job_id}.INDEX/{what}", field="id")
+    return job
+
+
+async def find_job(node_context: Context, job_id: str) -> dict[str, Any]:
+    """The job's record, from the leader, or from the copy here if there is no leader. Raises Refused (404, 503)."""
+    try:
+        job = await from_leader(node_context, f"/jobs/{quote(job_id, safe='')}")
+    except PeerRefused as error:
+        raise Refused(404, error.detail, field="id") from None
+    return job if job is not None else await node_context.operations.job(job_id)
+
+
+def attempt_worker(job: dict[str, Any], attempt: int, rank: int | None) -> str | None:
+    """The node that has or had this attempt, or the gang's member of this rank; None if that is not known any more.
+    Raises Refused (404)."""
+    if rank is not None:
+        members = job.get("members") or () if attempt == job["attempt"] else ()
+        found = next((member.get("worker") for member in members if member.get("rank") == rank), None)
+        if found is not None:
+            return str(found)
+        if rank > 0:
+            known = " that is still known; ask for it by its node" if attempt < job["attempt"] else ""
+            detail = f"attempt {attempt} of job {job['id']} has no member of rank {rank}{known}"
+            raise Refused(404, detail, field="rank")
+    if attempt == job["attempt"] and job["worker"] is not None:
+        return str(job["worker"])
+    rows = [row for row in job.get("history", ()) if row["attempt"] == attempt and row["worker"] is not None]
+    # The history of a gang has its first member in the claim, and the member that failed in the end.
+    return str(rows[0 if rank == 0 else -1]["worker"]) if rows else None
+
+
+async def _first_attempt(request: web.Request, job: dict[str, Any]) -> dict[str, Any]:
+    """Waits until a job has its first attempt: a client that follows it wants its output, not an empty answer."""
+    node_context = context(request)
+    while job["attempt"] == 0 and job["finished_at"] is None and listens(node_context, request):
+        await asyncio.sleep(FOLLOW_SECONDS)
+        job = await find_job(node_context, job["id"])
+    return job
+
+
+async def _follow(
+    request: web.Request, sending: _Sending, folder: Path, followed: tuple[str, int], end: int | None, *, live: bool
+) -> None:
+    """Sends what is added, until the attempt is over or `end` is reached. If the client hangs up or the node stops, the
+    connection breaks off: only a complete log ends cleanly."""
+    node_context = context(request)
+    start_seconds = START_SECONDS if live else 0.0
+    while end is None or sending.at < end:
+        ended = node_context.attempt_runs(*followed) is False
+        if ended and start_seconds > 0 and not await asyncio.to_thread(folder.is_dir):
+            ended, start_seconds = False, start_seconds - FOLLOW_SECONDS
+        await sending.up_to(end)
+        if ended:
+            return
+        await asyncio.sleep(FOLLOW_SECONDS)
+        if not listens(node_context, request):
+            raise ConnectionResetError("this node stops, or nobody listens any more")
+
+
+class _Sending:
+    """Sends a log; `at` is the offset of the next byte."""
+
+    def __init__(self, response: web.StreamResponse, stream: Stream, at: int, *, counts: bool) -> None:
+        self._response, self._stream, self._counts = response, stream, counts
+        self.at = at
+
+    async def up_to(self, end: int | None) -> None:
+        """Sends what the log has, at most up to `end`. If bytes were dropped before they could be sent, the text says
+        so. For a client that counts bytes the connection breaks off instead: it asks again, and learns where the rest
+        begins."""
+        size = (await asyncio.to_thread(self._stream.look)).size
+        if size < self.at:  # the job itself has emptied its file
+            self._refuse_gap()
+            self.at = 0
+        async for offset, chunk in _read_chunks(self._stream.chunks(self.at, size if end is None else min(end, size))):
+            if offset > self.at:
+                self._refuse_gap()
+                await self._response.write(_gap_notice(offset - self.at))
+            await self._response.write(chunk)
+            self.at = offset + len(chunk)
+
+    def _refuse_gap(self) -> None:
+        """Breaks the connection off if the client counts bytes."""
+        if self._counts:
+            raise ConnectionResetError("what comes next in the log is not there any more")
+
+
+async def _read_chunks(blocking: Iterator[tuple[int, bytes]]) -> AsyncIterator[tuple[int, bytes]]:
+    """The chunks of a log; a thread reads each from the disk."""
+    while (chunk := await asyncio.to_thread(next, blocking, None)) is not None:
+        yield chunk

@@ -1,0 +1,171 @@
+"""Pages about nodes: health, readiness, status, the list of all nodes, maintenance, metrics, shutdown."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from aiohttp import web
+from pydantic import Field
+
+from coordination.errors import InvalidInput
+from coordination.health import from_a_copy
+from coordination.leader.departures import FOR_REMOVAL
+from coordination.queue.job import Number, StrictModel, Text
+from p2p.api.responses.node import BriefStatus, Health, Index, Mark, Nodes, Ready, ShuttingDown, Status
+from p2p.api.routes.departures import with_departure
+from p2p.api.routes.queue import Nothing
+from p2p.api.server.context import answer, context
+from p2p.api.server.errors import Problem
+from p2p.api.server.operation import (
+    FRESHNESS,
+    TEXT,
+    DeclaredAnswer,
+    first_sentence,
+    flag,
+    fresh,
+    operation,
+    operation_of,
+)
+
+routes = web.RouteTableDef()
+
+NODE = {"id": ("the node's id", {"type": "string", "minLength": 1})}
+BRIEF = flag("brief", "1: without the peers, the loops and the queue")
+METRICS = DeclaredAnswer(media=TEXT, about="Prometheus text, version 0.0.4; OpenMetrics if Accept asks for it")
+
+
+@routes.get("/")
+@operation("index", Index, query=None)
+async def index(request: web.Request) -> web.Response:
+    """Every path of this API, with its method and purpose."""
+    pages = []
+    for route in request.app.router.routes():
+        if route.method != "HEAD" and route.resource is not None:
+            pages += [{"method": route.method, "path": path, "about": about} for path, about in _pages(route)]
+    return answer(request, {"node_id": context(request).settings.node_id, "pages": pages})
+
+
+def _pages(route: web.AbstractRoute) -> list[tuple[str, str]]:
+    """(path, purpose) of a route. One with verbs has several: ``/jobs/{id}/cancel``, ``/jobs/{id}/release``, …"""
+    assert route.resource is not None
+    path = route.resource.canonical
+    purpose = first_sentence(route.handler.__doc__ or "")
+    declared = operation_of(route.handler)
+    verbs = declared.verbs if declared is not None else {}
+    return [(path.replace("{verb}", verb), about) for verb, about in verbs.items()] or [(path, purpose)]
+
+
+@routes.get("/health")
+@operation("health", Health, query=None)
+async def health(request: web.Request) -> web.Response:
+    """Answers 200 as long as the node's process runs."""
+    return answer(request, {"status": "ok"})
+
+
+@routes.get("/ready")
+@operation("ready", Ready, query=None)
+async def ready(request: web.Request) -> web.Response:
+    """Answers 200 when this node can take work, else 503 with the reason."""
+    status = context(request).node_status()
+    if status["not_ready"] is not None:
+        raise Problem(503, status["not_ready"], ready=False, reason=status["not_ready"])
+    return answer(request, {"ready": True})
+
+
+@routes.get("/status")
+@operation("status", fresh(Status | BriefStatus), query=(BRIEF, *FRESHNESS))
+async def status(request: web.Request) -> web.Response:
+    """Everything about this node and its queue; ``?brief=1`` leaves out the peers, the loops and the queue."""
+    node_context = context(request)
+    as_of = await node_context.read_point(request, page=True)
+    if BRIEF.of(request):  # for clients that ask every other second: a thousand peers make a large page
+        return answer(request, {**node_context.node_status(brief=True), "as_of": as_of}, as_of=as_of)
+    full_status = await node_context.operations.status()
+    queue = full_status.get("work_queue")
+    if queue is not None and "as_of" not in queue and as_of["consistency"] == "stale":
+        # No node with a newer copy could be asked.
+        queue["health"] = from_a_copy(queue["health"], as_of["age_seconds"])
+    return answer(request, {**full_status, "as_of": as_of}, as_of=as_of)
+
+
+@routes.get("/nodes")
+@operation("listNodes", fresh(Nodes), query=FRESHNESS)
+async def nodes(request: web.Request) -> web.Response:
+    """Every node by id: state, role, resources, running jobs."""
+    node_context = context(request)
+    as_of = await node_context.read_point(request, page=True)
+    members = node_context.nodes()
+    known = node_context.dispatcher.leads or node_context.has_copy()
+    marks = await node_context.operations.node_marks(members) if known else {}
+    shown = {name: with_departure(node_context, name, row | marks.get(name, {})) for name, row in members.items()}
+    return answer(request, {"nodes": shown, "as_of": as_of}, as_of=as_of)
+
+
+class MarkBody(StrictModel):
+    """The reason of a mark, and the deadline of a drain."""
+
+    reason: Annotated[Text, Field(min_length=1, max_length=300)] = Field("operator", description="shown with the node")
+    deadline_seconds: Number | None = Field(
+        None,
+        ge=0,
+        le=30 * 86_400,
+        description="drain only: jobs that still run then are stopped, and go to other nodes",
+    )
+    remove: bool = Field(
+        False, description="drain only: the node leaves permanently, and also hands over its vote and its files"
+    )
+
+
+@routes.post("/nodes/{id}/{verb:drain|undrain|cordon|uncordon}")
+@operation(
+    "{verb}Node",
+    Mark,
+    body=MarkBody,
+    path=NODE,
+    problems=(404,),
+    verbs={
+        "drain": "Places no new jobs on the node, for a restart or, with `remove`, for its removal.",
+        "undrain": "Takes a drain back.",
+        "cordon": "Places no new jobs on the node; the jobs that run there go on.",
+        "uncordon": "Takes a cordon back.",
+    },
+    beyond={
+        "deadline_seconds": "it is given for drain only",
+        "remove": "it is given for drain only",
+        "reason": "it has printable characters only",
+    },
+)
+async def mark(request: web.Request, body: MarkBody) -> web.Response:
+    """Cordon: no new jobs are placed on the node. Drain: the same, in preparation for a restart or a removal."""
+    node_context, node_id, verb = context(request), request.match_info["id"], request.match_info["verb"]
+    dispatcher = node_context.dispatcher
+    if (
+        node_id not in node_context.nodes()
+        and node_id not in dispatcher.capacities
+        and node_id not in dispatcher.maintenance.marks
+    ):
+        raise Problem(404, f"there is no node {node_id[:80]!r}", field="id")
+    if body.deadline_seconds is not None and verb != "drain":
+        raise InvalidInput("deadline_seconds", f"belongs to drain, not to {verb}")
+    if body.remove and verb != "drain":
+        raise InvalidInput("remove", f"belongs to drain, not to {verb}")
+    reason = FOR_REMOVAL + body.reason if body.remove else body.reason
+    marks = await node_context.operations.mark_node(node_id, verb, reason, body.deadline_seconds)
+    row = {"node": node_id, **node_context.nodes().get(node_id, {}), **marks}
+    return answer(request, with_departure(node_context, node_id, row))
+
+
+@routes.get("/metrics")
+@operation("metrics", METRICS, query=None)
+async def metrics(request: web.Request) -> web.Response:
+    """The metrics of this node as Prometheus text, or as OpenMetrics if the Accept header prefers it."""
+    body, kind = await context(request).metrics(request.headers.get("Accept", ""))
+    return web.Response(body=body, headers={"Content-Type": kind, "Vary": "Accept"})
+
+
+@routes.post("/admin/shutdown")
+@operation("shutdown", ShuttingDown, body=Nothing)
+async def shutdown(request: web.Request, body: Nothing) -> web.Response:
+    """Stops this node cleanly; its jobs go on under the runner."""
+    context(request).shut_down()
+    return answer(request, {"shutting_down": True})

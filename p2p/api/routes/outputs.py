@@ -1,0 +1,199 @@
+"""``/jobs/{id}/files``: what a job has left in its output folder, attempt by attempt, from whichever node has it.
+
+Decides which files are meant if no attempt is named: the latest snapshot unless published outputs supersede it, or
+else the newest attempt that completed, or else the newest. Who may ask is decided by `security`: unlike logs, files
+need the token on the node's machine too.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from typing import Any
+from urllib.parse import quote, urlencode
+
+from aiohttp import web
+
+from coordination.errors import OutcomeUnknown, Refused
+from coordination.queue import deleted_files
+from p2p.api.responses.files import JobFiles
+from p2p.api.routes.downloads import download, path_in
+from p2p.api.routes.logs import JOB, find_job, id_in_path
+from p2p.api.server.context import Context, answer, context
+from p2p.api.server.operation import DeclaredAnswer, Header, flag, integer, operation
+from p2p.files.download import Unavailable
+from p2p.files.link import BYTES
+from p2p.files.tree import Entry, Tree
+
+routes = web.RouteTableDef()
+
+ATTEMPT = integer(
+    "attempt",
+    "which attempt; by default that of the latest snapshot, the newest that completed, or the newest",
+    least=1,
+    most=1 << 31,
+)
+SNAPSHOT = flag("snapshot", "1: the latest snapshot, even if its attempt has published outputs")
+RANK = integer("rank", "of a gang: the member of this rank", least=0, most=1 << 20)
+AFTER = integer("after", "only what comes behind so many: those of the pages before", least=0, most=1 << 30, default=0)
+LIMIT = integer("limit", "at most so many files", least=0, most=10_000, default=1_000)
+PATH = {"path": ("the path of a file in the output folder", {"type": "string", "minLength": 1})}
+
+
+def _text(name: str, about: str) -> Header:
+    return Header(name=name, about=about, schema={"type": "string"})
+
+
+RANGE = _text("Range", "only these bytes (RFC 9110 §14)")
+IF_RANGE = _text("If-Range", "the ETag of what the client has begun with; if it is another file now, all of it comes")
+SNAPSHOT_AT = "X-P2P-Snapshot-At"
+_FILE_HEADERS = (
+    _text("Content-Disposition", "its name"),
+    _text("ETag", "changes when the content changes"),
+    Header(
+        name=SNAPSHOT_AT,
+        about="only for a file from a snapshot: when the snapshot was taken, in unix seconds",
+        schema={"type": "number"},
+        always=False,
+    ),
+)
+
+
+@routes.get("/jobs/{id}/files")
+@operation("listJobFiles", JobFiles, query=(ATTEMPT, RANK, SNAPSHOT, AFTER, LIMIT), path=JOB, problems=(404, 409))
+async def listing(request: web.Request) -> web.Response:
+    """What a job has left: which attempts left something, and the files of one of them.
+
+    If the newest attempt has published no outputs, because it is running or its node was lost, the files are those of
+    the latest snapshot, and `snapshot` says when it was taken. The same applies if the attempt failed without a final
+    snapshot, because it may have died during a save; `attempt` then selects the files as they were at its end."""
+    node_context = context(request)
+    job = await _job(request)
+    left: list[dict[str, Any]] = job["outputs"]
+    chosen = _chosen(request, job)
+    snapshot = chosen and chosen.get("snapshot")
+    nodes = await holders(node_context, [one["root"] for one in (*left, snapshot) if one])
+    entries: tuple[Entry, ...] = ()
+    if chosen is not None:
+        entries = (await _tree(node_context, chosen["root"])).entries
+    after, limit = AFTER.of(request), LIMIT.of(request)
+    body = {
+        "job": job["id"],
+        "left": [{**one, "nodes": nodes.get(one["root"], [])} for one in left],
+        "attempt": chosen and chosen["attempt"],
+        "rank": chosen and chosen["rank"],
+        "snapshot": snapshot and {**snapshot, "nodes": nodes.get(snapshot["root"], [])},
+        "files": [_shown(job["id"], chosen, entry) for entry in entries[after : after + limit]] if chosen else [],
+        "more": after + limit < len(entries),
+    }
+    return answer(request, body)
+
+
+@routes.get(r"/jobs/{id}/files/{path:[\s\S]+}")  # a name may have line ends
+@operation(
+    "getJobFile",
+    {
+        200: DeclaredAnswer(media=BYTES, about="the file", headers=_FILE_HEADERS),
+        206: DeclaredAnswer(
+            media=BYTES,
+            about="the part that Range asked for",
+            headers=(*_FILE_HEADERS, _text("Content-Range", "which bytes these are")),
+        ),
+    },
+    query=(ATTEMPT, RANK, SNAPSHOT),
+    headers=(RANGE, IF_RANGE),
+    path=JOB | PATH,
+    problems=(404, 409, 416),
+)
+async def one_file(request: web.Request) -> web.StreamResponse:
+    """One file that a job has left, or one file of its latest snapshot, chosen as in the list of its files."""
+    job, path = await _job(request), path_in(request)
+    chosen = _chosen(request, job)
+    if chosen is None:
+        raise Refused(404, f"job {job['id']} has left no files", field="id")
+    headers = {SNAPSHOT_AT: str(chosen["snapshot"]["at"])} if "snapshot" in chosen else {}
+    return await download(request, chosen["root"], path, added=headers)
+
+
+async def _job(request: web.Request) -> dict[str, Any]:
+    """The record of the job in the path. Raises Refused: 404, also if its files were deleted, and 409 for an array."""
+    id = id_in_path(request)
+    job = await find_job(context(request), id)
+    if "counts" in job:
+        raise Refused(409, f"{id} is an array; ask for a member's files: /jobs/{id}.INDEX/files", field="id")
+    if "files_deleted" in job and not job["outputs"] and not job["snapshot"]:
+        raise Refused(404, f"the files of job {id} were {deleted_files.describe(job['files_deleted'])}", field="id")
+    return job
+
+
+def _chosen(request: web.Request, job: dict[str, Any]) -> dict[str, Any] | None:
+    """The requested tree, as a row of `outputs`; None if the request names none and the job has none. Raises Refused
+    (404)."""
+    attempt, rank, only_snapshot = ATTEMPT.of(request), RANK.of(request), SNAPSHOT.of(request)
+    published, snapshots = (
+        [one for one in trees if attempt in (None, one["attempt"]) and rank in (None, one["rank"])]
+        for trees in (job["outputs"], _snapshot_trees(job))
+    )
+    if snapshots and (only_snapshot or not published):
+        return snapshots[0]
+    if only_snapshot:
+        raise Refused(404, f"job {job['id']} has no such snapshot", field="snapshot")
+    if not published and (attempt, rank) != (None, None):
+        field, what = ("attempt", f"attempt {attempt}") if attempt is not None else ("rank", f"rank {rank}")
+        raise Refused(404, f"{what} of job {job['id']} has left no files", field=field)
+    if snapshots and attempt is None and not any(_supersedes(one, snapshots[0]) for one in published):
+        return snapshots[0]
+    return next((one for one in published if one["ok"]), published[0] if published else None)
+
+
+def _snapshot_trees(job: dict[str, Any]) -> list[dict[str, Any]]:
+    """The outputs in the latest snapshot, shaped like the rows of `outputs`."""
+    snapshot = job.get("snapshot")  # an older leader sends none
+    if snapshot is None or job["state"] == "completed":
+        return []
+    taken = {"at": snapshot["at"], "final": snapshot["final"]}
+    return [
+        {**tree, "attempt": snapshot["attempt"], "rank": member["rank"], "snapshot": tree | taken}
+        for member in snapshot["members"]
+        if (tree := member["outputs"]) is not None
+    ]
+
+
+def _supersedes(published: dict[str, Any], snapshot: dict[str, Any]) -> bool:
+    """An attempt that failed without a final snapshot may have died in the middle of a save, so its published files do
+    not supersede its snapshot."""
+    if published["attempt"] != snapshot["attempt"]:
+        return bool(published["attempt"] > snapshot["attempt"])
+    return bool(published["ok"] or snapshot["snapshot"]["final"])
+
+
+async def holders(node_context: Context, roots: Iterable[str]) -> dict[str, list[str]]:
+    """The nodes that have each of these trees now; empty if nobody leads, for only the leader knows."""
+    wanted = list(dict.fromkeys(roots))
+    try:
+        return await node_context.files.leader.holders(wanted) if wanted else {}
+    except (Refused, OutcomeUnknown):
+        return {}
+
+
+async def _tree(node_context: Context, root: str) -> Tree:
+    """The list of a tree, from this node or another. Raises Refused (404)."""
+    try:
+        return await node_context.files.listed_anywhere(root)
+    except Unavailable as error:
+        raise Refused(404, f"no node that can be reached has these files: {error}", field="id") from None
+
+
+def _shown(job: str, chosen: dict[str, Any], entry: Entry) -> dict[str, Any]:
+    """An entry for people. `href` is for programs: a name that is no text cannot be put together again from `path`."""
+    whose = urlencode(
+        {"attempt": chosen["attempt"], "rank": chosen["rank"]} | ({"snapshot": 1} if "snapshot" in chosen else {})
+    )
+    return {
+        "path": os.fsdecode(entry.path),
+        "kind": "file" if entry.is_file else "link" if entry.is_link else "folder",
+        "size": entry.size,
+        "permissions": f"{entry.mode & 0o777:03o}",
+        "target": os.fsdecode(entry.content) if entry.is_link else None,
+        "href": f"/jobs/{quote(job, safe='')}/files/{quote(entry.path)}?{whose}" if entry.is_file else None,
+    }

@@ -1,0 +1,227 @@
+"""``/peer/*``: requests between nodes. Bodies are msgpack; like all requests they need the cluster's token."""
+
+from __future__ import annotations
+
+import asyncio
+
+from aiohttp import web
+
+from config.units import LATEST
+from coordination.leader.leader_events import HeardUpTo
+from p2p.api.routes import stored_logs
+from p2p.api.routes.curves import reported_here
+from p2p.api.routes.logs import JOB_ID
+from p2p.api.routes.ports import ports_here
+from p2p.api.routes.processes import look
+from p2p.api.routes.stacks import stack_here
+from p2p.api.server.bodies import check_query, query_int, query_number, read_object, read_raw
+from p2p.api.server.context import answer, context
+from p2p.api.server.errors import Problem
+from p2p.api.server.relay import relay
+from p2p.cluster.membership.member import MalformedMessage, MembershipError
+from p2p.cluster.peer_client import PACKED
+from p2p.cluster.refused_nodes import MOST
+from p2p.loops import dispatcher_client
+from p2p.raft.journal import snapshot
+from p2p.worker.report_file import Window
+
+routes = web.RouteTableDef()
+
+MAX_CHUNK = 4 << 20
+MAX_WAIT_SECONDS = 2.0  # how long a follower's request for the leader's events is held; it has other work too
+
+
+@routes.get("/peer/link", allow_head=False)
+async def link(request: web.Request) -> web.StreamResponse:
+    """Opens a WebSocket between two voters."""
+    return await context(request).cluster.serve_link(request)
+
+
+@routes.post("/peer/gossip")
+async def gossip(request: web.Request) -> web.Response:
+    """Takes a message of the membership protocol; the answer is another one."""
+    check_query(request)
+    try:
+        reply = await context(request).cluster.handle_gossip(await read_raw(request))
+    except MalformedMessage as error:
+        raise Problem(400, str(error), field="(body)") from None
+    except MembershipError as error:  # gossip does not run yet, or not any more, or is overloaded
+        raise Problem(503, str(error)) from None
+    return web.Response(body=reply, content_type=PACKED)
+
+
+@routes.get("/peer/hello")
+async def hello(request: web.Request) -> web.Response:
+    """Who this node is: its id, disk and cluster, and the peers that it was configured with."""
+    check_query(request)
+    return answer(request, context(request).cluster.hello(request.headers))
+
+
+@routes.post("/peer/refused")
+async def refused(request: web.Request) -> web.Response:
+    """Takes from another node whom it has refused to let in, and why: ``{"nodes": {node: why}}``."""
+    check_query(request)
+    nodes = (await read_object(request)).get("nodes")
+    for node, why in list(nodes.items())[:MOST] if isinstance(nodes, dict) else ():
+        context(request).cluster.refused.note(str(node), str(why))
+    return answer(request, {})
+
+
+@routes.get("/peer/links")
+async def links(request: web.Request) -> web.Response:
+    """The connections between this voter and others: what was sent and dropped on them, and which were refused."""
+    check_query(request)
+    return answer(request, context(request).cluster.links_status())
+
+
+@routes.get("/peer/alerts")
+async def alerts(request: web.Request) -> web.Response:
+    """The alerts about the cluster, and the events that only the leader reports, for nodes with a copy of the queue.
+    With ?by= (the node that asks) and how far it has read (`LeaderEvents.more`), the request is held until there is
+    something new."""
+    check_query(request, "by", "life", "number", "changes")
+    node_context, query = context(request), request.query
+    heard_up_to = HeardUpTo(
+        query.get("life", ""),
+        query_int(request, "number", least=0, most=1 << 60) or 0,
+        -1 if (changes := query_int(request, "changes", least=0, most=1 << 60)) is None else changes,
+    )
+    if not node_context.dispatcher.leads:
+        raise Problem(503, "this node does not lead")
+    news = await node_context.leader_events.more(
+        query.get("by", ""), heard_up_to, MAX_WAIT_SECONDS, node_context.stopping.is_set
+    )
+    if not node_context.dispatcher.leads:
+        raise Problem(503, "this node does not lead any more")
+    return answer(request, news)
+
+
+@routes.post("/peer/genesis")
+async def genesis(request: web.Request) -> web.Response:
+    """Whether this blank node sees the same members: ``{"members": [[node, disk]…]}``. Answers ``{"why": ""}`` if it
+    does, else with the reason."""
+    check_query(request)
+    body = await read_object(request)
+    members = body.get("members")
+    if not isinstance(members, list) or not all(
+        isinstance(m, list | tuple) and len(m) == 2 and all(isinstance(part, str) for part in m) for m in members
+    ):
+        raise Problem(400, "must be a list of [node, disk]", field="members")
+    return answer(request, {"why": await context(request).cluster.confirms([(m[0], m[1]) for m in members])})
+
+
+@routes.get("/peer/capabilities")
+async def capabilities(request: web.Request) -> web.Response:
+    """The resources of this node, or what it knows of those of ?node=."""
+    check_query(request, "node")
+    node_context = context(request)
+    name = request.query.get("node", node_context.settings.node_id)
+    found = await node_context.cluster.ask_capabilities(name)
+    if found is None:
+        raise Problem(404, f"nothing is known of {name[:80]!r}", field="node")
+    return answer(request, found)
+
+
+@routes.get("/peer/progress/{job}/{attempt:[0-9]{1,9}}")
+async def progress(request: web.Request) -> web.Response:
+    """What an attempt on this node has reported over time, see `p2p.worker.progress_log`: the first ?limit= samples
+    ?after= a time, or with ?thinned=1 as many as a chart needs."""
+    check_query(request, "after", "limit", "thinned")
+    after, limit = query_number(request, "after", most=LATEST), query_int(request, "limit", least=1, most=1 << 30)
+    wanted = None if "thinned" in request.query else Window.of(after, limit)
+    job, attempt = request.match_info["job"], int(request.match_info["attempt"])
+    if not JOB_ID.fullmatch(job):
+        raise Problem(404, f"there is no job {job[:80]!r}", field="job")  # it must not become the name of a folder
+    found = await reported_here(context(request), job, attempt, wanted)
+    if found is None:
+        raise Problem(404, f"attempt {attempt} of job {job} is not kept any more", field="attempt")
+    return answer(request, found._asdict())
+
+
+@routes.get("/peer/logs/{job}/{attempt:[0-9]{1,9}}")
+async def logs(request: web.Request) -> web.Response:
+    """The stored copies of an attempt's logs, as this node's copy of the queue records them."""
+    check_query(request)
+    job, attempt = request.match_info["job"], int(request.match_info["attempt"])
+    return answer(request, {"logs": await stored_logs.recorded_here(context(request), job, attempt)})
+
+
+@routes.get("/peer/processes/{job}/{attempt:[0-9]{1,9}}")
+async def processes(request: web.Request) -> web.Response:
+    """What an attempt on this node does now."""
+    check_query(request)
+    job, attempt = request.match_info["job"], int(request.match_info["attempt"])
+    return answer(request, await look(context(request), job, attempt))
+
+
+@routes.get("/peer/ports/{job}/{attempt:[0-9]{1,9}}")
+async def ports(request: web.Request) -> web.Response:
+    """The ports on which an attempt on this node listens."""
+    check_query(request)
+    job, attempt = request.match_info["job"], int(request.match_info["attempt"])
+    return answer(request, await ports_here(context(request), job, attempt))
+
+
+@routes.get("/peer/stack/{job}/{attempt:[0-9]{1,9}}")
+async def stack(request: web.Request) -> web.Response:
+    """Where in its code an attempt on this node is; ?take= says why that is to be read now. Otherwise what was kept."""
+    check_query(request, "take")
+    job, attempt = request.match_info["job"], int(request.match_info["attempt"])
+    return answer(request, await stack_here(context(request), job, attempt, request.query.get("take", "")))
+
+
+@routes.post("/peer/wish")
+async def wish(request: web.Request) -> web.Response:
+    """Stores whether an operator wants this node to vote: ``{"voter": true|false}``."""
+    check_query(request)
+    voter = (await read_object(request)).get("voter")
+    if not isinstance(voter, bool):
+        raise Problem(400, "must be true or false", field="voter")
+    node_context = context(request)
+    await asyncio.to_thread(node_context.cluster.remember_wish, voter)
+    node_context.cluster.refresh()
+    return answer(request, {"voter": voter})
+
+
+@routes.get("/peer/snapshot/{name}")
+async def chunk(request: web.Request) -> web.Response:
+    """A part of a snapshot: ?length= bytes from ?offset= on."""
+    check_query(request, "offset", "length")
+    offset = query_int(request, "offset", least=0, most=1 << 50) or 0
+    length = query_int(request, "length", least=1, most=MAX_CHUNK) or MAX_CHUNK
+    node_context = context(request)
+    try:
+        raw = await asyncio.to_thread(
+            snapshot.read_chunk, node_context.cluster.snapshots, request.match_info["name"], offset, length
+        )
+    except snapshot.SnapshotError as error:
+        raise Problem(404, str(error), field="name") from None
+    return web.Response(body=raw, content_type="application/octet-stream")
+
+
+@routes.post("/peer/desk/{call}")
+async def dispatcher_call(request: web.Request) -> web.Response:
+    """Carries out a worker's call to the leader's dispatcher, see `p2p.loops.dispatcher_client`."""
+    check_query(request)
+    node_context, transport = context(request), request.transport
+
+    def gone() -> bool:
+        return transport is None or transport.is_closing() or node_context.stopping.is_set()
+
+    body = await read_object(request)
+    call = request.match_info["call"]
+    try:
+        result = await dispatcher_client.serve(node_context.dispatcher, call, body, gone)
+    except (KeyError, TypeError, ValueError, IndexError, AttributeError) as error:
+        raise Problem(400, f"is no {call[:40]!r} of this version: {type(error).__name__}", field="(body)") from None
+    if result is None:
+        raise Problem(404, f"there is no call {call[:40]!r}", field="call")
+    return answer(request, result)
+
+
+@routes.route("*", "/peer/tunnel/{node}/{path:.*}")
+async def tunnel(request: web.Request) -> web.StreamResponse:
+    """Passes a request on to a node that cannot be dialled, through the tunnel that it holds to this one."""
+    rest = request.rel_url.raw_path.split("/", 4)[4]  # still quoted, else a slash in a name would be one of the path
+    body = await read_raw(request)
+    return await relay(request, request.match_info["node"], f"/{rest}", via_tunnel=True, body=body)

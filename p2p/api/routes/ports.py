@@ -1,0 +1,141 @@
+"""``/jobs/{id}/ports``: web pages and whatever else a job serves on its node, reached through any node.
+
+``/ports/NODE/JOB/ATTEMPT/PORT/CONNECTION`` is one TCP connection to a port of a job, for `p2p.cli.port_forward`. A GET
+opens it, and its answer is what comes from there. Each POST sends the bytes of its body, and ``?end=1`` says that there
+will be no more. ``?at=`` is how many went before, so the client may send a request again whose answer was lost. Both go
+wherever requests go, so also to nodes that cannot be dialled. The client makes up the name of the connection.
+
+Only ports on which a process of the job listens can be reached: nobody gets into a node's network this way.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import AsyncIterator
+from typing import Any
+
+from aiohttp import web
+
+from coordination.errors import Refused
+from p2p.api.responses.processes import JobPorts
+from p2p.api.routes.logs import JOB, JOB_ID, NODE, RANK
+from p2p.api.routes.processes import ONE_OF_THEM, running_attempt, told_by
+from p2p.api.server.bodies import query_int, query_text, read_raw, refuse_others
+from p2p.api.server.context import Context, answer, context
+from p2p.api.server.errors import Problem
+from p2p.api.server.operation import operation
+from p2p.api.server.relay import elsewhere, next_chunk, relay
+from p2p.files.link import BYTES
+from p2p.worker.job_ports import Connection, Port, listening
+
+routes = web.RouteTableDef()
+
+PATH = "/ports/{node}/{job}/{attempt}/{port}/{connection}"
+MOST_CONNECTIONS = 500
+CONNECT_SECONDS = 2.0
+ROOM_SECONDS = 3.0  # for the job to read what it was sent before
+CHUNK_BYTES = 64 << 10
+_NAME = re.compile("[0-9a-zA-Z]{16,64}")  # of a connection; whoever knows it may write to it
+
+
+@routes.get("/jobs/{id}/ports")
+@operation("getPorts", JobPorts, query=(RANK, NODE), path=JOB, problems=(404, 409, 503), beyond=ONE_OF_THEM)
+async def ports(request: web.Request) -> web.Response:
+    """The TCP ports on which a running job listens. `p2pctl port-forward` brings them to your machine. For a gang
+    ``?rank=N`` or ``?node=NAME``."""
+    node_context, running = context(request), await running_attempt(request, "ports")
+    if running.node is None:
+        raise Refused(409, f"job {running.job} does not run now", field="id")
+    if running.node == node_context.settings.node_id:
+        return answer(request, await ports_here(node_context, running.job, running.attempt))
+    return answer(request, await told_by(node_context, running, "ports"))
+
+
+async def ports_here(node_context: Context, job: str, attempt: int) -> dict[str, Any]:
+    """The ports of an attempt on this node. Raises Refused (503) if the kernel does not answer."""
+    found = await _ports(node_context, job, attempt)
+    told = [{"port": one.port, "pid": one.pid, "command": one.command} for one in found]
+    return {"job": job, "attempt": attempt, "node": node_context.settings.node_id, "ports": told}
+
+
+async def _ports(node_context: Context, job: str, attempt: int) -> list[Port]:
+    pids = await node_context.attempt_pids(job, attempt)
+    return await asyncio.to_thread(listening, pids) if pids else []
+
+
+@routes.get(PATH, allow_head=False)
+async def connect(request: web.Request) -> web.StreamResponse:
+    """Opens a connection to a job's port; the answer is what comes from there."""
+    refuse_others(request, ())
+    if (node := elsewhere(request, request.match_info["node"])) is not None:
+        return await relay(request, node, request.rel_url.raw_path)
+    connections, name = context(request).port_connections, request.match_info["connection"]
+    if not _NAME.fullmatch(name) or name in connections:
+        raise Refused(409, "a connection has a new name of 16 to 64 letters and digits", field="connection")
+    if len(connections) >= MOST_CONNECTIONS:
+        raise Problem(503, f"this node has {MOST_CONNECTIONS} connections to ports of jobs, and takes no more")
+    reader, writer = await _open(request)
+    connections[name] = Connection(writer)
+    try:
+        response = web.StreamResponse(headers={"Content-Type": BYTES})
+        await response.prepare(request)
+        await response.write(b"")  # the client waits for the head
+        chunks = _chunks(reader)
+        while (chunk := await next_chunk(request, chunks)) is not None:
+            await response.write(chunk)
+        await response.write_eof()
+        return response
+    finally:
+        connections.pop(name, None)
+        writer.transport.abort()
+
+
+async def _open(request: web.Request) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    """Raises Refused (404) and Problem (502)."""
+    job, attempt, port = (request.match_info[name] for name in ("job", "attempt", "port"))
+    sound = JOB_ID.fullmatch(job) and attempt.isdecimal() and port.isdecimal() and len(attempt + port) < 15
+    found = await _ports(context(request), job, int(attempt)) if sound else []
+    error: OSError | TimeoutError | None = None
+    for host in (host for one in found if one.port == int(port) for host in one.hosts):
+        try:
+            async with asyncio.timeout(CONNECT_SECONDS):
+                return await asyncio.open_connection(host, int(port))
+        except (OSError, TimeoutError) as failure:
+            error = failure
+    if error is not None:
+        raise Problem(502, f"port {port} of job {job} takes no connection: {error or 'no answer'}", field="port")
+    raise Refused(404, f"job {job[:80]} does not listen on port {port[:8]} here", field="port")
+
+
+async def _chunks(reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
+    while chunk := await reader.read(CHUNK_BYTES):
+        yield chunk
+
+
+@routes.post(PATH)
+async def send(request: web.Request) -> web.StreamResponse:
+    """Sends bytes on a connection that is open: all of them, or (503) none."""
+    refuse_others(request, ("at", "end"))
+    body = await read_raw(request)
+    if (node := elsewhere(request, request.match_info["node"])) is not None:
+        return await relay(request, node, request.rel_url.raw_path_qs, body=body)
+    connection = context(request).port_connections.get(request.match_info["connection"])
+    if connection is None or connection.writer.is_closing():
+        raise Refused(404, "this connection is closed", field="connection")
+    at = query_int(request, "at", least=0, most=1 << 60) or 0
+    try:
+        async with asyncio.timeout(ROOM_SECONDS):
+            await connection.writer.drain()
+        if at > connection.received:
+            raise Refused(409, f"{connection.received} bytes have come, so these are not the next ones", field="at")
+        if at == connection.received:  # else they have come before
+            connection.writer.write(body)
+            connection.received += len(body)
+        if query_text(request, "end", ("0", "1")) == "1" and connection.writer.can_write_eof():
+            connection.writer.write_eof()
+    except TimeoutError:
+        raise Problem(503, "the job reads nothing now; nothing was sent") from None
+    except (OSError, RuntimeError) as error:
+        raise Refused(404, f"this connection is closed: {error}", field="connection") from None
+    return answer(request, {"sent": len(body)})

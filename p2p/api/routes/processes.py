@@ -1,0 +1,105 @@
+"""``/jobs/{id}/processes``: what the processes of a job do now, from the node that runs it. For somebody who wonders
+why nothing comes."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from typing import Any, NamedTuple
+from urllib.parse import quote
+
+from aiohttp import web
+
+from coordination.errors import InvalidInput, Refused
+from p2p.api.responses.processes import JobProcesses
+from p2p.api.routes.logs import JOB, NODE, RANK, attempt_worker, find_one, id_in_path
+from p2p.api.server.context import Context, answer, context
+from p2p.api.server.errors import Problem
+from p2p.api.server.operation import operation
+from p2p.api.server.relay import ask
+from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
+from p2p.worker.job_processes import Process
+from p2p.worker.process_story import says, story
+
+routes = web.RouteTableDef()
+
+ONE_OF_THEM = {"rank": "it is not given together with node"}
+
+ASK_SECONDS = 6.0  # a look takes one; more if another is under way
+
+
+class Running(NamedTuple):
+    """The newest attempt of a job, and the node that runs it; None if it does not run."""
+
+    job: str
+    attempt: int
+    node: str | None
+
+
+@routes.get("/jobs/{id}/processes")
+@operation("getProcesses", JobProcesses, query=(RANK, NODE), path=JOB, problems=(404, 409, 503), beyond=ONE_OF_THEM)
+async def processes(request: web.Request) -> web.Response:
+    """What the processes of a running job do now, or wait for. There is a sentence about all of them, and for each its
+    use of CPU, memory and disks over a second. For a gang ``?rank=N`` or ``?node=NAME``."""
+    node_context, running = context(request), await running_attempt(request, "processes")
+    if running.node is None:
+        return answer(request, _nothing(running))
+    if running.node == node_context.settings.node_id:
+        return answer(request, await look(node_context, running.job, running.attempt))
+    return answer(request, await told_by(node_context, running, "processes"))
+
+
+async def running_attempt(request: web.Request, what: str) -> Running:
+    """The attempt that is asked for. Raises Refused (404; 409 for an array)."""
+    job_id, rank, node = id_in_path(request), RANK.of(request), NODE.of(request)
+    if rank is not None and node is not None:
+        raise InvalidInput("rank", "goes with no node: give one of them")
+    job = await find_one(context(request), job_id, what)
+    if job["state"] != "running":
+        return Running(job["id"], job["attempt"], None)
+    if node is not None and node not in {job["worker"], *(one["worker"] for one in job.get("members") or ())}:
+        raise Refused(404, f"job {job_id} does not run on {node[:80]!r}", field="node")
+    return Running(job["id"], job["attempt"], node or str(attempt_worker(job, job["attempt"], rank)))
+
+
+async def told_by(node_context: Context, running: Running, what: str, query: str = "") -> Any:
+    """The answer of the node that runs an attempt, or ran it. Raises Refused (404) and Problem (503)."""
+    assert running.node is not None
+    path = f"/peer/{what}/{quote(running.job, safe='')}/{running.attempt}{query}"
+    try:
+        return await ask(node_context, running.node, path, seconds=ASK_SECONDS)
+    except PeerRefused as error:
+        if error.status == 404 and error.field is None:
+            raise Refused(
+                404, f"{running.node} runs an earlier release, which does not tell that", field="id"
+            ) from None
+        raise Problem(error.status, error.detail, field="id") from None
+    except PeerUnreachable as error:
+        raise Problem(503, f"{running.node}, which has it, cannot be asked now: {error}", field="id") from None
+
+
+async def look(node_context: Context, job: str, attempt: int) -> dict[str, Any]:
+    """What an attempt on this node does. Raises Refused (503)."""
+    view = await node_context.attempt_processes(job, attempt)
+    if view is None:
+        return _nothing(Running(job, attempt, node_context.settings.node_id))
+    return {
+        "job": job,
+        "attempt": attempt,
+        "node": node_context.settings.node_id,
+        "says": story(view.processes, gpus=view.gpus, gpu_percent=view.gpu_percent),
+        "gpu_percent": view.gpu_percent,
+        "processes": [_shown(process) for process in view.processes],
+        "left_out": view.left_out,
+    }
+
+
+def _nothing(running: Running) -> dict[str, Any]:
+    """Of a job that may have ended a moment ago."""
+    says = "it has no process now"
+    return {**running._asdict(), "says": says, "gpu_percent": None, "processes": [], "left_out": 0}
+
+
+def _shown(process: Process) -> dict[str, Any]:
+    shown = asdict(process)
+    del shown["wait"], shown["idle"]
+    return shown | {"says": says(process), "idle_seconds": process.idle.seconds}

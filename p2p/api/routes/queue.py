@@ -1,0 +1,253 @@
+"""The state of the queue, and the runbook's orders for it; the populator and the daemons."""
+
+from __future__ import annotations
+
+from urllib.parse import urlencode
+
+from aiohttp import web
+from pydantic import Field
+
+from coordination.daemon_types import DaemonType
+from coordination.health import from_a_copy
+from coordination.leader.queue_stats import MINUTES
+from coordination.operations import DEFAULT_STUCK_SECONDS
+from coordination.queue.job import KindName, Number, ShortWord, StrictModel, Text, Whole
+from p2p.api.responses.jobs import FailedAttempts, FailureList, StuckJobs
+from p2p.api.responses.queue import (
+    Added,
+    Assignment,
+    Cleared,
+    DaemonDone,
+    DaemonRecord,
+    PopulatorHealth,
+    Purged,
+    QueueHistory,
+    QueueStatus,
+    Reasons,
+    Released,
+    Retried,
+)
+from p2p.api.server.context import answer, context
+from p2p.api.server.operation import CONSISTENCY, FRESHNESS, fresh, integer, number, operation, string
+from p2p.api.server.relay import elsewhere, relay
+
+routes = web.RouteTableDef()
+
+OF_NODE = string("node", "the node whose loops are meant; by default the one that is asked")
+DAEMON = {"type": ("which loop", {"type": "string", "enum": [str(type) for type in DaemonType]})}
+LAST_MINUTES = integer("minutes", "how many minutes back from now", least=1, most=MINUTES, default=60)
+PRINTED = dict.fromkeys(("kind", "group", "array", "error"), "it has printable characters only")
+THRESHOLD = number(
+    "threshold_seconds", "only jobs in progress for at least this long; by default those that `stalled` counts"
+)
+DAY_HOURS = 24.0
+HOURS = number("hours", "only what failed within so many hours; by default within a day")
+FAILED_ON = string("node", "only attempts that failed there")
+LIMIT = integer("limit", "at most this many", least=1, most=1_000, default=20)
+
+
+class ClearBody(StrictModel):
+    """What to cancel."""
+
+    include_running: bool = Field(
+        False, description="also jobs that are claimed or running; else only those that have not started"
+    )
+
+
+class PurgeBody(StrictModel):
+    """What to forget."""
+
+    max_age_hours: Number = Field(24.0, ge=0, le=1e6, description="jobs that failed longer ago than this many hours")
+
+
+class RetryBody(StrictModel):
+    """Which failed jobs start over: those that match all fields that are given."""
+
+    kind: KindName | None = Field(None, description="jobs of this kind")
+    group: ShortWord | None = Field(None, description="jobs of this group")
+    array: Text | None = Field(None, min_length=1, max_length=64, description="members of this array")
+    error: Text | None = Field(
+        None, min_length=1, max_length=500, description="jobs with this error, as `/work_queue/reasons` shows it"
+    )
+    max_age_hours: Number | None = Field(
+        None, ge=0, le=1e6, description="jobs that failed within this many hours; null: at any time"
+    )
+    limit: Whole | None = Field(
+        None, ge=1, le=1_000_000, description="at most this many, the newest first; null: a million"
+    )
+
+
+class InactiveBody(StrictModel):
+    """Which workers to forget."""
+
+    threshold_seconds: Number = Field(300.0, ge=0, le=1e9, description="workers without a heartbeat for this long")
+
+
+class StuckBody(StrictModel):
+    """Which jobs to release."""
+
+    threshold_seconds: Number = Field(
+        DEFAULT_STUCK_SECONDS, ge=0, le=1e9, description="stuck jobs that are in progress for at least this long"
+    )
+
+
+class PopulateBody(StrictModel):
+    """How to fill the queue."""
+
+    force: bool = Field(False, description="even if the populator is switched off, or it is not time yet")
+
+
+class Nothing(StrictModel):
+    """A body with no fields."""
+
+
+@routes.get("/work_queue_status")
+@operation("queueStatus", fresh(QueueStatus), query=FRESHNESS)
+async def work_queue_status(request: web.Request) -> web.Response:
+    """An overview of the queue: numbers of jobs by state and kind, workers, health, alerts."""
+    as_of = await context(request).read_point(request, page=True)
+    status = await context(request).operations.queue_status()
+    if as_of["consistency"] == "stale":
+        status["health"] = from_a_copy(status["health"], as_of["age_seconds"])
+    return answer(request, {**status, "as_of": as_of}, as_of=as_of)
+
+
+@routes.get("/work_assignment_status")
+@operation("assignmentStatus", fresh(dict[str, Assignment]), query=FRESHNESS)
+async def work_assignment_status(request: web.Request) -> web.Response:
+    """How many jobs each worker has now, has completed and has failed. The keys at the top level are the workers."""
+    as_of = await context(request).read_point(request, page=True)
+    return answer(request, await context(request).operations.assignment_status(), as_of=as_of)
+
+
+@routes.get("/work_queue/history")
+@operation("queueHistory", fresh(QueueHistory), query=(LAST_MINUTES, *FRESHNESS))
+async def history(request: web.Request) -> web.Response:
+    """The queue in each of the last ?minutes= (60): jobs submitted and ended, depth, waiting and running times."""
+    as_of = await context(request).read_point(request, page=True)
+    history_body = await context(request).operations.history(LAST_MINUTES.of(request))
+    return answer(request, {**history_body, "as_of": as_of}, as_of=as_of)
+
+
+@routes.get("/work_queue/stuck")
+@operation("stuckJobs", fresh(StuckJobs), query=(THRESHOLD, *FRESHNESS))
+async def stuck(request: web.Request) -> web.Response:
+    """Jobs in progress for at least ?threshold_seconds= that are stuck; without it those that ``stalled`` counts."""
+    as_of = await context(request).read_point(request)
+    found = await context(request).operations.stuck(THRESHOLD.of(request))
+    return answer(request, {**found, "as_of": as_of}, as_of=as_of)
+
+
+@routes.get("/work_queue/failures")
+@operation("recentFailures", fresh(FailureList), query=(LIMIT, *FRESHNESS))
+async def failures(request: web.Request) -> web.Response:
+    """The newest ?limit= failed jobs with their errors."""
+    as_of = await context(request).read_point(request)
+    found = await context(request).operations.failures(LIMIT.of(request))
+    return answer(request, {**found, "as_of": as_of}, as_of=as_of)
+
+
+@routes.get("/work_queue/failed_attempts")
+@operation("failedAttempts", fresh(FailedAttempts), query=(FAILED_ON, HOURS, LIMIT, *FRESHNESS))
+async def failed_attempts(request: web.Request) -> web.Response:
+    """Failed attempts by the node on which they failed, also those of jobs that succeeded later."""
+    as_of = await context(request).read_point(request)
+    found = await context(request).operations.failed_attempts(
+        FAILED_ON.of(request), HOURS.of(request) or DAY_HOURS, LIMIT.of(request)
+    )
+    return answer(request, {**found, "as_of": as_of}, as_of=as_of)
+
+
+@routes.get("/work_queue/reasons")
+@operation("queueReasons", fresh(Reasons), query=(LAST_MINUTES, *FRESHNESS))
+async def reasons(request: web.Request) -> web.Response:
+    """Why jobs failed in the last ?minutes= (60), and why others are pending: each reason once, with a job count."""
+    as_of = await context(request).read_point(request, page=True)
+    found = await context(request).operations.reasons(LAST_MINUTES.of(request))
+    return answer(request, {**found, "as_of": as_of}, as_of=as_of)
+
+
+@routes.post("/work_queue/clear")
+@operation("clearQueue", Cleared, body=ClearBody)
+async def clear(request: web.Request, body: ClearBody) -> web.Response:
+    """Cancels all jobs that have not started; with include_running all unfinished jobs."""
+    return answer(request, await context(request).operations.clear(body.include_running))
+
+
+@routes.post("/work_queue/purge_failed")
+@operation("purgeFailed", Purged, body=PurgeBody)
+async def purge_failed(request: web.Request, body: PurgeBody) -> web.Response:
+    """Forgets jobs that failed more than max_age_hours ago."""
+    return answer(request, await context(request).operations.purge_failed(body.max_age_hours))
+
+
+@routes.post("/work_queue/retry_failed")
+@operation("retryFailed", Retried, body=RetryBody, beyond={**PRINTED, "kind": "the kind exists"})
+async def retry_failed(request: web.Request, body: RetryBody) -> web.Response:
+    """Starts failed jobs over, the newest first; the body says which, and how many at most."""
+    retried = await context(request).operations.retry_failed(**body.model_dump(exclude_none=True))
+    return answer(request, retried)
+
+
+@routes.post("/work_queue/clear_inactive_workers")
+@operation("clearInactiveWorkers", Cleared, body=InactiveBody)
+async def clear_inactive_workers(request: web.Request, body: InactiveBody) -> web.Response:
+    """Forgets workers without a heartbeat for threshold_seconds; their jobs go back to the queue."""
+    return answer(request, await context(request).operations.clear_inactive_workers(body.threshold_seconds))
+
+
+@routes.post("/work_queue/release_stuck")
+@operation("releaseStuck", Released, body=StuckBody)
+async def release_stuck(request: web.Request, body: StuckBody) -> web.Response:
+    """Puts stuck jobs back into the queue; no attempt is spent."""
+    return answer(request, await context(request).operations.release_stuck(body.threshold_seconds))
+
+
+@routes.get("/populator")
+@operation("populatorHealth", fresh(PopulatorHealth), query=(CONSISTENCY,))
+async def populator(request: web.Request) -> web.Response:
+    """Whether the populator fills the queue, and how many jobs of each kind there should be."""
+    return answer(request, await context(request).operations.populator(), as_of=context(request).as_of())
+
+
+@routes.post("/populator/populate")
+@operation("populate", Added, body=PopulateBody)
+async def populate(request: web.Request, body: PopulateBody) -> web.Response:
+    """Fills the queue now."""
+    return answer(request, await context(request).operations.populate(body.force))
+
+
+@routes.get("/daemons")
+@operation("listDaemons", fresh(dict[str, DaemonRecord]), query=(OF_NODE,), problems=(404, 502))
+async def daemons(request: web.Request) -> web.StreamResponse:
+    """The background loops of this node, or of ?node=, and their states."""
+    if (other := elsewhere(request, OF_NODE.of(request))) is not None:
+        return await relay(request, other, f"/daemons?{urlencode({'node': other})}")
+    return answer(request, await context(request).operations.daemons(), as_of=context(request).as_of())
+
+
+@routes.post("/daemons/{type}/{verb:restart|start|stop}")
+@operation(
+    "{verb}Daemon",
+    DaemonDone,
+    query=(OF_NODE,),
+    body=Nothing,
+    path=DAEMON,
+    problems=(404, 502),
+    verbs={
+        "restart": "Stops a background loop of this node, or of ?node=, and starts it again.",
+        "start": "Starts a background loop of this node, or of ?node=.",
+        "stop": "Stops a background loop of this node, or of ?node=, until somebody starts it.",
+    },
+)
+async def daemon(request: web.Request, body: Nothing) -> web.StreamResponse:
+    """Restarts, starts or stops a background loop."""
+    if (other := elsewhere(request, OF_NODE.of(request))) is not None:
+        return await relay(request, other, f"{request.rel_url.raw_path}?{urlencode({'node': other})}")
+    operations = context(request).operations
+    action = {
+        "restart": operations.daemon_restart,
+        "start": operations.daemon_start,
+        "stop": operations.daemon_stop,
+    }[request.match_info["verb"]]
+    return answer(request, await action(request.match_info["type"]))

@@ -1,0 +1,48 @@
+"""``/jobs/{id}/reports``: everything that a job has reported of itself, for programs that decide by it, as a sweep does
+that ends trials without hope. ``/curves`` draws the same."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+from aiohttp import web
+
+from config.units import LATEST
+from p2p.api.responses.curves import Reports
+from p2p.api.routes.curves import attempts_of, reported
+from p2p.api.routes.logs import JOB, find_one, id_in_path
+from p2p.api.routes.stored_logs import COPY_FROM
+from p2p.api.server.context import answer, context
+from p2p.api.server.operation import integer, number, operation
+from p2p.worker.progress_log import Reported
+from p2p.worker.report_file import Window
+
+routes = web.RouteTableDef()
+
+AFTER = number("after", "only what was reported after this time: the `at` of the newest that is known", most=LATEST)
+LIMIT = integer("limit", "at most so many", least=1, most=10_000, default=1_000)
+
+
+@routes.get("/jobs/{id}/reports")
+@operation("getReports", Reports, query=(AFTER, LIMIT), path=JOB, problems=(404, 409))
+async def reports(request: web.Request) -> web.Response:
+    """All the numbers that a job has reported in `progress.json` or `reports.jsonl`, in order, of all its attempts."""
+    node_context, id = context(request), id_in_path(request)
+    job = await find_one(node_context, id, "reports")
+    attempts = attempts_of(job)
+    limit = LIMIT.of(request)
+    wanted = Window.of(AFTER.of(request), limit + 1)  # one more shows whether there are more
+    found = await asyncio.gather(*(reported(node_context, id, attempt, node, wanted) for attempt, node in attempts))
+    rows: list[dict[str, Any]] = []
+    missing: list[dict[str, Any]] = []
+    warnings: list[str] = []
+    for (attempt, node), one in zip(attempts, found, strict=True):
+        if isinstance(one, Reported):
+            new = (sample for sample in one.samples if sample.at > wanted.after)
+            rows += ({"at": sample.at, "attempt": attempt, "numbers": sample.numbers} for sample in new)
+            warnings += [f"attempt {attempt}: {gap}" for gap in one.gaps if gap.startswith(COPY_FROM)]
+        else:
+            missing.append({"job": id, "attempt": attempt, "node": node, "why": one})
+    body = {"job": id, "state": job["state"], "reports": rows[:limit], "more": len(rows) > limit, "missing": missing}
+    return answer(request, {**body, "warnings": warnings})

@@ -1,0 +1,58 @@
+"""``/retention``: pin jobs against automatic deletion, and record that their outputs were fetched."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+from aiohttp import web
+from pydantic import Field, StrictBool
+
+from coordination.queue.job import StrictModel, Text
+from coordination.queue.kept_jobs import FETCHED, PIN, UNPIN
+from p2p.api.responses.jobs import MarkedJobs
+from p2p.api.server.context import answer, context
+from p2p.api.server.operation import operation
+
+routes = web.RouteTableDef()
+MOST_IDS = 1_000
+EXAMPLE = {"ids": ["1m85kfb2b77y6kh4qe0b0"]}
+
+
+class FetchedBody(StrictModel):
+    """The jobs whose final results were downloaded completely."""
+
+    ids: Annotated[list[Text], Field(max_length=MOST_IDS, description="ids of jobs or array members")]
+    part: Literal["all", "outputs", "checkpoints"] = Field(
+        default="all", description="what was downloaded; a job counts as fetched after `all`, or after both other parts"
+    )
+
+
+class KeepBody(StrictModel):
+    """The jobs to pin or unpin."""
+
+    ids: Annotated[list[Text], Field(max_length=MOST_IDS, description="ids of jobs, arrays or array members")]
+    pinned: StrictBool = Field(default=True, description="false removes the pins")
+
+
+@routes.post("/retention/keep")
+@operation("keepJobs", MarkedJobs, body=KeepBody, example=EXAMPLE, problems=(409,))
+async def keep(request: web.Request, body: KeepBody) -> web.Response:
+    """Pins jobs or arrays, so that their records, files and logs are never deleted automatically."""
+    return await _mark(request, body.ids, PIN if body.pinned else UNPIN)
+
+
+@routes.post("/retention/fetched")
+@operation("recordFetch", MarkedJobs, body=FetchedBody, example=EXAMPLE, problems=(409,))
+async def fetched(request: web.Request, body: FetchedBody) -> web.Response:
+    """Records that the results of jobs were fetched. They are then deleted first, and without a warning."""
+    if body.part == "all":
+        return await _mark(request, body.ids, FETCHED)
+    return _marked(request, body.ids, await context(request).dispatcher.retention.record_part(body.ids, body.part))
+
+
+async def _mark(request: web.Request, ids: list[str], mark: str) -> web.Response:
+    return _marked(request, ids, await context(request).dispatcher.retention.mark(ids, mark))
+
+
+def _marked(request: web.Request, ids: list[str], found: list[str]) -> web.Response:
+    return answer(request, {"ids": found, "unknown": sorted(set(ids) - set(found))})

@@ -1,0 +1,102 @@
+"""``/schedules``: recurring jobs. Those of jobs.yaml are shown here, but can only be changed in that file."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from aiohttp import web
+from pydantic import Field
+
+from coordination.errors import InvalidInput
+from coordination.queue.job import ShortWord
+from coordination.queue.schedules import Schedule
+from p2p.api.responses.queue import Dropped, ScheduleList, ScheduleRecord
+from p2p.api.routes.queue import Nothing
+from p2p.api.server.bodies import read_object
+from p2p.api.server.context import answer, context
+from p2p.api.server.operation import FRESHNESS, Link, fresh, operation
+
+routes = web.RouteTableDef()
+
+NAME = {"name": ("the schedule's name", {"type": "string", "minLength": 1})}
+
+
+class NamedSchedule(Schedule):
+    """A job that is submitted again and again."""
+
+    name: ShortWord = Field(description="its name; a schedule that has this name already is replaced")
+
+
+@routes.get("/schedules")
+@operation("listSchedules", fresh(ScheduleList), query=FRESHNESS)
+async def listing(request: web.Request) -> web.Response:
+    """Every schedule by name, with its next and its last run."""
+    as_of = await context(request).read_point(request)
+    return answer(request, {**await context(request).operations.schedules(), "as_of": as_of}, as_of=as_of)
+
+
+@routes.get("/schedules/{name}")
+@operation("getSchedule", fresh(ScheduleRecord), query=FRESHNESS, path=NAME, problems=(404,))
+async def one(request: web.Request) -> web.Response:
+    """One schedule."""
+    as_of = await context(request).read_point(request)
+    schedule = await context(request).operations.schedule(request.match_info["name"])
+    return answer(request, {**schedule, "as_of": as_of}, as_of=as_of)
+
+
+@routes.post("/schedules")
+@operation(
+    "putSchedule",
+    fresh(ScheduleRecord),
+    reads=NamedSchedule,
+    example={
+        "name": "nightly",
+        "cron": "30 3 * * *",
+        "timezone": "Europe/Berlin",
+        "job": {"command": ["make", "report"]},
+    },
+    problems=(409,),
+    links=tuple(Link(to=to, parameters={"name": "$response.body#/name"}) for to in ("getSchedule", "dropSchedule")),
+    beyond={
+        "job": "as for POST /jobs; not_before and depends_on are not given",
+        "cron": "it is valid, and such a time exists",
+        "timezone": "the time zone exists",
+        "overlap": "it is not true for a job with a unique_key of its own",
+    },
+)
+async def put(request: web.Request) -> web.Response:
+    """Makes a schedule, or replaces the one of that name."""
+    body: dict[str, Any] = await read_object(request)
+    if "name" not in body:
+        raise InvalidInput("name", "is required")
+    name = body.pop("name")
+    schedule = await context(request).operations.put_schedule(name, **{str(key): value for key, value in body.items()})
+    return answer(request, schedule, as_of=context(request).as_of())
+
+
+@routes.post("/schedules/{name}/{verb:pause|resume}")
+@operation(
+    "{verb}Schedule",
+    fresh(ScheduleRecord),
+    body=Nothing,
+    path=NAME,
+    problems=(404, 409),
+    verbs={
+        "pause": "Pauses a schedule: it submits no more jobs until it is resumed; those that it has submitted go on.",
+        "resume": "Resumes a schedule: it submits jobs again, from its next time on.",
+    },
+)
+async def switch(request: web.Request, body: Nothing) -> web.Response:
+    """Sets `enabled` and leaves the rest as it is. Answers 404 if there is no such schedule, and 409 if it is one of
+    jobs.yaml."""
+    enabled = request.match_info["verb"] == "resume"
+    schedule = await context(request).operations.switch_schedule(request.match_info["name"], enabled)
+    return answer(request, schedule, as_of=context(request).as_of())
+
+
+@routes.delete("/schedules/{name}")
+@operation("dropSchedule", Dropped, body=Nothing, path=NAME, problems=(404, 409))
+async def drop(request: web.Request, body: Nothing) -> web.Response:
+    """Removes a schedule; the jobs that it has submitted stay. Answers 404 if there is no such schedule, and 409 if it
+    is one of jobs.yaml."""
+    return answer(request, await context(request).operations.drop_schedule(request.match_info["name"]))

@@ -1,0 +1,127 @@
+"""Finds and opens the stored copy of an attempt's logs and curves, for readers that cannot get them from its node."""
+
+from __future__ import annotations
+
+import asyncio
+import tempfile
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import TypeVar
+from urllib.parse import quote
+
+from coordination.errors import Refused
+from coordination.queue.commands import KEEPING
+from coordination.queue.log_table import StoredLog
+from p2p.api.server.context import Context
+from p2p.api.server.errors import Problem
+from p2p.api.server.leader_lookup import from_leader
+from p2p.cluster.peer_client import PeerRefused
+from p2p.cluster.releases import is_below, voters_below
+from p2p.files.download import Unavailable
+from p2p.files.log_trees import StoredAttempt, written_in
+from p2p.files.store import Missing
+from p2p.files.tree_reader import TreeReader
+from p2p.ids import NodeId
+from p2p.runner.stream import Stream
+
+T = TypeVar("T")
+
+COPY_FROM = "this is a copy from "
+
+
+async def recorded_here(node_context: Context, job: str, attempt: int) -> list[StoredLog]:
+    """The copies of an attempt by rank, as this node's copy of the queue has them."""
+    return await node_context.dispatcher.ask(lambda reader: reader.files.logs_of(job, attempt))
+
+
+async def recorded(node_context: Context, job: str, attempt: int) -> list[StoredLog]:
+    """The copies of an attempt by rank, from the leader if there is one. Raises Refused (503)."""
+    try:
+        response = await from_leader(node_context, f"/peer/logs/{quote(job, safe='')}/{attempt}")
+    except PeerRefused:  # a leader of an earlier release
+        return []
+    if response is None:
+        return await recorded_here(node_context, job, attempt)
+    return [StoredLog(*row) for row in response["logs"]]
+
+
+async def find(node_context: Context, job: str, attempt: int, node: str | None) -> StoredLog | None:
+    """The copy of what an attempt wrote on `node`; by default, that of its first member. Raises Refused (503)."""
+    copies = await recorded(node_context, job, attempt)
+    return next((copy for copy in copies if (copy.worker == node if node is not None else copy.rank == 0)), None)
+
+
+def is_away(node_context: Context, node: str) -> bool:
+    """Whether a node is dead, has left or is unknown, so that asking it would only take time."""
+    member = node_context.cluster.gossip.member(NodeId(node))
+    return member is None or not member.state.here
+
+
+async def longer_copy(node_context: Context, job: str, attempt: int, names: tuple[str, ...]) -> StoredLog | None:
+    """The copy of an attempt that has ended on this node, if a power cut has left less of these files in its folder."""
+    folder = node_context.attempt_folder(job, attempt)
+    written = await asyncio.to_thread(written_in, str(folder))
+    if any(file.mtime_ns / 1e9 >= node_context.started_at for file in written):
+        return None
+    with suppress(Refused, Problem):
+        if copy := await find(node_context, job, attempt, node_context.settings.node_id):
+            stored = await open_copy(node_context, job, copy)
+            local = await asyncio.to_thread(lambda: {name: Stream(str(folder / name)).look().size for name in names})
+            if any(stored.stream(name).look().size > size for name, size in local.items()):
+                return copy
+    return None
+
+
+def why_none(node_context: Context, node: str | None, *, live: bool = False) -> str:
+    """Why the queue has no copy of what an attempt has written on this node."""
+    if is_below(node_context.cluster, node, KEEPING):
+        return "no copy is stored, because that node's release does not store logs"
+    if voters := voters_below(node_context.cluster, KEEPING):
+        return f"no copy is stored, because logs are stored only after an upgrade of {', '.join(voters)}"
+    if live:
+        return "no copy is stored yet"
+    return "no copy is stored: the attempt wrote nothing, its node could not store a copy in time, or it was deleted"
+
+
+async def open_copy(node_context: Context, job: str, copy: StoredLog) -> StoredAttempt:
+    """Raises Problem (503) if no node provides the tree."""
+    files = node_context.files
+    nodes = [] if files.store.has(copy.root) else await files.holders(copy.root)
+    # The leader may not know of a new copy yet. The attempt's own node has probably failed to respond already.
+    sources = files.addresses(sorted([*nodes, *files.others()], key=lambda node: node == copy.worker))
+
+    def opened() -> StoredAttempt:
+        reader = TreeReader(copy.root, files.store, sources + files.ways_to_archive())
+        return StoredAttempt(reader.tree, job, copy.attempt, reader.content)
+
+    return await reading(opened)
+
+
+async def reading(read: Callable[[], T]) -> T:
+    """Runs a function that reads a stored copy. Raises Problem (503)."""
+    try:
+        return await asyncio.to_thread(read)
+    except (Unavailable, Missing) as error:
+        raise Problem(503, f"the stored copy cannot be read now: {error}", field="attempt") from None
+
+
+async def read_restored(
+    node_context: Context, job: str, copy: StoredLog, names: tuple[str, ...], read: Callable[[Path], T]
+) -> T:
+    """Calls `read` with a temporary folder that has these files of the attempt. Raises Problem (503)."""
+    stored = await open_copy(node_context, job, copy)
+
+    def restored() -> T:
+        with tempfile.TemporaryDirectory(prefix="p2p-logs-") as folder:
+            stored.restore(Path(folder), names)
+            return read(Path(folder))
+
+    return await reading(restored)
+
+
+def reach(copy: StoredLog) -> str:
+    """A warning for a copy that was made while the attempt ran."""
+    at = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(copy.at_ms / 1000))
+    return f"{COPY_FROM}{at}; what was written on {copy.worker} after that is missing"

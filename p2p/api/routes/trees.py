@@ -1,0 +1,353 @@
+"""``/trees``: the bytes of files, by the digest of their list (`p2p.files`). Nodes and ``p2pctl`` speak to each other
+here. Every node answers for its own disk, and passes a request for what it does not have on to one that has it.
+
+Requests in here may be large, so bodies are read and written in pieces, and numbers are looked up by threads: a tree
+may have a million files. Only the list of a tree is held in memory. One request moves at most `MOST_BYTES`; whoever
+wants more asks again, and loses less if a connection breaks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import partial
+
+from aiohttp import web
+
+from coordination.errors import Refused
+from coordination.queue.commands import SNAPSHOTS
+from p2p.api.routes import archived
+from p2p.api.server.bodies import check_query, query_int, query_text
+from p2p.api.server.context import answer, context
+from p2p.api.server.errors import Problem
+from p2p.api.server.file_body import Piece, send
+from p2p.api.server.relay import DIRECT, NO_HEADERS, NOT_HERE, elsewhere, relay
+from p2p.cluster.releases import voters_below
+from p2p.files import bundles
+from p2p.files.archive import Archive, in_thread
+from p2p.files.link import BYTES
+from p2p.files.parts import BadParts, Part, Parts, ranges
+from p2p.files.store import BadPart, Incoming, Missing
+from p2p.files.tree import MAX_BYTES, ROOT, BadTree, Tree, decode
+from p2p.raft.storage.room import is_full
+
+routes = web.RouteTableDef()
+
+MOST_BYTES = 256 << 20
+GROUP_BYTES = 1 << 20  # small parts are checked and written so much at a time
+KEEP_SECONDS = 8.0
+LOOK_SECONDS, REFUSED_SECONDS = 0.05, 2.0
+
+
+def root_of(request: web.Request) -> str:
+    """The root in the path. Raises Refused (404)."""
+    root = request.match_info["root"]
+    if not ROOT.fullmatch(root):
+        raise Refused(404, f"{root[:80]!r} is no root of a tree: 64 hexadecimal digits", field="root")
+    return root
+
+
+def _roots_of(request: web.Request) -> list[str]:
+    """The roots in ?roots=. Raises Problem (400)."""
+    check_query(request, "roots")
+    roots = (query_text(request, "roots") or "").split(",")
+    if len(roots) > bundles.MOST_TREES or not all(map(ROOT.fullmatch, roots)):
+        raise Problem(400, f"must be 1 to {bundles.MOST_TREES} roots, separated by commas", field="roots")
+    return roots
+
+
+# -- what comes ------------------------------------------------------------------------------------------------------
+
+
+@routes.post("/trees")
+async def begin(request: web.Request) -> web.Response:
+    """Takes the list of a tree (`p2p.files.tree`); the answer says which parts this node lacks."""
+    check_query(request)
+    files = context(request).files
+    with _body(request):
+        raw = await _read_list(request)
+        tree = await files.run(decode, raw)
+    if files.store.has(tree.root):
+        await files.run(files.store.touch, tree.root)
+        return answer(request, {"root": tree.root, "missing": ""})
+    with _disk():
+        arrival = await files.run(files.store.receive, tree)
+        await files.run(lambda: files.make_room(arrival.missing_bytes))
+    return await _progress(request, arrival)
+
+
+async def _read_list(request: web.Request) -> bytes:
+    pieces, size = [], request.content_length or 0
+    if size <= MAX_BYTES:
+        size = 0
+        async for piece in request.content.iter_any():
+            pieces.append(piece)
+            size += len(piece)
+            if size > MAX_BYTES:
+                break
+    if size > MAX_BYTES:
+        raise Problem(413, f"the list of a tree is at most {MAX_BYTES >> 20} MiB", field="(body)")
+    return b"".join(pieces)
+
+
+@routes.post("/trees/{root}/parts")
+async def take(request: web.Request) -> web.Response:
+    """Takes the bytes of ?parts=, one behind the other; the answer says which parts are still missing."""
+    check_query(request, "parts")
+    files, root = context(request).files, root_of(request)
+    arrival = files.store.arriving(root)
+    if arrival is None:
+        if files.store.has(root):  # somebody else has brought the rest
+            return answer(request, {"root": root, "missing": ""})
+        raise Refused(404, "this node does not expect these files: POST /trees first", field="root")
+    with _parts():
+        groups, size = await files.run(_grouped, arrival.parts, query_text(request, "parts") or "")
+    if request.content_length not in (None, size):
+        raise Problem(400, f"these parts have {size} bytes, and it has {request.content_length}", field="(body)")
+    with _body(request), _disk():
+        for numbers, length in groups:
+            await files.run(_write, arrival, numbers, await request.content.readexactly(length))
+        if await request.content.readany():
+            raise Problem(400, f"there is more behind the {size} bytes of these parts", field="(body)")
+    return await _progress(request, arrival)
+
+
+def _grouped(parts: Parts, text: str) -> tuple[list[tuple[list[int], int]], int]:
+    """These parts in groups that are read and written together, each with its bytes, and the bytes of all."""
+    groups: list[tuple[list[int], int]] = []
+    numbers: list[int] = []
+    size = total = 0
+    for number in parts.parse(text):
+        numbers.append(number)
+        size += parts[number].length
+        if size >= GROUP_BYTES:
+            groups.append((numbers, size))
+            total, numbers, size = total + size, [], 0
+    groups.append((numbers, size))
+    return groups, _checked(total + size)
+
+
+def _checked(size: int) -> int:
+    if size > MOST_BYTES:
+        raise Problem(413, f"these parts have {size} bytes; one request moves at most {MOST_BYTES}", field="parts")
+    return size
+
+
+def _write(arrival: Incoming, numbers: list[int], data: bytes) -> None:
+    view, at = memoryview(data), 0
+    for number in numbers:
+        length = arrival.parts[number].length
+        arrival.write(number, view[at : at + length])
+        at += length
+
+
+async def _progress(request: web.Request, arrival: Incoming) -> web.Response:
+    """Says what is missing, and finishes a tree of which nothing is."""
+    files = context(request).files
+    with _disk():
+        missing = await files.run(_settle, arrival)
+    if not missing:
+        files.on_change()
+    return answer(request, {"root": arrival.tree.root, "missing": missing})
+
+
+def _settle(arrival: Incoming) -> str:
+    missing = arrival.missing()
+    if not missing:
+        try:
+            arrival.finish()
+        except Missing:
+            missing = arrival.missing()
+    return ranges(missing)
+
+
+@contextmanager
+def _body(request: web.Request) -> Iterator[None]:
+    """Raises Problem (400) for a body that breaks off, or is not what it should be."""
+    try:
+        yield
+    except asyncio.IncompleteReadError:
+        raise Problem(400, "ends before the last of these parts", field="(body)") from None
+    except (BadPart, BadTree) as error:
+        raise Problem(400, str(error), field="(body)") from None
+    except (web.RequestPayloadError, web.PayloadAccessError) as error:
+        raise Problem(400, f"cannot be read: {' '.join(str(error).split())}", field="(body)") from None
+
+
+@contextmanager
+def _disk() -> Iterator[None]:
+    """Raises Problem (507) if there is no room."""
+    try:
+        yield
+    except OSError as error:
+        if not is_full(error):
+            raise
+        raise Problem(507, f"there is no room for these files here: {error.strerror}") from None
+
+
+@contextmanager
+def _parts() -> Iterator[None]:
+    """Raises Problem (400) for numbers that name no parts."""
+    try:
+        yield
+    except BadParts as error:
+        raise Problem(400, str(error), field="parts") from None
+
+
+# -- orders ----------------------------------------------------------------------------------------------------------
+
+
+@routes.post("/trees/{root}/keep")
+async def keep(request: web.Request) -> web.Response:
+    """Has other nodes take copies until ?copies= have it, or as many as the settings say, and the leader know of it:
+    ``{"nodes", "wanted", "done", "refused", "job_fields"}``. Answers within seconds, and is asked again until it is
+    done. `refused`: too few nodes take one now. `job_fields`: the optional fields of a job with this `working_dir` that
+    every voter accepts."""
+    check_query(request, "copies")
+    node_context, root = context(request), root_of(request)
+    files, here = node_context.files, node_context.settings.node_id
+    copies = query_int(request, "copies", least=0, most=1_000) or files.settings.copies
+    if not files.store.has(root):
+        raise Refused(404, "this node does not have these files", field="root")
+    nodes, done, refused = [here], False, False
+    try:
+        async with asyncio.timeout(KEEP_SECONDS):
+            while not done:
+                nodes = await files.spread(root, copies)
+                refused = len(nodes) < min(copies, len(files.others()) + 1)
+                done = not refused and here in await files.holders(root)
+                if not done:
+                    await asyncio.sleep(REFUSED_SECONDS if refused else LOOK_SECONDS)
+    except TimeoutError:
+        pass  # it goes on
+    fields = [] if voters_below(node_context.cluster, SNAPSHOTS) else ["links", "not_sent"]
+    return answer(request, {"nodes": nodes, "wanted": copies, "done": done, "refused": refused, "job_fields": fields})
+
+
+@routes.post("/trees/{root}/hold")
+async def hold(request: web.Request) -> web.StreamResponse:
+    """Has this node, or ?node=, take a copy, from ?source= or whoever has one: ``{"has", "left", "took", "why"}``.
+    Answers within seconds, and is asked again until it has it."""
+    check_query(request, "source", "node")
+    if (other := elsewhere(request, query_text(request, "node"))) is not None:
+        return await relay(request, other, request.rel_url.raw_path_qs)
+    return answer(request, await context(request).files.hold(root_of(request), query_text(request, "source")))
+
+
+@routes.post("/trees/hold")
+async def hold_bundle(request: web.Request) -> web.Response:
+    """Has this node take copies of the small trees among ?roots=: ``{"has", "done"}``. Responds within seconds, and is
+    called again until it is done."""
+    return answer(request, await context(request).files.hold_bundle(_roots_of(request)))
+
+
+@routes.post("/trees/{root}/verify")
+async def verify(request: web.Request) -> web.StreamResponse:
+    """Has this node, or ?node=, read its copy, and fetch anew what is damaged: ``{"sound"}``. That is null while it
+    reads: then it is asked again."""
+    check_query(request, "node")
+    if (other := elsewhere(request, query_text(request, "node"))) is not None:
+        return await relay(request, other, request.rel_url.raw_path_qs)
+    files, root = context(request).files, root_of(request)
+    try:
+        return answer(request, {"sound": await files.verify(root)})
+    except Missing as error:
+        raise Refused(404, str(error), field="root") from None
+
+
+# -- what goes -------------------------------------------------------------------------------------------------------
+
+
+@routes.get("/trees")
+async def bundle(request: web.Request) -> web.Response:
+    """The small trees among ?roots= that this node has, as a bundle (`p2p.files.bundles`)."""
+    files = context(request).files
+    return web.Response(body=await files.run(bundles.pack, files.store, _roots_of(request)), content_type=BYTES)
+
+
+@routes.get("/trees/{root}")
+async def listing(request: web.Request) -> web.StreamResponse:
+    """The list of a tree, as it is stored."""
+    check_query(request)
+    files, root = context(request).files, root_of(request)
+    try:
+        tree = await files.run(files.store.tree, root)
+    except Missing:
+
+        async def from_archive(archive: Archive, tree: Tree) -> web.StreamResponse:
+            return web.Response(body=tree.raw, content_type=BYTES)
+
+        return await from_elsewhere(request, root, request.rel_url.raw_path_qs, from_archive)
+    return web.Response(body=tree.raw, content_type=BYTES)
+
+
+@routes.get("/trees/{root}/parts")
+async def parts(request: web.Request) -> web.StreamResponse:
+    """The bytes of ?parts=, one behind the other."""
+    check_query(request, "parts")
+    files, root = context(request).files, root_of(request)
+    try:
+        numbered = await files.run(files.numbered, root)
+    except Missing:
+        return await from_elsewhere(request, root, request.rel_url.raw_path_qs, partial(_archived_parts, request))
+    with _parts():
+        pieces, size = await files.run(_pieces, numbered, query_text(request, "parts") or "")
+    response = web.StreamResponse(headers={"Content-Type": BYTES, "Content-Length": str(size)})
+    await response.prepare(request)
+    if request.method != "HEAD":
+        await send(request, response, files, pieces)
+    return response
+
+
+async def _archived_parts(request: web.Request, archive: Archive, tree: Tree) -> web.StreamResponse:
+    def choose() -> list[Part]:
+        numbered = Parts(tree)
+        return [numbered[number] for number in numbered.parse(query_text(request, "parts") or "")]
+
+    with _parts():
+        chosen = await context(request).files.run(choose)
+    headers = {"Content-Type": BYTES, "Content-Length": str(_checked(sum(part.length for part in chosen)))}
+    return await archived.stream(request, archive, [archived.Slice(part.digest) for part in chosen], headers)
+
+
+def _pieces(numbered: Parts, text: str) -> tuple[list[Piece], int]:
+    """The bytes of these parts in as few pieces as there are, and how many they are."""
+    pieces: list[Piece] = []
+    size = 0
+    for number in numbered.parse(text):
+        part = numbered[number]
+        size += part.length
+        if pieces and pieces[-1].object == part.object and pieces[-1].offset + pieces[-1].length == part.offset:
+            pieces[-1] = pieces[-1]._replace(length=pieces[-1].length + part.length)
+        else:
+            pieces.append(Piece(part.object, part.offset, part.length))
+    return pieces, _checked(size)
+
+
+async def from_elsewhere(
+    request: web.Request,
+    root: str,
+    path: str,
+    from_archive: Callable[[Archive, Tree], Awaitable[web.StreamResponse]],
+    *,
+    added: Mapping[str, str] = NO_HEADERS,
+) -> web.StreamResponse:
+    """The answer to `path` of a node that has the tree, with the `added` headers. If there is no such node and the
+    archive has the tree, the response is that of `from_archive`. Raises Problem (404, 503)."""
+    node_context = context(request)
+    if DIRECT not in request.headers:
+        for node in await node_context.files.holders(root):
+            if node != node_context.settings.node_id and node_context.cluster.knows(node):
+                try:
+                    return await relay(request, node, path, added=added)
+                except Problem:
+                    continue  # it does not answer, or has it no more; perhaps another does
+        if (archive := node_context.files.archive) is not None:
+            with archived.errors():
+                tree = await in_thread(archive.find, root)
+            if tree is not None:
+                return await from_archive(archive, tree)
+    absence = None if DIRECT in request.headers else await node_context.files.absence(root)
+    detail = absence.about(root) if absence else f"no node that can be reached has the files {root[:12]}"
+    raise Problem(404, detail, field="root", headers={NOT_HERE: "1"})

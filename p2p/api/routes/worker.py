@@ -1,0 +1,332 @@
+"""``/worker/*``: the protocol between a worker and the leader, for workers that are no node. A node's own worker calls
+the dispatcher directly."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Annotated, Any
+
+from aiohttp import web
+from pydantic import Field
+
+from config import json_text
+from coordination.errors import InvalidInput, Refused
+from coordination.leader.dispatcher import Beat, WorkerCapacity
+from coordination.leader.leases import ActivityReport, Notice
+from coordination.queue.commands import AttemptDone, Began
+from coordination.queue.features import SECOND_RELEASE
+from coordination.queue.job import Number, ShortWord, StrictModel, Text, Whole
+from coordination.scheduling.fit import GpuOffer, Offer
+from p2p.api.responses.worker import Claimed, Finished, FinishedMany, Heard
+from p2p.api.server.bodies import read_object, validate
+from p2p.api.server.context import answer, context
+from p2p.api.server.errors import Problem
+from p2p.api.server.operation import Link, operation
+from p2p.worker.allocations import MAX_CHECKPOINT_BYTES, MAX_PROGRESS_BYTES, MAX_RESULT_BYTES
+
+routes = web.RouteTableDef()
+
+MAX_ITEMS = 10_000
+JobId = Annotated[Text, Field(min_length=1, max_length=64)]
+Attempt = Annotated[Whole, Field(ge=1, le=1 << 31)]
+
+
+class Gpu(StrictModel):
+    """A GPU that a worker offers."""
+
+    uuid: Annotated[Text, Field(min_length=1, max_length=100)] = Field(description="its name for CUDA_VISIBLE_DEVICES")
+    model: Annotated[Text, Field(max_length=200)] = Field(
+        "", description="its name, in which requires.gpu_model is searched"
+    )
+    memory_mb: Whole = Field(0, ge=0, le=10_000_000, description="all of its memory")
+    memory_free_mb: Whole | None = Field(None, ge=0, le=10_000_000, description="how much of it is free; null: all")
+    share_free: Number = Field(1.0, ge=0, le=1, description="the fraction that no job uses")
+    compute_capability: Annotated[str, Field(pattern=r"^\d{1,2}\.\d{1,2}$")] = Field("0.0", description='such as "8.0"')
+
+
+class RoomBody(StrictModel):
+    """The resources that a worker offers."""
+
+    cpus: Number = Field(0.0, ge=0, le=100_000, description="cores")
+    memory_mb: Whole = Field(0, ge=0, le=1_000_000_000, description="memory")
+    disk_mb: Whole = Field(0, ge=0, le=1_000_000_000_000, description="space under its data directory")
+    gpus: list[Gpu] = Field(default_factory=list, max_length=64, description="its healthy GPUs")
+    labels: dict[ShortWord, Annotated[str, Field(max_length=200)]] = Field(
+        default_factory=dict, max_length=64, description="compared with requires.labels"
+    )
+
+    def offer(self, node: str) -> Offer:
+        gpus = tuple(
+            GpuOffer(
+                uuid=gpu.uuid,
+                model=gpu.model,
+                memory_mb=gpu.memory_mb,
+                memory_free_mb=gpu.memory_mb if gpu.memory_free_mb is None else gpu.memory_free_mb,
+                share_free=gpu.share_free,
+                compute_capability=gpu.compute_capability,
+            )
+            for gpu in self.gpus
+        )
+        return Offer(
+            node=node, cpus=self.cpus, memory_mb=self.memory_mb, disk_mb=self.disk_mb, gpus=gpus, labels=self.labels
+        )
+
+
+class ClaimBody(StrictModel):
+    """A worker's request for jobs."""
+
+    worker: ShortWord = Field(description="the worker's name")
+    resources: RoomBody = Field(description="what is free now")
+    capacity: RoomBody | None = Field(None, description="what would be free with nothing running")
+    max_jobs: Whole = Field(1, ge=0, le=1_000, description="at most this many")
+    wait_seconds: Number = Field(0.0, ge=0, le=60, description="how long the answer may wait for a job")
+    features: list[ShortWord] = Field(
+        sorted(SECOND_RELEASE),
+        max_length=256,
+        description="what it supports; it gets no job that needs another feature",
+    )
+
+
+class BeatBody(StrictModel):
+    """A heartbeat of one attempt."""
+
+    id: JobId = Field(description="the job")
+    attempt: Attempt = Field(description="which attempt of it")
+    progress: Any = Field(None, description="any JSON value; shown with the job")
+    checkpoint: Any = Field(
+        None, description="any JSON value; given to the next attempt, unless this one ends with another checkpoint"
+    )
+    started_at: Number | None = Field(None, ge=0, le=32_503_680_000, description="when its process began, unix seconds")
+    cpu_seconds: Number | None = Field(
+        None,
+        ge=0,
+        description="used so far; a job that uses none and writes nothing for long is stuck",
+    )
+    output_bytes: Whole | None = Field(None, ge=0, le=1 << 62, description="output written so far")
+
+
+class HeartbeatBody(StrictModel):
+    """A worker's heartbeat, which renews the leases of its jobs."""
+
+    worker: ShortWord = Field(description="the worker's name")
+    jobs: list[BeatBody] = Field(max_length=MAX_ITEMS, description="all jobs that it has")
+    first: bool = Field(False, description="the worker has just started, and has these jobs and no others")
+
+
+class CompleteBody(StrictModel):
+    """An attempt that succeeded."""
+
+    id: JobId = Field(description="the job")
+    attempt: Attempt = Field(description="which attempt of it")
+    worker: ShortWord = Field(description="who ran it")
+    result: Any = Field(None, description="any JSON value; kept with the job")
+    started_at: Number | None = Field(None, ge=0, le=32_503_680_000, description="when its process began, unix seconds")
+    exit_code: Whole = Field(0, ge=0, le=0, description="of its process")
+
+    def done(self) -> AttemptDone:
+        """Raises InvalidInput."""
+        result, started_ms = _json_bytes("result", self.result, MAX_RESULT_BYTES), _ms(self.started_at)
+        return AttemptDone(self.id, self.attempt, self.worker, True, result, None, 0, True, started_ms, "exit")
+
+
+class FailBody(StrictModel):
+    """An attempt that failed."""
+
+    id: JobId = Field(description="the job")
+    attempt: Attempt = Field(description="which attempt of it")
+    worker: ShortWord = Field(description="who ran it")
+    error: Annotated[str, Field(min_length=1, max_length=20_000)] = Field(description="what went wrong, in words")
+    exit_code: Annotated[Whole, Field(ge=-255, le=255)] | None = Field(
+        None, description="of its process; negative: the signal that ended it"
+    )
+    retryable: bool = Field(True, description="whether another attempt makes sense")
+    started_at: Number | None = Field(None, ge=0, le=32_503_680_000, description="when its process began, unix seconds")
+    cause: Annotated[str, Field(pattern=r"^[a-z_]{1,40}$")] = Field("exit", description="what went wrong, in a word")
+    gpu_memory_mb: Whole = Field(
+        0, ge=0, le=10_000_000, description="memory of the smallest GPU it had; 0: it had none"
+    )
+    checkpoint: Any = Field(None, description="any JSON value; given to the next attempt")
+
+    def done(self) -> AttemptDone:
+        """Raises InvalidInput."""
+        return AttemptDone(
+            id=self.id,
+            attempt=self.attempt,
+            worker=self.worker,
+            ok=False,
+            result=None,
+            error=self.error,
+            exit_code=self.exit_code,
+            retryable=self.retryable,
+            started_ms=_ms(self.started_at),
+            cause=self.cause,
+            gpu_memory_mb=self.gpu_memory_mb,
+            checkpoint=_json_bytes("checkpoint", self.checkpoint, MAX_CHECKPOINT_BYTES),
+        )
+
+
+class Completions(StrictModel):
+    """Several attempts that succeeded."""
+
+    items: list[CompleteBody] = Field(min_length=1, max_length=MAX_ITEMS, description="each gets a status of its own")
+
+
+class Failures(StrictModel):
+    """Several attempts that failed."""
+
+    items: list[FailBody] = Field(min_length=1, max_length=MAX_ITEMS, description="each gets a status of its own")
+
+
+def _json_bytes(name: str, value: Any, limit: int) -> bytes | None:
+    if value is None:
+        return None
+    try:
+        encoded = json_text.compact(value)
+        if b"N" in encoded or b"null" in encoded:  # it may have been NaN
+            encoded = json.dumps(value, separators=(",", ":"), allow_nan=False).encode("ascii")
+    except (TypeError, ValueError) as error:
+        raise InvalidInput(name, f"is not JSON: {error}") from None
+    if len(encoded) > limit:
+        raise InvalidInput(name, f"is at most {limit} bytes; this is {len(encoded)}")
+    return encoded
+
+
+def _ms(seconds: float | None) -> int:
+    return round(seconds * 1000) if seconds is not None else 0
+
+
+@routes.post("/worker/claim")
+@operation(
+    "claim",
+    Claimed,
+    body=ClaimBody,
+    example={"worker": "w1", "resources": {"cpus": 4, "memory_mb": 8000}, "max_jobs": 2, "wait_seconds": 0.1},
+    links=(Link(to="getJob", parameters={"id": "$response.body#/jobs/0/id"}),),
+)
+async def claim(request: web.Request, body: ClaimBody) -> web.Response:
+    """Requests jobs for a worker. The answer comes when there is a job, or one to cancel, or the wait is over:
+    ``{"jobs": […], "cancel": [{"id", "attempt", "reason"}]}``."""
+    dispatcher = context(request).dispatcher
+    free = replace(body.resources.offer(body.worker), features=frozenset(body.features))
+    total = body.capacity.offer(body.worker) if body.capacity else None
+    dispatcher.update_capacity(WorkerCapacity(free, total, body.max_jobs))
+    transport = request.transport
+
+    def gone() -> bool:
+        return transport is None or transport.is_closing() or context(request).stopping.is_set()
+
+    jobs, notices = await dispatcher.claim(body.worker, wait_seconds=body.wait_seconds, gone=gone)
+    return answer(request, {"jobs": jobs, "cancel": _shown_notices(notices)})
+
+
+def _shown_notices(notices: list[Notice]) -> list[dict[str, Any]]:
+    return [{"id": notice.job, "attempt": notice.attempt, "reason": notice.reason} for notice in notices]
+
+
+@routes.post("/worker/heartbeat")
+@operation(
+    "heartbeat",
+    Heard,
+    body=HeartbeatBody,
+    example={"worker": "w1", "jobs": [{"id": "1m85kfb2b77y6kh4qe0b0", "attempt": 1, "cpu_seconds": 12.5}]},
+    beyond={"jobs": "a progress and a checkpoint have at most 64 KiB each"},
+)
+async def heartbeat(request: web.Request, body: HeartbeatBody) -> web.Response:
+    """Renews the leases of a worker's jobs. The worker must kill the jobs in the answer, ``{"cancel": [ids], "stale":
+    [ids]}``. A claimed job in the heartbeat is running from now on. If the answer has ``make_way: [{"id", "attempt",
+    "reason"}]``, the worker ends these by SIGTERM, and reports them as failed with the reason as `cause`. The newest
+    checkpoint of each job is kept, about once a minute."""
+    dispatcher = context(request).dispatcher
+    heartbeats = []
+    checkpoints = []
+    for n, job in enumerate(body.jobs):
+        progress = _json_bytes(f"jobs[{n}].progress", job.progress, MAX_PROGRESS_BYTES)
+        measured = job.cpu_seconds is not None or job.output_bytes is not None
+        activity = ActivityReport(
+            job.id,
+            job.attempt,
+            cpu_seconds=job.cpu_seconds if job.cpu_seconds is not None else -1.0,
+            output_bytes=job.output_bytes if job.output_bytes is not None else -1,
+            busy=not measured,
+            progress=progress,
+        )
+        heartbeats.append(Beat(activity, _ms(job.started_at) or dispatcher.now_ms()))
+        checkpoint = _json_bytes(f"jobs[{n}].checkpoint", job.checkpoint, MAX_CHECKPOINT_BYTES)
+        if checkpoint is not None:
+            checkpoints.append(Began(job.id, job.attempt, _ms(job.started_at) or dispatcher.now_ms(), checkpoint))
+    stale, cancelled = await dispatcher.heartbeat(body.worker, heartbeats, first=body.first)
+    dispatcher.end_unlisted(body.worker, heartbeats)
+    await dispatcher.keep_some(body.worker, checkpoints)
+    response: dict[str, Any] = {
+        "cancel": [attempt.job for attempt in cancelled],
+        "stale": [attempt.job for attempt in stale],
+    }
+    if ended := [Notice(*attempt) for attempt in cancelled] + [Notice(*attempt, "stale") for attempt in stale]:
+        response["attempts"] = _shown_notices(ended)
+    if orders := dispatcher.leases.orders(body.worker):
+        # A worker that is full need not claim, so it would not learn of these there.
+        response["make_way"] = _shown_notices(orders)
+    return answer(request, response)
+
+
+@routes.post("/worker/complete")
+@operation(
+    "complete",
+    Finished | FinishedMany,
+    reads=CompleteBody | Completions,
+    example={"worker": "w1", "id": "1m85kfb2b77y6kh4qe0b0", "attempt": 1, "result": {"loss": 0.1}},
+    problems=(404, 409),
+    beyond={"result": "it has at most a mebibyte"},
+)
+async def complete(request: web.Request) -> web.Response:
+    """Completes an attempt, or several at once. The body of several is ``{"items": […]}``. A stale attempt gets 409 and
+    changes nothing."""
+    return await _finish(request, CompleteBody, Completions)
+
+
+@routes.post("/worker/fail")
+@operation(
+    "fail",
+    Finished | FinishedMany,
+    reads=FailBody | Failures,
+    example={"worker": "w1", "id": "1m85kfb2b77y6kh4qe0b0", "attempt": 1, "error": "exit code 3", "exit_code": 3},
+    problems=(404, 409),
+    beyond={"checkpoint": "it has at most 64 KiB"},
+)
+async def fail(request: web.Request) -> web.Response:
+    """Fails an attempt, or several at once. The body of several is ``{"items": […]}``. A stale attempt gets 409 and
+    changes nothing."""
+    return await _finish(request, FailBody, Failures)
+
+
+async def _finish(
+    request: web.Request,
+    one: type[CompleteBody] | type[FailBody],
+    many: type[Completions] | type[Failures],
+) -> web.Response:
+    body = await read_object(request)
+    batch = "items" in body
+    reports: Sequence[CompleteBody | FailBody] = validate(many, body).items if batch else [validate(one, body)]
+    done: list[AttemptDone] = []
+    try:
+        for report in reports:
+            done.append(report.done())
+    except InvalidInput as error:
+        raise InvalidInput(f"items[{len(done)}].{error.field}" if batch else error.field, error.detail) from None
+    items = tuple(done)
+    answers = await context(request).dispatcher.finish(items)
+    if batch:
+        results = [_shown_result(item, refused) for item, refused in zip(items, answers, strict=True)]
+        return answer(request, {"results": results})
+    if answers[0] is not None:
+        raise Problem(answers[0].status, answers[0].detail, field=answers[0].field)
+    return answer(request, {"id": items[0].id, "attempt": items[0].attempt, "status": 200})
+
+
+def _shown_result(item: AttemptDone, refused: Refused | None) -> dict[str, Any]:
+    shown: dict[str, Any] = {"id": item.id, "status": refused.status if refused else 200}
+    if refused:
+        shown["detail"] = refused.detail
+    return shown

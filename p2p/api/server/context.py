@@ -1,0 +1,217 @@
+"""What every handler needs: the parts of the node, how fresh a read is, and functions that make responses."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import msgpack
+from aiohttp import web
+
+from config import json_text
+from config.settings import Settings
+from coordination.errors import InvalidInput, Refused
+from coordination.events import EventBus
+from coordination.leader.dispatcher import Dispatcher
+from coordination.leader.leader_events import LeaderEvents
+from coordination.operations import Operations
+from coordination.queue.keys import new_key
+from coordination.queue.reads import ENTRIES_READ
+from p2p.api.server.bodies import is_msgpack
+from p2p.api.server.errors import Problem
+from p2p.api.server.operation import CONSISTENCY, MIN_INDEX
+from p2p.cluster.cluster import Cluster
+from p2p.cluster.leader_tracker import LeaderTracker
+from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
+from p2p.files.node_files import NodeFiles
+from p2p.histograms import Traffic
+from p2p.loops.process_watch import JobView
+from p2p.raft.driver import View
+from p2p.worker.gpu_record import GpuRecord
+from p2p.worker.job_ports import Connection
+from p2p.worker.report_file import ReportFiles
+from p2p.worker.usage_history import UsageHistory
+
+MIN_INDEX_SECONDS = 2.0
+PAGE_SECONDS = 0.7  # how long a page for people waits for a majority to confirm that this node leads
+MAX_KEY = 200
+
+
+@dataclass(slots=True, kw_only=True)
+class Context:
+    """The parts of a running node that the API speaks to."""
+
+    settings: Settings
+    operations: Operations
+    dispatcher: Dispatcher
+    bus: EventBus
+    history: UsageHistory
+    alerts: Callable[[], list[dict[str, Any]]]  # that stand on this node
+    leader_events: LeaderEvents
+    node_status: Callable[..., dict[str, Any]]  # (*, brief=False)
+    nodes: Callable[[], dict[str, Any]]
+    metrics: Callable[[str], Awaitable[tuple[bytes, str]]]  # by the Accept header: (page, content type)
+    attempt_folder: Callable[[str, int], Path]
+    attempt_runs: Callable[[str, int], bool | None]  # on this node, now; None: not known yet
+    attempt_processes: Callable[[str, int], Awaitable[JobView | None]]  # what it does here, if it runs here
+    attempt_pids: Callable[[str, int], Awaitable[list[int]]]  # of the living processes of an attempt here
+    take_stack: Callable[[str, int, str], Awaitable[str | None]]  # of an attempt here; why; None: it does not run here
+    make_room: Callable[[], Awaitable[dict[str, Any]]]  # on this node's disk
+    shut_down: Callable[[], None]
+    seconds_in_socket: Callable[[], float]  # how long the request that is read now may have waited in the socket
+    leadership: LeaderTracker
+    peers: PeerClient
+    cluster: Cluster
+    files: NodeFiles
+    read_index: Callable[[], Awaitable[int]]
+    view: Callable[[], View]
+    applied_index: Callable[[], int]
+    gpu_record: GpuRecord | None = None
+    archive_status: Callable[[], dict[str, Any]] = dict  # empty without an archive
+    gpus: Callable[[], list[dict[str, Any]]] = list  # of this node, and who has them
+    started_at: float = field(default_factory=time.time)
+    stopping: asyncio.Event = field(default_factory=asyncio.Event)
+    traffic: Traffic = field(default_factory=Traffic)
+    report_files: ReportFiles = field(default_factory=ReportFiles)
+    port_connections: dict[str, Connection] = field(default_factory=dict)  # by name (`p2p.api.routes.ports`)
+
+    def alone(self) -> bool:
+        """Whether this node leads a cluster of one voter, so that no other node needs to be asked."""
+        return self.dispatcher.leads and len(self.view().config.voters) == 1
+
+    def has_copy(self) -> bool:
+        """Whether the queue is replicated to this node."""
+        return self.cluster.has_copy()
+
+    def as_of(self, consistency: str = "linearizable") -> dict[str, Any]:
+        """How fresh this node's answers are. The leader's copy has age 0; any other copy is as old as the last message
+        from the leader."""
+        view = self.view()
+        age = 0.0 if self.dispatcher.leads else self.cluster.copy_age()
+        return {
+            "term": view.term,
+            "index": self.applied_index(),
+            "age_seconds": round(age, 3) if math.isfinite(age) else None,
+            "consistency": consistency if self.dispatcher.leads else "stale",
+        }
+
+    async def read_point(self, request: web.Request, *, page: bool = False) -> dict[str, Any]:
+        """Waits until a read is as fresh as ``?consistency=`` and ``?min_index=`` ask for; returns `as_of`. Raises
+        Problem 409 if there is no such entry, and 503 if this node has not applied it in time."""
+        consistency, wanted = CONSISTENCY.of(request), MIN_INDEX.of(request)
+        if wanted is not None:
+            if self._is_beyond_journal(wanted) and await self._leads_for_sure() and self._is_beyond_journal(wanted):
+                # No client can have been given this index: waiting is useless.
+                raise Problem(409, f"there is no entry {wanted}; the newest is {self._newest()}", field="min_index")
+            deadline = time.monotonic() + MIN_INDEX_SECONDS
+            while self.applied_index() < wanted:
+                if time.monotonic() > deadline:
+                    newest = await self._newest_at_leader()
+                    if newest is not None and wanted > newest:
+                        raise Problem(409, f"there is no entry {wanted}; the newest is {newest}", field="min_index")
+                    raise Problem(503, f"this node has not applied entry {wanted} yet", field="min_index")
+                await asyncio.sleep(0.02)
+        elif consistency == "linearizable" and self.dispatcher.leads and not self.alone():
+            try:
+                async with asyncio.timeout(PAGE_SECONDS if page else None):
+                    await self.read_index()
+            except (Refused, TimeoutError):
+                if not page:
+                    raise
+                consistency = "stale"  # a page for people is answered from the copy here, and says so
+        return self.as_of(consistency)
+
+    def _newest(self) -> int:
+        return max(self.view().last_index, self.applied_index())
+
+    def _is_beyond_journal(self, index: int) -> bool:
+        """Whether this node leads and has no such entry."""
+        return self.dispatcher.leads and index > self._newest()
+
+    async def _leads_for_sure(self) -> bool:
+        """Whether a majority confirms that this node leads. A leader that is cut off from the others lacks entries that
+        its successor has acknowledged."""
+        try:
+            async with asyncio.timeout(PAGE_SECONDS):
+                await self.read_index()
+        except (Refused, TimeoutError):
+            return False
+        return True
+
+    async def _newest_at_leader(self) -> int | None:
+        """The newest committed entry, as the leader reports it; no client can have been given a higher index. None if
+        the leader does not answer, or if no majority confirms it: a leader that was deposed, or elected a moment ago,
+        may lack entries that were acknowledged."""
+        address = self.leadership.leader.address
+        if address is None:
+            return None
+        try:
+            status = await self.peers.call("GET", address, "/status?brief=1", seconds=PAGE_SECONDS)
+            confirmed = status["as_of"]["consistency"] == "linearizable"
+            return int(status["journal"]["commit_index"]) if confirmed else None
+        except (PeerUnreachable, PeerRefused, KeyError, TypeError, ValueError):
+            return None
+
+
+# The idempotency key that was made for the request of this task, if it came without one. It is no item of the request,
+# because newer versions of aiohttp warn of plain names there, and older ones know no others.
+MADE_KEY: ContextVar[str | None] = ContextVar("idempotency_key", default=None)
+CONTEXT: web.AppKey[Context] = web.AppKey("context", Context)
+
+
+def context(request: web.Request) -> Context:
+    return request.app[CONTEXT]
+
+
+def answer(
+    request: web.Request,
+    body: Any,
+    *,
+    status: int = 200,
+    as_of: dict[str, Any] | None = None,
+    headers: dict[str, str] | None = None,
+) -> web.Response:
+    """Makes a response: msgpack if the request was msgpack, else JSON. `as_of` (how fresh it is) becomes headers."""
+    all_headers = dict(headers or {})
+    if as_of is not None:
+        if seen := ENTRIES_READ.get():  # what the body was read from, not what was there before
+            as_of["term"], as_of["index"] = min(seen)
+        all_headers["X-P2P-Term"] = str(as_of["term"])
+        all_headers["X-P2P-Index"] = str(as_of["index"])
+        if as_of["age_seconds"] is not None:  # a node without a copy has no age
+            all_headers["X-P2P-Age-Seconds"] = str(as_of["age_seconds"])
+        all_headers["X-P2P-Consistency"] = as_of["consistency"]
+    if is_msgpack(request):
+        packed = msgpack.packb(body, default=_as_float, unicode_errors="replace")
+        return web.Response(body=packed, status=status, content_type="application/msgpack", headers=all_headers)
+    # ASCII on the wire: a lone surrogate in somebody's text must not become an encoding error.
+    text = json_text.compact(body) + b"\n"  # with a line end, for people who call it in a shell
+    return web.Response(body=text, status=status, content_type="application/json", headers=all_headers)
+
+
+def _as_float(value: Any) -> Any:
+    """Converts a whole number of more than 64 bits, which a job's result may have and msgpack has not. It loses digits
+    in msgpack, but not in JSON."""
+    try:
+        return float(value)
+    except OverflowError:
+        return str(value)
+
+
+def idempotency_key(request: web.Request) -> str:
+    """The caller's ``Idempotency-Key``, or a new one. Raises InvalidInput."""
+    keys = request.headers.getall("Idempotency-Key", [])
+    if not keys:
+        return MADE_KEY.get() or new_key()
+    if len(keys) > 1:
+        raise InvalidInput("Idempotency-Key", "was given more than once")
+    key = keys[0]
+    if not key or len(key) > MAX_KEY or not key.isprintable() or not key.isascii():
+        raise InvalidInput("Idempotency-Key", f"must be 1 to {MAX_KEY} printable ASCII characters")
+    return key

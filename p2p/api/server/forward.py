@@ -1,0 +1,399 @@
+"""Forwards requests to the leader, with the caller's deadline and an idempotency key, so that any node can be asked.
+
+Decides where a request is answered. Writes and linearizable reads of the queue go to the leader. A read that says
+``?consistency=stale`` (or ``?min_index=N`` on a node that holds a copy) is answered here. Pages for people come from
+the leader or, if there is none, from the copy here, and say so. At most two hops: a node that is asked by a peer and
+does not lead passes the request on once, to the leader it knows, and no further.
+
+During an election a request is tried again until its deadline, but only if it was definitely not carried out, or if it
+has a key by which the queue recognises it: a job is never submitted twice. Once an attempt may have been carried out,
+the answer is 504, unless the queue itself says what became of the request.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import re
+import secrets
+import string
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from typing import Any
+from urllib.parse import quote
+
+import aiohttp
+from aiohttp import web
+from multidict import CIMultiDict, CIMultiDictProxy
+from tenacity import AsyncRetrying, retry_if_exception_type, stop_before_delay, wait_random_exponential
+from yarl import URL
+
+from coordination.errors import CoordinationError
+from coordination.leader.proposals import REQUEST_NAME, RequestName
+from coordination.queue.keys import new_key
+from coordination.queue.reads import ENTRIES_READ
+from p2p import tls
+from p2p.api.server.bodies import read_raw
+from p2p.api.server.context import MADE_KEY, Context
+from p2p.api.server.errors import Defect, Problem, problem_of
+from p2p.api.server.older_releases import check_request
+from p2p.api.server.operation import WAIT
+from p2p.cluster.leader_tracker import AskerGone, Deposed, Leader
+from p2p.cluster.transport.headers import HOP_BY_HOP, without
+from p2p.raft.driver import Overloaded, Stopped
+
+Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
+
+HOPS, DEADLINE, FORWARDED_BY = "X-P2P-Hops", "X-P2P-Deadline-Ms", "X-P2P-Forwarded-By"
+ASKED_AS = "X-P2P-Asked-As"  # the name of the caller's request, the same for each attempt and on each way
+ASKED_AT = "X-P2P-Asked-At-Ms"  # when the request came to the first node, by the clock there
+NOT_LEADER = "X-P2P-Not-Leader"
+MAX_HOPS = 2
+WRITE_SECONDS, READ_SECONDS, PAGE_SECONDS = 10.0, 2.0, 0.8
+LONGEST_SECONDS = 600.0
+# How much longer these may take: a claim is held open until there is work, a new voter has to catch up.
+LONG_ANSWERS = {"/worker/claim": 60.0, "/admin/voters/add": 70.0, "/admin/voters/remove": 70.0}
+LONG_ANSWERS |= {"/file-usage": 10.0, "/delete-job-files": 30.0}  # these ask every node
+LATE_SECONDS = 1.0  # how much later than the deadline the leader's answer to a write may come
+LOOK_SECONDS = 0.25
+CONNECT_SECONDS = 1.0
+MAX_ASKED = 3
+
+LEADER, PAGE, LOCAL = "leader", "page", "local"
+_LOCAL_PREFIXES = (
+    "/dashboard",
+    "/peer/",
+    "/trees",
+    "/admin/shutdown",
+    "/admin/election",
+    "/clean",
+    "/daemons",
+    "/events",
+    "/gpus",
+    "/metrics",
+    "/ports/",
+    "/openapi.json",
+    "/health",
+    "/ready",
+    "/status",
+)
+# Whoever has an attempt's log, its processes or its files is asked by the node that is asked.
+_OF_ATTEMPTS = re.compile(r"/jobs/.+/(logs|processes|ports|stack|reports|files(/.*)?)", re.DOTALL)
+_PAGES = frozenset(
+    {"/work_queue_status", "/work_queue/history", "/work_queue/reasons", "/work_assignment_status", "/nodes"}
+)
+# Headers that are not forwarded: those of the connection, and those by which this node has checked the caller, for the
+# leader is asked by this node, with the cluster's token. `_OWN_PREFIX`: those that each node sets itself.
+_NOT_PASSED_ON = HOP_BY_HOP | {
+    "host", "content-length", "expect", "authorization", "origin", "sec-fetch-site", "accept-encoding",
+    "content-encoding",
+}  # fmt: skip
+_OWN_PREFIX = "x-p2p-"
+_NOT_PASSED_BACK = _NOT_PASSED_ON | {"date", "server"}
+_READ_METHODS = ("GET", "HEAD")
+_INCONCLUSIVE = (429, 503, 507)  # they say that this attempt was not carried out, but nothing of the one before it
+
+
+class NotNow(Exception):
+    """The request was not answered, for a reason that passes: nobody leads, or the leader has just gone. It was
+    definitely not carried out, unless `ForwardedRequest.unknown` is true."""
+
+
+@dataclass(slots=True, kw_only=True)
+class ForwardedRequest:
+    """A request and its attempts so far. By `key` the queue recognises a write that it has carried out, and by `name`
+    and `at_ms` one that it has refused, so both may be sent again. `unknown`: an attempt may have been carried out.
+    `longer`: how many seconds the answer may take beyond the deadline."""
+
+    hops: int
+    deadline: float
+    key: str | None = None
+    name: str = ""
+    at_ms: int = 0
+    body: bytes = b""
+    longer: float = 0.0
+    unknown: bool = False
+
+    def left(self) -> float:
+        """Seconds until the deadline."""
+        return self.deadline - time.monotonic()
+
+
+def where(path: str, method: str) -> str:
+    """Where a request is answered: LEADER, PAGE (the leader, or else the copy here) or LOCAL."""
+    if path == "/" or path.startswith(_LOCAL_PREFIXES) or _OF_ATTEMPTS.fullmatch(path):
+        return LOCAL
+    if path == "/alerts" and method in _READ_METHODS:
+        return LOCAL  # the leader raises alerts by hand, but each node has its own list of those that stand
+    if path.startswith("/nodes/") and path.endswith(("/history", "/files")):
+        return LOCAL
+    if path in _PAGES:
+        return PAGE
+    return LEADER
+
+
+def seconds_left(request: web.Request) -> float:
+    """Seconds until the caller's deadline, or the usual time for this kind of request. Raises Problem (400)."""
+    default = WRITE_SECONDS if request.method not in ("GET", "HEAD") else READ_SECONDS + WAIT.of(request)
+    given = _number(request, DEADLINE, 9, "must be the milliseconds that are left to answer")
+    return default if given is None else min(given / 1000, LONGEST_SECONDS)
+
+
+def _number(request: web.Request, header: str, digits: int, problem: str) -> int | None:
+    """The number in this header; None if it is not there. Raises Problem (400)."""
+    value = request.headers.get(header)
+    if value is None:
+        return None
+    if not (value.isascii() and value.isdigit() and len(value) <= digits):
+        raise Problem(400, problem, field=header)
+    return int(value)
+
+
+class Forwarder:
+    """Wraps every handler of a node's API. Belongs to the event loop."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+
+    async def answer(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        """The handler's answer or the leader's. Raises what the handler raises, and Problem."""
+        ENTRIES_READ.set([])  # one task answers all requests of a connection
+        REQUEST_NAME.set(RequestName())
+        await check_request(self._context, request)
+        kind = where(request.path, request.method)
+        if kind == LOCAL or request.match_info.http_exception is not None:
+            return await handler(request)  # a wrong path or method is refused without the leader
+        context = self._context
+        stale = request.query.get("consistency") == "stale" or "min_index" in request.query
+        hops = self._hops(request)
+        if request.method in _READ_METHODS and stale:
+            return await handler(request) if context.has_copy() else await self._page(request, handler, hops)
+        if kind == PAGE:
+            return await self._page(request, handler, hops)
+        forwarded = ForwardedRequest(
+            hops=hops,
+            deadline=time.monotonic() + seconds_left(request),
+            longer=LONG_ANSWERS.get(request.path, LATE_SECONDS if "wait" in request.query else 0.0),
+        )
+        if request.method == "POST" and _is_keyed(request.path):
+            client_key = request.headers.get("Idempotency-Key")
+            forwarded.key = client_key if client_key is not None else new_key()
+            MADE_KEY.set(forwarded.key)
+            forwarded.name = _request_name(request)
+            forwarded.at_ms = self._received_at(request) if client_key is not None else 0
+        if request.method not in _READ_METHODS and not context.alone():
+            forwarded.body = await read_raw(request)
+        return await self._until_answered(request, handler, forwarded)
+
+    async def _until_answered(
+        self, request: web.Request, handler: Handler, forwarded: ForwardedRequest
+    ) -> web.StreamResponse:
+        """Answers here if this node leads, else by the leader. Tries again while that is safe and there is time."""
+        if self._context.alone():
+            REQUEST_NAME.set(RequestName(forwarded.name, forwarded.at_ms))
+            return await handler(request)
+        extra: dict[str, Any] = {"idempotency_key": forwarded.key} if forwarded.key else {}
+        pause: Callable[[float], Awaitable[Any]] = self._context.leadership.change  # ends as soon as another node leads
+        try:
+            async for attempt in AsyncRetrying(
+                retry=retry_if_exception_type(NotNow),
+                wait=wait_random_exponential(multiplier=0.02, max=0.25),
+                stop=stop_before_delay(max(forwarded.left(), 0.05)),
+                sleep=pause,
+                reraise=True,
+            ):
+                with attempt:
+                    response = await self._try_once(request, handler, forwarded)
+        except NotNow as error:
+            if forwarded.unknown:
+                raise Problem(504, f"{error}; it may have been done", **extra) from None
+            raise Problem(503, f"{error}; nothing was done", headers={NOT_LEADER: "1"}, **extra) from None
+        if forwarded.unknown and response.status in _INCONCLUSIVE:
+            raise Problem(504, "an earlier attempt gave no answer: it may have been done", **extra)
+        return response
+
+    async def _try_once(
+        self, request: web.Request, handler: Handler, forwarded: ForwardedRequest
+    ) -> web.StreamResponse:
+        context, own_id = self._context, self._context.settings.node_id
+        if not context.dispatcher.leads and context.leadership.leader.node in (None, own_id):
+            await context.leadership.change(max(min(forwarded.left(), LOOK_SECONDS), 0.0))
+        if context.dispatcher.leads:
+            return await self._answer_as_leader(request, handler, forwarded)
+        leader = context.leadership.leader
+        if leader.node is None or leader.node == own_id:
+            raise NotNow("there is no leader now")
+        if forwarded.hops >= MAX_HOPS:
+            raise Problem(
+                503, "this node was asked as the leader, and does not lead; nothing was done", headers={NOT_LEADER: "1"}
+            )
+        return await self._forward_to(request, leader, forwarded)
+
+    async def _answer_as_leader(
+        self, request: web.Request, handler: Handler, forwarded: ForwardedRequest
+    ) -> web.StreamResponse:
+        """Answers while this node leads. Raises NotNow if that ends meanwhile and the next leader may be asked."""
+        REQUEST_NAME.set(RequestName(forwarded.name, forwarded.at_ms))
+        try:
+            return await handler(request)
+        except (CoordinationError, Problem, Overloaded, Stopped) as error:
+            problem = problem_of(error, forwarded.key)
+            if problem.status not in (503, 504) or isinstance(problem, Defect):
+                if forwarded.unknown and problem.status in _INCONCLUSIVE:
+                    raise Problem(
+                        504, f"{problem.detail}; an earlier attempt may have been done", **problem.extra
+                    ) from error
+                raise problem from error
+            if problem.status == 504 and forwarded.key is None:
+                raise problem from error
+            # This node's replica may know already that another node leads or will lead; the dispatcher learns it later.
+            forwarded.unknown = forwarded.unknown or problem.status == 504
+            raise NotNow(problem.detail.removesuffix("; nothing was done")) from None
+
+    async def _forward_to(
+        self, request: web.Request, leader: Leader, forwarded: ForwardedRequest
+    ) -> web.StreamResponse:
+        """The complete answer of `leader`, which for a page may be any node with a copy. Raises NotNow if the request
+        may be sent again, and Problem 504 if nobody knows whether it was carried out."""
+        is_read = request.method in _READ_METHODS
+        remaining = forwarded.left()
+        if leader.address is None or remaining <= 0:
+            raise NotNow(f"the leader {leader.node} cannot be reached")
+        headers = _request_headers(request.headers)
+        headers.update(
+            {
+                HOPS: str(forwarded.hops + 1),
+                DEADLINE: str(int(remaining * 1000)),
+                FORWARDED_BY: self._context.settings.node_id,
+            }
+        )
+        if forwarded.key is not None:
+            headers.setdefault("Idempotency-Key", forwarded.key)
+            # From here on the request may reach a leader a second time, for example out of the socket of one that was
+            # cut off.
+            headers[ASKED_AS] = forwarded.name = forwarded.name or secrets.token_hex(12)
+            headers[ASKED_AT] = str(forwarded.at_ms)
+
+        def client_gone() -> bool:
+            return forwarded.longer > 0 and (request.transport is None or request.transport.is_closing())
+
+        address = leader.address
+
+        async def exchange() -> tuple[aiohttp.ClientResponse, bytes]:
+            async with self._context.peers.session.request(
+                request.method,
+                URL(self._context.peers.url(address, _target(request)), encoded=True),
+                data=io.BytesIO(forwarded.body) if forwarded.body or request.method == "POST" else None,
+                headers=headers,
+                skip_auto_headers=("User-Agent", "Accept", "Accept-Encoding", "Content-Type"),
+                allow_redirects=False,
+                timeout=aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_SECONDS),
+            ) as response:
+                return response, await response.read()
+
+        try:
+            async with asyncio.timeout(remaining + forwarded.longer + (0.0 if is_read else LATE_SECONDS)):
+                # A leader that an order deposes still answers that order. And a request that must not be sent twice may
+                # still be answered by a leader that was deposed: it may say that nothing was done.
+                admin, repeatable = request.path.startswith("/admin/"), is_read or forwarded.key is not None
+                patience = remaining if admin else 0.0 if repeatable else LATE_SECONDS
+                leadership = self._context.leadership
+                response, body = await leadership.unless_deposed(exchange(), gone=client_gone, last_word=patience)
+        except AskerGone:
+            raise ConnectionResetError("whoever asked has hung up") from None
+        except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, aiohttp.InvalidURL, ValueError) as error:
+            raise NotNow(f"the leader {leader.node} cannot be reached: {tls.describe_error(error)}") from None
+        except (Deposed, TimeoutError, aiohttp.ClientError, OSError):
+            if not is_read and forwarded.key is None:
+                raise Problem(504, f"the leader {leader.node} gave no answer: it may have been done") from None
+            forwarded.unknown = forwarded.unknown or not is_read
+            raise NotNow(f"the leader {leader.node} gave no answer") from None
+        if response.status == 503 and (response.headers.get(NOT_LEADER) or forwarded.key is not None):
+            raise NotNow(f"{leader.node} does not lead any more, or is stopping")
+        if response.status == 504 and forwarded.key is not None:
+            forwarded.unknown = True
+            raise NotNow(f"the leader {leader.node} was deposed")
+        response_headers = _response_headers(response.headers, head=request.method == "HEAD")
+        return web.Response(body=body, status=response.status, headers=response_headers)
+
+    async def _page(self, request: web.Request, handler: Handler, hops: int) -> web.StreamResponse:
+        """A page for people: the leader's if it answers soon, else from the copy here, so that there is always one."""
+        context = self._context
+        if context.dispatcher.leads or context.alone() or hops:
+            return await handler(request)
+        leader = context.leadership.leader
+        leaders = [leader] if leader.node not in (None, context.settings.node_id) else []
+        page = await self._first_page(request, leaders, hops, PAGE_SECONDS)
+        if page is None and not context.has_copy():  # a node without a copy shows the page of one that has it
+            copies = [copy for copy in context.cluster.copies() if copy[0] != leader.node][:MAX_ASKED]
+            # There is nothing to show instead, so a slow answer is better than none.
+            page = await self._first_page(request, [Leader(leader.term, *copy) for copy in copies], hops, WRITE_SECONDS)
+            if page is None and request.path != "/nodes":  # every member knows something of the nodes
+                raise Problem(503, "this node has no copy of the queue, and no node that has one can be reached")
+        return page if page is not None else await handler(request)
+
+    async def _first_page(
+        self, request: web.Request, nodes: Sequence[Leader], hops: int, seconds: float
+    ) -> web.StreamResponse | None:
+        """Requests a page from these nodes at the same time. Returns the first to come; None if none comes in time."""
+        deadline = time.monotonic() + seconds
+        requests = [
+            asyncio.ensure_future(self._forward_to(request, node, ForwardedRequest(hops=hops, deadline=deadline)))
+            for node in nodes
+        ]
+        try:
+            for finished in asyncio.as_completed(requests):
+                try:
+                    page = await finished
+                except (NotNow, Problem):
+                    continue
+                if page.status < 500:
+                    return page
+            return None
+        finally:
+            for task in requests:
+                task.cancel()
+            await asyncio.gather(*requests, return_exceptions=True)
+
+    def _received_at(self, request: web.Request) -> int:
+        """When the request came to the first node, in unix milliseconds. Raises Problem (400)."""
+        given = _number(request, ASKED_AT, 15, "must be unix milliseconds")
+        return int((time.time() - self._context.seconds_in_socket()) * 1000) if given is None else given
+
+    @staticmethod
+    def _hops(request: web.Request) -> int:
+        return _number(request, HOPS, 2, "must be a small number") or 0
+
+
+def _request_name(request: web.Request) -> str:
+    """The name of this request, from the caller if it may send it again, or from the node that was asked first; empty
+    if it has no name yet. Raises Problem (400)."""
+    name = request.headers.get(ASKED_AS, "")
+    if name and not (len(name) <= 40 and name.isascii() and name.isalnum()):
+        raise Problem(400, "must be a few letters and digits", field=ASKED_AS)
+    return name
+
+
+def _is_keyed(path: str) -> bool:
+    """Whether the queue recognises this write by its key. On other writes a key has no effect: sent twice, such a write
+    is carried out twice."""
+    return path == "/jobs" or path.startswith("/jobs/")
+
+
+def _target(request: web.Request) -> str:
+    """The path and query as they came. A request line may also have a whole URL, or what looks like the end of one, but
+    only a path that begins with a slash can be put behind an address. Raises Problem (400)."""
+    raw = request.rel_url.raw_path_qs
+    if not raw.startswith("/"):
+        raise Problem(400, "the target of a request begins with a slash", field="(request)")
+    return quote(raw.encode("utf-8", "surrogateescape"), safe=string.punctuation)
+
+
+def _request_headers(headers: CIMultiDictProxy[str]) -> CIMultiDict[str]:
+    passed = without(headers.items(), _NOT_PASSED_ON)
+    return CIMultiDict([(name, value) for name, value in passed if not name.lower().startswith(_OWN_PREFIX)])
+
+
+def _response_headers(headers: CIMultiDictProxy[str], *, head: bool) -> CIMultiDict[str]:
+    return CIMultiDict(without(headers.items(), _NOT_PASSED_BACK - ({"content-length"} if head else set())))

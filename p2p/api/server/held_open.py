@@ -1,0 +1,120 @@
+"""Requests that are held open until a job ends: one listener on the node's events wakes those that wait for it.
+
+Whoever waits looks first, and then again each time that it is woken. It also looks now and then without an event, for
+an array may end without one: when all that is left of it is members that were never made.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
+from contextlib import asynccontextmanager
+from typing import TypeVar
+
+from aiohttp import web
+
+from coordination.events import Event, EventBus, EventType
+from p2p.api.server.context import Context, context
+from p2p.api.server.errors import Problem
+from p2p.api.server.forward import NOT_LEADER, seconds_left
+from p2p.api.server.operation import WAIT
+from p2p.api.server.relay import listens
+
+ENDS = frozenset({EventType.WORK_COMPLETED, EventType.WORK_FAILED, EventType.WORK_CANCELLED})
+MOST_WAITING = 2_000
+GATHER_SECONDS = 0.01  # what ends together is answered together
+LOOK_SECONDS = 2.0
+ANSWER_SECONDS = 0.5
+T = TypeVar("T")
+
+
+class HeldOpen:
+    """The requests that wait on this node. Belongs to the event loop; the events come on any thread."""
+
+    def __init__(self, bus: EventBus) -> None:
+        self._waiting: dict[asyncio.Event, Collection[str] | None] = {}
+        self._loop: asyncio.AbstractEventLoop
+        self._stop = bus.subscribe(self._on_events, joined=True)
+
+    def _on_events(self, batch: list[tuple[int, Event]]) -> None:
+        if not self._waiting:
+            return
+        if ended := {_root(job) for _, event in batch if event.type in ENDS for job in event.jobs}:
+            self._loop.call_soon_threadsafe(self._wake, ended)
+
+    def _wake(self, ended: set[str]) -> None:
+        for woken, roots in self._waiting.items():
+            if roots is None or not ended.isdisjoint(roots):
+                woken.set()
+
+    @asynccontextmanager
+    async def waiting(self, jobs: Collection[str] | None) -> AsyncIterator[asyncio.Event]:
+        """What is set whenever one of these jobs or arrays has ended; None: any job. Raises Problem (429)."""
+        if len(self._waiting) >= MOST_WAITING:
+            raise Problem(429, f"{MOST_WAITING} requests wait for jobs on this node already")
+        woken, self._loop = asyncio.Event(), asyncio.get_running_loop()
+        self._waiting[woken] = None if jobs is None else {_root(job) for job in jobs}
+        try:
+            yield woken
+        finally:
+            del self._waiting[woken]
+
+    def stop(self) -> None:
+        self._stop()
+        for woken in self._waiting:
+            woken.set()
+
+
+def _root(job: str) -> str:
+    """The job, or the array that it is a member of."""
+    return job.partition(".")[0]
+
+
+held_open = web.AppKey("held_open", HeldOpen)
+
+
+def seconds_of(request: web.Request) -> float:
+    """How long this request may be held open, so that its answer still comes before the caller's deadline."""
+    return max(min(WAIT.of(request), seconds_left(request) - ANSWER_SECONDS), 0.0)
+
+
+async def until(
+    request: web.Request,
+    look: Callable[[], Awaitable[T]],
+    is_over: Callable[[T], bool],
+    *,
+    seconds: float,
+    jobs: Collection[str] | None = None,
+) -> T:
+    """What `look` finds once that is over, or when the time is up. Raises what `look` raises, and Problem (503) if this
+    node led and does not any more: the next leader is asked then."""
+    if seconds <= 0:
+        return await look()
+    node_context = context(request)
+    led = node_context.dispatcher.leads
+    deadline = asyncio.get_running_loop().time() + seconds
+    async with request.app[held_open].waiting(jobs) as woken:
+        while True:
+            woken.clear()
+            found = await look()
+            left = deadline - asyncio.get_running_loop().time()
+            if is_over(found) or left <= 0 or not listens(node_context, request):
+                return found
+            try:
+                async with asyncio.timeout(min(left, LOOK_SECONDS)):
+                    await woken.wait()
+                    await asyncio.sleep(GATHER_SECONDS)
+            except TimeoutError:
+                pass
+            if led and not node_context.dispatcher.leads:
+                raise Problem(503, "this node does not lead any more", headers={NOT_LEADER: "1"})
+
+
+def prepare(app: web.Application, node_context: Context) -> None:
+    """Gives the app its list of those that wait, and answers them when the node stops."""
+    waiting = app[held_open] = HeldOpen(node_context.bus)
+
+    async def stop(app: web.Application) -> None:
+        waiting.stop()
+
+    app.on_shutdown.append(stop)

@@ -1,0 +1,104 @@
+"""The HTTP server: aiohttp's, but the errors that it finds by itself are answered and logged as all others are.
+
+What never becomes a request (a bad request line, a chunk without a length) does not reach `app.guard`. aiohttp would
+answer it in plain text and log a traceback for each, so that anybody who can connect could fill the log.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+import ssl
+import time
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from aiohttp import web
+
+from p2p.api.server.errors import Problem
+from p2p.api.server.tls_listener import TlsListener
+from p2p.cluster.transport.rate_limited_log import RateLimitedLog
+
+log = logging.getLogger(__name__)
+
+BACKLOG = 1024
+KEEPALIVE_SECONDS = 75.0
+SHUTDOWN_SECONDS = 1.0
+MAX_MESSAGE = 200
+
+
+async def listen(
+    app: web.Application, listener: socket.socket, *, tls: ssl.SSLContext | None = None
+) -> Callable[[], Awaitable[None]]:
+    """Serves `app` on a listening socket; the returned function stops that."""
+    runner = web.AppRunner(app, access_log=None, shutdown_timeout=SHUTDOWN_SECONDS)
+    await runner.setup()
+    server = runner.server
+    assert server is not None
+    loop = asyncio.get_running_loop()
+
+    def new_connection() -> asyncio.BaseProtocol:
+        return _Connection(server, loop=loop)
+
+    if tls is not None:
+        tls_listener = TlsListener(listener, new_connection, tls, log_refusal=_log_refusal)
+        tls_listener.open()
+        close = tls_listener.close
+    else:
+        plain_server = await loop.create_server(new_connection, sock=listener, backlog=BACKLOG)
+
+        async def close() -> None:
+            plain_server.close()
+
+    async def stop() -> None:
+        await close()
+        await runner.cleanup()
+
+    return stop
+
+
+_refusals = RateLimitedLog(log, 10.0, time.monotonic)
+
+
+def _log_refusal(cause: str, sentence: str) -> None:
+    """Logs a refused connection, but of each cause only one in ten seconds: whoever can connect must not be able to
+    fill a log that nobody rotates, nor to keep another cause out of it."""
+    _refusals.log(logging.INFO, cause, "%s", sentence)
+
+
+class _Connection(web.RequestHandler):
+    """One connection to this node."""
+
+    def __init__(self, server: web.Server, *, loop: asyncio.AbstractEventLoop) -> None:
+        # None is how aiohttp spells "no access log"; its annotation has no such case.
+        no_log: Any = None
+        super().__init__(server, loop=loop, access_log=no_log, keepalive_timeout=KEEPALIVE_SECONDS)
+
+    def handle_error(
+        self,
+        request: web.BaseRequest,
+        status: int = 500,
+        exc: BaseException | None = None,
+        message: str | None = None,
+    ) -> web.StreamResponse:
+        """Answers an error that aiohttp has found. What is not HTTP is the client's fault and one line in the log;
+        anything else is our fault and logged with its traceback."""
+        if isinstance(exc, ConnectionError) or request.writer.output_size > 0:
+            raise ConnectionError("the connection is gone, or its answer has begun")
+        if 400 <= status < 500:
+            reason = " ".join((message or "this is not HTTP").split())[:MAX_MESSAGE]
+            _log_refusal("request", f"refused a request from {request.remote}: {reason!a}")
+            problem = Problem(status, reason, field="(request)")
+        else:
+            log.error("unexpected error while answering a request", exc_info=exc)
+            problem = Problem(503, "the node could not answer; its log has the cause")
+        response = problem.response()
+        response.force_close()
+        return response
+
+    def log_exception(self, *arguments: Any, **details: Any) -> None:
+        """Leaves out a body that breaks off or does not decode: it has been answered, and aiohttp only meets it again
+        when it skips the rest."""
+        if not isinstance(details.get("exc_info"), web.RequestPayloadError):
+            super().log_exception(*arguments, **details)

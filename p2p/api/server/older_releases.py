@@ -1,0 +1,53 @@
+"""Rejects requests that a cluster in the middle of an upgrade cannot carry out (see `coordination.queue.features`).
+
+The leader checks jobs itself, but only for the features that its release knows. So the node that receives a request
+checks it on behalf of an older leader.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+
+from aiohttp import web
+
+from coordination.errors import Refused
+from coordination.queue import features
+from coordination.queue.commands import FILES, LEVEL
+from coordination.queue.features import FEATURES
+from p2p.api.server.bodies import decode, is_msgpack, read_raw
+from p2p.api.server.context import Context
+from p2p.cluster.cluster import Cluster
+from p2p.cluster.releases import is_below, voters_below
+
+
+async def check_request(context: Context, request: web.Request) -> None:
+    """Raises Refused (409) for an upload or a job that has to wait for an upgrade."""
+    if request.method != "POST":
+        return
+    cluster, leader = context.cluster, context.leadership.leader.node
+    if request.path in ("/trees", "/files"):
+        if voters := voters_below(cluster, FILES):
+            raise Refused(409, features.upgrade_first("files", voters))
+    elif request.path == "/jobs" and not context.dispatcher.leads and leader and is_below(cluster, leader, LEVEL):
+        body = decode(await read_raw(request), packed=is_msgpack(request))
+        with suppress(AttributeError, TypeError):  # the leader rejects a malformed body, and names the field
+            for job in body.get("jobs", [body]):
+                _check_job(cluster, leader, job)
+
+
+def _check_job(cluster: Cluster, leader: str, job: Mapping[str, Any]) -> None:
+    for name in sorted(features.needed_by(job)):
+        feature = FEATURES[name]
+        if not is_below(cluster, leader, feature.level):
+            continue
+        if feature.all_voters:
+            raise Refused(409, features.upgrade_first(name, voters_below(cluster, feature.level) or [leader]))
+        node = (job.get("requires") or {}).get("node")
+        if not cluster.knows(node) or is_below(cluster, node, feature.level):
+            raise Refused(
+                409,
+                f"the leader {leader} runs an older release, and may place this job on a node without support for "
+                f"{feature.description}; finish the upgrade, or pin the job to an upgraded node",
+            )

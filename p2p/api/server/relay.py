@@ -1,0 +1,242 @@
+"""Passes a request on to the one node that can answer it, and streams the answer back: the logs and the daemons of
+another node, for example.
+
+A node that can be dialled is asked directly. One that cannot be dialled holds a tunnel to a few members, its anchors;
+one of them is asked to pass the request on through it. Decides nothing about the content of requests.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from collections.abc import AsyncIterator, Mapping
+from types import MappingProxyType
+from typing import Any
+from urllib.parse import quote
+
+import aiohttp
+from aiohttp import web
+
+from coordination.errors import Refused
+from p2p import tls
+from p2p.api.server.context import Context, context
+from p2p.api.server.errors import Problem
+from p2p.api.server.operation import JSON
+from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
+from p2p.cluster.transport.streams import NoTunnel, TunnelError
+from p2p.files.link import BYTES
+from p2p.ids import NodeId
+
+DIRECT = "X-P2P-Direct"  # set by a node that has looked up where the answer is
+LIVE = "live"  # its value if the attempt in question is not over yet
+NO_TUNNEL = "X-P2P-No-Tunnel"  # in the answer of an anchor that has no tunnel to the node now
+NOT_HERE = "X-P2P-Not-Here"  # in the answer of a node that has not what it was thought to have: another may have it
+BEGIN_SECONDS = 5.0
+TUNNEL_SECONDS = 3.0
+AGAIN_SECONDS = 0.2
+CONNECT_SECONDS = 1.0
+LISTEN_SECONDS = 0.5
+NO_HEADERS: Mapping[str, str] = MappingProxyType({})
+_READ_METHODS = ("GET", "HEAD")
+_HEADERS_PASSED_BACK = (
+    "Content-Type", "Content-Length", "Content-Range", "Content-Disposition", "Accept-Ranges", "ETag",
+    "X-Content-Type-Options", "Retry-After",
+    "X-P2P-Attempt", "X-P2P-Node", "X-P2P-Log-Offset", "X-P2P-Log-Start", "X-P2P-Log-Size", "X-P2P-Term", "X-P2P-Index",
+    "X-P2P-Age-Seconds", "X-P2P-Consistency", "X-P2P-Log-Copied-At",
+)  # fmt: skip
+
+
+def elsewhere(request: web.Request, node: str | None, *, field: str = "node") -> str | None:
+    """The node that is meant, or None if it is this one, as without a name. Raises Refused (404)."""
+    node_context = context(request)
+    if node is None or node == node_context.settings.node_id:
+        return None
+    if DIRECT in request.headers or not node_context.cluster.knows(node):
+        raise Refused(404, f"there is no node {node[:80]!r}", field=field)
+    return node
+
+
+async def relay(
+    request: web.Request,
+    node: str,
+    path: str,
+    *,
+    direct: str = "1",
+    via_tunnel: bool = False,
+    body: bytes = b"",
+    added: Mapping[str, str] = NO_HEADERS,
+) -> web.StreamResponse:
+    """Requests `path` (with its query) from `node` and streams the answer. `direct`: the value of the header `DIRECT`.
+    `via_tunnel`: only through the tunnel that the node holds to this one. `body`: of a command; most have none.
+    `added`: more headers for the response. Raises Problem (502, 503; 504 for a command that may have been carried out)
+    or Refused (404)."""
+    node_context = context(request)
+    query = request.rel_url.raw_query_string
+    if via_tunnel:
+        direct = request.headers.get(DIRECT, direct)
+        return await _through_tunnel(request, node, f"{path}?{query}" if query else path, direct, body, added)
+    deadline = time.monotonic() + TUNNEL_SECONDS
+    while True:
+        address, anchors = node_context.cluster.route_to(NodeId(node))
+        response, reason = await _try_all_routes(request, node, path, address, anchors, direct, body, added)
+        if response is not None:
+            return response
+        # A tunnel that broke, or that moves to other anchors, is usable again in a moment.
+        has_tunnel = address is None and node_context.cluster.anchors_of(node)
+        if not has_tunnel or time.monotonic() > deadline or not listens(node_context, request):
+            if request.method in _READ_METHODS:
+                raise Problem(503, f"node {node[:80]} cannot be asked now: {reason}", field="node")
+            raise Problem(504, f"node {node[:80]} gave no answer ({reason}): it may have been done", field="node")
+        await asyncio.sleep(AGAIN_SECONDS)
+
+
+async def ask(node_context: Context, node: str, path: str, *, seconds: float) -> Any:
+    """The answer of `node` to ``GET path``, decoded; for small answers. Raises PeerUnreachable, PeerRefused or Refused
+    (404)."""
+    address, anchors = node_context.cluster.route_to(NodeId(node))
+    failure: Exception = PeerUnreachable(node, "it is not known how to reach it", sent=False)
+    deadline = time.monotonic() + seconds
+    if address is None and node_context.settings.node_id in node_context.cluster.anchors_of(node):
+        try:
+            async with await node_context.cluster.tunnel.open(
+                NodeId(node), "GET", path, headers=[(DIRECT, "1")], timeout=seconds
+            ) as response:
+                async with asyncio.timeout(seconds):
+                    raw = await response.read()
+                if response.status != 200:
+                    raise PeerRefused(response.status, "refused")
+                return json.loads(raw)
+        except (TunnelError, TimeoutError, ValueError) as error:
+            failure = PeerUnreachable(node, tls.describe_error(error), sent=True)
+    prefix = "" if address is not None else f"/peer/tunnel/{quote(node, safe='')}"
+    for target in [address] if address is not None else anchors:
+        remaining = deadline - time.monotonic()
+        if remaining <= 0:
+            break
+        try:
+            return await node_context.peers.call(
+                "GET", target, f"{prefix}{path}", seconds=remaining, headers={DIRECT: "1"}
+            )
+        except PeerUnreachable as error:
+            failure = error
+    raise failure
+
+
+async def _try_all_routes(
+    request: web.Request,
+    node: str,
+    path: str,
+    address: str | None,
+    anchors: tuple[str, ...],
+    direct: str,
+    body: bytes,
+    added: Mapping[str, str],
+) -> tuple[web.StreamResponse | None, str]:
+    """(the answer, or None if the node could not be reached; why not). Tries each way to the node once."""
+    node_context, reason = context(request), "it is not known how to reach it"
+    if address is None and node_context.settings.node_id in node_context.cluster.anchors_of(node):
+        try:
+            return await _through_tunnel(request, node, path, direct, body, added), ""
+        except Problem as problem:
+            if NO_TUNNEL not in problem.headers:
+                raise
+            reason = problem.detail
+    prefix = "" if address is not None else f"/peer/tunnel/{node}"
+    for target in [address] if address is not None else anchors:
+        try:
+            response = await _send_request(request, node_context.peers.url(target, f"{prefix}{path}"), direct, body)
+        except (TimeoutError, aiohttp.ClientError, OSError) as error:
+            reason = tls.describe_error(error)
+            continue
+        async with response:
+            if NO_TUNNEL not in response.headers:
+                relayed = await _pass_back(
+                    request, response.status, dict(response.headers), response.content.iter_any(), added
+                )
+                return relayed, ""
+            reason = f"{target} holds no tunnel to it now"
+    return None, reason
+
+
+async def _send_request(request: web.Request, url: str, direct: str, body: bytes) -> aiohttp.ClientResponse:
+    async with asyncio.timeout(BEGIN_SECONDS):
+        return await context(request).peers.session.request(
+            request.method,
+            url,
+            data=body or None,
+            headers=_request_headers(request, direct, body),
+            allow_redirects=False,
+            timeout=aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_SECONDS),
+        )
+
+
+async def _pass_back(
+    request: web.Request, status: int, headers: dict[str, str], chunks: AsyncIterator[bytes], added: Mapping[str, str]
+) -> web.StreamResponse:
+    """Streams the answer until it ends, breaks off or the client hangs up. If it breaks off, so does the client's
+    connection: the response has begun, and half a log must not be taken for a complete one. Raises Problem (404) if the
+    node says that it is `NOT_HERE`."""
+    if any(name.lower() == NOT_HERE.lower() for name in headers):
+        raise Problem(404, "the node that was asked has it no more", headers={NOT_HERE: "1"})
+    response = _response(status, headers)
+    response.headers.update(added)
+    await response.prepare(request)
+    try:
+        while (chunk := await next_chunk(request, chunks)) is not None:
+            await response.write(chunk)
+    except (aiohttp.ClientError, TunnelError, OSError) as error:
+        raise ConnectionResetError(f"the answer broke off: {error}") from None
+    await response.write_eof()
+    return response
+
+
+async def next_chunk(request: web.Request, chunks: AsyncIterator[bytes]) -> bytes | None:
+    """The next chunk; None at the end. Notices a client that hangs up while the job that it follows is silent."""
+    waiting = asyncio.ensure_future(anext(chunks, None))
+    try:
+        while not waiting.done():
+            await asyncio.wait([waiting], timeout=LISTEN_SECONDS)
+            if not waiting.done() and not listens(context(request), request):
+                raise ConnectionResetError("nobody listens any more")
+        return waiting.result()
+    finally:
+        if not waiting.done():
+            waiting.cancel()
+            await asyncio.wait([waiting])
+
+
+def listens(node_context: Context, request: web.Request) -> bool:
+    """Whether the client is still connected and this node is not stopping."""
+    return not (node_context.stopping.is_set() or request.transport is None or request.transport.is_closing())
+
+
+async def _through_tunnel(
+    request: web.Request, node: str, target: str, direct: str, body: bytes, added: Mapping[str, str]
+) -> web.StreamResponse:
+    tunnel = context(request).cluster.tunnel
+    headers = _request_headers(request, direct, body).items()
+    try:
+        opened = await tunnel.open(
+            NodeId(node), request.method, target, headers=headers, body=body, timeout=BEGIN_SECONDS
+        )
+    except TunnelError as error:
+        reason = "holds no tunnel to this one now" if isinstance(error, NoTunnel) else f"cannot be asked now: {error}"
+        raise Problem(503, f"node {node[:80]} {reason}", headers={NO_TUNNEL: "1"}, field="node") from None
+    async with opened as response:
+        return await _pass_back(request, response.status, dict(response.headers), aiter(response.chunks), added)
+
+
+def _request_headers(request: web.Request, direct: str, body: bytes) -> dict[str, str]:
+    headers = {DIRECT: direct}
+    headers |= {name: request.headers[name] for name in ("Range", "If-Range") if name in request.headers}
+    if request.method not in _READ_METHODS:
+        headers["Content-Type"] = BYTES if body else JSON  # an empty body is read as {}
+    return headers
+
+
+def _response(status: int, headers: dict[str, str]) -> web.StreamResponse:
+    by_lower_name = {name.lower(): value for name, value in headers.items()}
+    return web.StreamResponse(
+        status=status, headers={n: by_lower_name[n.lower()] for n in _HEADERS_PASSED_BACK if n.lower() in by_lower_name}
+    )

@@ -1,0 +1,175 @@
+"""Decides who may make which request, before any handler runs.
+
+If the node has a token, every request but ``/health`` needs it; GETs from loopback are open, but for what nodes ask of
+each other and for the files of jobs: the logs and the queue are for everybody who has an account on the machine, data
+and weights are not. A node without a token
+listens on loopback only, and takes writes only from its own user or root, by the owner of the connecting socket, as
+PostgreSQL's ``peer`` method does. A reverse proxy on this machine passes on requests of others, so a request with a
+proxy's headers is allowed by its token alone. Pages of other sites are refused: a foreign Host is a sign of DNS
+rebinding, and a foreign Origin or Sec-Fetch-Site is a page of somebody else (both ran commands on other systems of this
+kind).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+import ipaddress
+import os
+import re
+import socket
+import weakref
+from typing import Any
+from urllib.parse import urlsplit
+
+from aiohttp import web
+
+from p2p.api.server.errors import Problem
+from p2p.api.server.socket_owner import socket_owner
+
+OPEN_PATHS = frozenset({"/health", "/dashboard"})
+OPEN_FILES = "/dashboard/"  # the files of the web page: they hold no secret
+PEER_PATHS = "/peer/"
+PRIVATE = re.compile(r"/peer/.*|/ports/.*|/trees(/.*)?|/jobs/.+/files(/.*)?", re.DOTALL)
+SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
+# Headers by which proxies name their client. If a request has one, its connection from loopback is only the proxy's
+# (RFC 7239).
+PROXY_HEADERS, PROXY_HEADER_PREFIX = frozenset({"forwarded", "via", "x-real-ip"}), "x-forwarded-"
+
+
+def is_private(path: str) -> bool:
+    """Whether also a GET from the machine itself needs the token, or comes from the node's own user."""
+    return PRIVATE.fullmatch(path) is not None
+
+
+class Gate:
+    """The access rules of one node. `names` are the host names this node answers to, beside IP addresses."""
+
+    def __init__(self, token: str | None, names: set[str], *, tls: bool = False) -> None:
+        self._tls = tls
+        self._token = token.encode() if token is not None else None
+        self._names = {name.lower() for name in names} | {"localhost"}
+        self._owners: weakref.WeakKeyDictionary[Any, int | None] = weakref.WeakKeyDictionary()
+
+    async def check(self, request: web.Request) -> None:
+        """Raises Problem (400, 401 or 403) if the request is not allowed."""
+        self._check_host(request)
+        self._check_origin(request)
+        if request.path in OPEN_PATHS or request.path.startswith(OPEN_FILES):
+            return
+        # Requests between nodes are not for everybody who has an account here, and a node with the wrong token must
+        # learn that even on the same machine.
+        if self._tls and request.path.startswith(PEER_PATHS):
+            self._check_certificate(request)
+        reading = request.method in SAFE_METHODS and not is_private(request.path)
+        if self._token is not None:
+            if not (reading and self._from_loopback(request) and not _came_through_proxy(request)):
+                self._check_token(request)
+        elif _came_through_proxy(request):
+            raise Problem(
+                401,
+                "this came through a proxy, and without a token a node answers only to who is on its own machine; "
+                "start it with --auth-token-file",
+                field="Authorization",
+                headers={"WWW-Authenticate": "Bearer"},
+            )
+        elif not reading:
+            await self._check_owner(request)
+
+    def _check_host(self, request: web.Request) -> None:
+        hosts = request.headers.getall("Host", [])
+        if len(hosts) != 1 or not self._is_ours(hosts[0]):
+            raise Problem(403, "this node does not answer to that host name; use its address", field="Host")
+
+    def _is_ours(self, host: str) -> bool:
+        try:
+            name = urlsplit(f"//{host}").hostname or ""
+        except ValueError:
+            return False
+        if name.lower() in self._names:
+            return True
+        try:
+            ipaddress.ip_address(name)
+        except ValueError:
+            return False
+        return True  # an address cannot be rebound by DNS
+
+    def _check_origin(self, request: web.Request) -> None:
+        origin = request.headers.get("Origin")
+        if origin is not None and _authority(origin) != request.headers["Host"]:
+            raise Problem(403, "requests from pages of other sites are refused", field="Origin")
+        site = request.headers.get("Sec-Fetch-Site")
+        if site not in (None, "same-origin", "none") and not _follows_a_link(request):
+            raise Problem(403, "requests from pages of other sites are refused", field="Sec-Fetch-Site")
+
+    @staticmethod
+    def _from_loopback(request: web.Request) -> bool:
+        peer = request.transport.get_extra_info("peername") if request.transport else None
+        if not peer:
+            return False
+        address = ipaddress.ip_address(str(peer[0]).partition("%")[0])
+        mapped = getattr(address, "ipv4_mapped", None)
+        return bool((mapped or address).is_loopback)
+
+    def _check_token(self, request: web.Request) -> None:
+        assert self._token is not None
+        scheme, _, given = request.headers.get("Authorization", "").partition(" ")
+        right = hmac.compare_digest(given.strip().encode("utf-8", "surrogateescape"), self._token)
+        if scheme.lower() != "bearer" or not right:
+            raise Problem(
+                401,
+                "this needs the cluster's token: Authorization: Bearer …",
+                field="Authorization",
+                headers={"WWW-Authenticate": "Bearer"},
+            )
+
+    @staticmethod
+    def _check_certificate(request: web.Request) -> None:
+        """Refuses a client without a certificate. One that the client has was checked against the CA by then."""
+        if not (request.transport and request.transport.get_extra_info("peercert")):
+            raise Problem(403, "this is for nodes: it needs a certificate of the cluster's CA", field="(connection)")
+
+    async def _check_owner(self, request: web.Request) -> None:
+        connection = request.transport
+        if connection is None:
+            raise Problem(401, "the connection is gone")
+        if connection not in self._owners:
+            ends = (connection.get_extra_info("peername"), connection.get_extra_info("sockname"))
+            self._owners[connection] = await asyncio.to_thread(socket_owner, *ends)
+        if self._owners[connection] not in (os.getuid(), 0):
+            raise Problem(
+                401,
+                f"without a token writes are taken only from the user this node runs as (uid {os.getuid()}) or root; "
+                "start the node with --auth-token-file to write as somebody else",
+                field="Authorization",
+                headers={"WWW-Authenticate": "Bearer"},
+            )
+
+
+def _came_through_proxy(request: web.Request) -> bool:
+    """Whether the request has the headers of a proxy, which passes on somebody else's request."""
+    names = [name.lower() for name in request.headers]
+    return any(name in PROXY_HEADERS or name.startswith(PROXY_HEADER_PREFIX) for name in names)
+
+
+def _follows_a_link(request: web.Request) -> bool:
+    """Whether a person has followed a link to the web page, from another node's page for example. That is allowed: the
+    page is the same for everybody, cannot be framed, and does nothing until it is used."""
+    how = (request.headers.get("Sec-Fetch-Mode"), request.headers.get("Sec-Fetch-Dest"))
+    return request.method == "GET" and request.path == "/dashboard" and how == ("navigate", "document")
+
+
+def _authority(origin: str) -> str:
+    """Host and port of an Origin; empty, which matches no Host, if it is invalid."""
+    try:
+        return urlsplit(origin).netloc
+    except ValueError:
+        return ""
+
+
+def host_names(advertise: str | None) -> set[str]:
+    """The names by which this node is reached."""
+    names = {socket.gethostname()}
+    if advertise and advertise != "none":
+        names.add(urlsplit(f"//{advertise}").hostname or "")
+    return names - {""}
