@@ -49,12 +49,19 @@ from coordination.queue.reads import QueueReader
 from coordination.queue.state_machine import QueueState
 from coordination.scheduling.planner import PlanPolicy
 from coordination.unified_queue_populator import Populator
-from p2p.alerting.notifier import AlertNotifier
+from p2p.alerting.delivery.notifier import AlertNotifier
+from p2p.alerting.detectors.archive_leader import LeaderCheck
+from p2p.alerting.detectors.dead_nodes import DeadNodes
+from p2p.alerting.detectors.last_signs import LastSigns
+from p2p.alerting.detectors.no_leader import no_leader_text
+from p2p.alerting.detectors.odd_nodes import OddNodes
+from p2p.alerting.detectors.repair_lines import RepairLines
 from p2p.api import app as api
 from p2p.api.routes import stacks
 from p2p.api.server.context import Context
 from p2p.api.server.listener import listen
 from p2p.cluster.cluster import Cluster, ClusterCallbacks
+from p2p.cluster.dispatcher_client import DispatcherClient
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.peer_client import PeerClient
 from p2p.cluster.releases import voters_below
@@ -63,41 +70,29 @@ from p2p.files.archive import Archive
 from p2p.files.bucket import open_bucket
 from p2p.files.node_files import NodeFiles
 from p2p.files.store import Store
-from p2p.files.undeclared import UndeclaredFiles
 from p2p.histograms import Traffic
 from p2p.ids import Index, NodeId
-from p2p.loops import alert_loops, gpu_loops
-from p2p.loops.alert_loops import AlertWatchLoop
-from p2p.loops.archive_leader import LeaderCheck
-from p2p.loops.archive_loop import ArchiveLoop
+from p2p.loops import alert_watch as alert_loops
+from p2p.loops import gpu_watch as gpu_loops
+from p2p.loops.alert_watch import AlertWatchLoop
+from p2p.loops.archive import ArchiveLoop
 from p2p.loops.base import Loop
-from p2p.loops.dead_nodes import DeadNodes
 from p2p.loops.departure import DepartureLoop
-from p2p.loops.dispatcher_client import DispatcherClient
 from p2p.loops.file_alerts import FileAlertsLoop
 from p2p.loops.file_copies import FileCopiesLoop
 from p2p.loops.file_keeper import FileKeeperLoop
-from p2p.loops.file_loops import FileReportLoop
-from p2p.loops.gpu_loops import GpuWatchLoop
+from p2p.loops.file_report import FileReportLoop
 from p2p.loops.gpu_recorder import GpuRecorderLoop
-from p2p.loops.health_loops import HealthMonitorLoop
-from p2p.loops.history_loops import NodeHistoryLoop
-from p2p.loops.job_files import JobFiles
-from p2p.loops.job_logs import JobLogs
-from p2p.loops.job_setup import JobSetup
-from p2p.loops.job_snapshots import JobSnapshots
-from p2p.loops.last_signs import LastSigns
+from p2p.loops.gpu_watch import GpuWatchLoop
+from p2p.loops.health_monitor import HealthMonitorLoop
 from p2p.loops.leadership_change import LeadershipChange
-from p2p.loops.no_leader import no_leader_text
-from p2p.loops.odd_nodes import OddNodes
+from p2p.loops.node_history import NodeHistoryLoop
 from p2p.loops.process_watch import JobView, ProcessWatchLoop
 from p2p.loops.queue_loops import QueueMaintenanceLoop, QueuePopulatorLoop, SchedulerLoop
 from p2p.loops.reaper import JobReaperConfig, JobReaperLoop
-from p2p.loops.repair_lines import RepairLines
 from p2p.loops.shutdown import Shutdown, ShutdownRequested
 from p2p.loops.spot_notices import SpotNoticeLoop
-from p2p.loops.tls_loops import TlsWatchLoop
-from p2p.loops.work_folder import WorkFolders
+from p2p.loops.tls_watch import TlsWatchLoop
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.metrics import Exposition, Parts
 from p2p.patient_loop import PatientLoop
@@ -113,10 +108,16 @@ from p2p.status.node_info import NodeInfo
 from p2p.status.node_status import NodeStatus
 from p2p.tls import Tls, TlsError
 from p2p.worker import job_environment
+from p2p.worker.agent.job_files import JobFiles
+from p2p.worker.agent.job_logs import JobLogs
+from p2p.worker.agent.job_setup import JobSetup
+from p2p.worker.agent.job_snapshots import JobSnapshots
+from p2p.worker.agent.undeclared import UndeclaredFiles
+from p2p.worker.agent.work_folder import WorkFolders
 from p2p.worker.allocations import Allocations, attempt_folder
-from p2p.worker.gpu_accounting import identify
-from p2p.worker.gpu_record import GpuRecord
-from p2p.worker.gpu_sampler import GpuSampler
+from p2p.worker.gpu.accounting import identify
+from p2p.worker.gpu.record import GpuRecord
+from p2p.worker.gpu.sampler import GpuSampler
 from p2p.worker.resources import Resources, detect
 from p2p.worker.usage_history import UsageHistory
 

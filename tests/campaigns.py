@@ -107,7 +107,12 @@ CAMPAIGNS = {
     ),
     "frameworks": Campaign(
         "in the lab, Lightning, Hugging Face Trainer and a plain PyTorch loop resume after each of 20 power cuts",
-        ("p2p/snapshots/*", "p2p/loops/job_snapshots.py", "tests/lab/test_power_cuts.py", "tests/lab/trainers/*"),
+        (
+            "p2p/worker/snapshots/*",
+            "p2p/worker/agent/job_snapshots.py",
+            "tests/lab/test_power_cuts.py",
+            "tests/lab/trainers/*",
+        ),
     ),
     "churn": Campaign(
         "in the lab, every machine is replaced three times over with a spot notice, and three times without",

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from p2p.worker.gpu_sampler import GpuSampler
-from p2p.worker.nvml import Library, NvmlReader
+from p2p.worker.gpu.nvml import Library, NvmlReader
+from p2p.worker.gpu.sampler import GpuSampler
 
 
 def _has_gpu() -> bool:

@@ -331,14 +331,14 @@ FAULTS: dict[str, Fault] = {
     ),
     "an alert that is over stands for ever after a change of leaders": Fault(
         "8f39899",
-        "p2p/alerting/channel.py",
+        "p2p/alerting/delivery/channel.py",
         "if notice.void:  # since the last try",
         "if False:  # since the last try",
         "tests/unit/p2p/alerting/test_webhook.py::test_who_is_deposed_between_two_tries_does_not_try_again",
     ),
     "a stack that is too long keeps the node waiting for ever": Fault(
         "0a06ab8",
-        "p2p/worker/python_stack.py",
+        "p2p/worker/inspection/python_stack.py",
         "await process.communicate()",
         "await process.wait()",
         "tests/unit/p2p/test_python_stack.py::test_what_nobody_reads_any_more_keeps_nobody_waiting",
@@ -369,7 +369,7 @@ FAULTS: dict[str, Fault] = {
     # GPUs
     "a stranger's GPU memory is taken for our own job's": Fault(
         "be60bca",
-        "p2p/worker/gpus.py",
+        "p2p/worker/gpu/devices.py",
         "min(max(unattributed - before, 0), unmet)",
         "min(unattributed, unmet)",
         "tests/unit/p2p/test_gpus.py::test_what_was_there_before_our_jobs_is_a_strangers",
@@ -527,7 +527,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a GPU without memory of its own is never offered": Fault(
         "dce013c",
-        "p2p/worker/nvml.py",
+        "p2p/worker/gpu/nvml.py",
         "if error.code != NOT_SUPPORTED or not whole:",
         "if True:",
         "tests/unit/p2p/test_nvml.py::test_a_gpu_without_memory_of_its_own_has_the_machines",
@@ -570,7 +570,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a node dies and nobody is told": Fault(
         "0084336",
-        "p2p/loops/dead_nodes.py",
+        "p2p/alerting/detectors/dead_nodes.py",
         "if member.state is State.DEAD:",
         "if False:",
         "tests/unit/p2p/test_dead_nodes.py::test_a_dead_worker_is_told_with_what_it_took_along",

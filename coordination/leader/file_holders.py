@@ -50,7 +50,7 @@ class FileHolders:
         self.short: Set[str] = frozenset()  # trees that had too few copies
         self.is_surveyed = False
         self.on_missing: Callable[[], None] = lambda: None  # called when `missing` has changed
-        self.archived: Set[str] = frozenset()  # see `p2p.loops.archive_loop`
+        self.archived: Set[str] = frozenset()  # see `p2p.loops.archive`
         self.awaits_archive = False  # there is an archive, and this leader has not read it yet
 
     def report(self, report: FilesReport) -> bool:

@@ -1,7 +1,7 @@
 """Copies the leader's events that are not in the journal to the other replicas: events with a field `leader`.
 
 The journal has neither attempts that show no sign of life nor changes of the cluster's alerts. Every other node with a
-copy of the queue therefore asks the leader for them (`p2p.loops.alert_loops`). The response comes as soon as there is
+copy of the queue therefore asks the leader for them (`p2p.loops.alert_watch`). The response comes as soon as there is
 something new, and has all standing alerts (docs/decisions/0023). A node publishes the new events on its own bus, so
 that its events are as complete as the leader's. Each node keeps the newest ones, whichever leader they are from: the
 next leader passes on those of the last one, and no event is published twice.

@@ -2,7 +2,7 @@
 
 A GPU that idles costs more than a core that does, and a job that waits for a collective operation which never ends
 looks alive to whoever counts CPU time. So a job with GPUs counts as stalled after ten minutes without GPU use, output,
-progress or work beyond waiting (its node decides what counts: `p2p.worker.gpu_accounting.CpuWork`), others after the
+progress or work beyond waiting (its node decides what counts: `p2p.worker.gpu.accounting.CpuWork`), others after the
 hour of `stuck`. They are only reported here: the reaper gives attempts up, by its own threshold.
 """
 

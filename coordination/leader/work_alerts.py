@@ -1,7 +1,7 @@
 """Alerts about single jobs: those that fit on no node, that placement overlooked, or that are stalled. Pure.
 
 `coordination.health` judges the queue by its sums, so one forgotten job that holds all GPUs is no breach there. These
-alerts begin as `info`, which only the pages show, and grow if they last (`p2p.loops.health_loops`). Only
+alerts begin as `info`, which only the pages show, and grow if they last (`p2p.loops.health_monitor`). Only
 `SLOW_PLACEMENT` is a warning from the start, because it reports a bug.
 """
 

@@ -1,7 +1,7 @@
 """The nodes that ask this one to be let into the cluster and cannot be, and why.
 
 The node that waits knows the reason too, but says it where nobody looks: in its own log, on another machine. So whoever
-refuses remembers it and tells the leader, which makes an alert of it (`p2p.loops.odd_nodes`).
+refuses remembers it and tells the leader, which makes an alert of it (`p2p.alerting.detectors.odd_nodes`).
 """
 
 from __future__ import annotations

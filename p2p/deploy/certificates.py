@@ -11,7 +11,7 @@ any node. And every host would need a program that makes keys. A renewal makes a
 here; the host is asked which certificate it has.
 
 Key and certificate are one file, so that a renewal is one rename: a node that reads the file at any moment finds a key
-and a certificate that belong together. Nodes read it again every ten seconds (`p2p.loops.tls_loops`), so no renewal
+and a certificate that belong together. Nodes read it again every ten seconds (`p2p.loops.tls_watch`), so no renewal
 needs a restart.
 """
 

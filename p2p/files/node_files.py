@@ -1,7 +1,7 @@
 """The files of this node among those of the others: gets a tree from whoever has it, and has others take copies.
 
 Decides whom to ask. What is on its way is in `fetches`, and what this node has is told to the leader by
-`p2p.loops.file_loops`. Belongs to the event loop.
+`p2p.loops.file_report`. Belongs to the event loop.
 """
 
 from __future__ import annotations

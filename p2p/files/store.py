@@ -6,7 +6,7 @@
     trees/ROOT.BYTES.FILES      a tree, there only while all of its objects are; its time is its last use
     incoming/ROOT/              a tree that is on its way, and the objects that have come, whole or in part
     folders/ROOT/               a tree as a folder, the lower layer of overlays (`shared_folder`)
-    staging/                    files of a snapshot that is being taken (`p2p.snapshots.capture`)
+    staging/                    files of a snapshot that is being taken (`p2p.worker.snapshots.capture`)
     trash/                      what is being deleted
 
 Nothing is under its final name before all of it is on the disk, so a crash at any moment leaves complete trees, and

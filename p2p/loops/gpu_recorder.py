@@ -1,4 +1,4 @@
-"""Writes down who has this node's GPUs (`p2p.worker.gpu_record`), and how busy they were.
+"""Writes down who has this node's GPUs (`p2p.worker.gpu.record`), and how busy they were.
 
 Decides what counts: a job has its GPUs from its claim to its end, also while this node's process was away and the job
 ran on. How busy they were is only known for the time that was watched.
@@ -14,9 +14,9 @@ import apsw
 
 from p2p.loops.base import Loop
 from p2p.worker.allocations import Allocations, LocalJob
-from p2p.worker.gpu_accounting import GpuGrant, ownership, utilization
-from p2p.worker.gpu_record import HOUR_MS, GpuRecord, Piece
-from p2p.worker.gpus import Reading
+from p2p.worker.gpu.accounting import GpuGrant, ownership, utilization
+from p2p.worker.gpu.devices import Reading
+from p2p.worker.gpu.record import HOUR_MS, GpuRecord, Piece
 
 INTERVAL_SECONDS = 10.0
 WATCHED_MS = 60_000  # a longer time between two turns was not watched

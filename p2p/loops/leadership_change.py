@@ -14,7 +14,7 @@ from collections.abc import Callable
 
 from coordination.alerts import AlertBook
 from coordination.leader.dispatcher import Dispatcher
-from p2p.alerting.notifier import AlertNotifier
+from p2p.alerting.delivery.notifier import AlertNotifier
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.loops.shutdown import Shutdown, ShutdownRequested
 from p2p.raft.driver import Driver, NotLeader, Stopped

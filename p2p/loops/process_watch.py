@@ -16,15 +16,15 @@ from typing import Any, NamedTuple, TypeVar
 
 from coordination.errors import Refused
 from p2p.loops.base import Loop
-from p2p.loops.last_looks import LastLooks
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.runner import processes
 from p2p.runner.processes import Stat
-from p2p.worker import job_processes
+from p2p.worker.agent.last_looks import LastLooks
 from p2p.worker.allocations import Key
-from p2p.worker.gpu_accounting import ownership, utilization
-from p2p.worker.gpus import Reading
-from p2p.worker.job_processes import LEAST_CPU_SHARE, Idle, Process, Sample
+from p2p.worker.gpu.accounting import ownership, utilization
+from p2p.worker.gpu.devices import Reading
+from p2p.worker.inspection import processes as job_processes
+from p2p.worker.inspection.processes import LEAST_CPU_SHARE, Idle, Process, Sample
 
 T = TypeVar("T")
 

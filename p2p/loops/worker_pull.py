@@ -20,21 +20,21 @@ from tenacity import AsyncRetrying, retry_if_exception_type, wait_random_exponen
 from config.settings import WorkerSettings
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.leases import Notice
-from p2p.loops import unprotected_files
-from p2p.loops.attempt_results import ResultOutbox
+from p2p.cluster.dispatcher_client import LeaderDispatcher
 from p2p.loops.base import Loop
-from p2p.loops.capacity import CapacityReporter
-from p2p.loops.checkpoints import Checkpoints
-from p2p.loops.dispatcher_client import LeaderDispatcher
-from p2p.loops.gang_ports import GangPorts
-from p2p.loops.heartbeats import Heartbeats
-from p2p.loops.job_files import JobFiles, has_files
-from p2p.loops.job_logs import JobLogs
-from p2p.loops.job_snapshots import TURN_SECONDS
 from p2p.raft.driver import Overloaded
 from p2p.runner.client import ActivitySample, AttemptReport, RunnerBusy, RunnerClient, RunnerUnavailable
 from p2p.runner.protocol import RunnerError
 from p2p.worker import gang_interface
+from p2p.worker.agent import unprotected_files
+from p2p.worker.agent.attempt_results import ResultOutbox
+from p2p.worker.agent.capacity import CapacityReporter
+from p2p.worker.agent.checkpoints import Checkpoints
+from p2p.worker.agent.gang_ports import GangPorts
+from p2p.worker.agent.heartbeats import Heartbeats
+from p2p.worker.agent.job_files import JobFiles, has_files
+from p2p.worker.agent.job_logs import JobLogs
+from p2p.worker.agent.job_snapshots import TURN_SECONDS
 from p2p.worker.allocations import Allocations, Key, LocalJob, write_input_files
 
 log = logging.getLogger(__name__)

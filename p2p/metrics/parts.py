@@ -27,7 +27,7 @@ from p2p.metrics.lag import LoopLag
 from p2p.metrics.renderer import KnownLabels
 from p2p.raft.driver import Driver
 from p2p.raft.storage.disk import DiskLog
-from p2p.worker.gpus import Reading
+from p2p.worker.gpu.devices import Reading
 
 T = TypeVar("T")
 

@@ -9,7 +9,7 @@ from coordination.leader.queue_stats import BOUNDS_SECONDS
 from coordination.queue.job import JobState
 from coordination.queue.reads import QueueReader
 from p2p.histograms import HistogramSnapshot
-from p2p.loops.health_loops import HealthMonitorLoop
+from p2p.loops.health_monitor import HealthMonitorLoop
 from p2p.loops.reaper import JobReaperLoop
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.metrics.catalogue import FORESEEN_REASONS, LAPSES, OTHER

@@ -1,5 +1,5 @@
 """The shell line that starts this node again as it was started. Other nodes keep it, and write it into the alert about
-this one's death (`p2p.loops.repair_lines`)."""
+this one's death (`p2p.alerting.detectors.repair_lines`)."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Who has this node's GPUs now: for each GPU the jobs that were given it, and the strangers that hold its memory.
 
 Decides when a GPU counts as free. What a job may have is decided by placement, and whose a process is by
-`p2p.worker.gpu_accounting`. `p2p.api.routes.gpus` puts the tables of all nodes together.
+`p2p.worker.gpu.accounting`. `p2p.api.routes.gpus` puts the tables of all nodes together.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from typing import Any
 
 from p2p.worker.allocations import LocalJob
-from p2p.worker.gpu_accounting import GpuGrant, ownership
-from p2p.worker.gpus import MAX_HOLDERS, Gpu, Reading
+from p2p.worker.gpu.accounting import GpuGrant, ownership
+from p2p.worker.gpu.devices import MAX_HOLDERS, Gpu, Reading
 
 ALLOCATED, FREE, STRANGER, UNHEALTHY, UNKNOWN = STATES = ("allocated", "free", "stranger", "unhealthy", "unknown")
 SLIGHT_SHARE = 0.05  # of its memory: a desktop, or a monitoring agent, that a job does not notice

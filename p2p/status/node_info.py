@@ -19,9 +19,9 @@ from p2p.raft.storage.room import FULL
 from p2p.startup.code_digest import code_digest
 from p2p.startup.start_line import own_start_line
 from p2p.status.gpu_table import gpu_rows
-from p2p.worker.gpu_accounting import ownership
-from p2p.worker.gpu_sampler import GpuSampler
-from p2p.worker.gpus import Reading, free_mb, usage
+from p2p.worker.gpu.accounting import ownership
+from p2p.worker.gpu.devices import Reading, free_mb, usage
+from p2p.worker.gpu.sampler import GpuSampler
 from p2p.worker.resources import Resources
 
 GPU_META_SECONDS = 30.0  # between two updates of the free GPU memory that all nodes get

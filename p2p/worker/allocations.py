@@ -29,8 +29,8 @@ from p2p.runner.client import StartSpec
 from p2p.runner.environment import Environment
 from p2p.syscalls import READ_NO_FOLLOW
 from p2p.worker import experiment_trackers, job_environment, overlays
-from p2p.worker.gpu_accounting import CpuWork, GpuGrant, ownership
-from p2p.worker.gpus import Gpu, Reading, free_mb, unattributed_mb
+from p2p.worker.gpu.accounting import CpuWork, GpuGrant, ownership
+from p2p.worker.gpu.devices import Gpu, Reading, free_mb, unattributed_mb
 from p2p.worker.job_folders import JobFolders
 
 log = logging.getLogger(__name__)

@@ -17,7 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-INPUT_COPIES = ".input-copies"  # not an attempt: see `p2p.files.input_copies`
+INPUT_COPIES = ".input-copies"  # not an attempt: see `p2p.worker.agent.input_copies`
 YOUNGEST_SECONDS = 60.0  # the job of a younger folder may be about to start
 PROTECTED_FAILURES = 20  # newest failed attempts, whose folders are deleted last when the disk is short
 SHORT_DISK_SHARE = 0.25  # while more of the disk is free, folders with results are exempt from the disk share

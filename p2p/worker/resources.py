@@ -5,7 +5,7 @@ An operator's file (``--resources``) overrides what is detected. The GPUs that i
 those of the machine in tests and on shared machines.
 
 Who gets the resources is decided elsewhere. No GPU is read here either, since that may block for as long as a broken
-driver likes: `detect` returns the function `look`, and `p2p.worker.gpu_sampler` calls it.
+driver likes: `detect` returns the function `look`, and `p2p.worker.gpu.sampler` calls it.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ from config.access import with_home
 from config.documents import Unreadable
 from coordination.scheduling.fit import Offer
 from p2p.worker import cgroups
-from p2p.worker.gpus import Gpu, Holder, ProcessInfo, Reading
-from p2p.worker.nvml import Library, NvmlReader, Recorded
+from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading
+from p2p.worker.gpu.nvml import Library, NvmlReader, Recorded
 
 MIB = 1 << 20
 MAX_MIB = 1 << 40  # sizes travel to other nodes in 64 bits

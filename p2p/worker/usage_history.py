@@ -1,4 +1,4 @@
-"""The past hour of one node: a ring of samples, and the page made from them. `p2p.loops.history_loops` takes the
+"""The past hour of one node: a ring of samples, and the page made from them. `p2p.loops.node_history` takes the
 samples.
 """
 

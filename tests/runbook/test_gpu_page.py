@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from p2p.worker.gpus import FATAL_XIDS
+from p2p.worker.gpu.devices import FATAL_XIDS
 from tests.nodes import ROOT
 from tests.runbook import pages
 from tests.runbook.deployment import Deployment

@@ -25,8 +25,8 @@ from p2p.api.server.errors import Problem
 from p2p.api.server.operation import FRESHNESS, fresh, operation, string
 from p2p.api.server.relay import ask
 from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
-from p2p.files.log_trees import CURVES
 from p2p.worker import progress_log
+from p2p.worker.log_trees import CURVES
 from p2p.worker.progress_log import Reported
 from p2p.worker.report_file import TOO_MANY, Window
 

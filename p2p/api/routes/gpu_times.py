@@ -1,5 +1,5 @@
 """``/gpus/timeline`` and ``/gpus/hours``: who had the GPUs. Each node has written that down of its own
-(`p2p.worker.gpu_record`), so the node that is asked asks the others (`gather`)."""
+(`p2p.worker.gpu.record`), so the node that is asked asks the others (`gather`)."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from p2p.api.routes.gpus import THIS_NODE_ONLY, nodes_with_gpus
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.gather import gather
 from p2p.api.server.operation import integer, operation, string
-from p2p.worker import gpu_bars
-from p2p.worker.gpu_record import KEPT_HOURS, Piece
+from p2p.worker.gpu import bars as gpu_bars
+from p2p.worker.gpu.record import KEPT_HOURS, Piece
 
 routes = web.RouteTableDef()
 

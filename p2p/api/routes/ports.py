@@ -27,7 +27,7 @@ from p2p.api.server.errors import Problem
 from p2p.api.server.operation import operation
 from p2p.api.server.relay import elsewhere, next_chunk, relay
 from p2p.files.link import BYTES
-from p2p.worker.job_ports import Connection, Port, listening
+from p2p.worker.inspection.ports import Connection, Port, listening
 
 routes = web.RouteTableDef()
 

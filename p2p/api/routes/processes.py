@@ -17,8 +17,8 @@ from p2p.api.server.errors import Problem
 from p2p.api.server.operation import operation
 from p2p.api.server.relay import ask
 from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
-from p2p.worker.job_processes import Process
-from p2p.worker.process_story import says, story
+from p2p.worker.inspection.processes import Process
+from p2p.worker.inspection.summary import says, story
 
 routes = web.RouteTableDef()
 

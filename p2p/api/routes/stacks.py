@@ -1,6 +1,6 @@
 """``/jobs/{id}/stack``: where in their code the Python processes of a job are, or were before it was ended.
 
-Decides which attempt and node is meant. What is read, and how much, is decided by `p2p.worker.python_stack`.
+Decides which attempt and node is meant. What is read, and how much, is decided by `p2p.worker.inspection.python_stack`.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from p2p.api.routes.queue import Nothing
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import operation
-from p2p.worker import python_stack
+from p2p.worker.inspection import python_stack
 
 routes = web.RouteTableDef()
 

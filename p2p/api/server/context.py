@@ -33,8 +33,8 @@ from p2p.files.node_files import NodeFiles
 from p2p.histograms import Traffic
 from p2p.loops.process_watch import JobView
 from p2p.raft.driver import View
-from p2p.worker.gpu_record import GpuRecord
-from p2p.worker.job_ports import Connection
+from p2p.worker.gpu.record import GpuRecord
+from p2p.worker.inspection.ports import Connection
 from p2p.worker.report_file import ReportFiles
 from p2p.worker.usage_history import UsageHistory
 

@@ -19,7 +19,7 @@ from coordination.queue.features import FEATURES, FIRST_RELEASE, NEEDS, SECOND_R
 from coordination.queue.file_table import Outputs
 from coordination.queue.job import JobSpec, Requires
 from coordination.scheduling.fit import Offer
-from p2p.loops.dispatcher_client import capacity_message, capacity_of
+from p2p.cluster.dispatcher_client import capacity_message, capacity_of
 from tests.unit.coordination.office import LeaderWithWorkers
 from tests.unit.coordination.test_new_leader import leading
 

@@ -12,7 +12,7 @@ from coordination.operations import Operations
 from coordination.scheduling.candidates import Candidates
 from coordination.scheduling.safety_net import OVERDUE_MS, REPORTED_MS
 from coordination.scheduling.shelves import Shelf
-from p2p.loops.health_loops import HealthMonitorLoop
+from p2p.loops.health_monitor import HealthMonitorLoop
 from tests.unit.coordination.scheduling import SECOND, box, need
 from tests.unit.coordination.test_matching import Workers
 from tests.unit.coordination.test_new_leader import leading

@@ -24,7 +24,7 @@ from p2p.files.content import digest_of
 from p2p.files.download import Unavailable
 from p2p.files.link import Links
 from p2p.files.scan import Scanned, scan
-from p2p.loops import archive_loop
+from p2p.loops import archive as archive_loop
 
 MODEL = chunk_key(digest_of(b"model"))
 

@@ -10,8 +10,8 @@ import pytest
 
 from coordination.errors import Refused
 from coordination.leader.file_holders import FileHolders, FilesReport
-from p2p.loops import file_loops
-from p2p.loops.file_loops import FileReportLoop
+from p2p.loops import file_report as file_loops
+from p2p.loops.file_report import FileReportLoop
 
 A, B, C, D = "a", "b", "c", "d"
 

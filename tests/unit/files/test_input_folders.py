@@ -17,11 +17,11 @@ import pytest
 from config.settings import WorkerSettings
 from coordination.queue.job import INPUT_MODE
 from coordination.scheduling.fit import Offer
-from p2p.files import input_copies
 from p2p.files.scan import scan
-from p2p.loops.job_setup import JobSetup
-from p2p.loops.work_folder import NotPrepared, WorkFolders
 from p2p.worker import input_notes, overlays
+from p2p.worker.agent import input_copies
+from p2p.worker.agent.job_setup import JobSetup
+from p2p.worker.agent.work_folder import NotPrepared, WorkFolders
 from p2p.worker.allocations import Allocations, LocalJob
 from p2p.worker.job_folders import INPUT_COPIES
 from tests.unit.files.on_threads import FilesOnThreads

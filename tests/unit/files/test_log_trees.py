@@ -8,13 +8,13 @@ from random import Random
 
 import pytest
 
-from p2p.files import log_trees
 from p2p.files.download import Unavailable
-from p2p.files.log_trees import StoredAttempt, TreeWriter, written_in
 from p2p.files.store import Store
 from p2p.files.tree_reader import TreeReader
 from p2p.runner.logs import StreamCap
 from p2p.runner.stream import Stream
+from p2p.worker import log_trees
+from p2p.worker.log_trees import StoredAttempt, TreeWriter, written_in
 
 SEGMENT = 8_192
 

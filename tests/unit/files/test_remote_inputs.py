@@ -14,9 +14,10 @@ from typing import Any
 
 import pytest
 
-from p2p.files import remote_fetch, remote_inputs
+from p2p.files import remote_fetch
 from p2p.files.download import Unavailable
-from p2p.files.remote_inputs import RemoteInputs
+from p2p.worker.agent import remote_inputs
+from p2p.worker.agent.remote_inputs import RemoteInputs
 from tests.patience import HUNG
 from tests.unit.files.on_threads import FilesOnThreads
 

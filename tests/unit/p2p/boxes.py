@@ -47,7 +47,7 @@ from p2p.files.store import Store
 from p2p.ids import DiskId, NodeId, Term, voter_id
 from p2p.loops.process_watch import JobView
 from p2p.raft.effects import Config
-from p2p.worker import python_stack
+from p2p.worker.inspection import python_stack
 from p2p.worker.usage_history import UsageHistory
 from tests.patience import HUNG
 

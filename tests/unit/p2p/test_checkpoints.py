@@ -12,7 +12,7 @@ import pytest
 from coordination.errors import Refused
 from coordination.queue.commands import Began
 from coordination.scheduling.fit import Offer
-from p2p.loops.checkpoints import BATCH_BYTES, INTERVAL_SECONDS, Checkpoints
+from p2p.worker.agent.checkpoints import BATCH_BYTES, INTERVAL_SECONDS, Checkpoints
 from p2p.worker.allocations import MAX_CHECKPOINT_BYTES, Allocations, LocalJob
 
 

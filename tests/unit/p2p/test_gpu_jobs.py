@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from p2p.worker.gpu_accounting import CpuWork, GpuGrant, excesses, identify, leftovers, ownership, utilization
-from p2p.worker.gpus import Gpu, Holder, ProcessInfo, Reading
+from p2p.worker.gpu.accounting import CpuWork, GpuGrant, excesses, identify, leftovers, ownership, utilization
+from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading
 
 JOBS = Path("/data/n1/jobs")
 A, B = ("a", 1), ("b", 1)

@@ -19,15 +19,16 @@ from coordination.alerts import AlertBook
 from coordination.events import EventBus
 from coordination.leader.dispatcher import WorkerCapacity
 from coordination.scheduling.fit import Offer
-from p2p.loops import activity, gpu_loops
-from p2p.loops.activity import activity_of, gpu_use_of
-from p2p.loops.attempt_results import result_of
-from p2p.loops.gpu_loops import GpuWatchLoop
+from p2p.loops import gpu_watch as gpu_loops
+from p2p.loops.gpu_watch import GpuWatchLoop
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.runner.protocol import ActivitySample, AttemptReport
+from p2p.worker.agent import activity
+from p2p.worker.agent.activity import activity_of, gpu_use_of
+from p2p.worker.agent.attempt_results import result_of
 from p2p.worker.allocations import Allocations, LocalJob
-from p2p.worker.gpu_accounting import identify
-from p2p.worker.gpus import Gpu, Holder, ProcessInfo, Reading
+from p2p.worker.gpu.accounting import identify
+from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading
 from tests.patience import HUNG
 
 GPU = Gpu(uuid="G1", model="NVIDIA A40", memory_mb=46_000, utilization=0.0)

@@ -9,10 +9,11 @@ import pytest
 
 from coordination.scheduling.fit import Offer
 from p2p.loops.gpu_recorder import GpuRecorderLoop
-from p2p.worker import gpu_bars, gpu_record
 from p2p.worker.allocations import Allocations, LocalJob
-from p2p.worker.gpu_record import HOUR_MS, GpuRecord, Piece
-from p2p.worker.gpus import Gpu, Reading
+from p2p.worker.gpu import bars as gpu_bars
+from p2p.worker.gpu import record as gpu_record
+from p2p.worker.gpu.devices import Gpu, Reading
+from p2p.worker.gpu.record import HOUR_MS, GpuRecord, Piece
 
 NOON = 1_800_000_000_000 // HOUR_MS * HOUR_MS
 MINUTE = 60_000

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from p2p.worker.gpu_sampler import GpuSampler
-from p2p.worker.gpus import Gpu, Holder, ProcessInfo, Reading
+from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading
+from p2p.worker.gpu.sampler import GpuSampler
 from tests.nodes import wait_until
 from tests.patience import HUNG
 

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2p.worker.gpus import FATAL_XIDS, GONE, Gpu, Health, Holder, ProcessInfo, Reading, free_mb
+from p2p.worker.gpu.devices import FATAL_XIDS, GONE, Gpu, Health, Holder, ProcessInfo, Reading, free_mb
 
 OURS, OTHER = ("a", 1), ("b", 1)
 

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from coordination.scheduling.fit import Offer
-from p2p.loops.attempt_results import result_of
 from p2p.runner.client import AttemptReport
 from p2p.worker import job_folders
+from p2p.worker.agent.attempt_results import result_of
 from p2p.worker.allocations import Allocations
 from p2p.worker.job_folders import JobFolders, note_end
 

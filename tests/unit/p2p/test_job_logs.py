@@ -16,10 +16,10 @@ from coordination.errors import Refused
 from coordination.scheduling.fit import Offer
 from p2p.files.node_files import Copies
 from p2p.files.store import Store
-from p2p.loops import job_logs
-from p2p.loops.attempt_results import ResultOutbox
-from p2p.loops.job_logs import JobLogs
 from p2p.runner.client import AttemptReport
+from p2p.worker.agent import job_logs
+from p2p.worker.agent.attempt_results import ResultOutbox
+from p2p.worker.agent.job_logs import JobLogs
 from p2p.worker.allocations import Allocations
 
 

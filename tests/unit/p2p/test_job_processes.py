@@ -18,10 +18,10 @@ from coordination.errors import Refused
 from p2p.loops import process_watch
 from p2p.loops.process_watch import ProcessWatchLoop
 from p2p.runner import processes
-from p2p.worker.gpus import Reading
-from p2p.worker.job_processes import ENDED, STOPPED, WAITS, WORKS, Idle, Process, as_tree
-from p2p.worker.process_story import story
-from p2p.worker.process_waits import CHILD, Wait, wait_of
+from p2p.worker.gpu.devices import Reading
+from p2p.worker.inspection.processes import ENDED, STOPPED, WAITS, WORKS, Idle, Process, as_tree
+from p2p.worker.inspection.summary import story
+from p2p.worker.inspection.waits import CHILD, Wait, wait_of
 from tests.nodes import wait_until
 from tests.patience import HUNG
 

@@ -15,14 +15,14 @@ from coordination.scheduling.fit import Offer
 from p2p.files.download import Unavailable
 from p2p.files.node_files import Copies
 from p2p.files.store import Store
-from p2p.loops import job_files, job_snapshots
-from p2p.loops.activity import activity_of
-from p2p.loops.attempt_results import result_of
-from p2p.loops.job_files import JobFiles
-from p2p.loops.job_snapshots import JobSnapshots
 from p2p.runner.client import AttemptReport
-from p2p.snapshots import rhythm
+from p2p.worker.agent import job_files, job_snapshots
+from p2p.worker.agent.activity import activity_of
+from p2p.worker.agent.attempt_results import result_of
+from p2p.worker.agent.job_files import JobFiles
+from p2p.worker.agent.job_snapshots import JobSnapshots
 from p2p.worker.allocations import Allocations
+from p2p.worker.snapshots import rhythm
 from tests.unit.snapshots.attempt import read
 
 
@@ -127,7 +127,7 @@ class Node:
 @pytest.fixture
 async def node(tmp_path, monkeypatch):
     monkeypatch.setattr(rhythm, "LONGEST_QUIET_SECONDS", 0)
-    monkeypatch.setattr("p2p.snapshots.activity.DOUBT_SECONDS", -math.inf)
+    monkeypatch.setattr("p2p.worker.snapshots.activity.DOUBT_SECONDS", -math.inf)
     monkeypatch.setattr(job_snapshots, "AGAIN_SECONDS", 0)
     return Node(tmp_path)
 

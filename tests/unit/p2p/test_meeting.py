@@ -6,8 +6,8 @@ import socket
 
 import pytest
 
-from p2p.loops import gang_ports
-from p2p.loops.gang_ports import GangPorts
+from p2p.worker.agent import gang_ports
+from p2p.worker.agent.gang_ports import GangPorts
 from tests.nodes import free_port
 
 

@@ -11,8 +11,8 @@ import pytest
 from coordination import job_warnings
 from coordination.leader.another_try import missing
 from coordination.queue.commands import AttemptDone
-from p2p.loops import missing_files
-from p2p.loops.missing_files import Failure
+from p2p.worker.agent import missing_files
+from p2p.worker.agent.missing_files import Failure
 from p2p.worker.allocations import LocalJob
 
 NOT_SENT = {

@@ -10,10 +10,10 @@ from typing import Any
 import psutil
 import pytest
 
-from p2p.loops import history_loops
-from p2p.loops.history_loops import NodeHistoryLoop
+from p2p.loops import node_history as history_loops
+from p2p.loops.node_history import NodeHistoryLoop
 from p2p.worker import cgroups
-from p2p.worker.gpus import Gpu, Reading
+from p2p.worker.gpu.devices import Gpu, Reading
 from p2p.worker.usage_history import INTERVAL_SECONDS, SAMPLES, GpuUse, Sample, UsageHistory
 
 T0 = 1_700_000_000.0

@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 
-from p2p.worker.gpus import Gpu, Health, Holder, Reading
-from p2p.worker.nvml import Library, NvmlAbsent, NvmlReader, Recorded, Recorder, main, record
+from p2p.worker.gpu.devices import Gpu, Health, Holder, Reading
+from p2p.worker.gpu.nvml import Library, NvmlAbsent, NvmlReader, Recorded, Recorder, main, record
 from tests.gpus import HAS_GPU
 from tests.nodes import ROOT, wait_until
 from tests.patience import HUNG
@@ -241,8 +241,8 @@ def test_a_recording_of_a_recording_reads_the_same(name: str, tmp_path: Path) ->
 
 LOOKS = """
 import dataclasses, json, sys
-from p2p.worker.nvml import Library, NvmlReader
-from p2p.worker.gpus import Health
+from p2p.worker.gpu.nvml import Library, NvmlReader
+from p2p.worker.gpu.devices import Health
 reader, health = NvmlReader(Library()), Health()
 for _ in range(2):
     print(json.dumps(dataclasses.asdict(health.judge(reader.read()))))
@@ -299,7 +299,7 @@ def test_pynvml_of_a_lost_gpu_and_of_a_driver_that_is_not_loaded(fake_library: P
 def test_this_machine_can_be_recorded(fake_library: Path, tmp_path: Path) -> None:
     (body,) = look(
         fake_library,
-        "import p2p.worker.nvml, json; print(json.dumps(p2p.worker.nvml.record(p2p.worker.nvml.Library())))",
+        "import p2p.worker.gpu.nvml, json; print(json.dumps(p2p.worker.gpu.nvml.record(p2p.worker.gpu.nvml.Library())))",
     )
     path = tmp_path / "recording.json"
     path.write_text(json.dumps(body))

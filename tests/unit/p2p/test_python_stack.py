@@ -14,12 +14,12 @@ from typing import Any
 
 import pytest
 
-from p2p.loops import last_looks
-from p2p.loops.attempt_results import result_of
-from p2p.loops.last_looks import LastLooks
 from p2p.runner.client import AttemptReport
-from p2p.worker import python_stack
+from p2p.worker.agent import last_looks
+from p2p.worker.agent.attempt_results import result_of
+from p2p.worker.agent.last_looks import LastLooks
 from p2p.worker.allocations import LocalJob
+from p2p.worker.inspection import python_stack
 from tests.patience import HUNG
 
 

@@ -11,7 +11,7 @@ import yaml
 
 from p2p.worker import cgroups
 from p2p.worker.cgroups import Limits
-from p2p.worker.gpus import Reading
+from p2p.worker.gpu.devices import Reading
 from p2p.worker.resources import ResourcesError, detect
 from tests.nodes import ROOT
 

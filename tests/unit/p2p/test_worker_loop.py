@@ -19,11 +19,11 @@ from coordination.leader.leases import AttemptId, Notice
 from coordination.queue.commands import AttemptDone, Began
 from coordination.scheduling.fit import GpuOffer, Offer
 from p2p.loops import worker_pull
-from p2p.loops.activity import changed_progress
-from p2p.loops.attempt_results import result_of
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.runner.client import ActivitySample, AttemptReport, RunnerUnavailable, StartSpec
 from p2p.runner.protocol import VERSION
+from p2p.worker.agent.activity import changed_progress
+from p2p.worker.agent.attempt_results import result_of
 from p2p.worker.allocations import Allocations, Key
 from tests.patience import HUNG
 

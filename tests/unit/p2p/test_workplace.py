@@ -14,7 +14,7 @@ from config.settings import WorkerSettings
 from coordination.scheduling.fit import Offer
 from p2p.worker import allocations
 from p2p.worker.allocations import Allocations, read_json
-from p2p.worker.gpus import Gpu, Holder, ProcessInfo, Reading
+from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading
 
 LIMIT = 10_000
 

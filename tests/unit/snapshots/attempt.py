@@ -8,12 +8,12 @@ from contextlib import contextmanager
 
 from coordination.queue.snapshot_table import FAILED
 from p2p.files.store import Store
-from p2p.snapshots.activity import Activity, End
-from p2p.snapshots.capture import Capture
-from p2p.snapshots.places import Places
-from p2p.snapshots.restore import Restore, contents_of
-from p2p.snapshots.watcher import Watcher
 from p2p.worker.allocations import LocalJob
+from p2p.worker.snapshots.activity import Activity, End
+from p2p.worker.snapshots.capture import Capture
+from p2p.worker.snapshots.places import Places
+from p2p.worker.snapshots.restore import Restore, contents_of
+from p2p.worker.snapshots.watcher import Watcher
 
 START = 4e9  # later than any real timestamp, so the times that `Attempt` gives its files count
 SLOT_SECONDS = 8.0

@@ -1,7 +1,7 @@
 import pytest
 
 from p2p.files import store
-from p2p.snapshots import watcher
+from p2p.worker.snapshots import watcher
 
 
 @pytest.fixture(autouse=True)

@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from coordination.queue.snapshot_table import STOPPED
-from p2p.snapshots import capture
+from p2p.worker.snapshots import capture
 from tests.unit.snapshots.attempt import Attempt, read
 
 SEEDS = int(os.environ.get("P2P_SNAPSHOT_SEEDS", "28"))

@@ -14,9 +14,9 @@ import pytest
 
 from coordination.queue.snapshot_table import COMPLETED, STOPPED
 from p2p.files.tree import Entry
-from p2p.snapshots import capture
-from p2p.snapshots.half_saves import is_whole
-from p2p.snapshots.restore import ASIDE, Contents
+from p2p.worker.snapshots import capture
+from p2p.worker.snapshots.half_saves import is_whole
+from p2p.worker.snapshots.restore import ASIDE, Contents
 from tests.unit.snapshots.attempt import Attempt, read
 
 

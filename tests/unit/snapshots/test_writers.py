@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from p2p.runner.processes import read_stat
-from p2p.snapshots.writers import JobWriters
+from p2p.worker.snapshots.writers import JobWriters
 from tests.nodes import wait_until
 from tests.unit.snapshots.attempt import Attempt
 
@@ -20,7 +20,7 @@ input()
 PAUSES = """
 import sys
 from p2p.runner.processes import read_stat
-from p2p.snapshots.writers import JobWriters
+from p2p.worker.snapshots.writers import JobWriters
 with JobWriters(lambda: [read_stat(sys.argv[1])]).paused():
     print(flush=True)
     input()

@@ -14,9 +14,9 @@ import pytest
 
 from config.settings import AlertSettings
 from coordination.events import EventBus
-from p2p.alerting.command import Command
-from p2p.alerting.notice import DeliveryFailed, Notice
-from p2p.alerting.notifier import AlertNotifier
+from p2p.alerting.delivery.command import Command
+from p2p.alerting.delivery.notice import DeliveryFailed, Notice
+from p2p.alerting.delivery.notifier import AlertNotifier
 from tests.nodes import wait_until
 from tests.patience import HUNG
 from tests.unit.p2p.alerting.receiver import cleared, raised, until

@@ -1,0 +1,184 @@
+"""Delivers notices to one receiver, one after another, and retries them.
+
+A notice is tried again after jittered exponential pauses (tenacity), or after the time that the receiver asked for,
+until it is `give_up_seconds` old; at least once, however old it is. Then it is postponed: the other notices are tried,
+and after one minute, two, four, up to ten, one of the postponed ones, until the receiver answers.
+
+So if an alert begins during an outage of the receiver and outlasts it, it is still delivered, and so is the end of an
+alert that began before. The log reports an outage when it is noticed and when it is over, not for every notice in
+between.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections import Counter
+from collections.abc import Callable
+from typing import Protocol
+
+from tenacity import AsyncRetrying, RetryCallState, retry_if_exception, stop_before_delay
+from tenacity import wait_random_exponential as jittered
+
+from p2p.alerting.delivery.notice import DeliveryFailed, Notice
+from p2p.alerting.delivery.outbox import Outbox, Outcome
+
+log = logging.getLogger(__name__)
+
+FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 1.0, 60.0
+POSTPONED_PAUSES = (60.0, 600.0)  # shortest and longest pause between two tries of postponed notices, in first pauses
+
+
+class Sink(Protocol):
+    """Sends one notice once. `name` is for the log and holds no secret."""
+
+    name: str
+
+    async def send(self, notice: Notice) -> None:
+        """Raises DeliveryFailed."""
+
+    async def close(self) -> None: ...
+
+
+class Channel:
+    """Belongs to the event loop. `run` lasts until `finish` is called, or until it is cancelled."""
+
+    def __init__(
+        self,
+        sink: Sink,
+        *,
+        give_up_seconds: float,
+        on_settled: Callable[[Notice], None],
+        stats: Counter[str],
+        pause_seconds: float = FIRST_PAUSE_SECONDS,
+    ) -> None:
+        self.sink, self.outbox = sink, Outbox()
+        self._give_up_seconds, self._on_settled, self._stats = give_up_seconds, on_settled, stats
+        self._jitter = jittered(multiplier=pause_seconds, max=LONGEST_PAUSE_SECONDS)
+        self._wake, self._closing = asyncio.Event(), asyncio.Event()
+        self._postponed_pauses = [pause_seconds * pauses for pauses in POSTPONED_PAUSES]
+        self._pause_seconds, self._requested_seconds = self._postponed_pauses[0], 0.0
+        self._given_up, self._unreachable = 0, False  # since the receiver last answered
+
+    def put(self, notice: Notice) -> None:
+        dropped = self.outbox.dropped
+        self.outbox.put(notice)
+        if self.outbox.dropped > dropped:
+            self._stats["alerts_dropped"] += 1
+            if not dropped:
+                log.warning("%s: too many alerts wait; the oldest are dropped", self.sink.name)
+        self._report()
+        self._wake.set()
+
+    def finish(self) -> None:
+        """Lets `run` deliver what waits, without pauses, and then end."""
+        self.outbox.resume()
+        self._closing.set()
+        self._wake.set()
+
+    async def run(self) -> None:
+        """Delivers notices as they come."""
+        while True:
+            notice = self.outbox.begin()
+            if notice is None:
+                if self._closing.is_set():
+                    return
+                await self._wait()
+                continue
+            try:
+                outcome = await self._deliver(notice)
+            except asyncio.CancelledError:
+                self.outbox.put_back()
+                raise
+            if outcome is not Outcome.DELIVERED and self._closing.is_set():
+                self.outbox.put_back()
+                return
+            if outcome is not None:
+                self.outbox.end(outcome)
+            self._report()
+
+    async def _wait(self) -> None:
+        """Waits for a new notice, or until it is time to try a postponed one."""
+        self._wake.clear()
+        try:
+            async with asyncio.timeout(
+                max(self._pause_seconds, self._requested_seconds) if self.outbox.postponed else None
+            ):
+                await self._wake.wait()
+        except TimeoutError:
+            self._pause_seconds = min(2 * self._pause_seconds, self._postponed_pauses[1])
+            self.outbox.resume(one=True)
+
+    async def _deliver(self, notice: Notice) -> Outcome | None:
+        """None if the notice was postponed."""
+        remaining_seconds = max(notice.at + self._give_up_seconds - time.time(), 0.0)
+        maybe_delivered, out_of_time = False, stop_before_delay(remaining_seconds)
+        try:
+            async for attempt in AsyncRetrying(
+                retry=retry_if_exception(
+                    lambda error: isinstance(error, DeliveryFailed) and error.retry and not notice.void
+                ),
+                wait=self._pause,
+                stop=lambda state: self._closing.is_set() or out_of_time(state),
+                sleep=self._sleep,
+                reraise=True,
+            ):
+                with attempt:
+                    if notice.void:  # since the last try; the next leader may have reported the end of the alert by now
+                        raise DeliveryFailed("another node leads", retry=False)
+                    try:
+                        await self.sink.send(notice)
+                    except DeliveryFailed as error:
+                        maybe_delivered = maybe_delivered or error.maybe_delivered
+                        self._stats["alert_tries_failed"] += 1
+                        raise
+        except DeliveryFailed as error:
+            return self._failed(notice, error, maybe_delivered)
+        except Exception as error:
+            # No receiver may end its channel for good. The error's text may hold the URL, so only its type is used.
+            return self._failed(notice, DeliveryFailed(type(error).__name__, retry=False), maybe_delivered)
+        self._stats["alerts_told"] += 1
+        if self._unreachable or self._given_up:
+            lost = f"; {self._given_up} alerts were not told" if self._given_up else ""
+            log.warning("%s answers again%s", self.sink.name, lost)
+            self._given_up, self._unreachable = 0, False
+            self._pause_seconds, self._requested_seconds = self._postponed_pauses[0], 0.0
+        self.outbox.resume()
+        return Outcome.DELIVERED
+
+    def _failed(self, notice: Notice, error: DeliveryFailed, maybe_delivered: bool) -> Outcome | None:
+        if self._closing.is_set():
+            return Outcome.UNDELIVERED
+        if notice.void:
+            return Outcome.DELIVERED if maybe_delivered else Outcome.UNDELIVERED
+        first_failure = not self._unreachable and not self._given_up
+        if error.retry and notice.state != "standing":
+            self._stats["alerts_put_off"] += 1
+            if first_failure:
+                log.error("%s: cannot tell yet that %s is %s: %s", self.sink.name, notice.key, notice.state, error)
+            self._unreachable, self._requested_seconds = True, error.retry_after
+            self.outbox.postpone(maybe_delivered=maybe_delivered)
+            return None
+        self._stats["alerts_given_up"] += 1
+        if first_failure:
+            log.error("%s: gave up telling that %s is %s: %s", self.sink.name, notice.key, notice.state, error)
+        self._given_up += 1
+        return Outcome.DELIVERED if maybe_delivered else Outcome.UNDELIVERED
+
+    def _pause(self, state: RetryCallState) -> float:
+        error = state.outcome.exception() if state.outcome is not None else None
+        return max(self._jitter(state), error.retry_after if isinstance(error, DeliveryFailed) else 0.0)
+
+    async def _sleep(self, seconds: float) -> None:
+        """Ends early when this node stops."""
+        try:
+            async with asyncio.timeout(seconds):
+                await self._closing.wait()
+        except TimeoutError:
+            pass  # the pause is over
+
+    def _report(self) -> None:
+        for notice in self.outbox.settled:
+            self._on_settled(notice)
+        self.outbox.settled.clear()

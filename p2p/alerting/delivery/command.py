@@ -1,0 +1,90 @@
+"""Runs a command for each notice, with its JSON on standard input and its fields in ``P2P_ALERT_*``. No shell is used.
+
+Exit 0 means delivered. Exit 75 (``EX_TEMPFAIL`` of sysexits.h) means: try again. Any other code is final, and the
+notice is not tried again. At the timeout the whole process group is killed. The output of the command goes where the
+node's own output goes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import signal
+from collections.abc import Sequence
+
+from p2p.alerting.delivery.notice import DeliveryFailed, Notice
+
+RETRY_EXIT_CODE = 75
+REAP_SECONDS = 5.0
+_SECRETS = frozenset({"RINGRIFT_CLUSTER_AUTH_TOKEN"})  # a command that needs it can read the file
+
+
+class Command:
+    """One command line, run as the node's user."""
+
+    def __init__(self, command: Sequence[str], *, timeout_seconds: float) -> None:
+        self.name = f"command {command[0]}"
+        program = os.path.expanduser(command[0])  # noqa: PTH111 - a Path would drop the dot of ./program
+        self._command, self._timeout_seconds = [program, *command[1:]], timeout_seconds
+
+    async def send(self, notice: Notice) -> None:
+        """Raises DeliveryFailed."""
+        fields = notice.as_json()
+        environment = {name: value for name, value in os.environ.items() if name not in _SECRETS}
+        environment |= {f"P2P_ALERT_{name.upper()}": _as_variable(value) for name, value in fields.items()}
+        try:
+            process = await asyncio.create_subprocess_exec(
+                *self._command,
+                stdin=asyncio.subprocess.PIPE,
+                env=environment,
+                start_new_session=True,
+            )
+        except (OSError, ValueError) as error:
+            why = error.strerror if isinstance(error, OSError) else str(error)
+            raise DeliveryFailed(f"it cannot be run: {why}", retry=False) from None
+        try:
+            async with asyncio.timeout(self._timeout_seconds):
+                code = await self._communicate(process, json.dumps(fields).encode() + b"\n")
+        except TimeoutError:
+            raise DeliveryFailed(
+                f"still running after {self._timeout_seconds:g} s: killed", retry=True, maybe_delivered=True
+            ) from None
+        finally:
+            await _end(process)
+        if code:
+            reason = f"exit code {code}" if code > 0 else f"ended by signal {-code}"
+            raise DeliveryFailed(reason, retry=code == RETRY_EXIT_CODE, maybe_delivered=False)
+
+    @staticmethod
+    async def _communicate(process: asyncio.subprocess.Process, stdin: bytes) -> int:
+        assert process.stdin is not None
+        try:
+            process.stdin.write(stdin)
+            await process.stdin.drain()
+            process.stdin.close()
+            await process.stdin.wait_closed()
+        except (BrokenPipeError, ConnectionResetError):
+            pass  # the command does not read its input; its exit code counts
+        return await process.wait()
+
+    async def close(self) -> None:
+        """Each run ends by itself."""
+
+
+def _as_variable(value: str | float) -> str:
+    """The value as an environment variable can hold it. An error text may have a zero byte or half a character, and is
+    sent all the same."""
+    return str(value).replace("\0", "?").encode("utf-8", "replace").decode()
+
+
+async def _end(process: asyncio.subprocess.Process) -> None:
+    """Kills the process group of a command that has not ended in time."""
+    if process.returncode is not None:
+        return
+    try:
+        os.killpg(process.pid, signal.SIGKILL)
+    except ProcessLookupError:
+        pass  # it has just ended
+    reaped = asyncio.ensure_future(process.wait())
+    await asyncio.wait([reaped], timeout=REAP_SECONDS)  # a process that hangs in the kernel ends later

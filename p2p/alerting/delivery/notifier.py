@@ -1,0 +1,143 @@
+"""Distributes events about alerts to the channels, from any thread; starts and stops the channels.
+
+Alerts below `min_severity` are not sent; all others go to every channel, each of which works for itself. A stop waits a
+moment for notices that can be delivered at once. The others are sent after the next start of this node, which finds
+them marked as unsent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from config.settings import AlertSettings
+from coordination.events import Event
+from p2p.alerting.delivery.channel import FIRST_PAUSE_SECONDS, Channel, Sink
+from p2p.alerting.delivery.command import Command
+from p2p.alerting.delivery.notice import OF_ALERTS, Notice, rank
+from p2p.alerting.delivery.webhook import Webhook
+
+log = logging.getLogger(__name__)
+
+FLUSH_SECONDS = 2.0
+
+
+class AlertNotifier:
+    """`on_told(name, since, severity)` is called once no channel still has to deliver the raising of an alert.
+    `standing` returns the rows of the standing alerts, for repetitions."""
+
+    def __init__(
+        self,
+        settings: AlertSettings,
+        node: str,
+        *,
+        on_told: Callable[[str, float, str], None] = lambda name, since, severity: None,
+        standing: Callable[[], Iterable[dict[str, Any]]] = lambda: (),
+        pause_seconds: float = FIRST_PAUSE_SECONDS,
+    ) -> None:
+        self._settings, self._node = settings, node
+        self._on_told, self._standing = on_told, standing
+        self.stats: Counter[str] = Counter()
+        self._channels = [
+            Channel(
+                sink,
+                give_up_seconds=settings.give_up_seconds,
+                on_settled=self._settled,
+                stats=self.stats,
+                pause_seconds=pause_seconds,
+            )
+            for sink in _sinks(settings)
+        ]
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._repeating: asyncio.Task[None] | None = None
+
+    def waiting(self) -> int:
+        """How many notices wait, over all channels."""
+        return sum(len(channel.outbox) for channel in self._channels)
+
+    def on_events(self, batch: list[tuple[int, Event]]) -> None:
+        """Listens on an EventBus; runs on any thread."""
+        events = [event for _, event in batch if event.type in OF_ALERTS]  # of thousands hardly ever one
+        ours = [event for event in events if event.fields.get("leader", self._node) == self._node]
+        notices = [notice for event in ours if (notice := Notice.of_event(event, self._node)) is not None]
+        if not notices or self._loop is None:
+            return
+        try:
+            self._loop.call_soon_threadsafe(self._distribute, notices)
+        except RuntimeError:
+            pass  # the event loop is closed: this node has stopped
+
+    async def start(self) -> None:
+        """Must be called before `on_events` is subscribed."""
+        self._loop = asyncio.get_running_loop()
+        self._tasks = {asyncio.create_task(c.run(), name=f"alerts-{c.sink.name}") for c in self._channels}
+        if self._settings.repeat_seconds is not None and self._channels:
+            self._repeating = asyncio.create_task(self._repeat(self._settings.repeat_seconds), name="alerts-repeat")
+
+    async def stop(self) -> None:
+        """Delivers what it can within FLUSH_SECONDS, and ends."""
+        if self._repeating is not None:
+            self._repeating.cancel()
+            await asyncio.wait([self._repeating])
+        await asyncio.sleep(0)  # lets the channels take what was published just before
+        for channel in self._channels:
+            channel.finish()
+        if self._tasks:
+            _, late = await asyncio.wait(self._tasks, timeout=FLUSH_SECONDS)
+            for task in late:
+                task.cancel()
+            await asyncio.gather(*self._tasks, return_exceptions=True)
+        waiting = self.waiting()
+        if waiting:
+            log.warning("%d alerts could not be told before this node stopped", waiting)
+        for channel in self._channels:
+            await channel.sink.close()
+
+    def _distribute(self, notices: list[Notice]) -> None:
+        for notice in notices:
+            if rank(notice.severity) < rank(self._settings.min_severity) or not self._channels:
+                self._delivered(notice)
+                continue
+            if notice.was and rank(notice.was) < rank(self._settings.min_severity):
+                notice.was = ""  # no receiver knows the alert with that severity
+            notice.open = len(self._channels)
+            for channel in self._channels:
+                channel.put(notice)
+
+    def on_leadership_lost(self) -> None:
+        """Called on any thread when this node has lost leadership. The events that it published before have reached the
+        channels by then."""
+        if self._loop is not None:
+            for channel in self._channels:
+                self._loop.call_soon_threadsafe(channel.outbox.void_cluster_alerts)
+
+    def _settled(self, notice: Notice) -> None:
+        notice.open -= 1
+        if notice.open == 0 and not notice.void:
+            self._delivered(notice)
+
+    def _delivered(self, notice: Notice) -> None:
+        if notice.state != "cleared":
+            self._on_told(notice.alert, notice.since, notice.severity)
+
+    async def _repeat(self, seconds: float) -> None:
+        while True:
+            await asyncio.sleep(seconds)
+            now = time.time()
+            rows = [row for row in self._standing() if now - row["since"] >= seconds / 2]
+            self._distribute([Notice.of("standing", row, self._node, now) for row in rows])
+
+
+def _sinks(settings: AlertSettings) -> list[Sink]:
+    timeout = settings.timeout_seconds
+    sinks: list[Sink] = [
+        Webhook(url.get_secret_value(), n, timeout_seconds=timeout) for n, url in enumerate(settings.webhooks, 1)
+    ]
+    if settings.command:
+        sinks.append(Command(settings.command, timeout_seconds=timeout))
+    return sinks

@@ -1,0 +1,160 @@
+"""The queue of notices for one receiver. Decides which are worth sending and in what order, but not when. No I/O.
+
+A receiver that comes back after an hour gets only what still makes sense. Of an alert that was raised and cleared
+meanwhile it gets nothing; of one that it knew, the clearing; of one that still stands, the raising. For that, a notice
+that could not be delivered for long is postponed: the others get their turn, and it waits until the receiver answers.
+When the queue is full, the oldest notice is dropped.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable
+from enum import Enum
+
+from coordination.alerts import SHARED
+from p2p.alerting.delivery.notice import CLUSTER, Notice
+
+LIMIT = 1_000
+
+
+class Outcome(Enum):
+    """DELIVERED: the receiver has the notice. UNDELIVERED: it certainly has not, and another try would be useless."""
+
+    DELIVERED = "delivered"
+    UNDELIVERED = "undelivered"
+
+
+class Outbox:
+    """Notices that wait for one receiver. `settled` collects those that need not wait any more, whatever their
+    outcome."""
+
+    def __init__(self, limit: int = LIMIT) -> None:
+        self._limit = limit
+        self._waiting: deque[Notice] = deque()
+        self._postponed: deque[Notice] = deque()  # either all notices of an alert are here, or none
+        self.current: Notice | None = None  # being sent now
+        self._undelivered: set[str] = set()  # standing alerts that the receiver certainly does not know
+        self._maybe_delivered: set[str] = set()  # alerts that it may know, although it confirmed none
+        self.dropped = 0
+        self.settled: list[Notice] = []
+
+    def __len__(self) -> int:
+        return len(self._waiting) + len(self._postponed) + (self.current is not None)
+
+    @property
+    def postponed(self) -> int:
+        """How many notices are postponed."""
+        return len(self._postponed)
+
+    def put(self, notice: Notice) -> None:
+        """Adds a notice, unless there is no need to send it."""
+        if notice.state == "cleared" and self._cancel_out(notice):
+            return
+        if notice.state == "standing" and self._holds(notice.key):
+            self.settled.append(notice)
+            return
+        for older in self._of(notice.key, self._postponed):  # the beginning goes before the end, however late
+            self._postponed.remove(older)
+            self._waiting.append(older)
+        self._waiting.append(notice)
+        if len(self._waiting) + len(self._postponed) > self._limit:
+            self.dropped += 1
+            self._settle((self._postponed or self._waiting).popleft(), Outcome.UNDELIVERED)
+
+    def begin(self) -> Notice | None:
+        """The next notice to send; None if there is none."""
+        assert self.current is None, "one at a time: their order is part of what they say"
+        self.current = self._waiting.popleft() if self._waiting else None
+        return self.current
+
+    def end(self, outcome: Outcome) -> None:
+        """Settles the notice that `begin` returned: it was delivered, or given up."""
+        assert self.current is not None
+        notice, self.current = self.current, None
+        self._settle(notice, outcome)
+        cleared = next((n for n in self._waiting if n.key == notice.key and n.state == "cleared"), None)
+        if cleared is not None and notice.key in self._undelivered:
+            self._undelivered.discard(notice.key)  # the alert ended while the notice of its beginning failed
+            self._waiting.remove(cleared)
+            self.settled.append(cleared)
+        elif notice.void:
+            # The next leader sends it, so the receiver must get the end of the alert, whoever leads then.
+            self._undelivered.discard(notice.key)
+
+    def postpone(self, *, maybe_delivered: bool) -> None:
+        """Postpones the notice that `begin` returned until `resume`, and with it all other notices of that alert.
+        `maybe_delivered`: the receiver may have got it."""
+        assert self.current is not None
+        notice, self.current = self.current, None
+        if maybe_delivered and notice.begins:
+            self._maybe_delivered.add(notice.key)
+        later = self._of(notice.key, self._waiting)
+        for each in later:
+            self._waiting.remove(each)
+        self._postponed.append(notice)
+        for each in later:
+            if each.state != "cleared" or not self._cancel_out(each):
+                self._postponed.append(each)
+
+    def resume(self, *, one: bool = False) -> None:
+        """Makes the postponed notices the next to send; with `one`, only those of the oldest alert."""
+        called = [notice for notice in self._postponed if not one or notice.key == self._postponed[0].key]
+        for notice in called:
+            self._postponed.remove(notice)
+        self._waiting.extendleft(reversed(called))
+
+    def void_cluster_alerts(self) -> None:
+        """Drops standing alerts of the cluster, which the next leader will send. Ends of alerts stay: no other node
+        knows them."""
+        for queue in (self._waiting, self._postponed, [self.current] if self.current is not None else []):
+            for notice in [each for each in queue if each.source in SHARED and each.state != "cleared"]:
+                notice.void = True
+                if notice is not self.current:
+                    queue.remove(notice)
+        for keys in (self._undelivered, self._maybe_delivered):
+            keys -= {key for key in keys if key.startswith(CLUSTER)}
+
+    def put_back(self) -> None:
+        """Keeps the notice that `begin` returned for the next start of this node."""
+        if self.current is not None:
+            self._waiting.appendleft(self.current)
+            self.current = None
+
+    def _settle(self, notice: Notice, outcome: Outcome) -> None:
+        if outcome is Outcome.DELIVERED:
+            self._undelivered.discard(notice.key)
+        elif notice.begins and notice.key not in self._maybe_delivered:
+            self._undelivered.add(notice.key)
+        self._maybe_delivered.discard(notice.key)
+        self.settled.append(notice)
+
+    def _cancel_out(self, cleared: Notice) -> bool:
+        """Whether the end of an alert need not be sent: its beginning still waited here, or was never delivered."""
+        queue = self._postponed if self._of(cleared.key, self._postponed) else self._waiting
+        for last in reversed(self._of(cleared.key, queue)):
+            if last.state == "cleared":
+                break
+            queue.remove(last)
+            self.settled.append(last)  # that it still stands, or is worse, no longer matters
+            if last.begins:
+                self._undelivered.discard(cleared.key)
+                if cleared.key in self._maybe_delivered:
+                    self._maybe_delivered.discard(cleared.key)
+                    return False
+                self.settled.append(cleared)
+                return True
+        being_sent = self.current is not None and self.current.key == cleared.key
+        if cleared.key in self._undelivered and not being_sent:
+            self._undelivered.discard(cleared.key)
+            self.settled.append(cleared)
+            return True
+        return False
+
+    def _holds(self, key: str) -> bool:
+        held = (*self._postponed, *self._waiting, *([self.current] if self.current is not None else ()))
+        return bool(self._of(key, held))
+
+    @staticmethod
+    def _of(key: str, notices: Iterable[Notice]) -> list[Notice]:
+        return [notice for notice in notices if notice.key == key]

@@ -1,0 +1,133 @@
+"""Posts notices to incoming webhooks of Slack, whose format Mattermost, Rocket.Chat and others accept too.
+
+``{"text": …, "metadata": {"event_type", "event_payload"}}``: the text is for people, with what Slack reads as markup
+escaped (&, <, >). Our own fields are in Slack's *message metadata*, which it accepts from incoming webhooks. Whoever
+knows a webhook's URL can write to the channel, so only its host is ever shown.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import time
+import urllib.request
+from email.utils import parsedate_to_datetime
+from urllib.parse import urlsplit
+
+import aiohttp
+from yarl import URL
+
+from config.settings import is_loopback
+from p2p.alerting.delivery.notice import DeliveryFailed, Notice
+
+MAX_TEXT = 2_000  # the limit of Discord; Slack accepts more
+MAX_RETRY_AFTER_SECONDS = 86_400.0
+LATE_SECONDS = 90.0
+_MENTION = re.compile(r"@(?=(?:all|channel|everyone|here)\b)", re.IGNORECASE)
+ICONS = {"info": ":information_source:", "warning": ":warning:", "critical": ":rotating_light:"}
+_RETRY_STATUSES = frozenset({408, 425, 429})  # of the 4xx; the others are final
+
+
+class Webhook:
+    """One URL. `number` distinguishes several webhooks of one host."""
+
+    def __init__(self, url: str, number: int, *, timeout_seconds: float) -> None:
+        self.name = f"webhook {number} ({urlsplit(url).hostname})"
+        self._url, self._timeout_seconds = url, timeout_seconds
+        proxy = proxy_of(url)
+        self._proxy = URL(proxy).with_user(None) if proxy is not None else None
+        self._proxy_auth = aiohttp.BasicAuth.from_url(URL(proxy)) if proxy is not None else None
+        self._session: aiohttp.ClientSession | None = None
+
+    async def send(self, notice: Notice) -> None:
+        """Raises DeliveryFailed. Its message holds neither the URL nor the response, which may repeat the URL."""
+        if self._session is None:
+            self._session = aiohttp.ClientSession(cookie_jar=aiohttp.DummyCookieJar())
+        try:
+            async with (
+                asyncio.timeout(self._timeout_seconds),
+                self._session.post(
+                    self._url,
+                    json=body(notice),
+                    allow_redirects=False,
+                    proxy=self._proxy,
+                    proxy_auth=self._proxy_auth,
+                ) as answer,
+            ):
+                status, after = answer.status, seconds_of(answer.headers.get("Retry-After"))
+        except (aiohttp.ClientConnectorError, aiohttp.InvalidURL) as error:
+            number = getattr(getattr(error, "os_error", None), "errno", None)
+            why = os.strerror(number) if number is not None and number > 0 else type(error).__name__
+            who = "its proxy" if isinstance(error, aiohttp.ClientProxyConnectionError) else "it"
+            raise DeliveryFailed(f"{who} cannot be reached: {why}", retry=True) from None
+        except TimeoutError:
+            why = f"no answer within {self._timeout_seconds:g} s"
+            raise DeliveryFailed(why, retry=True, maybe_delivered=True) from None
+        except (aiohttp.ClientError, OSError, ValueError) as error:
+            raise DeliveryFailed(f"no answer: {type(error).__name__}", retry=True, maybe_delivered=True) from None
+        if status >= 300:
+            retry = status >= 500 or status in _RETRY_STATUSES
+            raise DeliveryFailed(f"it answered {status}", retry=retry, retry_after=after if retry else 0.0)
+
+    async def close(self) -> None:
+        if self._session is not None:
+            await self._session.close()
+
+
+def proxy_of(url: str) -> str | None:
+    """The proxy that the environment names for this URL, by the rules of curl. aiohttp reads the environment only with
+    ``trust_env``, and then it also sends passwords from ``~/.netrc``."""
+    parts = urlsplit(url)
+    host = parts.hostname or ""
+    proxy = urllib.request.getproxies().get(parts.scheme)
+    if not proxy or is_loopback(host) or urllib.request.proxy_bypass(host):
+        return None
+    proxy = proxy if "://" in proxy else f"http://{proxy}"
+    return proxy if urlsplit(proxy).scheme in ("http", "https") else None  # aiohttp speaks no SOCKS
+
+
+def body(notice: Notice) -> dict[str, object]:
+    """The JSON body of the request."""
+    return {
+        "text": text(notice, late_seconds=time.time() - notice.at),
+        "metadata": {"event_type": f"p2p_alert_{notice.state}", "event_payload": notice.as_json()},
+    }
+
+
+def text(notice: Notice, *, late_seconds: float = 0.0) -> str:
+    """One line for people. A late message says how late it is: "cleared" may be an hour old when the receiver was
+    away."""
+    where = f"`{escaped(notice.alert)}` on {escaped(notice.node)}"
+    ago = f" ({duration(late_seconds)} ago)" if late_seconds >= LATE_SECONDS else ""
+    if notice.state == "cleared":
+        return f":white_check_mark: cleared{ago}: {where}, after {duration(notice.at - notice.since)}"
+    still = f" (for {duration(notice.at - notice.since)})" if notice.state == "standing" else ago
+    worse = f" (was {notice.was})" if notice.was else ""
+    line = f"{ICONS[notice.severity]} {notice.severity}{worse}: {where}{still}: {escaped(notice.message)}"
+    return line if len(line) <= MAX_TEXT else re.sub(r"&\w*$", "", line[: MAX_TEXT - 1]) + "…"
+
+
+def escaped(message: str) -> str:
+    """Escapes mentions, so that an error message cannot notify a whole channel. Slack reads <…> as links and mentions;
+    Mattermost and Discord react to a bare @channel or @everyone."""
+    message = message.replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")
+    return _MENTION.sub("@\u200b", message)
+
+
+def duration(seconds: float) -> str:
+    """12 s, 5 min, 3.2 h."""
+    if seconds < 90:
+        return f"{max(seconds, 0):.0f} s"
+    return f"{seconds / 60:.0f} min" if seconds < 5400 else f"{seconds / 3600:.1f} h"
+
+
+def seconds_of(retry_after: str | None) -> float:
+    """RFC 9110 §10.2.3: seconds or a date. 0 if it is neither."""
+    value = (retry_after or "").strip()
+    if value.isascii() and value.isdigit():
+        return min(float(value), MAX_RETRY_AFTER_SECONDS)
+    try:
+        return min(max(parsedate_to_datetime(value).timestamp() - time.time(), 0.0), MAX_RETRY_AFTER_SECONDS)
+    except (TypeError, ValueError, OverflowError):
+        return 0.0

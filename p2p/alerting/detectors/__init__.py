@@ -1,0 +1,1 @@
+"""Detects problems of nodes, and words their alerts. Loops call these modules."""

@@ -1,0 +1,223 @@
+"""Raises an alert for each node that died unexpectedly, with the GPUs and the jobs that were lost with it.
+
+The leader raises it when a node that worked or voted has been dead for a lease. A node that said farewell or drains has
+none, since somebody knows about it. A spot node or a leaving node has one only while it holds a vote. The alert ends
+when the node is back, when an operator drains it, takes its vote or clears the alert, and when gossip forgets the node,
+a day later.
+
+Followers remember which deaths have had an alert, so that a new leader does not repeat one that an operator has dealt
+with. When very many nodes die at once, somebody is paged twenty times and not a thousand.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from datetime import UTC, datetime
+from typing import Any, NamedTuple, Protocol
+
+from coordination.alerts import AlertBook
+from coordination.health import NODE_DEAD
+from coordination.leader.dispatcher import Dispatcher
+from p2p.alerting.detectors.last_signs import Gone
+from p2p.alerting.detectors.repair_lines import RepairLines
+from p2p.cluster.membership.member import Member, State
+from p2p.ids import NodeId
+
+SOURCE = "node"
+MAX_SEPARATE = 20  # dead nodes that have an alert of their own; the others share one
+SHARED_ALERT = f"{NODE_DEAD}*"
+REMEMBERED_SECONDS = 86_400.0  # a death that gossip does not know, as after a restart of all nodes
+
+
+_IN_WORDS = {  # what is wrong, and what to do
+    Gone.FROZEN: (
+        "is frozen: its process takes connections and answers none",
+        "Wake its process, or end it and start it again",
+    ),
+    Gone.ENDED: ("is dead: its machine answers, but no node has run there", "Start it again"),
+    Gone.AWAY: (
+        "is dead: its machine has not answered",
+        "Look whether that runs and has a network, then start it again",
+    ),
+    Gone.UNKNOWN: ("is dead: nobody has heard of it", "Start it again"),
+}
+
+
+class Members(Protocol):
+    """What `DeadNodes` needs of `p2p.cluster.cluster`."""
+
+    @property
+    def given_up(self) -> Collection[tuple[str, str]]:
+        """(id, boot) of dead nodes whose vote an operator took."""
+        ...
+
+    def members(self) -> list[Member]: ...
+    def voting(self) -> Collection[str]: ...
+    def last_seen_age(self, node: NodeId) -> float | None: ...
+    def capabilities_of(self, node: str) -> dict[str, Any] | None: ...
+
+
+class Death(NamedTuple):
+    """The death of a node. `boot` identifies its run; it is "" if no node has seen it since all nodes restarted."""
+
+    node: str
+    boot: str
+
+
+class DeadNodes:
+    """See the module's docstring. Belongs to the event loop's thread."""
+
+    def __init__(
+        self,
+        cluster: Members,
+        dispatcher: Dispatcher,
+        alerts: AlertBook,
+        repair: RepairLines | None = None,
+        *,
+        missed_after_seconds: float,
+    ) -> None:
+        self._cluster, self._dispatcher, self._alerts = cluster, dispatcher, alerts
+        self._missed_after_seconds, self._repair = missed_after_seconds, repair
+        self._gpus: dict[str, tuple[Any, str]] = {}  # of each node: the hash of its resources, and its GPUs in words
+        self._jobs: dict[Death, int] = {}  # most jobs since it fell silent: their leases may lapse before it is dead
+        self._alerted: set[Death] = set()  # which have had an alert
+        self._shared: set[Death] = set()  # which share one alert
+        self._had_copy: set[str] = set()  # voters and standbys when last seen alive; they may be replaced by now
+        self.how_gone: Mapping[tuple[str, str], Gone] = {}  # as far as somebody has found out
+
+    def members(self) -> list[Member]:
+        return self._cluster.members()
+
+    def look(self, now_ms: int) -> None:
+        """Raises and clears alerts if this node leads."""
+        members = {member.node: member for member in self._cluster.members()}
+        self._note_gpus(members.values())
+        self._had_copy = {
+            node
+            for node, member in members.items()
+            if (member.meta.get("copy") if member.state is State.ALIVE else node in self._had_copy)
+        }
+        if self._repair is not None:
+            self._repair.note(members.values())
+        standing = {row["alert"]: row for row in self._alerts.as_json() if row["source"] == SOURCE}
+        dead = dict(self._dead(members))
+        self._alerted = {death for death in self._alerted if death in dead}
+        self._alerted |= {death for death in dead if NODE_DEAD + death.node in standing}
+        if not self._dispatcher.leads:
+            self._jobs, self._shared = {}, set()
+            return
+        silent = {Death(member.node, member.boot) for member in members.values() if member.state is State.SUSPECT}
+        self._jobs = {death: max(self._jobs.get(death, 0), self._jobs_of(death.node)) for death in silent | dead.keys()}
+        if SHARED_ALERT not in standing:  # an operator may have cleared it
+            self._alerted |= self._shared & dead.keys()
+        breaches = self._remaining(standing, dead, now_ms)
+        new = [
+            death
+            for death, age in dead.items()
+            if death not in self._alerted
+            and age >= self._missed_after_seconds
+            and self._is_missed(death.node, members.get(NodeId(death.node)))
+            and not self._is_expected(death, members.get(NodeId(death.node)))
+        ]
+        separate = max(MAX_SEPARATE - len(standing), 0) if SHARED_ALERT not in standing else 0
+        for death in new[:separate]:
+            breaches[NODE_DEAD + death.node] = self._message(death, now_ms - round(dead[death] * 1000))
+        self._alerted.update(new[:separate])
+        self._shared = set(new[separate:])
+        if self._shared:
+            names = ", ".join(sorted(death.node for death in self._shared)[:MAX_SEPARATE])
+            more = ", …" if len(self._shared) > MAX_SEPARATE else ""
+            breaches[SHARED_ALERT] = f"{len(self._shared)} more nodes are dead: {names}{more}"
+        self._alerts.reconcile(SOURCE, breaches, now_ms, severity="critical")
+
+    def _remaining(self, standing: dict[str, dict[str, Any]], dead: Collection[Death], now_ms: int) -> dict[str, str]:
+        """The standing alerts that remain, with their messages unchanged."""
+        members = {member.node: member for member in self._cluster.members()}
+        alive = members.keys() - {death.node for death in dead}
+        deaths = {death.node: death for death in dead}
+        found = {}
+        for name, row in standing.items():
+            node = name.removeprefix(NODE_DEAD)
+            forgotten = node not in deaths and now_ms / 1000 - row["since"] >= REMEMBERED_SECONDS
+            expected = self._is_expected(deaths.get(node, Death(node, "")), members.get(NodeId(node)))
+            if name != SHARED_ALERT and node not in alive and not forgotten and not expected:
+                found[name] = row["message"]
+        return found
+
+    def _dead(self, members: dict[NodeId, Member]) -> Iterator[tuple[Death, float]]:
+        """Each dead node, and for how many seconds it has been dead."""
+        for member in members.values():
+            if member.state is State.DEAD:
+                yield Death(member.node, member.boot), self._cluster.last_seen_age(member.node) or 0.0
+        for voter in self._cluster.voting():
+            if NodeId(voter) not in members:
+                yield Death(voter, ""), self._dispatcher.led_for_seconds()
+
+    def _is_missed(self, node: str, member: Member | None) -> bool:
+        """Whether it held a copy of the queue or ran jobs. Any other node that announces a copy was removed before it
+        died."""
+        if node in self._cluster.voting() or node in self._had_copy:
+            return True
+        worked = member is not None and ("caps" in member.meta or node in self._dispatcher.leases.seen_at)
+        return worked and member is not None and not member.meta.get("copy")
+
+    def _is_expected(self, death: Death, member: Member | None) -> bool:
+        short_lived = member is not None and (member.meta.get("spot") or member.meta.get("leaving"))
+        if short_lived and death.node not in self._cluster.voting():
+            return True
+        mark = self._dispatcher.maintenance.marks.get(death.node)
+        return death in self._cluster.given_up or (mark is not None and bool(mark.draining))
+
+    # -- what was lost with a node ----------------------------------------------------------------------------------
+
+    def _note_gpus(self, members: Collection[Member]) -> None:
+        """Keeps the description of a node's GPUs, for gossip forgets it when the node dies."""
+        known = {member.node for member in members}
+        self._gpus = {node: described for node, described in self._gpus.items() if NodeId(node) in known}
+        for member in members:
+            caps = member.meta.get("caps")
+            if member.state is State.ALIVE and self._gpus.get(member.node, (None, ""))[0] != caps:
+                found = self._cluster.capabilities_of(member.node)
+                if found is not None:
+                    models = [str(gpu.get("model", "")) for gpu in found.get("gpus") or ()]
+                    self._gpus[member.node] = (caps, _in_words(models))
+
+    def _gpus_of(self, node: str) -> str:
+        """From what the node told all others or, if it did not live long enough for that, from what it offered to this
+        leader."""
+        capacity = self._dispatcher.rounds.capacities.get(node)
+        gpus = self._gpus.get(node)
+        if gpus is not None or capacity is None:
+            return gpus[1] if gpus is not None else ""
+        return _in_words(gpu.model for gpu in (capacity.total or capacity.free).gpus)
+
+    def _jobs_of(self, node: str) -> int:
+        return len(self._dispatcher.leases.by_worker.get(node, {}))
+
+    def _message(self, death: Death, since_ms: int) -> str:
+        node, jobs = death.node, self._jobs[death]
+        since = datetime.fromtimestamp(since_ms / 1000, UTC).strftime("%Y-%m-%d %H:%M UTC")
+        vote = "its vote" if node in self._cluster.voting() else ""
+        which_run = "s, which run" if jobs != 1 else ", which runs"
+        jobs_lost = f"{jobs} job{which_run} again elsewhere if it stays away" if jobs else ""
+        lost = [part for part in (vote, self._gpus_of(node), jobs_lost) if part]
+        losses = f" It took along {' and '.join(filter(None, [', '.join(lost[:-1]), lost[-1]]))}." if lost else ""
+        how = self.how_gone.get(death, Gone.UNKNOWN)
+        says, fix = _IN_WORDS[how]
+        line = ""
+        if self._repair is not None:
+            line = self._repair.wake(node) if how is Gone.FROZEN else self._repair.start(node)
+        return (
+            f"node {node} {says} since {since}.{losses} {fix}{f': {line}' if line else ''}; "
+            f"if nobody wants it back: p2pctl alerts clear {NODE_DEAD}{node}"
+        )
+
+
+def _in_words(models: Iterable[str]) -> str:
+    """``4 GPUs (NVIDIA H100, NVIDIA L4)``; empty if there are none."""
+    found = list(models)
+    named = ", ".join(sorted(set(found) - {""}))
+    return f"{len(found)} GPU{'s' if len(found) != 1 else ''}{f' ({named})' if named else ''}" if found else ""
+
+
+__all__ = ["SOURCE", "DeadNodes", "Members"]

@@ -1,0 +1,51 @@
+"""Says why a voter sees no leader, and what brings one back: the text of the alert ``no_leader``. When there is that
+alert is decided by `p2p.loops.alert_watch`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+from typing import Protocol
+
+from p2p.alerting.detectors.repair_lines import RepairLines
+from p2p.cluster.membership.member import Member, State
+from p2p.ids import NodeId
+
+SHOWN = 5
+MEANS = "Nothing can be submitted; jobs run on."
+LOOK = f"{MEANS} Look with p2pctl doctor"
+
+
+class Voters(Protocol):
+    """What is needed of `p2p.cluster.cluster`."""
+
+    def members(self) -> list[Member]: ...
+    def voting(self) -> Collection[str]: ...
+    def unreached_voters(self) -> list[NodeId] | None: ...
+
+
+def no_leader_text(cluster: Voters, repair: RepairLines) -> Callable[[], str]:
+    """What says it, at any time; "" while it is not known yet which voters are there."""
+
+    def says() -> str:
+        voters, unreached = cluster.voting(), cluster.unreached_voters()
+        silent = {str(node) for node in unreached or ()} | _gone(cluster.members(), voters)
+        if unreached is None and not silent:
+            return ""
+        needed = len(voters) // 2 + 1 - (len(voters) - len(silent))
+        if needed <= 0:
+            return f"there is no leader, though enough voters are there. {LOOK}"
+        names = sorted(silent)
+        named = (
+            " and ".join(names) if len(names) < 3 else ", ".join(names[:SHOWN]) + (", …" if len(names) > SHOWN else "")
+        )
+        gone = f"there is no leader: {named} {'do' if len(names) > 1 else 'does'} not answer, and a majority needs "
+        gone += f"{needed} of them" if len(names) > 1 else "it"
+        line = next(filter(None, map(repair.start, names)), "")
+        start = f"Start {'one' if needed == 1 and len(names) > 1 else 'them' if len(names) > 1 else 'it'} again"
+        return f"{gone}. {MEANS} {start}{f': {line}' if line else ''}"
+
+    return says
+
+
+def _gone(members: Iterable[Member], voters: Collection[str]) -> set[str]:
+    return {str(member.node) for member in members if member.state is State.DEAD and member.node in voters}

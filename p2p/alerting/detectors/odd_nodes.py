@@ -1,0 +1,87 @@
+"""Alerts about nodes that differ from the others: one that runs other code, one that cannot be let in.
+
+The leader raises them. During an upgrade it is normal that code differs, so that alert begins as `info`, which only the
+pages show, and grows if it lasts. Any other node that has refused one tells the leader.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable
+
+from coordination.alerts import AlertBook
+from coordination.wording import span
+from p2p.alerting.detectors.repair_lines import RepairLines
+from p2p.cluster.cluster import Cluster
+from p2p.cluster.membership.member import Member, State
+from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
+from p2p.cluster.refused_nodes import SET_CLOCK
+
+SOURCE = "members"
+OTHER_CODE, REFUSED, CLOCK_OFF = "other_code", "node_refused:", "clock_off:"
+PATIENCE_SECONDS = 600.0
+TELL_SECONDS = 2.0
+SHOWN = 5
+
+
+class OddNodes:
+    """`look` is called every few seconds."""
+
+    def __init__(self, cluster: Cluster, peers: PeerClient, alerts: AlertBook, repair: RepairLines) -> None:
+        self._cluster, self._peers, self._alerts, self._repair = cluster, peers, alerts, repair
+
+    async def look(self, now_ms: int, *, leads: bool) -> None:
+        refused = self._cluster.refused.standing()
+        if not leads:
+            await self._tell_leader(refused)
+            return
+        breaches = {f"{REFUSED}{node}": f"node {node} cannot join: {why}" for node, why in refused.items()}
+        breaches |= self._wrong_clocks()
+        self._alerts.reconcile(SOURCE, breaches, now_ms)
+        code = {OTHER_CODE: says} if (says := other_code(self._cluster.members(), self._repair.restart)) else {}
+        self._alerts.reconcile(OTHER_CODE, code, now_ms, severity="info", worse_after_seconds=PATIENCE_SECONDS)
+
+    def _wrong_clocks(self) -> dict[str, str]:
+        wrong = self._cluster.clocks.wrong(len(self._cluster.names()))
+        if not wrong:
+            return {}
+        node, ahead = next(iter(wrong.items()))  # by name: which one it is must not waver
+        more = f", and {len(wrong) - 1} more are wrong" if len(wrong) > 1 else ""
+        which = "ahead of" if ahead > 0 else "behind"
+        return {
+            f"{CLOCK_OFF}{node}": f"the clock of {node} is {span(abs(ahead))} {which} the others'{more}. Set it: "
+            f"{self._repair.on_machine(node, SET_CLOCK)}"
+        }
+
+    async def _tell_leader(self, refused: dict[str, str]) -> None:
+        address = self._cluster.leadership.leader.address
+        if not refused or address is None:
+            return
+        try:
+            await self._peers.call("POST", address, "/peer/refused", {"nodes": refused}, seconds=TELL_SECONDS)
+        except (PeerUnreachable, PeerRefused):
+            pass  # it is told again in the next turn; a leader of an earlier release does not listen
+
+
+def other_code(members: Iterable[Member], restart: Callable[[str], str] = lambda node: "") -> str:
+    """Which living nodes run other code than most that have the same version; empty if none does. An upgrade to another
+    version is no riddle: the versions show it. `restart` has the line that restarts a node."""
+    codes = {
+        str(m.node): (m.meta.get("version"), m.meta["code"])
+        for m in members
+        if m.state is State.ALIVE and "code" in m.meta
+    }
+    odd = []
+    for version in {version for version, _ in codes.values()}:
+        counts = Counter(code for its, code in codes.values() if its == version)
+        usual = max(counts, key=lambda code: (counts[code], str(code)))
+        odd += [node for node, (its, code) in codes.items() if its == version and code != usual]
+    if not odd:
+        return ""
+    named = ", ".join(sorted(odd)[:SHOWN]) + (f" and {len(odd) - SHOWN} more" if len(odd) > SHOWN else "")
+    runs = "runs" if len(odd) == 1 else "run"
+    line = restart(odd[0]) if len(odd) == 1 else ""
+    return (
+        f"{named} {runs} other code than the rest, under the same version. Install the same there and restart"
+        f"{f': {line}' if line else ''}; in a fleet: p2pctl fleet upgrade"
+    )

@@ -1,0 +1,125 @@
+"""Watches the queue's health, this node's free disk space and the death of other nodes; raises and clears alerts."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from pathlib import Path
+from typing import Any
+
+from coordination.alerts import AlertBook
+from coordination.events import Event, EventBus
+from coordination.events import EventType as E
+from coordination.health import NODE_DEAD
+from coordination.leader.dispatcher import Dispatcher
+from coordination.leader.leases import Verdict
+from coordination.leader.work_alerts import PATIENCE_SECONDS, SLOW_PLACEMENT, SOURCE, work_alerts
+from coordination.operations import Operations
+from p2p.alerting.detectors.dead_nodes import DeadNodes
+from p2p.alerting.detectors.last_signs import LastSigns
+from p2p.alerting.detectors.odd_nodes import OddNodes
+from p2p.loops.base import Loop
+
+GATHER_SECONDS = 1.0  # where a thousand nodes come back, they are looked at together
+_OF_NODES = frozenset({E.NODE_JOINED, E.NODE_DEAD})
+
+
+class HealthMonitorLoop(Loop):
+    """Each turn: check the queue and update its alerts, report stalled jobs once, look for dead nodes, and measure the
+    free disk space."""
+
+    name = "HealthMonitorLoop"
+
+    def __init__(
+        self,
+        operations: Operations,
+        dispatcher: Dispatcher,
+        alerts: AlertBook,
+        bus: EventBus,
+        dead: DeadNodes,
+        odd: OddNodes,
+        signs: LastSigns,
+        *,
+        data_dir: Path,
+        min_free_disk_mb: int,
+        stuck_seconds: float,
+        node: str,
+        interval_seconds: float,
+    ) -> None:
+        super().__init__(interval_seconds)
+        self._operations, self._dispatcher, self._alerts, self._bus = operations, dispatcher, alerts, bus
+        self._node, self._dead_nodes, self._odd_nodes, self._signs = node, dead, odd, signs
+        self._soon: asyncio.TimerHandle | None = None  # a turn that is due before its time
+        self.stuck_jobs: int | None = None  # as of the newest turn; None: another node leads
+        self._data_dir, self._min_free_disk_mb, self._stuck_seconds = data_dir, min_free_disk_mb, stuck_seconds
+
+    def on_events(self, events: list[tuple[int, Event]]) -> None:
+        """A listener to the bus: when a node has come or gone, the next turn is a second later. Events about nodes are
+        published on the event loop's thread."""
+        if self._soon is None and any(event.type in _OF_NODES for _, event in events):
+            self._soon = asyncio.get_running_loop().call_later(GATHER_SECONDS, self.poke)
+
+    async def turn(self) -> None:
+        self._soon = None
+        now_ms = self._dispatcher.now_ms()
+        if self._dispatcher.leads:
+            status = await self._operations.queue_status()
+            self.stuck_jobs = status["stalled"]
+            if self._dispatcher.leads:  # still: otherwise the next leader clears these alerts
+                breaches = status["health"]["details"]["breaches"].items()
+                self._alerts.reconcile("queue", {name: why for name, why in breaches if NODE_DEAD not in name}, now_ms)
+            await self._look_at_jobs(status, now_ms)
+        else:
+            self.stuck_jobs = None
+        if self._dispatcher.leads:
+            await self._signs.look(self._dead_nodes.members())
+            self._dead_nodes.how_gone = self._signs.how
+        self._dead_nodes.look(now_ms)
+        await self._odd_nodes.look(now_ms, leads=self._dispatcher.leads)
+        free_mb = (await asyncio.to_thread(shutil.disk_usage, self._data_dir)).free >> 20
+        self._dispatcher.disk_low = free_mb < self._min_free_disk_mb
+        low = (
+            f"the disk of {self._node} is nearly full: {free_mb} MB are free under {self._data_dir}, and below "
+            f"{self._min_free_disk_mb} MB jobs are refused. p2pctl files usage shows the outputs that take the space, "
+            f"and p2pctl rm JOB deletes them. p2pctl clean {self._node} deletes the folders of finished jobs, and "
+            f"du -shD {self._data_dir}/* shows the rest"
+        )
+        self._alerts.reconcile(
+            "disk", {"disk_low": low} if self._dispatcher.disk_low else {}, now_ms, severity="critical"
+        )
+
+    async def _look_at_jobs(self, status: dict[str, Any], now_ms: int) -> None:
+        """Raises the alerts about single jobs, and reports stalled ones."""
+        stalled = await self._operations.stalls.now(int(self._stuck_seconds * 1000))
+        waiting = await self._operations.pending_reasons() if status["pending"] else []
+        if self._dispatcher.leads:
+            name = await self._name_of(stalled[0].lease.job) if stalled else ""
+            slow = self._dispatcher.rounds.planner.safety_net.recent(self._dispatcher.mono_ms())
+            breaches = work_alerts(
+                waiting, stalled, workers=status["active_workers"], name=name, lacking=self._lacking(), slow=slow
+            )
+            if SLOW_PLACEMENT in breaches:
+                self._alerts.raise_alert(SLOW_PLACEMENT, breaches[SLOW_PLACEMENT], now_ms, source=SOURCE)
+            self._alerts.reconcile(SOURCE, breaches, now_ms, severity="info", worse_after_seconds=PATIENCE_SECONDS)
+        self._report(stalled, now_ms)
+
+    async def _name_of(self, job: str) -> str:
+        record = await self._dispatcher.ask(lambda reader: reader.job(job, history=False))
+        return str(record.get("name") or "") if record is not None else ""
+
+    def _lacking(self) -> dict[str, str]:
+        """What jobs do not find, by node; who got no more work has done something about it."""
+        maintenance = self._dispatcher.maintenance
+        return {node: what for node, what in maintenance.lacking.items() if what and node not in maintenance.marks}
+
+    def _report(self, stalled: list[Verdict], now_ms: int) -> None:
+        """Publishes WORK_STALLED once for each attempt, and again only after it has shown a sign of life."""
+        events = []
+        for verdict in stalled:
+            lease = verdict.lease
+            if not lease.stalled:
+                lease.stalled = True
+                fields = {"job": lease.job, "kind": lease.kind, "attempt": lease.attempt, "worker": lease.worker}
+                events.append(Event(E.WORK_STALLED, now_ms, {**fields, "error": verdict.reason, "leader": self._node}))
+        self.stats["stalls_told"] += len(events)
+        self._bus.publish(events)

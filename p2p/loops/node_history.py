@@ -1,0 +1,88 @@
+"""Measures this machine every ten seconds and keeps the past hour in memory. Decides nothing about the figures."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import NamedTuple
+
+import psutil
+
+from p2p.loops.base import Loop
+from p2p.worker import cgroups
+from p2p.worker.gpu.devices import Reading
+from p2p.worker.usage_history import INTERVAL_SECONDS, GpuUse, Sample, UsageHistory
+
+MIB = 1 << 20
+
+
+class Measurement(NamedTuple):
+    """CPU, memory and disk at one moment."""
+
+    cpu_percent: float | None
+    memory_mb: int
+    memory_used_mb: int
+    disk_free_mb: int | None
+
+
+class NodeHistoryLoop(Loop):
+    """Each turn: measure CPU, memory and disk in a thread, because that may block. Jobs and GPUs are taken from what is
+    known already: only the GPU sampler calls the driver."""
+
+    name = "NodeHistoryLoop"
+
+    def __init__(
+        self,
+        history: UsageHistory,
+        data_dir: Path,
+        *,
+        running_jobs: Callable[[], int],
+        gpus: Callable[[], Reading],
+        interval_seconds: float = INTERVAL_SECONDS,
+    ) -> None:
+        super().__init__(interval_seconds)
+        self._history, self._data_dir = history, data_dir
+        self._running_jobs, self._gpus = running_jobs, gpus
+        self._busy: tuple[float, float] | None = None  # (seconds busy, seconds in total) of all CPUs, at the last turn
+
+    async def turn(self) -> None:
+        measured = await asyncio.to_thread(self._measure)
+        gpus = {gpu.uuid: GpuUse(gpu.model, gpu.memory_mb, gpu.utilization, gpu.used_mb) for gpu in self._gpus().gpus}
+        self._history.add(
+            Sample(
+                at=time.time(),
+                cpu_percent=measured.cpu_percent,
+                memory_mb=measured.memory_mb,
+                memory_used_mb=measured.memory_used_mb,
+                disk_free_mb=measured.disk_free_mb,
+                running_jobs=self._running_jobs(),
+                gpus=gpus,
+            )
+        )
+
+    def _measure(self) -> Measurement:
+        """Blocks."""
+        try:
+            disk = shutil.disk_usage(self._data_dir).free // MIB
+        except OSError:
+            disk = None  # its file system has gone; other parts of the node report that
+        memory = psutil.virtual_memory()
+        total, used = memory.total, memory.total - memory.available
+        group = cgroups.memory()
+        if group is not None and group.limit_bytes < total:
+            total, used = group
+        return Measurement(self._cpu_percent(), total // MIB, used // MIB, disk)
+
+    def _cpu_percent(self) -> float | None:
+        """How busy all CPUs were since the last turn; None at the first."""
+        times = psutil.cpu_times()
+        idle = times.idle + getattr(times, "iowait", 0.0)
+        # Time that guests had is in user and nice already (man 5 proc).
+        total = sum(times) - getattr(times, "guest", 0.0) - getattr(times, "guest_nice", 0.0)
+        before, self._busy = self._busy, (total - idle, total)
+        if before is None or total <= before[1]:
+            return None
+        return round(min(max(100 * (total - idle - before[0]) / (total - before[1]), 0.0), 100.0), 1)

@@ -1,0 +1,87 @@
+"""What a heartbeat reports of each running attempt: its CPU and GPU use, its output and its progress."""
+
+from __future__ import annotations
+
+import json
+import time
+
+from coordination.leader.leases import ActivityReport
+from p2p.runner.client import ActivitySample
+from p2p.worker import progress_log
+from p2p.worker.allocations import MAX_PROGRESS_BYTES, Allocations, Key, LocalJob, read_json
+from p2p.worker.gpu.accounting import CpuWork, ownership, utilization
+from p2p.worker.gpu.devices import IDLE_BELOW
+
+
+def activity_of(
+    job: LocalJob, sample: ActivitySample | None, progress: bytes | None, gpu_use: float | None
+) -> ActivityReport:
+    """What a heartbeat reports of one attempt. `gpu_use` is in per cent; None if it cannot be measured, and then the
+    job counts as busy."""
+    busy = bool(job.gpus) and (gpu_use is None or gpu_use >= IDLE_BELOW)
+    if sample is None:
+        return ActivityReport(job.id, job.attempt, busy=busy or job.moves_files, progress=job.held_progress)
+    cpu_seconds = sample.cpu_seconds
+    if job.gpus:
+        if job.cpu_work is None:
+            job.cpu_work = CpuWork(len(job.gpus))
+        cpu_seconds = round(job.cpu_work.add(cpu_seconds, time.monotonic()), 2)
+    return ActivityReport(
+        job.id,
+        job.attempt,
+        busy=busy,
+        cpu_seconds=cpu_seconds,
+        output_bytes=sample.stdout_bytes + sample.stderr_bytes,
+        progress_mtime_ms=sample.progress_mtime_ms,
+        progress=progress,
+    )
+
+
+def gpu_use_of(allocations: Allocations) -> dict[Key, float]:
+    """How much each attempt uses of its GPUs, in per cent. Attempts whose use cannot be measured are left out."""
+    reading = allocations.read_gpus()
+    if reading is None:
+        return {}
+    grants = allocations.gpu_grants()
+    owner = ownership(grants)
+    use_by_job = {grant.key: utilization(grant, reading, owner) for grant in grants}
+    return {key: use for key, use in use_by_job.items() if use is not None}
+
+
+def changed_progress(jobs: list[LocalJob], samples: dict[Key, ActivitySample]) -> dict[Key, bytes]:
+    """The progress files that have changed since they were last read.
+
+    A half-written file is read again next time. If it is still invalid then and has not changed, the error is reported
+    in place of the progress, since its author waits for it. A problem with the checkpoint is reported beside the
+    progress; once it is solved, the progress is reported again without it. The numbers are kept, for curves.
+    """
+    changed: dict[Key, bytes] = {}
+    for job in jobs:
+        sample = samples.get(job.key)
+        if sample is None:
+            continue
+        warning = "; ".join(filter(None, [job.checkpoint_problem, job.snapshot_problem, job.unprotected_warning]))
+        problem_changed = warning != job.reported_checkpoint_problem
+        if sample.progress_mtime_ms <= job.progress_mtime_ms and not problem_changed:
+            continue
+        try:
+            body = read_json(job.folder / "progress.json", MAX_PROGRESS_BYTES)
+        except ValueError as problem:
+            if job.progress_bad_mtime_ms != sample.progress_mtime_ms:
+                job.progress_bad_mtime_ms = sample.progress_mtime_ms
+                continue
+            body = json.dumps({"error": str(problem)}).encode()
+        if body is not None and sample.progress_mtime_ms > job.progress_mtime_ms:
+            progress_log.add(job.folder, sample.progress_mtime_ms, body)
+        if body is not None or problem_changed:
+            job.progress_mtime_ms, job.reported_checkpoint_problem = sample.progress_mtime_ms, warning
+            changed[job.key] = _with_problem(body or b"null", warning)
+    return changed
+
+
+def _with_problem(progress: bytes, problem: str) -> bytes:
+    if not problem:
+        return progress
+    value = json.loads(progress)
+    fields = value if isinstance(value, dict) else {} if value is None else {"progress": value}
+    return json.dumps({**fields, "checkpoint_error": problem}, separators=(",", ":")).encode()

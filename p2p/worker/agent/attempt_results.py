@@ -1,0 +1,224 @@
+"""Delivers the results of ended attempts to the leader: what is reported of each, and which it has not taken yet."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections import Counter
+from functools import partial
+from typing import NamedTuple
+
+from coordination import job_warnings
+from coordination.queue.commands import SETUP_FAILED, UNSPENT, AttemptDone
+from coordination.scheduling.cuda_oom import TAIL_BYTES, is_cuda_oom
+from p2p.cluster.dispatcher_client import LeaderDispatcher
+from p2p.runner.client import AttemptReport, RunnerClient
+from p2p.worker import input_notes, progress_log
+from p2p.worker.agent import missing_files
+from p2p.worker.agent.job_files import JobFiles, completed
+from p2p.worker.agent.job_logs import JobLogs, is_long
+from p2p.worker.agent.pending_logs import LogSource
+from p2p.worker.allocations import (
+    CHECKPOINT_FILE,
+    MAX_CHECKPOINT_BYTES,
+    MAX_RESULT_BYTES,
+    Allocations,
+    Key,
+    LocalJob,
+    read_end,
+    read_json,
+)
+from p2p.worker.inspection import python_stack
+from p2p.worker.job_folders import note_end
+
+REPORT_BATCH = 500
+REPORT_BYTES = 4 << 20  # of results and checkpoints in one report
+OUTPUTS_NOT_STORED = "outputs_not_stored"
+NO_FAILURE = UNSPENT | {"cancelled", "stale", "lease_lost", "runner_stopped"}  # causes that somebody asked for
+
+
+class _Looked(NamedTuple):
+    """What the folders of ended attempts hold."""
+
+    left: list[AttemptReport]  # have files that are not kept yet
+    logs: list[LogSource]  # seen for the first time
+    urgent: set[Key]  # whose results wait for these logs
+    items: tuple[AttemptDone, ...]  # results that wait for nothing
+
+
+class ResultOutbox:
+    """Results that no leader has taken yet. The runner keeps each one on disk until it is acknowledged, so no result is
+    lost with a report."""
+
+    def __init__(
+        self,
+        dispatcher: LeaderDispatcher,
+        allocations: Allocations,
+        stats: Counter[str],
+        files: JobFiles | None = None,
+        logs: JobLogs | None = None,
+    ) -> None:
+        """`files` keeps what jobs have left, and `logs` their logs; without them nothing is kept."""
+        self._dispatcher, self._allocations, self._stats = dispatcher, allocations, stats
+        self._files, self._logs = files, logs
+        self._logs_seen: set[Key] = set()
+        # Results that wait for their logs. The report is here once it waits for nothing else.
+        self._awaiting_logs: dict[Key, AttemptReport | None] = {}
+        self._reports: dict[Key, AttemptReport] = {}
+        self.added, self.delivered = asyncio.Event(), asyncio.Event()
+        self.ended: Counter[str] = Counter()  # see `WorkerPullLoop.ended`
+
+    def __len__(self) -> int:
+        return len(self._reports)
+
+    def add(self, report: AttemptReport) -> None:
+        self._reports[report.key] = report
+        self.added.set()
+
+    def _save_files(self, files: JobFiles, report: AttemptReport) -> None:
+        """The end of an attempt that has left files is reported once they are kept."""
+        del self._reports[report.key]
+        files.save(self._allocations.jobs[report.key], report, lambda: self.add(report))
+
+    def _save_logs(self, logs: JobLogs, looked: _Looked, looked_at: list[Key]) -> None:
+        for source in looked.logs:
+            self._logs_seen.add(source.key)
+            if source.key in looked.urgent:
+                self._awaiting_logs[source.key] = None
+                logs.add(source, partial(self._on_logs_saved, source.key))
+            else:
+                logs.add(source)
+        for key in self._awaiting_logs.keys() & self._reports.keys() & set(looked_at):
+            self._awaiting_logs[key] = self._reports.pop(key)
+            self._allocations.jobs[key].moves_files = True
+
+    def _on_logs_saved(self, key: Key) -> None:
+        if (report := self._awaiting_logs.pop(key)) is not None:
+            self._allocations.jobs[key].moves_files = False
+            self.add(report)
+
+    def _look(self, ended: list[tuple[AttemptReport, LocalJob]], logs: JobLogs | None) -> _Looked:
+        """Blocks."""
+        files = self._files
+        for _, job in ended:
+            job.has_folder = job.gets_folder or os.access(job.directory, os.F_OK)
+        with_folder = [(job, report) for report, job in ended if job.has_folder]
+        left = {job.key: report for job, report in with_folder if files is not None and files.has_left(job, report)}
+        unseen = [(job, report) for job, report in with_folder if job.key not in self._logs_seen]
+        sources = logs.note(unseen) if logs is not None else []
+        urgent = {job.key for job, report in unseen if job.key in left or is_long(report)}
+        urgent &= {source.key for source in sources}
+        waiting = {*left, *urgent, *list(self._awaiting_logs)}
+        ready = [(report, job) for report, job in ended if job.key not in waiting]
+        return _Looked(list(left.values()), sources, urgent, collect_results(self._allocations, ready))
+
+    async def deliver(self, runner: RunnerClient) -> None:
+        """Reports a batch to the leader, then acknowledges it to the runner. If either raises, the batch stays in the
+        outbox."""
+        keys = list(self._reports)[:REPORT_BATCH]
+        ended = [(self._reports[key], self._allocations.jobs[key]) for key in keys]
+        files, logs = self._files, self._logs
+        looked = await asyncio.to_thread(self._look, ended, logs if logs is not None and logs.is_possible() else None)
+        if files is not None:
+            for report in looked.left:
+                self._save_files(files, report)
+        if logs is not None:
+            self._save_logs(logs, looked, keys)
+        items = looked.items
+        keys = [(item.id, item.attempt) for item in items]
+        if not keys:
+            return
+        answers = await self._dispatcher.finish(items)
+        refused = sum(answer is not None for answer in answers)
+        self._stats["jobs_reported"] += len(keys) - refused
+        self._stats["reports_refused"] += refused  # of stale attempts: another worker has the job, or it was cancelled
+        await runner.ack(keys)
+        self.ended.update(["completed" if item.ok else item.cause for item in items])
+        for key in keys:
+            if files is not None:
+                files.snapshots.reported(self._allocations.jobs[key])
+            self._logs_seen.discard(key)
+            del self._reports[key]
+            del self._allocations.jobs[key]
+        self.delivered.set()
+
+
+def collect_results(allocations: Allocations, ended: list[tuple[AttemptReport, LocalJob]]) -> tuple[AttemptDone, ...]:
+    """As many results as one journal entry should carry; at least one. Blocks."""
+    items: list[AttemptDone] = []
+    size = 0
+    for report, job in ended:
+        items.append(item := result_of(allocations, report, job))
+        size += len(item.result or b"") + len(item.checkpoint or b"")
+        if size >= REPORT_BYTES:
+            break
+    return tuple(items)
+
+
+def result_of(allocations: Allocations, report: AttemptReport, job: LocalJob) -> AttemptDone:
+    """What the leader is told of an ended attempt. Reads ``result.json``, and ``checkpoint.json`` if the attempt did
+    not complete."""
+    ok = completed(report) and not job.storage_failure
+    error = job.storage_failure or report.error
+    result: bytes | None = None
+    checkpoint: bytes | None = None
+    warnings: list[str] = []
+    if report.started_ms is not None and job.has_folder:
+        try:
+            result = read_json(f"{job.directory}/result.json", MAX_RESULT_BYTES, warnings)
+        except ValueError as problem:
+            # Exit 0 completes whatever its files hold: a day's training is not repeated for an unreadable result.
+            warnings.append(f"{job_warnings.RESULT_DROPPED}{problem}")
+        try:
+            if not ok:
+                checkpoint = read_json(f"{job.directory}/{CHECKPOINT_FILE}", MAX_CHECKPOINT_BYTES, warnings)
+        except ValueError as problem:
+            warnings.append(f"{job_warnings.CHECKPOINT_DROPPED}{problem}")
+        if ok and (gaps := progress_log.gaps(job.directory)):
+            warnings.append(job_warnings.CURVES_INCOMPLETE + ", ".join(gaps))
+    if not ok and error is None:
+        error = f"it ended with {report.reason}"
+    if not ok and report.reason == "exit" and not job.gets_folder:
+        error = f"{error}; submit it with a folder to see what it prints"
+    if report.reason == "timeout" and python_stack.kept(job.folder):
+        error = f"{error}; where it was in its code: p2pctl logs ID --stack"
+    if job.stop_reason is not None and report.reason != "exit":
+        error = f"{error}: {job.stop_reason}"
+    over_mb = report.usage.get("over_memory_mb", 0)
+    if over_mb and report.reason != "memory_limit":
+        excess = f"it used {over_mb:.0f} MB of memory, more than its limit"
+        error = f"{error}; {excess}" if error else excess
+    cause = OUTPUTS_NOT_STORED if job.storage_failure else report.reason or "exit"
+    if cause == "exit" and not ok and _ran_out_of_gpu_memory(job, error or ""):
+        cause = "cuda_oom"
+    if not ok and cause in ("exit", "spawn_failed", SETUP_FAILED):
+        warnings += missing_files.explain(job, report.error or "")
+    if job.description.get("inputs"):
+        warnings += input_notes.warnings(job.folder, None if ok else report.error)
+    error = job_warnings.joined([error, *warnings, job.outputs_problem, job.logs_problem, job.saved_problem])
+    if job.has_folder:
+        note_end(job.directory, failed=not ok and cause not in NO_FAILURE)
+    code = report.exit_code if report.exit_code is not None else (-report.signal if report.signal else None)
+    return AttemptDone(
+        id=report.job,
+        attempt=report.attempt,
+        worker=allocations.node,
+        ok=ok,
+        result=result,
+        error=error,
+        exit_code=code,
+        retryable=True,
+        started_ms=report.started_ms or 0,
+        cause=cause,
+        gpu_memory_mb=allocations.smallest_gpu_mb(job),
+        checkpoint=checkpoint,
+        outputs=job.outputs or None,
+        saved=job.saved or None,
+    )
+
+
+def _ran_out_of_gpu_memory(job: LocalJob, error: str) -> bool:
+    """Looks in the last lines that the runner kept and, if the job had a GPU, further back in its stderr."""
+    if is_cuda_oom(error):
+        return True
+    return bool(job.gpus) and is_cuda_oom(read_end(job.folder / "stderr", TAIL_BYTES))

@@ -1,0 +1,116 @@
+"""Sends the heartbeats of this node's attempts, which renew their leases. `activity` decides what they report."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable
+
+from coordination.errors import OutcomeUnknown, Refused
+from coordination.leader.dispatcher import Beat
+from coordination.leader.leases import AttemptId, Notice
+from p2p.cluster.dispatcher_client import LeaderDispatcher
+from p2p.raft.driver import Overloaded
+from p2p.runner.client import ActivitySample
+from p2p.worker.agent.activity import activity_of, changed_progress, gpu_use_of
+from p2p.worker.allocations import Allocations, Key, LocalJob
+
+BEAT_GAP_SECONDS = 0.05  # a start is reported at once, together with others of that moment
+STRICT_SHARE = 0.8  # of a lease: a strict job is stopped this long after the last renewal
+
+
+class Heartbeats:
+    """Reports all attempts every `heartbeat_seconds`, and one that has just started at once."""
+
+    def __init__(
+        self,
+        dispatcher: LeaderDispatcher,
+        allocations: Allocations,
+        *,
+        heartbeat_seconds: float,
+        lease_seconds: float,
+        sample: Callable[[], Awaitable[dict[Key, ActivitySample]]],
+        stop: Callable[[list[Notice]], Awaitable[None]],
+        on_error: Callable[[Exception], None],
+    ) -> None:
+        """`sample` measures all running attempts, `stop` ends some of them, `on_error` is given the failure of a
+        heartbeat."""
+        self._dispatcher, self._allocations = dispatcher, allocations
+        self._heartbeat_seconds, self._lease_seconds = heartbeat_seconds, lease_seconds
+        self._sample, self._stop, self._on_error = sample, stop, on_error
+        self._attempt_started = asyncio.Event()
+        self._renewed = asyncio.Event()
+        self._renewed_at = 0  # when the last complete heartbeat that got a response was sent
+
+    def poke(self) -> None:
+        """Reports at once that an attempt has started."""
+        self._attempt_started.set()
+
+    @property
+    def leases_lapsed(self) -> bool:
+        """Whether this node has attempts that the leader may have given up, because a whole lease passed without a
+        heartbeat. The next heartbeat resumes them, unless their jobs have been claimed again by then."""
+        silent_ms = self._dispatcher.mono_ms() - self._renewed_at
+        return bool(self._allocations.jobs) and silent_ms >= self._lease_seconds * 1000
+
+    async def wait_for_renewal(self) -> None:
+        """Waits until a heartbeat gets a response, for one period at most."""
+        self._renewed.clear()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self._heartbeat_seconds):
+                await self._renewed.wait()
+
+    async def run(self) -> None:
+        """Renews all leases each period, and reports starts as they happen."""
+        loop = asyncio.get_running_loop()
+        next_full = loop.time()
+        while True:
+            self._attempt_started.clear()
+            full = loop.time() >= next_full
+            try:
+                if full:
+                    next_full = loop.time() + self._heartbeat_seconds
+                    samples = await self._sample()
+                    await self.send(list(self._allocations.jobs.values()), samples, first=False, whole=True)
+                else:
+                    started = [j for j in self._allocations.jobs.values() if j.started_ms is not None and not j.ended]
+                    if unreported := [job for job in started if not job.start_reported]:
+                        await self.send(unreported, {}, first=False)
+            except (Refused, OutcomeUnknown, Overloaded) as error:
+                self._on_error(error)
+                await self._stop_strict()
+            await asyncio.sleep(BEAT_GAP_SECONDS)
+            try:
+                async with asyncio.timeout_at(next_full):
+                    await self._attempt_started.wait()
+            except TimeoutError:
+                pass  # time for the next full heartbeat
+
+    async def send(
+        self, jobs: list[LocalJob], samples: dict[Key, ActivitySample], *, first: bool, whole: bool = False
+    ) -> None:
+        progress = await asyncio.to_thread(changed_progress, jobs, samples) if samples else {}
+        use = gpu_use_of(self._allocations)
+        signs = (activity_of(job, samples.get(job.key), progress.get(job.key), use.get(job.key)) for job in jobs)
+        beats = [Beat(sign, job.started_ms) for sign, job in zip(signs, jobs, strict=True)]
+        sent_at = self._dispatcher.mono_ms()
+        stale, cancelled = await self._dispatcher.heartbeat(
+            self._allocations.node,
+            beats,
+            first=first,
+            whole=whole,
+            moving=[AttemptId(*job.key) for job in jobs if job.moves_files],
+        )
+        if first or whole:
+            self._renewed_at = sent_at
+            self._renewed.set()
+        for job in jobs:
+            job.start_reported = job.start_reported or job.started_ms is not None
+        for reason, attempts in (("stale", stale), ("cancelled", cancelled)):
+            await self._stop([Notice(*attempt, reason) for attempt in attempts])
+
+    async def _stop_strict(self) -> None:
+        """Stops jobs with ``fence: strict`` before their lease could pass to another worker."""
+        if self._dispatcher.mono_ms() - self._renewed_at >= self._lease_seconds * 1000 * STRICT_SHARE:
+            strict = [job for job in self._allocations.jobs.values() if job.description.get("fence") == "strict"]
+            await self._stop([Notice(job.id, job.attempt, "lease_lost") for job in strict])

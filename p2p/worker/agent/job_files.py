@@ -1,0 +1,228 @@
+"""The files of jobs on this node: what must be in place before an attempt starts, and what is kept when it has ended.
+
+`work_folder` builds the directory that a job starts in, and `job_snapshots` restores and protects what it writes. Its
+outputs (`job_outputs`) are published together with its result, once as many nodes have them as the settings say.
+If other nodes refuse their copies, the job completes with a warning. If this node cannot store the outputs at all, the
+attempt fails and says where they are.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any
+
+from coordination import job_warnings
+from coordination.leader.older_voters import held_progress
+from coordination.queue.commands import SETUP_FAILED, UNSPENT
+from coordination.queue.file_table import Outputs
+from p2p.files import outside_links
+from p2p.files.download import Unavailable
+from p2p.files.node_files import Copies, NodeFiles
+from p2p.files.store import BadPart, Missing
+from p2p.files.tree import BadTree
+from p2p.runner.client import AttemptReport
+from p2p.worker.agent.job_outputs import outputs_of
+from p2p.worker.agent.job_setup import SetupFailed
+from p2p.worker.agent.job_snapshots import RESTORED, STOPPED_FOR, JobSnapshots
+from p2p.worker.agent.undeclared import UndeclaredFiles
+from p2p.worker.agent.work_folder import NotPrepared, WorkFolders
+from p2p.worker.allocations import Key, LocalJob
+from p2p.worker.snapshots.capture import Changed
+from p2p.worker.snapshots.watcher import Final
+
+log = logging.getLogger(__name__)
+
+AGAIN_SECONDS = 5.0  # between two tries to keep outputs for which there is no room
+TRIES_WITHOUT_ROOM = 7
+UPGRADE_CHECK_SECONDS = 0.5
+TRIES_WHILE_CHANGING = 3  # a process that has outlived the job may still be writing
+
+
+class JobFiles:
+    """Belongs to the event loop. A job has at most one task here at a time: before it starts, or after it has ended."""
+
+    def __init__(
+        self, files: NodeFiles, work: WorkFolders, snapshots: JobSnapshots, undeclared: UndeclaredFiles | None = None
+    ) -> None:
+        self.undeclared = undeclared or UndeclaredFiles()
+        self._files, self.snapshots, self.work = files, snapshots, work
+        self._tasks: dict[Key, asyncio.Task[None]] = {}
+
+    # -- before a job starts -----------------------------------------------------------------------------------------
+
+    def prepare(self, job: LocalJob, ready: Callable[[LocalJob, str], Awaitable[None]]) -> None:
+        """Begins to make the job's folder, unless that is under way. `ready` is told when it is there, or why it cannot
+        be."""
+        if job.key not in self._tasks:
+            self._begin(job, self._prepare(job, ready))
+
+    def _begin(self, job: LocalJob, work: Any) -> None:
+        job.moves_files = True
+        task = self._tasks[job.key] = asyncio.create_task(work, name=f"files-of-{job.id}")
+
+        def ended(task: asyncio.Task[None]) -> None:
+            job.moves_files = False
+            if self._tasks.get(job.key) is task:
+                del self._tasks[job.key]
+            if not task.cancelled() and (error := task.exception()) is not None:
+                log.error("the files of job %s: %r", job.id, error, exc_info=error)
+
+        task.add_done_callback(ended)
+
+    async def _prepare(self, job: LocalJob, ready: Callable[[LocalJob, str], Awaitable[None]]) -> None:
+        problem = ""
+        try:
+            await self._make_folder(job)
+            job.prepared = True
+        except SetupFailed as error:
+            job.unprepared_cause, problem = SETUP_FAILED, str(error)
+        except (NotPrepared, Unavailable, Missing, OSError) as error:
+            problem = f"its files could not be brought here: {error}"
+        except Exception as error:
+            log.exception("the files of job %s", job.id)
+            problem = f"its files could not be brought here, by a defect of this node: {type(error).__name__}: {error}"
+        await ready(job, problem)
+
+    async def _make_folder(self, job: LocalJob) -> None:
+        await self.work.make(job)
+        if links := job.description.get("links"):  # after the inputs, so that none is written through a link
+            may_exist = bool(job.description.get("setup"))  # which may have put something else in a link's place
+            await self._files.run(partial(outside_links.create, job.work, links, may_exist=may_exist))
+        await self.snapshots.restore(job)
+        await self._files.run(self.undeclared.mark_start, job)
+
+    def cancel(self, key: Key) -> bool:
+        """Ends what is done for a job that has not started; returns whether there was anything."""
+        task = self._tasks.get(key)
+        return task is not None and task.cancel()
+
+    # -- after it has ended ------------------------------------------------------------------------------------------
+
+    def has_left(self, job: LocalJob, report: AttemptReport) -> bool:
+        """Whether an ended attempt has left something that is not kept yet. Blocks."""
+        if job.outputs is not None or not _is_worth_reading(job, report):
+            return False
+        return self.snapshots.has_files(job) or (_publishes(job, report, None) and self.undeclared.has_any(job))
+
+    def save(self, job: LocalJob, report: AttemptReport, saved: Callable[[], None]) -> None:
+        """Begins to keep what the job has left, unless that is under way; calls `saved` once that is done, and
+        `job.outputs` is set."""
+        if job.key not in self._tasks:
+            self._begin(job, self._save(job, report, saved))
+
+    async def _save(self, job: LocalJob, report: AttemptReport, saved: Callable[[], None]) -> None:
+        await self._await_upgrade(job)
+        try:
+            outputs, warnings = await self._take_patiently(job, report)
+        except Exception as error:  # the job must not stay running
+            log.exception("the outputs of job %s", job.id)
+            outputs, warnings = None, self._give_up(job, report, f"{type(error).__name__}: {error}")
+        if outputs is not None:
+            self._files.on_change()
+            if (copies := await self._files.replicate(outputs.root)).refusals:
+                warnings.append(_too_few_copies(copies))
+        job.outputs_problem = job_warnings.joined(warnings) or ""
+        job.outputs = outputs.packed() if outputs is not None else b""
+        saved()
+
+    async def _await_upgrade(self, job: LocalJob) -> None:
+        """Waits until every voter can record files. Until then a leader would store the result without them. The files
+        stay in the attempt's folder, and the runner keeps the result."""
+        while voters := self._files.ways.voters_without_files():
+            if job.held_progress is None:
+                log.warning("the result of job %s waits for an upgrade of %s", job.id, ", ".join(voters))
+            job.held_progress = held_progress(voters)
+            await asyncio.sleep(UPGRADE_CHECK_SECONDS)
+        if job.held_progress is not None:
+            job.held_progress = b"null"
+
+    async def _take_patiently(self, job: LocalJob, report: AttemptReport) -> tuple[Outputs | None, list[str]]:
+        """Outputs wait a while for room, and are not deleted meanwhile. A job that continues elsewhere does not
+        wait."""
+        tries, waits = TRIES_WHILE_CHANGING, TRIES_WITHOUT_ROOM
+        while True:
+            try:
+                return await self._take(job, report)
+            except (BadTree, BadPart, Changed) as error:
+                tries -= 1
+                if isinstance(error, BadTree) or not tries:
+                    return None, [f"{job_warnings.OUTPUTS_DROPPED}{error}"]
+            except OSError as error:
+                if report.reason in STOPPED_FOR:
+                    log.warning("the last files of job %s stay in %s: %s", job.id, job.folder, error)
+                    return None, [f"{job_warnings.CHECKPOINT_DROPPED}{error}"]
+                waits -= 1
+                if not waits:
+                    return None, self._give_up(job, report, error.strerror or str(error))
+                log.warning("the outputs of job %s wait: %s", job.id, error.strerror)
+                await asyncio.sleep(AGAIN_SECONDS)
+
+    def _give_up(self, job: LocalJob, report: AttemptReport, cause: str) -> list[str]:
+        """Fails an attempt that would have completed, so that no dependent job starts without its outputs. Any other
+        attempt gets the returned warning."""
+        problem = f"{cause}; its files are in {job.folder} on node {self._files.node}"
+        log.warning("the outputs of job %s cannot be stored: %s", job.id, problem)
+        if not completed(report):
+            return [f"{job_warnings.OUTPUTS_DROPPED}{problem}"]
+        job.storage_failure = f"its process succeeded, but its outputs could not be stored: {problem}"
+        return []
+
+    async def _take(self, job: LocalJob, report: AttemptReport) -> tuple[Outputs | None, list[str]]:
+        """Records the last snapshot, and returns the outputs and the warnings."""
+        final, warnings = None, []
+        if await self._files.run(self.snapshots.has_files, job):
+            final = await self.snapshots.finish(job, report, completed=completed(report))
+            if final.interruption and (final.resumes or report.reason in STOPPED_FOR):
+                warnings.append(f"{job_warnings.SAVE_INTERRUPTED}{final.interruption}")
+                log.warning("job %s, attempt %d: %s", *job.key, warnings[0])
+        if not _publishes(job, report, final):
+            return None, warnings
+        choose = partial(outputs_of, job, final, self.undeclared, self._files.store, completed=completed(report))
+        outputs, more = await self._files.run(choose)
+        if outputs is not None and report.reason in UNSPENT:
+            advice = "" if warnings else "; to continue from them next time, submit with --output"
+            fetch = f"p2pctl fetch --attempt {job.attempt} {job.id}"
+            warnings.append(f"{job_warnings.NOT_RESTORED}{fetch} downloads them{advice}")
+        return outputs, [*more, *warnings]
+
+    async def stop(self) -> None:
+        """What was under way is begun again when the worker is back."""
+        tasks = list(self._tasks.values())
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        await self.snapshots.stop()
+
+
+def _too_few_copies(copies: Copies) -> str:
+    return (
+        f"{job_warnings.FEW_COPIES}they were only on {', '.join(copies.nodes)}, instead of {copies.wanted} nodes "
+        f"({job_warnings.first_of(copies.refusals)}). Copying continues; to free space, see p2pctl files usage"
+    )
+
+
+def has_files(job: LocalJob) -> bool:
+    """Whether its folder must be prepared before it starts."""
+    return not job.prepared and any(map(job.description.get, ("working_dir", "inputs", *RESTORED)))
+
+
+def completed(report: AttemptReport) -> bool:
+    return report.reason == "exit" and report.exit_code == 0
+
+
+def _is_worth_reading(job: LocalJob, report: AttemptReport) -> bool:
+    """The directory of an attempt that never started may be half restored. After a power cut it lacks the last writes,
+    so its declared outputs are worth less than their snapshot."""
+    is_protected = bool(job.description.get("output_paths") and job.description.get("snapshot"))
+    return report.started_ms is not None and not (report.reason == "machine_restarted" and is_protected)
+
+
+def _publishes(job: LocalJob, report: AttemptReport, final: Final | None) -> bool:
+    """Whether the end of an attempt carries outputs. One that made way publishes only what its snapshot lacks. One
+    that was given up publishes none, except in a gang, whose members are given up when one of them fails."""
+    if report.reason in UNSPENT:
+        return final is None or bool(final.interruption) or not final.written
+    return report.reason != "stale" or job.nodes > 1

@@ -1,0 +1,315 @@
+"""Stores the logs and curves of this node's attempts on two nodes, and has the queue record them.
+
+Decides when: before the result is reported if the attempt was long or has left files, in a batch shortly afterwards
+for other attempts, and periodically while one runs. `p2p.worker.log_trees` has the format, and docs/internals/logs.md
+the design.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import time
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from coordination import job_warnings
+from coordination.errors import OutcomeUnknown, Refused
+from coordination.queue.commands import AttemptLog
+from p2p.files.node_files import NodeFiles
+from p2p.files.store import Missing
+from p2p.loops.base import TRANSIENT_ERRORS
+from p2p.raft.driver import Overloaded
+from p2p.runner.client import AttemptReport
+from p2p.worker.agent.pending_logs import LogSource, PendingLogs
+from p2p.worker.allocations import Allocations, Key, LocalJob
+from p2p.worker.log_trees import TreeWriter, Written, written_in
+
+log = logging.getLogger(__name__)
+
+LONG_SECONDS = 3.0  # the result of an attempt that ran so long waits for its logs
+BATCH_SECONDS = 1.0  # the logs of shorter attempts are collected for so long
+FIRST_COPY_SECONDS, COPY_SECONDS = 10.0, 30.0  # of a running attempt: its age at the first copy, and between two
+LOOK_SECONDS = 5.0
+BATCH_ATTEMPTS, BATCH_BYTES = 1_000, 2 << 20
+OWN_TREE_BYTES = 256 << 10  # larger logs are not batched, so that deleting their job frees their space
+MOST_AT_ONCE = 4  # batches
+LEADER_RETRY_SECONDS, RETRY_SECONDS, GIVE_UP_SECONDS = 0.5, 15.0, 600.0
+_NOT_NOW = (429, 503)
+
+Record = Callable[[str, str, Sequence[AttemptLog]], Awaitable[None]]
+
+
+@dataclass(slots=True)
+class _Task:
+    """A copy that is to be made. Times are monotonic."""
+
+    source: LogSource
+    due_at: float
+    waiters: list[Callable[[], None]] = field(default_factory=list)
+    failed_at: float = math.inf  # for the first time
+    is_busy: bool = False
+
+
+@dataclass(slots=True)
+class _Periodic:
+    """The last copy of a running attempt."""
+
+    files: list[Written]
+    at: float  # monotonic
+    root: str = ""
+    nodes: Collection[str] = ()
+
+
+class _Found(NamedTuple):
+    task: _Task
+    folder: str
+    files: list[Written]
+
+
+class JobLogs:
+    """Belongs to the event loop, unless a method blocks. Nothing is stored except while `run` runs."""
+
+    def __init__(
+        self, files: NodeFiles, allocations: Allocations, record: Record, is_possible: Callable[[], bool]
+    ) -> None:
+        """`record` has the leader record a tree. `is_possible`: whether every voter can, as far as this node knows."""
+        self._files, self._allocations, self._record, self.is_possible = files, allocations, record, is_possible
+        self._pending = PendingLogs(files.store.folder / "pending-logs")
+        self._tasks: dict[Key, _Task] = {}
+        self._periodic: dict[Key, _Periodic] = {}
+        self._replaced: dict[str, Collection[str]] = {}  # periodic trees to delete, and the nodes that have them
+        self._batches = 0  # under way
+        self._is_loaded = False
+        self._wake, self._progress = asyncio.Event(), asyncio.Event()
+        self._wake_at = math.inf
+
+    @property
+    def unstored(self) -> Collection[Key]:
+        """The attempts whose logs wait to be stored."""
+        return self._tasks.keys()
+
+    # -- ended attempts ----------------------------------------------------------------------------------------------
+
+    def note(self, ended: Sequence[tuple[LocalJob, AttemptReport]]) -> list[LogSource]:
+        """Those of these attempts that have written something. A restart does not forget them. Blocks."""
+        sources = [
+            LogSource(job.id, job.attempt, job.rank, final=report.reason != "machine_restarted")
+            for job, report in ended
+            if written_in(job.directory)
+        ]
+        if sources:
+            self._pending.add(sources)
+        return sources
+
+    def add(self, source: LogSource, then: Callable[[], None] | None = None) -> None:
+        """Stores the logs with the next batch; or with `then`, immediately, and calls that once it is done or has
+        failed."""
+        due_at = time.monotonic() + (BATCH_SECONDS if then is None else 0.0)
+        earlier = self._tasks.get(source.key)
+        waiters = [*(earlier.waiters if earlier is not None else ()), *([then] if then is not None else ())]
+        self._tasks[source.key] = _Task(source, due_at, waiters)
+        if due_at < self._wake_at:
+            self._wake_at = due_at
+            self._wake.set()
+
+    async def flush(self) -> None:
+        """Returns when everything that attempts have written so far is stored. The caller sets the time limit."""
+        await self.load()
+        await self._copy_running(everything=True)
+        for task in self._tasks.values():
+            task.due_at = 0.0
+        self._wake.set()
+        waiting = list(self._tasks)
+        while any(key in self._tasks for key in waiting):
+            self._progress.clear()
+            await self._progress.wait()
+
+    async def load(self) -> None:
+        """Resumes what was pending when this node stopped."""
+        if not self._is_loaded:
+            for source in await asyncio.to_thread(self._pending.load):
+                self._tasks.setdefault(source.key, _Task(source, 0.0))
+            self._is_loaded = True
+
+    # -- when ----------------------------------------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        await self.load()
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._copy_periodically(), name="logs-periodic")
+            while True:
+                self._wake.clear()
+                idle = [task for task in self._tasks.values() if not task.is_busy]
+                self._wake_at = min((task.due_at for task in idle), default=math.inf)
+                seconds = self._wake_at - time.monotonic() if self._batches < MOST_AT_ONCE else math.inf
+                if seconds > 0:
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout(seconds if seconds < math.inf else None):
+                            await self._wake.wait()
+                    continue
+                await self._begin(group, idle)
+
+    async def _begin(self, group: asyncio.TaskGroup, idle: list[_Task]) -> None:
+        """Starts the next batches. Attempts that are not due yet join them, unless they have failed before."""
+        now = time.monotonic()
+        ready = [task for task in idle if task.due_at <= now or task.failed_at == math.inf]
+        ready.sort(key=lambda task: (not task.waiters, task.due_at))
+        found = await asyncio.to_thread(self._look, ready[:BATCH_ATTEMPTS])
+        for batch in _batches(found):
+            if self._batches < MOST_AT_ONCE:
+                self._batches += 1
+                for one in batch:
+                    one.task.is_busy = True
+                keeping = group.create_task(self._keep(batch), name="logs-batch")
+                keeping.add_done_callback(lambda _, batch=batch: self._release(batch))  # type: ignore[misc]
+
+    def _look(self, tasks: list[_Task]) -> list[_Found]:
+        folders = [self._allocations.directory_of(*task.source.key) for task in tasks]
+        return [_Found(task, folder, written_in(folder)) for task, folder in zip(tasks, folders, strict=True)]
+
+    def _release(self, batch: list[_Found]) -> None:
+        self._batches -= 1
+        for one in batch:
+            one.task.is_busy = False
+        self._wake.set()
+
+    async def _copy_periodically(self) -> None:
+        while True:
+            await asyncio.sleep(LOOK_SECONDS)
+            await self._copy_running(everything=False)
+            for root, nodes in list(self._replaced.items()):
+                del self._replaced[root]
+                with suppress(*TRANSIENT_ERRORS):  # a tree that stays now is deleted later, as any unused one
+                    await self._files.old.discard([root], nodes)
+
+    async def _copy_running(self, *, everything: bool) -> None:
+        """Schedules copies of the running attempts that have written something since their last one."""
+        jobs, now = self._allocations.jobs, time.monotonic()
+        self._periodic = {key: last for key, last in self._periodic.items() if key in jobs or key in self._tasks}
+        due = [job for job in jobs.values() if job.started_ms and not job.ended and (everything or self._is_due(job))]
+        if not due or not self.is_possible():
+            return
+        written = await asyncio.to_thread(lambda: [written_in(job.directory) for job in due])
+        for job, files in zip(due, written, strict=True):
+            last = self._periodic.setdefault(job.key, _Periodic([], now))
+            if files and files != last.files and not job.ended and (everything or job.key not in self._tasks):
+                last.at = now
+                self.add(LogSource(job.id, job.attempt, job.rank, final=False))
+
+    def _is_due(self, job: LocalJob) -> bool:
+        last = self._periodic.get(job.key)
+        if last is not None and last.files:
+            return time.monotonic() - last.at >= COPY_SECONDS - LOOK_SECONDS / 2
+        return time.time() - (job.started_ms or 0) / 1000 >= FIRST_COPY_SECONDS
+
+    # -- one batch -----------------------------------------------------------------------------------------------------
+
+    async def _keep(self, batch: list[_Found]) -> None:
+        try:
+            if written := [one for one in batch if one.files]:
+                await self._store(written)
+        except Exception as error:
+            is_expected = isinstance(error, OSError | Missing | Refused)
+            log.warning("the logs of %d attempts are not stored yet: %s", len(batch), error, exc_info=not is_expected)
+            if not isinstance(error, Refused):  # the leader runs an older release, which does not store logs
+                self._warn(batch, f"they could not be stored ({error}), so only {self._allocations.node} had them")
+            batch = self._postpone(batch)
+        await asyncio.to_thread(self._pending.remove, [one.task.source for one in batch])
+        done = [one.task for one in batch if self._tasks.get(one.task.source.key) is one.task]
+        for task in done:
+            del self._tasks[task.source.key]
+            _notify(task)
+        self._progress.set()
+
+    def _warn(self, batch: list[_Found], problem: str) -> None:
+        """Adds a warning to the results that wait for this batch. The leader warns about the others."""
+        for one in batch:
+            job = self._allocations.jobs.get(one.task.source.key)
+            if job is not None and one.files and one.task.waiters:
+                job.logs_problem = f"{job_warnings.FEW_LOG_COPIES}{problem}. To free space, see p2pctl files usage"
+
+    def _postpone(self, batch: list[_Found]) -> list[_Found]:
+        """Results do not wait for another try. Returns the attempts that are given up."""
+        now = time.monotonic()
+        for one in batch:
+            one.task.due_at, one.task.failed_at = now + RETRY_SECONDS, min(one.task.failed_at, now)
+            if self._tasks.get(one.task.source.key) is one.task:
+                _notify(one.task)
+        given_up = [one for one in batch if now - one.task.failed_at >= GIVE_UP_SECONDS]
+        for one in given_up:
+            log.warning("the logs of job %s, attempt %d stay only in %s", *one.task.source.key, one.folder)
+        return given_up
+
+    async def _store(self, batch: list[_Found]) -> None:
+        files = self._files
+        root, items = await files.run(self._write, batch)
+        files.on_change()
+        earlier = [last for one in batch if (last := self._periodic.get(one.task.source.key)) is not None]
+        near = {node for last in earlier for node in last.nodes}  # these have the segments already
+        nodes, _, refusals = await files.replicate(root, min(files.settings.copies, 2), near)  # the leader adds more
+        if refusals:
+            self._warn(batch, f"they were only on {', '.join(nodes)} ({job_warnings.first_of(refusals)})")
+        await self._record_patiently(root, items)
+        for one in batch:
+            if (last := self._periodic.get(one.task.source.key)) is not None:
+                if last.root:
+                    self._replaced[last.root] = last.nodes
+                last.files, last.root, last.nodes = one.files, root, nodes
+
+    def _write(self, batch: list[_Found]) -> tuple[str, list[AttemptLog]]:
+        """Blocks."""
+        now_ns, items = time.time_ns(), []
+        with TreeWriter(self._files.store) as writer:
+            for task, folder, files in batch:
+                job, attempt, rank, final = task.source
+                # After a power cut, the files may be older than their last periodic copy, which must then stay.
+                is_running = (local := self._allocations.jobs.get((job, attempt))) is not None and not local.ended
+                at_ns = now_ns if final or is_running else min(max(file.mtime_ns for file in files), now_ns)
+                size = writer.add(job, attempt, folder, files)
+                items.append(AttemptLog(job, attempt, rank, size, max(at_ns, 0) // 1_000_000, final))
+            return writer.finish(now_ns, self._files.make_room), items
+
+    async def _record_patiently(self, root: str, items: list[AttemptLog]) -> None:
+        """Waits for a leader, as results do. Raises Refused if the leader does not store logs."""
+        while True:
+            try:
+                return await self._record(self._allocations.node, root, items)
+            except (Refused, OutcomeUnknown, Overloaded) as error:
+                if isinstance(error, Refused) and error.status not in _NOT_NOW:
+                    raise
+            await asyncio.sleep(LEADER_RETRY_SECONDS)
+            await self._files.run(self._files.store.touch, root)  # an unused tree that nothing needs is deleted
+
+
+def is_long(report: AttemptReport) -> bool:
+    """Whether an attempt ran for so long that its result waits for its logs."""
+    ended_ms = report.ended_ms or time.time() * 1000
+    return report.started_ms is not None and ended_ms - report.started_ms >= LONG_SECONDS * 1000
+
+
+def _notify(task: _Task) -> None:
+    waiters, task.waiters = task.waiters, []
+    for waiter in waiters:
+        waiter()
+
+
+def _batches(found: list[_Found]) -> list[list[_Found]]:
+    """Groups attempts into trees, in the order of each tree's first attempt."""
+    batches: list[list[_Found]] = []
+    shared: list[_Found] = []
+    total = 0
+    for one in found:
+        size = sum(OWN_TREE_BYTES if file.is_cut else file.size for file in one.files)
+        if size >= OWN_TREE_BYTES:
+            batches.append([one])
+            continue
+        if not shared or total + size > BATCH_BYTES:
+            shared, total = [], 0
+            batches.append(shared)
+        shared.append(one)
+        total += size
+    return batches

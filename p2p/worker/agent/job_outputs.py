@@ -1,0 +1,55 @@
+"""Decides what the outputs of an ended attempt are, and which warnings go with them. Blocks.
+
+They are $P2P_OUTPUT_DIR and the declared outputs. If the job wrote to neither, they are the files that it wrote in
+its working directory, together with those in $P2P_CHECKPOINT_DIR.
+"""
+
+from __future__ import annotations
+
+import os
+
+from coordination import job_warnings
+from coordination.queue.file_table import Outputs
+from p2p.files.store import Store
+from p2p.files.tree import BadTree, tree_of
+from p2p.worker.agent.undeclared import UndeclaredFiles, may_fall_back
+from p2p.worker.allocations import LocalJob
+from p2p.worker.snapshots.capture import merged
+from p2p.worker.snapshots.places import DECLARED, OUTPUTS, Places, user_path
+from p2p.worker.snapshots.watcher import Final, summary
+
+
+def outputs_of(
+    job: LocalJob, final: Final | None, undeclared: UndeclaredFiles, store: Store, *, completed: bool
+) -> tuple[Outputs | None, list[str]]:
+    """The outputs, in the store, and the warnings. `final` is None if the job has no files in its places. Raises
+    BadTree, BadPart if a file changes meanwhile, and OSError if there is no room."""
+    warnings = _unwritten(job, final) if completed else []
+    if os.path.lexists(job.outputs_folder) and not os.access(f"{job.outputs_folder}/.", os.R_OK):
+        problem = "$P2P_OUTPUT_DIR is not a readable directory"
+        if final is None or not final.outputs.entries:
+            raise BadTree(problem)
+        warnings.append(job_warnings.SOME_OUTPUTS_DROPPED + problem)
+    if final is not None and final.skipped:
+        warnings.append(job_warnings.SOME_OUTPUTS_DROPPED + job_warnings.first_of(final.skipped))
+    if final is not None and final.outside_links:
+        warnings.append(job_warnings.FILES_NOT_KEPT + job_warnings.first_of(final.outside_links))
+    if final is not None and any(path.startswith((OUTPUTS, DECLARED)) for path in final.written):
+        return summary(final.outputs), [*warnings, *undeclared.left_behind(job)]
+    scanned, more = undeclared.collect(job)
+    tree = final.outputs if final is not None else tree_of(())  # placeholders, such as out/.gitkeep
+    if final is not None and final.taken is not None and may_fall_back(job):
+        tree = merged(tree.entries, final.checkpoints.entries, b"P2P_CHECKPOINT_DIR")
+    if scanned is not None:
+        tree = merged(scanned.tree.entries, tree.entries, b"P2P_CHECKPOINT_DIR")
+    if tree.entries:
+        store.add(tree, scanned.files if scanned is not None else {}, link=False)
+    return summary(tree), [*warnings, *more]
+
+
+def _unwritten(job: LocalJob, final: Final | None) -> list[str]:
+    """A declared output that a completed job never wrote may be misspelled. Of a gang, only rank 0 is checked."""
+    written = final.written if final is not None else ()
+    places = [place for place in Places(job).declared if not job.rank and not any(map(place.holds, written))]
+    named = [user_path(place.prefix) for place in places if not place.is_project]
+    return [job_warnings.OUTPUT_ABSENT + job_warnings.first_of(named)] if named else []

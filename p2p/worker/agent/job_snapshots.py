@@ -1,0 +1,288 @@
+"""Schedules the snapshots of the attempts on this node, and offers them to the leader.
+
+`p2p.worker.snapshots` takes them, and `snapshot_copies` has them copied. ``checkpoint.json`` is sent by `checkpoints`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import os
+import time
+from collections.abc import Callable, Collection, Coroutine, Sequence
+from dataclasses import dataclass, field
+from signal import SIGKILL
+from typing import Any
+
+from coordination.errors import OutcomeUnknown, Refused
+from coordination.queue.commands import UNSPENT, Began
+from coordination.queue.snapshot_table import COMPLETED, FAILED, STOPPED
+from p2p.files.download import Unavailable
+from p2p.files.durable import delete
+from p2p.files.node_files import NodeFiles
+from p2p.raft.driver import Overloaded
+from p2p.runner.client import AttemptReport
+from p2p.runner.processes import Stat
+from p2p.worker.agent import snapshot_restore
+from p2p.worker.agent.snapshot_copies import SnapshotCopies
+from p2p.worker.allocations import CHECKPOINTS, OUTPUTS, Key, LocalJob
+from p2p.worker.inspection import processes as job_processes
+from p2p.worker.snapshots.activity import Activity, End
+from p2p.worker.snapshots.capture import STAGING, Capture
+from p2p.worker.snapshots.places import Places
+from p2p.worker.snapshots.watcher import Final, Taken, Watcher
+from p2p.worker.snapshots.writers import JobWriters
+
+log = logging.getLogger(__name__)
+
+TURN_SECONDS = 1.0
+SLOT_SECONDS = 8.0  # a job has at most one snapshot in each; the members of a gang have the same slots
+AGAIN_SECONDS = 1.0
+STOP_SECONDS = 1.0  # a look at the files delays a request to stop by at most this
+GANG_OFFERS_PER_SECOND = 50  # of all members together
+GANG_OVERDUE_SECONDS = 120.0
+RESTORED = ("output_paths", "snapshots", "checkpoints")  # a job with one of these fields needs `restore`
+NO_ANSWER = (Refused, OutcomeUnknown, Overloaded)
+PREDATES_SNAPSHOTS = (404, 409)  # the status from an older leader, and from one that has an older voter
+# The job has not failed, and may go on elsewhere. A released attempt ends as "cancelled" or "stale".
+STOPPED_FOR = UNSPENT | {"cancelled", "stale", "lease_lost", "runner_stopped"}
+ASKED_FOR = STOPPED_FOR | {"timeout"}
+
+
+@dataclass(slots=True)
+class _Attempt:
+    job: LocalJob
+    watcher: Watcher
+    copies: SnapshotCopies
+    watching: asyncio.Task[None] | None = None
+    copying: asyncio.Task[None] | None = None
+    due_at: float = -math.inf
+    offered_at: float = -math.inf
+    told_at: float = math.inf  # to stop
+    copy_problem: str = ""
+    results: set[str] = field(default_factory=set)  # trees that its end is about to publish
+
+
+class JobSnapshots:
+    """Belongs to the event loop."""
+
+    def __init__(self, files: NodeFiles, node: str) -> None:
+        self._files, self._node = files, node
+        self._attempts: dict[Key, _Attempt] = {}
+        self._running: Collection[LocalJob] = ()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._leader_clock = 0.0  # seconds that the leader's clock is ahead of this node's
+        self.runner_pid: Callable[[], int | None] = lambda: None
+        files.old.is_in_use = self._is_in_use
+        delete(files.store.folder / STAGING)
+
+    def _is_in_use(self, root: str) -> bool:
+        return any(root in one.results or root in one.copies.in_use() for one in self._attempts.values())
+
+    async def _attempt(self, job: LocalJob) -> _Attempt:
+        if job.key not in self._attempts:
+            borrowed = await self._files.run(snapshot_restore.read_borrowed, job) if job.nodes > 1 else {}
+            places, writers = Places(job), JobWriters(lambda: self._processes(job))
+            started = time.monotonic() if job.started_ms is None else _monotonic(job.started_ms)
+            activity = Activity(places, writers, started=started, borrowed=borrowed)
+            capture = Capture(places, self._files.store, lambda size: self._files.make_room(size))  # noqa: PLW0108 - it is set later
+            watcher = Watcher(activity, capture, writers, in_gang=job.nodes > 1)
+            self._attempts.setdefault(job.key, _Attempt(job, watcher, SnapshotCopies(self._files, job)))
+        return self._attempts[job.key]
+
+    def _processes(self, job: LocalJob) -> list[Stat]:
+        """Blocks."""
+        if job.pid is None or job.ended:
+            return []
+        return [stat for stat, _ in job_processes.members({job.pid: job.key}, self.runner_pid())]
+
+    def _spawn(self, work: Coroutine[Any, Any, None], job: LocalJob) -> asyncio.Task[None]:
+        def ended(task: asyncio.Task[None]) -> None:
+            self._tasks.discard(task)
+            if not task.cancelled() and (error := task.exception()) is not None:
+                log.error("the snapshots of job %s: %r", job.id, error, exc_info=error)
+                if (attempt := self._attempts.get(job.key)) is not None:
+                    attempt.copy_problem = f"snapshots have failed because of a defect of this node: {error!r}"
+
+        self._tasks.add(task := asyncio.create_task(work, name=f"snapshots-of-{job.id}"))
+        task.add_done_callback(ended)
+        return task
+
+    # -- before a job starts -------------------------------------------------------------------------------------------
+
+    async def restore(self, job: LocalJob) -> None:
+        """Raises OSError and Unavailable."""
+        if any(map(job.description.get, RESTORED)):
+            others = [other for other in self._running if other.id != job.id and not other.ended]
+            contents = await snapshot_restore.restore(self._files, job, others)
+            await self._files.run((await self._attempt(job)).watcher.start_from, contents)
+
+    # -- while it runs -------------------------------------------------------------------------------------------------
+
+    async def turn(self, jobs: Collection[LocalJob]) -> None:
+        """Starts watching the jobs that have files, and offers what has been copied. Raises `NO_ANSWER`; the next turn
+        then offers the same again."""
+        self._running = running = [job for job in jobs if job.started_ms is not None and not job.ended]
+        unknown = [job for job in running if job.key not in self._attempts]
+        for job in await asyncio.to_thread(list, filter(self.has_files, unknown)) if unknown else ():
+            if not job.ended:
+                await self._attempt(job)
+        now, due = time.monotonic(), []
+        for attempt in filter(None, (self._attempts.get(job.key) for job in running if not job.ended)):
+            job, copies = attempt.job, attempt.copies
+            attempt.watching = attempt.watching or self._spawn(self._watch(attempt), job)
+            self._show_problem(attempt, now)
+            is_turn = job.nodes > 1 and now - attempt.offered_at >= job.nodes / GANG_OFFERS_PER_SECOND
+            if copies.has_any and (is_turn or (job.nodes == 1 and copies.is_unrecorded)):
+                due.append(attempt)
+        if due:
+            await self._offer(due)
+
+    def has_files(self, job: LocalJob) -> bool:
+        """Whether a job has something to keep. A member of a gang must also report having nothing. Blocks."""
+        if job.key in self._attempts or job.nodes > 1 or job.description.get("output_paths"):
+            return True
+        return _has_entries(f"{job.directory}/{OUTPUTS}") or _has_entries(f"{job.directory}/{CHECKPOINTS}")
+
+    def _show_problem(self, attempt: _Attempt, now: float) -> None:
+        problem = attempt.copy_problem or attempt.watcher.problem
+        if not problem and attempt.job.nodes > 1 and now - attempt.copies.waits_since >= GANG_OVERDUE_SECONDS:
+            problem = "the newest files are in no snapshot yet, because the members are not all between two saves"
+        if problem != attempt.job.snapshot_problem:
+            attempt.job.snapshot_problem = problem
+            if problem:
+                log.warning("job %s, attempt %d: %s", *attempt.job.key, problem)
+
+    async def _watch(self, attempt: _Attempt) -> None:
+        while not attempt.job.ended:
+            is_copying = attempt.copying is not None and not attempt.copying.done()
+            due_in = max(attempt.due_at - time.monotonic(), TURN_SECONDS if is_copying else 0.0)
+            delay, taken = await self._files.run(attempt.watcher.step, due_in)
+            if taken is not None:
+                attempt.due_at = taken.at + SLOT_SECONDS - (taken.at + self._leader_clock) % SLOT_SECONDS
+                attempt.copying = self._spawn(self._copy(attempt, taken), attempt.job)
+            await asyncio.sleep(delay)
+
+    async def _copy(self, attempt: _Attempt, taken: Taken) -> None:
+        try:
+            await attempt.copies.add(taken)
+            attempt.copy_problem = ""
+        except Unavailable as error:
+            attempt.copy_problem, attempt.watcher.is_wanted = f"the newest snapshot is not kept: {error}", True
+        if attempt.copy_problem or attempt.job.nodes > 1:  # nothing may be recorded for long
+            self._spawn(attempt.copies.discard_old(), attempt.job)
+
+    async def _offer(self, attempts: Sequence[_Attempt]) -> None:
+        now = time.monotonic()
+        offers = [attempt.copies.offer(now) for attempt in attempts]
+        try:
+            serials, clock_ms = await self._files.leader.offer_snapshots(offers)
+            self._leader_clock = clock_ms / 1000 - time.monotonic()
+        except Refused as error:
+            if error.status not in PREDATES_SNAPSHOTS:
+                raise
+            await self._keep_as_checkpoints([attempt for attempt in attempts if attempt.copies.is_unrecorded])
+            serials = [offer.candidates[-1].serial for offer in offers]
+        for attempt, serial in zip(attempts, serials, strict=True):
+            attempt.offered_at = now
+            if attempt.copies.note_recorded(serial) and not attempt.job.ended:
+                self._spawn(attempt.copies.discard_old(), attempt.job)
+
+    async def _keep_as_checkpoints(self, attempts: Sequence[_Attempt]) -> None:
+        """The last checkpoint of an attempt travels with its result."""
+        items = []
+        for attempt in attempts:
+            job, saved = attempt.job, attempt.copies.as_checkpoint()
+            if job.ended:
+                job.saved = saved
+            elif saved is not None:
+                items.append(Began(*job.key, job.started_ms or 0, None, saved))
+        if items:
+            await self._files.leader.keep(self._node, tuple(items))
+
+    # -- when it ends --------------------------------------------------------------------------------------------------
+
+    async def before_stop(self, jobs: Collection[LocalJob]) -> None:
+        """Notes whether these jobs are saving, just before they are told to stop."""
+
+        async def look(job: LocalJob) -> None:
+            if await self._files.run(self.has_files, job) and not job.ended:
+                attempt = await self._attempt(job)
+                attempt.told_at = min(attempt.told_at, time.monotonic())
+                await self._files.run(attempt.watcher.before_stop)
+
+        if looks := [self._spawn(look(job), job) for job in jobs if job.started_ms is not None]:
+            await asyncio.wait(looks, timeout=STOP_SECONDS)
+
+    async def finish(self, job: LocalJob, report: AttemptReport, *, completed: bool) -> Final:
+        """Reads what an ended attempt has left, and returns once its last snapshot is recorded. Raises what
+        `Watcher.finish` raises."""
+        attempt = await self._attempt(job)
+        if attempt.watching is not None:
+            attempt.watching.cancel()
+        ended_at = time.monotonic() if report.ended_ms is None else _monotonic(report.ended_ms)
+        end = End(
+            at=ended_at,
+            graceful_from=_graceful_from(attempt, report, ended_at),
+            was_asked=report.reason in ASKED_FOR,
+            was_killed=report.exit_code is None or report.exit_code in (128 + 9, 128 + 15),  # as a shell reports it
+            is_unsynced=report.reason == "machine_restarted",
+        )
+        ending = COMPLETED if completed else STOPPED if report.reason in STOPPED_FOR else FAILED
+        try:
+            final = await self._files.run(attempt.watcher.finish, end, ending)
+            attempt.results = {final.outputs.root, final.checkpoints.root}
+            await self._record_last(attempt, final.taken)
+        except Exception:
+            await self._record_last(attempt, None)
+            raise
+        return final
+
+    async def _record_last(self, attempt: _Attempt, taken: Taken | None) -> None:
+        if attempt.copying is not None:
+            await asyncio.wait([attempt.copying])
+        if taken is not None:
+            await attempt.copies.add(taken, is_final=True)
+        while attempt.copies.is_unrecorded:
+            try:
+                await self._offer([attempt])
+                return
+            except NO_ANSWER as error:
+                log.info("the last snapshot of job %s is offered again: %s", attempt.job.id, error)
+            await asyncio.sleep(AGAIN_SECONDS)
+
+    def reported(self, job: LocalJob) -> None:
+        """The leader knows that the attempt has ended."""
+        if (attempt := self._attempts.pop(job.key, None)) is not None:
+            self._spawn(attempt.copies.discard_old(is_over=True), job)
+
+    async def stop(self) -> None:
+        """What was under way is begun again when the worker is back."""
+        for attempt in self._attempts.values():
+            attempt.watcher.capture.is_aborted = True
+        tasks = list(self._tasks)
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+def _graceful_from(attempt: _Attempt, report: AttemptReport, ended_at: float) -> float:
+    """See `End.graceful_from`. The runner applies the time limit by itself."""
+    description, told_at = attempt.job.description, attempt.told_at
+    if report.reason == "timeout" and report.started_ms is not None:
+        told_at = _monotonic(report.started_ms) + (description.get("timeout_seconds") or math.inf)
+    is_graceful = report.signal != SIGKILL and ended_at < told_at + description.get("grace_seconds", 30.0)
+    return told_at if is_graceful else math.inf
+
+
+def _monotonic(unix_ms: int) -> float:
+    return time.monotonic() - max(time.time() - unix_ms / 1000, 0.0)
+
+
+def _has_entries(folder: str) -> bool:
+    try:
+        with os.scandir(folder) as entries:
+            return next(entries, None) is not None
+    except OSError:
+        return os.path.lexists(folder)  # the job has replaced it or made it unreadable, which is reported at its end

@@ -1,0 +1,111 @@
+"""The way of one attempt's snapshots from this node's store into the journal, and the deletion of the older ones.
+
+A snapshot is offered to the leader only once another node has it. So whichever machine dies, what the journal names can
+be restored, and the previous snapshot stays until then.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from coordination.leader.snapshot_offers import Candidate, SnapshotOffer
+from coordination.queue.file_table import Saved
+from coordination.queue.snapshot_table import Snapshot
+from p2p.files.download import Unavailable
+from p2p.files.node_files import NodeFiles
+from p2p.worker.allocations import LocalJob
+from p2p.worker.snapshots.watcher import Taken
+
+OFFERED = 4  # snapshots of a gang's member, among which the leader looks for one that all members share
+
+
+class _Copied(NamedTuple):
+    serial: int
+    taken: Taken
+
+
+def _roots(snapshots: Iterable[Snapshot | None]) -> set[str]:
+    return {tree.root for snapshot in snapshots if snapshot is not None for tree in snapshot.trees.values()}
+
+
+class SnapshotCopies:
+    """Belongs to the event loop."""
+
+    def __init__(self, files: NodeFiles, job: LocalJob) -> None:
+        self._files, self._job = files, job
+        self._copied: list[_Copied] = []  # from the newest that is recorded on
+        self._newest: Snapshot | None = None  # the next capture reuses its files
+        self._recorded = 0
+        self._nodes: list[str] = []  # that have the newest copy
+        self._made = {saved["root"] for saved in job.description.get("checkpoints") or ()}
+        for snapshot in job.description.get("snapshots") or ():
+            self._made.update(root for one in snapshot["members"] if one["rank"] == job.rank for root in one["trees"])
+        self.waits_since = math.inf  # when the oldest snapshot that is not recorded was taken
+
+    @property
+    def is_unrecorded(self) -> bool:
+        return bool(self._copied) and self._copied[-1].serial > self._recorded
+
+    @property
+    def has_any(self) -> bool:
+        return bool(self._copied)
+
+    def in_use(self) -> set[str]:
+        """The trees that the journal may be about to name."""
+        return _roots([self._newest, *(one.taken.snapshot for one in self._copied)])
+
+    async def add(self, taken: Taken, *, is_final: bool = False) -> None:
+        """Has another node copy a snapshot. Raises Unavailable if none does. For a final snapshot one copy is better
+        than none, and the leader arranges more."""
+        self._newest = taken.snapshot
+        self._made |= _roots([taken.snapshot])
+        self._files.on_change()
+        copies = min(self._files.settings.copies, 2)  # more are made later
+        for tree in dict.fromkeys(taken.snapshot.trees.values()) if taken.snapshot is not None else ():
+            nodes = await self._files.spread(tree.root, copies, near=self._nodes)
+            if len(nodes) < copies and self._files.others() and not is_final:
+                raise Unavailable("no other node takes a copy")
+            self._nodes = nodes
+        serial = self._copied[-1].serial + 1 if self._copied else 1
+        others = [one for one in self._copied if one.taken.period is not taken.period] if self._job.nodes > 1 else []
+        self._copied = [*others[1 - OFFERED :], _Copied(serial, taken)]
+        self.waits_since = min(self.waits_since, taken.at)
+
+    def offer(self, now: float) -> SnapshotOffer:
+        def age(at: float) -> int:
+            return round((now - at) * 1000)
+
+        candidates = tuple(
+            Candidate(
+                serial,
+                snapshot.packed() if snapshot is not None else None,
+                age(at),
+                age(period.since),
+                age(period.until) if period.until < math.inf else None,
+            )
+            for serial, (snapshot, at, period) in self._copied
+        )
+        return SnapshotOffer(*self._job.key, self._job.rank, self._job.nodes, self._job.ended, candidates)
+
+    def as_checkpoint(self) -> bytes | None:
+        """The newest snapshot for voters that predate snapshots: they record rank 0's $P2P_CHECKPOINT_DIR alone."""
+        snapshot = self._copied[-1].taken.snapshot if self._copied and not self._job.rank else None
+        return Saved(snapshot.name, *snapshot.checkpoints).packed() if snapshot and snapshot.checkpoints else None
+
+    def note_recorded(self, serial: int) -> bool:
+        """Returns whether that is news."""
+        if serial <= self._recorded or serial > self._copied[-1].serial:  # or it is from before this node's restart
+            return False
+        self._recorded = serial
+        self._copied = [one for one in self._copied if one.serial >= serial]
+        self.waits_since = next((one.taken.at for one in self._copied if one.serial > serial), math.inf)
+        return True
+
+    async def discard_old(self, *, is_over: bool = False) -> None:
+        """Has the trees deleted that the journal does not name, here and on other nodes. When a member of a gang is
+        over, the leader may still record what it has offered."""
+        old = self._made if is_over and self._job.nodes == 1 else self._made - self.in_use()
+        self._made = self._made - old
+        self._made |= await self._files.old.discard(old, self._nodes)

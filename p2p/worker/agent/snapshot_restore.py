@@ -1,0 +1,142 @@
+"""Restores the newest snapshot that any node has, before an attempt starts."""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+import msgpack
+
+from coordination import job_warnings
+from p2p.files.download import Unavailable
+from p2p.files.node_files import NodeFiles
+from p2p.files.store import Missing
+from p2p.files.tree import BadTree
+from p2p.worker.allocations import LocalJob
+from p2p.worker.snapshots.activity import Borrowed
+from p2p.worker.snapshots.places import Place, Places, user_path
+from p2p.worker.snapshots.restore import Contents, Restore, checkpoint_contents, contents_of
+
+log = logging.getLogger(__name__)
+
+BORROWED_FILE = "borrowed"  # in the attempt's folder, so that it outlasts a restart of the node
+# Lightning overwrites last.ckpt only if it runs at the same absolute path as before, which no two attempts do.
+LIGHTNING_VERSIONS = 'with {path}, so last.ckpt is not the newest checkpoint: resume with ckpt_path="last"'
+
+
+class _Source(NamedTuple):
+    """`roots` are keyed by rank. `is_checkpoint`: a node that predates snapshots recorded it."""
+
+    roots: Mapping[int, str]
+    is_checkpoint: bool = False
+
+
+def _sources(job: LocalJob) -> Iterator[_Source]:
+    for snapshot in job.description.get("snapshots") or ():
+        yield _Source({member["rank"]: member["root"] for member in snapshot["members"]})
+    for saved in job.description.get("checkpoints") or ():
+        yield _Source({0: saved["root"]}, is_checkpoint=True)
+
+
+async def restore(files: NodeFiles, job: LocalJob, others: Collection[LocalJob]) -> Contents:
+    """Returns what was restored, and sets `job.saved_problem`. `others` are the jobs that run on this node. Waits for
+    nodes that are away for a moment. Raises OSError, and Unavailable if a gang's members could differ."""
+    contents, sources = Contents(), list(_sources(job))
+    await files.run(_make_folders, job)
+    for n, source in enumerate(sources):
+        try:
+            contents, warnings = await _bring(files, job, source, others)
+        except (Unavailable, Missing, BadTree) as error:
+            log.warning("job %s, attempt %d: a snapshot cannot be restored: %s", *job.key, error)
+            if job.nodes > 1 and await _is_held(files, source):
+                raise Unavailable(f"other members of the gang may have its newest snapshot: {error}") from None
+            continue
+        older = f"{job_warnings.SNAPSHOT_RESTORED}from an older snapshot, because no node had the newest" if n else ""
+        job.saved_problem = job_warnings.joined([older, *warnings]) or ""
+        break
+    else:
+        if sources:
+            job.saved_problem = f"{job_warnings.CHECKPOINT_LOST}because no node had its checkpoints any more"
+    if job.nodes > 1:
+        await files.run(_write_borrowed, job, contents)
+    return contents
+
+
+def _make_folders(job: LocalJob) -> None:
+    """Blocks."""
+    job.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    if job.cwd == job.work:
+        job.work.mkdir(exist_ok=True)
+
+
+async def _is_held(files: NodeFiles, source: _Source) -> bool:
+    """Whether the leader knows a node for each tree. Then this member must not fall back to an older snapshot."""
+    holders = await files.leader.holders(list(source.roots.values()))
+    return all(holders.get(root) for root in source.roots.values())
+
+
+async def _bring(
+    files: NodeFiles, job: LocalJob, source: _Source, others: Collection[LocalJob]
+) -> tuple[Contents, list[str]]:
+    for root in source.roots.values():
+        await files.ensure(root)
+    with suppress(Missing):
+        return await files.run(_lay_out, files, job, source, others)
+    for root in source.roots.values():
+        with suppress(Missing):
+            await files.verify(root)  # what is damaged on this disk is fetched again
+        await files.ensure(root)
+    return await files.run(_lay_out, files, job, source, others)
+
+
+def _lay_out(
+    files: NodeFiles, job: LocalJob, source: _Source, others: Collection[LocalJob]
+) -> tuple[Contents, list[str]]:
+    """Blocks."""
+    places, warnings = Places(job), []
+    in_use = [place for other in others for place in Places(other).declared]
+    writer = Restore(places, files.store, job.folder.name)
+    with ExitStack() as stack:
+        trees = {rank: stack.enter_context(files.store.using(root)) for rank, root in source.roots.items()}
+        contents = (
+            checkpoint_contents(trees[0], job.rank)
+            if source.is_checkpoint
+            else contents_of(trees, job.rank, files.store)
+        )
+        for place in places.all:
+            is_shared = any(_overlap(place, other) for other in in_use)
+            writer.place(place, contents, only_missing=is_shared)
+            if is_shared:
+                warnings.append(f"only where files were missing in {place.path}, which another job is using")
+    warnings += [f"over other files, which were moved to {aside}" for aside in sorted(writer.moved_to)]
+    if contents.conflicts:
+        named = job_warnings.first_of([user_path(path) for path in sorted(contents.conflicts)])
+        warnings.append(f"with each member's own version of files that differ between members: {named}")
+    if versioned := [path for path in sorted(contents.entries) if path.endswith(b"/last-v1.ckpt")]:
+        warnings.append(LIGHTNING_VERSIONS.format(path=user_path(versioned[0])))
+    return contents, [job_warnings.SNAPSHOT_RESTORED + warning for warning in warnings]
+
+
+def _overlap(one: Place, other: Place) -> bool:
+    first, second = (Path(os.path.realpath(place.path)) for place in (one, other))
+    return first.is_relative_to(second) or second.is_relative_to(first)
+
+
+def _write_borrowed(job: LocalJob, contents: Contents) -> None:
+    """Files of the working directory belong to rank 0 until another member changes its copy. Blocks."""
+    is_first = job.rank == 0 and not contents.entries
+    listing = {} if is_first else Places(job).list()
+    borrowed = {path: (stamp.size, stamp.mtime_ns) for path, stamp in listing.items() if path not in contents.own}
+    if borrowed:
+        (job.folder / BORROWED_FILE).write_bytes(msgpack.packb(borrowed))
+
+
+def read_borrowed(job: LocalJob) -> Borrowed:
+    """Blocks."""
+    with suppress(OSError, ValueError, TypeError):
+        return dict(msgpack.unpackb((job.folder / BORROWED_FILE).read_bytes(), use_list=False))
+    return {}

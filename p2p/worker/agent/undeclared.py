@@ -1,0 +1,197 @@
+"""Keeps the files that a job wrote in its working directory without declaring them as outputs. Blocks.
+
+`changes` finds the files. This module decides which of them become the outputs of an attempt that has no others, and
+writes the warnings about the rest. Files that stay on the node are listed in the attempt's folder, beside a script that
+a second job can run to turn them into its own outputs.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import shlex
+import socket
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import NamedTuple
+
+from coordination.job_warnings import FILES_NOT_KEPT, MOST_NAMED, SOME_OUTPUTS_DROPPED, first_of
+from p2p.files.scan import Scanned, scan
+from p2p.files.sizes import size_text
+from p2p.files.tree import MAX_ENTRIES, shown
+from p2p.files.weights import is_weights
+from p2p.worker.agent.changes import Change, changes, record_start, start_folder, strays
+from p2p.worker.allocations import LocalJob
+from p2p.worker.job_folders import protect
+
+log = logging.getLogger(__name__)
+
+LARGE_BYTES = 5_000_000  # files that are not kept cause a warning from this total size, and those of a model always
+KEEP_SCRIPT, KEEP_LIST = "keep-files", "keep-files.list"  # in the attempt's folder
+
+
+class Collected(NamedTuple):
+    """`scanned` is None if no file is kept. Add it to the store without hard links: a file in a working directory may
+    be a hard link to one of the user's own. Each warning starts with a prefix of `coordination.job_warnings`."""
+
+    scanned: Scanned | None
+    warnings: list[str]
+
+
+@dataclass(frozen=True, kw_only=True)
+class UndeclaredFiles:
+    """The policy of one node. Every method does nothing for a job without a private working directory."""
+
+    node: str = ""
+    limit_bytes: int = 1 << 30
+    keep_hours: float = 24 * 7  # how long the node keeps the folders of finished attempts
+    host: str = field(default_factory=socket.gethostname)
+
+    def mark_start(self, job: LocalJob) -> None:
+        """Call when the job's directory is complete, before its process starts. Raises OSError."""
+        record_start(job)
+
+    def has_any(self, job: LocalJob) -> bool:
+        """Whether a finished attempt has files for `collect`. Stops at the first one."""
+        return may_fall_back(job) and (any(not one.is_link for one in changes(job)) or bool(self._strays(job)))
+
+    def collect(self, job: LocalJob) -> Collected:
+        """The outputs of a finished attempt that has no others. Raises BadTree."""
+        found = list(changes(job)) if may_fall_back(job) else []
+        if all(change.is_link for change in found):
+            return Collected(None, self._strays(job))
+        base, found = _relative(job, found)
+        kept, left = _within(found, self.limit_bytes)
+        scanned = scan(base, [change.path for change in kept], lenient=True)
+        warnings = _skipped_warnings(scanned, kept)
+        if left:
+            protect(job.folder)
+            reason = f"exceeded the limit for undeclared files ({self.limit_bytes >> 20:,} MiB, {MAX_ENTRIES:,} files)"
+            warnings.insert(0, f"{SOME_OUTPUTS_DROPPED}{_summary(left)} {reason}. {self._advice(job, base, left)}")
+        return Collected(scanned if scanned.tree.entries else None, [*warnings, *self._strays(job)])
+
+    def left_behind(self, job: LocalJob) -> list[str]:
+        """The warnings for a finished attempt that has other outputs, so that its undeclared files are not kept."""
+        base, found = _relative(job, list(changes(job)))
+        if not _matters(found):
+            return self._strays(job)
+        warning = f"{FILES_NOT_KEPT}{_summary(found)}, outside the job's outputs. {self._advice(job, base, found)}"
+        return [warning, *self._strays(job)]
+
+    def _strays(self, job: LocalJob) -> list[str]:
+        found = list(strays(job))
+        if not _matters(found):
+            return []
+        return [
+            f"{FILES_NOT_KEPT}{_summary(found)}, written into an input or above the working directory, where no file "
+            f"is an output. Look in {job.folder} on node {self.node} (host {self.host}), and next time write elsewhere "
+            "in the working directory"
+        ]
+
+    def unprotected(self, job: LocalJob) -> str:
+        """The warning for a running attempt that has written large files outside its snapshots, or ""."""
+        base, found = _relative(job, list(changes(job)))
+        if not _matters(found):
+            return ""
+        advice = f"To protect such files against a node failure, submit the job with {_flags(job, base, found)}"
+        return f"no snapshot covers {_summary(found)} in the working directory. {advice}"
+
+    def _advice(self, job: LocalJob, base: Path, left: Sequence[Change]) -> str:
+        days = self.keep_hours / 24
+        period = f"{days:.3g} days" if days >= 2 else f"{self.keep_hours:.3g} h"
+        where = f"The files stay in {base} on node {self.node} (host {self.host}) for up to {period}"
+        text = f"{where}, or less if the node needs the space. Next time, submit with {_flags(job, base, left)}"
+        try:
+            script = _write_keep_script(job, base, left)
+        except OSError as error:
+            log.warning("job %s, attempt %d: cannot write %s: %s", *job.key, KEEP_SCRIPT, error)
+            return text
+        submit = shlex.join(["p2pctl", "submit", "--node", self.node, "--no-cwd", "--", "sh", str(script)])
+        return f"{text}. To fetch them now, run: p2pctl fetch --watch $({submit})"
+
+
+def may_fall_back(job: LocalJob) -> bool:
+    """Whether files that the job did not declare can become its outputs. The outputs of a training loop's job become
+    the state of the loop, which a stray log file must not replace."""
+    group, user = job.description.get("group") or "", job.description.get("user") or ""
+    return not (group.startswith("loops/") and user.startswith("loop "))
+
+
+def _relative(job: LocalJob, found: list[Change]) -> tuple[Path, list[Change]]:
+    """A directory, and the changes relative to it: the one where the job started, or the top of the working directory
+    if the job wrote outside that."""
+    start = start_folder(job)
+    if not start or not all(change.path.startswith(start + b"/") for change in found):
+        return job.work, found
+    return job.work / os.fsdecode(start), [change._replace(path=change.path[len(start) + 1 :]) for change in found]
+
+
+def _within(found: Sequence[Change], limit_bytes: int) -> tuple[list[Change], list[Change]]:
+    """Splits files into those that fit and the rest. Small top-level directories come first, so an unpacked dataset of
+    small files does not displace a checkpoint. Within a directory, small files come first."""
+    totals = _totals(found)
+    kept: list[Change] = []
+    left: list[Change] = []
+    free = limit_bytes
+    for change in sorted(found, key=lambda change: (totals[_top(change)], _top(change), change.size, change.path)):
+        if change.size <= free and len(kept) < MAX_ENTRIES:
+            free -= change.size
+            kept.append(change)
+        else:
+            left.append(change)
+    return kept, left
+
+
+def _skipped_warnings(scanned: Scanned, kept: Sequence[Change]) -> list[str]:
+    """An unreadable file is a dropped result. A link that leads outside is not, because tools such as wandb make them
+    in every run."""
+    names = {shown(change.path) for change in kept if change.is_link} if scanned.skipped else set()
+    links = [problem for problem in scanned.skipped if problem.partition(" is a link to ")[0] in names]
+    others = sorted(set(scanned.skipped).difference(links))
+    return [
+        prefix + first_of(some) for prefix, some in ((SOME_OUTPUTS_DROPPED, others), (FILES_NOT_KEPT, links)) if some
+    ]
+
+
+def _write_keep_script(job: LocalJob, base: Path, left: Sequence[Change]) -> Path:
+    script, names = job.folder / KEEP_SCRIPT, job.folder / KEEP_LIST
+    names.write_bytes(b"".join(change.path + b"\0" for change in left if not change.is_link))
+    link = f'xargs -0 cp -l --parents -t "$P2P_OUTPUT_DIR" -- < {shlex.quote(str(names))}'
+    script.write_bytes(os.fsencode(f"cd {shlex.quote(str(base))} && {link}\n"))
+    return script
+
+
+def _flags(job: LocalJob, base: Path, found: Sequence[Change]) -> str:
+    """The ``--output`` options for the largest top-level paths."""
+    start = job.work / os.fsdecode(start_folder(job))
+    if base != start:
+        return "--output PATH, for a path inside the directory where the job starts"
+    names = [os.fsdecode(name) for name, _ in _totals(found).most_common(MOST_NAMED)]
+    return " ".join(f"--output {shlex.quote(name) if name.isprintable() else 'PATH'}" for name in names)
+
+
+def _summary(found: Sequence[Change]) -> str:
+    """``2 files (1.3 GB, the largest is 'out/ckpt.pt')``"""
+    largest, size = shown(max(found, key=lambda change: change.size).path), size_text(_size(found))
+    return f"{largest} ({size})" if len(found) == 1 else f"{len(found):,} files ({size}, the largest is {largest})"
+
+
+def _totals(found: Sequence[Change]) -> Counter[bytes]:
+    totals: Counter[bytes] = Counter()
+    for change in found:
+        totals[_top(change)] += change.size
+    return totals
+
+
+def _top(change: Change) -> bytes:
+    return change.path.partition(b"/")[0]
+
+
+def _matters(found: Sequence[Change]) -> bool:
+    return _size(found) >= LARGE_BYTES or any(change.size and is_weights(change.path) for change in found)
+
+
+def _size(found: Sequence[Change]) -> int:
+    return sum(change.size for change in found)

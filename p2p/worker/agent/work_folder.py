@@ -1,0 +1,180 @@
+"""Builds the directory that a job starts in: a private copy of its ``working_dir``, with its ``inputs`` in place.
+
+Decides for each input whether it is an overlay mount (`p2p.worker.overlays`) or a private copy
+(`p2p.worker.agent.input_copies`). Either way the job sees regular files, and its writes reach no other job.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+from collections.abc import Mapping
+from contextlib import nullcontext
+from functools import partial
+from pathlib import Path
+
+from coordination import job_warnings
+from coordination.queue.job import INPUT_MODE
+from p2p.files.copy_folder import copy_folder
+from p2p.files.durable import delete
+from p2p.files.input_paths import PathBlocked, make_parents, remove_conflicts
+from p2p.files.keeper import NoRoom
+from p2p.files.node_files import NodeFiles
+from p2p.files.shared_folder import SINGLE
+from p2p.files.store import Missing
+from p2p.files.tree import Tree
+from p2p.files.unpack import unpack
+from p2p.worker import input_notes, overlays
+from p2p.worker.agent import input_copies
+from p2p.worker.agent.input_copies import InputCopies, disk_bytes
+from p2p.worker.agent.job_setup import JobSetup
+from p2p.worker.agent.remote_inputs import RemoteInputs
+from p2p.worker.allocations import Allocations, LocalJob
+from p2p.worker.input_notes import InputNotes
+
+log = logging.getLogger(__name__)
+
+MOUNTS = "mounts"  # in an attempt's folder: the scratch directories of its overlays
+LARGE_AT_ONCE = 4  # jobs whose large inputs are placed concurrently; the other file threads stay free
+
+
+class NotPrepared(Exception):
+    """The job's directory cannot be built. The message is for the job's author."""
+
+
+class WorkFolders:
+    """Belongs to the event loop. The methods that block may run on any thread."""
+
+    def __init__(self, files: NodeFiles, setup: JobSetup, allocations: Allocations) -> None:
+        self._files, self._setup, self._allocations = files, setup, allocations
+        self._remote = RemoteInputs(files)
+        self._large = asyncio.Semaphore(LARGE_AT_ONCE)
+        self.copies = InputCopies(files.store, allocations.folder, lambda: {job.folder.name for job in self._running()})
+        files.free_disk = partial(self.copies.free, parked_only=True)
+
+    def _running(self) -> list[LocalJob]:
+        return [job for job in list(self._allocations.jobs.values()) if not job.ended]
+
+    async def make(self, job: LocalJob) -> None:
+        """Builds `job.work` if the job has a working directory or inputs, and sets `job.mounts`."""
+        root = job.description.get("working_dir")
+        brought = await self._remote.brought(job.description.get("inputs") or {})
+        inputs = {path: one["root"] for path, one in sorted(brought.items())}  # a directory before what is inside it
+        if root is None and not inputs:
+            return
+        for more_tries in (True, True, False):
+            for needed in filter(None, [root, *inputs.values()]):
+                await self._files.ensure(needed)
+            stop = threading.Event()
+            try:
+                await self._files.run(self._lay_out, job.work, root, await self._setup.folder_for(job))
+                if inputs:
+                    async with self._large if self._has_large(inputs) else nullcontext():
+                        await self._files.run(self._place_inputs, job, inputs, stop)
+                return
+            except Missing:  # some of it was corrupt on this disk, and only that is fetched again
+                if not more_tries:
+                    raise
+            finally:
+                stop.set()  # cancelling this task does not stop its thread
+
+    def _has_large(self, inputs: Mapping[str, str]) -> bool:
+        roots = set(inputs.values())
+        return any(held.size >= input_copies.LARGE_BYTES for held in self._files.store.held() if held.root in roots)
+
+    def _lay_out(self, work: Path, root: str | None, was_set_up: Path | None) -> None:
+        """Blocks."""
+        store = self._files.store
+        delete(work)  # of a start that was interrupted
+        work.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        if was_set_up is not None:
+            copy_folder(was_set_up, work)
+        elif root is not None:
+            with store.using(root) as tree:
+                unpack(tree, work, store.copy_object)
+        else:
+            work.mkdir()
+
+    def _place_inputs(self, job: LocalJob, inputs: Mapping[str, str], stop: threading.Event) -> None:
+        """Blocks."""
+        notes, job.mounts = InputNotes([], {}), []
+        for path, root in inputs.items():
+            try:
+                with self._files.store.using(root) as tree:
+                    self._place(job, path, tree, notes, stop)
+            except BaseException as error:
+                delete(job.work)  # a partial copy may be large
+                if isinstance(error, PathBlocked):
+                    raise NotPrepared(str(error)) from None
+                raise
+        input_notes.write(job.folder, notes)
+
+    def _place(self, job: LocalJob, path: str, tree: Tree, notes: InputNotes, stop: threading.Event) -> None:
+        """Blocks."""
+        target = make_parents(job.work, path)
+        if replaced := [repr(f"{path}/{below}" if below else path) for below in remove_conflicts(tree, target)]:
+            notes.warnings.append(f"{path!r} replaced {job_warnings.first_of(replaced)} in the job's directory")
+        mode, obstacle = job.description.get("env", {}).get(INPUT_MODE, "auto"), ""
+        large = disk_bytes(tree) >= input_copies.LARGE_BYTES
+        if mode == "overlay" or (mode == "auto" and large and not self.copies.can_clone(tree, job.folder)):
+            obstacle = _obstacle_in_job(job, path, tree, mode) or self._mount(job, tree, target)
+            if not obstacle:
+                notes.mounted[path] = tree.root
+                return
+        try:
+            written = self.copies.place(tree, target, job.folder.name, stop)
+        except NoRoom as error:
+            why = f". It is not mounted because {obstacle}" if obstacle else ""
+            raise NotPrepared(f"there is no room for the input {path!r}: {error}{why}") from None
+        if obstacle and (mode == "overlay" or written >= input_copies.LARGE_BYTES):
+            notes.warnings.append(f"{path!r} was copied ({written / 1e9:.1f} GB), not mounted, because {obstacle}")
+            log.warning("job %s: the input %s", job.id, notes.warnings[-1])
+
+    def _mount(self, job: LocalJob, tree: Tree, target: Path) -> str:
+        """Adds an overlay to `job.mounts`. Returns why this host cannot mount one, or "". Blocks."""
+        lower, scratch = self._files.store.shared_folder(tree).resolve(), job.folder / MOUNTS / str(len(job.mounts))
+        problem = overlays.probe(lower, scratch)
+        delete(scratch)
+        if problem:
+            return f"the host of {self._allocations.node} does not allow overlay mounts ({problem})"
+        if tree.is_single_file:
+            lower /= SINGLE.decode()
+            target.touch()
+        else:
+            target.mkdir(exist_ok=True)
+        job.mounts.append(overlays.Mount(str(lower), str(target), str(scratch)))
+        return ""
+
+    def tidy(self) -> None:
+        """Deletes unused environments and copies, and keeps mounted inputs in the store: the leader does not know the
+        roots of URL inputs, so it cannot report that they are needed. Blocks."""
+        self._setup.tidy()
+        for job in self._running():
+            if job.description.get("inputs"):
+                for root in input_notes.read(job.folder).mounted.values():
+                    self._files.store.touch(root)
+        try:
+            self.copies.tidy()
+        except OSError as error:
+            log.warning("cannot tidy the copies of inputs: %s", error)
+
+
+def _obstacle_in_job(job: LocalJob, path: str, tree: Tree, mode: str) -> str:
+    """Why this job's input cannot be an overlay on any host, or ""."""
+    description = job.description
+    for other in description["inputs"]:
+        if other != path and (path.startswith(f"{other}/") or _holds(tree, path, other)):
+            return f"it overlaps the input {other!r}"
+    if mode == "auto" and (program := overlays.incompatible_program(description["command"])):
+        return f"the command uses {program}"
+    return ""
+
+
+def _holds(tree: Tree, path: str, other: str) -> bool:
+    """Whether the input at `path` has anything at `other`, or a file or link above it."""
+    if not f"{other}/".startswith(f"{path}/"):
+        return False
+    inside = f"{other}/"[len(path) + 1 :].encode()
+    below = (entry.path + b"/" for entry in tree.entries)
+    return tree.is_single_file or any(one.startswith(inside) or inside.startswith(one) for one in below)

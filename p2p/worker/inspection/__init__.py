@@ -1,0 +1,1 @@
+"""Inspects the processes of running jobs: what they do, what they wait for, their stacks and their ports."""

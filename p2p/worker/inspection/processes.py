@@ -1,0 +1,154 @@
+"""The processes of the jobs that run here, as the kernel describes them: which there are, and what each does.
+
+Whose a process is, is decided by descent, as the runner does it (`p2p.runner.process_tree`). What they do together is
+said by `process_story`. Everything here blocks, and a process that hangs in the kernel may hang whoever reads about it:
+see `p2p.loops.process_watch`.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
+
+from p2p.runner import process_tree, processes
+from p2p.runner.processes import Stat
+from p2p.worker.gpu.devices import Holder
+from p2p.worker.inspection.waits import Wait, wait_of
+
+Key = tuple[str, int]
+
+COMMAND_BYTES = 400
+MOST_THREADS = 256  # of a process: one of them may wait for a disk while the first one waits for it
+LEAST_CPU_SHARE = 0.01  # of a core: a process that only polls uses less
+LEAST_BYTES = 4_096  # read or written in a second: less is no work
+WORKS, WAITS, STOPPED, ENDED = "works", "waits", "stopped", "ended"
+
+
+def members(pids: Mapping[int, Key], runner: int | None) -> list[tuple[Stat, Key]]:
+    """All processes of these attempts, each with its attempt. `pids`: of their first processes; `runner`: the process
+    whose children those become whose parent has died."""
+    roots, known = dict(pids), set(pids.values())
+    for pid in processes.children(runner) - roots.keys() if runner is not None else ():
+        mark = processes.mark_of(pid)
+        if mark is not None and (mark.job, mark.attempt) in known:
+            roots[pid] = (mark.job, mark.attempt)
+    return process_tree.members(roots)
+
+
+class Sample(NamedTuple):
+    """What a process has used up to one moment. Bytes are None where this user may not know."""
+
+    at: float  # monotonic
+    stat: Stat
+    read_bytes: int | None
+    written_bytes: int | None
+
+
+def sample_of(stat: Stat) -> Sample:
+    """Measures a process whose `stat` has just been read."""
+    try:
+        lines = Path(f"/proc/{stat.pid}/io").read_bytes().splitlines()
+    except OSError:
+        return Sample(time.monotonic(), stat, None, None)
+    found = {name: int(value) for name, _, value in (line.partition(b": ") for line in lines)}
+    return Sample(time.monotonic(), stat, found.get(b"read_bytes"), found.get(b"write_bytes"))
+
+
+def command_of(stat: Stat) -> str:
+    """The command line of a process, without the folder of its program; only a name if it has ended."""
+    program, space, arguments = processes.command_of(stat.pid, COMMAND_BYTES).partition(" ")
+    return f"{program.rpartition('/')[2]}{space}{arguments}" or processes.name_of(stat.pid)
+
+
+class Idle(NamedTuple):
+    """For how long a process has done nothing, or has been over; `at_least`: nobody had looked before."""
+
+    seconds: float = 0.0
+    at_least: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Process:
+    """What one process of a job does now."""
+
+    pid: int
+    parent: int
+    depth: int  # how many processes of the job it descends from
+    command: str
+    state: str  # works, waits, stopped, or ended while its parent has not asked how
+    wait: Wait | None  # if it waits
+    idle: Idle
+    threads: int
+    cpu_percent: float  # of one core
+    memory_mb: float
+    read_bytes_per_second: int | None
+    written_bytes_per_second: int | None
+    gpu_memory_mb: int | None = None  # None: it holds none
+
+
+def describe(
+    sample: Sample, earlier: Sample | None, *, depth: int, command: str, idle: Idle, holders: list[Holder]
+) -> Process:
+    """What a process did between two looks. `holders`: all that have memory of the GPUs here."""
+    stat = sample.stat
+    if earlier is None or earlier.stat.start != stat.start:
+        earlier = sample
+    seconds = max(sample.at - earlier.at, 0.001)
+    cpu = max(stat.cpu_seconds - earlier.stat.cpu_seconds, 0.0) / seconds
+    read = _rate(earlier.read_bytes, sample.read_bytes, seconds)
+    written = _rate(earlier.written_bytes, sample.written_bytes, seconds)
+    threads = _threads(stat.pid)
+    works = cpu >= LEAST_CPU_SHARE or max(read or 0, written or 0) >= LEAST_BYTES
+    state = ENDED if not stat.alive else STOPPED if stat.state in "Tt" else WORKS if works else WAITS
+    held = [holder.memory_mb or 0 for holder in holders if holder.pid == stat.pid]
+    return Process(
+        pid=stat.pid,
+        parent=stat.parent,
+        depth=depth,
+        command=command,
+        state=state,
+        wait=_wait(stat.pid, threads) if state == WAITS else None,
+        idle=Idle() if state == WORKS else idle,
+        threads=max(len(threads), 1),
+        cpu_percent=round(100 * cpu, 1),
+        memory_mb=round(stat.rss_mb, 1),
+        read_bytes_per_second=read,
+        written_bytes_per_second=written,
+        gpu_memory_mb=sum(held) if held else None,
+    )
+
+
+def _rate(before: int | None, now: int | None, seconds: float) -> int | None:
+    return None if before is None or now is None else round(max(now - before, 0) / seconds)
+
+
+def _threads(pid: int) -> dict[int, str]:
+    """The state of each thread, by its id."""
+    try:
+        ids = sorted(map(int, os.listdir(f"/proc/{pid}/task")))[:MOST_THREADS]  # noqa: PTH208
+    except OSError:
+        return {}
+    stats = ((thread, processes.read_stat(f"{pid}/task/{thread}")) for thread in ids)
+    return {thread: stat.state for thread, stat in stats if stat is not None}
+
+
+def _wait(pid: int, threads: Mapping[int, str]) -> Wait:
+    """What a process waits for: if one of its threads waits for a disk, all of it probably does."""
+    hangs = next((thread for thread, state in threads.items() if state == "D"), None)
+    return wait_of(pid, pid if hangs is None else hangs, disk=hangs is not None)
+
+
+def as_tree(stats: Mapping[int, Stat]) -> Iterator[tuple[Stat, int]]:
+    """Each process with its depth, parents before their children, older ones first."""
+    children: dict[int, list[Stat]] = {}
+    for stat in sorted(stats.values(), key=lambda stat: (stat.start, stat.pid)):
+        children.setdefault(stat.parent if stat.parent in stats else 0, []).append(stat)
+    stack = [(stat, 0) for stat in reversed(children.get(0, []))]
+    while stack:
+        stat, depth = stack.pop()
+        yield stat, depth
+        stack += [(child, depth + 1) for child in reversed(children.get(stat.pid, []))]

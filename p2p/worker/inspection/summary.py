@@ -1,0 +1,81 @@
+"""Says in a sentence what a job does now, for somebody who wonders why nothing comes.
+
+The processes of a job mostly wait for each other, so what counts is the one at the end of that chain: it waits for
+something else. Decides the words only; what each process does comes from `job_processes`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from coordination.wording import span
+from p2p.worker.gpu.accounting import SPINNING_CORES
+from p2p.worker.gpu.devices import IDLE_BELOW
+from p2p.worker.inspection.processes import ENDED, STOPPED, WORKS, Idle, Process
+from p2p.worker.inspection.waits import CHILD
+
+MOST_COMMAND = 60  # characters
+WORTH_TELLING_SECONDS = 10.0  # shorter pauses are usual
+SPINNING = 0.5  # cores: with less, a process waits quietly
+
+
+def story(found: Sequence[Process], *, gpus: int = 0, gpu_percent: float | None = None) -> str:
+    """What these processes of one job do. `gpus`: how many it was given; `gpu_percent`: how much it uses of the busiest
+    one, None if that is not measured."""
+    living = [process for process in found if process.state != ENDED]
+    if not living:
+        return "none of its processes runs any more, and its end is about to be reported"
+    if any(process.state == WORKS for process in living):
+        return _work(living, gpus, gpu_percent)
+    idle = min((process.idle for process in living), key=lambda idle: idle.seconds)
+    long = idle.seconds >= WORTH_TELLING_SECONDS
+    return f"it {f'has done nothing for {_span(idle)}' if long else 'waits'}: {_reason(found, living)}"
+
+
+def says(process: Process) -> str:
+    """What one process does."""
+    if process.state == ENDED:
+        return "has ended, and its parent has not asked how"
+    if process.state == STOPPED:
+        return f"is stopped; `kill -CONT {process.pid}` lets it go on"
+    return str(process.wait or "works")
+
+
+def _work(living: Sequence[Process], gpus: int, gpu_percent: float | None) -> str:
+    cores = sum(process.cpu_percent for process in living) / 100
+    busiest = _name(max(living, key=lambda process: process.cpu_percent))
+    used = f"{cores:.1f} cores" if cores >= 1.05 else f"{100 * cores:.0f} % of a core"
+    idle = bool(gpus) and gpu_percent is not None and gpu_percent < IDLE_BELOW
+    if idle and SPINNING <= cores <= gpus * SPINNING_CORES:
+        return (
+            f"its GPUs idle, and {busiest} keeps {used} busy, as a process does that only waits for its GPU, or for "
+            "the others of its group"
+        )
+    moved = sum((one.read_bytes_per_second or 0) + (one.written_bytes_per_second or 0) for one in living)
+    words = [used, *([f"{moved / 1e6:.0f} MB/s of its disks"] if moved >= 1e6 else [])]
+    if gpus and gpu_percent is not None:
+        words.append(f"{gpu_percent:.0f} % of its busiest GPU")
+    return f"it works, and uses {', '.join(words)}; most by {busiest}"
+
+
+def _reason(found: Sequence[Process], living: Sequence[Process]) -> str:
+    """Which process the others wait for, and what that one waits for."""
+    by_pid, parents = {process.pid: process for process in living}, {process.parent for process in living}
+    for process in found:
+        parent = by_pid.get(process.parent)
+        if process.state == ENDED and parent is not None and parent.pid not in parents:
+            ago = f" {_span(process.idle)} ago" if process.idle.seconds >= WORTH_TELLING_SECONDS else ""
+            return f"{_name(process)} has ended{ago}, and {_name(parent)}, which started it, still {says(parent)}"
+    ends = [process for process in living if process.wait is None or process.wait.kind != CHILD] or list(living)
+    last = next((process for process in ends if process.pid not in parents), ends[0])
+    return f"{_name(last)} {says(last)}"
+
+
+def _name(process: Process) -> str:
+    command = process.command
+    return f"`{command[:MOST_COMMAND]}{'…' * (len(command) > MOST_COMMAND)}` (pid {process.pid})"
+
+
+def _span(idle: Idle) -> str:
+    """``40 min``, ``at least 40 min``"""
+    return f"{'at least ' * idle.at_least}{span(idle.seconds)}"

@@ -1,0 +1,223 @@
+"""The format in which the logs and curves of attempts are stored as a tree. Blocks.
+
+::
+
+    pack                        msgpack: [1, stamp, {"JOB.ATTEMPT": {name: [start, size, mtime_ns, pieces]}}]
+    JOB.ATTEMPT/NAME/OFFSET     a whole segment of a large file
+
+`start` and `size` are those of `KeptRange`. A piece is ``[offset, length, bytes]``; its bytes are None if it is a
+segment. Segments begin at multiples of their size, so the next copy of a growing log has the same ones, and neither
+stores nor sends them again. Everything smaller is inside the pack, so that a batch of short jobs costs one file.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+import tempfile
+from bisect import bisect_right
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import IO, NamedTuple
+
+import msgpack
+
+from p2p.files.content import CHUNK_BYTES, digest_of, read_fully
+from p2p.files.store import Missing, Store
+from p2p.files.tree import BadTree, Entry, Tree, tree_of
+from p2p.runner.stream import KeptRange, Stream
+from p2p.worker import progress_log, report_file
+from p2p.worker.allocations import MAX_PROGRESS_BYTES
+from p2p.worker.inspection import python_stack
+
+VERSION = 1
+PACK = b"pack"
+SEGMENT_BYTES = 1 << 20
+SMALL_BYTES = 4_096  # such a file has no hole, and is read without the checks of `Stream`
+STREAMS = ("stdout", "stderr")
+CURVES = (progress_log.FILE, progress_log.PROGRESS, report_file.REPORTS)
+# The runner caps the streams. Of the other files, their readers use at most so many bytes at the end.
+_MOST_BYTES = {
+    progress_log.FILE: 2 * progress_log.MOST_BYTES,
+    progress_log.PROGRESS: MAX_PROGRESS_BYTES,
+    report_file.REPORTS: report_file.MOST_BYTES,
+    python_stack.FILE: 2 * python_stack.MOST_BYTES,
+}
+_NAMES = frozenset((*STREAMS, *_MOST_BYTES))
+_MODE = stat.S_IFREG | 0o600
+
+
+class Written(NamedTuple):
+    """A file in an attempt's folder that is to be stored."""
+
+    name: str
+    size: int
+    mtime_ns: int
+    is_cut: bool  # the cap has moved a part of it into another file, see `Stream`
+
+
+def written_in(folder: str) -> list[Written]:
+    """The logs and curves in an attempt's folder that are not empty."""
+    found = []
+    with suppress(OSError):
+        names = os.listdir(folder)  # noqa: PTH208 - once per job: a Path costs more
+        for name in sorted(_NAMES.intersection(names)):
+            with suppress(OSError):
+                status = os.lstat(f"{folder}/{name}")
+                is_cut = f"{name}.old" in names or f"{name}.cut" in names
+                if stat.S_ISREG(status.st_mode) and (status.st_size or is_cut):
+                    found.append(Written(name, status.st_size, status.st_mtime_ns, is_cut))
+    return found
+
+
+class TreeWriter:
+    """Collects the files of attempts, and adds them to the store as one tree. A context manager."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._attempts: dict[str, dict[str, object]] = {}
+        self._segments: list[Entry] = []
+        self._spool: IO[bytes] | None = None  # the segments that the store lacks: the log may drop them meanwhile
+        self._spooled: dict[str, int] = {}  # object id -> offset in the spool
+
+    def __enter__(self) -> TreeWriter:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self._spool is not None:
+            self._spool.close()
+
+    def add(self, job: str, attempt: int, folder: str, files: list[Written]) -> int:
+        """Reads these files as they are now, and returns the number of bytes. Raises OSError."""
+        key, total = f"{job}.{attempt}", 0
+        stored = self._attempts[key] = {}
+        for file in files:
+            try:
+                pieces = [self._piece(f"{key}/{file.name}", *piece) for piece in _pieces(f"{folder}/{file.name}", file)]
+            except PermissionError:
+                continue  # the job has locked it, and its own node cannot show it either
+            if pieces:
+                stored[file.name] = (pieces[0][0], pieces[-1][0] + pieces[-1][1], file.mtime_ns, pieces)
+                total += sum(length for _, length, _ in pieces)
+        return total
+
+    def _piece(self, folder: str, offset: int, data: bytes) -> tuple[int, int, bytes | None]:
+        if len(data) < SEGMENT_BYTES:
+            return offset, len(data), data
+        entry = Entry(f"{folder}/{offset}".encode(), _MODE, len(data), digest_of(data))
+        self._segments.append(entry)
+        if not self._store.has_object(entry.object, entry.size):
+            self._spool = self._spool or tempfile.TemporaryFile(dir=self._store.folder)  # noqa: SIM115 - see __exit__
+            self._spooled[entry.object] = self._spool.tell()
+            self._spool.write(data)
+            self._spool.flush()
+        return offset, len(data), None
+
+    def finish(self, stamp: int, make_room: Callable[[int], None]) -> str:
+        """Stores the tree and returns its root. Trees with different stamps differ, so one can be deleted while the
+        other is being recorded. Raises OSError, and Missing if the store has lost a segment since `add`."""
+        pack = msgpack.packb((VERSION, stamp, self._attempts))
+        digests = b"".join(digest_of(pack[at : at + CHUNK_BYTES]) for at in range(0, len(pack), CHUNK_BYTES))
+        entry = Entry(PACK, _MODE, len(pack), digests)
+        tree = tree_of([entry, *self._segments])
+        if self._store.has(tree.root):
+            self._store.touch(tree.root)
+            return tree.root
+        make_room(len(pack) + len(self._spooled) * SEGMENT_BYTES)
+        arrival = self._store.receive(tree)
+        for number in arrival.missing():
+            part = arrival.parts[number]
+            if part.object == entry.object:
+                arrival.write(number, pack[part.offset : part.offset + part.length])
+            elif self._spool is not None and part.object in self._spooled:
+                arrival.write(number, read_fully(self._spool.fileno(), part.length, self._spooled[part.object]))
+        arrival.finish()
+        return tree.root
+
+
+def _pieces(path: str, file: Written) -> Iterator[tuple[int, bytes]]:
+    """All that is kept of a file, cut at the multiples of `SEGMENT_BYTES`."""
+    if file.size <= SMALL_BYTES and not file.is_cut:
+        with report_file.opened(path) as handle:
+            if handle is not None and (data := read_fully(handle, file.size, 0)):
+                yield 0, data
+        return
+    stream = Stream(path)
+    offset, end = stream.look()
+    if file.name in _MOST_BYTES:
+        offset = max(offset, (end - _MOST_BYTES[file.name]) // SEGMENT_BYTES * SEGMENT_BYTES)
+    while offset < end:
+        at, data = stream.read(offset, min(SEGMENT_BYTES - offset % SEGMENT_BYTES, end - offset))
+        data = data[: max(min(SEGMENT_BYTES - at % SEGMENT_BYTES, end - at), 0)]  # the cap may have moved the start
+        if not data:
+            return
+        yield at, data
+        offset = at + len(data)
+
+
+class StoredStream(Stream):
+    """One stored file of an attempt, which reads like its original. Its methods raise what `segment` raises."""
+
+    __slots__ = ("_kept", "_last", "_pieces", "_segment", "mtime_ns")
+
+    def __init__(
+        self,
+        segment: Callable[[int], bytes],
+        start: int = 0,
+        size: int = 0,
+        mtime_ns: int = 0,
+        pieces: tuple[tuple[int, int, bytes | None], ...] = (),
+    ) -> None:
+        """`segment` returns the segment at an offset."""
+        self._segment, self._kept, self.mtime_ns, self._pieces = segment, KeptRange(start, size), mtime_ns, pieces
+        self._last = (-1, b"")  # the segment that was read last
+
+    def look(self) -> KeptRange:
+        return self._kept
+
+    def read(self, offset: int, most: int) -> tuple[int, bytes]:
+        number = bisect_right(self._pieces, offset, key=lambda piece: piece[0] + piece[1])
+        if number == len(self._pieces):
+            return offset, b""
+        first, _, data = self._pieces[number]
+        if data is None:
+            if self._last[0] != first:
+                self._last = first, self._segment(first)
+            data = self._last[1]
+        skipped = max(offset - first, 0)
+        return first + skipped, data[skipped : skipped + most]
+
+
+class StoredAttempt:
+    """The files of one attempt in a tree. `content` returns the bytes of an entry of the tree."""
+
+    def __init__(self, tree: Tree, job: str, attempt: int, content: Callable[[Entry], bytes]) -> None:
+        """Raises what `content` raises, and Missing if the tree does not have the attempt."""
+        self._key, self._content = f"{job}.{attempt}", content
+        self._entries = {entry.path: entry for entry in tree.entries}
+        try:
+            version, _, attempts = msgpack.unpackb(content(self._entries[PACK]), use_list=False)
+            if version != VERSION:
+                raise BadTree(f"it has version {version}, and this build reads {VERSION}")
+            self._files = attempts[self._key]
+        except (KeyError, ValueError, TypeError) as error:
+            raise Missing(f"the tree {tree.root[:12]} has no readable logs of this attempt: {error}") from None
+
+    def stream(self, name: str) -> StoredStream:
+        """Empty if the attempt has not written this file."""
+
+        def segment(offset: int) -> bytes:
+            return self._content(self._entries[f"{self._key}/{name}/{offset}".encode()])
+
+        return StoredStream(segment, *self._files.get(name, ()))
+
+    def restore(self, folder: Path, names: tuple[str, ...]) -> None:
+        """Writes these files into a folder, with their offsets and times."""
+        for name in filter(self._files.__contains__, names):
+            stream = self.stream(name)
+            with (folder / name).open("wb") as file:
+                for offset, chunk in stream.chunks(*stream.look()):
+                    file.seek(offset)
+                    file.write(chunk)
+            os.utime(folder / name, ns=(stream.mtime_ns, stream.mtime_ns))

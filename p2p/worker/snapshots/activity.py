@@ -1,0 +1,267 @@
+"""Follows the changes in a job's places from look to look, and judges whether a save is in progress or was cut short.
+
+Times are seconds of a monotonic clock. When a file changed is read from its timestamps, so it is known more exactly
+than the interval between two looks.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from p2p.files.weights import is_weights
+from p2p.worker.snapshots import half_saves, names
+from p2p.worker.snapshots.growth import Growth
+from p2p.worker.snapshots.half_saves import Sign
+from p2p.worker.snapshots.places import Listing, Places, Stamp, user_path
+from p2p.worker.snapshots.rhythm import Change, Rhythm
+from p2p.worker.snapshots.writers import Writers
+
+# A file that stays open for so long, and grows more slowly than a save would, is not being saved: a memory map, say.
+OPEN_SECONDS, WEIGHTS_OPEN_SECONDS, SAVE_BYTES_PER_SECOND = 30.0, 600.0, 1e6
+DOUBT_SECONDS, CUT_OFF_SECONDS = 20.0, 120.0  # the wait for a save that looks incomplete, and for a file that is
+SIGNAL_SECONDS = 0.25  # within this, a signal has reached all processes of a job
+Borrowed = Mapping[bytes, tuple[int, int]]  # size and modification time, by path
+
+
+class End(NamedTuple):
+    """How a process ended. `was_asked`: it had been told to stop. `was_killed`: it died of a signal. `is_unsynced`: its
+    machine restarted, so its last writes may not have reached the disk.
+
+    `graceful_from` is when it got SIGTERM, if all of its processes ended within the grace period. A shell script dies
+    of that signal while the program that it started still saves."""
+
+    at: float
+    was_asked: bool = False
+    was_killed: bool = False
+    is_unsynced: bool = False
+    graceful_from: float = math.inf
+
+
+class _Open(NamedTuple):
+    since: float
+    size: int
+
+
+class _Stop(NamedTuple):
+    """What was seen just before the job was told to stop."""
+
+    at: float
+    was_settled: bool
+    writing: str
+
+
+@dataclass(slots=True)
+class Period:
+    """A time during which the files were settled and did not change, logs and status files aside."""
+
+    since: float
+    until: float
+    is_open: bool = True
+
+
+class Activity:
+    """One attempt. `borrowed` are the files that a member of a gang was given of the others': they count as its own
+    only once it changes them."""
+
+    def __init__(
+        self,
+        places: Places,
+        writers: Writers,
+        *,
+        started: float,
+        borrowed: Borrowed,
+        clock: Callable[[], float] = time.monotonic,
+        wall_clock: Callable[[], float] = time.time,
+    ) -> None:
+        self._places, self._writers, self._borrowed = places, writers, borrowed
+        self._clock, self._wall_clock = clock, wall_clock
+        self.rhythm, self._growth = Rhythm(started), Growth()
+        self.listing: Listing = {}
+        self._base: Listing = {}  # of the last snapshot
+        self.looked = started  # when the last look began
+        self.changed_at = -math.inf  # when a look last found changes other than in logs
+        self.logs_grew = False  # since the last snapshot
+        self.period = Period(started, started)
+        self.open: dict[bytes, _Open] = {}  # files that were open for writing when that was last checked
+        self._doubts: dict[bytes, float] = {}  # by series: since when it has looked incomplete
+        self._stop: _Stop | None = None
+
+    def accept_present(self) -> None:
+        """Lists the files without judging them: before the job starts, or when it has completed."""
+        self.listing = self._base = self._list()
+
+    def _list(self) -> Listing:
+        listing = self._places.list()
+        for path, version in self._borrowed.items():
+            stamp = listing.get(path)
+            if stamp is not None and (stamp.size, stamp.mtime_ns) == version:
+                del listing[path]
+        return listing
+
+    def look(self, *, is_due: bool = True, latest: float = math.inf) -> None:
+        """Notes what has changed since the last look, and no later than `latest`."""
+        began, before = self._clock(), self.listing
+        self.listing = self._list()
+        if self.listing != before:
+            now = min(self._clock(), latest)
+            temporary = [path for path in before.keys() - self.listing.keys() if self._was_temporary(path, before)]
+            changes = list(self._changes(before, set(temporary), now))
+            self.rhythm.note(changes, looked=self.looked, now=now, is_due=is_due)
+            for path in temporary:
+                self.rhythm.forget(path)
+            self.changed_at = now if changes else self.changed_at
+        self.looked = began
+        if any(not series.is_chatter for series in self.rhythm.changed.values()):
+            self.period.is_open = False
+        elif self.period.is_open:
+            self.period.until = min(began, latest)
+
+    def _was_temporary(self, path: bytes, before: Listing) -> bool:
+        self._growth.forget(path)
+        is_saved = (before[path].is_directory or is_weights(path)) and not names.is_draft(path)
+        return path not in self._base and not is_saved
+
+    def _changes(self, before: Listing, temporary: set[bytes], now: float) -> Iterator[Change]:
+        offset = self._clock() - self._wall_clock()
+        for path, stamp in self.listing.items():
+            old = before.get(path)
+            if old == stamp or (old and old.is_directory and stamp.is_directory and old.inode == stamp.inode):
+                continue
+            has_grown = stamp.is_file and self._growth.note(path, self._places.locate(path), old, stamp)
+            if has_grown and self._growth.is_log(path):
+                self.logs_grew = True
+                if old is not None and not names.is_log(path):
+                    self.rhythm.forget(path)
+                continue
+            at = min(max(max(stamp.ctime_ns, stamp.mtime_ns) / 1e9 + offset, self.looked), now)
+            is_rewritten = old is not None and not has_grown and old.mtime_ns != stamp.mtime_ns
+            yield Change(path, at, stamp.is_directory, is_rewritten and self.rhythm.has_changed(path))
+        for path in before.keys() - self.listing.keys() - temporary:
+            yield Change(path, now, before[path].is_directory, self.rhythm.has_changed(path))
+
+    def log_tail(self, path: bytes) -> bytes | None:
+        """See `Capture.copy`."""
+        return self._growth.tail(path) if self._growth.is_log(path) else None
+
+    # -- while the job runs --------------------------------------------------------------------------------------------
+
+    def writing(self, *, ignore_drafts: bool = False) -> str:
+        """Names a file that the job is writing, or has only just closed; "" if there is none."""
+        now, before, self.open, found = self._clock(), self.open, {}, ""
+        for path, appends in self._writers.open_files(self._places).items():
+            if (stamp := self.listing.get(path)) is None or not stamp.is_file:
+                continue
+            if appends and not is_weights(path):
+                self._growth.note_appending(path)
+            if self._growth.is_log(path):
+                continue
+            known = before.get(path) or _Open(now, stamp.size)
+            is_fast = stamp.size - known.size > SAVE_BYTES_PER_SECOND * max(now - known.since, 1.0)
+            self.open[path] = _Open(now, stamp.size) if is_fast else known
+            if self._is_being_saved(path, self.open[path], now) and not (ignore_drafts and names.is_draft(path)):
+                found = f"{user_path(path)} is open for writing"
+        # Closing a file is a step of its save, though it changes no timestamp.
+        closed = [path for path in before.keys() - self.open.keys() if self._was_just_saved(path, before[path], now)]
+        if closed and not ignore_drafts:
+            self.rhythm.touch(closed, now)
+            return found or f"{user_path(closed[0])} keeps changing"
+        return found
+
+    def _was_just_saved(self, path: bytes, opened: _Open, now: float) -> bool:
+        is_same = path in self.listing and self.listing[path].size == opened.size
+        return is_same and not self._growth.is_log(path) and self._is_being_saved(path, opened, now)
+
+    @staticmethod
+    def _is_being_saved(path: bytes, opened: _Open, now: float) -> bool:
+        limit = WEIGHTS_OPEN_SECONDS if is_weights(path) or names.is_draft(path) else OPEN_SECONDS
+        return not names.is_always_open(path) and now - opened.since < limit
+
+    def doubt(self) -> str:
+        """Why the last save looks incomplete, or "". A program may change what it saves, so a doubt expires."""
+        now = self._clock()
+        has_moved_on = any(one.has_repeated and not one.is_chatter for one in self.rhythm.changed.values())
+        for sign in self._signs(after_crash=False):
+            since = self._doubts.setdefault(names.series_of(sign.path), now)
+            if now - since < (CUT_OFF_SECONDS if sign.is_certain else 0.0 if has_moved_on else DOUBT_SECONDS):
+                return sign.reason
+        return ""
+
+    def _signs(self, *, after_crash: bool) -> Iterator[Sign]:
+        yield from half_saves.signs(list(self.rhythm.paths()), self.listing, self._base, self._places.locate)
+        if (found := self.rhythm.missing_partner(after_crash=after_crash)) is not None:
+            path = min(found[0].paths)
+            yield Sign(path, f"{user_path(path)} was saved without {user_path(found[1])}")
+
+    def taken(self) -> Period:
+        """Notes that the present listing has become a snapshot, and returns the period in which it is current."""
+        if not self.period.is_open:
+            self.period = Period(self._settles_at(), self.looked)
+        now = self._clock()
+        self._doubts = {series: since for series, since in self._doubts.items() if now - since >= CUT_OFF_SECONDS}
+        self._base, self.logs_grew = self.listing, False
+        self.rhythm.taken()
+        return self.period
+
+    def _settles_at(self) -> float:
+        saved = (series.settles_at for series in self.rhythm.changed.values() if not series.is_chatter)
+        return max(saved, default=self.looked)
+
+    # -- when it ends --------------------------------------------------------------------------------------------------
+
+    def before_stop(self) -> None:
+        self.look()
+        self.writing()
+        self._stop = _Stop(self.looked, self._is_settled(self.looked), self._left_open())
+
+    def _is_settled(self, at: float) -> bool:
+        return all(series.settles_at <= at or series.is_chatter for series in self.rhythm.changed.values())
+
+    def _left_open(self, *, unchanged: bool = False) -> str:
+        for path, opened in self.open.items():
+            stamp = self.listing.get(path)
+            is_open = stamp is not None and (not unchanged or stamp.size == opened.size)
+            if is_open and not names.is_draft(path) and self._is_being_saved(path, opened, self.looked):
+                return f"{user_path(path)} was still open for writing"
+        return ""
+
+    def stopped_between_saves(self, end: End) -> bool:
+        """Whether the job was told to stop when it was not saving. Whatever it saved after that, it did on purpose."""
+        stop = self._stop
+        if stop is None or not stop.was_settled or stop.writing:
+            return end.was_asked and self._is_settled(end.at)
+        return not end.was_killed or end.graceful_from < math.inf or self._is_settled(end.at)
+
+    def interruption(self, end: End) -> str:
+        """Why the files that a process left are probably those of half a save; "" if there is no sign of that. Call it
+        after a last look."""
+        if end.is_unsynced:
+            return "its machine restarted"
+        if not self.rhythm.changed:
+            return ""
+        if end.was_killed and (reason := self._killed_while_writing(end)):
+            return reason
+        is_orderly = self.stopped_between_saves(end) and (not end.was_killed or self._is_settled(end.at))
+        signs = self._signs(after_crash=True)
+        return next((sign.reason for sign in signs if sign.is_certain or not is_orderly), "")
+
+    def _killed_while_writing(self, end: End) -> str:
+        stop, changed = self._stop, self.rhythm.changed.values()
+        went_on = any(series.last > end.graceful_from + SIGNAL_SECONDS for series in changed)
+        if reason := (stop and not went_on and stop.writing) or self._left_open(unchanged=True):
+            return reason
+        for series in changed:
+            was_closed = (stop is not None and series.last <= stop.at) or series.last > end.graceful_from
+            if series.settles_at > end.at and not series.is_chatter and not was_closed:
+                for path in sorted(series.paths)[-half_saves.MOST_READ :]:
+                    if self._may_be_partial(path, self.listing.get(path)):
+                        return f"it was killed just after a write to {user_path(path)}"
+        return ""
+
+    def _may_be_partial(self, path: bytes, stamp: Stamp | None) -> bool:
+        if stamp is None or not stamp.is_file or names.is_draft(path) or half_saves.was_moved(path, self.listing):
+            return False
+        return not half_saves.is_whole(self._places.locate(path))

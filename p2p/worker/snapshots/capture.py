@@ -1,0 +1,245 @@
+"""Takes the files of a listing into the node's store, exactly as they were listed, and builds a snapshot's trees.
+
+Only files that differ from the previous capture are read. They are copied to a staging directory first, so that a job
+which has to be paused for that does not also wait for hashing.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+import stat
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from p2p.files.content import CHUNK_BYTES
+from p2p.files.durable import delete, write_behind
+from p2p.files.scan import scan
+from p2p.files.store import Store
+from p2p.files.tree import BadTree, Entry, Tree, tree_of
+from p2p.syscalls import READ_NO_FOLLOW, copy_range
+from p2p.worker.snapshots import manifest
+from p2p.worker.snapshots.growth import ends_with
+from p2p.worker.snapshots.manifest import Manifest
+from p2p.worker.snapshots.names import parent_of
+from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, OUTPUTS, Listing, Places, Stamp, user_path
+
+STAGING = "staging"  # in the store's folder
+PINNED = 100  # the newest files are opened at once, so that the job can replace or delete them during the copy
+
+
+class Changed(Exception):
+    """A file is not as it was listed."""
+
+
+@dataclass
+class Files:
+    """The files of a listing, read. `skipped` has a sentence for each path that no tree of outputs can hold."""
+
+    listing: Listing
+    staging: Path
+    entries: dict[bytes, Entry] = field(default_factory=dict)  # files and links
+    outside_links: dict[bytes, bytes] = field(default_factory=dict)
+    skipped: dict[bytes, str] = field(default_factory=dict)
+    staged: list[bytes] = field(default_factory=list)  # each is in `staging` under its index
+    sources: dict[str, Path] = field(default_factory=dict)  # by object id
+
+    def below(self, prefix: bytes, without: Collection[bytes] = ()) -> list[Entry]:
+        """The entries of a tree for everything below a prefix, with relative paths."""
+        start = prefix + b"/" if prefix else b""
+        kept = [path for path in self.listing if path.startswith(start) and path not in without]
+        kept = [path for path in kept if path in self.entries or self._is_readable_directory(path)]
+        parents = {parent_of(path) for path in kept}
+        entries = (self.entries.get(path) or self._directory(path) for path in kept if path not in parents)
+        return [entry._replace(path=entry.path[len(start) :]) for entry in entries]
+
+    def _is_readable_directory(self, path: bytes) -> bool:
+        return self.listing[path].is_directory and path not in self.skipped
+
+    def _directory(self, path: bytes) -> Entry:
+        return Entry(path, stat.S_IFDIR | (self.listing[path].mode & 0o777), 0, b"")
+
+    def outputs(self, without: Collection[bytes] = ()) -> Tree:
+        """$P2P_OUTPUT_DIR at the top, and each declared output at its own path."""
+        return merged(self.below(DECLARED, without), self.below(OUTPUTS, without), b"P2P_OUTPUT_DIR")
+
+    def checkpoints(self, without: Collection[bytes] = ()) -> Tree:
+        return tree_of(self.below(CHECKPOINTS, without))
+
+    def whole(self, without: Collection[bytes] = ()) -> Tree:
+        """All places under their prefixes, and the manifest."""
+        times = {path: stamp.mtime_ns for path, stamp in self.listing.items() if path not in without}
+        links = {path: target for path, target in self.outside_links.items() if path in times}
+        written = self.staging / "manifest"
+        written.write_bytes(Manifest(times, links).packed())
+        scanned = scan(written)
+        self.sources |= scanned.files
+        return tree_of([*self.below(b"", without), scanned.tree.entries[0]._replace(path=manifest.PATH)])
+
+
+class Capture:
+    """The captures of one attempt. `make_room` raises OSError if the store cannot take so many bytes."""
+
+    def __init__(self, places: Places, store: Store, make_room: Callable[[int], None]) -> None:
+        self._places, self._store, self._make_room = places, store, make_room
+        self.known: dict[bytes, tuple[Stamp, Entry]] = {}  # files whose content is in the store
+        self.is_aborted = False
+
+    @contextmanager
+    def of(self, listing: Listing) -> Iterator[Files]:
+        """Within it, call `copy` or `link`, then `read`, then `store` for each tree."""
+        staging = self._store.folder / STAGING / secrets.token_hex(8)
+        staging.mkdir(mode=0o700, parents=True)
+        try:
+            yield Files(listing, staging)
+        finally:
+            delete(staging)
+
+    def _unknown(self, files: Files) -> list[bytes]:
+        """The files that have to be read, the newest first."""
+        unknown = []
+        for path, stamp in files.listing.items():
+            if (known := self.known.get(path)) is not None and known[0] == stamp:
+                files.entries[path] = known[1]
+            elif stamp.is_file:
+                unknown.append(path)
+        return sorted(unknown, key=lambda path: -files.listing[path].ctime_ns)
+
+    def reserve(self, listing: Listing) -> None:
+        """Raises OSError if there is no room for a copy of what has changed. That may ask the leader."""
+        changed = (stamp for path, stamp in listing.items() if stamp != self.known.get(path, (None,))[0])
+        self._make_room(sum(stamp.size for stamp in changed if stamp.is_file))
+
+    def copy(self, files: Files, log_tail: Callable[[bytes], bytes | None]) -> None:
+        """Stages copies while the job runs. `log_tail` gives the last listed bytes of a file that only grows, and None
+        for others. Raises Changed and OSError."""
+        unknown = self._unknown(files)
+        with ExitStack() as stack:
+            pinned = {path: self._open(files, path, stack) for path in unknown[:PINNED]}
+            self._read_links(files)
+            for path in unknown:
+                with ExitStack() as own:
+                    handle = pinned[path] if path in pinned else self._open(files, path, own)
+                    if handle is not None:
+                        self._copy(files, path, handle, log_tail(path))
+
+    def link(self, files: Files, is_log: Callable[[bytes], bool]) -> None:
+        """Stages the files of a job that has ended. Those in its own folder are linked instead of copied, and become
+        read-only. Another process may append to a log during the copy, and any other write raises Changed. Also raises
+        OSError, and BadTree if there is no room for files that stay on the host anyway."""
+        shared = [place for place in self._places.all if not self._places.is_private(place)]
+        self._read_links(files)
+        unknown = self._unknown(files)
+        others = [path for path in unknown if any(place.holds(path) for place in shared) or not self._link(files, path)]
+        try:
+            self._make_room(sum(files.listing[path].size for path in others))
+        except OSError as error:
+            if shared:
+                raise BadTree(f"they stay in {shared[0].path}, because {error}") from None
+            raise
+        for path in others:
+            with ExitStack() as stack:
+                if (handle := self._open(files, path, stack)) is not None:
+                    self._copy(files, path, handle, b"" if is_log(path) else None)
+
+    def _link(self, files: Files, path: bytes) -> bool:
+        """A file that has other hard links may be the user's own, which must stay writable."""
+        location = self._places.locate(path)
+        try:
+            if os.lstat(location).st_nlink > 1 or not os.access(location, os.R_OK):
+                return False
+            os.link(location, f"{files.staging}/{len(files.staged)}")
+        except OSError:
+            return False
+        files.staged.append(path)
+        return True
+
+    def _open(self, files: Files, path: bytes, stack: ExitStack) -> int | None:
+        try:
+            handle = os.open(self._places.locate(path), READ_NO_FOLLOW)
+        except PermissionError as error:
+            files.skipped[path] = f"{_relative(path)} cannot be read: {error.strerror}"
+            return None
+        except (FileNotFoundError, NotADirectoryError):
+            raise Changed(f"{user_path(path)} was deleted while it was read") from None
+        stack.callback(os.close, handle)
+        return handle
+
+    def _copy(self, files: Files, path: bytes, source: int, log_tail: bytes | None) -> None:
+        stamp = files.listing[path]
+        target = os.open(files.staging / str(len(files.staged)), os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        try:
+            offset = 0
+            while offset < stamp.size and not self.is_aborted and _is_as_listed(source, stamp, log_tail):
+                if not (length := copy_range(source, target, offset, min(CHUNK_BYTES, stamp.size - offset))):
+                    break
+                write_behind(target, offset, length)
+                offset += length
+        finally:
+            os.close(target)
+        if offset < stamp.size or not _is_as_listed(source, stamp, log_tail):
+            raise Changed(f"{user_path(path)} changed while it was read")
+        files.staged.append(path)
+
+    def _read_links(self, files: Files) -> None:
+        """Reads links, and finds what cannot be kept: sockets, pipes and unreadable directories."""
+        parents = {parent_of(path) for path in files.listing}
+        for path, stamp in files.listing.items():
+            place = self._places.of(path) if not stamp.is_file and path not in parents else None
+            if place is None or (stamp.is_directory and path == place.prefix):
+                continue
+            scanned = scan(place.path, [path[len(place.prefix) + 1 :]], lenient=True) if path != place.prefix else None
+            if scanned is None or scanned.skipped:
+                files.skipped[path] = scanned.skipped[0] if scanned else f"{_relative(path)} is not a regular file"
+            if stat.S_ISLNK(stamp.mode):
+                location = self._places.locate(path)
+                try:
+                    target, now = os.readlink(location), Stamp.of(os.lstat(location))  # noqa: PTH115 - bytes
+                except OSError:
+                    now = None
+                if now != stamp:
+                    raise Changed(f"{user_path(path)} changed while it was read")
+                if scanned is not None and scanned.tree.entries:
+                    files.entries[path] = scanned.tree.entries[0]._replace(path=path)
+                else:
+                    files.outside_links[path] = target
+
+    def read(self, files: Files) -> None:
+        """Hashes what is staged. Raises BadTree."""
+        scanned = scan(files.staging)
+        files.sources |= scanned.files
+        for entry in scanned.tree.entries:
+            path = files.staged[int(entry.path)]
+            files.entries[path] = entry._replace(path=path, mode=stat.S_IFREG | (files.listing[path].mode & 0o777))
+
+    def store(self, files: Files, trees: Iterable[Tree]) -> None:
+        """Raises Changed, BadPart and OSError."""
+        try:
+            for tree in trees:
+                self._store.add(tree, files.sources, link=True)
+        except KeyError:
+            self.known = {}
+            raise Changed("an earlier snapshot is not on this node any more") from None
+        self.known = {path: (files.listing[path], entry) for path, entry in files.entries.items() if entry.is_file}
+
+
+def merged(first: Collection[Entry], second: Collection[Entry], name: bytes) -> Tree:
+    """One tree of two. If they have a path in common, all of the second goes into the directory `name`."""
+    with suppress(BadTree):
+        return tree_of([*first, *second])
+    return tree_of([*first, *(entry._replace(path=name + b"/" + entry.path) for entry in second)])
+
+
+def _is_as_listed(handle: int, stamp: Stamp, log_tail: bytes | None) -> bool:
+    now = os.fstat(handle)
+    if now.st_ino != stamp.inode:
+        return False
+    if log_tail or (log_tail is not None and now.st_size > stamp.size):  # without a tail, only growth shows an append
+        return now.st_size >= stamp.size and ends_with(handle, stamp.size, log_tail)
+    return (now.st_size, now.st_mtime_ns) == (stamp.size, stamp.mtime_ns)
+
+
+def _relative(path: bytes) -> str:
+    return repr(os.fsdecode(path.partition(b"/")[2][:200]))

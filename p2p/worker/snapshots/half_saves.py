@@ -1,0 +1,140 @@
+"""Finds signs that a save was interrupted, in files that nobody is writing."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterator
+from typing import NamedTuple
+
+from p2p.files.weights import is_weights
+from p2p.syscalls import READ_NO_FOLLOW
+from p2p.worker.snapshots import names
+from p2p.worker.snapshots.names import parent_of
+from p2p.worker.snapshots.places import Listing, user_path
+
+MOST_READ = 200  # of the changed files, the newest
+ZIP_END_BYTES = 22 + 65_535  # the end record and the longest comment
+MOST_HEADER_BYTES = 4 << 20
+SMALLER = 0.9  # of the size that the previous save had
+
+
+class Sign(NamedTuple):
+    """`is_certain`: the file is unusable. Otherwise the save merely looks incomplete beside the previous one."""
+
+    path: bytes
+    reason: str
+    is_certain: bool = False
+
+
+def signs(
+    changed: Collection[bytes], listing: Listing, before: Listing, locate: Callable[[bytes], bytes]
+) -> Iterator[Sign]:
+    """`changed` are the paths in which `listing` differs from `before`, that of the last snapshot."""
+    present = [path for path in changed if path in listing and not names.is_draft(path)]
+    newest = sorted(present, key=lambda path: listing[path].ctime_ns)[-MOST_READ:]
+    unknown = []
+    for path in (path for path in newest if listing[path].is_file):
+        whole = is_whole(locate(path))
+        if whole is False:
+            yield Sign(path, f"{user_path(path)} is cut off", is_certain=True)
+        elif whole is None and not was_moved(path, listing):
+            unknown.append(path)
+    gone = [path for path in changed if path not in listing and path in before and _holds_weights(path, before)]
+    if gone and not any(_holds_weights(path, listing) for path in listing):
+        yield Sign(min(gone), f"{user_path(min(gone))} was deleted, and no checkpoint is left")
+    yield from _smaller(unknown, listing, before)
+    yield from _sparser([path for path in newest if listing[path].is_directory], listing)
+
+
+def _holds_weights(path: bytes, listing: Listing) -> bool:
+    return listing[path].is_file and names.may_be_weights(path) and not names.is_draft(path)
+
+
+def was_moved(path: bytes, listing: Listing) -> bool:
+    """Whether it, or a directory above it, was renamed after it was written. That changes only the inode's time."""
+    while (stamp := listing.get(path)) is not None:
+        if stamp.ctime_ns > stamp.mtime_ns:
+            return True
+        path = parent_of(path)
+    return False
+
+
+def _smaller(paths: Collection[bytes], listing: Listing, before: Listing) -> Iterator[Sign]:
+    """Files that are much smaller than their predecessors."""
+    least: dict[bytes, int] = {}
+    for path, stamp in before.items() if any(path not in before for path in paths) else ():
+        if stamp.is_file:
+            series = names.series_of(path)
+            least[series] = min(least.get(series, stamp.size), stamp.size)
+    for path in paths:
+        size, usual = listing[path].size, before[path].size if path in before else least.get(names.series_of(path), 0)
+        if not size and (usual or is_weights(path)):
+            yield Sign(path, f"{user_path(path)} is empty")
+        elif size < SMALLER * usual and names.may_be_weights(path):
+            yield Sign(path, f"{user_path(path)} is smaller than in the previous save")
+
+
+def _sparser(directories: Collection[bytes], listing: Listing) -> Iterator[Sign]:
+    """Numbered directories, such as ``checkpoint-2``, that have only some of the files of their predecessors."""
+    numbered = {series: path for path in directories if b"#" in (series := names.series_of(path)).rpartition(b"/")[2]}
+    siblings = defaultdict[bytes, list[bytes]](list)
+    for path, stamp in listing.items() if numbered else ():
+        if stamp.is_directory and (series := names.series_of(path)) in numbered and path != numbered[series]:
+            siblings[series].append(path)
+    for series, others in siblings.items():
+        path, previous = numbered[series], max(others, key=lambda other: listing[other].mtime_ns)
+        has, had = _contents(path, listing), _contents(previous, listing)
+        if has < had and (lacking := sorted(filter(names.may_be_weights, had - has))):
+            name = lacking[0].decode(errors="backslashreplace")
+            yield Sign(path, f"{user_path(path)} lacks {name!r}, which the previous save has")
+
+
+def _contents(directory: bytes, listing: Listing) -> set[bytes]:
+    start = directory + b"/"
+    inside = (path for path, stamp in listing.items() if path.startswith(start) and stamp.is_file)
+    return {names.series_of(path[len(start) :]) for path in inside}
+
+
+def is_whole(location: bytes) -> bool | None:
+    """Whether a file is complete, if its format shows that: ZIP (``torch.save``, ``.npz``, ``.keras``), safetensors,
+    pickle or JSON. Otherwise None."""
+    try:
+        handle = os.open(location, READ_NO_FOLLOW)
+        try:
+            return _is_whole(handle, os.fstat(handle).st_size, names.suffix(location))
+        finally:
+            os.close(handle)
+    except OSError:
+        return None
+
+
+def _is_whole(handle: int, size: int, suffix: bytes) -> bool | None:
+    start = os.pread(handle, 9, 0)
+
+    def end(length: int) -> bytes:
+        return os.pread(handle, length, max(size - length, 0))
+
+    if start.startswith(b"PK\x03\x04"):
+        return b"PK\x05\x06" in end(ZIP_END_BYTES)
+    if suffix in (b"pkl", b"pickle") and start.startswith(b"\x80"):
+        return end(1) == b"."
+    if suffix == b"json" and start.startswith((b"{", b"[")):
+        return None if end(64).rstrip().endswith((b"}", b"]")) else False
+    if suffix == b"safetensors" and start.endswith(b"{"):
+        return _has_all_tensors(handle, size, int.from_bytes(start[:8], "little"))
+    return None
+
+
+def _has_all_tensors(handle: int, size: int, header_bytes: int) -> bool | None:
+    if header_bytes > MOST_HEADER_BYTES:
+        return None
+    if size < 8 + header_bytes:
+        return False
+    try:
+        tensors = json.loads(os.pread(handle, header_bytes, 8))
+        ends = [int(tensor["data_offsets"][1]) for name, tensor in tensors.items() if name != "__metadata__"]
+    except (ValueError, LookupError, TypeError, AttributeError, OverflowError, RecursionError):
+        return None
+    return size >= 8 + header_bytes + max(ends, default=0)

@@ -1,0 +1,171 @@
+"""Puts the files of a snapshot back into the places of an attempt that has not started.
+
+Each member of a gang gets the files of all members, as it would on a shared disk. In the attempt's own folder, whatever
+differs from the snapshot is deleted. In a directory of the host it is moved aside, because it may be the user's.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+import shutil
+import stat
+import tempfile
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from p2p.files.content import hash_file
+from p2p.files.durable import delete
+from p2p.files.store import Store
+from p2p.files.tree import Entry, Tree, check_entry
+from p2p.worker.snapshots import manifest
+from p2p.worker.snapshots.manifest import Manifest
+from p2p.worker.snapshots.names import parent_of
+from p2p.worker.snapshots.places import CHECKPOINTS, Place, Places, Stamp, list_place
+
+ASIDE = ".p2p-replaced"  # beside an output in a directory of the host
+
+
+@dataclass
+class Contents:
+    """What is to be restored. `own` are the paths of this member; `conflicts`, those that differ between members."""
+
+    entries: dict[bytes, Entry] = field(default_factory=dict)
+    directories: set[bytes] = field(default_factory=set)
+    times: dict[bytes, int] = field(default_factory=dict)
+    own: set[bytes] = field(default_factory=set)
+    conflicts: set[bytes] = field(default_factory=set)
+
+    def add(self, entry: Entry, mtime_ns: int | None) -> None:
+        """Adds an entry unless it conflicts with those before it. So nothing ever lies below a link."""
+        path, is_directory = entry.path, stat.S_ISDIR(entry.mode)
+        above = [path] if is_directory else []
+        while (path := parent_of(path)) and path not in self.directories:
+            above.append(path)
+        known = self.entries.get(entry.path)
+        if known is not None and (known.is_link, known.content) == (entry.is_link, entry.content) and not is_directory:
+            return
+        is_taken = not is_directory and (known is not None or entry.path in self.directories)
+        if is_taken or any(directory in self.entries for directory in above):
+            self.conflicts.add(entry.path)
+            return
+        self.directories.update(above)
+        if not is_directory:
+            self.entries[entry.path] = entry
+            if mtime_ns is not None:
+                self.times[entry.path] = mtime_ns
+
+
+def contents_of(trees: Mapping[int, Tree], rank: int, store: Store) -> Contents:
+    """Merges the snapshots of a job's members for the one of this rank. Where they differ, its own version wins, and
+    then that of the lowest rank. Raises Missing and BadTree."""
+    contents = Contents()
+    for member in sorted(trees, key=lambda member: (member != rank, member)):
+        entries = {entry.path: entry for entry in trees[member].entries}
+        listed = entries.pop(manifest.PATH, None)
+        times, links = _read_manifest(listed, store) if listed is not None else Manifest({}, {})
+        for path, target in links.items():
+            check_entry(Entry(path, stat.S_IFDIR, 0, b""))  # the path, as that of any entry
+            entries.setdefault(path, Entry(path, stat.S_IFLNK | 0o777, 0, target))
+        for path, entry in entries.items():
+            contents.add(entry, times.get(path))
+        for path in contents.directories & times.keys():
+            contents.times[path] = max(times[path], contents.times.get(path, times[path]))
+        if member == rank:
+            contents.own = entries.keys() | contents.directories
+    return contents
+
+
+def checkpoint_contents(tree: Tree, rank: int) -> Contents:
+    """The contents for a tree of $P2P_CHECKPOINT_DIR alone, as nodes before snapshots recorded it for rank 0."""
+    contents = Contents()
+    for entry in tree.entries:
+        contents.add(entry._replace(path=CHECKPOINTS + b"/" + (entry.path or b"file")), None)
+    contents.own = contents.entries.keys() | contents.directories if rank == 0 else set()
+    return contents
+
+
+def _read_manifest(entry: Entry, store: Store) -> Manifest:
+    with tempfile.TemporaryDirectory(dir=store.folder) as folder:
+        store.copy_object(entry._replace(mode=0o600), Path(folder, "manifest"))
+        return Manifest.unpacked(Path(folder, "manifest").read_bytes())
+
+
+class Restore:
+    """Restores the places of one attempt. `name` identifies the attempt in `ASIDE`."""
+
+    def __init__(self, places: Places, store: Store, name: str) -> None:
+        self._places, self._store, self._name = places, store, name
+        self.moved_to: set[Path] = set()  # the directories in which files of the host were put aside
+
+    def place(self, place: Place, contents: Contents, *, only_missing: bool = False) -> None:
+        """Makes a place equal to its part of the contents. With `only_missing`, what exists is left as it is. Raises
+        Missing and OSError."""
+        top = Path(os.path.realpath(place.path))
+        aside = None if self._places.is_private(place) else top.parent / ASIDE / self._name
+        present: set[bytes] = set()
+        for path, stamp in list_place(place).items():
+            if only_missing or self._is_restored(path, stamp, contents):
+                present.add(path)
+            elif path == place.prefix or parent_of(path) in present or parent_of(path) == place.prefix:
+                self._remove(Path(os.fsdecode(self._places.locate(path))), top, aside)
+        directories = sorted(filter(place.holds, contents.directories))
+        top.parent.mkdir(parents=True, exist_ok=True)
+        for path in directories:
+            self._path(path).mkdir(exist_ok=True)
+        for path in filter(place.holds, contents.entries.keys() - present):
+            self._write(contents.entries[path], contents.times.get(path), aside)
+        self._set_times([] if only_missing else directories, contents.times)
+        for leftover in (aside, aside.parent) if aside is not None else ():
+            with suppress(OSError):
+                leftover.rmdir()
+
+    def _path(self, path: bytes) -> Path:
+        return Path(os.fsdecode(self._places.locate(path)))
+
+    def _is_restored(self, path: bytes, stamp: Stamp, contents: Contents) -> bool:
+        if stamp.is_directory:
+            return path in contents.directories
+        entry = contents.entries.get(path)
+        if entry is None or stat.S_IFMT(entry.mode) != stat.S_IFMT(stamp.mode):
+            return False
+        if entry.is_link:
+            return os.fsencode(self._path(path).readlink()) == entry.content
+        if (entry.size, contents.times.get(path)) != (stamp.size, stamp.mtime_ns):
+            return False
+        with suppress(OSError), self._path(path).open("rb") as file:  # a power cut can leave size and time, and no data
+            return hash_file(file.fileno()) == (entry.size, entry.content)
+        return False
+
+    def _remove(self, path: Path, top: Path, aside: Path | None) -> None:
+        if aside is None:
+            delete(path)
+            return
+        target = aside / path.relative_to(top.parent)
+        target.parent.mkdir(parents=True, exist_ok=True)
+        with suppress(FileNotFoundError):  # another member of a gang, on the same disk, was first
+            shutil.move(path, f"{target}.{secrets.token_hex(4)}" if os.path.lexists(target) else target)
+            self.moved_to.add(aside)
+
+    def _write(self, entry: Entry, mtime_ns: int | None, aside: Path | None) -> None:
+        """In a directory of the host, a file appears only when it is complete."""
+        target = draft = self._path(entry.path)
+        if aside is not None:
+            aside.mkdir(parents=True, exist_ok=True)
+            draft = aside / secrets.token_hex(8)
+        if entry.is_link:
+            draft.symlink_to(os.fsdecode(entry.content))
+        else:
+            self._store.copy_object(entry._replace(mode=entry.mode | stat.S_IWUSR), draft)
+        if mtime_ns is not None:
+            os.utime(draft, ns=(mtime_ns, mtime_ns), follow_symlinks=False)
+        if draft != target:
+            shutil.move(draft, target)
+
+    def _set_times(self, directories: Collection[bytes], times: Mapping[bytes, int]) -> None:
+        for path in directories:
+            if path in times:
+                with suppress(PermissionError):  # a directory of the host may be another user's
+                    os.utime(self._path(path), ns=(times[path], times[path]))

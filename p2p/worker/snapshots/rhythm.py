@@ -1,0 +1,197 @@
+"""Tells the pauses between saves from the pauses within a save, by when files change. Pure; times are in seconds.
+
+A save is a burst of changes. It is over once each series of files (`names.series_of`) that it changed has been quiet
+for half of that series' longest recent pause. Each series has its own rhythm, so a status file that is rewritten ten
+times a second neither prevents snapshots nor makes a short pause between two checkpoint files look long.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from p2p.worker.snapshots import names
+
+FIRST_QUIET_SECONDS = 2.0  # at least, for a series whose rhythm is not known yet
+LONGEST_QUIET_SECONDS = 20.0
+SHORTEST_QUIET_SECONDS = 0.01  # a tick of the file system's clock
+NEXT_SAVE_SECONDS = 5.0  # after such a pause, another file of a series belongs to another save
+PATIENCE_SECONDS, SHARDS_PATIENCE_SECONDS, LONGEST_PATIENCE_SECONDS = 4.0, 30.0, 600.0
+MOST_HASTE = 4
+REWRITES = 3  # of one file in a row, whose pauses replace the earlier ones
+
+
+class Change(NamedTuple):
+    """`is_repeat`: the path has been rewritten or deleted, and had already changed since the last snapshot."""
+
+    path: bytes
+    at: float
+    is_directory: bool = False
+    is_repeat: bool = False
+
+
+@dataclass(slots=True)
+class Series:
+    """The files that have one pattern."""
+
+    pattern: bytes
+    is_directory: bool
+    last: float  # when one of them changed
+    pause: float  # the longest since the last snapshot; at first, an estimate
+    inner_pause: float = 0.0  # the longest since `since`
+    since: float = 0.0  # the first change after the last snapshot, or when `pause` was last revised
+    revisions: int = 0  # how often it has changed throughout its patience
+    has_repeated: bool = False  # it has been saved more than once since the last snapshot
+    rewrites: tuple[float, ...] = ()  # the pauses before the last rewrites of its only file
+    snapshots: int = 0  # that found it changed
+    partners: frozenset[bytes] = frozenset()  # the series that all of those found changed
+    paths: set[bytes] = field(default_factory=set)  # that differ from the last snapshot
+
+    @property
+    def quiet(self) -> float:
+        """For how long it must stay unchanged. That shrinks while it waits, since series that take turns are never all
+        quiet for half of their pauses."""
+        haste = min(max(self.revisions - 1, 1), MOST_HASTE)
+        return max(min(self.pause / 2, LONGEST_QUIET_SECONDS) / haste, SHORTEST_QUIET_SECONDS)
+
+    @property
+    def patience(self) -> float:
+        """If it keeps changing for this long, then that is no single save, and its pauses have become shorter."""
+        least = SHARDS_PATIENCE_SECONDS if names.is_shard(self.pattern) and not self.has_repeated else PATIENCE_SECONDS
+        return min(max(self.pause, least), LONGEST_PATIENCE_SECONDS)
+
+    @property
+    def settles_at(self) -> float:
+        return self.last + self.quiet
+
+    def is_next(self, path: bytes) -> bool:
+        """Whether a path that changes after a long pause belongs to another save. A shard does only in a new directory,
+        such as ``step-2/``."""
+        if path in self.paths or not names.is_shard(self.pattern):
+            return path not in self.paths
+        directory = names.parent_of(path)
+        return not names.is_shard(directory) and all(names.parent_of(other) != directory for other in self.paths)
+
+    @property
+    def is_chatter(self) -> bool:
+        """Whether it changes all the time and holds no weights, like a status file."""
+        return self.pause < 1.0 and not names.may_be_weights(self.pattern)
+
+
+class Rhythm:
+    """The changes of one attempt since its last snapshot."""
+
+    def __init__(self, started: float) -> None:
+        self._started = started
+        self._series: dict[bytes, Series] = {}
+        self._newcomers: dict[tuple[bytes, bytes], float] = {}  # by directory and suffix: when a series last appeared
+        self.changed: dict[bytes, Series] = {}
+
+    def paths(self) -> Iterator[bytes]:
+        """The paths that differ from the last snapshot."""
+        return (path for series in self.changed.values() for path in series.paths)
+
+    def has_changed(self, path: bytes) -> bool:
+        series = self.changed.get(names.series_of(path))
+        return series is not None and path in series.paths
+
+    def note(self, changes: Iterable[Change], *, looked: float, now: float, is_due: bool) -> None:
+        """Notes what has changed between the look at `looked` and this one. `is_due`: a snapshot is waiting."""
+        grouped = defaultdict[bytes, list[Change]](list)
+        for change in sorted(changes, key=lambda change: change.at):
+            grouped[names.series_of(change.path)].append(change)
+        for pattern, some in grouped.items():
+            series = self._series.get(pattern) or self._add(pattern, some[0])
+            # A file that changes between every two looks may have changed many times: only the quiet seen is certain.
+            is_measured = looked - series.last >= now - looked
+            for n, change in enumerate(some):
+                pause = change.at - series.last if n or is_measured else min(change.at, looked) - series.last
+                self._note(series, change, max(pause, 0.0), is_measured=is_measured)
+            self.changed[pattern] = series
+            if not is_due:
+                series.since = now
+            elif now - series.since >= series.patience:
+                series.pause, series.inner_pause, series.since = series.inner_pause, 0.0, now
+                series.revisions, series.has_repeated = series.revisions + 1, True
+
+    def _add(self, pattern: bytes, change: Change) -> Series:
+        """The time before a first save includes the program's start, so half of it is taken as the pause. Where new
+        names keep appearing, it is the time since the previous one."""
+        kind = (names.parent_of(pattern), names.suffix(pattern))
+        before = self._newcomers.get(kind)
+        pause = max((change.at - self._started) / 2, 2 * FIRST_QUIET_SECONDS)
+        if before is not None and change.at - self._oldest_change(change.at) >= pause:
+            pause = min(pause, change.at - before)
+        self._newcomers[kind] = change.at
+        series = self._series[pattern] = Series(pattern, change.is_directory, change.at, pause, since=change.at)
+        series.paths.add(change.path)
+        return series
+
+    def _oldest_change(self, default: float) -> float:
+        return next((series.last for series in self.changed.values()), default)
+
+    @staticmethod
+    def _note(series: Series, change: Change, pause: float, *, is_measured: bool) -> None:
+        if not series.paths:
+            series.pause, series.inner_pause, series.since = pause, 0.0, change.at
+        else:
+            series.pause, series.inner_pause = max(series.pause, pause), max(series.inner_pause, pause)
+            if (change.is_repeat and is_measured) or (pause >= NEXT_SAVE_SECONDS and series.is_next(change.path)):
+                series.pause, series.has_repeated = series.inner_pause, True
+        # A status file stands still during each save of the weights. That one long pause is not its rhythm.
+        is_rewrite = change.is_repeat and is_measured and len(series.paths) == 1 and change.path in series.paths
+        series.rewrites = (*series.rewrites[1 - REWRITES :], pause) if is_rewrite else ()
+        if len(series.rewrites) == REWRITES and not names.may_be_weights(series.pattern):
+            series.pause = series.inner_pause = max(series.rewrites)
+        series.last = max(series.last, change.at)
+        series.paths.add(change.path)
+
+    def forget(self, path: bytes) -> None:
+        """A path does not differ from the last snapshot after all: it was a temporary file, or it is a log."""
+        pattern = names.series_of(path)
+        if (series := self.changed.get(pattern)) is not None:
+            series.paths.discard(path)
+            if not series.paths:
+                del self.changed[pattern]
+                if not series.snapshots:
+                    del self._series[pattern]
+
+    def touch(self, paths: Iterable[bytes], now: float) -> None:
+        """Notes a step of a save that has changed nothing."""
+        for path in paths:
+            if (series := self.changed.get(names.series_of(path))) is not None:
+                series.last = now
+
+    def missing_partner(self, *, after_crash: bool) -> tuple[Series, bytes] | None:
+        """A series that has changed, and one that has not although it always changed with it, like the optimizer's
+        state with the model's. If they have changed together only once, their names must suggest it too."""
+        files = [series for series in self.changed.values() if not series.is_directory and not series.is_chatter]
+        files.sort(key=lambda series: series.last)
+        for series in {series.partners: series for series in files}.values():
+            for partner in series.partners:
+                other = self.changed.get(partner)
+                if other is not None and (other.is_chatter or other.last >= series.last - series.pause / 2):
+                    continue
+                is_alike = after_crash and names.suffix(partner) == names.suffix(series.pattern)
+                is_state = names.is_training_state(partner) and names.may_be_weights(partner)
+                if (
+                    (series.snapshots > 1 or is_alike or is_state)
+                    and b"best" not in partner
+                    and not names.is_draft(partner)
+                ):
+                    return series, partner
+        return None
+
+    def taken(self) -> None:
+        """A snapshot has been taken."""
+        together = frozenset(pattern for pattern, series in self.changed.items() if not series.is_directory)
+        shared: dict[frozenset[bytes], frozenset[bytes]] = {}  # thousands of series may have the same partners
+        for series in self.changed.values():
+            if series.partners not in shared:
+                shared[series.partners] = series.partners & together
+            series.partners = shared[series.partners] if series.snapshots else together
+            series.snapshots += 1
+            series.paths, series.revisions, series.has_repeated = set(), 0, False
+        self.changed = {}

@@ -1,0 +1,308 @@
+"""Takes the snapshots of one attempt: when `activity` finds no save in progress, and once more when it has ended."""
+
+from __future__ import annotations
+
+import math
+import threading
+from collections.abc import Callable, Collection
+from contextlib import ExitStack
+from time import monotonic, thread_time
+from typing import NamedTuple
+
+from coordination.job_warnings import first_of
+from coordination.queue.file_table import Outputs
+from coordination.queue.snapshot_table import COMPLETED, RUNNING, Snapshot
+from p2p.files.store import BadPart
+from p2p.files.tree import BadTree, Tree
+from p2p.worker.snapshots import names
+from p2p.worker.snapshots.activity import Activity, End, Period
+from p2p.worker.snapshots.capture import Capture, Changed, Files
+from p2p.worker.snapshots.names import parent_of
+from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, Listing, user_path
+from p2p.worker.snapshots.restore import Contents
+from p2p.worker.snapshots.writers import Writers
+
+IDLE_SECONDS, BUSY_SECONDS, SHORTEST_SECONDS = 1.0, 0.05, 0.01  # between two looks
+IDLE_SHARE, BUSY_SHARE = 0.005, 0.05  # of a core, for looking
+LEAD_SECONDS = 2.0  # before a snapshot is due, the rhythm of the changes is measured
+LOGS_SECONDS, LOGS_SHARE = (
+    10.0,
+    0.03,
+)  # a snapshot for logs alone: so long after the last, and at most this share of time
+RESTLESS_SECONDS = 0.1  # files that change more often than this have no pause that could be waited for
+TRIES_UNPAUSED, PAUSE_SHARE, PAUSE_AGAIN_SECONDS = 2, 0.05, 0.2
+OVERDUE_SECONDS = 60.0  # then the user is told what a snapshot waits for
+ERROR_SECONDS = 10.0
+
+
+class Taken(NamedTuple):
+    """A snapshot in this node's store; None for a member of a gang that has no files."""
+
+    snapshot: Snapshot | None
+    at: float
+    period: Period
+
+
+class Step(NamedTuple):
+    """`delay`: seconds until the next look."""
+
+    delay: float
+    taken: Taken | None = None
+
+
+class Final(NamedTuple):
+    """What an ended attempt has left. `outputs` and `checkpoints` are in the store, and show the files as they are.
+    `taken` is None if no snapshot is needed, or if `interruption` says why the files cannot be trusted. `skipped` has
+    sentences about outputs that could not be kept, and `outside_links` about links that lead out of a declared output:
+    tools such as wandb make those in every run."""
+
+    taken: Taken | None
+    outputs: Tree
+    checkpoints: Tree
+    interruption: str
+    skipped: list[str]
+    outside_links: list[str]
+    resumes: bool  # see `Snapshot`
+    written: list[bytes]  # the paths of the listing, without those that came unchanged with the working directory
+
+
+class Watcher:
+    """Any thread may call it, one call at a time. `in_gang`: the first snapshot needs no change."""
+
+    def __init__(
+        self,
+        activity: Activity,
+        capture: Capture,
+        writers: Writers,
+        *,
+        in_gang: bool = False,
+        clock: Callable[[], float] = monotonic,
+    ) -> None:
+        self._activity, self.capture, self._writers, self._clock = activity, capture, writers, clock
+        self._lock = threading.Lock()
+        self._in_gang = self.is_wanted = in_gang  # `is_wanted`: take a snapshot even if nothing has changed
+        self._given: Listing | None = None  # what the working directory had in the places, if that is known
+        self._is_as_restored = False  # and no snapshot has been taken since
+        self._obstacle = self._unreadable = ""
+        self._costs = (0.0, 0.0)  # CPU seconds of the last two looks
+        self._failures = 0
+        self._waits_since = math.inf
+        self._logs_at = self._pause_at = self._watch_until = -math.inf
+
+    @property
+    def problem(self) -> str:
+        """Why there are files that no snapshot has, or ""."""
+        return self._obstacle or self._unreadable
+
+    @property
+    def _cost(self) -> float:
+        """The usual cost of a look. A single one that finds many new files costs more."""
+        return min(self._costs)
+
+    def start_from(self, contents: Contents) -> None:
+        """The job is about to start, with these contents restored."""
+        self._activity.accept_present()
+        self._is_as_restored = bool(contents.entries) and not self._in_gang
+        listing = self._activity.listing
+        self._given = None if contents.entries else listing
+        restored = (entry for path, entry in contents.entries.items() if entry.is_file and path in listing)
+        self.capture.known = {
+            entry.path: (listing[entry.path], entry._replace(mode=listing[entry.path].mode))
+            for entry in restored
+            if (listing[entry.path].size, listing[entry.path].mtime_ns) == (entry.size, contents.times.get(entry.path))
+        }
+
+    def before_stop(self) -> None:
+        """The job is about to be told to stop. Does nothing during a capture, which must not delay that."""
+        if self._lock.acquire(timeout=BUSY_SECONDS):
+            try:
+                self._activity.before_stop()
+            finally:
+                self._lock.release()
+
+    # -- while the job runs --------------------------------------------------------------------------------------------
+
+    def step(self, due_in: float) -> Step:
+        """Looks at the files, and takes a snapshot if one is due and possible. `due_in` is in seconds."""
+        with self._lock:
+            activity, cpu = self._activity, thread_time()
+            activity.look(is_due=due_in <= 0)
+            self._costs, now = (self._costs[1], thread_time() - cpu), activity.looked
+            if not (activity.rhythm.changed or self.is_wanted or (activity.logs_grew and now >= self._logs_at)):
+                self._waits_since, self._obstacle = math.inf, ""
+                return Step(self._idle_delay())
+            if due_in > 0:
+                return Step(self._delay() if due_in <= LEAD_SECONDS else self._idle_delay(due_in - LEAD_SECONDS))
+            self._waits_since = min(self._waits_since, now)
+            try:
+                outcome = self._try()
+            except (BadTree, BadPart, OSError) as error:
+                self._obstacle = f"no snapshot can be taken: {error}"
+                return Step(max(ERROR_SECONDS, (self._clock() - now) / BUSY_SHARE))
+            if isinstance(outcome, Taken):
+                self._logs_at = now + max(LOGS_SECONDS, (self._clock() - now) / LOGS_SHARE)
+                self._waits_since, self._failures, self._obstacle = math.inf, 0, ""
+                self.is_wanted = self._is_as_restored = False
+                return Step(self._idle_delay(), outcome)
+            if now - self._waits_since >= OVERDUE_SECONDS and not self._obstacle:
+                self._obstacle = f"the newest files are in no snapshot yet, because {outcome}"
+            if not self._failures:
+                self._costs = (self._costs[0], thread_time() - cpu)
+            return Step(self._delay())
+
+    def _idle_delay(self, at_most: float = math.inf) -> float:
+        if self._activity.period.is_open and self._clock() < self._watch_until:
+            return max(2 * SHORTEST_SECONDS, self._cost / BUSY_SHARE)
+        if self._activity.rhythm.changed:
+            return max(min(IDLE_SECONDS, at_most), self._cost / BUSY_SHARE)
+        return max(IDLE_SECONDS, self._cost / IDLE_SHARE)
+
+    def _delay(self) -> float:
+        """The interval between looks while a snapshot waits: short enough to measure the pauses, and to hit one."""
+        activity, now = self._activity, self._clock()
+        unsettled = [series for series in activity.rhythm.changed.values() if series.settles_at > now]
+        delay = min((series.quiet / 4 for series in activity.rhythm.changed.values()), default=IDLE_SECONDS)
+        delay = min(delay, BUSY_SECONDS if now - activity.changed_at < IDLE_SECONDS else IDLE_SECONDS)
+        if unsettled:
+            delay = min(delay, max(series.settles_at for series in unsettled) - now)
+        return max(delay, SHORTEST_SECONDS, self._cost / BUSY_SHARE)
+
+    def _unsettled(self, *, ignore_restless: bool) -> str:
+        """Names a file of a save that may still be in progress, or ""."""
+        restless = max(RESTLESS_SECONDS, self._cost / BUSY_SHARE) if ignore_restless else 0.0
+        for series in self._activity.rhythm.changed.values():
+            if series.settles_at > self._activity.looked and not (series.revisions and series.pause < restless):
+                return f"{user_path(next(iter(series.paths)))} keeps changing"
+        return ""
+
+    def _try(self) -> Taken | str:
+        """Takes a snapshot, or returns what prevents it."""
+        activity = self._activity
+        if obstacle := self._unsettled(ignore_restless=True):
+            return obstacle
+        restless = self._unsettled(ignore_restless=False)
+        pauses = bool(restless) or self._failures >= TRIES_UNPAUSED
+        if pauses and activity.looked < self._pause_at:
+            return restless or "its files change faster than they can be copied"
+        self.capture.reserve(activity.listing)
+        try:
+            with ExitStack() as staged:
+                with ExitStack() as held:
+                    if pauses:
+                        self._pause(held)
+                    obstacle = self._unsettled(ignore_restless=True) or activity.writing(ignore_drafts=bool(restless))
+                    if obstacle := obstacle or activity.doubt():
+                        return obstacle
+                    for path in activity.open:  # a write through a memory map may change no timestamp
+                        self.capture.known.pop(path, None)
+                    files = staged.enter_context(self.capture.of(activity.listing))
+                    self.capture.copy(files, activity.log_tail)
+                self.capture.read(files)
+                snapshot = self._store(files, RUNNING, self._drafts(files, all_new=bool(restless)))
+        except Changed as error:
+            self._failures += 1
+            return str(error)
+        for path in activity.open:
+            self.capture.known.pop(path, None)
+        unreadable = [text for path, text in files.skipped.items() if files.listing[path].is_file]
+        self._unreadable = f"left out of its snapshots: {first_of(unreadable)}" if unreadable else ""
+        if self._in_gang and any(series.quiet < IDLE_SECONDS for series in activity.rhythm.changed.values()):
+            self._watch_until = self._clock() + LEAD_SECONDS  # the other members need to know how long this lasts
+        return Taken(snapshot, activity.looked, activity.taken())
+
+    def _pause(self, stack: ExitStack) -> None:
+        """Pauses the job until the stack is closed, and looks at its files again."""
+        began = self._clock()
+
+        def note_end() -> None:
+            self._pause_at = began + max((self._clock() - began) / PAUSE_SHARE, PAUSE_AGAIN_SECONDS)
+
+        stack.callback(note_end)
+        stack.enter_context(self._writers.paused())
+        self._activity.look()
+
+    def _drafts(self, files: Files, *, all_new: bool) -> set[bytes]:
+        """The temporary files that the next attempt does not get: those at the top of $P2P_CHECKPOINT_DIR, and with
+        `all_new` those that were written since the last snapshot."""
+        drafts = {path for path in self._activity.rhythm.paths() if names.is_draft(path)} if all_new else set()
+        start = CHECKPOINTS + b"/"
+        inside = (path for path in files.listing if path.startswith(start))
+        return drafts | {path for path in inside if names.is_draft(path.split(b"/")[1])}
+
+    def _store(
+        self, files: Files, ending: str, without: Collection[bytes], complete: tuple[Tree, Tree] | None = None
+    ) -> Snapshot | None:
+        """Puts the trees of a snapshot into the store. `complete` has the outputs and the checkpoints with nothing left
+        out, which are stored too."""
+        if not files.listing and self._in_gang:
+            return None
+        whole = files.whole(without)
+        if complete is None or without:
+            outputs, checkpoints = files.outputs(without), files.checkpoints(without)
+        else:
+            outputs, checkpoints = complete
+        trees = {tree.root: tree for tree in (whole, outputs, checkpoints, *(complete or ())) if tree.entries}
+        self.capture.store(files, trees.values())
+        newest = max(
+            (path for path in files.listing if parent_of(path) == CHECKPOINTS and path not in without),
+            key=lambda path: (files.listing[path].mtime_ns, path),
+            default=b"",
+        )
+        return Snapshot(
+            whole=Outputs(whole.root, whole.size, whole.files),
+            outputs=summary(outputs) or summary(checkpoints),
+            checkpoints=summary(checkpoints),
+            name=newest.partition(b"/")[2].decode(errors="backslashreplace"),
+            resumes=_resumes(files),
+            ending=ending,
+        )
+
+    # -- when it has ended ---------------------------------------------------------------------------------------------
+
+    def finish(self, end: End, ending: str) -> Final:
+        """Reads the files of an ended attempt. `ending` is a `Snapshot.ending`. Raises Changed, BadTree, BadPart, and
+        OSError if there is no room; it may be called again."""
+        with self._lock:
+            activity = self._activity
+            if ending == COMPLETED and not self._in_gang:
+                activity.accept_present()
+            else:
+                activity.look(latest=end.at)
+            interruption = "" if ending == COMPLETED else activity.interruption(end)
+            with self.capture.of(activity.listing) as files:
+                self.capture.link(files, lambda path: activity.log_tail(path) is not None)
+                self.capture.read(files)
+                outputs, checkpoints = files.outputs(), files.checkpoints()
+                taken = None
+                if self._needs_last_snapshot(files, ending) and not interruption:
+                    drafts = self._drafts(files, all_new=not end.was_asked or end.was_killed)
+                    snapshot = self._store(files, ending, () if ending == COMPLETED else drafts, (outputs, checkpoints))
+                    is_last_word = ending == COMPLETED or activity.stopped_between_saves(end)
+                    period = activity.taken()
+                    taken = Taken(snapshot, end.at, Period(period.since, math.inf if is_last_word else end.at))
+                elif outputs.entries:
+                    self.capture.store(files, [outputs])
+            skipped = {path: text for path, text in sorted(files.skipped.items()) if not path.startswith(CHECKPOINTS)}
+            links = [skipped.pop(path) for path in sorted(files.outside_links) if path.startswith(DECLARED)]
+            written = [path for path, stamp in files.listing.items() if (self._given or {}).get(path) != stamp]
+            problems = list(skipped.values())
+            return Final(taken, outputs, checkpoints, interruption, problems, links, _resumes(files), written)
+
+    def _needs_last_snapshot(self, files: Files, ending: str) -> bool:
+        """A completed job has its outputs instead. A directory that is found empty may have been wiped, so it replaces
+        no snapshot unless the job was seen to empty it."""
+        has_changed = bool(self._activity.rhythm.changed) or self._activity.logs_grew
+        if self._in_gang:
+            return True
+        if ending == COMPLETED:
+            return any(path.startswith(CHECKPOINTS) for path in files.listing)
+        return has_changed or (bool(files.listing) and not (self._is_as_restored and _resumes(files)))
+
+
+def _resumes(files: Files) -> bool:
+    return any(path.startswith((CHECKPOINTS, DECLARED)) for path in files.listing)
+
+
+def summary(tree: Tree) -> Outputs | None:
+    """A tree as the queue records it; None if it is empty."""
+    return Outputs(tree.root, tree.size, tree.files) if tree.entries else None

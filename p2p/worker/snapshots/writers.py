@@ -1,0 +1,88 @@
+"""The processes of a job as writers of files: what they have open, and how to hold them still."""
+
+from __future__ import annotations
+
+import os
+import signal
+import stat
+import subprocess
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Protocol
+
+from p2p.runner import processes
+from p2p.runner.processes import Stat
+from p2p.worker.snapshots.places import Places
+
+STOP_SECONDS, STOP_CHECK_SECONDS = 1.0, 0.001  # for processes to act on SIGSTOP
+# Continues the processes when its input ends, also if that is because the node has died.
+_CONTINUE = 'read line; kill -s CONT "$@"'
+
+
+class Writers(Protocol):
+    """What a watcher needs to know of a job's processes."""
+
+    def open_files(self, places: Places) -> dict[bytes, bool]:
+        """The paths in these places that are open for writing, each with whether it is open for appending."""
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Within it, the job writes nothing, as far as that can be arranged."""
+        yield
+
+
+class JobWriters:
+    """`members` lists the processes of the job. Those of another user, or of a container daemon, are not seen."""
+
+    def __init__(self, members: Callable[[], Sequence[Stat]]) -> None:
+        self._members = members
+
+    def open_files(self, places: Places) -> dict[bytes, bool]:
+        tops = [(os.fsencode(os.path.realpath(place.path)), place.prefix) for place in places.all]
+        found: dict[bytes, bool] = {}
+        for process in self._members():
+            for descriptor, location in _written(process.pid):
+                for top, prefix in tops:
+                    if location == top or location.startswith(top + b"/"):
+                        path = prefix + location[len(top) :]
+                        found[path] = found.get(path, True) and _appends(process.pid, descriptor)
+        return found
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Processes that somebody else has stopped stay stopped."""
+        running = [process for process in self._members() if process.alive and process.state not in "Tt"]
+        command = ["/bin/sh", "-c", _CONTINUE, "p2p-pause", *(str(process.pid) for process in reversed(running))]
+        quiet = subprocess.DEVNULL
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=quiet, stderr=quiet, start_new_session=True):
+            for process in running:
+                with suppress(OSError):
+                    processes.signal_exactly(process.pid, process.start, signal.SIGSTOP)
+            deadline = time.monotonic() + STOP_SECONDS
+            while any(map(_runs, running)) and time.monotonic() < deadline:
+                time.sleep(STOP_CHECK_SECONDS)
+            yield
+
+
+def _runs(process: Stat) -> bool:
+    now = processes.read_stat(process.pid)
+    return now is not None and now.start == process.start and now.state in "RS"
+
+
+def _written(pid: int) -> Iterator[tuple[str, bytes]]:
+    """The descriptors of a process that are open for writing, with their targets. The link's mode tells which."""
+    with suppress(OSError), os.scandir(f"/proc/{pid}/fd") as entries:
+        for entry in entries:
+            with suppress(OSError):
+                if entry.stat(follow_symlinks=False).st_mode & stat.S_IWUSR:
+                    yield entry.name, os.fsencode(Path(entry.path).readlink())
+
+
+def _appends(pid: int, descriptor: str) -> bool:
+    with suppress(OSError):
+        for line in Path(f"/proc/{pid}/fdinfo/{descriptor}").read_bytes().splitlines():
+            if line.startswith(b"flags:"):
+                return bool(int(line.split()[1], 8) & os.O_APPEND)
+    return False
