@@ -29,12 +29,12 @@ from typing import Any
 from bench.harness import quantile, report
 from coordination.clock import SystemClock
 from coordination.events import EventBus
+from coordination.jobs.kinds import Kinds
+from coordination.jobs.lane import LaneKey, lane_text
 from coordination.leader.dispatcher import Dispatcher, WorkerCapacity
 from coordination.queue import commands as c
-from coordination.queue.kinds import Kinds
-from coordination.queue.lane import LaneKey, lane_text
-from coordination.queue.reads import QueueReader
 from coordination.queue.state_machine import QueueState
+from coordination.reads.reader import QueueReader
 from coordination.scheduling.fit import GpuOffer, Offer, take, with_defaults
 
 MODELS = {"NVIDIA H100 80GB": 81_559, "NVIDIA A100 40GB": 40_960, "NVIDIA A40": 46_068, "NVIDIA RTX 4090": 24_564}

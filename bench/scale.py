@@ -24,12 +24,12 @@ from typing import Any, TypeVar
 import psutil
 
 from bench.harness import node, quantile, report
+from coordination.jobs.kinds import Kinds
+from coordination.jobs.submission import Submission
 from coordination.leader.batches import MOST_ENDS, MOST_ITEMS, laid_out
 from coordination.queue import commands as c
-from coordination.queue.kinds import Kinds
-from coordination.queue.reads import QueueReader
 from coordination.queue.state_machine import QueueState
-from coordination.queue.submission import Submission
+from coordination.reads.reader import QueueReader
 
 T = TypeVar("T")
 BATCH = 10_000

@@ -28,14 +28,14 @@ from coordination.alerts import AlertBook
 from coordination.clock import SystemClock
 from coordination.daemon_manager import Supervisor
 from coordination.events import EventBus
+from coordination.jobs.kinds import Kinds
 from coordination.leader.dispatcher import Dispatcher, WorkerCapacity
 from coordination.leader.queue_stats import QueueStats
 from coordination.leader.recurring import Scheduler
 from coordination.operations import Operations
 from coordination.queue import commands as c
-from coordination.queue.kinds import Kinds
-from coordination.queue.reads import QueueReader
 from coordination.queue.state_machine import QueueState
+from coordination.reads.reader import QueueReader
 from coordination.scheduling.fit import GpuOffer, Offer, take, with_defaults
 from coordination.unified_queue_populator import Populator
 

@@ -1,4 +1,4 @@
-"""The kinds of jobs, by the name under which programs know them: see `coordination.queue.kinds`."""
+"""The kinds of jobs, by the name under which programs know them: see `coordination.jobs.kinds`."""
 
-from coordination.queue.kinds import *  # noqa: F403
-from coordination.queue.kinds import Catalogue as Catalogue
+from coordination.jobs.kinds import *  # noqa: F403
+from coordination.jobs.kinds import Catalogue as Catalogue

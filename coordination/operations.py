@@ -19,6 +19,7 @@ from coordination.daemon_manager import Supervisor
 from coordination.daemon_types import DaemonState, DaemonType
 from coordination.errors import InvalidInput, Refused
 from coordination.health import QueueFigures, judge, with_dead_nodes
+from coordination.jobs.job import WORD, JobState
 from coordination.leader import snapshot_warnings
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.file_reports import missing_of_job, single_log_copies
@@ -27,15 +28,14 @@ from coordination.leader.leases import Lease, Verdict
 from coordination.leader.queue_stats import MINUTES, QueueStats, history
 from coordination.leader.recurring import Scheduler
 from coordination.leader.stalls import Stalls
-from coordination.progress import Report, how_far, seconds_left
 from coordination.queue.causes import in_words
-from coordination.queue.ended_jobs import Mark
-from coordination.queue.error_groups import MOST_NAMED, ErrorGroup, error_groups
-from coordination.queue.failed_attempts import FailedAttempt, NodeFailures, by_node
-from coordination.queue.job import WORD, JobState
-from coordination.queue.job_list import FIRST, Place
 from coordination.queue.keys import new_key
-from coordination.queue.reads import MAX_PAGE, NodeMark, QueueReader
+from coordination.reads.ended_jobs import Mark
+from coordination.reads.error_groups import MOST_NAMED, ErrorGroup, error_groups
+from coordination.reads.failed_attempts import FailedAttempt, NodeFailures, by_node
+from coordination.reads.job_list import FIRST, Place
+from coordination.reads.progress import Report, how_far, seconds_left
+from coordination.reads.reader import MAX_PAGE, NodeMark, QueueReader
 from coordination.unified_queue_populator import Populator
 
 DEFAULT_STUCK_SECONDS = 3600.0
@@ -389,7 +389,7 @@ class Operations:
         return {"jobs": found, "cursor": str(mark)}
 
     async def job_list(self, filters: dict[str, str], limit: int, after: Place = FIRST) -> dict[str, Any]:
-        """A page of the list for people (`coordination.queue.job_list`): ``{"jobs", "cursor"}``. An array of which
+        """A page of the list for people (`coordination.reads.job_list`): ``{"jobs", "cursor"}``. An array of which
         nothing runs says why the next of its members waits."""
 
         def read(reader: QueueReader) -> tuple[list[dict[str, Any]], Place | None, dict[str, dict[str, Any]]]:

@@ -19,7 +19,7 @@ from coordination.answers import Answer, Count
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.loop_keeper import LoopKeeper
 from coordination.leader.population import KindCounts, targets, wanted
-from coordination.queue.reads import QueueReader
+from coordination.reads.reader import QueueReader
 
 WAIT_SECONDS = 0.01
 

@@ -13,7 +13,7 @@ from typing import Any
 
 from coordination import live
 from coordination.answers import Answer, Count
-from coordination.queue.ended_jobs import STATES as ENDED
+from coordination.reads.ended_jobs import STATES as ENDED
 
 MOST = 1_000  # jobs of a page
 
@@ -91,7 +91,7 @@ class WorkQueue:
         return health
 
     def add_job(self, **job: Any) -> str:
-        """Submits one job, with the fields of `coordination.queue.job.JobSpec` as keywords; returns its id."""
+        """Submits one job, with the fields of `coordination.jobs.job.JobSpec` as keywords; returns its id."""
         return str(self._call("submit", body=job)["id"])
 
     def add_jobs(self, jobs: Iterable[dict[str, Any]]) -> list[str]:

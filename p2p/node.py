@@ -37,6 +37,7 @@ from coordination.errors import OutcomeUnknown, Refused
 from coordination.event_log import EventLog
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
+from coordination.jobs.kinds import Kinds
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.file_expiry import FileExpiry
 from coordination.leader.leader_events import LeaderEvents
@@ -44,9 +45,8 @@ from coordination.leader.queue_stats import QueueStats
 from coordination.leader.recurring import Scheduler
 from coordination.operations import Operations
 from coordination.queue.commands import KEEPING, LEVEL
-from coordination.queue.kinds import Kinds
-from coordination.queue.reads import QueueReader
 from coordination.queue.state_machine import QueueState
+from coordination.reads.reader import QueueReader
 from coordination.scheduling.planner import PlanPolicy
 from coordination.unified_queue_populator import Populator
 from p2p.alerting.delivery.notifier import AlertNotifier

@@ -1,7 +1,7 @@
 """Exports the traces of jobs that have ended to an OpenTelemetry collector. Imported only if a setting asks for traces:
 it needs the extra ``traces``.
 
-The leader exports them, from the record of each job that ends (`coordination.queue.trace`). The journal's history has
+The leader exports them, from the record of each job that ends (`coordination.reads.trace`). The journal's history has
 all that a trace needs, so nothing is kept in memory for running jobs, however many there are and however long they
 take. Every voter receives the events of jobs that end. A new leader exports those of the last half minute, as the last
 leader may not have done so. Span ids follow from the record, so a trace that is sent twice has the same spans.
@@ -29,7 +29,7 @@ from opentelemetry.trace import SpanContext, SpanKind, Status, StatusCode, Trace
 from config.settings import TracingSettings
 from coordination.events import Event
 from coordination.events import EventType as E
-from coordination.queue import trace
+from coordination.reads import trace
 
 log = logging.getLogger(__name__)
 

@@ -38,7 +38,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a thousand jobs that need a thousand others are a million rows": Fault(
         "6bcbe3e",
-        "coordination/queue/submission.py",
+        "coordination/jobs/submission.py",
         "if lists and len(ids) >= LISTED else []",
         "if lists and len(ids) >= 1_000_000 else []",
         "tests/unit/coordination/test_dependencies.py::test_a_barrier_is_one_thing_not_the_product_of_its_sides",
@@ -831,7 +831,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a GPU is found by its exact name alone": Fault(
         "f6ec99d",
-        "coordination/queue/names.py",
+        "coordination/jobs/names.py",
         "return re.compile(loose, re.IGNORECASE)",
         "return re.compile(model)",
         "tests/unit/coordination/test_names.py::test_a_gpu_is_found_by_the_name_that_people_give_it",

@@ -19,7 +19,7 @@ from typing import Protocol, TypeVar
 from coordination.queue import commands as c
 from coordination.queue.dependencies import BROKEN, no_job, seen_as, split, stands_for
 from coordination.queue.parts import Made, cut, made_of, not_made, share_keys, without
-from coordination.queue.reads import QueueReader
+from coordination.reads.reader import QueueReader
 
 T = TypeVar("T")
 MOST_ITEMS = 500  # in an entry that deals with each by itself: the apply threads do nothing else meanwhile

@@ -24,6 +24,10 @@ from coordination.clock import Clock
 from coordination.errors import InvalidInput, OutcomeUnknown, Refused
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
+from coordination.jobs.file_names import split_version
+from coordination.jobs.job import FILE_FIELDS
+from coordination.jobs.kinds import Kinds
+from coordination.jobs.submission import Precedent, Submission
 from coordination.leader import older_voters
 from coordination.leader.another_try import decide_retries
 from coordination.leader.at_once import AtOnce
@@ -40,15 +44,11 @@ from coordination.leader.snapshot_keeper import SnapshotKeeper
 from coordination.queue import commands as c
 from coordination.queue.arrays import parse
 from coordination.queue.commands import Command
-from coordination.queue.file_names import split_version
-from coordination.queue.file_reads import Version
 from coordination.queue.file_table import Outputs, Saved
-from coordination.queue.job import FILE_FIELDS
-from coordination.queue.kinds import Kinds
 from coordination.queue.parts import is_blind
-from coordination.queue.reads import HeldRow, QueueReader
 from coordination.queue.state_machine import ChangedLanes, Claimed, GivenUp, QueueState
-from coordination.queue.submission import Precedent, Submission
+from coordination.reads.files import Version
+from coordination.reads.reader import HeldRow, QueueReader
 from coordination.scheduling.absent_nodes import AbsentNode
 from coordination.scheduling.candidates import Candidates
 from coordination.scheduling.fair_share import FairShares

@@ -10,8 +10,8 @@ from coordination.job_warnings import FEW_LOG_COPIES
 from coordination.leader.file_holders import FileHolders
 from coordination.leader.lost_files import LOST, Absence
 from coordination.queue.commands import KEEPING
-from coordination.queue.file_owners import INPUTS, LOGS, NAME, OUTPUTS, SCHEDULE, SNAPSHOT, Owner
-from coordination.queue.reads import QueueReader
+from coordination.reads.file_owners import INPUTS, LOGS, NAME, OUTPUTS, SCHEDULE, SNAPSHOT, Owner
+from coordination.reads.reader import QueueReader
 
 T = TypeVar("T")
 REPORTED_MS = 10_000  # a node has reported its copy of a log so long after the job has finished

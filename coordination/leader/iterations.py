@@ -21,8 +21,8 @@ from collections.abc import Mapping
 from enum import Enum
 from typing import Any, NamedTuple, Self
 
-from coordination.queue.file_reads import Version
-from coordination.queue.training_loops import ITERATION, STATE, TrainingLoop
+from coordination.jobs.training_loops import ITERATION, STATE, TrainingLoop
+from coordination.reads.files import Version
 
 LAST = "last"
 DONE = "done"

@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from coordination.errors import InvalidInput, OutcomeUnknown, Refused
+from coordination.jobs.training_loops import TrainingLoop
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.iterations import (
     LastJob,
@@ -26,8 +27,7 @@ from coordination.leader.iterations import (
     weights_of,
 )
 from coordination.queue import commands as c
-from coordination.queue.reads import QueueReader
-from coordination.queue.training_loops import TrainingLoop
+from coordination.reads.reader import QueueReader
 
 KEPT_VERSIONS = 5
 REPORTED_SECONDS = 60.0  # into a term: by then the nodes have said which files they have

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from coordination.queue.names import shortened_list
+from coordination.jobs.names import shortened_list
 
 # UNKNOWN: the leader has not heard from every node. AWAY: a holder may be restarting. LOST: none is expected back.
 UNKNOWN, AWAY, LOST = "unknown", "away", "lost"

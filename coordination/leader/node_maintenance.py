@@ -17,13 +17,13 @@ from typing import Any, Protocol, TypeVar
 
 from coordination.clock import Clock
 from coordination.errors import Refused
+from coordination.jobs.kinds import Kinds
 from coordination.leader.departures import FOR_REMOVAL, DepartureReports
 from coordination.leader.rounds import PlacementRounds, WorkerCapacity
 from coordination.queue import commands as c
-from coordination.queue.error_groups import FailedJob, error_groups
-from coordination.queue.kinds import Kinds
-from coordination.queue.reads import NodeMark, QueueReader
-from coordination.queue.tries import TriedJob
+from coordination.reads.error_groups import FailedJob, error_groups
+from coordination.reads.reader import NodeMark, QueueReader
+from coordination.reads.tries import TriedJob
 from coordination.scheduling.blame import MOST_DONE, MOST_LOOKED_AT, Elsewhere, is_the_nodes_fault, lacking
 from coordination.scheduling.failing_nodes import WINDOW_MS, FailingNodes
 from coordination.scheduling.fit import Need

@@ -1,4 +1,4 @@
-"""What the leader cannot accept while some voter runs an older release (see `coordination.queue.features`)."""
+"""What the leader cannot accept while some voter runs an older release (see `coordination.jobs.features`)."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ import json
 from collections.abc import Callable, Iterable, Sequence
 
 from coordination.errors import Refused
-from coordination.progress import WAITS_FOR_UPGRADE
+from coordination.jobs import features
+from coordination.jobs.names import shortened_list
 from coordination.queue import commands as c
-from coordination.queue import features
-from coordination.queue.names import shortened_list
+from coordination.reads.progress import WAITS_FOR_UPGRADE
 from coordination.scheduling.fit import need_of
 
 

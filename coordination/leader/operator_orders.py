@@ -19,8 +19,8 @@ from coordination.leader.node_maintenance import NodeMaintenance
 from coordination.leader.rounds import PlacementRounds
 from coordination.queue import commands as c
 from coordination.queue.keys import AGE_MS
-from coordination.queue.reads import QueueReader
 from coordination.queue.state_machine import QueueState
+from coordination.reads.reader import QueueReader
 
 T = TypeVar("T")
 

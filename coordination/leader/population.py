@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from coordination.queue.kinds import Kinds, Populate
+from coordination.jobs.kinds import Kinds, Populate
 
 MAX_ADDED_AT_ONCE = 1_000
 PAUSE_AFTER_FAILURES = 10  # in the last hour, with no completion: more of the same would only waste the machine

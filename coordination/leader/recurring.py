@@ -14,13 +14,13 @@ from typing import Any
 from pydantic import ValidationError
 
 from coordination.errors import InvalidInput, Refused
+from coordination.jobs.schedules import Schedule
+from coordination.jobs.submission import Submission
+from coordination.jobs.validation import first_problem, join
 from coordination.leader import older_voters
 from coordination.leader.dispatcher import Dispatcher
 from coordination.queue import commands as c
-from coordination.queue.reads import QueueReader
-from coordination.queue.schedules import Schedule
-from coordination.queue.submission import Submission
-from coordination.queue.validation import first_problem, join
+from coordination.reads.reader import QueueReader
 from coordination.wording import span
 
 log = logging.getLogger(__name__)

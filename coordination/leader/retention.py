@@ -19,7 +19,7 @@ from coordination.leader.operator_orders import OrderedQueue
 from coordination.queue import commands as c
 from coordination.queue.kept_jobs import FETCHED, FinishedJob
 from coordination.queue.keys import AGE_MS
-from coordination.queue.reads import QueueReader
+from coordination.reads.reader import QueueReader
 
 log = logging.getLogger(__name__)
 

@@ -19,14 +19,14 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from config import json_text
+from coordination.jobs.features import FEATURES, needed_by
+from coordination.jobs.job import FILE_FIELDS
+from coordination.jobs.lane import Head, lane_key
 from coordination.leader.endings import Endings
 from coordination.leader.leases import Lease, LeaseTable, lost_after_ms
 from coordination.queue import commands as c
-from coordination.queue.features import FEATURES, needed_by
-from coordination.queue.job import FILE_FIELDS
-from coordination.queue.lane import Head, lane_key
-from coordination.queue.reads import HeldRow
 from coordination.queue.state_machine import ChangedLanes, Claimed, ReadyLane
+from coordination.reads.reader import HeldRow
 from coordination.scheduling.fit import Need, Offer, need_of
 from coordination.scheduling.late_features import LateFeatures
 from coordination.scheduling.planner import Assignment, Lane, Plan, Planner, spared_until

@@ -9,8 +9,8 @@ import json
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
+from coordination.jobs.job import FINISHED
 from coordination.queue import commands as c
-from coordination.queue.job import FINISHED
 
 PIN, UNPIN, FETCHED, WARN, UNWARN = "pin", "unpin", "fetched", "warn", "unwarn"
 WARNING_MS = 86_400_000

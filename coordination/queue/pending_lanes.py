@@ -1,6 +1,6 @@
 """The pending jobs as placement sees them: lanes, the first jobs of each, and which lanes have changed.
 
-The text of a lane (`coordination.queue.lane`) is kept once, under a number: its *shape*. So what a round of placement
+The text of a lane (`coordination.jobs.lane`) is kept once, under a number: its *shape*. So what a round of placement
 costs depends on how many shapes there are, not on how many jobs. Decides nothing: `QueueState` counts the jobs that
 come and go, and `coordination.leader.rounds` places them.
 """
@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 import orjson
 
-from coordination.queue.lane import Head
+from coordination.jobs.lane import Head
 from coordination.queue.rows import rows_as
 
 REMEMBERED_LANES = 1_024  # that have nothing pending; beyond twice as many those longest unchanged are forgotten

@@ -10,11 +10,11 @@ import json
 from collections.abc import Callable
 from typing import Any
 
+from coordination.jobs.job import FINISHED, JobState
 from coordination.queue import commands as c
 from coordination.queue import keys
 from coordination.queue.arrays import ArrayTable
 from coordination.queue.dependencies import Dependencies
-from coordination.queue.job import FINISHED, JobState
 from coordination.queue.kept_jobs import IS_PINNED
 from coordination.queue.pending_lanes import PendingLanes
 

@@ -2,7 +2,7 @@
 
 Decides whether a run is the one that is due. A run names its due time, and any other than the newest is stale, so each
 due time makes its jobs once, whoever leads. What a schedule is, and which time comes next, is
-`coordination.queue.schedules`; the leader runs what is due (`coordination.leader.recurring`).
+`coordination.jobs.schedules`; the leader runs what is due (`coordination.leader.recurring`).
 """
 
 from __future__ import annotations

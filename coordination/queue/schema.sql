@@ -80,7 +80,7 @@ CREATE INDEX arrays_unfinished ON arrays (seq) WHERE finished_ms IS NULL;
 CREATE INDEX arrays_empty ON arrays (finished_ms, seq) WHERE finished_ms IS NOT NULL AND made = pruned;
 CREATE INDEX arrays_unique ON arrays (unique_key) WHERE unique_key IS NOT NULL AND finished_ms IS NULL;
 
--- Recurring jobs (coordination/queue/schedules). `due_ms` is the next time, 0 = never.
+-- Recurring jobs (coordination/jobs/schedules). `due_ms` is the next time, 0 = never.
 CREATE TABLE schedules (
     name        TEXT PRIMARY KEY,
     body        TEXT NOT NULL,                 -- JSON, as its author wrote it

@@ -7,7 +7,7 @@ entries holds the same rows. One thread owns the connection.
 
 Tables with rules of their own are in modules of their own, on the same connection: `arrays`, `dependencies`,
 `file_table`, `parts` (large batches), `pending_lanes` (what placement sees), `schedule_table` and `pruning`. Reading
-for people is `coordination.queue.reads`; how entries get here is `p2p.raft.driver`.
+for people is `coordination.reads.reader`; how entries get here is `p2p.raft.driver`.
 """
 
 from __future__ import annotations
@@ -26,6 +26,8 @@ from coordination import job_warnings
 from coordination.errors import Refused
 from coordination.events import Event
 from coordination.events import EventType as E
+from coordination.jobs.job import FINISHED, IN_PROGRESS, NOT_STARTED, JobState, is_exit_code_of
+from coordination.jobs.lane import Head
 from coordination.queue import commands as c
 from coordination.queue import deleted_files, kept_jobs, log_table
 from coordination.queue.arrays import MOST_AT_ONCE, UNFINISHED, Array, ArrayTable
@@ -46,9 +48,7 @@ from coordination.queue.dependencies import (
 )
 from coordination.queue.entry_events import EntryEvents
 from coordination.queue.file_table import FileTable, Saved
-from coordination.queue.job import FINISHED, IN_PROGRESS, NOT_STARTED, JobState, is_exit_code_of
 from coordination.queue.keys import REFUSED
-from coordination.queue.lane import Head
 from coordination.queue.parts import Made, Parts, cut, is_blind, made_of, not_made, share_keys, without
 from coordination.queue.pending_lanes import ChangedLanes as ChangedLanes
 from coordination.queue.pending_lanes import GivenUp as GivenUp

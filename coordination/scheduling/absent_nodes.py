@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from coordination.queue.reads import NodeMark
+from coordination.reads.reader import NodeMark
 from coordination.scheduling.fit import Need, Node, Offer
 from coordination.wording import span
 

@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Sequence
 
 from coordination.queue.causes import RETRY
-from coordination.queue.error_groups import error_key, without_numbers
-from coordination.queue.tries import CompletedJob, HistoryStep, TriedJob
+from coordination.reads.error_groups import error_key, without_numbers
+from coordination.reads.tries import CompletedJob, HistoryStep, TriedJob
 from coordination.scheduling.failing_nodes import JOBS
 from coordination.scheduling.fit import Need, need_of
 

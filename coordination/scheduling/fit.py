@@ -18,8 +18,8 @@ from functools import lru_cache
 from typing import Any, Protocol
 
 from config import json_text
-from coordination.queue.features import SECOND_RELEASE
-from coordination.queue.names import model_pattern
+from coordination.jobs.features import SECOND_RELEASE
+from coordination.jobs.names import model_pattern
 
 WHOLE = 1000  # thousandths of one GPU, and of one core
 MAX_KNOWN_NEEDS = 32_768
@@ -53,7 +53,7 @@ class Offer:
     disk_mb: int = 0
     gpus: tuple[GpuOffer, ...] = ()
     labels: dict[str, str] = field(default_factory=dict)
-    features: frozenset[str] = SECOND_RELEASE  # see `coordination.queue.features`
+    features: frozenset[str] = SECOND_RELEASE  # see `coordination.jobs.features`
 
 
 Shape = dict[str, Any]

@@ -12,7 +12,7 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from coordination.queue.lane import lane_key, shown_requires, with_features
+from coordination.jobs.lane import lane_key, shown_requires, with_features
 
 _Key = tuple[str, str, str]
 

@@ -8,8 +8,8 @@ import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from coordination.queue.features import needed_by
-from coordination.queue.reads import NodeMark
+from coordination.jobs.features import needed_by
+from coordination.reads.reader import NodeMark
 from coordination.scheduling.absent_nodes import AbsentNode, waits_for
 from coordination.scheduling.fit import Node, need_of, without_hints
 from coordination.scheduling.late_features import LateFeatures

@@ -36,7 +36,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import NamedTuple
 
-from coordination.queue.lane import Head
+from coordination.jobs.lane import Head
 from coordination.scheduling.candidates import Candidate, Candidates
 from coordination.scheduling.fair_share import FairShares
 from coordination.scheduling.fit import MAX_KNOWN_NEEDS, WHOLE, Need, Node, Offer

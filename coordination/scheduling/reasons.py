@@ -7,8 +7,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from coordination.queue.features import describe
-from coordination.queue.names import shortened_list
+from coordination.jobs.features import describe
+from coordination.jobs.names import shortened_list
 from coordination.scheduling.fit import WHOLE, Need, Node
 from coordination.wording import size
 

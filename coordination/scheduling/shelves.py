@@ -20,7 +20,7 @@ from functools import lru_cache
 from operator import attrgetter
 from typing import Any, NamedTuple
 
-from coordination.queue.lane import Head
+from coordination.jobs.lane import Head
 from coordination.scheduling.fit import MAX_KNOWN_NEEDS, Need
 
 BLOCK = 128  # lanes, at most

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 import apsw
 
-from coordination.queue.file_reads import FileReads
+from coordination.reads.files import FileReads
 from p2p.backup.save import STATE, TREE_LIST
 from p2p.files.durable import delete
 from p2p.files.scan import Scanned, scan

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from coordination.queue.file_names import split_version
+from coordination.jobs.file_names import split_version
 from p2p.cli.client import Usage
 
 NEWEST = ("latest", "newest")

@@ -305,8 +305,8 @@ def _checked(jobs: Sequence[FileJob], beside: Path) -> list[FileJob]:
     to what a node accepts. Folders are looked for from `beside`. Raises Unreadable."""
     from pydantic import ValidationError
 
-    from coordination.queue.job import JobSpec
-    from coordination.queue.validation import first_problem
+    from coordination.jobs.job import JobSpec
+    from coordination.jobs.validation import first_problem
 
     now = {"now": time.time(), "local": True}
     found: list[FileJob] = []

@@ -9,7 +9,7 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
-from coordination.queue.output_paths import normalize
+from coordination.jobs.output_paths import normalize
 from p2p.cli.client import Usage
 
 

@@ -13,7 +13,7 @@ from coordination.errors import InvalidInput
 
 
 class Needs(TypedDict, total=False):
-    """See `coordination.queue.job.Requires`."""
+    """See `coordination.jobs.job.Requires`."""
 
     cpus: float
     memory_mb: int | str
@@ -30,7 +30,7 @@ class Needs(TypedDict, total=False):
 
 
 class Fields(Needs, total=False):
-    """See `coordination.queue.job.JobSpec`."""
+    """See `coordination.jobs.job.JobSpec`."""
 
     name: str
     group: str

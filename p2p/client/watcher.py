@@ -15,7 +15,7 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 from coordination.errors import CoordinationError, Refused
-from coordination.queue.ended_jobs import STATES
+from coordination.reads.ended_jobs import STATES
 from p2p.client.connection import Connection, Interrupted
 
 log = logging.getLogger(__name__)

@@ -15,6 +15,7 @@ from dataclasses import asdict, replace
 from typing import Any, Protocol
 
 from coordination.errors import OutcomeUnknown, Refused
+from coordination.jobs.features import FIRST_RELEASE, SECOND_RELEASE
 from coordination.leader.departures import DepartureOrder, Remaining
 from coordination.leader.dispatcher import Beat, Dispatcher, WorkerCapacity
 from coordination.leader.file_holders import FilesReport
@@ -25,7 +26,6 @@ from coordination.leader.lost_files import Absence
 from coordination.leader.snapshot_keeper import SnapshotReceipt
 from coordination.leader.snapshot_offers import Candidate, SnapshotOffer
 from coordination.queue.commands import AttemptDone, AttemptLog, Began
-from coordination.queue.features import FIRST_RELEASE, SECOND_RELEASE
 from coordination.scheduling.fit import GpuOffer, Offer
 from p2p.cluster.leader_tracker import Deposed, LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable

@@ -21,8 +21,8 @@ from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.file_expiry import FileExpiry
 from coordination.leader.file_reports import MissingFiles, all_missing
 from coordination.leader.lost_files import LOST, Absence
-from coordination.queue.file_owners import INPUTS, LOGS, NAME, OUTPUTS, SCHEDULE, SNAPSHOT, Owner
-from coordination.queue.file_reads import Version
+from coordination.reads.file_owners import INPUTS, LOGS, NAME, OUTPUTS, SCHEDULE, SNAPSHOT, Owner
+from coordination.reads.files import Version
 from coordination.scheduling.space import shortage
 from p2p.files.node_files import NodeFiles
 from p2p.loops.base import Loop

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from config.settings import QueueSettings
+from coordination.jobs.schedules import Schedule
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.recurring import Scheduler
-from coordination.queue.schedules import Schedule
 from coordination.unified_queue_populator import Populator
 from p2p.loops.base import TRANSIENT_ERRORS, Loop
 

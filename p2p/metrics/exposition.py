@@ -18,7 +18,7 @@ from prometheus_client.core import Metric
 from prometheus_client.gc_collector import GCCollector
 from prometheus_client.process_collector import ProcessCollector
 
-from coordination.queue.reads import QueueReader
+from coordination.reads.reader import QueueReader
 from p2p.metrics import consensus, files, machine, work
 from p2p.metrics.parts import Parts
 from p2p.metrics.renderer import Renderer, prefers_openmetrics, text_of

@@ -15,7 +15,7 @@ from coordination.events import Event
 from coordination.events import EventType as E
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.queue_stats import QueueStats
-from coordination.queue.reads import QueueReader
+from coordination.reads.reader import QueueReader
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.peer_client import PeerClient

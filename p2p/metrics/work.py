@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import time
 
+from coordination.jobs.job import JobState
 from coordination.leader import queue_stats
 from coordination.leader.queue_stats import BOUNDS_SECONDS
-from coordination.queue.job import JobState
-from coordination.queue.reads import QueueReader
+from coordination.reads.reader import QueueReader
 from p2p.histograms import HistogramSnapshot
 from p2p.loops.health_monitor import HealthMonitorLoop
 from p2p.loops.reaper import JobReaperLoop

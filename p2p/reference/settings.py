@@ -11,9 +11,9 @@ from pydantic import BaseModel, SecretStr
 from pydantic.fields import FieldInfo
 
 from config.settings import Settings, parser
-from coordination.queue.kinds import Catalogue, Kind, Populate
-from coordination.queue.schedules import Schedule
-from coordination.queue.training_loops import TrainingLoop
+from coordination.jobs.kinds import Catalogue, Kind, Populate
+from coordination.jobs.schedules import Schedule
+from coordination.jobs.training_loops import TrainingLoop
 from p2p.api.server.openapi import normalized
 from p2p.reference.fields import table, type_of, value_of
 

@@ -21,8 +21,8 @@ from typing import Any
 
 from config import submitter
 from config.settings import WorkerSettings
-from coordination.queue import trace
-from coordination.queue.validation import MAX_DEPTH, nested_deeper
+from coordination.jobs.validation import MAX_DEPTH, nested_deeper
+from coordination.reads import trace
 from coordination.scheduling.fit import Offer, Shape, take, with_defaults
 from p2p.raft.storage.room import is_full, take_room
 from p2p.runner.client import StartSpec

@@ -22,7 +22,7 @@ import sysconfig
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from coordination.queue.features import programs
+from coordination.jobs.features import programs
 from p2p.startup import import_path
 from p2p.worker import uv_guard
 

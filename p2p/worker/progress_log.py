@@ -1,6 +1,6 @@
 """Keeps what each attempt has reported in its ``progress.json`` over time, in a file of its folder: a line each time.
 
-Only the numbers are kept, for `coordination.curves`. The file has at most `MOST_BYTES`: then every other line goes, so
+Only the numbers are kept, for `coordination.reads.curves`. The file has at most `MOST_BYTES`: then every other line goes, so
 that a month of training takes no more room than a day, and its curve keeps its shape.
 
 Between two heartbeats a job may report many times. One that wants every report to be kept writes them itself, a JSON
@@ -15,7 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from coordination.curves import Sample, has_too_many, numbers_of
+from coordination.reads.curves import Sample, has_too_many, numbers_of
 from p2p.worker.allocations import MAX_PROGRESS_BYTES, read_json
 from p2p.worker.report_file import FLAGS, TICK_SECONDS, TOO_MANY, ReportFiles, Window, gaps_in
 

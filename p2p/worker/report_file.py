@@ -21,8 +21,8 @@ from itertools import islice
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from coordination.curves import MOST_NUMBERS, Sample, has_too_many, numbers_of
-from coordination.queue.validation import MAX_DEPTH, nested_deeper
+from coordination.jobs.validation import MAX_DEPTH, nested_deeper
+from coordination.reads.curves import MOST_NUMBERS, Sample, has_too_many, numbers_of
 
 REPORTS = "reports.jsonl"
 MOST_BYTES = 16 << 20  # read at a time; if more is unread, only the end of the file is read

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 import yaml
 
-from coordination.queue.job import JobState
+from coordination.jobs.job import JobState
 from p2p.metrics.catalogue import CATALOGUE, FAMILIES, ReportedBy
 from tests.certificates import Authority
 from tests.cluster.channel import Channel, kept, no_secret

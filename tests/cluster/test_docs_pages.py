@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from coordination.queue.kinds import Kinds
+from coordination.jobs.kinds import Kinds
 from tests.documents import Page, activated, run
 from tests.monitoring import MONITORING
 from tests.nodes import free_port, node_offering, wait_until

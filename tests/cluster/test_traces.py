@@ -17,7 +17,7 @@ import yaml
 
 from config.settings import TracingSettings
 from coordination.events import Event, EventType
-from coordination.queue import trace
+from coordination.reads import trace
 from p2p.tracing import Tracer
 from tests.collector import Collector, Received
 from tests.documents import Page, run

@@ -1,6 +1,6 @@
 """``/curves``: the numbers that jobs have reported, each as a chart with a line for each job.
 
-Brings together what `coordination.curves` draws: the result from the journal, and what each attempt has reported from
+Brings together what `coordination.reads.curves` draws: the result from the journal, and what each attempt has reported from
 the node that had it, or from the stored copy. An attempt that has neither is missing, and the answer says so.
 """
 
@@ -14,8 +14,8 @@ from urllib.parse import quote, urlencode
 
 from aiohttp import web
 
-from coordination.curves import Chart, Curve, Sample, has_too_many, laid_over, of_job, thinned
 from coordination.errors import InvalidInput, Refused
+from coordination.reads.curves import Chart, Curve, Sample, has_too_many, laid_over, of_job, thinned
 from p2p.api.responses.curves import Curves
 from p2p.api.routes import stored_logs
 from p2p.api.routes.logs import attempt_worker

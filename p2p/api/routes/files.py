@@ -12,13 +12,13 @@ from aiohttp import web
 from pydantic import AfterValidator, Field
 
 from coordination.errors import OutcomeUnknown, Refused
+from coordination.jobs.file_names import NAME as FILE_NAME
+from coordination.jobs.file_names import check_name, split_version
+from coordination.jobs.job import Root, ShortWord, StrictModel, Whole
 from coordination.leader.file_reports import all_missing
 from coordination.leader.lost_files import LOST
 from coordination.queue import commands as c
-from coordination.queue.file_names import NAME as FILE_NAME
-from coordination.queue.file_names import check_name, split_version
-from coordination.queue.file_reads import Version
-from coordination.queue.job import Root, ShortWord, StrictModel, Whole
+from coordination.reads.files import Version
 from p2p.api.responses.files import DroppedFiles, FileList, FileVersions, MissingFileList, NodeFilesRoom, PutAnswer
 from p2p.api.routes.history import NODE
 from p2p.api.routes.job_space import free_trees

@@ -17,9 +17,9 @@ from pydantic import Field, ValidationError
 
 from config import submitter
 from coordination.errors import Refused
+from coordination.jobs.job import Root, StrictModel
 from coordination.queue import commands as c
-from coordination.queue.file_usage import Target
-from coordination.queue.job import Root, StrictModel
+from coordination.reads.file_usage import Target
 from p2p.api.responses.space import DeletedJobFiles, FileUsage
 from p2p.api.routes.worker import JobId
 from p2p.api.server.bodies import check_query, read_raw

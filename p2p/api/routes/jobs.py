@@ -9,14 +9,14 @@ from pydantic import Field
 
 from config import submitter
 from coordination.errors import InvalidInput, Refused
+from coordination.jobs.job import MAX_BATCH_JOBS, JobSpec, JobState, StrictModel, Text
 from coordination.operations import check_text
-from coordination.queue import trace
-from coordination.queue.ended_jobs import MARK, mark_of
-from coordination.queue.ended_jobs import STATES as ENDED_STATES
-from coordination.queue.job import MAX_BATCH_JOBS, JobSpec, JobState, StrictModel, Text
-from coordination.queue.job_list import CURSOR as CURSOR_PATTERN
-from coordination.queue.job_list import FIRST, place_of
-from coordination.queue.reads import MAX_PAGE
+from coordination.reads import trace
+from coordination.reads.ended_jobs import MARK, mark_of
+from coordination.reads.ended_jobs import STATES as ENDED_STATES
+from coordination.reads.job_list import CURSOR as CURSOR_PATTERN
+from coordination.reads.job_list import FIRST, place_of
+from coordination.reads.reader import MAX_PAGE
 from p2p.api.responses.jobs import (
     ArrayRecord,
     JobList,

@@ -9,8 +9,8 @@ from pydantic import Field
 
 from coordination.errors import InvalidInput
 from coordination.health import from_a_copy
+from coordination.jobs.job import Number, StrictModel, Text
 from coordination.leader.departures import FOR_REMOVAL
-from coordination.queue.job import Number, StrictModel, Text
 from p2p.api.responses.node import BriefStatus, Health, Index, Mark, Nodes, Ready, ShuttingDown, Status
 from p2p.api.routes.departures import with_departure
 from p2p.api.routes.queue import Nothing

@@ -9,9 +9,9 @@ from pydantic import Field
 
 from coordination.daemon_types import DaemonType
 from coordination.health import from_a_copy
+from coordination.jobs.job import KindName, Number, ShortWord, StrictModel, Text, Whole
 from coordination.leader.queue_stats import MINUTES
 from coordination.operations import DEFAULT_STUCK_SECONDS
-from coordination.queue.job import KindName, Number, ShortWord, StrictModel, Text, Whole
 from p2p.api.responses.jobs import FailedAttempts, FailureList, StuckJobs
 from p2p.api.responses.queue import (
     Added,

@@ -8,8 +8,8 @@ from aiohttp import web
 from pydantic import Field
 
 from coordination.errors import InvalidInput
-from coordination.queue.job import ShortWord
-from coordination.queue.schedules import Schedule
+from coordination.jobs.job import ShortWord
+from coordination.jobs.schedules import Schedule
 from p2p.api.responses.queue import Dropped, ScheduleList, ScheduleRecord
 from p2p.api.routes.queue import Nothing
 from p2p.api.server.bodies import read_object

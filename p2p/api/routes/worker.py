@@ -13,11 +13,11 @@ from pydantic import Field
 
 from config import json_text
 from coordination.errors import InvalidInput, Refused
+from coordination.jobs.features import SECOND_RELEASE
+from coordination.jobs.job import Number, ShortWord, StrictModel, Text, Whole
 from coordination.leader.dispatcher import Beat, WorkerCapacity
 from coordination.leader.leases import ActivityReport, Notice
 from coordination.queue.commands import AttemptDone, Began
-from coordination.queue.features import SECOND_RELEASE
-from coordination.queue.job import Number, ShortWord, StrictModel, Text, Whole
 from coordination.scheduling.fit import GpuOffer, Offer
 from p2p.api.responses.worker import Claimed, Finished, FinishedMany, Heard
 from p2p.api.server.bodies import read_object, validate

@@ -20,7 +20,7 @@ from pydantic import BaseModel, ValidationError
 
 from config import json_text
 from coordination.errors import InvalidInput
-from coordination.queue.validation import MAX_DEPTH, first_problem, nested_deeper
+from coordination.jobs.validation import MAX_DEPTH, first_problem, nested_deeper
 from p2p.api.server.errors import Problem
 from p2p.files.link import BYTES
 

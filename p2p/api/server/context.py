@@ -22,7 +22,7 @@ from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.leader_events import LeaderEvents
 from coordination.operations import Operations
 from coordination.queue.keys import new_key
-from coordination.queue.reads import ENTRIES_READ
+from coordination.reads.reader import ENTRIES_READ
 from p2p.api.server.bodies import is_msgpack
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import CONSISTENCY, MIN_INDEX

@@ -32,7 +32,7 @@ from yarl import URL
 from coordination.errors import CoordinationError
 from coordination.leader.proposals import REQUEST_NAME, RequestName
 from coordination.queue.keys import new_key
-from coordination.queue.reads import ENTRIES_READ
+from coordination.reads.reader import ENTRIES_READ
 from p2p import tls
 from p2p.api.server.bodies import read_raw
 from p2p.api.server.context import MADE_KEY, Context

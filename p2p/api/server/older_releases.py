@@ -1,4 +1,4 @@
-"""Rejects requests that a cluster in the middle of an upgrade cannot carry out (see `coordination.queue.features`).
+"""Rejects requests that a cluster in the middle of an upgrade cannot carry out (see `coordination.jobs.features`).
 
 The leader checks jobs itself, but only for the features that its release knows. So the node that receives a request
 checks it on behalf of an older leader.
@@ -13,9 +13,9 @@ from typing import Any
 from aiohttp import web
 
 from coordination.errors import Refused
-from coordination.queue import features
+from coordination.jobs import features
+from coordination.jobs.features import FEATURES
 from coordination.queue.commands import FILES, LEVEL
-from coordination.queue.features import FEATURES
 from p2p.api.server.bodies import decode, is_msgpack, read_raw
 from p2p.api.server.context import Context
 from p2p.cluster.cluster import Cluster

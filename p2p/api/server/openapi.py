@@ -229,7 +229,7 @@ def normalized(schema: Any) -> Any:
             result[name] = {key: normalized(inner) for key, inner in value.items()}
         elif name != "title":
             result[str(_BOUNDS.get(name, name))] = value if name in ("default", "enum", "const") else normalized(value)
-    if "x-or" in result:  # `coordination.queue.job`: what is accepted beside the field's own type
+    if "x-or" in result:  # `coordination.jobs.job`: what is accepted beside the field's own type
         beside: dict[str, Any] = {name: result.pop(name) for name in ("description", "default") if name in result}
         result = {"anyOf": [*result.pop("x-or"), result][::-1], **beside}
     patterns = result.pop("patternProperties", {})

@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-from coordination.progress import WAITS_FOR_UPGRADE
+from coordination.reads.progress import WAITS_FOR_UPGRADE
 from p2p.cli import outcome
 from p2p.cli.output.arrays import members, name_of, time_left
 from p2p.cli.output.cluster import age, clock, files_of, last_line, size_of, span

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import replace
 
+from coordination.jobs import features
 from coordination.leader.dispatcher import WorkerCapacity
-from coordination.queue import features
 from coordination.scheduling.fit import GpuOffer
 from p2p.cluster.dispatcher_client import LeaderDispatcher
 from p2p.worker.agent.gang_ports import GangPorts

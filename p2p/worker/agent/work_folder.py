@@ -15,7 +15,7 @@ from functools import partial
 from pathlib import Path
 
 from coordination import job_warnings
-from coordination.queue.job import INPUT_MODE
+from coordination.jobs.job import INPUT_MODE
 from p2p.files.copy_folder import copy_folder
 from p2p.files.durable import delete
 from p2p.files.input_paths import PathBlocked, make_parents, remove_conflicts

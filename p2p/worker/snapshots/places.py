@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable
 from pathlib import Path
 from typing import NamedTuple
 
-from coordination.queue.output_paths import outermost
+from coordination.jobs.output_paths import outermost
 from p2p.files.choose import MADE_ANEW, MARKS, OF_A_NODE
 from p2p.worker.allocations import LocalJob
 

@@ -11,8 +11,8 @@ from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from dataclasses import fields
 from typing import Any, NamedTuple
 
-from coordination.queue.features import FEATURES
-from coordination.queue.lane import HINTS
+from coordination.jobs.features import FEATURES
+from coordination.jobs.lane import HINTS
 from coordination.scheduling.candidates import Candidate, Candidates
 from coordination.scheduling.fit import Gpu, GpuOffer, Need, Node, Offer, without_hints
 from coordination.scheduling.planner import Key, Lane, Planner, Turn, TurnKind, _Round

@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+from coordination.jobs.kinds import Kinds
 from coordination.leader.dispatcher import Dispatcher, WorkerCapacity
 from coordination.leader.leases import Notice
 from coordination.queue import commands as c
-from coordination.queue.kinds import Kinds
 from coordination.scheduling.fit import Offer
 from tests.unit.coordination.drive import new_job
 from tests.unit.coordination.test_new_leader import LEASE, LocalLeader

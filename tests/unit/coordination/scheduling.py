@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from itertools import count
 from typing import Any
 
-from coordination.queue.lane import Head
+from coordination.jobs.lane import Head
 from coordination.scheduling.candidates import Candidates
 from coordination.scheduling.fair_share import FairShares
 from coordination.scheduling.fit import GpuOffer, Need, Node, Offer, compile_need, with_defaults

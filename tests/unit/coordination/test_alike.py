@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from coordination.errors import InvalidInput
-from coordination.queue.job import JobSpec
-from coordination.queue.kinds import Kinds
-from coordination.queue.submission import Submission
+from coordination.jobs.job import JobSpec
+from coordination.jobs.kinds import Kinds
+from coordination.jobs.submission import Submission
 
 NOW = 1_700_000_000_000
 KINDS = Kinds({})

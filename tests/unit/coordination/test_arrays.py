@@ -12,13 +12,13 @@ from typing import Any
 import pytest
 
 from coordination.errors import InvalidInput, Refused
+from coordination.jobs.kinds import Kind, Kinds
+from coordination.jobs.submission import Submission
 from coordination.queue import arrays
 from coordination.queue import commands as c
 from coordination.queue.arrays import MAX_MEMBERS, MOST_AHEAD, MOST_AT_ONCE, parse
-from coordination.queue.kinds import Kind, Kinds
-from coordination.queue.reads import QueueReader
 from coordination.queue.state_machine import QueueState
-from coordination.queue.submission import Submission
+from coordination.reads.reader import QueueReader
 from tests.unit.coordination.drive import T0, Queue, connection, dump, new_job
 
 SPEC = b'{"command":["run","--n","{array_index}"],"params":{"seed":"s{array_index}"},"env":{"N":"{array_index}"}}'

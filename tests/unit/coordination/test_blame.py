@@ -10,7 +10,7 @@ import pytest
 from coordination.leader.node_maintenance import BY_ITSELF, FIRST_PAUSE_MS, LACKING_MS
 from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
-from coordination.queue.tries import CompletedJob, TriedJob
+from coordination.reads.tries import CompletedJob, TriedJob
 from coordination.scheduling.blame import JOBS_OF_ONE, WELL_MS, Elsewhere, is_the_nodes_fault
 from coordination.scheduling.fit import GpuOffer, Offer
 from tests.unit.coordination.drive import T0

@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 
+from coordination.jobs.job import Requires
 from coordination.queue import commands as c
-from coordination.queue.job import Requires
 from coordination.scheduling.fit import Node, Offer, take, with_defaults
 from coordination.scheduling.planner import PlanPolicy
 from tests.unit.coordination import brute_force

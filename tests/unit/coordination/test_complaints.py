@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from coordination.queue.error_groups import MOST_ASKED, FailedJob, error_groups, error_key, last_line
+from coordination.reads.error_groups import MOST_ASKED, FailedJob, error_groups, error_key, last_line
 
 TRACEBACK = 'exit code 1: Traceback (most recent call last):\n  File "a.py", line 3\nValueError: the board is full\n'
 

@@ -10,12 +10,12 @@ from typing import Any
 
 import pytest
 
+from coordination.jobs.kinds import Kinds
+from coordination.jobs.submission import LISTED, Submission
 from coordination.queue import commands as c
 from coordination.queue import dependencies
-from coordination.queue.kinds import Kinds
-from coordination.queue.reads import QueueReader
 from coordination.queue.state_machine import QueueState
-from coordination.queue.submission import LISTED, Submission
+from coordination.reads.reader import QueueReader
 from tests.unit.coordination.drive import T0, Queue, connection, dump, new_job
 
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from coordination.queue import ended_jobs
-from coordination.queue.ended_jobs import Mark, mark_of
-from coordination.queue.reads import QueueReader
+from coordination.reads import ended_jobs
+from coordination.reads.ended_jobs import Mark, mark_of
+from coordination.reads.reader import QueueReader
 from tests.unit.coordination.drive import Queue, new_job
 
 Read = Callable[..., list[str]]

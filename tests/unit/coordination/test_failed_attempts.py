@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from coordination.queue import failed_attempts
-from coordination.queue.failed_attempts import by_node
-from coordination.queue.reads import QueueReader
+from coordination.reads import failed_attempts
+from coordination.reads.failed_attempts import by_node
+from coordination.reads.reader import QueueReader
 from tests.unit.coordination.drive import DAY, T0, Queue, new_job
 
 

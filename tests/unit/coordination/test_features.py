@@ -11,13 +11,13 @@ from typing import Any
 import pytest
 
 from coordination.errors import OutcomeUnknown, Refused
+from coordination.jobs import features
+from coordination.jobs.features import FEATURES, FIRST_RELEASE, NEEDS, SECOND_RELEASE, Feature
+from coordination.jobs.job import JobSpec, Requires
 from coordination.leader.dispatcher import WorkerCapacity
 from coordination.leader.work_alerts import work_alerts
 from coordination.queue import commands as c
-from coordination.queue import features
-from coordination.queue.features import FEATURES, FIRST_RELEASE, NEEDS, SECOND_RELEASE, Feature
 from coordination.queue.file_table import Outputs
-from coordination.queue.job import JobSpec, Requires
 from coordination.scheduling.fit import Offer
 from p2p.cluster.dispatcher_client import capacity_message, capacity_of
 from tests.unit.coordination.office import LeaderWithWorkers

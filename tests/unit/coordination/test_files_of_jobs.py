@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 
 from coordination.errors import Refused
+from coordination.jobs.kinds import Kinds
+from coordination.jobs.submission import LARGE_BYTES, Submission
 from coordination.queue import commands as c
-from coordination.queue.file_reads import Version
 from coordination.queue.file_table import KEPT, Outputs, Saved
-from coordination.queue.kinds import Kinds
-from coordination.queue.reads import QueueReader
-from coordination.queue.submission import LARGE_BYTES, Submission
+from coordination.reads.files import Version
+from coordination.reads.reader import QueueReader
 from coordination.scheduling.fit import need_of
 from tests.unit.coordination.drive import Queue, new_job
 from tests.unit.coordination.office import LeaderWithWorkers

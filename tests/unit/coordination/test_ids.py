@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from coordination.queue.reads import QueueReader
-from coordination.queue.submission import new_ids
+from coordination.jobs.submission import new_ids
+from coordination.reads.reader import QueueReader
 from tests.unit.coordination.drive import Queue, new_job
 
 

@@ -9,11 +9,11 @@ import pytest
 
 from config.settings import ROOT
 from coordination.errors import InvalidInput
+from coordination.jobs.kinds import Kinds
+from coordination.jobs.submission import Submission
+from coordination.jobs.training_loops import TrainingLoop
 from coordination.leader.iterations import LastJob, Progress, Step, jobs_of, next_step, tags_of, weights_of
-from coordination.queue.file_reads import Version
-from coordination.queue.kinds import Kinds
-from coordination.queue.submission import Submission
-from coordination.queue.training_loops import TrainingLoop
+from coordination.reads.files import Version
 from examples.learner.__main__ import build_parser
 
 A, B = "a" * 64, "b" * 64

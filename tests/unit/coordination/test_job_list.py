@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from coordination.queue import job_list
-from coordination.queue.job_list import FIRST, place_of
-from coordination.queue.reads import QueueReader
+from coordination.reads import job_list
+from coordination.reads.job_list import FIRST, place_of
+from coordination.reads.reader import QueueReader
 from tests.unit.coordination.drive import MINUTE, Queue, new_job
 
 Look = Callable[..., list[str]]

@@ -10,13 +10,13 @@ from typing import Any
 import pytest
 
 from coordination.errors import OutcomeUnknown
+from coordination.jobs.kinds import Kind, Kinds
+from coordination.jobs.training_loops import TrainingLoop
 from coordination.leader.file_holders import FilesReport
 from coordination.leader.loop_keeper import KEPT_VERSIONS, REPORTED_SECONDS, LoopKeeper
 from coordination.queue import commands as c
-from coordination.queue.file_reads import Version
 from coordination.queue.file_table import Outputs
-from coordination.queue.kinds import Kind, Kinds
-from coordination.queue.training_loops import TrainingLoop
+from coordination.reads.files import Version
 from coordination.unified_queue_populator import Populator
 from tests.unit.coordination.office import LeaderWithWorkers
 

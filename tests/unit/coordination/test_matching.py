@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
+from coordination.jobs.lane import LaneKey, lane_text
 from coordination.leader.dispatcher import WorkerCapacity
 from coordination.leader.rounds import ENDS_SLACK_MS, MOST_HEADS, master_port
 from coordination.queue import commands as c
-from coordination.queue.lane import LaneKey, lane_text
 from coordination.scheduling.fit import Offer
 from coordination.scheduling.planner import NEVER, SPARED_AFTER, SPARED_MS
 from tests.patience import HUNG

@@ -10,9 +10,9 @@ import pytest
 
 from config.settings import ROOT
 from coordination.errors import Refused
-from coordination.queue.reads import QueueReader
 from coordination.queue.sql import migrations
 from coordination.queue.state_machine import SCHEMA_VERSION, QueueState
+from coordination.reads.reader import QueueReader
 from tests.unit.coordination.drive import T0, Queue, connection, dump
 
 DATA = ROOT / "tests/data"

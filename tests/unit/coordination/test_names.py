@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from coordination.queue.names import NameIndex, model_pattern, shortened_list
+from coordination.jobs.names import NameIndex, model_pattern, shortened_list
 
 GPUS = [
     "NVIDIA A100-SXM4-80GB", "NVIDIA A100-SXM4-40GB", "NVIDIA A100-PCIE-40GB", "NVIDIA A100 80GB PCIe", "NVIDIA A40",

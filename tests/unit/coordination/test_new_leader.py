@@ -13,11 +13,11 @@ from typing import Any, TypeVar
 import pytest
 
 from coordination.events import EventBus
+from coordination.jobs.kinds import Kinds
 from coordination.leader.dispatcher import Dispatcher
 from coordination.queue import commands as c
-from coordination.queue.kinds import Kinds
-from coordination.queue.reads import QueueReader
 from coordination.queue.state_machine import QueueState
+from coordination.reads.reader import QueueReader
 from tests.unit.coordination.drive import T0, new_job
 
 LEASE = 30_000

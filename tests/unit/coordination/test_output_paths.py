@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 from coordination.errors import InvalidInput, Refused
+from coordination.jobs.features import FEATURES, needed_by
+from coordination.jobs.kinds import Kind, Kinds
+from coordination.jobs.submission import Submission
 from coordination.leader.recurring import Scheduler
 from coordination.leader.rounds import WorkerCapacity
-from coordination.queue.features import FEATURES, needed_by
-from coordination.queue.kinds import Kind, Kinds
-from coordination.queue.submission import Submission
 from coordination.scheduling.fit import Offer
 from p2p.worker.allocations import LocalJob
 from tests.unit.coordination.test_features import ROOT, Leader

@@ -16,8 +16,8 @@ from coordination.leader import batches
 from coordination.leader.batches import MOST_ITEMS
 from coordination.leader.dispatcher import TOGETHER
 from coordination.queue import commands as c
-from coordination.queue.reads import QueueReader
 from coordination.queue.state_machine import QueueState
+from coordination.reads.reader import QueueReader
 from tests.unit.coordination.drive import T0, Queue, dump, new_job
 from tests.unit.coordination.office import LeaderWithWorkers
 from tests.unit.coordination.test_earlier_builds import Journal

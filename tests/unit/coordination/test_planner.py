@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from coordination.queue.lane import Head
+from coordination.jobs.lane import Head
 from coordination.scheduling.candidates import Candidates
 from coordination.scheduling.fair_share import FairShares
 from coordination.scheduling.fit import Need, Offer

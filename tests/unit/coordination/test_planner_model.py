@@ -12,7 +12,7 @@ from typing import Any
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from coordination.queue.lane import Head
+from coordination.jobs.lane import Head
 from coordination.scheduling.candidates import Candidates
 from coordination.scheduling.fair_share import FairShares
 from coordination.scheduling.fit import Offer

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from coordination.progress import Report, how_far, seconds_left
+from coordination.reads.progress import Report, how_far, seconds_left
 
 
 @pytest.mark.parametrize(

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from coordination.queue import commands as c
-from coordination.queue.reads import QueueReader
 from coordination.queue.sql import statements
 from coordination.queue.state_machine import QueueState
+from coordination.reads.reader import QueueReader
 from tests.unit.coordination.drive import T0, connection, new_job
 
 # These read whole tables on purpose; none of those grows with the number of jobs, but that of `ahead`, which is asked

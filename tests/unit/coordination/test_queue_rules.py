@@ -14,7 +14,6 @@ from coordination.events import EventType as E
 from coordination.queue import commands as c
 from coordination.queue.commands import UnknownCommand
 from coordination.queue.pruning import KEY_AGE_MS
-from coordination.queue.reads import QueueReader
 from coordination.queue.retry import MAX_BACKOFF_MS
 from coordination.queue.state_machine import (
     DIGEST_RULES,
@@ -23,6 +22,7 @@ from coordination.queue.state_machine import (
     MAX_HISTORY,
     QueueState,
 )
+from coordination.reads.reader import QueueReader
 from tests.unit.coordination.drive import DAY, T0, Queue, connection, dump, new_job
 
 

@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from coordination.events import EventType as E
+from coordination.jobs.job import exit_codes, is_exit_code_of
 from coordination.queue import commands as c
-from coordination.queue.job import exit_codes, is_exit_code_of
-from coordination.queue.reads import QueueReader
 from coordination.queue.state_machine import MAX_AVOIDED, MAX_ERROR_CHARS
+from coordination.reads.reader import QueueReader
 from tests.unit.coordination.drive import Queue, new_job
 
 

@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from coordination.errors import InvalidInput, Refused
+from coordination.jobs.kinds import Kind, Kinds
+from coordination.jobs.schedules import Schedule
 from coordination.leader.recurring import FILE, Scheduler
 from coordination.queue import commands as c
-from coordination.queue.kinds import Kind, Kinds
-from coordination.queue.schedules import Schedule
 from p2p.loops.queue_loops import SchedulerLoop
 from tests.unit.coordination.drive import T0
 from tests.unit.coordination.test_new_leader import LocalLeader

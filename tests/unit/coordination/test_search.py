@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from coordination.queue import reads
-from coordination.queue.reads import QueueReader
+from coordination.reads import reader as reads
+from coordination.reads.reader import QueueReader
 from tests.unit.coordination.drive import Queue, new_job
 
 WORDS = [

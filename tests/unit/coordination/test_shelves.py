@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordination.queue.lane import Head
+from coordination.jobs.lane import Head
 from coordination.scheduling.fit import Need
 from coordination.scheduling.shelves import START, Ask, Shelves
 from tests.unit.coordination.scheduling import box, need

@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from coordination.job_warnings import drops_results
+from coordination.jobs.features import FEATURES
 from coordination.leader.dispatcher import Beat
 from coordination.leader.leases import ActivityReport
 from coordination.operations import Operations
-from coordination.queue.features import FEATURES
 from tests.unit.coordination.test_features import Leader
 from tests.unit.coordination.test_new_leader import leading
 

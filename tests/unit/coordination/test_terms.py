@@ -14,8 +14,8 @@ from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.dispatcher import Beat, WorkerCapacity
 from coordination.leader.leases import ActivityReport, Lease, LeaseTable
 from coordination.queue import commands as c
-from coordination.queue.reads import QueueReader
 from coordination.queue.state_machine import QueueState
+from coordination.reads.reader import QueueReader
 from coordination.scheduling.fit import Offer
 from tests.patience import HUNG
 from tests.unit.coordination.drive import T0, new_job

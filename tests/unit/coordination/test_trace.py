@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from coordination.queue import trace
-from coordination.queue.submission import id_time_ms, new_ids
+from coordination.jobs.submission import id_time_ms, new_ids
+from coordination.reads import trace
 
 JOB, OTHER_JOB = new_ids(999_000, 2, random.Random(7).randbytes)
 PARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from pydantic import ValidationError
 
-from coordination.queue.job import JobSpec
-from coordination.queue.kinds import Catalogue
-from coordination.queue.validation import first_problem, join
+from coordination.jobs.job import JobSpec
+from coordination.jobs.kinds import Catalogue
+from coordination.jobs.validation import first_problem, join
 
 
 def problem(body: Any, model: Any = JobSpec, prefix: str = "") -> tuple[str, str]:

@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from coordination.queue.job import JobSpec
+from coordination.jobs.job import JobSpec
 from examples.learner import iteration
 from examples.learner.__main__ import main
 from examples.learner.game import load_rules

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from config.settings import WorkerSettings
-from coordination.queue.job import INPUT_MODE
+from coordination.jobs.job import INPUT_MODE
 from coordination.scheduling.fit import Offer
 from p2p.files.scan import scan
 from p2p.worker import input_notes, overlays

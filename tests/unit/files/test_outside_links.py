@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from coordination.errors import InvalidInput
-from coordination.queue.kinds import Kinds
-from coordination.queue.submission import Submission
+from coordination.jobs.kinds import Kinds
+from coordination.jobs.submission import Submission
 from p2p.files import outside_links
 from p2p.files.scan import scan
 from p2p.files.tree import BadTree

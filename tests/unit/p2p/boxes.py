@@ -25,15 +25,15 @@ from coordination.clock import SystemClock
 from coordination.daemon_manager import Supervisor
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.events import EventBus
+from coordination.jobs.kinds import Kinds
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.leader_events import LeaderEvents
 from coordination.leader.queue_stats import QueueStats
 from coordination.leader.recurring import Scheduler
 from coordination.operations import Operations
 from coordination.queue import commands as c
-from coordination.queue.kinds import Kinds
-from coordination.queue.reads import QueueReader
 from coordination.queue.state_machine import QueueState
+from coordination.reads.reader import QueueReader
 from coordination.unified_queue_populator import Populator
 from p2p.api import app as api
 from p2p.api.server.context import Context

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from coordination.errors import InvalidInput
-from coordination.queue.job import JobSpec, Requires
+from coordination.jobs.job import JobSpec, Requires
 from p2p.client.fields import Fields, Needs, body_of
 
 # The client fills these.

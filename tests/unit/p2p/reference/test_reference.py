@@ -11,8 +11,8 @@ from pydantic import BaseModel
 
 from config.settings import Settings
 from coordination.events import EVENTS, EventType
-from coordination.queue.kinds import Catalogue, Kind, Populate
-from coordination.queue.schedules import Schedule
+from coordination.jobs.kinds import Catalogue, Kind, Populate
+from coordination.jobs.schedules import Schedule
 from p2p.api.app import routes
 from p2p.api.server.openapi import declared
 from p2p.reference.__main__ import PAGES, main

@@ -17,17 +17,17 @@ from pydantic import ValidationError
 
 from config import json_text
 from coordination.errors import InvalidInput
-from coordination.queue import links, output_paths
-from coordination.queue.alike import Pattern, pattern_of
+from coordination.jobs import links, output_paths
+from coordination.jobs.alike import Pattern, pattern_of
+from coordination.jobs.features import needed_by
+from coordination.jobs.job import MAX_BATCH_JOBS, MAX_JOB_BYTES, JobSpec, exit_codes
+from coordination.jobs.kinds import Kinds
+from coordination.jobs.lane import LaneKey, beside_files, lane_text, with_features
+from coordination.jobs.names import NameIndex
+from coordination.jobs.validation import first_problem, join
 from coordination.queue.arrays import MAX_ARRAY_BYTES, parse
 from coordination.queue.commands import Needs, NewJob
-from coordination.queue.features import needed_by
-from coordination.queue.file_reads import Version
-from coordination.queue.job import MAX_BATCH_JOBS, MAX_JOB_BYTES, JobSpec, exit_codes
-from coordination.queue.kinds import Kinds
-from coordination.queue.lane import LaneKey, beside_files, lane_text, with_features
-from coordination.queue.names import NameIndex
-from coordination.queue.validation import first_problem, join
+from coordination.reads.files import Version
 
 LISTED = 10  # so many dependencies or more are kept once, for all jobs that name the same ones
 LARGE_BYTES = 64 << 20  # inputs of this size are worth it to start where they are

@@ -12,9 +12,9 @@ import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from coordination.jobs.names import shortened_list
 from coordination.queue.commands import FILES as FILES_LEVEL
 from coordination.queue.commands import SNAPSHOTS
-from coordination.queue.names import shortened_list
 
 
 class Feature(NamedTuple):

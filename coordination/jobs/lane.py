@@ -52,7 +52,7 @@ def beside_files(text: str, roots: Collection[str]) -> str:
 
 
 def with_features(text: str, features: Collection[str]) -> str:
-    """The lane of jobs that also need these features (`coordination.queue.features`)."""
+    """The lane of jobs that also need these features (`coordination.jobs.features`)."""
     if not features:
         return text
     lane = json.loads(text)

@@ -7,9 +7,10 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from coordination import job_warnings
-from coordination.queue import deleted_files, file_usage, log_table
-from coordination.queue.file_owners import FileOwners
+from coordination.queue import deleted_files, log_table
 from coordination.queue.snapshot_table import Recorded, recorded
+from coordination.reads import file_usage
+from coordination.reads.file_owners import FileOwners
 
 
 class Version(NamedTuple):

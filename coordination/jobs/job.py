@@ -4,7 +4,7 @@
 silently ignored costs its author a night. Sizes, times and lists are taken as flags take them (`config.units`). What
 people type into files is validated with ``strict=False``: there words stand for numbers, and numbers for words.
 
-Resolution against a kind is `coordination.queue.kinds`; the life of a job once it is accepted is
+Resolution against a kind is `coordination.jobs.kinds`; the life of a job once it is accepted is
 `coordination.queue.state_machine`.
 """
 
@@ -28,9 +28,9 @@ from pydantic import (
 from config.submitter import MAX_CHARS as MAX_USER_CHARS
 from config.units import LATEST, listed, mib, moment, seconds
 from config.urls import check_http_url
-from coordination.queue import output_paths
+from coordination.jobs import output_paths
+from coordination.jobs.file_names import split_version
 from coordination.queue.arrays import parse
-from coordination.queue.file_names import split_version
 
 MAX_JOB_BYTES = 1 << 20
 MAX_STDIN_CHARS = 256 << 10

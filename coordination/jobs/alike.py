@@ -11,9 +11,9 @@ from typing import Any, NamedTuple
 
 import orjson
 
+from coordination.jobs.features import of_command
+from coordination.jobs.job import MAX_JOB_BYTES, JobSpec
 from coordination.queue.commands import NewJob
-from coordination.queue.features import of_command
-from coordination.queue.job import MAX_JOB_BYTES, JobSpec
 
 MAX_CHARS = 64 << 10  # of a command; a longer one may be too long
 MAX_ARGUMENTS, MAX_NAME_CHARS = 1_000, 200

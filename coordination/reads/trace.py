@@ -16,8 +16,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from coordination.jobs.submission import id_time_ms
 from coordination.queue.causes import RETRY
-from coordination.queue.submission import id_time_ms
 
 VARIABLE = "TRACEPARENT"
 ENDS = frozenset({"completed", "failed", "cancelled"})

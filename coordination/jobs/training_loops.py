@@ -10,8 +10,8 @@ from typing import Annotated
 
 from pydantic import Field, model_validator
 
-from coordination.queue import output_paths
-from coordination.queue.job import JobSpec, Number, StrictModel
+from coordination.jobs import output_paths
+from coordination.jobs.job import JobSpec, Number, StrictModel
 
 MAX_JOBS = 1_000
 STATE = "state"  # where the jobs find it, in the folder that they start in

@@ -20,18 +20,18 @@ import apsw
 import msgpack
 
 from coordination import job_warnings
+from coordination.jobs.lane import shown_hints, shown_requires
 from coordination.queue.arrays import PLACEHOLDER, STATES, parse, standing
 from coordination.queue.commands import NewJob
 from coordination.queue.dependencies import LIST
-from coordination.queue.ended_jobs import EndedJobs, Mark
-from coordination.queue.error_groups import FailedJob, error_key
-from coordination.queue.failed_attempts import FailedAttempt, failed_attempts
-from coordination.queue.file_reads import FileReads
-from coordination.queue.job_list import JobList
 from coordination.queue.kept_jobs import RetentionReads
-from coordination.queue.lane import shown_hints, shown_requires
 from coordination.queue.sql import statements
-from coordination.queue.tries import CompletedJob, HistoryStep, TriedJob
+from coordination.reads.ended_jobs import EndedJobs, Mark
+from coordination.reads.error_groups import FailedJob, error_key
+from coordination.reads.failed_attempts import FailedAttempt, failed_attempts
+from coordination.reads.files import FileReads
+from coordination.reads.job_list import JobList
+from coordination.reads.tries import CompletedJob, HistoryStep, TriedJob
 
 MAX_PAGE = 1_000
 PAGE_BYTES = 2 << 20  # of what the jobs of one page carry: turning a page into text holds up every other answer
@@ -501,7 +501,7 @@ class QueueReader:
         ]
 
     def failed_attempts(self, since_ms: int) -> tuple[list[FailedAttempt], bool]:
-        """See `coordination.queue.failed_attempts`."""
+        """See `coordination.reads.failed_attempts`."""
         return failed_attempts(self._execute, since_ms)
 
     def failed_since(self, since_ms: int, limit: int) -> list[FailedJob]:

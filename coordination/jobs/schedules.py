@@ -19,7 +19,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 from cronsim import CronSim, CronSimError
 from pydantic import AfterValidator, Field, model_validator
 
-from coordination.queue.job import JobSpec, StrictModel
+from coordination.jobs.job import JobSpec, StrictModel
 
 MACROS = {
     "@hourly": "0 * * * *",

@@ -1,0 +1,1 @@
+"""Read-only queries of the queue, and the reports that are derived from them."""
