@@ -16,7 +16,7 @@ import time
 
 from bench.harness import quantile, report
 from bench.voters import Caller, voters
-from tests.nodes import ClusterProcesses
+from tests.support.nodes import ClusterProcesses
 
 
 def gap(cluster: ClusterProcesses, number: int, tag: str) -> float:

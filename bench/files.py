@@ -34,7 +34,7 @@ from bench.voters import voters
 from p2p.files.link import Link, address
 from p2p.files.scan import scan
 from p2p.files.upload import upload
-from tests.nodes import ClusterProcesses, NodeProcess, free_port
+from tests.support.nodes import ClusterProcesses, NodeProcess, free_port
 
 MIB = 1 << 20
 PARTS = 8  # files that the bytes are in

@@ -25,7 +25,7 @@ import psutil
 from bench.harness import ROOT, BenchNode, node
 from bench.latency import submit_to_start
 from bench.throughput import noop, real
-from tests.builds import unpacked
+from tests.support.builds import unpacked
 
 RELEASE, LEAST = "0afae84", 0.9
 ROUNDS, TRIES = 3, 5

@@ -17,8 +17,8 @@ from typing import Any, NamedTuple
 
 import yaml
 
-from tests.mounts import mounted
-from tests.nodes import ROOT, ClusterProcesses, NodeProcess, wait_until
+from tests.support.mounts import mounted
+from tests.support.nodes import ROOT, ClusterProcesses, NodeProcess, wait_until
 
 MODULE = "tokenizer_of_ours"
 CLOCK = """\

@@ -19,9 +19,9 @@ from typing import Any, NamedTuple
 
 from playwright.sync_api import Page, sync_playwright
 
-from tests.nodes import ROOT, NodeProcess
-from tests.orders import environment
-from tests.terminals import OnTerminal
+from tests.support.cli import environment
+from tests.support.nodes import ROOT, NodeProcess
+from tests.support.terminals import OnTerminal
 
 ROWS, COLUMNS = 24, 80
 STATUS, DASHBOARD, ALERT = SCREENS = ("status", "dashboard", "alert")

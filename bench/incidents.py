@@ -28,7 +28,7 @@ from playwright.sync_api import Page
 from bench.harness import machine
 from bench.incident_scenes import SCENES, Scene, Stage, stand_in
 from bench.incident_screens import SCREENS, Screens, browser_page, judge
-from tests.nodes import NodeProcess
+from tests.support.nodes import NodeProcess
 
 SEEN_SECONDS = 30.0  # a screen that has not named it by then does not
 GONE_SECONDS = 20.0

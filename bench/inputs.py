@@ -18,8 +18,8 @@ from bench.files import MIB, make_large, make_small, timed
 from bench.harness import new_folder, report
 from coordination.jobs.job import INPUT_MODE
 from p2p import Client
-from tests.inside import p2pctl
-from tests.nodes import ClusterProcesses, NodeProcess
+from tests.support.inside import p2pctl
+from tests.support.nodes import ClusterProcesses, NodeProcess
 
 CASES = ("overlay, first job", "overlay, next job", "copy, first job", "copy, next job")
 

@@ -20,7 +20,7 @@ from pathlib import Path
 import psutil
 
 from bench.harness import ROOT, new_folder, report
-from tests.nodes import ClusterProcesses, NodeProcess
+from tests.support.nodes import ClusterProcesses, NodeProcess
 
 STEPS = ("store", "replicate", "list", "fetch")
 PATIENCE_SECONDS = 3600.0

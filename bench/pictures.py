@@ -26,7 +26,7 @@ from config.settings import ROOT
 from p2p.cli.top import draw
 from p2p.cli.top.fetch import Fetcher
 from p2p.cli.top.view import JOBS, View
-from tests.nodes import ClusterProcesses, NodeProcess, wait_until
+from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 
 WIDTH, HEIGHT = 124, 31
 SETTLE_SECONDS = 75.0  # a minute with ended jobs in it, and node samples, which are taken every ten seconds

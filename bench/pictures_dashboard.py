@@ -27,8 +27,8 @@ import yaml
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
 from config.settings import ROOT
-from tests.nodes import ClusterProcesses, NodeProcess, wait_until
-from tests.programs import needs
+from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
+from tests.support.programs import needs
 
 SETTLE_SECONDS = 360.0  # so many minutes are seen in the charts
 STEP_SECONDS = 5.0

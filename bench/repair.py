@@ -19,7 +19,7 @@ from bench.outputs import cpu_seconds
 from p2p.files.link import Link, address
 from p2p.files.scan import scan
 from p2p.files.upload import upload
-from tests.nodes import ClusterProcesses, NodeProcess, wait_until
+from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 
 PATIENCE_SECONDS = 300.0
 

@@ -24,7 +24,7 @@ import psutil
 from bench.harness import quantile, report
 from bench.throughput import noop
 from bench.voters import Caller, voters
-from tests.nodes import ClusterProcesses, NodeProcess
+from tests.support.nodes import ClusterProcesses, NodeProcess
 
 BATCH, TURNS = 1_000, 15
 

@@ -27,7 +27,7 @@ import psutil
 
 from bench.files import Memory
 from bench.harness import delete_run, new_folder, report
-from tests.nodes import ClusterProcesses, NodeProcess, wait_until
+from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 
 PATIENCE_SECONDS = 1800.0
 SETTLE_SECONDS = 15.0

@@ -35,7 +35,7 @@ from bench.harness import ROOT, delete_run, report
 from bench.soak_clients import Clients
 from bench.soak_samples import MB, Row, Samples
 from tests.cluster.crashes import runner_of
-from tests.nodes import UNKNOWN, ClusterProcesses, NodeProcess
+from tests.support.nodes import UNKNOWN, ClusterProcesses, NodeProcess
 
 SMALL, STEADY = "n1", "n2"
 DISK_MB, FREE_MB = 256, 6

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from tests.nodes import UNKNOWN, NodeProcess
+from tests.support.nodes import UNKNOWN, NodeProcess
 
 PACE_SECONDS = 0.8  # a client waits up to so long between two requests
 ANSWER_SECONDS = 15.0

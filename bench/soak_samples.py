@@ -13,7 +13,7 @@ from pathlib import Path
 import psutil
 
 from tests.cluster.crashes import runner_of
-from tests.nodes import NodeProcess
+from tests.support.nodes import NodeProcess
 
 MB = 1e6
 PARTS = {  # of a node's data directory; in MB

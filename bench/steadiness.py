@@ -23,7 +23,7 @@ from pathlib import Path
 from bench.harness import quantile, report
 from bench.voters import Caller, voters
 from tests.cluster import netns
-from tests.nodes import ClusterProcesses
+from tests.support.nodes import ClusterProcesses
 
 SPINNERS = 16
 JITTER_SECONDS = 0.2

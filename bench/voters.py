@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from bench.harness import new_folder
-from tests.nodes import UNKNOWN, ClusterProcesses, NodeProcess
+from tests.support.nodes import UNKNOWN, ClusterProcesses, NodeProcess
 
 NOOP = {"command": ["true"], "requires": {"cpus": 900}}
 

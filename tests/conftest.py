@@ -16,10 +16,10 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 from xdist.scheduler import LoadFileScheduling
 
-from tests.campaigns import CAMPAIGNS, changed_since, watching
-from tests.home import temporary_state_and_cache  # noqa: F401 - a fixture
-from tests.nodes import NodeProcess
-from tests.steady import steady_clock
+from tests.support.home import temporary_state_and_cache  # noqa: F401 - a fixture
+from tests.support.nodes import NodeProcess
+from tests.support.steady import steady_clock
+from tests.tools.campaigns import CAMPAIGNS, changed_since, watching
 
 # How long an example takes is the machine's affair.
 PATIENT = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -117,7 +117,7 @@ async def _steady_clock() -> AsyncIterator[None]:
 
 @pytest.fixture(autouse=True)
 def _clock(request: pytest.FixtureRequest) -> None:
-    """The event loop of a test has the clock of `tests.steady`."""
+    """The event loop of a test has the clock of `tests.support.steady`."""
     if inspect.iscoroutinefunction(request.function) and not request.node.get_closest_marker("wall_clock"):
         request.getfixturevalue("_steady_clock")
 

@@ -12,9 +12,9 @@ import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, Page, Request, ViewportSize, expect, sync_playwright
 
-from tests.nodes import NodeProcess, node_offering, wait_until
-from tests.patience import HUNG
-from tests.programs import needs
+from tests.support.nodes import NodeProcess, node_offering, wait_until
+from tests.support.patience import HUNG
+from tests.support.programs import needs
 
 SCRIPT = "<script>ran.push(1)</script>"
 IMAGE = "<img src=x onerror=ran.push(2)>"

@@ -9,7 +9,7 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from tests.browser.conftest import Watched, serious
-from tests.nodes import NodeProcess
+from tests.support.nodes import NodeProcess
 
 REPORT = "echo '{\"losses\": [3, 2, 1]}' > $P2P_JOB_DIR/progress.json"
 LOOKS: dict[str, dict[str, object]] = {

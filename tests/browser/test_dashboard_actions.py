@@ -9,7 +9,7 @@ import pytest
 from playwright.sync_api import Page, Request, expect
 
 from tests.browser.conftest import REFUSED, Watched
-from tests.nodes import NodeProcess, wait_until
+from tests.support.nodes import NodeProcess, wait_until
 
 
 def answer(page: Page, confirm: str, **fields: str) -> None:

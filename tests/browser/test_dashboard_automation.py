@@ -13,7 +13,7 @@ from playwright.sync_api import Page, expect
 
 from tests.browser.conftest import REFUSED, SCRIPT, Watched
 from tests.browser.test_dashboard_actions import answer
-from tests.nodes import NodeProcess, wait_until
+from tests.support.nodes import NodeProcess, wait_until
 
 NEVER = "0 0 29 2 *"
 

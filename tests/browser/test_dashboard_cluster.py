@@ -12,7 +12,7 @@ from playwright.sync_api import Locator, Page, expect
 
 from tests.browser.conftest import Watched, serious
 from tests.browser.test_dashboard_actions import answer
-from tests.nodes import ClusterProcesses, NodeProcess
+from tests.support.nodes import ClusterProcesses, NodeProcess
 
 Watch = Callable[..., Watched]
 pytestmark = pytest.mark.campaign("browser")

@@ -15,7 +15,7 @@ from playwright.sync_api import Page, expect
 
 from bench.crowd import capabilities
 from tests.browser.conftest import SIZE, Watched, serious
-from tests.nodes import ROOT, NodeProcess, wait_until
+from tests.support.nodes import ROOT, NodeProcess, wait_until
 
 MEMBERS = 120
 

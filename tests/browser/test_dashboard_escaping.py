@@ -10,7 +10,7 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from tests.browser.conftest import IMAGE, MARKUP, SCRIPT, Watched
-from tests.nodes import NodeProcess
+from tests.support.nodes import NodeProcess
 
 SHOWN = {
     "#/": ".alert",

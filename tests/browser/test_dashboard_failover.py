@@ -9,7 +9,7 @@ from typing import Any
 from playwright.sync_api import Route, expect
 
 from tests.browser.conftest import Watched
-from tests.nodes import NodeProcess
+from tests.support.nodes import NodeProcess
 
 AGED = re.compile(r"It is [\d.]+ (s|min.*) old")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import gzip
 
 from p2p.api import dashboard
-from tests.nodes import NodeProcess
+from tests.support.nodes import NodeProcess
 
 
 def test_the_headers_say_what_the_page_may_do(node: NodeProcess) -> None:

@@ -11,7 +11,7 @@ import pytest
 from playwright.sync_api import Route, expect
 
 from tests.browser.conftest import IMAGE, REFUSED, Watched, hide, quiet
-from tests.nodes import NodeProcess
+from tests.support.nodes import NodeProcess
 
 MEMBERS = 120
 

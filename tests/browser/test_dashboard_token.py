@@ -11,7 +11,7 @@ from playwright.sync_api import Page, Request, expect
 
 from tests.browser.conftest import REFUSED, Watched, hide
 from tests.browser.test_dashboard_actions import answer, state_of
-from tests.nodes import NodeProcess
+from tests.support.nodes import NodeProcess
 
 Watch = Callable[..., Watched]
 TOKEN = "correct-horse-battery-staple"

@@ -14,7 +14,7 @@ from playwright.sync_api import Error, Route, expect
 
 from tests.browser.conftest import REFUSED, Watched, later
 from tests.browser.wire import Wire
-from tests.nodes import NodeProcess, wait_until
+from tests.support.nodes import NodeProcess, wait_until
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from playwright.sync_api import Browser
 
 from bench.incident_scenes import SCENES
 from bench.incidents import play
-from tests.nodes import NEVER
+from tests.support.nodes import NEVER
 
 QUICK = ("no-such-memory", "silent-job")
 OTHERS = ("two-of-three-dead", "wrong-clock", "forgotten-job", "frozen-leader")

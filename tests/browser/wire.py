@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from types import TracebackType
 from typing import Self
 
-from tests.nodes import NodeProcess
+from tests.support.nodes import NodeProcess
 
 LISTEN_SECONDS = 0.1
 

@@ -8,7 +8,7 @@ import threading
 from pathlib import Path
 from typing import Any
 
-from tests.nodes import NodeProcess
+from tests.support.nodes import NodeProcess
 
 SECRET = "T0KEN-of-the-channel"
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.nodes import NodeProcess, node_offering
+from tests.support.nodes import NodeProcess, node_offering
 
 
 @pytest.fixture(scope="module")

@@ -15,7 +15,7 @@ from typing import Any
 
 import psutil
 
-from tests.nodes import NEVER, UNKNOWN, NodeProcess
+from tests.support.nodes import NEVER, UNKNOWN, NodeProcess
 
 RETRY_SECONDS = 0.02
 

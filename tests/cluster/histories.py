@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from tests.nodes import NEVER, UNKNOWN, ClusterProcesses, NodeProcess, queue_of, wait_until
+from tests.support.nodes import NEVER, UNKNOWN, ClusterProcesses, NodeProcess, queue_of, wait_until
 
 ANSWER_SECONDS = 8.0  # then it asks another node: one that was frozen must not keep its clients for ever
 PACE_SECONDS = 0.4  # a client waits up to so long before its next request: what they ask is most of what a test costs

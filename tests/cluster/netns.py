@@ -27,8 +27,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from tests.nodes import QUICK, ROOT, ClusterProcesses, NodeProcess
-from tests.patience import HUNG
+from tests.support.nodes import QUICK, ROOT, ClusterProcesses, NodeProcess
+from tests.support.patience import HUNG
 
 TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x0001, 0x1000
 SUBNET = "10.213.{n}"

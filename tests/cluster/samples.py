@@ -7,9 +7,9 @@ import subprocess
 from prometheus_client.parser import text_string_to_metric_families as parse
 
 from p2p.metrics.catalogue import FAMILIES
-from tests.nodes import NodeProcess
-from tests.patience import HUNG
-from tests.programs import needs
+from tests.support.nodes import NodeProcess
+from tests.support.patience import HUNG
+from tests.support.programs import needs
 
 Samples = dict[tuple[str, tuple[tuple[str, str], ...]], float]
 

@@ -8,8 +8,8 @@ import json
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from tests.nodes import NodeProcess
-from tests.patience import HUNG
+from tests.support.nodes import NodeProcess
+from tests.support.patience import HUNG
 
 LIFE = ["WORK_QUEUED", "WORK_CLAIMED", "WORK_STARTED", "WORK_COMPLETED"]
 

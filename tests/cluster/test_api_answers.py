@@ -10,8 +10,8 @@ import pytest
 
 from coordination.events import EVENTS, EventType
 from tests.cluster.streams import streaming
-from tests.described import Described
-from tests.nodes import node_offering, wait_until
+from tests.support.described import Described
+from tests.support.nodes import node_offering, wait_until
 
 RESOURCES = {
     "cpus": 16,

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.nodes import NodeProcess, wait_until
+from tests.support.nodes import NodeProcess, wait_until
 
 # P2P_ARRAY_MEMBERS=100000 runs the largest there is, in some two minutes on two cores.
 MEMBERS = int(os.environ.get("P2P_ARRAY_MEMBERS", "2000"))

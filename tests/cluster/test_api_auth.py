@@ -22,8 +22,8 @@ from aiohttp import web
 from p2p.api.server.errors import problem_of
 from p2p.api.server.security import Gate
 from p2p.api.server.socket_owner import socket_owner
-from tests.nodes import NodeProcess, free_port, wait_until
-from tests.patience import HUNG
+from tests.support.nodes import NodeProcess, free_port, wait_until
+from tests.support.patience import HUNG
 
 NOBODY, SOMEBODY = 65534, 65533
 TOKEN = "correct-horse-battery-staple"

@@ -14,8 +14,8 @@ from typing import Any
 import msgpack
 import pytest
 
-from tests.nodes import NodeProcess
-from tests.patience import HUNG
+from tests.support.nodes import NodeProcess
+from tests.support.patience import HUNG
 
 MSGPACK = {"Content-Type": "application/msgpack"}
 DEEP = 2_000

@@ -17,14 +17,14 @@ import yaml
 
 from coordination.jobs.job import JobState
 from p2p.metrics.catalogue import CATALOGUE, FAMILIES, ReportedBy
-from tests.certificates import Authority
 from tests.cluster.channel import Channel, kept, no_secret
 from tests.cluster.samples import Samples, names, never_down, of, promtool_is_content, samples
 from tests.cluster.streams import LIFE, streaming
-from tests.collector import Collector
-from tests.described import Described
-from tests.monitoring import dashboard_queries, metrics_in, recorded, rule_queries
-from tests.nodes import QUICK, ROOT, ClusterProcesses, NodeProcess, wait_until
+from tests.support.certificates import Authority
+from tests.support.collector import Collector
+from tests.support.described import Described
+from tests.support.monitoring import dashboard_queries, metrics_in, recorded, rule_queries
+from tests.support.nodes import QUICK, ROOT, ClusterProcesses, NodeProcess, wait_until
 
 TOKEN = "a-token-that-only-tests-have"
 VOTERS = ("n1", "n2", "n3")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from typing import Any
 
-from tests.nodes import NodeProcess
+from tests.support.nodes import NodeProcess
 
 NO_JOB = "1m0000000000000000000"
 

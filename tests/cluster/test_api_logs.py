@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.streams import Stream, streaming
-from tests.logs import NUMBERS, Reader, numbered
-from tests.nodes import NodeProcess, wait_until
-from tests.patience import HUNG
+from tests.support.logs import NUMBERS, Reader, numbered
+from tests.support.nodes import NodeProcess, wait_until
+from tests.support.patience import HUNG
 
 CAP = 1 << 20
 WRITTEN = b"".join(b"line %d\n" % n for n in range(1_000))

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from tests.cluster.streams import LIFE, Stream, streaming
-from tests.nodes import NodeProcess
-from tests.patience import HUNG
+from tests.support.nodes import NodeProcess
+from tests.support.patience import HUNG
 
 
 def sh(script: str, **more: Any) -> dict[str, Any]:

@@ -15,8 +15,8 @@ import msgpack
 import pytest
 
 from tests.cluster.samples import of, samples
-from tests.nodes import NodeProcess, wait_until
-from tests.patience import HUNG
+from tests.support.nodes import NodeProcess, wait_until
+from tests.support.patience import HUNG
 
 ROOM = {"cpus": 8, "memory_mb": 1000}
 MSGPACK = "application/msgpack"

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.nodes import QUICK, ClusterProcesses, wait_until
+from tests.support.nodes import QUICK, ClusterProcesses, wait_until
 
 MEMBERS = 600
 pytestmark = pytest.mark.campaign("scale")

@@ -16,11 +16,11 @@ import psutil
 import pytest
 
 from p2p import background
-from tests import forked
-from tests.nodes import ClusterProcesses, NodeProcess, wait_until
-from tests.orders import environment
-from tests.patience import HUNG
-from tests.processes import wait_ended
+from tests.support import forked
+from tests.support.cli import environment
+from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
+from tests.support.patience import HUNG
+from tests.support.processes import wait_ended
 
 
 @pytest.fixture

@@ -14,9 +14,9 @@ import yaml
 from config.settings import ArchiveSettings
 from p2p.files.archive import chunk_key
 from p2p.files.content import digest_of
-from tests.documents import Page, run
-from tests.nodes import QUICK, NodeProcess
-from tests.orders import DONE, REFUSED, USAGE, p2pctl
+from tests.support.cli import DONE, REFUSED, USAGE, p2pctl
+from tests.support.documents import Page, run
+from tests.support.nodes import QUICK, NodeProcess
 
 WRITES = "echo model > $P2P_OUTPUT_DIR/model; echo notes > $P2P_OUTPUT_DIR/notes"
 

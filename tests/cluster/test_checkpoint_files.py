@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from tests.nodes import QUICK, ClusterProcesses, NodeProcess, wait_until
+from tests.support.nodes import QUICK, ClusterProcesses, NodeProcess, wait_until
 
 DEATHS = int(os.environ.get("P2P_CRASH_ROUNDS", "3"))
 MEASURED = "P2P_CRASH_ROUNDS" in os.environ  # on a machine that does nothing else, and copies a save before the next

@@ -13,10 +13,10 @@ from typing import Any
 
 import pytest
 
-from tests.inside import p2pctl
-from tests.nodes import ClusterProcesses, NodeProcess, free_port, queue_of, wait_until
-from tests.orders import DONE, REFUSED, UNKNOWN, UNREACHABLE, USAGE
-from tests.patience import HUNG
+from tests.support.cli import DONE, REFUSED, UNKNOWN, UNREACHABLE, USAGE
+from tests.support.inside import p2pctl
+from tests.support.nodes import ClusterProcesses, NodeProcess, free_port, queue_of, wait_until
+from tests.support.patience import HUNG
 
 
 @pytest.fixture(scope="module")

@@ -16,10 +16,10 @@ import pytest
 from p2p.cli import follow
 from p2p.cli.client import Client
 from tests.cluster.test_cli_trouble import answering, http_answer
-from tests.inside import p2pctl
-from tests.nodes import ROOT, NodeProcess
-from tests.orders import DONE, UNKNOWN, UNREACHABLE, USAGE, command, environment
-from tests.patience import HUNG
+from tests.support.cli import DONE, UNKNOWN, UNREACHABLE, USAGE, command, environment
+from tests.support.inside import p2pctl
+from tests.support.nodes import ROOT, NodeProcess
+from tests.support.patience import HUNG
 
 EVIL = "\x1b]0;x\x07\x9b2J\u202e"
 

@@ -20,10 +20,10 @@ import pytest
 
 from p2p.cli import jobs_file, pages
 from tests.cluster.test_cli_trouble import answering, http_answer
-from tests.inside import p2pctl
-from tests.nodes import NEVER, ClusterProcesses, NodeProcess, node_offering, wait_until
-from tests.orders import DONE, REFUSED, USAGE, begin, command, environment
-from tests.patience import HUNG
+from tests.support.cli import DONE, REFUSED, USAGE, begin, command, environment
+from tests.support.inside import p2pctl
+from tests.support.nodes import NEVER, ClusterProcesses, NodeProcess, node_offering, wait_until
+from tests.support.patience import HUNG
 
 NO_CODE, CANCELLED, TOO_LATE = 120, 121, 124
 LIGHT = ("--cpus", "0.1")

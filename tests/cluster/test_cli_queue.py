@@ -12,13 +12,13 @@ from pathlib import Path
 
 import pytest
 
-from tests import orders
-from tests.inside import p2pctl
-from tests.nodes import ROOT, NodeProcess, wait_until
-from tests.orders import DONE, REFUSED, begin, environment
-from tests.patience import HUNG
-from tests.programs import needs
-from tests.terminals import OnTerminal
+from tests.support import cli as orders
+from tests.support.cli import DONE, REFUSED, begin, environment
+from tests.support.inside import p2pctl
+from tests.support.nodes import ROOT, NodeProcess, wait_until
+from tests.support.patience import HUNG
+from tests.support.programs import needs
+from tests.support.terminals import OnTerminal
 
 ONCE = ("--cpus", "0.1", "--max-attempts", "1")
 

@@ -20,11 +20,11 @@ import psutil
 import pytest
 
 from p2p.cli import client
-from tests import orders
-from tests.inside import p2pctl
-from tests.nodes import ROOT, NodeProcess, free_port, wait_until
-from tests.orders import DONE, REFUSED, UNKNOWN, UNREACHABLE, USAGE, begin, environment
-from tests.patience import HUNG
+from tests.support import cli as orders
+from tests.support.cli import DONE, REFUSED, UNKNOWN, UNREACHABLE, USAGE, begin, environment
+from tests.support.inside import p2pctl
+from tests.support.nodes import ROOT, NodeProcess, free_port, wait_until
+from tests.support.patience import HUNG
 
 ASKS = (
     ["status"], ["jobs"], ["job", "x"], ["why", "x"], ["logs", "x"], ["stats"], ["nodes"], ["workers"], ["events"],

@@ -23,8 +23,8 @@ from p2p import AsyncClient, Client
 from p2p.client import folder as travelling
 from p2p.client.calls import RemoteTraceback
 from p2p.client.futures import JobFailed
-from tests.changing_files import rewrite_after_reading
-from tests.nodes import NEVER, ROOT, ClusterProcesses, NodeProcess, free_port, node_offering
+from tests.support.changing_files import rewrite_after_reading
+from tests.support.nodes import NEVER, ROOT, ClusterProcesses, NodeProcess, free_port, node_offering
 
 
 @pytest.fixture(scope="module")

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from tests.cluster.histories import Clients, check
-from tests.nodes import NEVER, ClusterProcesses, NodeProcess, wait_until
+from tests.support.nodes import NEVER, ClusterProcesses, NodeProcess, wait_until
 
 
 @pytest.fixture(scope="module")

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.nodes import NEVER, ClusterProcesses, NodeProcess, wait_until
+from tests.support.nodes import NEVER, ClusterProcesses, NodeProcess, wait_until
 
 LOCAL = ("--host", "127.0.0.1")
 SHIFTED = """import time

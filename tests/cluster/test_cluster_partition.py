@@ -15,7 +15,7 @@ import pytest
 
 from tests.cluster import netns
 from tests.cluster.histories import Clients, check
-from tests.nodes import ClusterProcesses, wait_until
+from tests.support.nodes import ClusterProcesses, wait_until
 
 pytestmark = pytest.mark.campaign("crashes")
 JOB = {"command": ["true"], "requires": {"cpus": 900}}

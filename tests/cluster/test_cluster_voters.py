@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 
 from tests.cluster.histories import Clients, check
-from tests.inside import p2pctl
-from tests.nodes import NEVER, ClusterProcesses, NodeProcess, wait_until
-from tests.patience import HUNG
+from tests.support.inside import p2pctl
+from tests.support.nodes import NEVER, ClusterProcesses, NodeProcess, wait_until
+from tests.support.patience import HUNG
 
 PAGES = ("/status", "/work_queue_status", "/work_assignment_status", "/nodes")
 JOB = {"command": ["true"], "requires": {"cpus": 900}}

@@ -17,11 +17,11 @@ import pytest
 import yaml
 
 from tests.cluster.crashes import job_processes
-from tests.logs import NUMBERS, Reader, numbered
-from tests.nodes import ClusterProcesses, NodeProcess, wait_until
-from tests.orders import begin
-from tests.patience import HUNG
-from tests.processes import wait_ended
+from tests.support.cli import begin
+from tests.support.logs import NUMBERS, Reader, numbered
+from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
+from tests.support.patience import HUNG
+from tests.support.processes import wait_ended
 
 LONG = 600  # seconds of a lease that no test, however busy the machine, sees the end of
 SETTINGS = {"cluster": {"young_steady_seconds": 0.3}, "queue": {"lease_seconds": LONG, "heartbeat_seconds": 1}}

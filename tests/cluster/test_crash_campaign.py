@@ -21,7 +21,7 @@ import pytest
 import yaml
 
 from tests.cluster.crashes import Campaign, check
-from tests.nodes import NodeProcess, wait_until
+from tests.support.nodes import NodeProcess, wait_until
 
 ROUNDS = int(os.environ.get("P2P_CRASH_ROUNDS", "12"))
 SEED = int(os.environ.get("P2P_CRASH_SEED", "1"))

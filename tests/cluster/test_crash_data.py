@@ -13,7 +13,7 @@ import pytest
 
 from p2p.raft.journal import snapshot
 from p2p.raft.storage.wal import FRAME_HEADER_BYTES, HEADER_BYTES
-from tests.nodes import NEVER, NodeProcess, queue_of, wait_until
+from tests.support.nodes import NEVER, NodeProcess, queue_of, wait_until
 
 MARK = b"before-the-flip-9f3a"
 ASIDE = ("--no-populate", "--no-worker")

@@ -21,10 +21,10 @@ import yaml
 
 from p2p.cli.landing import Wanted, land
 from p2p.files.link import address
-from tests.inside import p2pctl
-from tests.nodes import QUICK, ClusterProcesses, NodeProcess, wait_until
-from tests.orders import DONE, begin
-from tests.patience import HUNG
+from tests.support.cli import DONE, begin
+from tests.support.inside import p2pctl
+from tests.support.nodes import QUICK, ClusterProcesses, NodeProcess, wait_until
+from tests.support.patience import HUNG
 
 ROUNDS = int(os.environ.get("P2P_CRASH_ROUNDS", "8"))
 SEED = int(os.environ.get("P2P_CRASH_SEED", "1"))

@@ -8,8 +8,8 @@ import pytest
 import yaml
 
 from tests.cluster.crashes import job_processes, runner_of
-from tests.nodes import NodeProcess
-from tests.processes import wait_ended
+from tests.support.nodes import NodeProcess
+from tests.support.processes import wait_ended
 
 SMALL = {"cpus": 0.1}
 FOREVER = ["sh", "-c", "sleep 600"]

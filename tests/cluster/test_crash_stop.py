@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.mounts import mounted
-from tests.nodes import NEVER, UNKNOWN, NodeProcess, wait_until
-from tests.patience import HUNG
+from tests.support.mounts import mounted
+from tests.support.nodes import NEVER, UNKNOWN, NodeProcess, wait_until
+from tests.support.patience import HUNG
 
 SMALL = {"cpus": 0.1}
 

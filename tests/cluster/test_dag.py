@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from tests.nodes import NodeProcess, node_offering, queue_of, wait_until
+from tests.support.nodes import NodeProcess, node_offering, queue_of, wait_until
 
 JOBS = int(os.environ.get("P2P_DAG_JOBS", "2500"))
 

@@ -13,9 +13,9 @@ from subprocess import PIPE
 import psutil
 import pytest
 
-from tests.checkout import checkout
-from tests.nodes import NEVER, wait_until
-from tests.orders import environment
+from tests.support.checkout import checkout
+from tests.support.cli import environment
+from tests.support.nodes import NEVER, wait_until
 
 pytestmark = pytest.mark.campaign("demo")
 

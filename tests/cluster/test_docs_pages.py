@@ -16,11 +16,11 @@ from pathlib import Path
 import pytest
 
 from coordination.jobs.kinds import Kinds
-from tests.documents import Page, activated, run
-from tests.monitoring import MONITORING
-from tests.nodes import free_port, node_offering, wait_until
-from tests.programs import needs, needs_packages
 from tests.runbook import interpreter
+from tests.support.documents import Page, activated, run
+from tests.support.monitoring import MONITORING
+from tests.support.nodes import free_port, node_offering, wait_until
+from tests.support.programs import needs, needs_packages
 
 SAID = {
     "docs/jobs.md": (

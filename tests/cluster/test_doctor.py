@@ -18,11 +18,11 @@ import yaml
 
 from p2p.cli import doctor as doctor_
 from p2p.cli.doctor import asking
-from tests.inside import p2pctl
-from tests.nodes import ROOT, ClusterProcesses, NodeProcess, free_port, node_offering, wait_until
-from tests.orders import Said
-from tests.patience import HUNG
-from tests.terminals import OnTerminal
+from tests.support.cli import Said
+from tests.support.inside import p2pctl
+from tests.support.nodes import ROOT, ClusterProcesses, NodeProcess, free_port, node_offering, wait_until
+from tests.support.patience import HUNG
+from tests.support.terminals import OnTerminal
 
 WELL, WRONG, USAGE = range(3)
 TOKEN = "correct-horse-battery-staple"  # a test's own

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.inside import p2pctl
-from tests.nodes import NodeProcess
+from tests.support.inside import p2pctl
+from tests.support.nodes import NodeProcess
 
 KEPT = 'cd "$P2P_OUTPUT_DIR"; echo kept > kept.txt; '
 RESULT = '"$P2P_JOB_DIR/result.json"'

@@ -12,9 +12,9 @@ import psutil
 import pytest
 import yaml
 
-from tests.nodes import NEVER, ClusterProcesses, NodeProcess, wait_until
-from tests.orders import begin
-from tests.programs import needs_packages
+from tests.support.cli import begin
+from tests.support.nodes import NEVER, ClusterProcesses, NodeProcess, wait_until
+from tests.support.programs import needs_packages
 
 pytestmark = pytest.mark.campaign("engines")
 BUSY = {

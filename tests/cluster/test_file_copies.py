@@ -21,10 +21,10 @@ from p2p.cli.landing import Wanted, land
 from p2p.files.link import Address, Link, address
 from p2p.files.scan import Scanned, scan
 from p2p.files.upload import upload
-from tests.certificates import Authority
-from tests.nodes import QUICK, ROOT, ClusterProcesses, NodeProcess, destroy, wait_until
-from tests.orders import environment
-from tests.patience import HUNG
+from tests.support.certificates import Authority
+from tests.support.cli import environment
+from tests.support.nodes import QUICK, ROOT, ClusterProcesses, NodeProcess, destroy, wait_until
+from tests.support.patience import HUNG
 
 TOKEN = "a-token-that-only-tests-have"
 VOTERS = ("n1", "n2", "n3")

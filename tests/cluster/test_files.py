@@ -11,12 +11,12 @@ import pytest
 import yaml
 
 from p2p.files.scan import scan
-from tests import orders
-from tests.documents import Page, run
-from tests.inside import p2pctl
-from tests.nodes import ClusterProcesses, NodeProcess, wait_until
-from tests.orders import DONE, REFUSED, USAGE, begin
-from tests.patience import HUNG
+from tests.support import cli as orders
+from tests.support.cli import DONE, REFUSED, USAGE, begin
+from tests.support.documents import Page, run
+from tests.support.inside import p2pctl
+from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
+from tests.support.patience import HUNG
 
 ODD_NAMES = ("with space", "two\nlines", "データ/重み.bin", "-rf", "a'b\"c$d", "\x1b[2J")
 TRAIN = """

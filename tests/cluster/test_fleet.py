@@ -16,10 +16,10 @@ from pathlib import Path
 import pytest
 
 from p2p.deploy import inventory
-from tests.documents import Page, activated, run
-from tests.long_job import LongJob
-from tests.nodes import ROOT, free_port
-from tests.sshd import FleetOfHosts
+from tests.support.documents import Page, activated, run
+from tests.support.long_job import LongJob
+from tests.support.nodes import ROOT, free_port
+from tests.support.sshd import FleetOfHosts
 
 PAGE = "docs/how-to/fleet.md"
 

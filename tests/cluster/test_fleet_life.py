@@ -18,10 +18,10 @@ import pytest
 
 from p2p.deploy import inventory, package
 from p2p.deploy.certificates import DAY, authority_of, names_of
-from tests.long_job import LongJob
-from tests.nodes import ROOT, UNKNOWN, free_port, wait_until
-from tests.processes import wait_ended
-from tests.sshd import FleetOfHosts
+from tests.support.long_job import LongJob
+from tests.support.nodes import ROOT, UNKNOWN, free_port, wait_until
+from tests.support.processes import wait_ended
+from tests.support.sshd import FleetOfHosts
 
 pytestmark = pytest.mark.campaign("fleet")
 NODE = "scripts.p2p_orchestrator"

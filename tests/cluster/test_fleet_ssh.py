@@ -18,10 +18,10 @@ from p2p.cli.client import CliError, Failed, Unreachable
 from p2p.deploy import inventory
 from p2p.deploy.host import Host
 from p2p.deploy.remote import Remote
-from tests.nodes import free_port, wait_until
-from tests.processes import wait_ended
-from tests.programs import needs
-from tests.sshd import FleetOfHosts, keygen
+from tests.support.nodes import free_port, wait_until
+from tests.support.processes import wait_ended
+from tests.support.programs import needs
+from tests.support.sshd import FleetOfHosts, keygen
 
 
 @pytest.fixture(scope="module")

@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.long_job import LongJob
-from tests.nodes import ROOT, UNKNOWN, wait_until
-from tests.processes import wait_ended
-from tests.sshd import FleetOfHosts
-from tests.systemd import Systemd
+from tests.support.long_job import LongJob
+from tests.support.nodes import ROOT, UNKNOWN, wait_until
+from tests.support.processes import wait_ended
+from tests.support.sshd import FleetOfHosts
+from tests.support.systemd import Systemd
 
 pytestmark = pytest.mark.campaign("fleet")
 UNIT, NODE = "p2p-orchestrator.service", "scripts.p2p_orchestrator"

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 import psutil
 import pytest
 
-from tests.nodes import free_port
-from tests.sshd import FleetOfHosts
+from tests.support.nodes import free_port
+from tests.support.sshd import FleetOfHosts
 
 pytestmark = pytest.mark.campaign("fleet")
 

@@ -6,8 +6,8 @@ import os
 import shutil
 from pathlib import Path
 
-from tests.inside import p2pctl
-from tests.nodes import QUICK, ClusterProcesses, wait_until
+from tests.support.inside import p2pctl
+from tests.support.nodes import QUICK, ClusterProcesses, wait_until
 
 SIZE = 3_000_000
 

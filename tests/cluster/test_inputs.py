@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from p2p import Client
-from tests.inside import p2pctl
-from tests.nodes import NEVER, NodeProcess
-from tests.orders import DONE
+from tests.support.cli import DONE
+from tests.support.inside import p2pctl
+from tests.support.nodes import NEVER, NodeProcess
 
 SUBMIT = ("submit", "--wait", "--max-attempts", "1", "--input", "m")
 

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.nodes import NodeProcess, wait_until
-from tests.orders import REFUSED, p2pctl
+from tests.support.cli import REFUSED, p2pctl
+from tests.support.nodes import NodeProcess, wait_until
 
 KINDS = {
     "kinds": {

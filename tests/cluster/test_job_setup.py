@@ -17,7 +17,7 @@ import pytest
 from p2p.files.link import Link, address
 from p2p.files.scan import scan
 from p2p.files.upload import upload
-from tests.nodes import NodeProcess, wait_until
+from tests.support.nodes import NodeProcess, wait_until
 
 PROJECT = '[project]\nname = "mine"\nversion = "0"\nrequires-python = ">=3.11"\ndependencies = ["tiny-model"]\n'
 PROGRAM = "import sys, tiny_model, tiny_data\nprint(tiny_model.NAME, tiny_data.NAME, sys.argv[1])\n"

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.nodes import NodeProcess
+from tests.support.nodes import NodeProcess
 
 ROOT = Path(__file__).parents[2]
 PROGRAM = """

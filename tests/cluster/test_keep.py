@@ -7,8 +7,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 from p2p.client.client import Client
-from tests.inside import p2pctl
-from tests.nodes import NodeProcess, wait_until
+from tests.support.inside import p2pctl
+from tests.support.nodes import NodeProcess, wait_until
 
 WRITE = ("--cpus", "0.1", "--", "sh", "-c", 'echo 1 > "$P2P_OUTPUT_DIR/a"; echo 2 > "$P2P_OUTPUT_DIR/b"')
 

@@ -6,8 +6,8 @@ import signal
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.nodes import QUICK, ClusterProcesses, NodeProcess, wait_until
-from tests.orders import p2pctl
+from tests.support.cli import p2pctl
+from tests.support.nodes import QUICK, ClusterProcesses, NodeProcess, wait_until
 
 SMALL = {"cpus": 0.1}
 # Ignores SIGTERM apart from saving, so that only the end of its grace period stops it.

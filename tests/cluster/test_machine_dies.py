@@ -7,7 +7,7 @@ import re
 from pathlib import Path
 from typing import Any
 
-from tests.nodes import QUICK, ClusterProcesses, wait_until
+from tests.support.nodes import QUICK, ClusterProcesses, wait_until
 
 # Leaves a checkpoint and runs on, until its machine dies. The next attempt says where it goes on.
 SCRIPT = """

@@ -18,7 +18,7 @@ import yaml
 from p2p.metrics.catalogue import MAX_KINDS, OTHER
 from tests.cluster.samples import never_down, of, promtool_is_content, samples, value
 from tests.cluster.streams import streaming
-from tests.nodes import ROOT, NodeProcess, wait_until
+from tests.support.nodes import ROOT, NodeProcess, wait_until
 
 
 def sh(script: str, **more: Any) -> dict[str, Any]:

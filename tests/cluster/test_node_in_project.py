@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.inside import p2pctl
-from tests.nodes import NodeProcess, wait_until
-from tests.orders import DONE, Said
+from tests.support.cli import DONE, Said
+from tests.support.inside import p2pctl
+from tests.support.nodes import NodeProcess, wait_until
 
 PROJECT_FILES = {
     "pyproject.toml": '[project]\nname = "the-node"\nversion = "0"\n',

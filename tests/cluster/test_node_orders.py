@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.checkout import end
-from tests.nodes import free_port, wait_until
+from tests.support.checkout import end
+from tests.support.nodes import free_port, wait_until
 
 
 @pytest.fixture

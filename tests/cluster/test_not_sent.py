@@ -9,9 +9,9 @@ import pytest
 from p2p import Client
 from p2p.client.futures import JobFailed
 from tests.cluster.test_working_folder import LIGHT, run
-from tests.inside import p2pctl
-from tests.nodes import NEVER, NodeProcess
-from tests.orders import DONE
+from tests.support.cli import DONE
+from tests.support.inside import p2pctl
+from tests.support.nodes import NEVER, NodeProcess
 
 HINT = "'data/' was not sent because it is ignored by 'data/' (line 1 of .gitignore)"
 

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from tests import old_kernel
-from tests.checkout import end
-from tests.nodes import free_port, wait_until
-from tests.orders import environment
+from tests.support import old_kernel
+from tests.support.checkout import end
+from tests.support.cli import environment
+from tests.support.nodes import free_port, wait_until
 
 # The outer shell has a trap, so it waits for its child and does not pass SIGTERM on.
 TRAINER_UNDER_A_TRAP = """

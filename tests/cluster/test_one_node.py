@@ -12,8 +12,8 @@ from typing import Any
 import psutil
 import pytest
 
-from tests.nodes import NodeProcess, wait_until
-from tests.processes import wait_ended
+from tests.support.nodes import NodeProcess, wait_until
+from tests.support.processes import wait_ended
 
 
 def sh(script: str, **more: Any) -> dict[str, Any]:

@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.nodes import ROOT, NodeProcess
-from tests.patience import HUNG
+from tests.support.nodes import ROOT, NodeProcess
+from tests.support.patience import HUNG
 
 pytestmark = pytest.mark.campaign("openapi")
 

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.nodes import NEVER, ClusterProcesses, NodeProcess, wait_until
-from tests.orders import DONE, REFUSED, begin, p2pctl
+from tests.support.cli import DONE, REFUSED, begin, p2pctl
+from tests.support.nodes import NEVER, ClusterProcesses, NodeProcess, wait_until
 
 SETTINGS = {
     "cluster": {"young_steady_seconds": 0.3},

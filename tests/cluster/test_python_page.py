@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 import uv
 
-from tests.documents import Page, run
-from tests.nodes import ROOT, node_offering
-from tests.programs import needs_packages
+from tests.support.documents import Page, run
+from tests.support.nodes import ROOT, node_offering
+from tests.support.programs import needs_packages
 
 LIBRARIES = ("joblib", "scikit-learn", "optuna", "submitit", "hydra-core")
 SAID = (

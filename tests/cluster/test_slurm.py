@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.inside import p2pctl
-from tests.nodes import ClusterProcesses, NodeProcess
-from tests.orders import DONE
+from tests.support.cli import DONE
+from tests.support.inside import p2pctl
+from tests.support.nodes import ClusterProcesses, NodeProcess
 
 SWEEP = """#!/bin/bash
 #SBATCH --job-name=grid

@@ -8,8 +8,8 @@ from urllib.parse import quote
 
 import pytest
 
-from tests.documents import Page, activated
-from tests.nodes import QUICK, ClusterProcesses, wait_until
+from tests.support.documents import Page, activated
+from tests.support.nodes import QUICK, ClusterProcesses, wait_until
 
 # Runs the Python statements that a test puts into its attempt's folder, one file at a time.
 PUPPET = """

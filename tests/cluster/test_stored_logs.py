@@ -10,8 +10,8 @@ from typing import Any, NamedTuple
 import pytest
 
 from p2p import Client
-from tests.inside import p2pctl
-from tests.nodes import ClusterProcesses, NodeProcess, wait_until
+from tests.support.inside import p2pctl
+from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 
 LARGE = "".join(f"{n}\n" for n in range(1, 400_001))  # two segments and a rest
 REPORTS = """printf '{"at": 1, "step": 1, "loss": 4}\\n{"at": 2, "step": 2, "loss": 3}\\n' > reports.jsonl"""

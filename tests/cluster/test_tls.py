@@ -15,12 +15,12 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.certificates import Authority
-from tests.documents import Page, run
-from tests.nodes import ROOT, NodeProcess, wait_until
-from tests.orders import DONE, UNREACHABLE, environment, p2pctl
-from tests.patience import HUNG
-from tests.programs import needs
+from tests.support.certificates import Authority
+from tests.support.cli import DONE, UNREACHABLE, environment, p2pctl
+from tests.support.documents import Page, run
+from tests.support.nodes import ROOT, NodeProcess, wait_until
+from tests.support.patience import HUNG
+from tests.support.programs import needs
 
 TOKEN = "a-token-that-only-tests-have"
 

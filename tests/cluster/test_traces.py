@@ -19,10 +19,10 @@ from config.settings import TracingSettings
 from coordination.events import Event, EventType
 from coordination.reads import trace
 from p2p.tracing import Tracer
-from tests.collector import Collector, Received
-from tests.documents import Page, run
-from tests.nodes import NodeProcess, wait_until
-from tests.patience import HUNG
+from tests.support.collector import Collector, Received
+from tests.support.documents import Page, run
+from tests.support.nodes import NodeProcess, wait_until
+from tests.support.patience import HUNG
 
 INSTALL = "pip install opentelemetry-sdk opentelemetry-exporter-otlp-proto-http"
 PARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"

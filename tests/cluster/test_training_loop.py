@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from examples.learner import plan
-from tests.nodes import QUICK, ClusterProcesses, wait_until
+from tests.support.nodes import QUICK, ClusterProcesses, wait_until
 
 ROUNDS = int(os.environ.get("P2P_CRASH_ROUNDS", "20"))
 pytestmark = pytest.mark.campaign("demo")

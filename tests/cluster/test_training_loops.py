@@ -7,8 +7,8 @@ from typing import Any
 
 import yaml
 
-from tests.inside import p2pctl
-from tests.nodes import NodeProcess, queue_of, wait_until
+from tests.support.inside import p2pctl
+from tests.support.nodes import NodeProcess, queue_of, wait_until
 
 # Each iteration writes its number below those of the iterations before, and how many there are by then.
 LEARN = """

@@ -5,8 +5,8 @@ from __future__ import annotations
 import socket
 from pathlib import Path
 
-from tests.checkout import checkout, on_free_ports
-from tests.documents import Page, run
+from tests.support.checkout import checkout, on_free_ports
+from tests.support.documents import Page, run
 
 # What the blocks print, in order: what the page says of them, as far as it is the same every time.
 README = ("42\n", "three nodes run", " passed", "alive")

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.inside import p2pctl
-from tests.nodes import NodeProcess
-from tests.orders import DONE
+from tests.support.cli import DONE
+from tests.support.inside import p2pctl
+from tests.support.nodes import NodeProcess
 
 
 @pytest.fixture

@@ -14,9 +14,9 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.builds import FIRST_RELEASE, SECOND_RELEASE, node_prefix
-from tests.nodes import ClusterProcesses, NodeProcess, wait_until
-from tests.orders import REFUSED, Said, p2pctl
+from tests.support.builds import FIRST_RELEASE, SECOND_RELEASE, node_prefix
+from tests.support.cli import REFUSED, Said, p2pctl
+from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 
 pytestmark = pytest.mark.campaign("crashes")
 SMALL = {"cpus": 0.1}

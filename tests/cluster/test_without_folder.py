@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.nodes import NodeProcess
-from tests.orders import p2pctl
+from tests.support.cli import p2pctl
+from tests.support.nodes import NodeProcess
 
 
 def folders_of(node: NodeProcess, job: str) -> list[Path]:

@@ -9,11 +9,11 @@ import pytest
 
 from p2p.cli import transfers as travel
 from p2p.cli import working_folder
-from tests.changing_files import rewrite_after_reading
-from tests.inside import p2pctl
-from tests.nodes import ROOT, NodeProcess, wait_until
-from tests.orders import DONE, USAGE, Said, command, environment
-from tests.terminals import OnTerminal
+from tests.support.changing_files import rewrite_after_reading
+from tests.support.cli import DONE, USAGE, Said, command, environment
+from tests.support.inside import p2pctl
+from tests.support.nodes import ROOT, NodeProcess, wait_until
+from tests.support.terminals import OnTerminal
 
 LIGHT = ("--cpus", "0.1", "--max-attempts", "1")
 

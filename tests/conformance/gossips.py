@@ -18,8 +18,8 @@ from p2p.cluster.membership.config import MembershipConfig
 from p2p.cluster.membership.member import MalformedMessage, State
 from p2p.cluster.transport.gossip import Gossip, GossipBusy, GossipStopped
 from p2p.ids import ClusterId, DiskId, NodeId
-from tests.patience import HUNG
-from tests.serving import Served
+from tests.support.patience import HUNG
+from tests.support.serving import Served
 
 # The proportions of the defaults, five times as fast: a death takes about a second.
 FAST = MembershipConfig(

@@ -13,7 +13,7 @@ from p2p.ids import Index, NodeId, Term, VoterId
 from p2p.raft.effects import CONFIG, Config, Entry, HardState
 from p2p.raft.storage import Loaded, LogStore
 from p2p.raft.storage.disk import DiskLog
-from p2p.raft.storage.memory import MemoryLog
+from tests.support.memory_log import MemoryLog
 
 NODE = NodeId("n1")
 VOTER = VoterId("n2@d2")  # somebody to vote for

@@ -22,7 +22,7 @@ from p2p.raft.effects import Entry, HardState
 from p2p.raft.storage import CorruptLog, DiskFull, StorageError, wal
 from p2p.raft.storage.disk import CHECKPOINT_PAGES, KEPT_LOG_BYTES, DiskLog
 from tests.conformance.stores import NODE, VOTER, append, entries, entry, load, voters
-from tests.mounts import mounted
+from tests.support.mounts import mounted
 
 SECTOR = 512
 ROUNDS = [

@@ -18,7 +18,7 @@ from p2p.cluster.transport.gossip import Gossip, GossipStopped, JoinRefused, Not
 from p2p.cluster.transport.gossip_http import ExchangeFailed
 from p2p.ids import ClusterId, DiskId, NodeId
 from tests.conformance.gossips import FAST, Cluster, Peer, free_port
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 
 
 @pytest.fixture

@@ -7,8 +7,8 @@ import pytest
 from p2p.ids import DiskId, Index, Term
 from p2p.raft.effects import HardState
 from p2p.raft.storage import CorruptLog, DiskFull
-from p2p.raft.storage.memory import MemoryLog, PowerCut
 from tests.conformance.stores import NODE, VOTER, append, config_entry, entries, entry, load, voters
+from tests.support.memory_log import MemoryLog, PowerCut
 
 
 def staged() -> MemoryLog:

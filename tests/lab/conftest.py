@@ -10,7 +10,7 @@ import pytest
 from tests.lab import packages
 from tests.lab.lab import Lab, why_not
 from tests.lab.machine import Folder
-from tests.programs import lack
+from tests.support.programs import lack
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from tests.lab.packages import CONDA_PREFIX
 from tests.lab.spec import Spec
-from tests.sshd import keygen
+from tests.support.sshd import keygen
 
 WHEELS = "/srv/wheels"
 SYSTEM_PATH = "/usr/local/bin:/usr/bin:/bin"

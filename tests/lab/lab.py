@@ -20,9 +20,9 @@ from tests.lab import packages
 from tests.lab.machine import Machine
 from tests.lab.network import Switch
 from tests.lab.spec import HOSTS, LAPTOP, Spec
-from tests.nodes import wait_until
-from tests.patience import HUNG
-from tests.sshd import keygen
+from tests.support.nodes import wait_until
+from tests.support.patience import HUNG
+from tests.support.sshd import keygen
 
 # Program: the Debian package that has it. micromamba is not in Debian.
 PROGRAMS = {

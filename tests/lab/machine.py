@@ -16,8 +16,8 @@ import psutil
 from tests.lab import disk, packages
 from tests.lab.network import Switch
 from tests.lab.spec import Spec
-from tests.nodes import wait_until
-from tests.patience import HUNG
+from tests.support.nodes import wait_until
+from tests.support.patience import HUNG
 
 BOOT = Path(__file__).with_name("boot.sh")
 NAMESPACES = ("--net", "--mount", "--pid", "--uts", "--ipc")

@@ -9,7 +9,7 @@ from __future__ import annotations
 import subprocess
 
 from tests.lab.spec import Spec
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 
 
 class Switch:

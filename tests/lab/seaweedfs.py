@@ -12,8 +12,8 @@ from contextlib import closing
 from pathlib import Path
 
 from tests.lab import packages
-from tests.nodes import free_port, wait_until
-from tests.patience import HUNG
+from tests.support.nodes import free_port, wait_until
+from tests.support.patience import HUNG
 
 BUCKET, KEY, SECRET = "archive", "test-key", "test-secret"
 

@@ -8,11 +8,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.campaigns import GIT
-from tests.documents import Page
 from tests.lab.lab import Lab, eventually
 from tests.lab.spec import H100, Spec
-from tests.nodes import ROOT
+from tests.support.documents import Page
+from tests.support.nodes import ROOT
+from tests.tools.campaigns import GIT
 
 RENTED = (
     Spec(name="box-1", number=11),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 
 from tests.lab import packages
-from tests.nodes import ROOT
+from tests.support.nodes import ROOT
 
 NAMESPACES = "readlink /proc/self/ns/{net,mnt,pid,uts}"
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from tests.cluster.test_python_page import LIBRARIES, SAID
-from tests.documents import Page
 from tests.lab import packages
+from tests.support.documents import Page
 
 PICK = """
 import os, pathlib, socket, sys

@@ -12,8 +12,8 @@ import pytest
 from p2p.files.archive import chunk_key
 from p2p.files.content import digest_of
 from tests.lab.seaweedfs import BUCKET, SeaweedFS
-from tests.nodes import QUICK, ROOT, ClusterProcesses, NodeProcess, wait_until
-from tests.orders import DONE, REFUSED, SECONDS, Said, command, environment, p2pctl
+from tests.support.cli import DONE, REFUSED, SECONDS, Said, command, environment, p2pctl
+from tests.support.nodes import QUICK, ROOT, ClusterProcesses, NodeProcess, wait_until
 
 PAGE = 1_000  # keys in one response of S3
 

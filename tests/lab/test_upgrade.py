@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from tests.builds import unpack
 from tests.lab import packages
 from tests.lab.lab import Lab
 from tests.lab.spec import HOSTS
+from tests.support.builds import unpack
 
 
 def test_jobs_survive_and_new_jobs_beside_them_keep_their_outputs(tmp_path):

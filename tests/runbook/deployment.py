@@ -35,10 +35,10 @@ from typing import Any
 
 import yaml
 
-from tests.nodes import NEVER, ROOT, free_port, wait_until
-from tests.patience import HUNG, patient
 from tests.runbook import interpreter
 from tests.runbook.blocks import PYTHON, SETTINGS, SHELL, Block
+from tests.support.nodes import NEVER, ROOT, free_port, wait_until
+from tests.support.patience import HUNG, patient
 
 BLOCK_SECONDS = NEVER
 NODE_ID = "box-1"

@@ -20,11 +20,11 @@ from typing import Any
 
 import pytest
 
-from tests.nodes import wait_until
-from tests.patience import HUNG
-from tests.processes import words_of
 from tests.runbook.blocks import SETTINGS, Block
 from tests.runbook.deployment import TOKEN, Deployment, Outcome
+from tests.support.nodes import wait_until
+from tests.support.patience import HUNG
+from tests.support.processes import words_of
 
 CONTENT = {"peers": [], "auth_token_file": "config/token"}
 QUICK = {"young_steady_seconds": 0.3, "steady_seconds": 0.3}

@@ -27,8 +27,8 @@ from pathlib import Path
 from typing import Any
 
 from p2p.syscalls import ProcessHandle, first_ready
-from tests import forked
-from tests.patience import HUNG
+from tests.support import forked
+from tests.support.patience import HUNG
 
 MOST_BYTES = 128 << 10
 NODE = "p2p_orchestrator.py"

@@ -12,8 +12,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from tests.nodes import wait_until
 from tests.runbook.deployment import NODE_ID, TOKEN, Deployment, Outcome
+from tests.support.nodes import wait_until
 
 Steps = Generator[None, Outcome, None]
 Scene = Callable[[Deployment], Steps]

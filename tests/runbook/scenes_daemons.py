@@ -14,10 +14,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from tests.nodes import wait_until
-from tests.processes import words_of
 from tests.runbook.deployment import NODE_ID, Deployment
 from tests.runbook.scenes import SILENT, Scene, Steps, run_jobs
+from tests.support.nodes import wait_until
+from tests.support.processes import words_of
 
 SCENES: dict[str, Scene] = {}
 

@@ -18,10 +18,10 @@ from typing import Any
 
 import yaml
 
-from tests.nodes import ROOT, wait_until
-from tests.patience import HUNG
 from tests.runbook.deployment import NODE_ID, Deployment
 from tests.runbook.scenes import Scene, Steps, leap, run_jobs
+from tests.support.nodes import ROOT, wait_until
+from tests.support.patience import HUNG
 
 SCENES: dict[str, Scene] = {}
 FIRST, SECOND = (f"GPU-11111111-2222-3333-4444-55555555550{n}" for n in (1, 2))

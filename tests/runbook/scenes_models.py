@@ -9,9 +9,9 @@ from collections.abc import Callable, Generator
 from typing import Any
 from urllib.parse import quote
 
-from tests.nodes import wait_until
 from tests.runbook.deployment import Outcome
 from tests.runbook.fleet import VOTERS, Fleet
+from tests.support.nodes import wait_until
 
 Steps = Generator[None, Outcome, None]
 SCENES: dict[str, Callable[[Fleet], Steps]] = {}

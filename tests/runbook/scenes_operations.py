@@ -10,9 +10,9 @@ import threading
 from collections.abc import Callable, Generator
 from pathlib import Path
 
-from tests.nodes import wait_until
 from tests.runbook.deployment import Outcome
 from tests.runbook.fleet import VOTERS, Box, Fleet
+from tests.support.nodes import wait_until
 
 Steps = Generator[None, Outcome, None]
 SCENES: dict[str, Callable[[Fleet], Steps]] = {}

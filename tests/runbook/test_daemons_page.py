@@ -8,10 +8,10 @@ from collections.abc import Iterator
 import pytest
 
 from coordination.daemon_types import DaemonType
-from tests.nodes import ROOT, wait_until
 from tests.runbook import pages
 from tests.runbook.deployment import Deployment
 from tests.runbook.scenes_daemons import SCENES
+from tests.support.nodes import ROOT, wait_until
 
 PAGE = pages.Page(ROOT / "docs/runbooks/DAEMON_FAILURE_RECOVERY.md")
 

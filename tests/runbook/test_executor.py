@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.patience import HUNG
 from tests.runbook import blocks, deployment
 from tests.runbook.blocks import Block
 from tests.runbook.deployment import Deployment, Outcome
+from tests.support.patience import HUNG
 
 LOST_CONNECTION = 255
 

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from p2p.worker.gpu.devices import FATAL_XIDS
-from tests.nodes import ROOT
 from tests.runbook import pages
 from tests.runbook.deployment import Deployment
 from tests.runbook.scenes_gpu import SCENES, SETTINGS, begin
+from tests.support.nodes import ROOT
 
 PAGE = pages.Page(ROOT / "docs/runbooks/CLUSTER_GPU_STUCK.md")
 

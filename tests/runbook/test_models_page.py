@@ -5,9 +5,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.nodes import ROOT
 from tests.runbook import pages, scenes_models
 from tests.runbook.fleet import Fleet, shared_fleet
+from tests.support.nodes import ROOT
 
 __all__ = ["shared_fleet"]
 

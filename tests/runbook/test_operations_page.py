@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from tests.nodes import ROOT
 from tests.runbook import pages
 from tests.runbook.fleet import Fleet, shared_fleet
 from tests.runbook.scenes_operations import SCENES, UNHEALED
+from tests.support.nodes import ROOT
 
 __all__ = ["shared_fleet"]
 

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.nodes import ROOT
 from tests.runbook import blocks, scenes
 from tests.runbook.blocks import OUTPUT, Block
 from tests.runbook.deployment import Deployment
+from tests.support.nodes import ROOT
 
 PAGE = ROOT / "docs/runbooks/WORK_QUEUE_STALLS.md"
 TEXT = PAGE.read_text(encoding="utf-8")

@@ -15,7 +15,6 @@ from p2p.cluster.autopilot_facts import Follower
 from p2p.cluster.membership.core import MembershipCore
 from p2p.cluster.membership.events import Changed, Effect, JoinThrough, Leave, SetMeta
 from p2p.cluster.membership.member import State, first_record
-from p2p.cluster.membership.simulated import Network
 from p2p.cluster.state_durations import StateDurations, is_leaving
 from p2p.cluster.voter_admin import CHANGES_A_TURN, policy_of
 from p2p.ids import ClusterId, DiskId, NodeId, node_of, voter_id
@@ -28,6 +27,7 @@ from tests.simulation.node import Node
 from tests.simulation.profile import Profile
 from tests.simulation.requests import Request
 from tests.simulation.schedule import Schedule
+from tests.support.simulated_gossip import Network
 
 STEP = 0.1
 STEPS_A_TURN = 10

@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 from hypothesis import settings
 
-from tests.campaigns import changed_since, watching
+from tests.tools.campaigns import changed_since, watching
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -6,8 +6,8 @@ import os
 
 import pytest
 
-from tests.campaigns import CAMPAIGNS, watching
-from tests.nodes import ROOT
+from tests.support.nodes import ROOT
+from tests.tools.campaigns import CAMPAIGNS, watching
 
 PAGE = ROOT / "docs/testing.md"
 BEGIN, END = "<!-- campaigns:begin -->\n", "<!-- campaigns:end -->"

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests import nodes
+from tests.support import nodes
 
 
 def test_a_job_that_never_gets_there_fails_its_test(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -21,6 +21,6 @@ def test_a_job_that_never_gets_there_fails_its_test(tmp_path: Path, monkeypatch:
 
     monkeypatch.setattr(nodes, "NEVER", 0.0)
     monkeypatch.setattr(nodes.NodeProcess, "job", pending)
-    monkeypatch.setattr("tests.listening.LOOK_SECONDS", 0.01)
+    monkeypatch.setattr("tests.support.listening.LOOK_SECONDS", 0.01)
     with pytest.raises(AssertionError, match="pending"):
         nodes.NodeProcess(tmp_path).wait_for("j", "completed", seconds=0.0)

@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.mended import FAULTS
-from tests.planting import exam
+from tests.tools.planting import exam
+from tests.tools.regressions import FAULTS
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 MOST_LEFT_TO_CAMPAIGNS = 2
-MEND = "mend tests/mended.py, and see that `python -m tests.mended` still finds it"
+MEND = "mend tests/tools/regressions.py, and see that `python -m tests.tools.regressions` still finds it"
 
 
 @cache

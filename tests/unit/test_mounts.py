@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.mounts import mounted
-from tests.nodes import ROOT, wait_until
+from tests.support.mounts import mounted
+from tests.support.nodes import ROOT, wait_until
 
 TMPFS = ("-t", "tmpfs", "-o", "size=1m", "none")
 
@@ -23,7 +23,7 @@ def test_a_mount_ends_with_the_block_and_with_a_killed_process(tmp_path: Path) -
     held = f"""if True:
         import sys
         from pathlib import Path
-        from tests.mounts import mounted
+        from tests.support.mounts import mounted
         with mounted(Path(sys.argv[1]), *{TMPFS}):
             print(Path(sys.argv[1]).is_mount(), flush=True)
             sys.stdin.read()"""

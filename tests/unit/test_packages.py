@@ -1,6 +1,6 @@
 """What is installed is enough: every module can be imported, and the command line draws all of its help.
 
-``python -m tests.lowest`` runs this with the lowest versions that pyproject.toml allows.
+``python -m tests.tools.lowest`` runs this with the lowest versions that pyproject.toml allows.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ import coordination
 import p2p
 from p2p.cli.app import ORDERS
 from p2p.cli.main import main
-from tests.nodes import ROOT
-from tests.patience import HUNG
+from tests.support.nodes import ROOT
+from tests.support.patience import HUNG
 
 # Modules that are of use only where somebody has these packages; `test_python_page` has them.
 FOR_OTHERS = {

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import re
 
-from tests.sentences import Sentence, classes, sentences
+from tests.support.sentences import Sentence, classes, sentences
 
 # What is wrong with a sentence, and how that looks.
 FAULTS = {

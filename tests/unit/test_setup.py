@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.nodes import ROOT
+from tests.support.nodes import ROOT
 
 
 @pytest.fixture

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from bench.placement_trace import POLICIES, main
-from tests.nodes import ROOT
-from tests.patience import HUNG
+from tests.support.nodes import ROOT
+from tests.support.patience import HUNG
 
 TRACES = ROOT.parent / "shared" / "traces"
 NODE_LIST, DEFAULT = TRACES / "openb_node_list_gpu_node.csv", TRACES / "openb_pod_list_default.csv"

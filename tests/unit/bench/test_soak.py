@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from bench.soak_samples import Row, Samples
-from tests.nodes import NodeProcess
+from tests.support.nodes import NodeProcess
 
 
 @pytest.mark.parametrize(

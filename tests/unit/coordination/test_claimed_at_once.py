@@ -19,7 +19,7 @@ from coordination.leader.dispatcher import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.queue.state_machine import QueueState
 from coordination.scheduling.fit import Offer
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 from tests.unit.coordination.drive import T0, new_job
 from tests.unit.coordination.test_new_leader import LocalLeader, leading
 

@@ -12,7 +12,7 @@ import pytest
 from coordination.leader import operator_orders
 from coordination.queue import commands as c
 from coordination.reads.error_groups import last_line
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 from tests.unit.coordination.drive import T0, new_job
 from tests.unit.coordination.test_complaints import out_of_memory
 from tests.unit.coordination.test_new_leader import LocalLeader, leading

@@ -18,8 +18,8 @@ import msgpack
 import pytest
 
 from coordination.queue import commands as c
-from tests.builds import unpack
-from tests.campaigns import ROOT
+from tests.support.builds import unpack
+from tests.tools.campaigns import ROOT
 from tests.unit.coordination.drive import Queue, connection, new_job
 
 SEEDS = range(int(os.environ.get("P2P_CAMPAIGN", "2")))

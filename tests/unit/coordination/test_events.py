@@ -9,7 +9,7 @@ import pytest
 
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 
 Numbered = list[tuple[int, Event]]
 

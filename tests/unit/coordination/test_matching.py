@@ -17,7 +17,7 @@ from coordination.leader.rounds import ENDS_SLACK_MS, MOST_HEADS, master_port
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer
 from coordination.scheduling.planner import NEVER, SPARED_AFTER, SPARED_MS
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 from tests.unit.coordination.drive import T0, new_job
 from tests.unit.coordination.scheduling import box
 from tests.unit.coordination.test_new_leader import LocalLeader, leading

@@ -12,7 +12,7 @@ import pytest
 from coordination.leader.dispatcher import UNMOVED_SLACK_MS, Beat
 from coordination.leader.leases import TELL_AGAIN_MS, ActivityReport, Notice
 from coordination.leader.node_maintenance import LEAVING
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 from tests.unit.coordination.office import LeaderWithWorkers
 
 GRACE = 30_000  # of a job that says nothing of it

@@ -12,7 +12,7 @@ from coordination.events import Event, EventBus
 from coordination.events import EventType as E
 from coordination.leader import leader_events as module
 from coordination.leader.leader_events import KEPT, KNOWN, HeardUpTo, LeaderEvents
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 
 SECONDS = 600.0  # who waits for that is taken for hung
 

@@ -12,7 +12,7 @@ from coordination.daemon_types import DaemonState, DaemonType
 from coordination.errors import Refused
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 
 REAPER = DaemonType.JOB_REAPER
 

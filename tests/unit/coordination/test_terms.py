@@ -17,7 +17,7 @@ from coordination.queue import commands as c
 from coordination.queue.state_machine import QueueState
 from coordination.reads.reader import QueueReader
 from coordination.scheduling.fit import Offer
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 from tests.unit.coordination.drive import T0, new_job
 from tests.unit.coordination.test_new_leader import LEASE, LocalLeader
 

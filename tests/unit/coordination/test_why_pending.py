@@ -17,7 +17,7 @@ from coordination.queue import commands as c
 from coordination.scheduling.absent_nodes import ABSENT_MS
 from coordination.scheduling.fit import Offer
 from coordination.scheduling.planner import SPARED_AFTER
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 from tests.unit.coordination.drive import T0, new_job
 from tests.unit.coordination.office import LeaderWithWorkers
 from tests.unit.coordination.test_new_leader import LEASE

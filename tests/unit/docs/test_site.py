@@ -15,9 +15,9 @@ import pytest
 
 from p2p.api.app import routes
 from p2p.api.server.openapi import declared
-from tests.documents import Page
-from tests.nodes import ROOT
-from tests.patience import HUNG
+from tests.support.documents import Page
+from tests.support.nodes import ROOT
+from tests.support.patience import HUNG
 
 PAGES = ["README.md", "CHANGELOG.md", *sorted(str(p.relative_to(ROOT)) for p in (ROOT / "docs").rglob("*.md"))]
 LINK = re.compile(r"\]\((?!https?://|mailto:)([^)#\s]*)(?:#([^)\s]*))?\)")
@@ -80,7 +80,7 @@ def test_every_page_with_commands_has_a_test_that_runs_them() -> None:
     runners = [
         text
         for file in (ROOT / "tests").rglob("test_*.py")
-        if "tests.documents" in (text := file.read_text(encoding="utf-8")) or "tests.runbook" in text
+        if "tests.support.documents" in (text := file.read_text(encoding="utf-8")) or "tests.runbook" in text
     ]
     for name in PAGES:
         if Page(name).left:

@@ -17,7 +17,7 @@ from examples.selfplay.__main__ import main
 from examples.selfplay.errors import Stopped
 from examples.selfplay.report import Report
 from examples.selfplay.stop import PATIENCE_SECONDS, StopRequest
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 
 ROOT = Path(__file__).resolve().parents[3]
 Refused = Callable[..., str]

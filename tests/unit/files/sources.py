@@ -17,7 +17,7 @@ from p2p.files.parts import Parts, ranges
 from p2p.files.scan import scan
 from p2p.files.store import Incoming, Store
 from p2p.files.tree import Tree, decode
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 
 Send = Callable[["Source", int, bytes], bytes]
 

@@ -13,8 +13,8 @@ from p2p.files import download, link
 from p2p.files.download import Download, Stopped, Unavailable, fetch_tree
 from p2p.files.link import Links
 from p2p.files.store import Incoming, Store
-from tests.nodes import wait_until
-from tests.patience import HUNG
+from tests.support.nodes import wait_until
+from tests.support.patience import HUNG
 from tests.unit.files.sources import Source, sources
 
 

@@ -13,7 +13,7 @@ from p2p.files.download import Pace
 from p2p.files.fetches import Fetch, Fetches
 from p2p.files.link import Address
 from p2p.files.store import Store
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 from tests.unit.files.sources import Source, sources
 
 

@@ -14,7 +14,7 @@ from p2p.files.scan import scan
 from p2p.worker.agent import job_setup
 from p2p.worker.agent.job_setup import JobSetup, SetupFailed
 from p2p.worker.allocations import LocalJob
-from tests.nodes import wait_until
+from tests.support.nodes import wait_until
 from tests.unit.files.on_threads import FilesOnThreads
 
 

@@ -19,7 +19,7 @@ from p2p.files import keeper
 from p2p.files.keeper import SETTLED_SECONDS, YOUNG_SECONDS, Keeper
 from p2p.files.store import Store
 from p2p.loops.file_keeper import FileKeeperLoop
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 from tests.unit.files.trees import kept, written
 
 HOUR = 3600.0

@@ -14,7 +14,7 @@ from config.settings import FileSettings
 from p2p.files.fetches import Fetches
 from p2p.files.node_files import NodeFiles
 from p2p.files.store import Store
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 from tests.unit.files.test_node_files import Cluster, Leader
 
 

@@ -18,7 +18,7 @@ from p2p.files import remote_fetch
 from p2p.files.download import Unavailable
 from p2p.worker.agent import remote_inputs
 from p2p.worker.agent.remote_inputs import RemoteInputs
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 from tests.unit.files.on_threads import FilesOnThreads
 
 

@@ -18,7 +18,7 @@ import pytest
 from p2p.files.content import digest_of
 from p2p.files.store import Store
 from p2p.files.tree import decode
-from tests.nodes import ROOT
+from tests.support.nodes import ROOT
 from tests.unit.files.trees import LARGE, look, written
 
 ROUNDS = int(os.environ.get("P2P_CRASH_ROUNDS", "200"))

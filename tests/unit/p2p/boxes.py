@@ -49,7 +49,7 @@ from p2p.loops.process_watch import JobView
 from p2p.raft.effects import Config
 from p2p.worker.inspection import python_stack
 from p2p.worker.usage_history import UsageHistory
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 
 TOKEN = "token-token-token-token"
 SECONDS = HUNG  # how long a test waits for what takes milliseconds

@@ -13,8 +13,8 @@ from p2p.raft.driver import Driver, boot_seconds
 from p2p.raft.effects import Config, Entry, HardState
 from p2p.raft.election.rank import Timers
 from p2p.raft.replica import Replica
-from p2p.raft.storage.memory import MemoryLog
-from tests.patience import HUNG
+from tests.support.memory_log import MemoryLog
+from tests.support.patience import HUNG
 
 SECONDS = HUNG
 NODE = NodeId("n1")

@@ -57,7 +57,7 @@ from p2p.raft.replica import (
     SnapshotOffered,
     Tick,
 )
-from p2p.raft.storage.memory import MemoryLog
+from tests.support.memory_log import MemoryLog
 
 CLUSTER = ClusterId("c")
 MOST_ROUNDS = 400  # a cluster that is not quiet after so many turns never will be

@@ -37,7 +37,7 @@ from p2p.ids import ClusterId, DiskId, NodeId, Term, VoterId, voter_id
 from p2p.raft.effects import Config, RoleChanged
 from p2p.raft.election.rank import WAN
 from p2p.raft.replica import ConfigRefused, NotLeader
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 
 
 def v(name: str) -> VoterId:

@@ -20,7 +20,7 @@ from p2p.cluster.peer_client import PeerClient
 from p2p.ids import ClusterId, DiskId, NodeId, Term
 from p2p.raft.effects import Config, RoleChanged
 from p2p.raft.storage import Identity
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 
 
 class Replica:

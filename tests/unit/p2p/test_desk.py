@@ -33,7 +33,7 @@ from p2p.cluster.dispatcher_client import (
 from p2p.cluster.leader_tracker import Leader
 from p2p.cluster.peer_client import PeerClient
 from p2p.ids import NodeId, Term
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 from tests.unit.p2p.boxes import Boxes, boxes
 
 WORKER = "w"

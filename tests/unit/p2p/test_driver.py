@@ -17,7 +17,7 @@ from p2p.raft.effects import Config
 from p2p.raft.election.rank import Timers
 from p2p.raft.messages import Append, AppendReply, Message
 from p2p.raft.replica import Received
-from tests.nodes import wait_until
+from tests.support.nodes import wait_until
 from tests.unit.p2p.driving import SECONDS, Rig, WatchedMachine, in_thread
 
 

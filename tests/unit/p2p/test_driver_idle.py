@@ -11,7 +11,7 @@ import pytest
 from p2p.ids import Index, Term, VoterId
 from p2p.raft.effects import Config, Entry
 from p2p.raft.messages import Append, AppendReply, Message, PreVote, PreVoteReply, Vote, VoteReply
-from tests.nodes import wait_until
+from tests.support.nodes import wait_until
 from tests.unit.p2p.driving import SECONDS, Gate, Rig, in_thread
 
 OTHER = VoterId("n2@d")

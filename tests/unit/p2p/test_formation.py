@@ -28,7 +28,7 @@ from p2p.cluster.cluster import PROTOCOL
 from p2p.cluster.peer_client import PeerUnreachable
 from p2p.ids import ClusterId, DiskId, NodeId
 from p2p.raft.effects import Config
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 
 
 def hello(name: str, addresses: str = "", *, cluster: str = "", disk: str = "", **more: Any) -> Hello:

@@ -24,7 +24,7 @@ from p2p.api.server import forward
 from p2p.cli.client import Client
 from p2p.cluster.leader_tracker import Leader
 from p2p.ids import NodeId, Term
-from tests.patience import patient
+from tests.support.patience import patient
 from tests.unit.coordination.drive import new_job
 from tests.unit.p2p.boxes import TOKEN, Box, Boxes, boxes, failed
 

@@ -29,7 +29,7 @@ from p2p.raft.storage import DiskFull, lock, room
 from p2p.raft.storage.room import is_full
 from p2p.runner.daemon import write_log
 from p2p.startup import respawn
-from tests.nodes import wait_until
+from tests.support.nodes import wait_until
 from tests.unit.coordination.drive import Queue, connection, dump, new_job
 from tests.unit.p2p.driving import SECONDS, Rig, WatchedMachine
 

@@ -29,7 +29,7 @@ from p2p.worker.agent.attempt_results import result_of
 from p2p.worker.allocations import Allocations, LocalJob
 from p2p.worker.gpu.accounting import identify
 from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 
 GPU = Gpu(uuid="G1", model="NVIDIA A40", memory_mb=46_000, utilization=0.0)
 

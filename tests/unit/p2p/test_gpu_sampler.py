@@ -9,8 +9,8 @@ import pytest
 
 from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading
 from p2p.worker.gpu.sampler import GpuSampler
-from tests.nodes import wait_until
-from tests.patience import HUNG
+from tests.support.nodes import wait_until
+from tests.support.patience import HUNG
 
 GPU = Gpu(uuid="G1", memory_mb=1_000)
 

@@ -22,8 +22,8 @@ from p2p.worker.gpu.devices import Reading
 from p2p.worker.inspection.processes import ENDED, STOPPED, WAITS, WORKS, Idle, Process, as_tree
 from p2p.worker.inspection.summary import story
 from p2p.worker.inspection.waits import CHILD, Wait, wait_of
-from tests.nodes import wait_until
-from tests.patience import HUNG
+from tests.support.nodes import wait_until
+from tests.support.patience import HUNG
 
 FOR_CHILD, LOCK = Wait(CHILD, "waits for its child to end"), Wait("lock", "waits for a lock")
 

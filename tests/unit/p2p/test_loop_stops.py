@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from p2p.loops.base import Loop
-from tests.nodes import ROOT
-from tests.patience import HUNG
+from tests.support.nodes import ROOT
+from tests.support.patience import HUNG
 
 
 class Counting(Loop):

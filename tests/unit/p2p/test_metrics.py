@@ -28,8 +28,8 @@ from p2p.metrics.exposition import Exposition
 from p2p.metrics.lag import LoopLag
 from p2p.metrics.parts import EventCounts, reason_of
 from p2p.metrics.renderer import OPEN, PLAIN, KnownLabels, Renderer, prefers_openmetrics, text_of
-from tests.patience import HUNG
-from tests.programs import needs
+from tests.support.patience import HUNG
+from tests.support.programs import needs
 
 # -- names -------------------------------------------------------------------------------------------------------------
 

@@ -17,8 +17,8 @@ import yaml
 from config.settings import ROOT, HealthSettings
 from p2p.metrics.catalogue import CATALOGUE
 from p2p.metrics.document import DASHBOARD, PAGE, dashboard_text, table, with_table
-from tests.monitoring import MONITORING, dashboard_queries, metrics_in, recorded, rule_queries
-from tests.programs import needs
+from tests.support.monitoring import MONITORING, dashboard_queries, metrics_in, recorded, rule_queries
+from tests.support.programs import needs
 
 RULES: dict[str, Any] = yaml.safe_load((MONITORING / "p2p.rules.yml").read_text(encoding="utf-8"))
 TESTS: dict[str, Any] = yaml.safe_load((MONITORING / "p2p.rules.test.yml").read_text(encoding="utf-8"))

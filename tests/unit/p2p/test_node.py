@@ -12,7 +12,7 @@ import pytest
 
 from config.settings import load
 from p2p.node import Node
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 
 
 @pytest.fixture

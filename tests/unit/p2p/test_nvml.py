@@ -17,9 +17,9 @@ import pytest
 
 from p2p.worker.gpu.devices import Gpu, Health, Holder, Reading
 from p2p.worker.gpu.nvml import Library, NvmlAbsent, NvmlReader, Recorded, Recorder, main, record
-from tests.gpus import HAS_GPU
-from tests.nodes import ROOT, wait_until
-from tests.patience import HUNG
+from tests.support.gpus import HAS_GPU
+from tests.support.nodes import ROOT, wait_until
+from tests.support.patience import HUNG
 
 DATA = ROOT / "tests/data/nvml"
 FIRST, SECOND = (f"GPU-11111111-2222-3333-4444-55555555550{n}" for n in (1, 2))

@@ -15,8 +15,8 @@ from aiohttp import web
 
 from p2p.cluster import peer_client as module
 from p2p.cluster.peer_client import PACKED, PeerClient, PeerRefused, PeerUnreachable, unpack
-from tests.patience import HUNG
-from tests.serving import Served
+from tests.support.patience import HUNG
+from tests.support.serving import Served
 
 TOKEN = "token-token-token-token"
 

@@ -20,7 +20,7 @@ from p2p.worker.agent.attempt_results import result_of
 from p2p.worker.agent.last_looks import LastLooks
 from p2p.worker.allocations import LocalJob
 from p2p.worker.inspection import python_stack
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 
 
 def pretend(monkeypatch: pytest.MonkeyPatch, folder: Path, script: str) -> None:

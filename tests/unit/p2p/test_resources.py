@@ -13,7 +13,7 @@ from p2p.worker import cgroups
 from p2p.worker.cgroups import Limits
 from p2p.worker.gpu.devices import Reading
 from p2p.worker.resources import ResourcesError, detect
-from tests.nodes import ROOT
+from tests.support.nodes import ROOT
 
 
 def write(folder: Path, body: Any) -> Path:

@@ -12,7 +12,7 @@ from p2p.raft.effects import COMMAND, CONFIG, Config
 from p2p.raft.election.rank import Timers
 from p2p.raft.messages import Append
 from p2p.raft.shifts import SHIFT_SECONDS, seconds_to_shift
-from tests.nodes import wait_until
+from tests.support.nodes import wait_until
 from tests.unit.p2p.driving import SECONDS, Rig
 
 VOTERS = A, B, C = VoterId("a@d"), VoterId("b@d"), VoterId("c@d")

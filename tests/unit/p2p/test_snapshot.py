@@ -22,9 +22,9 @@ from p2p.raft.driver import Driver, boot_seconds
 from p2p.raft.effects import Config, Entry, HardState, SnapshotMeta
 from p2p.raft.journal import snapshot
 from p2p.raft.replica import Replica
-from p2p.raft.storage.memory import MemoryLog
-from tests.nodes import wait_until
 from tests.simulation.workload import Workload, dump, dump_file, new_job, replayed
+from tests.support.memory_log import MemoryLog
+from tests.support.nodes import wait_until
 from tests.unit.p2p.driving import NODE, SECONDS
 
 Entries = list[tuple[int, int, bytes]]

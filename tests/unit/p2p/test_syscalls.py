@@ -21,8 +21,8 @@ from p2p.files import durable
 from p2p.files.copy_folder import copy_folder
 from p2p.runner import processes
 from p2p.syscalls import ProcessHandle, first_ready
-from tests.nodes import wait_until
-from tests.patience import HUNG
+from tests.support.nodes import wait_until
+from tests.support.patience import HUNG
 
 MISSING_FROM_CONDA = (
     "os.pidfd_open",

@@ -12,8 +12,8 @@ import pytest
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from p2p.tls import Tls, TlsError, _shake_hands, describe_error
-from tests.certificates import DAY, Authority
-from tests.nodes import free_port
+from tests.support.certificates import DAY, Authority
+from tests.support.nodes import free_port
 
 
 @pytest.fixture

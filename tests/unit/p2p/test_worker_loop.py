@@ -25,7 +25,7 @@ from p2p.runner.protocol import VERSION
 from p2p.worker.agent.activity import changed_progress
 from p2p.worker.agent.attempt_results import result_of
 from p2p.worker.allocations import Allocations, Key
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 
 
 class FakeRunner:

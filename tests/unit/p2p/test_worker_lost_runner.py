@@ -10,7 +10,7 @@ import pytest
 
 from p2p.loops import worker_pull
 from p2p.runner.client import RunnerUnavailable
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 from tests.unit.p2p.test_worker_loop import Worker
 
 

@@ -14,7 +14,7 @@ from p2p.raft import log_writer
 from p2p.raft.effects import Entry, HardState, Persist
 from p2p.raft.log_writer import LogWriter
 from p2p.raft.storage import DiskFull, room
-from p2p.raft.storage.memory import MemoryLog
+from tests.support.memory_log import MemoryLog
 from tests.unit.p2p.driving import SECONDS, Gate
 
 

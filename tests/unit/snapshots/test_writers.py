@@ -9,7 +9,7 @@ import pytest
 
 from p2p.runner.processes import read_stat
 from p2p.worker.snapshots.writers import JobWriters
-from tests.nodes import wait_until
+from tests.support.nodes import wait_until
 from tests.unit.snapshots.attempt import Attempt
 
 HOLDS_FILES = """

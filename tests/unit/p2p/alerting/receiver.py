@@ -12,8 +12,8 @@ from aiohttp import web
 
 from coordination.events import Event
 from coordination.events import EventType as E
-from tests.patience import HUNG
-from tests.serving import Served
+from tests.support.patience import HUNG
+from tests.support.serving import Served
 
 HANG = "hang"
 CUT = "cut"

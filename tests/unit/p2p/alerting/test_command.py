@@ -17,8 +17,8 @@ from coordination.events import EventBus
 from p2p.alerting.delivery.command import Command
 from p2p.alerting.delivery.notice import DeliveryFailed, Notice
 from p2p.alerting.delivery.notifier import AlertNotifier
-from tests.nodes import wait_until
-from tests.patience import HUNG
+from tests.support.nodes import wait_until
+from tests.support.patience import HUNG
 from tests.unit.p2p.alerting.receiver import cleared, raised, until
 
 NOTICE = Notice("raised", "n1/disk_low", "disk_low", "critical", "5 MB; $(touch pwned) `id`", "disk", "n1", 1.5, 2.0)

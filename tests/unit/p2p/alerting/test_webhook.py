@@ -18,7 +18,7 @@ from coordination.events import EventBus
 from p2p.alerting.delivery.notice import Notice
 from p2p.alerting.delivery.notifier import AlertNotifier
 from p2p.alerting.delivery.webhook import Webhook, body, proxy_of, seconds_of, text
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 from tests.unit.p2p.alerting.receiver import CUT, HANG, Receiver, cleared, raised, until
 
 PAUSE = 0.02

@@ -9,7 +9,7 @@ import pytest
 
 from p2p.api import dashboard
 from p2p.api.server.forward import LOCAL, where
-from tests.nodes import ROOT
+from tests.support.nodes import ROOT
 
 FOLDER = ROOT / "p2p/api/dashboard"
 SCRIPTS = sorted(FOLDER.glob("*.js"))

@@ -10,7 +10,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 from tests.unit.p2p.boxes import Box, boxes
 
 

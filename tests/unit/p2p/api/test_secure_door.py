@@ -9,7 +9,7 @@ import ssl
 import pytest
 
 from p2p.api.server import listener, tls_listener
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 
 
 async def test_the_oldest_silent_connection_gives_way_to_the_newest(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -24,8 +24,8 @@ from p2p.files.content import CHUNK_BYTES
 from p2p.files.link import BYTES
 from p2p.files.parts import Parts
 from p2p.files.scan import Scanned, scan
-from tests.certificates import Authority
-from tests.patience import HUNG
+from tests.support.certificates import Authority
+from tests.support.patience import HUNG
 from tests.unit.p2p.boxes import TOKEN, Answer, Box, boxes
 
 OCTETS = {"Content-Type": BYTES}

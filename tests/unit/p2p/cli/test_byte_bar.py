@@ -9,7 +9,7 @@ import pytest
 
 from p2p.cli.output import byte_bar
 from p2p.cli.output.cluster import size_of
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 
 
 @pytest.mark.parametrize(

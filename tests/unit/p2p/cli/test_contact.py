@@ -11,7 +11,7 @@ from p2p.cli import follow
 from p2p.cli.client import Client, Failed, Unreachable
 from p2p.cli.commands import logs as orders_output
 from p2p.cli.commands import nodes as orders_nodes
-from tests.nodes import free_port
+from tests.support.nodes import free_port
 
 
 def test_a_node_that_stays_away_is_given_up_after_a_while_and_that_is_said_before(

@@ -14,8 +14,8 @@ import pytest
 from p2p import Client
 from p2p.cli.commands import fetch as orders_fetch
 from p2p.cli.job_changes import JobChanges
-from tests.inside import p2pctl
-from tests.orders import Said
+from tests.support.cli import Said
+from tests.support.inside import p2pctl
 from tests.unit.p2p.cli.cluster_files import FakeNode, Files, fake_node
 
 JOB = "1mas20mzvzwg3hnt3bxa5"

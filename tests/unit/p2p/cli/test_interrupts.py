@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 
 PROGRAM = """
 import signal, threading, weakref

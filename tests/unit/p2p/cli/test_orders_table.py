@@ -12,8 +12,8 @@ import pytest
 from p2p.cli.app import ORDERS, app
 from p2p.cli.call import SHARED
 from p2p.cli.lazy import built
-from tests.nodes import ROOT
-from tests.patience import HUNG
+from tests.support.nodes import ROOT
+from tests.support.patience import HUNG
 
 HEAVY = ("pydantic", "aiohttp", "apsw", "yaml", "asyncssh", "asyncio", "rich", "config.settings", "coordination.queue")
 

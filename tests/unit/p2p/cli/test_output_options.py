@@ -10,8 +10,8 @@ import pytest
 from p2p.cli import jobs_file
 from p2p.cli.client import Client, Failed, Usage
 from p2p.cli.working_folder import WorkingFolder
-from tests.inside import p2pctl
-from tests.orders import DONE, USAGE
+from tests.support.cli import DONE, USAGE
+from tests.support.inside import p2pctl
 
 ID, ROOT = "1mad7476caqw2fxtjcvj6", "a" * 64
 Posted = list[dict[str, Any]]

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from p2p.cli.client import Client, Failed
-from tests.inside import p2pctl
-from tests.orders import DONE, REFUSED, USAGE
+from tests.support.cli import DONE, REFUSED, USAGE
+from tests.support.inside import p2pctl
 
 ONE, TWO, ARRAY = "1mad7476caqw2fxtjcvj6", "1mad74bp0aqw2fxtjcvj6", "1mad74g3maqw2fxtjcvj6"
 NUMBERS = {ONE: "57532399982986", TWO: "57532400130058", ARRAY: "57532400275082"}

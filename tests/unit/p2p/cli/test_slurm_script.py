@@ -9,7 +9,7 @@ import pytest
 from config.documents import Unreadable
 from p2p.cli.client import Usage
 from p2p.cli.slurm import options, script
-from tests.nodes import ROOT
+from tests.support.nodes import ROOT
 
 
 def given(text: str) -> dict[str, str]:

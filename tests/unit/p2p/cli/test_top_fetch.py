@@ -14,7 +14,7 @@ import pytest
 
 from p2p.cli.client import Unreachable
 from p2p.cli.top.fetch import MAX_ADDRESSES, MAX_SAMPLED, PACE, Fetcher
-from tests.nodes import wait_until
+from tests.support.nodes import wait_until
 
 NODES, JOBS = 1_000, 100_000
 

@@ -18,7 +18,7 @@ from p2p.cli.landing import Landed
 from p2p.cli.transfers import Wanted
 from p2p.files import link, staging
 from p2p.files.scan import scan
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 
 ROOT = "0" * 64
 

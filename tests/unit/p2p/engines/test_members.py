@@ -13,9 +13,9 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests import old_kernel
-from tests.nodes import ROOT, free_port, wait_until
-from tests.patience import HUNG
+from tests.support import old_kernel
+from tests.support.nodes import ROOT, free_port, wait_until
+from tests.support.patience import HUNG
 
 ENGINE = """
 import os, sys

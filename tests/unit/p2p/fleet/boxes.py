@@ -31,7 +31,7 @@ from p2p.deploy.onhost import inspection, installation, lifecycle, node_client, 
 from p2p.deploy.onhost import service_managers as managers
 from p2p.deploy.onhost.local_host import LocalHost
 from p2p.deploy.remote import Done
-from tests.nodes import ROOT
+from tests.support.nodes import ROOT
 
 NO_PROCESS = 1 << 23  # more than any process has here, so that a signal that slips out meets nobody
 ROUTE = re.compile(r"^@routes\.(get|post)\(\"(/[^\"]*)\"", re.MULTILINE)

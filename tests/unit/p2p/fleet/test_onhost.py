@@ -27,9 +27,9 @@ from p2p.deploy.onhost import inspection, installation, lifecycle, node_client, 
 from p2p.deploy.onhost.local_host import LocalHost
 from p2p.deploy.onhost.protocol import OrderError
 from p2p.deploy.service import UNIT_FILE
-from tests.certificates import Authority
-from tests.nodes import wait_until
-from tests.patience import HUNG
+from tests.support.certificates import Authority
+from tests.support.nodes import wait_until
+from tests.support.patience import HUNG
 
 KEEPER = Path(respawn.__file__)
 

@@ -19,7 +19,7 @@ from p2p.ids import Index, Term
 from p2p.raft.effects import COMMAND, Entry
 from p2p.raft.journal import checkpoints
 from p2p.raft.state_applier import Batch, StateApplier
-from tests.nodes import wait_until
+from tests.support.nodes import wait_until
 from tests.unit.coordination.drive import T0, Queue, new_job
 from tests.unit.p2p.driving import SECONDS, Gate, WatchedMachine
 

@@ -17,7 +17,7 @@ from p2p.api.app import routes
 from p2p.api.server.openapi import declared
 from p2p.reference.__main__ import PAGES, main
 from p2p.reference.fields import plain, type_of
-from tests.nodes import ROOT
+from tests.support.nodes import ROOT
 
 
 @pytest.mark.parametrize("name", PAGES)

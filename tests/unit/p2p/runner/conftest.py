@@ -14,8 +14,8 @@ import pytest
 from p2p.runner.client import AttemptReport, RunnerClient, StartSpec
 from p2p.runner.orphans import PROCESS_NAME
 from p2p.syscalls import ProcessHandle
-from tests.builds import unpack
-from tests.patience import patient
+from tests.support.builds import unpack
+from tests.support.patience import patient
 from tests.unit.p2p.runner import starting
 
 DEADLINE_SECONDS = 20.0  # of an idle machine, for what should take milliseconds: it fails only what hangs

@@ -20,11 +20,11 @@ from pathlib import Path
 
 from p2p.runner.address import LOG_NAME
 from p2p.runner.protocol import RunnerUnavailable
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 
 ROOT = Path(__file__).resolve().parents[4]
 MOST_BYTES = 8_192
-LATE_VARIABLE = "RUNNERS_ARE_LATE"  # set by `tests.dawdle`
+LATE_VARIABLE = "RUNNERS_ARE_LATE"  # set by `tests.tools.dawdle`
 LATE_SECONDS = 0.9
 
 

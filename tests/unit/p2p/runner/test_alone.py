@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 from tests.unit.p2p.runner.altered import altered
 from tests.unit.p2p.runner.conftest import Node
 

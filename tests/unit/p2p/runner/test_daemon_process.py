@@ -14,7 +14,7 @@ import pytest
 
 from p2p.runner.client import RunnerUnavailable
 from p2p.runner.launch import FORBIDDEN_WORD, command_line, environment
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 
 
 @pytest.mark.parametrize("code", [0, 1, 3, 127, 255])

@@ -17,8 +17,8 @@ import pytest
 from p2p.runner import groups
 from p2p.runner.groups import Group, Groups, Unusable
 from p2p.runner.kernel_log import KernelLog
-from tests.nodes import ROOT
-from tests.patience import HUNG
+from tests.support.nodes import ROOT
+from tests.support.patience import HUNG
 
 HOG = "x = bytearray(int(__import__('sys').argv[1]) << 20); print('full', flush=True); __import__('time').sleep(1000)"
 

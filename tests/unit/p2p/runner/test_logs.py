@@ -20,7 +20,7 @@ from p2p.runner.attempts import Attempt
 from p2p.runner.logs import StreamCap, tail
 from p2p.runner.protocol import StartSpec
 from p2p.runner.stream import CHUNK, Cut, Stream
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 
 PAGE = 4096
 CAP = 10 * PAGE

@@ -17,7 +17,7 @@ from p2p.runner.protocol import (
     StartSpec,
     pack,
 )
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 
 SPEC = {"job": "j", "attempt": 1, "argv": ["true"], "env": {}, "directory": "/tmp/x"}
 WHOLE = StartSpec(**SPEC).to_wire()

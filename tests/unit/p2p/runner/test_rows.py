@@ -12,7 +12,7 @@ from p2p.runner import client
 from p2p.runner.address import SocketAddress
 from p2p.runner.environment import Environment
 from p2p.runner.protocol import PROTOCOL, AttemptReport, FrameReader, ProtocolError, StartSpec, pack, specs_from_wire
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 
 WITHOUT_ROWS = "9b09d8d5"  # the last build that shares environments and knows no rows
 SHARED = {"PATH": "/bin", "HOME": "/root"}

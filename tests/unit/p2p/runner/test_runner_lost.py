@@ -11,7 +11,7 @@ import apsw
 import pytest
 
 from p2p.runner import processes
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 from tests.unit.p2p.runner.test_stopping import WITH_A_WORKER
 
 

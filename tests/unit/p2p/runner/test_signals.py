@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 from tests.unit.p2p.runner.altered import altered
 
 FLOODED = """

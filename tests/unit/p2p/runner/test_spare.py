@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from p2p.runner.spare import SpareFolder
-from tests.nodes import wait_until
+from tests.support.nodes import wait_until
 
 FOLDERS = ("outputs", "checkpoints")
 

@@ -18,7 +18,7 @@ from p2p.runner import posix_spawn
 from p2p.runner.attempts import Attempt
 from p2p.runner.starts import Outcome, Starts
 from p2p.runner.stream import Stream
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 from tests.unit.p2p.runner.altered import altered
 
 # The thread that has begun the first process gets no core until there is a line in a named pipe.

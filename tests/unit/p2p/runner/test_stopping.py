@@ -9,7 +9,7 @@ import time
 
 import pytest
 
-from tests.patience import patient
+from tests.support.patience import patient
 
 IGNORE_TERM = "trap '' TERM; echo $$ > {path}; while :; do sleep 1000; done"
 

@@ -14,7 +14,7 @@ from p2p.runner.attempts import EXITED, Attempt
 from p2p.runner.protocol import StartSpec
 from p2p.runner.recorder import Recorder
 from p2p.runner.store import Store
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 
 
 def attempt(job: str, state: str = "starting") -> Attempt:

@@ -6,8 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 from itertools import islice, takewhile
 
 from p2p.runner.warm_queue import WarmQueue
-from tests.nodes import wait_until
-from tests.patience import HUNG
+from tests.support.nodes import wait_until
+from tests.support.patience import HUNG
 
 
 def test_items_wait_in_their_order() -> None:

@@ -11,7 +11,7 @@ import pytest
 
 from p2p.cluster.transport.dialer import Dialer, Timing, race
 from p2p.cluster.transport.outbox import LIMITS, Outbox
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 from tests.unit.p2p.transport.endpoints import turns
 
 

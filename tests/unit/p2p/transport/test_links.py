@@ -21,7 +21,7 @@ from p2p.cluster.transport.handshake import PATH
 from p2p.cluster.transport.hello import REFUSED, WIRE_VERSION, decode
 from p2p.cluster.transport.outbox import LIMITS
 from p2p.ids import NodeId, VoterId
-from tests.patience import HUNG, patient
+from tests.support.patience import HUNG, patient
 from tests.unit.p2p.transport.endpoints import CLUSTER, QUICK, Endpoint, OverSockets, Server, persist, turns
 
 A, B, C = NodeId("a"), NodeId("b"), NodeId("c")

@@ -24,8 +24,8 @@ from p2p.cluster.transport.streams import (
 )
 from p2p.cluster.transport.tunnel import CHANNEL, MAX_STREAMS, Tunnel, TunnelResponse
 from p2p.ids import NodeId, VoterId
-from tests.patience import HUNG, patient
-from tests.serving import Served
+from tests.support.patience import HUNG, patient
+from tests.support.serving import Served
 from tests.unit.p2p.transport.endpoints import Endpoint, OverSockets, nothing_leaks, persist
 
 ANCHOR, HIDDEN = NodeId("a"), NodeId("o")

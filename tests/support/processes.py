@@ -10,7 +10,7 @@ from pathlib import Path
 import psutil
 
 from p2p.syscalls import ProcessHandle
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 
 
 def wait_ended(processes: Iterable[psutil.Process], *, seconds: float = HUNG) -> None:

@@ -1,5 +1,5 @@
 """Real nodes for tests: processes of their own, spoken to by HTTP, killed without mercy. In benchmarks they are started
-as people start them; tests save the interpreter's start (`tests.forked`)."""
+as people start them; tests save the interpreter's start (`tests.support.forked`)."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ from typing import Any, Self
 import psutil
 import yaml
 
-from tests import forked
-from tests.listening import listening
-from tests.patience import HUNG, patient
-from tests.processes import kill_all
+from tests.support import forked
+from tests.support.listening import listening
+from tests.support.patience import HUNG, patient
+from tests.support.processes import kill_all
 
 ROOT = forked.ROOT
 PROGRAM = ROOT / "scripts/p2p_orchestrator.py"

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from tests.nodes import NodeProcess
+    from tests.support.nodes import NodeProcess
 
 LOOK_SECONDS = 1.0  # after which one looks all the same: that a backoff is over, say, is no event
 

@@ -1,4 +1,4 @@
-"""Plants the faults of `tests.mended` into copies of the project, one at a time, and runs the test that finds each.
+"""Plants the faults of `tests.tools.regressions` into copies of the project, one at a time, and runs the test that finds each.
 
 A copy has what git has and what has changed here since, and no .venv: this interpreter runs its tests, and PYTHONPATH
 leads whatever they start to the copy as well. The tests run once without any fault first, for one that is red anyway
@@ -22,10 +22,10 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import NamedTuple
 
-from tests.campaigns import GIT
-from tests.mended import FAULTS, Fault
+from tests.tools.campaigns import GIT
+from tests.tools.regressions import FAULTS, Fault
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 LONGEST_SECONDS = 600.0  # for one run of pytest
 GREEN, RED = 0, 1  # how pytest ends if tests have run
 
@@ -81,7 +81,7 @@ def planted(copy: Path, fault: Fault) -> Iterator[None]:
     path = copy / fault.file
     right, about = path.read_text(encoding="utf-8"), path.stat()
     if right.count(fault.right) != 1:
-        raise LookupError(f"{fault.file} has {fault.right!r} not once any more: mend tests/mended.py")
+        raise LookupError(f"{fault.file} has {fault.right!r} not once any more: mend tests/tools/regressions.py")
     path.write_text(right.replace(fault.right, fault.wrong), encoding="utf-8")
     try:
         yield
@@ -126,8 +126,12 @@ def _summary(said: str) -> list[str]:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m tests.mended", description="Are the faults of old still found?")
-    parser.add_argument("names", nargs="*", metavar="name", help="a fault, as tests/mended.py calls it; else all")
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.tools.regressions", description="Are the faults of old still found?"
+    )
+    parser.add_argument(
+        "names", nargs="*", metavar="name", help="a fault, as tests/tools/regressions.py calls it; else all"
+    )
     parser.add_argument("--jobs", type=int, default=1, metavar="N", help="so many at once")
     asked = parser.parse_args()
     if unknown := sorted(set(asked.names) - FAULTS.keys()):

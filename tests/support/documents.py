@@ -16,8 +16,8 @@ import sys
 from pathlib import Path
 from typing import Self
 
-from tests.nodes import ROOT
-from tests.patience import HUNG
+from tests.support.nodes import ROOT
+from tests.support.patience import HUNG
 
 FENCE = re.compile(r"^( *)```(\w*)\n(.*?)^\1```$", re.MULTILINE | re.DOTALL)
 SECONDS = 60 * HUNG  # only for a script that hangs: each has many orders, and they wait for one another

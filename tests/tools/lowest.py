@@ -1,4 +1,4 @@
-"""Tests against the lowest versions that pyproject.toml allows: ``python -m tests.lowest [pytest arguments]``.
+"""Tests against the lowest versions that pyproject.toml allows: ``python -m tests.tools.lowest [pytest arguments]``.
 
 uv puts them into a virtual environment of their own, ``.venv/lowest``, anew whenever pyproject.toml has changed. Newer
 versions are what every other run of the tests has.
@@ -12,7 +12,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 HOME = ROOT / ".venv/lowest"
 MARK = HOME / "made-for"
 PYTHON = HOME / "bin/python"

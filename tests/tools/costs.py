@@ -1,6 +1,6 @@
 """What tests cost, by file and one by one: processor time, with every process that it started, whoever collects them.
 
-``scripts/test -p tests.costs`` ends with the table. A control group counts, so it needs root. Wall time would
+``scripts/test -p tests.tools.costs`` ends with the table. A control group counts, so it needs root. Wall time would
 say little of tests that run side by side.
 """
 
@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from tests import forked
+from tests.support import forked
 
 GROUPS = Path("/sys/fs/cgroup")
 MOST_NAMED = 40

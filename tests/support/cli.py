@@ -1,5 +1,5 @@
 """``p2pctl`` as people call it: a process of its own, whose exit code and words are looked at. Most are forks of one
-that has started already (`tests.forked`)."""
+that has started already (`tests.support.forked`)."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from tests import forked
-from tests.nodes import ROOT, NodeProcess
+from tests.support import forked
+from tests.support.nodes import ROOT, NodeProcess
 
 SECONDS = 120.0
 READ_AT_START = ("PYTHON", "LANG", "LC_", "TZ")

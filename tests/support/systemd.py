@@ -16,9 +16,9 @@ from typing import Self
 import psutil
 import pytest
 
-from tests.nodes import wait_until
-from tests.patience import HUNG
-from tests.programs import needs
+from tests.support.nodes import wait_until
+from tests.support.patience import HUNG
+from tests.support.programs import needs
 
 TARGETS = (
     "default multi-user basic sysinit shutdown network network-online local-fs swap sockets timers paths slices "

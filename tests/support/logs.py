@@ -7,8 +7,8 @@ import time
 from collections.abc import Iterator
 from urllib.parse import urlencode
 
-from tests.nodes import NodeProcess
-from tests.patience import HUNG
+from tests.support.nodes import NodeProcess
+from tests.support.patience import HUNG
 
 
 def numbered(begin: int, end: int) -> bytes:

@@ -1,4 +1,4 @@
-"""``-p tests.dawdle`` finds tests that are red by chance. It makes their own code slow, by a pause now and then between
+"""``-p tests.tools.dawdle`` finds tests that are red by chance. It makes their own code slow, by a pause now and then between
 two lines, so that what runs beside a test gets ahead of it; and it freezes their nodes for moments, so that it falls
 behind. Runners in their own tests learn late that a process has begun. ``P2P_DAWDLE`` is the seed."""
 
@@ -20,7 +20,7 @@ from weakref import WeakSet
 import psutil
 import pytest
 
-from tests.nodes import NodeProcess
+from tests.support.nodes import NodeProcess
 from tests.unit.p2p.runner.starting import LATE_VARIABLE
 
 HERE = str(Path(__file__).parent)

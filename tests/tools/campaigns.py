@@ -11,9 +11,9 @@ from fnmatch import fnmatch
 from pathlib import Path
 from typing import NamedTuple
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 GIT = ("git", "-c", "safe.directory=*", "-C", str(ROOT))  # whoever owns the checkout
-EVERYWHERE = ("pyproject.toml", "tests/conftest.py", "tests/campaigns.py")
+EVERYWHERE = ("pyproject.toml", "tests/conftest.py", "tests/tools/campaigns.py")
 
 
 class Campaign(NamedTuple):
@@ -69,7 +69,7 @@ CAMPAIGNS = {
                 "config/systemd/*",
                 "tests/cluster/test_fleet*",
             ),
-            *("tests/sshd.py", "tests/fleet_orders.py", "tests/systemd.py"),
+            *("tests/support/sshd.py", "tests/support/fleet_cli.py", "tests/support/systemd.py"),
         ),
     ),
     "openapi": Campaign(
@@ -86,8 +86,8 @@ CAMPAIGNS = {
         ("p2p/api/dashboard/*", "tests/browser/*"),
     ),
     "faults": Campaign(
-        "the faults of `tests/mended.py` are planted again, one at a time: each is found",
-        ("tests/mended.py", "tests/unit/test_mended.py"),
+        "the faults of `tests/tools/regressions.py` are planted again, one at a time: each is found",
+        ("tests/tools/regressions.py", "tests/unit/test_mended.py"),
     ),
     "demo": Campaign(
         "the demo to its end, and the training loop on machines that die",

@@ -18,7 +18,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Self
 
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 
 _MOVES = re.compile(r"\x1b\[(\d+);(\d+)H|\x1b\[H")
 _OTHERS = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]|\x1b\][^\x07]*\x07|\x1b[=>]")

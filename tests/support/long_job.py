@@ -10,7 +10,7 @@ from typing import Any
 
 import psutil
 
-from tests.nodes import wait_until
+from tests.support.nodes import wait_until
 
 # Reads a pipe that nobody has opened yet, so it costs nothing while it waits.
 PROGRAM = "import sys; open(sys.argv[1] + '.began', 'w').close(); open(sys.argv[1]).read()"

@@ -1,5 +1,5 @@
 """``p2pctl`` in this very process: what it says and how it ends, for a tenth of what a process costs. Whatever needs a
-process (signals, terminals, closed streams, variables that an interpreter reads) is for `tests.orders`."""
+process (signals, terminals, closed streams, variables that an interpreter reads) is for `tests.support.cli`."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ import pytest
 
 from p2p.cli import client
 from p2p.cli.main import main
-from tests.nodes import ROOT, NodeProcess
-from tests.orders import Said, environment
+from tests.support.cli import Said, environment
+from tests.support.nodes import ROOT, NodeProcess
 
 
 def p2pctl(
@@ -28,7 +28,7 @@ def p2pctl(
     patience: float | None = None,
     **more: str,
 ) -> Said:
-    """An order, to its end; as `tests.orders.p2pctl` has it."""
+    """An order, to its end; as `tests.support.cli.p2pctl` has it."""
     said = [str(word) for word in words]
     with pytest.MonkeyPatch.context() as patch, _stream(stdin) as typed, _stream() as out, _stream() as err:
         if patience is not None:

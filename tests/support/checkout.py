@@ -15,8 +15,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.nodes import ROOT, free_port, wait_until
 from tests.runbook import interpreter
+from tests.support.nodes import ROOT, free_port, wait_until
 
 PORTS = ("8770", "9101", "9102", "9103")
 TREE = ("p2p", "coordination", "config", "tests", "app.py", "pyproject.toml")

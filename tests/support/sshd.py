@@ -23,11 +23,11 @@ from typing import Any, Self
 import psutil
 import yaml
 
-from tests.fleet_orders import Order
-from tests.nodes import free_port, wait_until
-from tests.patience import HUNG
-from tests.processes import kill_all
-from tests.programs import needs
+from tests.support.fleet_cli import Order
+from tests.support.nodes import free_port, wait_until
+from tests.support.patience import HUNG
+from tests.support.processes import kill_all
+from tests.support.programs import needs
 
 PYTHON = sys.executable
 

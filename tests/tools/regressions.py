@@ -2,7 +2,7 @@
 something, however green and fast it is.
 
 A fault is a replacement of one piece of a file's text, which stands there exactly once. Each names the cheapest test
-that goes red. `python -m tests.mended` plants them in a copy of the project (`tests.planting`).
+that goes red. `python -m tests.tools.regressions` plants them in a copy of the project (`tests.tools.planting`).
 """
 
 from __future__ import annotations
@@ -848,6 +848,6 @@ FAULTS: dict[str, Fault] = {
 
 
 if __name__ == "__main__":
-    from tests.planting import main
+    from tests.tools.planting import main
 
     sys.exit(main())

@@ -1,11 +1,11 @@
 """``p2pctl`` and nodes without the start of an interpreter, which takes longer than most of what they are asked.
 
-One process for each (``python -m tests.forked NAME orders|fleet|nodes``) imports what every order, every order to a
+One process for each (``python -m tests.support.forked NAME orders|fleet|nodes``) imports what every order, every order to a
 fleet, or every node imports, and no more; each one is a fork of it with streams, a folder and an environment of its
 own, which ends as any process ends. So a test sees what it would see of ``python -m p2p`` or
 ``scripts/p2p_orchestrator.py``: the exit code, signals, what is said while the interpreter is taken down, and in ``ps``
 the words that it was started with; and each order's own module is imported anew. What depends on the start (variables
-that Python reads, closed streams, terminals) is started as people start it: `tests.orders` and `tests.nodes` say when.
+that Python reads, closed streams, terminals) is started as people start it: `tests.support.cli` and `tests.support.nodes` say when.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from tests.patience import HUNG
+from tests.support.patience import HUNG
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 MOST_BYTES = 128 << 10  # of words and environment: what does not fit is refused
 START_SECONDS = 6 * HUNG  # an interpreter that has not started by then never does
 ROOM = "-" * 4_000  # an argument whose place the words of a fork take
@@ -138,7 +138,7 @@ class Parent:
     def _started(self) -> None:
         """Returns once there is one, which another process may have started at the same moment."""
         env = {name: value for name, value in os.environ.items() if not name.startswith(("P2P_", "RINGRIFT_"))}
-        command = [sys.executable, "-m", "tests.forked", self._name, self._kind, ROOM]
+        command = [sys.executable, "-m", "tests.support.forked", self._name, self._kind, ROOM]
         subprocess.run(command, cwd=ROOT, env=env, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, check=True)
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import jsonschema_rs
 
-from tests.nodes import NodeProcess
+from tests.support.nodes import NodeProcess
 
 
 class Described:

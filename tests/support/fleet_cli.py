@@ -1,5 +1,5 @@
 """``p2pctl fleet`` as a fork of a process that has loaded ssh already, for that takes longer than most of what an order
-does. Otherwise as `tests.forked` has it."""
+does. Otherwise as `tests.support.forked` has it."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ import tempfile
 from pathlib import Path
 from typing import IO
 
-from tests import forked
-from tests.nodes import wait_until
-from tests.patience import HUNG
+from tests.support import forked
+from tests.support.nodes import wait_until
+from tests.support.patience import HUNG
 
 ENDS_SECONDS = 1_200.0  # an order that takes longer never ends: it has limits of its own, which add up
 

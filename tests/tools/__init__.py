@@ -1,0 +1,1 @@
+"""Tools that examine the test suite itself (docs/testing.md)."""
