@@ -1,6 +1,6 @@
 # Held by `promtool test rules`: every alert fires for what is bad and keeps still for what is good, a little to the
 # other side of its threshold, and before its time. `cluster="good"` never fires: each test asks for everything that
-# fires anywhere. Written by hand; one test for each alert (tests/unit/p2p/test_monitoring_files.py says if one is missing).
+# fires anywhere. Written by hand; one test for each alert (tests/unit/p2p/metrics/test_monitoring_files.py says if one is missing).
 rule_files:
   - p2p.rules.yml
 

@@ -1,5 +1,5 @@
 """How nodes become one cluster, and when they refuse to. The rules themselves are shown
-in tests/unit/p2p/test_formation.py."""
+in tests/unit/p2p/cluster/test_bootstrap.py."""
 
 from __future__ import annotations
 

@@ -100,7 +100,7 @@ def test_prometheus_scrapes_a_node_with_the_files_that_ship(tmp_path: Path) -> N
     (files / "cluster.token").write_text("a node without a token reads none")
     with Page("docs/monitoring.md") as page, node_offering(tmp_path, {"cpus": 1}) as node:
         look, start, rules = page.take("bash")
-        # tests/unit/p2p/test_monitoring_files.py runs both.
+        # tests/unit/p2p/metrics/test_monitoring_files.py runs both.
         assert rules == "promtool check rules p2p.rules.yml\npromtool test rules p2p.rules.test.yml\n"
         assert "p2p_is_leader 1.0" in run(look.replace("localhost:8770", node.address), tmp_path)
         targets = (files / "targets/example.yml").read_text()

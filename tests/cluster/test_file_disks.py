@@ -13,7 +13,7 @@ from p2p.files.link import Link, LinkRefused, address
 from p2p.files.tree import Entry, tree_of
 from p2p.files.upload import upload
 from tests.support.nodes import QUICK, ClusterProcesses, NodeProcess
-from tests.unit.files.trees import written
+from tests.unit.p2p.files.trees import written
 
 ROOM = 50e6  # bytes that files may take on each node
 

@@ -42,7 +42,7 @@ def test_the_readme_does_what_it_says(tmp_path: Path) -> None:
         sweep = Page("docs/how-to/sweep.md").text  # tests/lab runs that
         assert all(line.partition("  ")[0].replace("scripts/", "") in sweep for line in fleet.splitlines()[-2:])
         script, url = on_free_ports(first + more + status.replace("9101", "8770"))
-        script = script.replace("scripts/test ", "scripts/test -n 0 tests/unit/p2p/test_quorum.py ")
+        script = script.replace("scripts/test ", "scripts/test -n 0 tests/unit/p2p/raft/test_quorum.py ")
         says(README, run(script, here, P2P_URL=url, P2P_DEMO_MINUTES="0.001"))
     assert (here / "logs/p2p.log").exists(), "where the runbooks look for it"
 

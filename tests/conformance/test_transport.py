@@ -12,7 +12,7 @@ import pytest
 
 from p2p.cluster.transport import MAX_PAYLOAD_BYTES, PayloadTooLarge
 from p2p.cluster.transport.outbox import LIMITS
-from tests.unit.p2p.transport.endpoints import NETWORKS, Endpoint, Network, nothing_leaks, persist, turns
+from tests.unit.p2p.cluster.transport.endpoints import NETWORKS, Endpoint, Network, nothing_leaks, persist, turns
 
 
 @pytest.fixture(params=NETWORKS)

@@ -87,7 +87,7 @@ CAMPAIGNS = {
     ),
     "faults": Campaign(
         "the faults of `tests/tools/regressions.py` are planted again, one at a time: each is found",
-        ("tests/tools/regressions.py", "tests/unit/test_mended.py"),
+        ("tests/tools/regressions.py", "tests/unit/test_regressions.py"),
     ),
     "demo": Campaign(
         "the demo to its end, and the training loop on machines that die",

@@ -21,7 +21,7 @@ TESTS = (
     "tests/unit/test_packages.py",
     "tests/cluster/test_one_node.py::test_a_process_gets_exactly_what_was_asked_for_and_its_result_and_output_are_kept",
     "tests/conformance",
-    "tests/unit/p2p/transport/test_links.py",
+    "tests/unit/p2p/cluster/transport/test_links.py",
     "tests/unit/p2p/test_tracing.py",
 )
 

@@ -27,35 +27,35 @@ FAULTS: dict[str, Fault] = {
         "coordination/queue/state_machine.py",
         "if at_ms >= self.now_ms - CLOCK_STEP_MS:",
         "if True:",
-        "tests/unit/coordination/test_queue_rules.py::test_a_clock_put_right_takes_the_queue_back_with_it",
+        "tests/unit/coordination/queue/test_queue_rules.py::test_a_clock_put_right_takes_the_queue_back_with_it",
     ),
     "an attempt that never began is spent": Fault(
         "badc694",
         "coordination/queue/state_machine.py",
         "if row.state == S.CLAIMED and not item.may_have_started:\n                # It never ran",
         "if False:\n                # It never ran",
-        "tests/unit/coordination/test_queue_rules.py::test_an_attempt_that_never_began_is_given_up_unspent",
+        "tests/unit/coordination/queue/test_queue_rules.py::test_an_attempt_that_never_began_is_given_up_unspent",
     ),
     "a thousand jobs that need a thousand others are a million rows": Fault(
         "6bcbe3e",
         "coordination/jobs/submission.py",
         "if lists and len(ids) >= LISTED else []",
         "if lists and len(ids) >= 1_000_000 else []",
-        "tests/unit/coordination/test_dependencies.py::test_a_barrier_is_one_thing_not_the_product_of_its_sides",
+        "tests/unit/coordination/queue/test_dependencies.py::test_a_barrier_is_one_thing_not_the_product_of_its_sides",
     ),
     "one entry tells all who wait for a job that it has ended": Fault(
         "6bcbe3e",
         "coordination/queue/dependencies.py",
         "self._may_release -= 1",
         "self._may_release -= 0",
-        "tests/unit/coordination/test_dependencies.py::test_an_end_that_many_wait_for_reaches_them_over_several_entries",
+        "tests/unit/coordination/queue/test_dependencies.py::test_an_end_that_many_wait_for_reaches_them_over_several_entries",
     ),
     "a copy answers before it has what was asked for": Fault(
         "e4e9b72",
         "coordination/queue/state_machine.py",
         "self._index, self._term = index, term\n",
         "self.applied_index = self._index = index\n        self._term = term\n",
-        "tests/unit/coordination/test_queue_rules.py::test_the_applied_index_moves_when_a_reader_can_see_the_entry",
+        "tests/unit/coordination/queue/test_queue_rules.py::test_the_applied_index_moves_when_a_reader_can_see_the_entry",
     ),
     # Files
     "two jobs that save the same weights at the same time lose them": Fault(
@@ -63,14 +63,14 @@ FAULTS: dict[str, Fault] = {
         "p2p/files/incoming.py",
         "        except OSError:\n            if self._lacks(id):\n",
         "        except OSError:\n            if True:\n",
-        "tests/unit/files/test_store.py::test_two_that_take_the_same_file_do_not_disturb_each_other",
+        "tests/unit/p2p/files/test_store.py::test_two_that_take_the_same_file_do_not_disturb_each_other",
     ),
     "the data of a node travel with the folder that they lie in": Fault(
         "8c4f1cd",
         "p2p/files/choose.py",
         "if path and entries.keys() >= OF_A_NODE:",
         "if False:",
-        "tests/unit/files/test_choose.py::test_the_data_of_a_node_never_travel",
+        "tests/unit/p2p/files/test_choose.py::test_the_data_of_a_node_never_travel",
     ),
     "p2pctl gives up on a folder of which a file changes on its way": Fault(
         "45ba8c3",
@@ -85,14 +85,14 @@ FAULTS: dict[str, Fault] = {
         "p2p/loops/reaper.py",
         "if self._last_turn_ms is not None and now - self._last_turn_ms >= self._longest_gap_ms:",
         "if False:",
-        "tests/unit/p2p/test_reaper.py::test_a_leader_that_was_frozen_gives_up_nobodys_job",
+        "tests/unit/p2p/loops/test_reaper.py::test_a_leader_that_was_frozen_gives_up_nobodys_job",
     ),
     "a gang's failure is held against the wrong node": Fault(
         "d40a689",
         "coordination/queue/state_machine.py",
         "worker=item.worker,\n                gpu_memory_mb",
         'worker=row.worker or "",\n                gpu_memory_mb',
-        "tests/unit/coordination/test_gangs.py::test_what_fails_with_one_member_is_held_against_its_node_and_no_other",
+        "tests/unit/coordination/leader/test_gangs.py::test_what_fails_with_one_member_is_held_against_its_node_and_no_other",
     ),
     # Placement
     "a sick node that ate the queue first is never found out": Fault(
@@ -100,14 +100,14 @@ FAULTS: dict[str, Fault] = {
         "coordination/leader/node_maintenance.py",
         "self._black_holes.union(found)",
         "self._black_holes",
-        "tests/unit/coordination/test_black_holes.py::test_a_node_that_ate_the_queue_first_is_cordoned_later",
+        "tests/unit/coordination/leader/test_black_holes.py::test_a_node_that_ate_the_queue_first_is_cordoned_later",
     ),
     "a node that comes back lifts an operator's cordon": Fault(
         "ff31d65",
         "coordination/leader/node_maintenance.py",
         "worker, bool(known.cordoned), False, 0, reason",
         "worker, False, False, 0, reason",
-        "tests/unit/coordination/test_node_words.py::test_a_node_that_comes_back_does_not_lift_an_operators_cordon",
+        "tests/unit/coordination/leader/test_node_maintenance.py::test_a_node_that_comes_back_does_not_lift_an_operators_cordon",
     ),
     # Arrays
     "the log of an array's member is not found": Fault(
@@ -115,7 +115,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/api/routes/logs.py",
         r'r"[A-Za-z0-9_-]{1,56}(\.[0-9]{1,7})?"',
         'r"[A-Za-z0-9_-]{1,64}"',
-        "tests/unit/p2p/test_forward.py::test_the_log_of_an_arrays_member_is_found_by_its_name",
+        "tests/unit/p2p/api/test_forward.py::test_the_log_of_an_arrays_member_is_found_by_its_name",
     ),
     # Schedules
     "anybody can read the credentials of a recurring job": Fault(
@@ -123,14 +123,14 @@ FAULTS: dict[str, Fault] = {
         "coordination/operations.py",
         '_hide_secrets({**body["job"]})',
         'body["job"]',
-        "tests/unit/coordination/test_pages_of_many.py::test_the_credentials_of_a_recurring_job_are_not_shown",
+        "tests/unit/coordination/reads/test_page_costs.py::test_the_credentials_of_a_recurring_job_are_not_shown",
     ),
     "one bad schedule of jobs.yaml stops all others": Fault(
         "70d6235",
         "coordination/leader/recurring.py",
         "if isinstance(error, Refused) and error.status >= 500:",
         "if True:",
-        "tests/unit/coordination/test_schedules.py::test_a_schedule_of_jobs_yaml_that_cannot_be_taken_stops_no_other",
+        "tests/unit/coordination/jobs/test_schedules.py::test_a_schedule_of_jobs_yaml_that_cannot_be_taken_stops_no_other",
     ),
     # The journal and its disk
     "a full disk ends the node": Fault(
@@ -138,14 +138,14 @@ FAULTS: dict[str, Fault] = {
         "p2p/raft/log_writer.py",
         'self.trouble = "its disk is full"',
         "raise",
-        "tests/unit/p2p/test_writer.py::test_a_full_disk_acknowledges_nothing_and_goes_on_when_there_is_room",
+        "tests/unit/p2p/raft/test_log_writer.py::test_a_full_disk_acknowledges_nothing_and_goes_on_when_there_is_room",
     ),
     "a copy of the queue is called wrong where nobody can know which one is": Fault(
         "aed9693",
         "p2p/cluster/voter_alerts.py",
         "if 2 * len(same) > len(copies) + 1:",
         "if True:",
-        "tests/unit/p2p/test_cluster_office.py::test_nobody_is_called_wrong_but_by_more_than_half_of_the_copies",
+        "tests/unit/p2p/cluster/test_roles.py::test_nobody_is_called_wrong_but_by_more_than_half_of_the_copies",
     ),
     # Election
     "a leader that is held up for a moment gives up its seat": Fault(
@@ -153,7 +153,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/raft/replica.py",
         "self._check_leadership(arrived_at)",
         "self._check_leadership(now)",
-        "tests/unit/p2p/test_replica_replication.py::"
+        "tests/unit/p2p/raft/test_replica_replication.py::"
         "test_an_answer_that_lay_here_while_the_leader_was_held_up_keeps_it_in_its_seat",
     ),
     "a deposed leader calls its copy as old as its office": Fault(
@@ -161,14 +161,14 @@ FAULTS: dict[str, Fault] = {
         "p2p/raft/replica.py",
         "self.confirmed = self._quorum_contact(now)",
         "pass",
-        "tests/unit/p2p/test_replica_election.py::test_a_deposed_leader_knows_when_a_majority_last_followed_it",
+        "tests/unit/p2p/raft/test_replica_election.py::test_a_deposed_leader_knows_when_a_majority_last_followed_it",
     ),
     "a voter that was removed while it was down asks for votes for ever": Fault(
         "4b5c7b5",
         "p2p/raft/replica.py",
         "if state is None or voter in (*self.config.everyone, *state.progress, self.me):",
         "if True:",
-        "tests/unit/p2p/test_replica_config.py::test_a_voter_removed_while_it_was_down_is_told_when_it_is_heard_of",
+        "tests/unit/p2p/raft/test_replica_config.py::test_a_voter_removed_while_it_was_down_is_told_when_it_is_heard_of",
     ),
     # Membership
     "the last node left shows the dead as alive": Fault(
@@ -176,14 +176,14 @@ FAULTS: dict[str, Fault] = {
         "p2p/cluster/membership/core.py",
         "elif refused := probe.refused and not self._spoke_lately(target.node):",
         "elif False:",
-        "tests/unit/p2p/membership/test_probing.py::test_the_last_one_left_learns_so_however_much_it_doubts_itself",
+        "tests/unit/p2p/cluster/membership/test_probing.py::test_the_last_one_left_learns_so_however_much_it_doubts_itself",
     ),
     "a node behind NAT hears of a new leader half a minute late": Fault(
         "3559b65",
         "p2p/cluster/membership/core.py",
         "for node in self._feed.again(peer):",
         "for node in ():",
-        "tests/unit/p2p/membership/test_state.py::"
+        "tests/unit/p2p/cluster/membership/test_state.py::"
         "test_news_comes_to_an_outbound_only_member_in_three_replies_for_one_may_be_lost",
     ),
     "a dead fourth voter stays until somebody takes its place": Fault(
@@ -191,7 +191,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/cluster/autopilot.py",
         "len(self.config.voters) % 2 == 0 or replaceable",
         "replaceable",
-        "tests/unit/p2p/test_autopilot.py::test_what_is_due",
+        "tests/unit/p2p/cluster/test_autopilot.py::test_what_is_due",
     ),
     # Transport
     "a node behind NAT cannot be asked while one of its tunnels is down": Fault(
@@ -199,7 +199,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/api/server/relay.py",
         "if NO_TUNNEL not in response.headers:",
         "if True:",
-        "tests/unit/p2p/test_cluster_relay.py::test_an_anchor_without_the_tunnel_is_not_the_last_word",
+        "tests/unit/p2p/api/test_relay.py::test_an_anchor_without_the_tunnel_is_not_the_last_word",
     ),
     "silent connections keep everybody else out of a node with TLS": Fault(
         "7f79995",
@@ -221,14 +221,14 @@ FAULTS: dict[str, Fault] = {
         "p2p/loops/worker_pull.py",
         "self._early[report.key] = report",
         "pass",
-        "tests/unit/p2p/test_worker_loop.py::test_a_job_that_ends_while_it_is_taken_up_is_not_forgotten",
+        "tests/unit/p2p/loops/test_worker_pull.py::test_a_job_that_ends_while_it_is_taken_up_is_not_forgotten",
     ),
     "a finished training fails for a NaN in its result": Fault(
         "badc694",
         "p2p/worker/allocations.py",
         "json.loads(raw, parse_constant=finite, parse_float=finite)",
         "json.loads(raw)",
-        "tests/unit/p2p/test_workplace.py::test_a_jobs_file_is_read_as_json",
+        "tests/unit/p2p/worker/test_allocations.py::test_a_jobs_file_is_read_as_json",
     ),
     "a runner that nobody needs stays for ever": Fault(
         "5b92c57",
@@ -242,7 +242,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/loops/worker_pull.py",
         'await self.end_attempt(job.key, "drained", "its machine is being taken away")',
         "pass",
-        "tests/unit/p2p/test_worker_loop.py::test_jobs_are_asked_to_end_in_time_though_nobody_leads",
+        "tests/unit/p2p/loops/test_worker_pull.py::test_jobs_are_asked_to_end_in_time_though_nobody_leads",
     ),
     # Logs
     "the log of a running job ends when its node restarts": Fault(
@@ -250,7 +250,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/status/node_status.py",
         "elif self.settings.worker:",
         "elif False:",
-        "tests/unit/p2p/test_portrait.py::test_a_node_that_is_starting_does_not_know_yet_what_it_runs",
+        "tests/unit/p2p/status/test_node_status.py::test_a_node_that_is_starting_does_not_know_yet_what_it_runs",
     ),
     # The HTTP API
     "what was acknowledged is denied by a leader that was deposed": Fault(
@@ -258,14 +258,14 @@ FAULTS: dict[str, Fault] = {
         "p2p/api/server/context.py",
         'return int(status["journal"]["commit_index"]) if confirmed else None',
         'return int(status["journal"]["commit_index"])',
-        "tests/unit/p2p/test_forward.py::test_only_a_leader_that_a_majority_confirms_knows_that_there_is_no_such_entry",
+        "tests/unit/p2p/api/test_forward.py::test_only_a_leader_that_a_majority_confirms_knows_that_there_is_no_such_entry",
     ),
     "a wrong method waits for a leader": Fault(
         "c02caa1",
         "p2p/api/server/forward.py",
         "if kind == LOCAL or request.match_info.http_exception is not None:",
         "if kind == LOCAL:",
-        "tests/unit/p2p/test_forward.py::test_what_there_is_not_is_refused_without_the_leader",
+        "tests/unit/p2p/api/test_forward.py::test_what_there_is_not_is_refused_without_the_leader",
     ),
     # Who may ask
     "any user of a machine can ask what is for nodes only": Fault(
@@ -280,7 +280,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/deploy/onhost/node_client.py",
         'if processes.lock_holder(host.data / "node.lock") is None:\n        raise OrderError("its node does not run")',
         "",
-        "tests/unit/p2p/fleet/test_onhost.py::test_who_listens_in_the_place_of_a_node_that_is_stopped_is_not_asked",
+        "tests/unit/p2p/deploy/test_onhost.py::test_who_listens_in_the_place_of_a_node_that_is_stopped_is_not_asked",
     ),
     # The command line
     "an order whose answer is cut short is called refused": Fault(
@@ -327,7 +327,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/cluster/clocks.py",
         "            self._ahead.clear()\n",
         "            pass\n",
-        "tests/unit/p2p/test_repair_lines.py::test_when_the_leaders_own_clock_jumps_nobody_else_is_blamed",
+        "tests/unit/p2p/alerting/test_repair_lines.py::test_when_the_leaders_own_clock_jumps_nobody_else_is_blamed",
     ),
     "an alert that is over stands for ever after a change of leaders": Fault(
         "8f39899",
@@ -341,7 +341,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/worker/inspection/python_stack.py",
         "await process.communicate()",
         "await process.wait()",
-        "tests/unit/p2p/test_python_stack.py::test_what_nobody_reads_any_more_keeps_nobody_waiting",
+        "tests/unit/p2p/worker/inspection/test_python_stack.py::test_what_nobody_reads_any_more_keeps_nobody_waiting",
     ),
     # Metrics
     "somebody is woken for a leader that Prometheus alone cannot reach": Fault(
@@ -349,7 +349,7 @@ FAULTS: dict[str, Fault] = {
         "config/monitoring/p2p.rules.yml",
         "(p2p_has_leader and on (cluster, instance) (p2p_is_voter == 1)) == 1",
         "(p2p_has_leader and on (cluster, instance) (p2p_is_voter == 1)) == 2",
-        "tests/unit/p2p/test_monitoring_files.py::test_every_alert_fires_when_it_should_and_only_then",
+        "tests/unit/p2p/metrics/test_monitoring_files.py::test_every_alert_fires_when_it_should_and_only_then",
     ),
     # Fleets
     "a restart that goes wrong leaves the node stopped": Fault(
@@ -357,14 +357,14 @@ FAULTS: dict[str, Fault] = {
         "p2p/deploy/onhost/lifecycle.py",
         "            switch(host, release)\n    finally:\n        start(host)",
         "            switch(host, release)\n        start(host)\n    finally:\n        pass",
-        "tests/unit/p2p/fleet/test_onhost.py::test_a_restart_that_goes_wrong_leaves_no_node_stopped",
+        "tests/unit/p2p/deploy/test_onhost.py::test_a_restart_that_goes_wrong_leaves_no_node_stopped",
     ),
     "an upgrade to the version .. removes a host's data": Fault(
         "a054ab5",
         "p2p/deploy/package.py",
         r"([A-Za-z0-9][A-Za-z0-9.+!_-]*)$",
         r"([A-Za-z0-9.+!_-]+)$",
-        "tests/unit/p2p/fleet/test_package.py::test_what_is_no_package_is_refused",
+        "tests/unit/p2p/deploy/test_package.py::test_what_is_no_package_is_refused",
     ),
     # GPUs
     "a stranger's GPU memory is taken for our own job's": Fault(
@@ -372,7 +372,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/worker/gpu/devices.py",
         "min(max(unattributed - before, 0), unmet)",
         "min(unattributed, unmet)",
-        "tests/unit/p2p/test_gpus.py::test_what_was_there_before_our_jobs_is_a_strangers",
+        "tests/unit/p2p/worker/gpu/test_devices.py::test_what_was_there_before_our_jobs_is_a_strangers",
     ),
     # Found while the tests were made quick
     "a node whose runner dies while it is asked takes no more jobs": Fault(
@@ -380,21 +380,21 @@ FAULTS: dict[str, Fault] = {
         "p2p/loops/worker_pull.py",
         "group.create_task(self._until_lost(work), name",
         "group.create_task(work, name",
-        "tests/unit/p2p/test_worker_lost_runner.py::test_a_runner_that_dies_while_it_is_asked_is_followed_by_another",
+        "tests/unit/p2p/loops/test_worker_lost_runner.py::test_a_runner_that_dies_while_it_is_asked_is_followed_by_another",
     ),
     "a leader whose disk hangs before anybody writes keeps its seat": Fault(
         "c7fcdfe",
         "p2p/raft/driver.py",
         "Persist(self._replica.journal.write(self._clock()), (), None, floor)",
         "Persist(0, (), None, floor)",
-        "tests/unit/p2p/test_driver_idle.py::test_a_leader_whose_disk_hangs_while_nobody_writes_leads_no_more",
+        "tests/unit/p2p/raft/test_driver_idle.py::test_a_leader_whose_disk_hangs_while_nobody_writes_leads_no_more",
     ),
     "a hidden node that came back is ended by an anchor that was frozen": Fault(
         "f794f09",
         "p2p/cluster/cluster.py",
         "self._refused_since.clear()",
         "pass",
-        "tests/unit/p2p/test_cluster_office.py::"
+        "tests/unit/p2p/cluster/test_roles.py::"
         "test_a_node_that_came_back_outlives_an_anchor_that_still_hears_its_earlier_life",
     ),
     "the request after one that cannot be read fails": Fault(
@@ -418,14 +418,14 @@ FAULTS: dict[str, Fault] = {
         "p2p/cli/client.py",
         'headers["X-P2P-Asked-As"] = key',
         "pass",
-        "tests/unit/p2p/test_forward.py::test_p2pctl_calls_an_order_by_one_name_however_often_it_asks",
+        "tests/unit/p2p/api/test_forward.py::test_p2pctl_calls_an_order_by_one_name_however_often_it_asks",
     ),
     "a node that has nobody to ask forgets what it refused": Fault(
         "f207d4d",
         "p2p/api/server/forward.py",
         "REQUEST_NAME.set(RequestName(forwarded.name, forwarded.at_ms))\n            return",
         "return",
-        "tests/unit/p2p/test_forward.py::test_a_node_that_has_nobody_else_to_ask_knows_what_it_refused",
+        "tests/unit/p2p/api/test_forward.py::test_a_node_that_has_nobody_else_to_ask_knows_what_it_refused",
     ),
     "a job finds the node's packages instead of its user's": Fault(
         "35f214b",
@@ -453,56 +453,56 @@ FAULTS: dict[str, Fault] = {
         "coordination/queue/state_machine.py",
         'ask, asked_ms = getattr(command, "ask", "")',
         'ask, asked_ms = ""',
-        "tests/unit/coordination/test_keys.py::test_a_request_that_was_refused_is_refused_again_however_things_have_changed",
+        "tests/unit/coordination/queue/test_keys.py::test_a_request_that_was_refused_is_refused_again_however_things_have_changed",
     ),
     "who asked before with the key of a refused request has it done": Fault(
         "01e4a34",
         "coordination/queue/state_machine.py",
         "asked_ms < asked_again_ms[0]",
         "False",
-        "tests/unit/coordination/test_keys.py::test_who_asked_with_a_key_before_it_was_refused_is_refused_too",
+        "tests/unit/coordination/queue/test_keys.py::test_who_asked_with_a_key_before_it_was_refused_is_refused_too",
     ),
     "a node that was stopped takes what lay in its socket for new": Fault(
         "01e4a34",
         "p2p/api/server/forward.py",
         "time.time() - self._context.seconds_in_socket()",
         "time.time()",
-        "tests/unit/p2p/test_forward.py::test_what_lay_in_the_socket_of_a_stopped_node_was_asked_before_it_was_stopped",
+        "tests/unit/p2p/api/test_forward.py::test_what_lay_in_the_socket_of_a_stopped_node_was_asked_before_it_was_stopped",
     ),
     "a leader that is cut off denies what its successor has acknowledged": Fault(
         "fb612aa",
         "p2p/api/server/context.py",
         "and await self._leads_for_sure() and",
         "and",
-        "tests/unit/p2p/test_forward.py::test_a_leader_that_is_cut_off_denies_no_entry",
+        "tests/unit/p2p/api/test_forward.py::test_a_leader_that_is_cut_off_denies_no_entry",
     ),
     "a submit gives up while its leader falls": Fault(
         "fb612aa",
         "p2p/api/server/forward.py",
         "if problem.status not in (503, 504) or isinstance(problem, Defect):",
         "if True:",
-        "tests/unit/p2p/test_forward.py::test_a_desk_that_has_not_heard_of_its_fall_yet_does_not_give_up",
+        "tests/unit/p2p/api/test_forward.py::test_a_desk_that_has_not_heard_of_its_fall_yet_does_not_give_up",
     ),
     "a healthy job is ended because its node was away for a moment": Fault(
         "0efac96",
         "coordination/leader/dispatcher.py",
         "if not attempts or (level := self.level()) < 2:",
         "if True:",
-        "tests/unit/coordination/test_away.py::test_a_job_goes_on_when_its_node_is_back_in_time",
+        "tests/unit/coordination/leader/test_away.py::test_a_job_goes_on_when_its_node_is_back_in_time",
     ),
     "a day's training begins anew after half a minute of silence": Fault(
         "0efac96",
         "coordination/leader/leases.py",
         "return max(self.lease_ms, wanted)",
         "return self.lease_ms",
-        "tests/unit/coordination/test_away.py::test_the_more_a_job_has_invested_the_longer_its_node_is_waited_for",
+        "tests/unit/coordination/leader/test_away.py::test_the_more_a_job_has_invested_the_longer_its_node_is_waited_for",
     ),
     "the only voter refuses what waits for its slow disk": Fault(
         "95646c6",
         "p2p/raft/replica.py",
         "if self._leader_state is None or self.config.voters == (self.me,):",
         "if self._leader_state is None:",
-        "tests/unit/p2p/test_driver.py::test_the_only_voter_keeps_its_seat_while_its_disk_hangs",
+        "tests/unit/p2p/raft/test_driver.py::test_the_only_voter_keeps_its_seat_while_its_disk_hangs",
     ),
     "one long command pads every line of a pipe": Fault(
         "2c0ef32",
@@ -516,7 +516,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/deploy/inventory.py",
         "found[:NAMED_OF_MANY]",
         "found",
-        "tests/unit/p2p/fleet/test_inventory.py::test_a_fleet_may_have_hundreds_of_hosts",
+        "tests/unit/p2p/deploy/test_inventory.py::test_a_fleet_may_have_hundreds_of_hosts",
     ),
     "everybody reads jobs through a proxy on the same machine": Fault(
         "3992194",
@@ -530,21 +530,21 @@ FAULTS: dict[str, Fault] = {
         "p2p/worker/gpu/nvml.py",
         "if error.code != NOT_SUPPORTED or not whole:",
         "if True:",
-        "tests/unit/p2p/test_nvml.py::test_a_gpu_without_memory_of_its_own_has_the_machines",
+        "tests/unit/p2p/worker/gpu/test_nvml.py::test_a_gpu_without_memory_of_its_own_has_the_machines",
     ),
     "a job gets two MIG instances and sees one": Fault(
         "f23c05b",
         "coordination/scheduling/fit.py",
         "and (need.gpus == 1 or not gpu.alone)",
         "and True",
-        "tests/unit/coordination/test_reasons.py::test_gpus_of_which_a_process_sees_one_are_never_given_to_it_together",
+        "tests/unit/coordination/scheduling/test_reasons.py::test_gpus_of_which_a_process_sees_one_are_never_given_to_it_together",
     ),
     "whoever connects to the events again hears all of them again": Fault(
         "8be570c",
         "p2p/api/routes/events.py",
         "if last:  # an",
         "if after is None and last:  # an",
-        "tests/unit/p2p/test_passed_on.py::test_whoever_connects_again_to_the_same_address_hears_only_the_rest",
+        "tests/unit/p2p/api/test_event_relay.py::test_whoever_connects_again_to_the_same_address_hears_only_the_rest",
     ),
     "groups of jobs escape the unit of their node": Fault(
         "867ecec",
@@ -559,28 +559,28 @@ FAULTS: dict[str, Fault] = {
         "coordination/leader/node_maintenance.py",
         "if not is_the_nodes_fault(node, tried, elsewhere, fits_another=fits_another, now_ms=now_ms):",
         "if False:",
-        "tests/unit/coordination/test_blame.py::test_a_typo_takes_no_node_away",
+        "tests/unit/coordination/scheduling/test_blame.py::test_a_typo_takes_no_node_away",
     ),
     "a node that was cordoned by itself stays so for ever": Fault(
         "41a2b0d",
         "coordination/leader/node_maintenance.py",
         "if _is_own(mark) and now_ms >= _until_ms(mark)",
         "if False",
-        "tests/unit/coordination/test_blame.py::test_a_node_that_was_cordoned_by_itself_gets_work_again_after_a_while",
+        "tests/unit/coordination/scheduling/test_blame.py::test_a_node_that_was_cordoned_by_itself_gets_work_again_after_a_while",
     ),
     "a node dies and nobody is told": Fault(
         "0084336",
         "p2p/alerting/detectors/dead_nodes.py",
         "if member.state is State.DEAD:",
         "if False:",
-        "tests/unit/p2p/test_dead_nodes.py::test_a_dead_worker_is_told_with_what_it_took_along",
+        "tests/unit/p2p/alerting/test_dead_nodes.py::test_a_dead_worker_is_told_with_what_it_took_along",
     ),
     "a job that was killed for its own limit of memory is tried again": Fault(
         "ca10bb6",
         "coordination/leader/dispatcher.py",
         "items = await decide_retries(self, items)",
         "pass",
-        "tests/unit/coordination/test_another_try.py::test_a_job_that_was_killed_for_its_own_limit_of_memory_has_failed",
+        "tests/unit/coordination/leader/test_another_try.py::test_a_job_that_was_killed_for_its_own_limit_of_memory_has_failed",
     ),
     # Disks
     "the queue's write-ahead log grows to gigabytes": Fault(
@@ -588,7 +588,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/queue/database.py",
         "self.log_bytes = pages << 12",
         "self.log_bytes += 512",
-        "tests/unit/p2p/journal/test_checkpoints.py::test_what_counts_is_what_the_log_holds_and_not_what_the_entries_weigh",
+        "tests/unit/p2p/raft/journal/test_checkpoints.py::test_what_counts_is_what_the_log_holds_and_not_what_the_entries_weigh",
     ),
     "a full disk ends the node whose queue meets it first": Fault(
         "4f61b82",
@@ -609,28 +609,28 @@ FAULTS: dict[str, Fault] = {
         "p2p/worker/allocations.py",
         "return 0 if self.disk_full else max(",
         "return max(",
-        "tests/unit/p2p/test_workplace.py::test_a_worker_whose_disk_is_full_takes_no_more_jobs_until_there_is_room",
+        "tests/unit/p2p/worker/test_allocations.py::test_a_worker_whose_disk_is_full_takes_no_more_jobs_until_there_is_room",
     ),
     "the folders of ended jobs fill the disk": Fault(
         "7a0a667",
         "p2p/worker/job_folders.py",
         "if too_much <= 0:",
         "if True:",
-        "tests/unit/p2p/test_job_folders.py::test_folders_may_take_a_share_of_their_disk_and_the_oldest_go_first",
+        "tests/unit/p2p/worker/test_job_folders.py::test_folders_may_take_a_share_of_their_disk_and_the_oldest_go_first",
     ),
     "a long job loses its logs minutes after its end": Fault(
         "7a0a667",
         "p2p/worker/job_folders.py",
         "os.utime(folder)",
         "folder.stat()",
-        "tests/unit/p2p/test_job_folders.py::test_an_end_is_noted_on_the_folder",
+        "tests/unit/p2p/worker/test_job_folders.py::test_an_end_is_noted_on_the_folder",
     ),
     "restored voters never lead again and do not say why": Fault(
         "dcc3230",
         "p2p/cluster/voter_alerts.py",
         "if not lost or len(voters) - len(lost) >= majority(len(voters)):",
         "if True:",
-        "tests/unit/p2p/test_cluster_office.py::test_voters_whose_disks_are_gone_for_good_are_an_alert_that_says_what_to_do",
+        "tests/unit/p2p/cluster/test_roles.py::test_voters_whose_disks_are_gone_for_good_are_an_alert_that_says_what_to_do",
     ),
     "a voter takes its own disk for a copy after a reboot": Fault(
         "3eb7664",
@@ -652,7 +652,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/queue/state_machine.py",
         "if item.checkpoint is not None and member[0] <= 0:",
         "if False:",
-        "tests/unit/coordination/test_checkpoints.py::test_what_a_running_job_has_saved_survives_its_machine",
+        "tests/unit/coordination/queue/test_checkpoints.py::test_what_a_running_job_has_saved_survives_its_machine",
     ),
     "SIGTERM ends the workers that a main process saves with": Fault(
         "6bb4846",
@@ -682,35 +682,35 @@ FAULTS: dict[str, Fault] = {
         "coordination/leader/leases.py",
         "not lease.own_limit and ",
         "",
-        "tests/unit/p2p/test_reaper.py::test_a_silent_job_has_the_time_that_it_was_given",
+        "tests/unit/p2p/loops/test_reaper.py::test_a_silent_job_has_the_time_that_it_was_given",
     ),
     "a gang loses what its first member has saved": Fault(
         "c62d368",
         "coordination/queue/state_machine.py",
         " and (rank <= 0 or not command.inherits):",
         ":",
-        "tests/unit/coordination/test_checkpoints.py::test_what_another_member_saves_never_takes_the_place_of_what_the_first_has",
+        "tests/unit/coordination/queue/test_checkpoints.py::test_what_another_member_saves_never_takes_the_place_of_what_the_first_has",
     ),
     "what a job saves on being released is lost": Fault(
         "c62d368",
         "coordination/queue/state_machine.py",
         "if command.inherits and item.attempt == row.attempt and (item.checkpoint, item.saved) != (None, None):",
         "if False:",
-        "tests/unit/coordination/test_checkpoints.py::test_what_a_job_saves_when_it_is_taken_away_is_not_lost",
+        "tests/unit/coordination/queue/test_checkpoints.py::test_what_a_job_saves_when_it_is_taken_away_is_not_lost",
     ),
     "a gang begins again while its last attempt is saving": Fault(
         "c62d368",
         "coordination/leader/rounds.py",
         "heads = tuple(head for head in lane.heads if head.seq not in self.endings) if self.endings else lane.heads",
         "heads = lane.heads",
-        "tests/unit/coordination/test_endings.py::test_a_gang_begins_again_when_its_first_member_has_saved",
+        "tests/unit/coordination/leader/test_endings.py::test_a_gang_begins_again_when_its_first_member_has_saved",
     ),
     "gangs meet at a port that is taken": Fault(
         "bf36ecf",
         "coordination/leader/rounds.py",
         "if capacity is None or not capacity.ports:",
         "if True:",
-        "tests/unit/coordination/test_matching.py::test_gangs_meet_at_ports_that_are_free_where_their_first_member_is",
+        "tests/unit/coordination/leader/test_rounds.py::test_gangs_meet_at_ports_that_are_free_where_their_first_member_is",
     ),
     # Logs, upgrades
     "a log's first lines are taken for dropped while they are written": Fault(
@@ -725,7 +725,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/cluster/voter_admin.py",
         ">= written else False",
         ">= 0 else False",
-        "tests/unit/p2p/test_cluster_office.py::test_an_earlier_build_that_could_not_read_the_journal_gets_no_vote",
+        "tests/unit/p2p/cluster/test_roles.py::test_an_earlier_build_that_could_not_read_the_journal_gets_no_vote",
     ),
     "nodes that share a folder for logs write each event again": Fault(
         "b18c3ff",
@@ -740,28 +740,28 @@ FAULTS: dict[str, Fault] = {
         "coordination/scheduling/planner.py",
         "and attempt.spared_ms <= this.now",
         "",
-        "tests/unit/coordination/test_planner.py::test_who_has_made_way_again_and_again_is_left_alone_for_a_while",
+        "tests/unit/coordination/scheduling/test_planner.py::test_who_has_made_way_again_and_again_is_left_alone_for_a_while",
     ),
     "a new leader begins a job anew while its last attempt still saves": Fault(
         "6001ac4",
         "coordination/leader/dispatcher.py",
         "found = sum(map(self._still_ends, given_up))",
         "found = 0",
-        "tests/unit/coordination/test_endings.py::test_a_job_that_is_released_begins_again_with_what_it_saves",
+        "tests/unit/coordination/leader/test_endings.py::test_a_job_that_is_released_begins_again_with_what_it_saves",
     ),
     "a node that never trusts itself holds the dead for alive": Fault(
         "e858307",
         "p2p/cluster/membership/core.py",
         "and self._suspicions[node].hold_back()",
         "",
-        "tests/unit/p2p/membership/test_probing.py::test_a_node_that_always_doubts_itself_declares_the_dead_in_the_end",
+        "tests/unit/p2p/cluster/membership/test_probing.py::test_a_node_that_always_doubts_itself_declares_the_dead_in_the_end",
     ),
     "among busy nodes one that hangs is alive for ever": Fault(
         "7adb81d",
         "p2p/cluster/membership/core.py",
         "if refused or probe.nacks or self.health.may_accuse:",
         "if refused or self.health.may_accuse:",
-        "tests/unit/p2p/membership/test_probing.py::"
+        "tests/unit/p2p/cluster/membership/test_probing.py::"
         "test_a_node_that_doubts_itself_believes_helpers_who_got_no_answer_either",
     ),
     "a batch of thousands of jobs is one step, for which all other writes wait": Fault(
@@ -769,14 +769,14 @@ FAULTS: dict[str, Fault] = {
         "coordination/leader/dispatcher.py",
         "self._submit_large(command) if len(parts_of(jobs, lists)) > 1",
         "self._submit_large(command) if False",
-        "tests/unit/coordination/test_parts.py::test_who_submits_is_answered_when_all_jobs_are_there",
+        "tests/unit/coordination/queue/test_parts.py::test_who_submits_is_answered_when_all_jobs_are_there",
     ),
     "a job of a large batch that is still to be made cannot be cancelled": Fault(
         "8d0400c",
         "coordination/queue/state_machine.py",
         "                if is_blind(command):",
         "                if command:",
-        "tests/unit/coordination/test_parts.py::test_whoever_might_miss_a_job_finds_all",
+        "tests/unit/coordination/queue/test_parts.py::test_whoever_might_miss_a_job_finds_all",
     ),
     "an installed package hides the modules of others": Fault(
         "072f13c",
@@ -791,21 +791,21 @@ FAULTS: dict[str, Fault] = {
         "coordination/queue/arrays.py",
         "if any(before[-1] >= span[0] for before, span in pairwise(ordered)):",
         "if spans:",
-        "tests/unit/coordination/test_arrays.py::test_members_that_cannot_repeat_are_not_gone_through",
+        "tests/unit/coordination/queue/test_arrays.py::test_members_that_cannot_repeat_are_not_gone_through",
     ),
     "thousands of attempts that end together hold up all other writes": Fault(
         "87770d9",
         "coordination/leader/batches.py",
         "return (items[at : at + most] for at in range(0, len(items), most))",
         "return iter((items,))",
-        "tests/unit/coordination/test_new_leader.py::test_many_attempts_end_in_several_entries",
+        "tests/unit/coordination/leader/test_new_leader.py::test_many_attempts_end_in_several_entries",
     ),
     "the jobs of a batch are written one by one": Fault(
         "c946a03",
         "coordination/queue/bulk.py",
         "ROWS = (100, 10, 1)",
         "ROWS = (1,)",
-        "tests/unit/coordination/test_query_plans.py::test_jobs_of_a_batch_are_written_together",
+        "tests/unit/coordination/queue/test_query_plans.py::test_jobs_of_a_batch_are_written_together",
     ),
     # What people type and save
     "a node is known by a loosely typed name only once it has asked for work": Fault(
@@ -813,28 +813,28 @@ FAULTS: dict[str, Fault] = {
         "coordination/leader/dispatcher.py",
         "yield from self.members()",
         "yield from ()",
-        "tests/unit/coordination/test_new_leader.py::test_a_new_leader_knows_the_nodes_that_have_not_asked_it_for_work",
+        "tests/unit/coordination/leader/test_new_leader.py::test_a_new_leader_knows_the_nodes_that_have_not_asked_it_for_work",
     ),
     "a key that stands twice in a JSON text is dropped without a word": Fault(
         "f535e3b",
         "config/json_text.py",
         "if len(found) < len(pairs):",
         "if False:",
-        "tests/unit/test_json_text.py::test_a_key_is_there_once",
+        "tests/unit/config/test_json_text.py::test_a_key_is_there_once",
     ),
     "a mistake that came by an anchor is told without its line": Fault(
         "f535e3b",
         "config/documents.py",
         'if key.value == "<<" and _is_plain(key)]\n    bases',
         "if False]\n    bases",
-        "tests/unit/test_documents.py::test_what_an_anchor_brought_has_its_own_line",
+        "tests/unit/config/test_documents.py::test_what_an_anchor_brought_has_its_own_line",
     ),
     "a GPU is found by its exact name alone": Fault(
         "f6ec99d",
         "coordination/jobs/names.py",
         "return re.compile(loose, re.IGNORECASE)",
         "return re.compile(model)",
-        "tests/unit/coordination/test_names.py::test_a_gpu_is_found_by_the_name_that_people_give_it",
+        "tests/unit/coordination/jobs/test_names.py::test_a_gpu_is_found_by_the_name_that_people_give_it",
     ),
     # Settings
     "heartbeats rarer than leases end every job": Fault(

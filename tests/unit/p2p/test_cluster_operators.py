@@ -19,7 +19,7 @@ from coordination.work_queue import get_work_queue
 from p2p.cluster.leader_tracker import Leader
 from p2p.ids import NodeId, Term
 from p2p.node import Node
-from tests.unit.p2p.boxes import TOKEN, Box, Boxes, boxes
+from tests.unit.p2p.api.boxes import TOKEN, Box, Boxes, boxes
 
 TOKENED = {"Authorization": f"Bearer {TOKEN}"}
 

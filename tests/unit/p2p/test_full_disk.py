@@ -31,7 +31,7 @@ from p2p.runner.daemon import write_log
 from p2p.startup import respawn
 from tests.support.nodes import wait_until
 from tests.unit.coordination.drive import Queue, connection, dump, new_job
-from tests.unit.p2p.driving import SECONDS, Rig, WatchedMachine
+from tests.unit.p2p.raft.driving import SECONDS, Rig, WatchedMachine
 
 NO_ROOM = OSError(errno.ENOSPC, "No space left on device")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.unit.p2p.boxes import boxes
+from tests.unit.p2p.api.boxes import boxes
 
 
 async def test_a_connection_that_ends_after_a_body_that_cannot_be_read_says_so(tmp_path: Path) -> None:

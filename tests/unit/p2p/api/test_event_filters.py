@@ -11,7 +11,7 @@ import aiohttp
 import pytest
 
 from tests.support.patience import HUNG
-from tests.unit.p2p.boxes import Box, boxes
+from tests.unit.p2p.api.boxes import Box, boxes
 
 
 async def heard(box: Box, query: str, last: str) -> list[str]:

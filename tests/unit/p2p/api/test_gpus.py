@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from tests.unit.p2p.boxes import Box, boxes
+from tests.unit.p2p.api.boxes import Box, boxes
 
 KNOWN = {"uuid": "G", "model": "H100", "memory_mb": 80_000, "why": None}
 

@@ -12,7 +12,7 @@ import pytest
 
 from coordination.queue import commands as c
 from p2p.api.server import held_open
-from tests.unit.p2p.boxes import Answer, Box, Boxes, boxes
+from tests.unit.p2p.api.boxes import Answer, Box, Boxes, boxes
 
 ENDLESS = "300"  # no test waits for so long
 

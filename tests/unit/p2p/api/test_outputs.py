@@ -13,7 +13,7 @@ from coordination.queue.file_table import Outputs
 from coordination.queue.snapshot_table import FAILED, RUNNING, Snapshot
 from p2p.api.routes.downloads import disposition
 from p2p.files.scan import scan
-from tests.unit.p2p.boxes import Boxes, boxes
+from tests.unit.p2p.api.boxes import Boxes, boxes
 
 STRANGE = 'a "b"\n<img src=x>ü 50%2F;.html'.encode() + b"\xff"
 

@@ -10,8 +10,8 @@ from aiohttp import web
 
 from coordination.queue import commands as c
 from p2p.loops.process_watch import JobView
-from tests.unit.p2p.boxes import Boxes, boxes
-from tests.unit.p2p.test_job_processes import process
+from tests.unit.p2p.api.boxes import Boxes, boxes
+from tests.unit.p2p.worker.inspection.test_processes import process
 
 
 @pytest.fixture

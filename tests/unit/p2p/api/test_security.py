@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.p2p.boxes import TOKEN, boxes
+from tests.unit.p2p.api.boxes import TOKEN, boxes
 
 
 async def test_what_is_for_nodes_needs_the_token_on_the_same_machine_too(tmp_path: Path) -> None:

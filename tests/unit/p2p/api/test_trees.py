@@ -26,7 +26,7 @@ from p2p.files.parts import Parts
 from p2p.files.scan import Scanned, scan
 from tests.support.certificates import Authority
 from tests.support.patience import HUNG
-from tests.unit.p2p.boxes import TOKEN, Answer, Box, boxes
+from tests.unit.p2p.api.boxes import TOKEN, Answer, Box, boxes
 
 OCTETS = {"Content-Type": BYTES}
 

@@ -15,7 +15,7 @@ from p2p.client.folder import _choose
 from p2p.files.choose import choose
 from tests.support.cli import DONE, USAGE
 from tests.support.inside import p2pctl
-from tests.unit.p2p.cli.test_slurm_orders import Queue, queue  # noqa: F401 - a fixture
+from tests.unit.p2p.cli.test_slurm_commands import Queue, queue  # noqa: F401 - a fixture
 
 # ruff: noqa: F811 - `queue` is a fixture
 

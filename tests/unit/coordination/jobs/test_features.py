@@ -1,0 +1,165 @@
+"""A job is placed only on a worker that has the features it needs, and waits with a reason otherwise."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from coordination.errors import OutcomeUnknown, Refused
+from coordination.jobs import features
+from coordination.jobs.features import FEATURES, FIRST_RELEASE, NEEDS, SECOND_RELEASE, Feature
+from coordination.jobs.job import JobSpec, Requires
+from coordination.leader.dispatcher import WorkerCapacity
+from coordination.leader.work_alerts import work_alerts
+from coordination.queue import commands as c
+from coordination.queue.file_table import Outputs
+from coordination.scheduling.fit import Offer
+from p2p.cluster.dispatcher_client import capacity_message, capacity_of
+from tests.unit.coordination.leader.harness import LeaderWithWorkers
+from tests.unit.coordination.leader.test_new_leader import leading
+
+ROOT = "a" * 64
+EXAMPLES: dict[str, dict[str, Any]] = {  # a job that needs each feature
+    "files": {"working_dir": ROOT},
+    "outputs": {"command": ["sh", "-c", 'date > "$P2P_OUTPUT_DIR/date"']},
+    "checkpoint_files": {"command": ["sh", "-c", "ls ${P2P_CHECKPOINT_DIR}"]},
+    "stdin": {"stdin": ""},
+    "gpu_indexes": {"cuda_devices": "index"},
+    "home_cwd": {"cwd": "~/project"},
+    "job_commands": {"command": ["p2p-engine", "dask"]},
+    "home_program": {"command": ["~/venv/bin/python", "train.py"]},
+    "snapshots": {"outputs": "out"},
+    "links": {"working_dir": ROOT, "links": {"data": "/mnt/data"}},
+}
+
+
+class Leader(LeaderWithWorkers):
+    async def post(self, *jobs: dict[str, Any]) -> list[str]:
+        bodies = [{"command": ["true"], **job} for job in jobs]
+        return list((await self.dispatcher.submit(bodies, batch=True, key="", digest=""))["ids"])
+
+    async def claim(self, worker: str, has: frozenset[str]) -> list[str]:
+        offer = Offer(node=worker, cpus=8, features=has)
+        self.dispatcher.update_capacity(WorkerCapacity(offer, offer, 8))
+        jobs, _ = await self.dispatcher.claim(worker, wait_seconds=0)
+        return [job["id"] for job in jobs]
+
+    def record(self, job: str) -> dict[str, Any]:
+        record = self.reader.job(job)
+        assert record is not None
+        return record
+
+    def why(self, job: str) -> str:
+        return self.dispatcher.why_pending(self.record(job))
+
+    def has_an_old_voter(self) -> None:
+        self.dispatcher.level, self.dispatcher.voters_below = lambda: 1, lambda level: ["n2"]
+
+
+@pytest.fixture
+async def leader(tmp_path: Path) -> AsyncIterator[Leader]:
+    async with leading(Leader(str(tmp_path / "state.db"))) as made:
+        yield made
+
+
+def test_every_job_field_has_an_entry_in_needs() -> None:
+    """If this fails, decide what a node must support for the new field: see docs/internals/queue.md."""
+    not_submitted = {"checkpoints", "output_paths", "snapshots"}
+    fields = {*JobSpec.model_fields, *(f"requires.{name}" for name in Requires.model_fields), *not_submitted}
+    assert fields == NEEDS.keys()
+
+
+def test_every_feature_has_an_example_and_a_level_that_tells_it_from_the_releases() -> None:
+    assert EXAMPLES.keys() == FEATURES.keys()
+    assert all(feature.level <= c.LEVEL for feature in FEATURES.values())
+    assert features.beyond(c.FILES, FEATURES) == sorted(FEATURES.keys() - SECOND_RELEASE)
+
+
+def test_a_feature_that_needs_the_runner_is_advertised_only_if_the_runner_has_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setitem(FEATURES, "nice", Feature("niceness", c.LEVEL, runner_field="nice"))
+    assert features.of_node({"argv", "nice"}) - features.of_node({"argv"}) == {"nice"}
+
+
+@pytest.mark.parametrize("name", EXAMPLES)
+async def test_a_job_waits_for_a_worker_with_its_feature(leader: Leader, name: str) -> None:
+    job, plain = await leader.post(EXAMPLES[name], {})
+    others = frozenset(FEATURES) - {name}
+    assert await leader.claim("n1", others) == [plain]
+    assert await leader.claim("n2", others) == []
+    assert f"needs support for {FEATURES[name].description}; waits for an upgrade of n1, n2" in leader.why(job)
+    assert await leader.claim("n1", frozenset(FEATURES)) == [job]
+    assert (leader.record(job)["attempt"], leader.record(job)["requires"]) == (1, {})
+
+
+async def test_jobs_that_differ_only_in_their_command_have_their_own_features(leader: Leader) -> None:
+    first, _, third = await leader.post({}, EXAMPLES["outputs"], {})
+    assert await leader.claim("old", FIRST_RELEASE) == [first, third]
+
+
+async def test_a_gang_waits_until_enough_workers_have_its_feature(leader: Leader) -> None:
+    (gang,) = await leader.post({"nodes": 2, "stdin": "x"})
+    assert await asyncio.gather(leader.claim("old", FIRST_RELEASE), leader.claim("new", SECOND_RELEASE)) == [[], []]
+    assert "waits for an upgrade of old" in leader.why(gang)
+    (alert,) = work_alerts([{"why": leader.why(gang), "next": gang, "jobs": 1}], [], workers=2).values()
+    assert alert.endswith("waits for an upgrade of old. Finish the upgrade: p2pctl fleet upgrade")
+
+
+async def test_a_job_from_an_older_leader_is_not_sent_to_a_worker_that_lacks_its_feature(leader: Leader) -> None:
+    leader.submit("a", spec=json.dumps({"command": ["true"], "working_dir": ROOT}).encode())
+    for _ in range(3):
+        assert await leader.claim("old", FIRST_RELEASE) == []
+        await leader.turn()
+    record = leader.record("a")
+    assert (record["state"], record["attempt"], record["failed_attempts"]) == ("pending", 1, 0)
+    assert "waits for an upgrade of old" in leader.why("a")
+    assert await leader.claim("new", SECOND_RELEASE) == ["a"]
+
+
+@pytest.mark.parametrize("name", EXAMPLES)
+async def test_a_field_that_an_older_leader_would_drop_is_rejected_while_it_votes(leader: Leader, name: str) -> None:
+    leader.has_an_old_voter()
+    if not FEATURES[name].all_voters:
+        assert await leader.post(EXAMPLES[name])
+        return
+    with pytest.raises(Refused, match="still on an older release: n2") as refused:
+        await leader.post(EXAMPLES[name])
+    assert refused.value.status == 409
+
+
+async def test_a_result_with_outputs_is_not_recorded_without_them(leader: Leader) -> None:
+    leader.has_an_old_voter()
+    jobs = await leader.post({}, {})
+    await leader.claim("w", SECOND_RELEASE)
+    with_files, without = (c.AttemptDone(job, 1, "w", True, None, None, 0, True, 0, "exit") for job in jobs)
+    results = (with_files._replace(outputs=Outputs(ROOT, 5, 1).packed()), without)
+    with pytest.raises(OutcomeUnknown):
+        await leader.dispatcher.finish(results)
+    assert [leader.record(job)["state"] for job in jobs] == ["claimed", "completed"]
+    assert b"upgrade of n2" in (leader.dispatcher.leases.by_job[jobs[0]].progress or b"")
+    leader.dispatcher.level = lambda: c.LEVEL
+    await leader.dispatcher.finish(results)
+    assert [left["root"] for left in leader.record(jobs[0])["outputs"]] == [ROOT]
+
+
+async def test_a_job_that_completes_on_a_worker_without_outputs_gets_a_warning(leader: Leader) -> None:
+    (job,) = await leader.post({})
+    await leader.claim("old", FIRST_RELEASE)
+    await leader.dispatcher.finish((c.AttemptDone(job, 1, "old", True, None, None, 0, True, 0, "exit"),))
+    assert leader.record(job)["state"] == "completed"
+    assert "old runs an older release, which sets no $P2P_OUTPUT_DIR" in leader.record(job)["error"]
+
+
+def test_features_of_released_workers_are_inferred_from_their_claims() -> None:
+    offer = Offer(node="w", features=frozenset({"stdin", "of_a_later_build"}))
+    message = capacity_message(WorkerCapacity(offer, offer, 1))
+    assert "features" not in message["room"][0], "released leaders reject unknown fields there"
+    assert capacity_of(message).free.features == offer.features
+    assert capacity_of({"room": message["room"], "alone": [], "ports": []}).free.features == SECOND_RELEASE
+    assert capacity_of({"room": message["room"]}).free.features == FIRST_RELEASE

@@ -1,0 +1,98 @@
+"""A leader with workers, for tests of what it does about nodes."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+from coordination.jobs.kinds import Kinds
+from coordination.leader.dispatcher import Dispatcher, WorkerCapacity
+from coordination.leader.leases import Notice
+from coordination.queue import commands as c
+from coordination.scheduling.fit import Offer
+from tests.unit.coordination.drive import new_job
+from tests.unit.coordination.leader.test_new_leader import LEASE, LocalLeader
+
+
+class LeaderWithWorkers(LocalLeader):
+    """Jobs are numbered as they come. `reported` has what the leader has reported of nodes in trouble."""
+
+    def __init__(self, path: str) -> None:
+        super().__init__(path)
+        self.seqs: dict[str, int] = {}
+        self.attempts: dict[str, int] = {}
+        self.reported: list[tuple[str, str]] = []
+        self.dispatcher.maintenance.on_trouble = lambda node, why: self.reported.append((node, why))
+
+    def successor(self) -> Dispatcher:
+        """The dispatcher of another node, over the same queue."""
+        return Dispatcher(
+            journal=self,
+            state=self.state,
+            read=self.read,
+            kinds=Kinds({}, {}),
+            clock=self.clock,
+            bus=self.bus,
+            lease_ms=LEASE,
+        )
+
+    def close(self) -> None:
+        self.dispatcher.end_term()
+        self.reader.close()
+        self.state.close()
+
+    def hire(self, *workers: str, cpus: float = 4) -> None:
+        """These workers ask for work, and have room."""
+        for worker in workers:
+            offer = Offer(node=worker, cpus=cpus)
+            self.dispatcher.update_capacity(WorkerCapacity(offer, offer, 8))
+
+    def submit(self, *jobs: str, **changes: Any) -> None:
+        """Together, and at another time than any others."""
+        made = tuple(new_job(job, **{"max_attempts": 20, **changes}) for job in jobs)
+        self.apply(c.Submit(self.clock.now + len(self.seqs), made, "", ""))
+        for job in jobs:
+            self.seqs[job] = len(self.seqs) + 1
+
+    def submit_array(self, id: str, size: int, **changes: Any) -> list[str]:
+        """Its members."""
+        self.submit(id, array=f"1-{size}", **changes)
+        members = [f"{id}.{n}" for n in range(1, size + 1)]
+        self.seqs.update((member, self.seqs[id] + n) for n, member in enumerate(members, 1))
+        return members
+
+    def give(self, job: str, *workers: str) -> None:
+        """The job's next attempt is on this worker; with several it is a gang."""
+        if job not in self.seqs:
+            self.submit(job)
+        if len(workers) > 1:
+            self.apply(c.ClaimGang(self.clock.now, self.seqs[job], tuple(c.Place(worker, None) for worker in workers)))
+        else:
+            self.apply(c.Claim(self.clock.now, workers[0], (c.Pick(self.seqs[job], None),)))
+        self.attempts[job] = self.attempts.get(job, 0) + 1
+
+    def end(self, job: str, worker: str, *, ok: bool, cause: str = "exit") -> None:
+        """Its attempt ends."""
+        code = 0 if ok else 1
+        done = c.AttemptDone(job, self.attempts[job], worker, ok, None, None if ok else "boom", code, True, 0, cause)
+        assert self.apply(c.Finish(self.clock.now, (done,))) == [None]
+
+    async def run(self, worker: str, *jobs: str, ok: bool, cause: str = "exit") -> None:
+        """Each job has an attempt on the worker that ends so. The leader learns of it, and does its periodic work."""
+        for job in jobs:
+            self.give(job, worker)
+            self.end(job, worker, ok=ok, cause=cause)
+        await self.turn()
+
+    async def turn(self, ms: int = 0) -> None:
+        """Time passes; the leader receives the events of it, and does its periodic work."""
+        self.clock.advance(ms)
+        await asyncio.sleep(0)
+        await self.dispatcher.tick()
+
+    def notices(self, worker: str) -> list[Notice]:
+        return self.dispatcher.leases.take_notices(worker, self.clock.mono)
+
+    def reason(self, node: str) -> str | None:
+        mark = self.dispatcher.maintenance.marks.get(node)
+        return mark.reason if mark is not None else None

@@ -1,0 +1,145 @@
+"""Attempts whose node was not heard of for a while: how long they are waited for, and how they go on."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from coordination.leader.dispatcher import Beat
+from coordination.leader.leases import MOST_PATIENCE_MS, ActivityReport, AttemptId
+from coordination.queue import commands as c
+from tests.unit.coordination.drive import T0
+from tests.unit.coordination.leader.harness import LeaderWithWorkers
+from tests.unit.coordination.leader.test_new_leader import LEASE
+
+HOUR = 3_600_000
+
+
+@pytest.fixture
+async def leader(tmp_path: Path) -> AsyncIterator[LeaderWithWorkers]:
+    leader = LeaderWithWorkers(str(tmp_path / "state.db"))
+    await leader.dispatcher.begin_term()
+    yield leader
+    leader.close()
+
+
+def state(leader: LeaderWithWorkers, job: str) -> tuple[str, str | None, int, int]:
+    record = leader.reader.job(job)
+    assert record is not None
+    return record["state"], record["worker"], record["attempt"], record["failed_attempts"]
+
+
+async def begin(leader: LeaderWithWorkers, job: str, worker: str = "w", **changes: object) -> None:
+    leader.submit(job, **changes)
+    leader.give(job, worker)
+    await leader.turn()
+    assert await beat(leader, job, worker) == ([], [])
+
+
+async def beat(
+    leader: LeaderWithWorkers, job: str, worker: str = "w", attempt: int = 1
+) -> tuple[list[AttemptId], list[AttemptId]]:
+    """The worker lists the job, whose process has run since T0."""
+    answer = await leader.dispatcher.heartbeat(
+        worker, [Beat(ActivityReport(job, attempt), T0)], first=False, whole=True
+    )
+    await leader.turn()
+    return answer
+
+
+async def lose(leader: LeaderWithWorkers, silent: int = LEASE) -> int:
+    """So long nobody hears of anybody; how many attempts are given up then."""
+    leader.clock.advance(silent)
+    given_up = await leader.dispatcher.expire(leader.dispatcher.leases.lapsed(leader.clock.mono))
+    await leader.turn()
+    return given_up
+
+
+@pytest.mark.parametrize("attempts", [3, 1], ids=["it waits for another attempt", "it has failed for good"])
+@pytest.mark.parametrize("which", ["the same leader", "the next leader"])
+async def test_a_job_goes_on_when_its_node_is_back_in_time(
+    leader: LeaderWithWorkers, attempts: int, which: str
+) -> None:
+    await begin(leader, "a", max_attempts=attempts, backoff_ms=10_000)
+    assert await lose(leader) == 1
+    assert state(leader, "a")[0] == ("waiting" if attempts > 1 else "failed")
+    if which == "the next leader":
+        leader.dispatcher.end_term()
+        leader.dispatcher = leader.successor()
+        await leader.dispatcher.begin_term()
+    assert await beat(leader, "a") == ([], [])
+    assert state(leader, "a") == ("running", "w", 1, 0)
+    assert await lose(leader) == 1, "it is watched as before"
+
+
+async def test_a_job_that_begins_anew_elsewhere_is_ended_on_the_node_that_is_back(leader: LeaderWithWorkers) -> None:
+    await begin(leader, "a")
+    await lose(leader)
+    leader.give("a", "v")
+    await leader.turn()
+    assert await beat(leader, "a") == ([("a", 1)], [])
+    assert state(leader, "a")[:3] == ("claimed", "v", 2)
+
+
+@pytest.mark.parametrize("how", ["cancelled", "released", "another worker's"])
+async def test_only_what_was_lost_by_silence_goes_on(leader: LeaderWithWorkers, how: str) -> None:
+    await begin(leader, "a")
+    if how == "released":
+        leader.apply(c.Release(T0, ("a",), "by hand"))
+    else:
+        await lose(leader)
+    if how == "cancelled":
+        leader.apply(c.Cancel(T0, ("a",), "by hand"))
+    await leader.turn()
+    before, entries = state(leader, "a"), leader.state.applied_index
+    worker = "v" if how == "another worker's" else "w"
+    for _ in range(3):
+        stale, cancelled = await beat(leader, "a", worker)
+        assert stale + cancelled == [("a", 1)]
+    assert state(leader, "a") == before
+    assert leader.state.applied_index <= entries + 1, "the queue is asked once, however long it takes to end"
+
+
+async def test_gpus_are_known_to_the_next_leader_too(leader: LeaderWithWorkers) -> None:
+    leader.submit("a")
+    leader.apply(c.Claim(T0, "w", (c.Pick(1, '["GPU-1"]'),)))
+    await leader.turn()
+    await beat(leader, "a")
+    await lose(leader)
+    await beat(leader, "a")
+    (held,) = leader.reader.held()
+    assert held.gpus == '["GPU-1"]'
+
+
+@pytest.mark.parametrize(
+    ("ran", "patience"),
+    [(0, LEASE), (10 * LEASE, LEASE), (HOUR, HOUR // 10), (100 * HOUR, MOST_PATIENCE_MS)],
+)
+async def test_the_more_a_job_has_invested_the_longer_its_node_is_waited_for(
+    leader: LeaderWithWorkers, ran: int, patience: int
+) -> None:
+    await begin(leader, "a")
+    leader.clock.advance(ran)
+    await beat(leader, "a")
+    assert await lose(leader, patience - 1) == 0
+    assert await lose(leader, 1) == 1
+
+
+async def test_its_author_may_say_how_long(leader: LeaderWithWorkers) -> None:
+    await begin(leader, "a", spec=b'{"command":["true"],"lost_after_seconds":120}')
+    leader.dispatcher.end_term()
+    await leader.dispatcher.begin_term()
+    leader.clock.advance(HOUR)
+    await beat(leader, "a")
+    assert await lose(leader, 119_999) == 0
+    assert await lose(leader, 1) == 1
+
+
+async def test_a_machine_that_was_to_be_taken_away_is_not_waited_for(leader: LeaderWithWorkers) -> None:
+    await begin(leader, "a")
+    leader.clock.advance(HOUR)
+    await beat(leader, "a")
+    await leader.dispatcher.leave("w", 5.0)
+    assert await lose(leader) == 1

@@ -1,0 +1,184 @@
+"""A node that eats the queue is cordoned by the leader, once and with its reason; bad jobs and bad days cordon none."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+
+from coordination.leader.node_maintenance import FIRST_PAUSE_MS
+from coordination.queue import commands as c
+from tests.unit.coordination.drive import T0
+from tests.unit.coordination.leader.harness import LeaderWithWorkers
+
+AGAIN = datetime.fromtimestamp((T0 + FIRST_PAUSE_MS) / 1000, UTC).strftime("%Y-%m-%d %H:%M UTC")
+WHY = f"everything failed on it in a row that succeeds on others, mostly with: boom; it gets work again at {AGAIN}"
+
+
+@pytest.fixture
+async def leader(tmp_path: Path) -> AsyncIterator[LeaderWithWorkers]:
+    """Six workers; on one of them two jobs have gone well."""
+    leader = LeaderWithWorkers(str(tmp_path / "state.db"))
+    await leader.dispatcher.begin_term()
+    leader.hire("bad", "good", "n3", "n4", "n5", "n6")
+    await leader.run("good", "g1", "g2", ok=True)
+    yield leader
+    leader.close()
+
+
+async def test_a_node_on_which_five_jobs_failed_is_cordoned_once_and_told_of(leader: LeaderWithWorkers) -> None:
+    await leader.run("bad", *"abcd", ok=False)
+    assert (leader.dispatcher.maintenance.marks, leader.reported) == ({}, [])
+    await leader.run("bad", "e", ok=False)
+    mark = leader.dispatcher.maintenance.marks["bad"]
+    assert (mark.cordoned, mark.draining, mark.reason) == (1, 0, f"by itself: {WHY}")
+    assert leader.dispatcher.rounds.unschedulable == {"bad": "cordoned"}
+    await leader.run("bad", *"fghijk", ok=False)  # what it had still got
+    await leader.turn()
+    assert leader.reported == [("bad", WHY)]
+    assert [mark.since_ms for mark in leader.reader.nodes()] == [mark.since_ms]
+
+
+async def test_one_job_that_fails_five_times_is_its_own_fault(leader: LeaderWithWorkers) -> None:
+    await leader.run("bad", *"aaaaaaaa", ok=False)
+    assert leader.dispatcher.maintenance.marks == {}
+
+
+async def test_jobs_that_fail_everywhere_are_the_jobs_fault(leader: LeaderWithWorkers) -> None:
+    await leader.run("n3", "x1", "x2", "x3", ok=False)
+    await leader.run("bad", *"abcde", ok=False)
+    assert leader.dispatcher.maintenance.marks == {}
+
+
+async def test_a_success_in_between_begins_anew(leader: LeaderWithWorkers) -> None:
+    await leader.run("bad", *"abcd", ok=False)
+    await leader.run("bad", "fine", ok=True)
+    await leader.run("bad", *"efgh", ok=False)
+    assert leader.dispatcher.maintenance.marks == {}
+    await leader.run("bad", "i", ok=False)
+    assert set(leader.dispatcher.maintenance.marks) == {"bad"}
+
+
+async def test_never_more_than_a_third_of_the_nodes(leader: LeaderWithWorkers) -> None:
+    await leader.run("good", *(f"g{n}" for n in range(3, 40)), ok=True)
+    for node in ("n3", "n4", "n5"):
+        for n in range(5):
+            leader.give(f"{node}-{n}", node)
+            leader.end(f"{node}-{n}", node, ok=False)
+    await leader.turn()
+    assert set(leader.dispatcher.maintenance.marks) == {"n3", "n4"}
+    await leader.run("n5", "n5-9", ok=False)
+    assert set(leader.dispatcher.maintenance.marks) == {"n3", "n4"}
+    await leader.dispatcher.maintenance.mark("n3", cordoned=False, reason="mended")
+    await leader.run("n5", "n5-10", ok=False)
+    assert set(leader.dispatcher.maintenance.marks) == {"n4", "n5"}
+
+
+async def test_a_node_that_ate_the_queue_first_is_cordoned_later(tmp_path: Path) -> None:
+    """Until another node has ended something it may be the jobs."""
+    leader = LeaderWithWorkers(str(tmp_path / "state.db"))
+    await leader.dispatcher.begin_term()
+    leader.hire("bad", "good", "n3", "n4")
+    await leader.run("bad", *"abcde", ok=False)
+    assert leader.dispatcher.maintenance.marks == {}
+    await leader.run("good", "g1", ok=True)
+    assert set(leader.dispatcher.maintenance.marks) == {"bad"}
+    leader.close()
+
+
+async def test_of_two_nodes_neither_is_cordoned(tmp_path: Path) -> None:
+    leader = LeaderWithWorkers(str(tmp_path / "state.db"))
+    await leader.dispatcher.begin_term()
+    leader.hire("bad", "good")
+    await leader.run("good", "g1", "g2", ok=True)
+    await leader.run("bad", *"abcdefgh", ok=False)
+    assert leader.dispatcher.maintenance.marks == {}
+    leader.close()
+
+
+async def test_who_uncordons_it_gives_it_another_chance(leader: LeaderWithWorkers) -> None:
+    await leader.run("bad", *"abcde", ok=False)
+    await leader.dispatcher.maintenance.mark("bad", cordoned=False, reason="mended")
+    assert leader.reported == [("bad", WHY), ("bad", "")], "the alert is over"
+    await leader.run("bad", *"fghi", ok=False)
+    assert leader.dispatcher.maintenance.marks == {}
+    await leader.run("bad", "j", ok=False)
+    assert leader.reason("bad") == f"by itself: {WHY}"
+    assert leader.reported == [("bad", WHY), ("bad", ""), ("bad", WHY)]
+
+
+async def test_what_an_operator_has_said_of_a_node_stays(leader: LeaderWithWorkers) -> None:
+    await leader.dispatcher.maintenance.mark("bad", draining=True, reason="maintenance")
+    await leader.run("bad", *"abcdef", ok=False)
+    mark = leader.dispatcher.maintenance.marks["bad"]
+    assert (mark.cordoned, mark.draining, mark.reason, leader.reported) == (0, 1, "maintenance", [])
+
+
+@pytest.mark.parametrize(
+    ("cause", "counts"),
+    [
+        ("exit", True),
+        ("spawn_failed", True),
+        ("timeout", False),
+        ("preempted", False),
+        ("drained", False),
+        ("cuda_oom", False),  # its GPUs are small, which is no fault
+        ("memory_limit", False),
+    ],
+)
+async def test_only_ends_that_may_be_the_nodes_fault_count(leader: LeaderWithWorkers, cause: str, counts: bool) -> None:
+    await leader.run("bad", *"abcdefg", ok=False, cause=cause)
+    assert set(leader.dispatcher.maintenance.marks) == ({"bad"} if counts else set())
+
+
+async def test_jobs_that_were_cancelled_or_given_up_do_not_count(leader: LeaderWithWorkers) -> None:
+    for n in range(6):
+        leader.give(f"c{n}", "bad")
+        leader.apply(c.Cancel(T0, (f"c{n}",), "by hand"))
+        leader.give(f"l{n}", "bad")
+        leader.apply(c.Expire(T0, (c.Lapse(f"l{n}", 1, "lease_lapsed"),)))
+        leader.give(f"r{n}", "bad")
+        leader.apply(c.Release(T0, (f"r{n}",), "by hand", ""))
+    await leader.turn()
+    assert leader.dispatcher.maintenance.marks == {}
+
+
+async def test_of_a_gang_the_node_of_the_member_that_failed_is_to_blame(leader: LeaderWithWorkers) -> None:
+    for n in range(5):
+        leader.submit(f"gang{n}", requires='{"cpus":1.0,"nodes":2}')
+        leader.give(f"gang{n}", "n3", "bad")
+        leader.end(f"gang{n}", "bad", ok=False)
+        await leader.turn()
+    assert set(leader.dispatcher.maintenance.marks) == {"bad"}
+    record = leader.reader.job("gang0")
+    assert record is not None
+    assert record["placement_hints"]["avoid"] == ["bad"], "and the next attempt keeps away from it"
+
+
+async def test_a_new_leader_tells_of_it_too_and_the_old_one_no_longer(leader: LeaderWithWorkers) -> None:
+    await leader.run("bad", *"abcde", ok=False)
+    successor = leader.successor()
+    reported: list[tuple[str, str]] = []
+    successor.maintenance.on_trouble = lambda node, why: reported.append((node, why))
+    leader.dispatcher.end_term()
+    await successor.begin_term()
+    assert reported == [("bad", WHY)]
+    assert leader.reported == [("bad", WHY), ("bad", "")]
+    successor.end_term()
+
+
+async def test_what_was_seen_in_an_earlier_term_does_not_count(leader: LeaderWithWorkers) -> None:
+    """Jobs may have gone well there meanwhile, under another leader."""
+    for job in "abcde":
+        leader.give(job, "bad")
+        leader.end(job, "bad", ok=False)
+    await asyncio.sleep(0)  # the fifth is heard of, and nothing is done about it yet
+    leader.dispatcher.end_term()
+    await leader.dispatcher.begin_term()
+    leader.hire("bad", "good", "n3")
+    await leader.run("good", "g3", ok=True)
+    await leader.run("bad", "f", ok=False)
+    assert leader.dispatcher.maintenance.marks == {}

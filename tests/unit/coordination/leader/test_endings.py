@@ -1,0 +1,209 @@
+"""The next attempt of a job begins when the last one has ended, on each of its workers."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from coordination.leader.dispatcher import Beat
+from coordination.leader.leases import ActivityReport
+from coordination.leader.rounds import ENDS_SLACK_MS, LEAST_HEADS
+from coordination.queue import commands as c
+from tests.unit.coordination.drive import T0, Queue, new_job
+from tests.unit.coordination.leader.test_new_leader import LEASE, leading
+from tests.unit.coordination.leader.test_rounds import Workers
+from tests.unit.coordination.scheduling.virtual_cluster import box
+
+GRACE = 30_000
+SAME_OR_NEXT = pytest.mark.parametrize("which", ["the same leader", "the next leader"])
+
+
+class Crew(Workers):
+    """Two workers, and a job of both that runs."""
+
+    def hire(self, *workers: str) -> dict[str, asyncio.Task[Any]]:
+        return {worker: self.claim(box(worker, cpus=1)) for worker in workers}
+
+    async def run(self, *workers: str, attempt: int = 1) -> dict[str, Any]:
+        """Each worker gets the job and reports that it runs; returns what the first member was sent."""
+        by_rank = {}
+        for worker, claim in self.hire(*workers).items():
+            async with asyncio.timeout(5):
+                ((job,), _) = await claim
+            by_rank[job["gang"]["rank"] if "gang" in job else 0] = job
+            await self.beat(worker, attempt)
+        assert by_rank[0]["attempt"] == attempt
+        return dict(by_rank[0])
+
+    async def beat(self, worker: str, *attempts: int) -> None:
+        beats = [Beat(ActivityReport("job", attempt), T0) for attempt in attempts]
+        await self.dispatcher.heartbeat(worker, beats, first=False, whole=True)
+
+    async def end(self, worker: str, saved: bytes | None = None, *, attempt: int = 1) -> None:
+        done = c.AttemptDone("job", attempt, worker, False, None, "boom", 1, True, T0, "exit", checkpoint=saved)
+        await self.dispatcher.finish((done,))
+
+    async def release(self, which: str) -> None:
+        """The job is taken from its worker, and then this one leads."""
+        await self.dispatcher.release(["job"], "by hand", key="")
+        if which == "the next leader":
+            await self.dispatcher.begin_term()
+
+    async def waits(self, *workers: str) -> dict[str, asyncio.Task[Any]]:
+        """The job is pending, and workers that ask get nothing."""
+        claims = self.hire(*workers)
+        await self.parked(len(workers))
+        record = self.reader.job("job")
+        assert record is not None
+        assert record["state"] == "pending"
+        assert not any(claim.done() for claim in claims.values())
+        assert "still ending on" in self.dispatcher.why_pending(record)
+        return claims
+
+
+@pytest.fixture
+async def crew(tmp_path: Path) -> AsyncIterator[Crew]:
+    async with leading(Crew(str(tmp_path / "state.db"))) as made:
+        yield made
+
+
+async def first_rank(claims: dict[str, asyncio.Task[Any]]) -> dict[str, Any]:
+    async with asyncio.timeout(5):
+        jobs = [job for claim in claims.values() for job in (await claim)[0]]
+    return dict(min(jobs, key=lambda job: job["gang"]["rank"] if "gang" in job else 0))
+
+
+async def test_a_gang_begins_again_when_its_first_member_has_saved(crew: Crew) -> None:
+    crew.submit("job", requires='{"cpus":1,"nodes":2}')
+    gang = (await crew.run("w0", "w1"))["gang"]["members"]
+    await crew.end(gang[1], b"1")
+    claims = await crew.waits("w2", "w3")
+    await crew.end(gang[0], b"0")
+    again = await first_rank(claims)
+    assert (again["attempt"], again["checkpoint"]) == (2, 0)
+
+
+async def test_the_next_leader_waits_as_well(crew: Crew) -> None:
+    """Such as when the node of a member is drained, led, and stops as soon as its own member has ended."""
+    crew.submit("job", requires='{"cpus":1,"nodes":2}')
+    gang = (await crew.run("w0", "w1"))["gang"]["members"]
+    await crew.end(gang[1])
+    await crew.dispatcher.begin_term()
+    claims = await crew.waits("w2", "w3")
+    await crew.beat(gang[1])
+    await crew.beat(gang[0], 1)
+    await crew.dispatcher.tick()
+    await crew.parked(2)
+    await crew.end(gang[0], b"0")
+    again = await first_rank(claims)
+    assert (again["attempt"], again["checkpoint"]) == (2, 0)
+
+
+async def test_the_machine_of_a_member_dies_and_what_the_first_member_saves_then_counts(crew: Crew) -> None:
+    crew.submit("job", requires='{"cpus":1,"nodes":2}')
+    alive, dead = (await crew.run("w0", "w1"))["gang"]["members"]
+    crew.clock.advance(LEASE - 1)
+    await crew.beat(alive, 1)
+    crew.clock.advance(1)
+    verdicts = crew.dispatcher.leases.lapsed(crew.clock.mono)
+    assert [verdict.lease.worker for verdict in verdicts] == [dead]
+    await crew.dispatcher.expire(verdicts)
+    claims = await crew.waits("w2", "w3")
+    await crew.end(alive, b"0")
+    again = await first_rank(claims)
+    assert (again["attempt"], again["checkpoint"]) == (2, 0)
+
+
+@SAME_OR_NEXT
+async def test_a_job_that_is_released_begins_again_with_what_it_saves(crew: Crew, which: str) -> None:
+    crew.submit("job")
+    await crew.run("w0")
+    await crew.release(which)
+    claims = await crew.waits("w1")
+    await crew.end("w0", b"0")
+    again = await first_rank(claims)
+    assert (again["attempt"], again["checkpoint"]) == (2, 0)
+
+
+async def test_the_next_leader_does_not_wait_for_what_its_worker_has_ended(crew: Crew) -> None:
+    crew.submit("job")
+    await crew.run("w0")
+    await crew.dispatcher.finish((c.AttemptDone("job", 1, "w0", False, None, "SIGTERM", 143, True, T0, "drained"),))
+    await crew.dispatcher.begin_term()
+    assert (await first_rank(crew.hire("w1")))["attempt"] == 2
+
+
+async def test_a_job_behind_many_that_still_end_has_its_turn(crew: Crew) -> None:
+    many = [f"j{n}" for n in range(2 * LEAST_HEADS)]
+    crew.submit(*many, "behind")
+    claim = crew.claim(box("w0", cpus=len(many)), places=len(many))
+    assert await crew.given(claim) == many
+    crew.apply(c.Begin(crew.clock.now, "w0", tuple(c.Began(job, 1, T0) for job in many)))
+    crew.apply(c.Release(crew.clock.now, tuple(many), "by hand"))
+    await crew.dispatcher.begin_term()
+    assert await crew.given(crew.claim(box("w1", cpus=1))) == ["behind"]
+
+
+@SAME_OR_NEXT
+async def test_nobody_waits_longer_than_the_grace(crew: Crew, which: str) -> None:
+    crew.submit("job")
+    await crew.run("w0")
+    await crew.release(which)
+    claims = await crew.waits("w1")
+    crew.clock.advance(GRACE - 1)
+    await crew.beat("w0", 1)
+    await crew.dispatcher.tick()
+    assert not any(claim.done() for claim in claims.values())
+    crew.clock.advance(ENDS_SLACK_MS + 1)
+    await crew.dispatcher.tick()
+    assert (await first_rank(claims))["attempt"] == 2
+
+
+@pytest.mark.parametrize("how", ["it is silent", "it has the job no more", "it restarted without the job"])
+async def test_nobody_waits_for_a_worker_that_does_not_run_it(crew: Crew, how: str) -> None:
+    crew.submit("job")
+    await crew.run("w0")
+    if how == "it restarted without the job":
+        claims = crew.hire("w1")
+        await crew.dispatcher.heartbeat("w0", [], first=True)
+    else:
+        await crew.dispatcher.release(["job"], "by hand", key="")
+        claims = await crew.waits("w1")
+    if how == "it is silent":
+        crew.clock.advance(LEASE + 1)
+        await crew.dispatcher.tick()
+    elif how == "it has the job no more":
+        await crew.beat("w0")
+    assert (await first_rank(claims))["attempt"] == 2
+
+
+def lapses(cause: str) -> Callable[[Queue], object]:
+    return lambda queue: queue.apply(c.Expire(queue.now, (c.Lapse("job", 1, cause),)))
+
+
+@pytest.mark.parametrize(
+    ("gives_up", "may_still_end"),
+    [
+        pytest.param(lambda queue: queue.release("job"), True, id="released"),
+        pytest.param(lambda queue: (queue.cancel("job"), queue.retry("job")), True, id="cancelled, and retried"),
+        pytest.param(lapses("no_sign_of_life"), True, id="stuck"),
+        pytest.param(lapses("lease_lapsed"), False, id="its worker is silent"),
+        pytest.param(lambda queue: queue.finish("job", ok=False), False, id="failed"),
+        pytest.param(lambda queue: queue.finish("job", ok=False, cause="preempted"), False, id="made way"),
+    ],
+)
+def test_what_the_queue_tells_the_next_leader(gives_up: Callable[[Queue], object], may_still_end: bool) -> None:
+    queue = Queue()
+    queue.submit(new_job("job"))
+    queue.claim("job", worker="w")
+    queue.begin("job", worker="w")
+    queue.now += 1_000
+    gives_up(queue)
+    lanes = queue.state.changed_lanes(1).lanes
+    given_up = [(gone.job, gone.attempt, gone.worker, gone.at_ms) for gone in queue.state.given_up(lanes, 0, queue.now)]
+    assert given_up == ([("job", 1, "w", T0 + 1_000)] if may_still_end else [])
+    assert queue.state.given_up(lanes, queue.now + 1, queue.now + 2) == []

@@ -1,0 +1,151 @@
+"""Cordons and drains of nodes: none is lost, and none undoes what somebody else has ordered."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from concurrent.futures import Future
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from coordination.errors import OutcomeUnknown, Refused
+from coordination.leader.departures import FOR_REMOVAL
+from coordination.leader.dispatcher import WorkerCapacity
+from coordination.queue import commands as c
+from coordination.scheduling.fit import Offer
+from tests.unit.coordination.drive import T0, new_job
+from tests.unit.coordination.leader.test_new_leader import LocalLeader, leading
+
+FREE = Offer(node="w", cpus=4)
+
+
+class Journal(LocalLeader):
+    """Commits at once; may keep the answer to itself."""
+
+    silent = False
+
+    def propose(self, body: bytes, *, more: bool = False, committed: Any = None) -> Future[Any]:
+        answer = super().propose(body)
+        if self.silent:
+            answer = Future()
+            answer.set_exception(OutcomeUnknown("no answer"))
+        return answer
+
+
+@pytest.fixture
+async def leader(tmp_path: Path) -> AsyncIterator[Journal]:
+    async with leading(Journal(str(tmp_path / "state.db"))) as made:
+        yield made
+
+
+def mark_of(leader: Journal, node: str = "w") -> tuple[bool, bool, str] | None:
+    found = {mark.node: mark for mark in leader.reader.nodes()}
+    mark = found.get(node)
+    assert leader.dispatcher.maintenance.marks.get(node) == mark
+    return None if mark is None else (bool(mark.cordoned), bool(mark.draining), mark.reason)
+
+
+async def test_two_operators_at_once_lose_neither_word(leader: Journal) -> None:
+    await asyncio.gather(
+        leader.dispatcher.maintenance.mark("w", cordoned=True, reason="odd noises"),
+        leader.dispatcher.maintenance.mark("w", draining=True, reason="a new disk"),
+    )
+    assert mark_of(leader) == (True, True, "a new disk")
+
+
+async def test_what_remains_keeps_its_reason(leader: Journal) -> None:
+    await leader.dispatcher.maintenance.mark("w", draining=True, reason="a new disk")
+    await leader.dispatcher.maintenance.mark("w", cordoned=False, reason="operator")
+    assert mark_of(leader) == (False, True, "a new disk")
+
+
+async def test_only_undrain_ends_a_drain_for_removal(leader: Journal) -> None:
+    maintenance = leader.dispatcher.maintenance
+    await maintenance.mark("w", draining=True, reason=f"{FOR_REMOVAL}sold")
+    await maintenance.mark("w", cordoned=True, reason="odd noises")
+    await maintenance.mark("w", draining=True, reason="fleet down")
+    await leader.dispatcher.leave("w", 10)
+    await leader.dispatcher.heartbeat("w", [], first=True)
+    assert maintenance.removal_ms("w")
+    await maintenance.mark("w", draining=False, reason="operator")
+    assert (maintenance.removal_ms("w"), mark_of(leader)) == (0, (True, False, "fleet down"))
+
+
+async def test_a_node_that_comes_back_gives_up_its_own_notice(leader: Journal) -> None:
+    await leader.dispatcher.leave("w", 10)
+    assert mark_of(leader) == (False, True, "its machine is being taken away")
+    await leader.dispatcher.heartbeat("w", [], first=True)
+    assert mark_of(leader) is None
+
+
+async def test_a_node_that_comes_back_does_not_lift_an_operators_cordon(leader: Journal) -> None:
+    await leader.dispatcher.maintenance.mark("w", cordoned=True, reason="odd noises")
+    await leader.dispatcher.leave("w", 10)
+    await leader.dispatcher.heartbeat("w", [], first=True)
+    assert mark_of(leader) == (True, False, "odd noises")
+
+
+async def test_a_node_that_comes_back_does_not_lift_an_operators_drain(leader: Journal) -> None:
+    await leader.dispatcher.maintenance.mark("w", draining=True, deadline_ms=T0 + 3_600_000, reason="a new disk")
+    await leader.dispatcher.leave("w", 10)
+    assert leader.dispatcher.maintenance.marks["w"].deadline_ms == T0 + 10_000
+    await leader.dispatcher.heartbeat("w", [], first=True)
+    assert mark_of(leader) == (False, True, "a new disk")
+
+
+async def test_a_word_whose_answer_was_lost_binds_all_the_same(leader: Journal) -> None:
+    leader.silent = True
+    with pytest.raises(OutcomeUnknown):
+        await leader.dispatcher.maintenance.mark("w", cordoned=True, reason="odd noises")
+    leader.silent = False
+    await leader.dispatcher.tick()
+    assert mark_of(leader) == (True, False, "odd noises")
+    assert leader.dispatcher.rounds.unschedulable == {"w": "cordoned"}
+
+
+async def test_nothing_is_placed_on_a_node_while_a_word_against_it_is_under_way(leader: Journal) -> None:
+    """Else a job would get there after the drain was acknowledged, and after the node was reported as drained."""
+    leader.apply(c.Submit(T0, (new_job("a"),), "", ""))
+    barred = []
+    propose = leader.propose
+
+    def look(body: bytes, **more: bool) -> Future[Any]:
+        barred.append(dict(leader.dispatcher.rounds.unschedulable))
+        return propose(body)
+
+    leader.propose = look  # type: ignore[method-assign]
+    await leader.dispatcher.maintenance.mark("w", draining=True, reason="a new disk")
+    assert barred == [{"w": "draining"}]
+
+
+async def test_a_claim_that_a_deposed_leader_dismisses_is_told_nothing_of_its_node(leader: Journal) -> None:
+    """A response that says nothing of the node reads as if it were not marked any more."""
+    await leader.dispatcher.maintenance.mark("w", draining=True, reason="a new disk")
+    leader.dispatcher.update_capacity(WorkerCapacity(FREE, FREE, 1))
+    claiming = asyncio.create_task(leader.dispatcher.claim("w", wait_seconds=60))
+    while not leader.dispatcher.rounds.parked("w"):
+        await asyncio.sleep(0)
+    leader.dispatcher.end_term()
+    with pytest.raises(Refused):
+        await claiming
+
+
+async def test_marks_of_machines_that_never_came_back_are_forgotten_with_them(leader: Journal) -> None:
+    await leader.dispatcher.leave("w", 10)
+    await leader.dispatcher.maintenance.mark("kept", cordoned=True, reason="odd noises")
+    leader.clock.advance(999)
+    await leader.dispatcher.forget_machines(1_000)
+    assert mark_of(leader) is not None
+    leader.clock.advance(1)
+    await leader.dispatcher.forget_machines(1_000)
+    assert mark_of(leader) is None
+    assert mark_of(leader, "kept") == (True, False, "odd noises")
+
+
+async def test_room_of_a_worker_that_never_claimed_is_forgotten(leader: Journal) -> None:
+    leader.dispatcher.update_capacity(WorkerCapacity(FREE, FREE, 1))
+    leader.clock.advance(1_000)
+    await leader.dispatcher.clear_inactive_workers(1_000)
+    assert leader.dispatcher.capacities == {}

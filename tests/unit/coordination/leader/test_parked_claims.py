@@ -1,0 +1,91 @@
+"""A parked claim misses nothing: what happens while a round looks for jobs is looked at too."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from concurrent.futures import Future
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from coordination.leader.dispatcher import WorkerCapacity
+from coordination.queue import commands as c
+from coordination.scheduling.fit import Offer
+from tests.support.patience import HUNG
+from tests.unit.coordination.drive import T0, new_job
+from tests.unit.coordination.leader.test_new_leader import LocalLeader
+
+FULL, FREE = Offer(node="w1", cpus=0), Offer(node="w1", cpus=4)
+
+
+class SlowLeader(LocalLeader):
+    """Its queries are answered by hand, so that a test can act while a claim looks."""
+
+    def __init__(self, path: str) -> None:
+        super().__init__(path)
+        self.asked: list[tuple[Future[Any], Callable[[], Any]]] = []
+
+    def query(self, question: Callable[[], Any]) -> Future[Any]:
+        future: Future[Any] = Future()
+        self.asked.append((future, question))
+        return future
+
+    async def next_query(self) -> tuple[Future[Any], Callable[[], Any]]:
+        async with asyncio.timeout(HUNG):
+            while not self.asked:
+                await asyncio.sleep(0)
+        return self.asked.pop(0)
+
+    async def answer_next(self) -> None:
+        future, question = await self.next_query()
+        future.set_result(question())
+
+    def submit(self, id: str) -> None:
+        self.apply(c.Submit(T0, (new_job(id),), "", ""))
+
+
+@pytest.fixture
+async def slow(tmp_path: Path) -> AsyncIterator[SlowLeader]:
+    made = SlowLeader(str(tmp_path / "state.db"))
+    await made.dispatcher.begin_term()
+    await made.answer_next()  # a new leader looks at the queue once, whoever waits
+    yield made
+    made.reader.close()
+    made.state.close()
+
+
+async def claim(slow: SlowLeader) -> Any:
+    async with asyncio.timeout(HUNG):
+        jobs, _ = await slow.dispatcher.claim("w1", wait_seconds=60)
+    return [job["id"] for job in jobs]
+
+
+async def test_room_that_comes_free_while_a_claim_looks_is_used_at_once(slow: SlowLeader) -> None:
+    slow.submit("j1")
+    slow.dispatcher.update_capacity(WorkerCapacity(FULL, FREE, 8))
+    claiming = asyncio.create_task(claim(slow))
+    future, question = await slow.next_query()
+    slow.dispatcher.update_capacity(WorkerCapacity(FREE, FREE, 8))
+    future.set_result(question())  # made for the room there was: nothing fits
+    await slow.answer_next()
+    assert await claiming == ["j1"]
+
+
+async def test_a_job_that_comes_in_while_a_claim_looks_is_seen_at_once(slow: SlowLeader) -> None:
+    slow.dispatcher.update_capacity(WorkerCapacity(FREE, FREE, 8))
+    claiming = asyncio.create_task(claim(slow))
+    future, question = await slow.next_query()
+    answer = question()  # before it came in
+    slow.submit("late")
+    future.set_result(answer)
+    assert await claiming == ["late"]
+    assert slow.asked == [], "what came in has brought the lanes along"
+
+
+async def test_a_claim_whose_asker_has_hung_up_takes_nothing(slow: SlowLeader) -> None:
+    slow.submit("j1")
+    slow.dispatcher.update_capacity(WorkerCapacity(FREE, FREE, 8))
+    assert await slow.dispatcher.claim("w1", wait_seconds=60, gone=lambda: True) == ([], [])
+    assert slow.asked == []

@@ -1,0 +1,227 @@
+"""Retention: which finished jobs and files the leader deletes, and when it warns first."""
+
+from __future__ import annotations
+
+import pytest
+
+from config.settings import QueueSettings
+from coordination.alerts import AlertBook
+from coordination.errors import Refused
+from coordination.events import EventBus
+from coordination.leader import file_expiry, retention
+from coordination.leader.file_expiry import FileExpiry
+from coordination.leader.file_holders import FilesReport
+from coordination.leader.file_reports import single_log_copies
+from coordination.queue import commands as c
+from coordination.queue.file_table import Outputs
+from coordination.queue.kept_jobs import FETCHED, PIN, UNPIN
+from coordination.queue.snapshot_table import Snapshot
+from tests.unit.coordination.drive import DAY, new_job
+from tests.unit.coordination.leader.test_new_leader import LocalLeader, leading
+
+
+class Leader(LocalLeader):
+    def run(self, id, size=0, *, ok=True, snapshot=False):
+        """Runs a job that leaves `size` bytes on the node ``n``."""
+        if "." not in id:
+            self.apply(c.Submit(self.clock.now, (new_job(id, max_attempts=1),), "", ""))
+        seq = self.reader.job(id)["number"]
+        tree = Outputs(f"{seq:064x}", size, 1)
+        self.apply(c.Claim(self.clock.now, "n", (c.Pick(seq, None),)))
+        if snapshot:
+            item = c.JobSnapshot(id, 1, self.clock.now, (Snapshot(tree).packed(),))
+            self.apply(c.KeepSnapshots(self.clock.now, (item,)))
+        outputs = tree.packed() if size and not snapshot else None
+        done = c.AttemptDone(id, 1, "n", ok, None, None, int(not ok), False, 1, "exit", outputs=outputs)
+        self.apply(c.Finish(self.clock.now, (done,)))
+        self.dispatcher.files.note_copy(tree.root, "n")
+        self.clock.advance(1)
+
+    def known(self, *ids):
+        return [id for id in ids if self.reader.job(id) is not None]
+
+    def deleted(self, *ids):
+        return [id for id in ids if "files_deleted" in self.reader.job(id)]
+
+    def lack(self, size):
+        roots = tuple(f"{seq:064x}" for seq in range(10))
+        self.dispatcher.files.report(FilesReport("n", "life", 1, roots, whole=True, lacking_bytes=size))
+
+    async def mark(self, mark, *ids):
+        return await self.dispatcher.retention.mark(ids, mark)
+
+    async def prune(self, **limits):
+        return await self.dispatcher.retention.prune(QueueSettings(**limits))
+
+    async def expire(self, alive=("n",), **limits):
+        return await FileExpiry(self.dispatcher, QueueSettings(**limits), 1).run(alive)
+
+
+@pytest.fixture
+async def leader(tmp_path, monkeypatch):
+    monkeypatch.setattr(file_expiry, "REPORT_SECONDS", 0)
+    async with leading(Leader(str(tmp_path / "queue.db"))) as leader:
+        leader.dispatcher.level = lambda: c.LEVEL
+        yield leader
+
+
+async def test_default_age_limit_spares_results_and_pins(leader):
+    leader.apply(c.Submit(leader.clock.now, (new_job("array", array="1-1"), new_job("held", array="1-1")), "", ""))
+    for id, size in {"array.1": 5, "held.1": 0, "model": 5, "short": 0}.items():
+        leader.run(id, size)
+    leader.run("crashed", 5, ok=False, snapshot=True)
+    assert await leader.mark(PIN, "held", "typo") == ["held"]
+    leader.clock.advance(21 * DAY)
+    assert await leader.prune() == 1
+    assert leader.known("short") == []
+    assert leader.reader.array("array") is not None
+    await leader.mark(UNPIN, "held")
+    assert await leader.prune() == 1
+    assert leader.reader.array("held") is None
+
+
+async def test_only_an_explicit_count_limit_deletes_results(leader, monkeypatch):
+    monkeypatch.setattr(retention, "DEFAULT_COUNT", 2)
+    for id, size in {"model": 5, "a": 0, "b": 0, "c": 0}.items():
+        leader.run(id, size)
+    await leader.prune()
+    assert leader.known("model", *"abc") == ["model", "b", "c"]
+    await leader.prune(keep_finished=2)
+    assert leader.known("model", *"abc") == ["b", "c"]
+
+
+async def test_spared_jobs_are_not_read_in_every_pass(leader, monkeypatch):
+    monkeypatch.setattr(retention, "PAGE", 2)
+    for n in range(10):
+        leader.run(f"model{n}", 5)
+    leader.clock.advance(21 * DAY)
+    await leader.prune()
+    reads = []
+    leader.before_reading = lambda: reads.append(1)
+    await leader.prune()
+    assert len(reads) == 2
+
+
+async def test_results_stay_while_a_voter_runs_an_older_release(leader):
+    leader.run("short")
+    leader.run("model", 5)
+    leader.dispatcher.level = lambda: c.FILES
+    leader.clock.advance(21 * DAY)
+    await leader.prune()
+    assert leader.known("short", "model") == ["model"]
+    with pytest.raises(Refused, match="upgrade"):
+        await leader.mark(PIN, "model")
+
+
+async def test_purge_skips_pinned_jobs(leader):
+    for id in "ab":
+        leader.run(id, ok=False)
+    await leader.mark(PIN, "a")
+    assert await leader.dispatcher.purge(("failed",), older_than_ms=0) == 1
+    assert leader.reader.retention.pinned_failures(leader.clock.now) == 1
+
+
+async def test_explicit_age_limit_warns_for_a_day_about_unfetched_outputs(leader):
+    for id in ("seen", "unseen"):
+        leader.run(id, 5)
+    await leader.mark(FETCHED, "seen")
+    leader.clock.advance(5 * DAY)
+    assert await leader.prune(keep_finished_hours=48) == 1
+    assert "is 48: unseen." in await leader.expire(keep_finished_hours=48)
+    leader.clock.advance(DAY - 1)
+    assert await leader.prune(keep_finished_hours=48) == 0
+    leader.clock.advance(1)
+    assert await leader.prune(keep_finished_hours=48) == 1
+    assert await leader.expire(keep_finished_hours=48) is None
+
+
+async def test_pressure_deletes_fetched_outputs_first_and_others_after_a_warning(leader):
+    ids = ("pinned", "old", "newer", "seen")
+    for id in ids:
+        leader.run(id, 100, ok=id != "old", snapshot=id == "old")
+    await leader.mark(PIN, "pinned")
+    await leader.mark(FETCHED, "seen", "pinned")
+    leader.lack(150)
+    assert await leader.expire(alive=("n", "roomy")) is None
+    assert leader.deleted(*ids) == []
+    for _ in range(2):
+        assert "on n: old." in await leader.expire()
+        assert leader.deleted(*ids) == ["seen"]
+    leader.clock.advance(15 * DAY)
+    assert await leader.expire() is None
+    await leader.prune()
+    assert leader.known(*ids) == ["pinned", "old", "newer"]
+    assert leader.deleted("pinned", "old", "newer") == ["old"]
+
+
+async def test_warning_starts_again_after_the_pressure_has_ended(leader):
+    leader.run("model", 100)
+    leader.lack(50)
+    await leader.expire()
+    assert "files_expire_at" in leader.reader.retention.fields("model")
+    leader.lack(0)
+    assert await leader.expire() is None
+    leader.clock.advance(2 * DAY)
+    leader.lack(50)
+    assert "model" in await leader.expire()
+    assert leader.deleted("model") == []
+
+
+async def test_explicit_count_limit_warns_about_unfetched_outputs_and_reports_their_deletion(leader, caplog):
+    for id in ("unseen", "seen", "pinned"):
+        leader.run(id, 5)
+    await leader.mark(FETCHED, "seen")
+    await leader.mark(PIN, "pinned")
+    leader.run("recent", 5)
+    assert await leader.expire(keep_finished=5) is None
+    leader.run("a")
+    assert "(queue.keep_finished): unseen." in await leader.expire(keep_finished=5)
+    assert await leader.prune(keep_finished=5) == 0
+    for id in "bc":
+        leader.run(id)
+    assert await leader.prune(keep_finished=5) == 2, "the warning does not delay the deletion"
+    assert "never fetched: unseen" in caplog.text
+
+    alerts = AlertBook(EventBus())
+    expiry = FileExpiry(leader.dispatcher, QueueSettings(keep_finished=5), 1)
+    expiry.report_deletions(alerts)
+    leader.clock.advance(DAY - 1)
+    expiry.report_deletions(alerts)
+    [alert] = alerts.standing()
+    assert alert["alert"] == "outputs_deleted" and "1 job" in alert["message"] and ": unseen." in alert["message"]
+    leader.clock.advance(1)
+    expiry.report_deletions(alerts)
+    assert alerts.standing() == []
+
+
+async def test_fetch_of_one_part_before_a_retry_does_not_count(leader):
+    leader.run("model", 5, ok=False)
+    record_part = leader.dispatcher.retention.record_part
+    assert await record_part(["model", "typo"], "outputs") == ["model"]
+    await record_part(["model"], "outputs")
+    assert "fetched_at" not in leader.reader.retention.fields("model")
+    leader.clock.advance(1)
+    leader.apply(c.Retry(leader.clock.now, "model"))
+    leader.apply(c.Claim(leader.clock.now, "n", (c.Pick(leader.reader.job("model")["number"], None),)))
+    leader.apply(c.Finish(leader.clock.now, (c.AttemptDone("model", 2, "n", True, None, None, 0, False, 1, "exit"),)))
+    await record_part(["model"], "checkpoints")
+    assert "fetched_at" not in leader.reader.retention.fields("model")
+    await record_part(["model"], "outputs")
+    assert "fetched_at" in leader.reader.retention.fields("model")
+
+
+async def test_logs_of_a_short_job_that_stay_on_one_node_give_a_warning(leader):
+    leader.run("short")
+    root, files = "f" * 64, leader.dispatcher.files
+    leader.apply(c.KeepLogs(leader.clock.now, (c.AttemptLog("short", 1, 0, 5, leader.clock.now, True),), "n", root))
+    files.report(FilesReport("n", "life", 1, (root,), whole=True))
+    files.note_survey({}, {root}, {})
+
+    async def warnings():
+        return await single_log_copies(leader.dispatcher, leader.reader.job("short"), leader.clock.now)
+
+    assert await warnings() == [], "the report of the second node may be on its way"
+    leader.clock.advance(60_000)
+    assert "its logs are only on n" in (await warnings())[0]
+    files.report(FilesReport("other", "life", 1, (root,), whole=True))
+    assert await warnings() == []

@@ -1,0 +1,291 @@
+"""From the queue to parked claims and back: what a round reads, decides and answers (`coordination.leader.rounds`)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from concurrent.futures import Future
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from coordination.jobs.lane import LaneKey, lane_text
+from coordination.leader.dispatcher import WorkerCapacity
+from coordination.leader.rounds import ENDS_SLACK_MS, MOST_HEADS, master_port
+from coordination.queue import commands as c
+from coordination.scheduling.fit import Offer
+from coordination.scheduling.planner import NEVER, SPARED_AFTER, SPARED_MS
+from tests.support.patience import HUNG
+from tests.unit.coordination.drive import T0, new_job
+from tests.unit.coordination.leader.test_new_leader import LocalLeader, leading
+from tests.unit.coordination.scheduling.virtual_cluster import box
+
+
+class Workers(LocalLeader):
+    """A leader, and workers that claim."""
+
+    held_up: Future[Any] | None = None  # the next proposal is answered by this instead
+
+    def propose(self, body: bytes, *, more: bool = False, committed: Any = None) -> Future[Any]:
+        if self.held_up is not None:
+            held, self.held_up = self.held_up, None
+            return held
+        return super().propose(body)
+
+    def submit(self, *ids: str, **changes: Any) -> None:
+        jobs = [new_job(id, **{"requires": "{}", **changes}) for id in ids]
+        self.apply(c.Submit(self.clock.now, tuple(jobs), "", ""))
+
+    def claim(
+        self, offer: Offer, *, places: int = 8, wait: float = 60, total: Offer | None = None, **how: Any
+    ) -> asyncio.Task[Any]:
+        self.dispatcher.update_capacity(WorkerCapacity(offer, total or offer, places))
+        return asyncio.ensure_future(self.dispatcher.claim(offer.node, wait_seconds=wait, **how))
+
+    async def given(self, claim: asyncio.Task[Any]) -> list[str]:
+        async with asyncio.timeout(HUNG):
+            jobs, _ = await claim
+        return [job["id"] for job in jobs]
+
+    async def parked(self, n: int) -> None:
+        """So many workers wait, and every round has come to its end."""
+        matching = self.dispatcher.rounds
+        async with asyncio.timeout(HUNG):
+            while len(matching._parked) < n or matching._rounds_task is not None:
+                await asyncio.sleep(0)
+
+
+@pytest.fixture
+async def leader(tmp_path: Path) -> AsyncIterator[Workers]:
+    async with leading(Workers(str(tmp_path / "state.db"))) as made:
+        yield made
+
+
+async def test_new_job_goes_to_the_best_of_those_that_wait(leader: Workers) -> None:
+    gpu, cpu = leader.claim(box("gpu", gpus=2)), leader.claim(box("cpu"))
+    await leader.parked(2)
+    leader.submit("job")
+    assert await leader.given(cpu) == ["job"]
+    assert not gpu.done()
+    gpu.cancel()
+
+
+async def test_freed_worker_gets_the_best_job(leader: Workers) -> None:
+    leader.submit("low", priority=10)
+    leader.submit("high", priority=90)
+    leader.submit("huge", priority=99, requires='{"cpus":64}')
+    full = replace(box("w"), cpus=0.0)
+    claim = leader.claim(full)
+    await leader.parked(1)
+    leader.dispatcher.update_capacity(WorkerCapacity(replace(full, cpus=1.0), box("w"), 8))
+    assert await leader.given(claim) == ["high"]
+
+
+async def test_one_claim_gets_as_many_as_it_has_room_for(leader: Workers) -> None:
+    leader.submit(*(f"j{n:03}" for n in range(700)), requires='{"cpus":0.01}')
+    assert len(await leader.given(leader.claim(box("w"), places=500))) == 500
+    assert len(await leader.given(leader.claim(replace(box("v"), cpus=1.0), places=500))) == 100
+    assert leader.dispatcher.rounds._heads == 500 <= MOST_HEADS
+
+
+async def test_each_job_goes_to_one_worker(leader: Workers) -> None:
+    leader.submit(*(f"j{n}" for n in range(6)))
+    claims = [leader.claim(box(f"w{n}", cpus=2)) for n in range(3)]
+    given = [await leader.given(claim) for claim in claims]
+    assert sorted(job for jobs in given for job in jobs) == [f"j{n}" for n in range(6)]
+    assert [len(jobs) for jobs in given] == [2, 2, 2]
+
+
+async def test_jobs_that_are_being_committed_are_spoken_for(leader: Workers) -> None:
+    leader.submit("a", "b")
+    leader.held_up = first = Future()
+    slow = leader.claim(box("w", cpus=1))
+    async with asyncio.timeout(HUNG):
+        while leader.held_up is not None:
+            await asyncio.sleep(0)
+    assert await leader.given(leader.claim(box("v", cpus=8))) == ["b"]
+    first.set_result([])  # it was not there any more, says the queue; it is looked again
+    assert await leader.given(slow) == ["a"]
+
+
+async def test_worker_that_hangs_up_while_it_waits_is_passed_over(leader: Workers) -> None:
+    gone = False
+    first = leader.claim(box("tight", cpus=1), gone=lambda: gone)
+    second = leader.claim(box("roomy", cpus=8))
+    await leader.parked(2)
+    gone = True
+    leader.submit("job")
+    assert await leader.given(second) == ["job"]
+    assert await leader.given(first) == []
+    job = leader.reader.job("job")
+    assert job is not None
+    assert job["attempt"] == 1
+
+
+async def test_claim_that_is_cancelled_during_its_commit_gives_the_job_back(leader: Workers) -> None:
+    leader.submit("job")
+    leader.held_up = commit = Future()
+    claim = leader.claim(box("w"))
+    async with asyncio.timeout(HUNG):
+        while leader.held_up is not None:
+            await asyncio.sleep(0)
+    claim.cancel()
+    await asyncio.gather(claim, return_exceptions=True)
+    commit.set_result(leader.apply(c.Claim(T0, "w", (c.Pick(1, None),))))
+    assert await leader.given(leader.claim(box("v"))) == ["job"]
+    job = leader.reader.job("job")
+    assert job is not None
+    assert (job["worker"], job["attempt"]) == ("v", 2)
+
+
+async def test_worker_that_asks_only_once_is_answered_at_once(leader: Workers) -> None:
+    assert await leader.given(leader.claim(box("w"), wait=0)) == []
+    leader.submit("job")
+    assert await leader.given(leader.claim(box("w"), wait=0)) == ["job"]
+
+
+async def test_question_that_fails_is_everybodys_answer_and_then_forgotten(leader: Workers) -> None:
+    asked = leader.query
+    leader.query = lambda question: desk_failed()  # type: ignore[method-assign]
+
+    def desk_failed() -> Future[Any]:
+        future: Future[Any] = Future()
+        future.set_exception(RuntimeError("disk"))
+        return future
+
+    claims = [leader.claim(box("w")), leader.claim(box("v"))]
+    for claim in claims:
+        with pytest.raises(RuntimeError, match="disk"):
+            await claim
+    leader.query = asked  # type: ignore[method-assign]
+    leader.submit("job")
+    assert await leader.given(leader.claim(box("w"))) == ["job"]
+
+
+async def test_node_that_is_barred_gets_nothing_until_it_is_not(leader: Workers) -> None:
+    await leader.dispatcher.maintenance.mark("w", cordoned=True, reason="why")
+    claim = leader.claim(box("w"))
+    leader.submit("job")
+    await leader.parked(1)
+    assert not claim.done()
+    await leader.dispatcher.maintenance.mark("w", cordoned=False, reason="why")
+    assert await leader.given(claim) == [], "it hears of it with the answer"
+    assert await leader.given(leader.claim(box("w"))) == ["job"]
+
+
+# -- what runs ---------------------------------------------------------------------------------------------------------
+
+
+def limited(seconds: int, **requires: Any) -> dict[str, Any]:
+    """A job with a time limit, as a submission would write it; its grace is half a minute."""
+    text = lane_text(requires, LaneKey("default", "command", (seconds + 30) * 1000, True))
+    return {"requires": text, "timeout_ms": seconds * 1000}
+
+
+async def test_attempt_is_known_to_end_when_its_limits_end_it(leader: Workers) -> None:
+    leader.submit("bounded", **limited(60))
+    leader.submit("endless")
+    await leader.given(leader.claim(box("w")))
+    running = leader.dispatcher.rounds.planner.running["w"]
+    assert running["bounded"].ends_ms == leader.clock.mono + 60_000 + 30_000 + ENDS_SLACK_MS
+    assert running["endless"].ends_ms == NEVER
+
+
+async def test_new_leader_takes_up_what_runs(leader: Workers) -> None:
+    leader.submit("a", **limited(60))
+    await leader.given(leader.claim(box("w", cpus=1)))
+    leader.apply(c.Begin(leader.clock.now, "w", (c.Began("a", 1, leader.clock.now),)))
+    leader.dispatcher.end_term()
+    leader.clock.advance(20_000)
+    await leader.dispatcher.begin_term()
+    attempt = leader.dispatcher.rounds.planner.running["w"]["a"]
+    assert attempt.ends_ms - leader.clock.mono == 40_000 + 30_000 + ENDS_SLACK_MS
+    assert attempt.started_ms == leader.clock.mono - 20_000
+    leader.submit("b")
+    claim = leader.claim(box("w", cpus=1))  # it has not heard of its own job yet: the books know
+    await leader.parked(1)
+    assert not claim.done()
+    claim.cancel()
+
+
+async def test_room_is_free_again_once_both_sides_say_so(leader: Workers) -> None:
+    leader.submit("a", "b")
+    assert await leader.given(leader.claim(box("w", cpus=1))) == ["a"]
+    claim = leader.claim(box("w", cpus=1))
+    await leader.parked(1)
+    assert not claim.done()
+    done = c.AttemptDone("a", 1, "w", True, None, None, 0, True, T0, "exit")
+    await leader.dispatcher.finish((done,))
+    assert await leader.given(claim) == ["b"]
+
+
+async def test_gang_is_told_to_all_its_members_at_once(leader: Workers) -> None:
+    leader.submit("gang", requires='{"gpus":2,"nodes":3}')
+    leader.dispatcher.address_of = lambda node: f"{node}.example"
+    claims = [leader.claim(box(f"w{n}", gpus=2)) for n in range(2)]
+    await leader.parked(2)
+    claims.append(leader.claim(box("w2", gpus=2)))
+    by_rank = {}
+    for n, claim in enumerate(claims):
+        async with asyncio.timeout(HUNG):
+            ((job,), _) = await claim
+        by_rank[job["gang"]["rank"]] = (f"w{n}", job)
+    assert sorted(by_rank) == [0, 1, 2]
+    names = [by_rank[rank][0] for rank in range(3)]
+    for rank in range(3):
+        gang = by_rank[rank][1]["gang"]
+        assert gang["members"] == names
+        assert gang["master_addr"] == f"{names[0]}.example"
+        assert gang["master_port"] == master_port(by_rank[rank][1]["token"])
+        assert len(by_rank[rank][1]["gpus"]) == 2
+    assert sorted(leader.dispatcher.rounds.planner.running) == ["w0", "w1", "w2"]
+
+
+async def test_gangs_meet_at_ports_that_are_free_where_their_first_member_is(leader: Workers) -> None:
+    leader.submit("g", "h", requires='{"cpus":1,"nodes":2}')
+    free = {"w": (1, 2), "v": (3, 4)}
+    for worker, ports in free.items():
+        offer = box(worker, cpus=2)
+        leader.dispatcher.update_capacity(WorkerCapacity(offer, offer, 8, ports))
+    claims = [asyncio.ensure_future(leader.dispatcher.claim(worker, wait_seconds=60)) for worker in free]
+    async with asyncio.timeout(HUNG):
+        gangs = {job["id"]: job["gang"] for claim in claims for job in (await claim)[0]}
+    assert len({gang["master_port"] for gang in gangs.values()}) == 2
+    assert all(gang["master_port"] in free[gang["members"][0]] for gang in gangs.values())
+
+
+async def test_urgent_work_has_others_make_way_and_gets_their_room(leader: Workers) -> None:
+    leader.submit("low", priority=10)
+    offer = box("w", cpus=1)
+    assert await leader.given(leader.claim(offer)) == ["low"]
+    waiting = leader.claim(replace(offer, cpus=0.0), total=offer)
+    leader.submit("urgent", priority=90)
+    await leader.parked(1)
+    await leader.dispatcher.tick()
+    await leader.parked(1)
+    leader.clock.advance(5_000)
+    await leader.dispatcher.tick()
+    async with asyncio.timeout(HUNG):
+        jobs, notices = await waiting
+    assert (jobs, [tuple(notice) for notice in notices]) == ([], [("low", 1, "preempted")])
+    gone = c.AttemptDone("low", 1, "w", False, None, "preempted", 143, True, T0, "preempted")
+    await leader.dispatcher.finish((gone,))
+    assert await leader.given(leader.claim(offer)) == ["urgent"]
+    job = leader.reader.job("low")
+    assert job is not None
+    assert (job["state"], job["history"][-1]["reason"]) == ("pending", "released: preempted")
+
+
+async def test_each_leader_knows_how_often_a_job_has_made_way(leader: Workers) -> None:
+    leader.submit("low", priority=10)
+    for attempt in range(1, SPARED_AFTER + 1):
+        leader.apply(c.Claim(T0, "w", (c.Pick(1, None),)))
+        gone = c.AttemptDone("low", attempt, "w", False, None, "SIGTERM", 143, True, T0, "preempted")
+        leader.apply(c.Finish(T0, (gone,)))
+    assert await leader.given(leader.claim(box("w"))) == ["low"]
+    left = [leader.dispatcher.rounds.planner.running["w"]["low"].spared_ms - leader.clock.mono]
+    await leader.dispatcher.begin_term()
+    left.append(leader.dispatcher.rounds.planner.running["w"]["low"].spared_ms - leader.clock.mono)
+    assert left == [SPARED_MS] * 2

@@ -1,0 +1,141 @@
+"""What a job saves is the next attempt's, whatever becomes of the one that saved it."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from coordination.errors import Refused
+from coordination.queue import commands as c
+from tests.unit.coordination.drive import Queue, new_job
+from tests.unit.coordination.leader.harness import LeaderWithWorkers
+
+
+@pytest.fixture
+def queue() -> Queue:
+    made = Queue()
+    made.submit(new_job("a"))
+    made.claim("a")
+    made.begin("a")
+    return made
+
+
+def save(queue: Queue, text: bytes, *, job: str = "a", attempt: int = 1, worker: str = "w1") -> None:
+    queue.apply(c.Begin(queue.now, worker, (c.Began(job, attempt, queue.now, text),)))
+
+
+def test_what_a_running_job_has_saved_survives_its_machine(queue: Queue) -> None:
+    save(queue, b"1")
+    save(queue, b"2")
+    assert [state for _, state, _, _ in queue.history("a")] == ["pending", "claimed", "running"]
+    queue.apply(c.Expire(queue.now, (c.Lapse("a", 1, "lease_lapsed"),)))
+    (again,) = queue.claim("a", worker="w2")
+    assert (again.attempt, again.checkpoint) == (2, b"2")
+
+
+def test_what_it_saves_at_its_end_counts_more(queue: Queue) -> None:
+    save(queue, b"1")
+    queue.finish("a", ok=False, checkpoint=b"2")
+    assert queue.claim("a")[0].checkpoint == b"2"
+
+
+def test_an_attempt_that_was_given_up_saves_nothing_any_more(queue: Queue) -> None:
+    save(queue, b"1")
+    queue.release("a")
+    queue.claim("a", worker="w2")
+    save(queue, b"2")
+    save(queue, b"3", attempt=2, worker="w1")
+    assert queue.column("a", "checkpoint") == b"1"
+
+
+async def test_nothing_is_journaled_that_a_voter_of_an_earlier_build_could_not_read(tmp_path: Path) -> None:
+    office = LeaderWithWorkers(str(tmp_path / "state.db"))
+    await office.dispatcher.begin_term()
+    office.give("a", "w")
+    before = office.state.applied_index
+    office.dispatcher.level = lambda: 1
+    with pytest.raises(Refused):
+        await office.dispatcher.keep("w", (c.Began("a", 1, 5, b"1"),))
+    assert office.state.applied_index == before
+    office.dispatcher.level = lambda: 2
+    await office.dispatcher.keep("w", (c.Began("a", 1, 5, b"1"),))
+    assert office.reader.job("a")["checkpoint"] == 1  # type: ignore[index]
+    office.close()
+
+
+# -- of gangs, and of attempts that were given up ----------------------------------------------------------------------
+
+
+def end(queue: Queue, job: str, worker: str, saved: bytes | None, *, attempt: int = 1) -> Refused | None:
+    """As a leader of this build writes it."""
+    done = c.AttemptDone(job, attempt, worker, False, None, "boom", 1, True, queue.now, "exit", checkpoint=saved)
+    (answer,) = queue.apply(c.Finish(queue.now, (done,), inherits=True))
+    return answer  # type: ignore[no-any-return]
+
+
+@pytest.fixture
+def gang() -> Queue:
+    """Of two workers, in the order of their ranks."""
+    queue = Queue()
+    queue.submit(new_job("g", spec=b'{"command":["true"],"nodes":2}', requires='{"cpus":1.0,"nodes":2}'))
+    queue.apply(c.ClaimGang(queue.now, 1, (c.Place("w0", None), c.Place("w1", None))))
+    for worker in ("w0", "w1"):
+        queue.begin("g", worker=worker)
+    return queue
+
+
+@pytest.mark.parametrize("first", ["w0", "w1", "the machine of w1"])
+def test_of_a_gang_what_its_first_member_saves_counts_whoever_fails(gang: Queue, first: str) -> None:
+    if first == "the machine of w1":
+        gang.apply(c.Expire(gang.now, (c.Lapse("g", 1, "lease_lapsed", "w1"),)))
+    for worker in ("w0", "w1") if first == "w0" else ("w1", "w0"):
+        end(gang, "g", worker, b'"of %s"' % worker.encode())
+    assert gang.column("g", "checkpoint") == b'"of w0"'
+    assert (gang.column("g", "state"), gang.column("g", "failures")) == ("pending", 1)
+
+
+@pytest.mark.parametrize("order", ["release", "cancel"])
+def test_what_a_job_saves_when_it_is_taken_away_is_not_lost(queue: Queue, order: str) -> None:
+    queue.release("a") if order == "release" else queue.cancel("a")
+    refused = end(queue, "a", "w1", b"2")
+    assert refused is not None
+    assert refused.status == 409
+    assert queue.column("a", "checkpoint") == b"2"
+
+
+def test_what_is_saved_after_the_next_attempt_has_begun_is_too_late(queue: Queue) -> None:
+    save(queue, b"1")
+    queue.release("a")
+    end(queue, "a", "a stranger", b"2")
+    queue.claim("a", worker="w2")
+    end(queue, "a", "w1", b"3")
+    assert queue.column("a", "checkpoint") == b"1"
+
+
+def test_entries_of_earlier_builds_do_what_they_did(gang: Queue) -> None:
+    gang.finish("g", ok=False, worker="w1", checkpoint=b"1")
+    gang.finish("g", ok=False, worker="w0", checkpoint=b"0")
+    assert gang.column("g", "checkpoint") == b"1"
+
+
+async def test_a_worker_that_saves_with_every_heartbeat_writes_an_entry_a_minute(tmp_path: Path) -> None:
+    office = LeaderWithWorkers(str(tmp_path / "state.db"))
+    await office.dispatcher.begin_term()
+    office.give("a", "w")
+    await office.turn()
+    kept = []
+    for minute in range(3):
+        for step in range(6):
+            await office.dispatcher.keep_some("w", [c.Began("a", 1, 5, b"%d" % (minute * 10 + step))])
+            kept.append(office.reader.job("a")["checkpoint"])  # type: ignore[index]
+            await office.turn(10_000)
+    assert kept == [0] * 6 + [10] * 6 + [20] * 6
+    office.close()
+
+
+def test_what_another_member_saves_never_takes_the_place_of_what_the_first_has(gang: Queue) -> None:
+    save(gang, b"0", worker="w0", job="g")
+    save(gang, b"1", worker="w1", job="g")
+    end(gang, "g", "w1", b"2")
+    assert gang.column("g", "checkpoint") == b"0"

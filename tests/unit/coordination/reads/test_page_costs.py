@@ -1,0 +1,154 @@
+"""What a page of jobs costs, and what nobody may read on one."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from config.settings import HealthSettings
+from coordination.alerts import AlertBook
+from coordination.clock import SystemClock
+from coordination.daemon_manager import Supervisor
+from coordination.errors import InvalidInput
+from coordination.leader.dispatcher import WorkerCapacity
+from coordination.leader.queue_stats import QueueStats
+from coordination.leader.recurring import Scheduler
+from coordination.live import ROUTES, HttpBackend
+from coordination.operations import Operations
+from coordination.queue import commands as c
+from coordination.scheduling import pending_reasons
+from coordination.scheduling.fit import Offer
+from coordination.unified_queue_populator import Populator
+from tests.unit.coordination.drive import T0, new_job
+from tests.unit.coordination.leader.test_new_leader import LocalLeader, leading
+
+
+@pytest.fixture
+async def desk(tmp_path: Path) -> AsyncIterator[LocalLeader]:
+    async with leading(LocalLeader(str(tmp_path / "state.db"))) as desk:
+        yield desk
+
+
+@pytest.fixture
+def operations(desk: LocalLeader) -> Operations:
+    async def status() -> dict[str, Any]:
+        return {}
+
+    return Operations(
+        desk.dispatcher,
+        Populator(desk.dispatcher, enabled=False, totals={}),
+        Supervisor(SystemClock(), desk.bus),
+        AlertBook(desk.bus),
+        HealthSettings(),
+        status,
+        Scheduler(desk.dispatcher),
+        queue_stats=QueueStats(lambda: 0, lambda: T0),
+    )
+
+
+async def test_a_page_of_equal_jobs_looks_at_the_nodes_once(
+    desk: LocalLeader, operations: Operations, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A thousand jobs times a thousand nodes held up every other answer of the leader for seconds."""
+    jobs = [new_job(f"j{n}", requires='{"cpus":8.0}') for n in range(50)] + [new_job("other", requires='{"cpus":9.0}')]
+    desk.apply(c.Submit(T0, tuple(jobs), "", ""))
+    small = Offer(node="w", cpus=1)
+    desk.dispatcher.update_capacity(WorkerCapacity(small, small, 1))
+    await desk.dispatcher.claim("w", wait_seconds=0)
+    looks = []
+    tally = pending_reasons.tally
+
+    def count(*args: Any, **more: Any) -> Any:
+        looks.append(args)
+        return tally(*args, **more)
+
+    monkeypatch.setattr(pending_reasons, "tally", count)
+    page = await operations.jobs(filters={}, limit=100, before=None)
+    assert len(page["jobs"]) == 51
+    assert all("even when idle" in job["why_pending"] for job in page["jobs"])
+    assert len(looks) == 4  # idle and as they are now, for each of two kinds of job
+
+
+async def test_why_a_job_waits_leaves_no_trace_in_what_nodes_remember(
+    desk: LocalLeader, operations: Operations
+) -> None:
+    desk.apply(c.Submit(T0, (new_job("j", requires='{"cpus":8.0}'),), "", ""))
+    small = Offer(node="w", cpus=1)
+    desk.dispatcher.update_capacity(WorkerCapacity(small, small, 1))
+    await desk.dispatcher.claim("w", wait_seconds=0)
+    await operations.job("j")
+    node = desk.dispatcher.rounds.planner.candidates.nodes["w"]
+    known = len(node._admitted)
+    for _ in range(20):
+        await operations.job("j")
+    assert len(node._admitted) == known
+
+
+async def test_the_credentials_of_a_recurring_job_are_not_shown(desk: LocalLeader, operations: Operations) -> None:
+    job = {"command": ["true"], "env": {"API_KEY": "hunter2", "MODE": "fast"}}
+    told = [
+        await operations.put_schedule(name="s", cron="* * * * *", job=job),
+        await operations.schedule("s"),
+        (await operations.schedules())["schedules"][0],
+    ]
+    assert [row["schedule"]["job"]["env"] for row in told] == [{"API_KEY": "***", "MODE": "fast"}] * 3
+
+
+async def test_password_of_an_input_url_is_shown_only_to_the_worker(desk: LocalLeader, operations: Operations) -> None:
+    job = {"command": ["true"], "inputs": {"data": "https://ann:hunter2@host.example/x"}}
+    await operations.put_schedule(name="s", cron="* * * * *", job=job)
+    spec = b'{"command":["true"],"inputs":{"data":{"url":"https://ann:hunter2@host.example/x"}}}'
+    desk.apply(c.Submit(T0, (new_job("j", spec=spec), new_job("a", spec=spec, array="1-2")), "", ""))
+    for shown in (
+        await operations.job("j"),
+        await operations.job("a"),
+        await operations.jobs(filters={}, limit=10, before=None),
+        await operations.schedule("s"),
+    ):
+        assert "https://ann:***@host.example/x" in repr(shown)
+        assert "hunter2" not in repr(shown)
+    assert "hunter2" in repr(await desk.dispatcher.describe([("j", 0)]))
+
+
+@pytest.mark.parametrize("url", ["https://ann:hun/ter2@host.example/x", "http://ann:hun#ter2@h/x", "https:///x"])
+async def test_malformed_input_url_is_rejected_without_showing_it(operations: Operations, url: str) -> None:
+    with pytest.raises(InvalidInput, match="invalid host or port") as caught:
+        await operations.put_schedule(name="s", cron="* * * * *", job={"command": ["true"], "inputs": {"data": url}})
+    assert "hun" not in str(caught.value)
+
+
+async def test_a_schedule_may_not_be_given_what_python_calls_self(operations: Operations) -> None:
+    with pytest.raises(InvalidInput) as error:
+        await operations.put_schedule(**{"name": "s", "cron": "* * * * *", "job": {"command": ["true"]}, "self": 1})
+    assert error.value.field == "self"
+
+
+def test_every_name_in_a_path_is_filled_in(monkeypatch: pytest.MonkeyPatch) -> None:
+    asked = []
+
+    def exchange(self: Any, method: str, path: str, body: Any, headers: Any) -> tuple[int, Any]:
+        asked.append((method, path))
+        return 200, {}
+
+    monkeypatch.setattr(HttpBackend, "_exchange", exchange)
+    for operation, (_, path) in ROUTES.items():
+        names = re.findall(r"\{(\w+)\}", path)
+        HttpBackend("http://localhost:1", None).call(operation, **dict.fromkeys(names, "a/b"))
+    assert not [path for _, path in asked if "{" in path or "?" in path]
+
+
+async def test_a_copy_tells_how_many_jobs_a_node_has_as_the_leader_does(
+    desk: LocalLeader, operations: Operations
+) -> None:
+    desk.apply(c.Submit(T0, (new_job("j"),), "", ""))
+    desk.apply(c.Claim(T0, "w", (c.Pick(1, None),)))
+    await asyncio.sleep(0)
+    led = await operations.node_marks(["w", "v"])
+    desk.dispatcher.end_term()
+    assert {name: mark["jobs_left"] for name, mark in led.items()} == {"w": 1, "v": 0}
+    assert await operations.node_marks(["w", "v"]) == led

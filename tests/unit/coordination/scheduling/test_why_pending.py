@@ -1,0 +1,188 @@
+"""Why a job waits, as its nodes come, fall silent and are marked. The words for requirements are in `test_reasons`."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from coordination.leader.dispatcher import WorkerCapacity
+from coordination.leader.work_alerts import FITS_NOWHERE, work_alerts
+from coordination.operations import Operations
+from coordination.queue import commands as c
+from coordination.scheduling.absent_nodes import ABSENT_MS
+from coordination.scheduling.fit import Offer
+from coordination.scheduling.planner import SPARED_AFTER
+from tests.support.patience import HUNG
+from tests.unit.coordination.drive import T0, new_job
+from tests.unit.coordination.leader.harness import LeaderWithWorkers
+from tests.unit.coordination.leader.test_new_leader import LEASE
+
+
+@pytest.fixture
+async def leader(tmp_path: Path) -> AsyncIterator[LeaderWithWorkers]:
+    """A job that waits, and no worker to run it."""
+    leader = LeaderWithWorkers(str(tmp_path / "state.db"))
+    await leader.dispatcher.begin_term()
+    leader.submit("a")
+    yield leader
+    leader.close()
+
+
+def why(leader: LeaderWithWorkers, job: str = "a") -> str:
+    record = leader.reader.job(job, history=False)
+    assert record is not None
+    return leader.dispatcher.why_pending(record, ahead=0)
+
+
+async def looked_round(leader: LeaderWithWorkers) -> None:
+    """Waits until the capacity of every worker is known to the planner."""
+    await leader.turn()
+    async with asyncio.timeout(HUNG):
+        while set(leader.dispatcher.rounds.planner.candidates.nodes) != set(leader.dispatcher.capacities) - set(
+            leader.dispatcher.maintenance.marks
+        ):
+            await asyncio.sleep(0)
+
+
+async def test_nobody_is_called_silent_who_has_just_come(leader: LeaderWithWorkers) -> None:
+    assert why(leader) == "no worker has asked for work yet"
+    leader.hire("w")
+    assert why(leader) == "no worker has asked for work yet", "it has room, which nobody has looked at"
+    await looked_round(leader)
+    assert why(leader).startswith("fits now; what goes first is placed first; first in line")
+
+
+async def test_of_jobs_that_wait_for_the_same_the_one_is_named_that_came_first(leader: LeaderWithWorkers) -> None:
+    later = tuple(new_job(job, requires='{"cpus":2.0}') for job in ("b", "c"))
+    leader.apply(c.Submit(T0 + 5_000, later, "", ""))
+    missing: Any = None
+    asked = Operations(leader.dispatcher, *[missing] * 6, queue_stats=missing)
+    assert (await asked.reasons())["pending"] == [
+        {"why": "no worker has asked for work yet", "jobs": 3, "next": "a", "since": T0 / 1000}
+    ]
+
+
+async def test_who_was_not_heard_of_for_a_lease_is_silent(leader: LeaderWithWorkers) -> None:
+    leader.hire("w", "v")
+    await looked_round(leader)
+    await leader.turn(LEASE)
+    assert why(leader).startswith("fits now")
+    await leader.turn(1)
+    assert why(leader) == "all 2 known workers have been silent for longer than a lease: restart them"
+    leader.hire("w")
+    assert "silent" not in why(leader)
+
+
+async def test_nodes_that_get_nothing_new_are_told_of(leader: LeaderWithWorkers) -> None:
+    leader.hire("v", "w", cpus=0.5)
+    await leader.dispatcher.maintenance.mark("w", cordoned=True, reason="x")
+    await looked_round(leader)
+    assert why(leader) == (
+        "fits on no node, even when idle: needs 1 core; the largest node has 0.5 on v; 1 node is cordoned or draining"
+    )
+    await leader.dispatcher.maintenance.mark("v", draining=True, reason="x")
+    await looked_round(leader)
+    assert why(leader) == "every node that asks for work is cordoned or draining: v, w"
+
+
+async def test_who_does_not_lead_does_not_know(leader: LeaderWithWorkers) -> None:
+    leader.dispatcher.end_term()
+    assert why(leader) == "placement is the leader's business; nobody is known to lead now"
+
+
+async def test_a_gang_that_does_not_make_way_is_named(leader: LeaderWithWorkers) -> None:
+    """Less important work does, so whoever waits in front of it wonders."""
+    leader.hire("w", "v", cpus=1)
+    leader.submit("gang", priority=5, requires='{"cpus":1.0,"nodes":2}')
+    leader.give("gang", "w", "v")
+    leader.submit("urgent", priority=95)
+    leader.submit("calm", priority=20)
+    leader.dispatcher.end_term()
+    await leader.dispatcher.begin_term()
+    leader.hire("w", "v", cpus=1)
+    for worker in ("w", "v"):  # what it says it has left
+        leader.dispatcher.update_capacity(WorkerCapacity(Offer(node=worker, cpus=0), Offer(node=worker, cpus=1), 8))
+    await looked_round(leader)
+    assert "1 gang of lower priority runs, and gangs never make way" in why(leader, "urgent")
+    assert "gangs never make way" not in why(leader, "calm"), "it is not so much more important"
+
+
+async def test_a_job_that_has_made_way_too_often_to_be_asked_again_is_named(leader: LeaderWithWorkers) -> None:
+    leader.submit("often", priority=5)
+    for _ in range(SPARED_AFTER):
+        leader.give("often", "w")
+        leader.end("often", "w", ok=False, cause="preempted")
+    leader.give("often", "w")
+    leader.submit("urgent", priority=95)
+    leader.submit("calm", priority=20)
+    await leader.turn()
+    await leader.dispatcher.begin_term()
+    leader.dispatcher.update_capacity(WorkerCapacity(Offer(node="w", cpus=0), Offer(node="w", cpus=1), 8))
+    await looked_round(leader)
+    words = "1 job of lower priority has made way 3 times or more, and is left alone for another 10 min"
+    assert words in why(leader, "urgent")
+    assert "made way" not in why(leader, "calm"), "it is not so much more important"
+
+
+async def frozen_beside_a_small_node(leader: LeaderWithWorkers) -> None:
+    leader.hire("frozen", cpus=16)
+    leader.hire("small")
+    await looked_round(leader)
+    leader.clock.advance(LEASE + 15_000)
+    leader.hire("small")
+    await leader.turn()
+
+
+async def alerts(leader: LeaderWithWorkers) -> set[str]:
+    missing: Any = None
+    operations = Operations(leader.dispatcher, *[missing] * 6, queue_stats=missing)
+    return set(work_alerts(await operations.pending_reasons(), [], workers=1))
+
+
+@pytest.mark.parametrize("requires", ['{"node":"frozen"}', '{"cpus":8.0}', '{"nodes":2}'])
+async def test_job_that_needs_an_unresponsive_node_waits_for_it(leader: LeaderWithWorkers, requires: str) -> None:
+    await frozen_beside_a_small_node(leader)
+    spec = {"command": ["true"], "nodes": json.loads(requires).get("nodes", 1)}
+    leader.submit("job", requires=requires, spec=json.dumps(spec).encode())
+    assert why(leader, "job") == "waits for node frozen, which has not responded for 45 s"
+    assert await alerts(leader) == set()
+
+
+async def test_job_that_would_not_fit_the_absent_node_either_fits_nowhere(leader: LeaderWithWorkers) -> None:
+    await frozen_beside_a_small_node(leader)
+    leader.submit("job", requires='{"cpus":32.0,"node":"frozen"}')
+    assert "even when idle: needs 32 cores" in why(leader, "job")
+    assert await alerts(leader) == {FITS_NOWHERE}
+
+
+async def test_node_that_is_absent_for_an_hour_counts_as_gone(leader: LeaderWithWorkers) -> None:
+    await frozen_beside_a_small_node(leader)
+    leader.submit("job", requires='{"node":"frozen"}')
+    leader.clock.advance(ABSENT_MS)
+    leader.hire("small")
+    assert await alerts(leader) == {FITS_NOWHERE}
+
+
+@pytest.mark.parametrize("mark", ["cordoned", "draining"])
+async def test_job_pinned_to_a_marked_node_waits_for_it(leader: LeaderWithWorkers, mark: str) -> None:
+    leader.hire("v", "w")
+    marked: Any = {mark: True}
+    await leader.dispatcher.maintenance.mark("w", reason="x", **marked)
+    await looked_round(leader)
+    leader.submit("job", requires='{"node":"w"}')
+    assert why(leader, "job") == f"waits for node w, which is {mark}"
+
+
+async def test_new_leader_tells_a_member_it_has_not_heard_from_and_a_typo_apart(leader: LeaderWithWorkers) -> None:
+    leader.dispatcher.members = lambda: ["v", "w"]
+    leader.hire("v")
+    await looked_round(leader)
+    leader.submit("member", requires='{"node":"w"}')
+    leader.submit("typo", requires='{"node":"ww"}')
+    assert why(leader, "member") == "waits for node w, which has not asked the leader for work yet"
+    assert why(leader, "typo") == "fits on no node, even when idle: asks for node ww"

@@ -1,0 +1,82 @@
+"""`down` and `remove`: whose jobs forbid it, what becomes of them, and who votes afterwards."""
+
+from __future__ import annotations
+
+from tests.unit.p2p.deploy.boxes import Boxes
+
+
+def test_down_refuses_while_jobs_run_or_leaves_them_running_for_up(fleet: Boxes) -> None:
+    fleet.work("h2", "a job")
+    pids = fleet.pids()
+    said = fleet("down", code=1)
+    assert "1 jobs run (1 on h2); nothing was stopped" in said and "--drain" in said and "--keep-jobs" in said
+    assert fleet.pids() == pids
+    said = fleet("down", "--keep-jobs")
+    assert "stopped: h1, h2, h3" in said and "1 jobs run on without their nodes" in said
+    assert not any(fleet.pids().values()) and fleet.boxes["h2"].jobs
+    assert fleet.rows(fleet.json("up"))["h2"]["jobs"] == 1
+
+
+def test_down_ends_jobs_if_that_is_asked_for(fleet: Boxes) -> None:
+    fleet.work("h2", "a job")
+    assert fleet.json("down", "--kill-jobs")["jobs_ended"] == 1
+    assert not any(fleet.pids().values()) and not fleet.boxes["h2"].jobs
+
+
+def test_down_waits_for_jobs_if_that_is_asked_for_and_up_takes_the_drain_back(fleet: Boxes) -> None:
+    fleet.work("h2", "a job")
+
+    def end_it(name: str, op: str) -> None:
+        assert fleet.pids()["h2"] or not fleet.boxes["h2"].jobs, "it was stopped under its job"
+        if all(box.draining for box in fleet.boxes.values()) and op == "look":
+            fleet.boxes["h2"].jobs = []
+
+    fleet.during = end_it
+    assert "stopped: h1, h2, h3" in fleet("down", "--drain")
+    told = fleet.json("up")
+    assert all("undrained" in did for did in told["hosts"].values())
+    assert not any(box.draining for box in fleet.boxes.values())
+
+
+def test_a_host_that_was_taken_out_votes_again_when_it_comes_back(fleet: Boxes) -> None:
+    assert "voters: h1, h2" in fleet("remove", "h3")
+    assert fleet.pids()["h3"] is None
+    assert all(row["ready"] for row in fleet.json("up")["nodes"]) and fleet.voters == {"h1", "h2", "h3"}
+
+
+def test_remove_refuses_a_node_that_is_not_safe_to_stop_unless_forced(fleet: Boxes) -> None:
+    fleet.boxes["h3"].obstacle = "no node takes the files"
+    refusal = fleet("remove", "h3", code=1)
+    assert "h3 is not safe to stop: no node takes the files" in refusal and "--force" in refusal
+    assert fleet.pids()["h3"] and "h3" in fleet.voters
+    fleet("up")
+    assert not fleet.boxes["h3"].draining
+    assert "stopped by --force: h3 is not safe to stop" in fleet("remove", "h3", "--force")
+    assert fleet.pids()["h3"] is None and not fleet.boxes["h3"].draining
+
+
+def test_remove_waits_for_jobs_or_moves_them_as_asked(fleet: Boxes) -> None:
+    fleet.work("h3", "a job")
+    assert "1 jobs run" in fleet("remove", "h3", code=1) and not fleet.boxes["h3"].draining
+    assert "h3 is not safe to stop: a job" in fleet("remove", "h3", "--drain", "--drain-seconds", "1", code=1)
+    assert fleet.json("remove", "h3", "--kill-jobs")["unsafe"] == []
+
+
+def test_remove_names_the_files_that_only_a_dead_host_had(fleet: Boxes) -> None:
+    fleet.stop(fleet.boxes["h3"])
+    fleet.missing = [{"kind": "outputs", "id": job, "nodes": [node]} for job, node in (("j3", "h3"), ("j9", "h9"))]
+    assert "h3: the node is stopped and has the only copy" in fleet("remove", "h3", code=1)
+    fleet.boxes["h3"].off = True
+    output = fleet("remove", "h3")
+    assert "lost: outputs j3" in output and "j9" not in output
+
+
+def test_a_box_that_is_gone_is_taken_out_and_its_line_told(fleet: Boxes) -> None:
+    gone = fleet.boxes["h3"]
+    gone.off = True
+    assert "its node is alive, and cannot be reached by ssh; nothing was changed" in fleet("remove", "h3", code=1)
+    fleet.stop(gone)
+    assert "or leave it out: --skip h3" in fleet("restart", code=3)
+    line = fleet.file.read_text().splitlines().index("  h3:") + 1
+    said = fleet("remove", "h3")
+    assert f"hosts.yaml: h3 (line {line})" in said and "voters: h1, h2" in said

@@ -1,0 +1,88 @@
+"""A fleet with certificates of its own: whom `up` gives them, when, and that nodes turn to TLS all at once or not."""
+
+from __future__ import annotations
+
+import datetime
+import json
+import stat
+
+import pytest
+from cryptography import x509
+
+from p2p.deploy import inventory
+from p2p.deploy.certificates import DAY, authority_of, names_of
+from tests.unit.p2p.deploy.boxes import Boxes
+
+
+@pytest.fixture
+def secure(bare: Boxes) -> Boxes:
+    bare.body["tls"] = True
+    bare("up")
+    return bare
+
+
+@pytest.mark.parametrize("order", ["up", "restart", "upgrade"])
+def test_nodes_that_run_are_not_turned_to_tls(fleet: Boxes, order: str) -> None:
+    """One by one they would lose each other, so not even a file is written that one of them would read when it is
+    started again."""
+    pids, files = fleet.pids(), fleet.written()
+    fleet.body["tls"] = True
+    said = fleet(order, code=1)
+    assert f"h1, h2, h3: speaks http, and by {fleet.file} it is to be https; nothing was changed" in said
+    assert "p2pctl fleet down --keep-jobs, then p2pctl fleet up" in said
+    rows = fleet.rows().values()
+    assert all(row["ready"] and row["other_scheme"] and row["speaks"] == "http" for row in rows)
+    assert (fleet.pids(), fleet.written()) == (pids, files)
+
+
+def test_a_fleet_that_is_down_turns_to_tls_and_back(fleet: Boxes) -> None:
+    for tls, speaks in ((True, "https"), (False, "http")):
+        fleet("down")
+        fleet.body["tls"] = tls
+        rows = fleet.rows(fleet.json("up")).values()
+        assert all(row["ready"] and row["speaks"] == speaks and not row["other_scheme"] for row in rows)
+
+
+def test_each_key_is_in_one_file_and_nowhere_else(bare: Boxes) -> None:
+    bare.body["tls"] = True
+    told = bare.json("up")
+    places = [bare.ca.with_name("ca.key")]
+    for box in bare.boxes.values():
+        places.append(box.folder / "config/node.pem")
+        assert (box.folder / "config/ca.pem").read_bytes() == bare.ca.read_bytes()
+    keys = {place: place.read_text().splitlines()[1] for place in places}
+    assert len(set(keys.values())) == 4 and all(stat.S_IMODE(place.stat().st_mode) == 0o600 for place in places)
+    files = {path: path.read_bytes() for path in bare.folder.rglob("*") if path.is_file()}
+    for place, key in keys.items():
+        assert [path for path, content in files.items() if key.encode() in content] == [place]
+        assert key not in json.dumps(told) + "".join(bare.commands)
+
+
+def test_a_certificate_that_ends_soon_is_renewed_by_up_without_a_restart(secure: Boxes) -> None:
+    hosts = inventory.load(secure.file)
+    authority = authority_of(hosts)
+    assert authority is not None
+    place = secure.boxes["h2"].folder / "config/node.pem"
+    place.write_bytes(authority.issue("h2", names_of(hosts.hosts[1]), valid=10 * DAY))
+    short, pids, files = ends_of(place.read_text()), secure.pids(), secure.written()
+    told = secure.json("up")
+    assert told["hosts"] == {"h1": [], "h2": [f"gave it a certificate (its own ends on {short:%Y-%m-%d})"], "h3": []}
+    assert told["notes"] == [] and not any(row["restart_needed"] for row in told["nodes"])
+    assert ends_of(place.read_text()) > short + 600 * DAY
+    assert {path for path, text in secure.written().items() if files[path] != text} == {place}
+    assert secure.json("up")["changed"] is False and secure.pids() == pids
+
+
+def ends_of(pem: str) -> datetime.datetime:
+    return x509.load_pem_x509_certificate(pem.encode()).not_valid_after_utc
+
+
+def test_another_ca_and_no_tls_are_given_to_no_running_node(secure: Boxes) -> None:
+    files = secure.written()
+    secure.body["tls_dir"] = "other"
+    other = f"h1, h2, h3: trusts another CA than {secure.file.parent}/other/ca.pem; nothing was changed"
+    assert other in secure("up", code=1)
+    del secure.body["tls_dir"]
+    secure.body["tls"] = False
+    assert "h1, h2, h3: speaks https, and by" in secure("restart", code=1)
+    assert secure.written() == files

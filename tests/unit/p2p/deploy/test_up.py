@@ -1,0 +1,184 @@
+"""Who is installed, given files and started by `up`, and whether at all."""
+
+from __future__ import annotations
+
+import stat
+import subprocess
+
+import pytest
+
+from config.settings import load
+from p2p.deploy import orders
+from p2p.deploy.onhost import installation
+from tests.unit.p2p.deploy.boxes import TOLERANT, Boxes
+
+EACH = ["h1", "h2", "h3"]
+
+
+def test_up_makes_a_cluster_of_three_from_nothing(bare: Boxes) -> None:
+    told = bare.json("up")
+    assert told["changed"] is True
+    assert [did[0] for did in told["hosts"].values()] == [f"installed {bare.checkout('0.1.0')}"] * 3
+    assert all(did[-1] == "started" for did in told["hosts"].values())
+    rows = bare.rows(told)
+    assert all((row["ready"], row["service"], row["state"]) == (True, "nohup", "alive") for row in rows.values())
+    assert sorted(row["role"] for row in rows.values()) == ["follower", "follower", "leader"]
+
+
+def test_up_says_what_to_do_next(bare: Boxes) -> None:
+    said = bare("up")
+    assert f"p2pctl fleet tunnel --inventory '{bare.file}' --port 20001" in said and "/dashboard" in said
+
+
+def test_the_token_is_in_one_file_a_host_and_nowhere_else(bare: Boxes) -> None:
+    said = bare("up")
+    assert bare.commands and bare.token not in said + "".join(bare.commands)
+    assert stat.S_IMODE(bare.token_file.stat().st_mode) == 0o600
+    for box in bare.boxes.values():
+        files = [path for path in box.folder.rglob("*") if path.is_file()]
+        (holder,) = [path for path in files if bare.token.encode() in path.read_bytes()]
+        assert holder == box.folder / "config/token" and stat.S_IMODE(holder.stat().st_mode) == 0o600
+
+
+def test_a_node_is_started_with_what_was_written_for_it(bare: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
+    bare.body["hosts"]["h2"] |= {"labels": {"zone": "a b"}, "env": {"WORDS": "it's one"}}
+    bare("up")
+    here = bare.boxes["h2"].folder
+    python = here / "current/bin/python"
+    python.parent.mkdir()
+    python.write_text('#!/bin/sh\necho "$WORDS"; echo "$@"\n')
+    python.chmod(0o755)
+    words, command = subprocess.run([here / "fleet/run"], capture_output=True, text=True).stdout.splitlines()
+    module, *flags = command.removeprefix("-P -m ").split()
+    assert (words, module) == ("it's one", "scripts.p2p_orchestrator")
+    monkeypatch.chdir(here)
+    settings = load(flags, {})
+    assert list(settings.peers) == [f"127.0.0.1:{port}" for port in (20_001, 20_002, 20_003)]
+    assert (settings.node_id, settings.port, settings.data_dir) == ("h2", 20_002, here / "data/h2")
+    assert settings.auth_token is not None and settings.auth_token.get_secret_value() == bare.token
+    assert settings.resources is not None and "a b" in settings.resources.read_text()
+
+
+def test_a_second_up_changes_nothing_and_says_so(fleet: Boxes) -> None:
+    pids = fleet.pids()
+    told = fleet.json("up")
+    assert fleet.did == []
+    assert (told["changed"], told["notes"], told["hosts"]) == (False, [], {name: [] for name in EACH})
+    assert "nothing to do: every host is as it should be" in fleet("up") and fleet.pids() == pids
+
+
+def test_changed_settings_are_written_and_said_to_need_a_restart(fleet: Boxes) -> None:
+    pids = fleet.pids()
+    fleet.body["hosts"]["h2"]["labels"] = {"zone": "a"}
+    said = fleet("up")
+    assert "h2: wrote cluster.yaml, resources.yaml" in said and "p2pctl fleet restart --limit h2" in said
+    assert [name for name, row in fleet.rows().items() if row["restart_needed"]] == ["h2"]
+    assert fleet.pids() == pids
+    assert not any(row["restart_needed"] for row in fleet.rows(fleet.json("restart")).values())
+
+
+@pytest.mark.parametrize("order", ["up", "restart", "upgrade"])
+def test_another_token_is_given_to_no_running_node(fleet: Boxes, order: str) -> None:
+    """As from a laptop that has the inventory and not the token: it makes one of its own."""
+    files, pids = fleet.written(), fleet.pids()
+    fleet.token_file.unlink()
+    said = fleet(order, code=1)
+    assert "h1, h2, h3: runs with another token" in said and "fleet down, then up" in said
+    assert (fleet.written(), fleet.pids()) == (files, pids)
+
+
+def test_a_host_that_is_off_leaves_the_others_as_they_are(fleet: Boxes) -> None:
+    files = fleet.written()
+    fleet.boxes["h2"].off = True
+    fleet.body["defaults"]["labels"] = {"zone": "a"}
+    said = fleet("up", code=3)
+    assert "nothing was changed on any host: h2: cannot be reached" in said and "--skip h2" in said
+    assert fleet.did == [] and fleet.written() == files
+    told = fleet.json("status", code=1)
+    assert told["absent"] == ["h2"] and [row["ssh"][:2] for row in told["nodes"]] == ["ok", "h2", "ok"]
+    assert "restart --limit h1" in fleet("up", "--skip", "h2")
+
+
+def test_each_host_that_fails_has_a_line_and_each_way_out_is_told_once(bare: Boxes) -> None:
+    for name in ("h1", "h3"):
+        bare.boxes[name].lacks_venv = True
+    bare.body["defaults"]["reuse_packages"] = False
+    lines = bare("up", code=1).splitlines()
+    at = lines.index("p2pctl: nothing was installed: 2 hosts failed:")
+    assert [line[:5] for line in lines[at + 1 : at + 3]] == ["  h1:", "  h3:"] and len(lines) == at + 4
+    assert "makes no virtual environments" in lines[at + 1]
+    assert "p2pctl fleet run --limit h1,h3 -- 'sudo apt-get update && " in lines[-1]
+    assert not bare.written()
+
+
+def test_an_unknown_host_is_named(bare: Boxes) -> None:
+    assert "has no host 'h4'; did you mean" in bare("status", "--limit", "h4", code=2)
+
+
+def test_a_command_needs_nothing_of_a_host(bare: Boxes) -> None:
+    """It is also how Python gets there."""
+    assert bare("run", "--", "echo", "two words").splitlines() == [f"{name}  it says this" for name in EACH]
+    assert bare.commands == ["echo 'two words'"] * 3
+
+
+def test_a_port_that_is_taken_is_told_with_who_has_it(bare: Boxes) -> None:
+    bare.boxes["h2"].port_taken = "python3 (pid 7)"
+    said = bare("up", code=1)
+    assert "nothing was changed on any host: h2: port 20002 is taken there by python3 (pid 7)" in said
+    assert not bare.written()
+
+
+def test_a_full_disk_is_told_before_anything_is_installed(bare: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(installation, "free_mb", lambda folder: 8 if folder.name == "h2" else 9_000)
+    said = bare("up", code=1)
+    assert "nothing was installed: h2: its disk is full: 8 MB are free" in said and "make room" in said
+    assert not bare.written()
+
+
+def test_who_runs_keeps_its_release_and_so_does_who_comes_back_to_the_others(fleet: Boxes) -> None:
+    old = fleet.rows()["h1"]["release"]
+    new = fleet.checkout("0.2.0")
+    fleet("down", "--limit", "h1")
+    told = fleet.json("up")
+    assert {row["release"] for row in told["nodes"]} == {old} and told["hosts"]["h1"] == ["started"]
+    assert told["notes"] == [f"{name} has {old}, this is {new}: p2pctl fleet upgrade" for name in EACH]
+    fleet("down")
+    assert {row["release"] for row in fleet.json("up")["nodes"]} == {new}
+
+
+def test_a_node_that_ends_at_once_is_not_waited_for(bare: Boxes) -> None:
+    bare.boxes["h2"].broken = frozenset({bare.checkout("0.1.0")})
+    said = bare("up", code=1)
+    assert "h2: the node ends before it is ready" in said and "its log ends: this release is broken here" in said
+
+
+def test_a_box_that_comes_or_goes_restarts_no_other(fleet: Boxes) -> None:
+    pids = fleet.pids()
+    gone = fleet.body["hosts"].pop("h3")
+    told = fleet.json("up")
+    assert told["hosts"] == {"h1": ["wrote peers"], "h2": ["wrote peers"]} and told["notes"] == []
+    fleet.body["hosts"]["h3"] = gone
+    assert fleet.json("up")["notes"] == [] and fleet.pids() == pids
+
+
+@pytest.mark.parametrize("words", [("up",), ("up", "--limit", "h1"), ("status",)], ids=" ".join)
+def test_fleet_warns_when_the_cluster_cannot_survive_a_failure(
+    bare: Boxes, words: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The voters never arrive here, so this also shows that the wait for them is bounded."""
+    assert "cannot survive" not in bare("up")
+    monkeypatch.setattr(orders, "VOTERS_SECONDS", 0.0)
+    bare.tolerance = {"failures": 0, "pending": True, "warning": "the cluster cannot survive a failure yet"}
+    assert "the cluster cannot survive a failure yet" in bare(*words)
+
+
+def test_up_of_some_hosts_waits_for_pending_voters(bare: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
+    bare("up")
+    monkeypatch.setattr(orders, "POLL_SECONDS", 0.0)
+    states = iter([{"failures": 0, "pending": True, "warning": "not yet"}] * 5)
+
+    def during(host: str, op: str) -> None:
+        bare.tolerance = next(states, TOLERANT) if op == "ask" else bare.tolerance
+
+    bare.during = during
+    assert bare.json("up", "--limit", "h1")["fault_tolerance"] == TOLERANT

@@ -1,0 +1,114 @@
+"""What is done once a node before jobs run in copies of a folder."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from p2p.files.scan import scan
+from p2p.worker.agent import job_setup
+from p2p.worker.agent.job_setup import JobSetup, SetupFailed
+from p2p.worker.allocations import LocalJob
+from tests.support.nodes import wait_until
+from tests.unit.p2p.files.on_threads import FilesOnThreads
+
+
+class Workplace:
+    """A node's folders, and the folder `mine` that jobs want to run in."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder, self.files, self.mine = folder, FilesOnThreads(folder / "files"), folder / "mine"
+        self.setup = JobSetup(
+            self.files, folder / "setup", lambda job: {"PATH": os.environ["PATH"], "P2P_JOB_ID": job.id}
+        )  # type: ignore[arg-type]
+        self.mine.mkdir()
+        (self.mine / "train.py").write_text("print(1)")
+
+    def job(self, id: str, line: str | None = None, **more: Any) -> LocalJob:
+        scanned = scan(self.mine)
+        self.files.store.add(scanned.tree, scanned.files, link=False)
+        fields = {"working_dir": scanned.tree.root, "setup": line, "command": ["true"], **more}
+        return LocalJob(id=id, attempt=1, description=fields, directory=f"{self.folder}/jobs/{id}.1")
+
+
+@pytest.fixture
+async def place(tmp_path: Path) -> AsyncIterator[Workplace]:
+    place = Workplace(tmp_path)
+    yield place
+    place.files.stop()
+
+
+async def test_jobs_that_begin_together_wait_for_one_run(place: Workplace) -> None:
+    line = f"echo x >> {place.folder}/runs; cat train.py > made; echo ${{P2P_JOB_ID-nobody}} >> made"
+    found = await asyncio.gather(*(place.setup.folder_for(place.job(f"j{n}", line)) for n in range(30)))
+    assert (place.folder / "runs").read_text() == "x\n"
+    assert len(set(found)) == 1 and found[0] is not None
+    assert (found[0] / "made").read_text() == "print(1)nobody\n", "it is set up for no job in particular"
+    later = JobSetup(place.files, place.folder / "setup", lambda job: {})  # type: ignore[arg-type]
+    later.tidy()
+    assert await later.folder_for(place.job("later", line)) == found[0], "after a restart of the node too"
+    assert (place.folder / "runs").read_text() == "x\n"
+
+
+async def test_a_failure_is_one_run_and_one_sentence_and_is_tried_again_later(
+    place: Workplace, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    line = f"echo x >> {place.folder}/runs; echo first; echo 'no compiler' >&2; exit 3"
+    jobs = [place.job(f"j{n}", line) for n in range(30)]
+    ends = await asyncio.gather(*map(place.setup.folder_for, jobs), return_exceptions=True)
+    assert {type(end) for end in ends} == {SetupFailed}
+    (sentence,) = set(map(str, ends))
+    assert sentence.startswith("its setup ended with exit code 3: ") and sentence.endswith("first\nno compiler")
+    assert {(job.folder / "stderr").read_text() for job in jobs} == {"first\nno compiler\n"}
+    with pytest.raises(SetupFailed):
+        await place.setup.folder_for(place.job("next", line))
+    assert (place.folder / "runs").read_text() == "x\n"
+    monkeypatch.setattr(job_setup, "REMEMBERED_SECONDS", 0.0)
+    await asyncio.gather(place.setup.folder_for(place.job("later", line)), return_exceptions=True)
+    assert (place.folder / "runs").read_text() == "x\nx\n"
+    assert (jobs[0].folder / "stderr").read_text() == "first\nno compiler\n", "it has a log of its own"
+
+
+async def test_all_its_processes_end_when_the_last_job_that_waits_is_cancelled(place: Workplace) -> None:
+    pids = place.folder / "pids"
+    line = f"setsid sh -c 'sleep 1000 & wait' & sleep 1000 & echo $! $$ > {pids}.new; mv {pids}.new {pids}; wait"
+    first, second = (asyncio.create_task(place.setup.folder_for(place.job(id, line))) for id in ("a", "b"))
+    await asyncio.to_thread(wait_until, pids.exists)
+    first.cancel()
+    await asyncio.wait([first])
+    main = int(pids.read_text().split()[1])
+    assert Path(f"/proc/{main}").exists(), "the other one still waits"
+    second.cancel()
+    await asyncio.wait([second])
+    work = str(place.folder)
+    assert [pid for pid in Path("/proc").glob("[0-9]*") if _folder_of(pid).startswith(work)] == []
+
+
+def _folder_of(pid: Path) -> str:
+    try:
+        return str((pid / "cwd").readlink())
+    except OSError:
+        return ""
+
+
+async def test_it_is_held_to_the_time_limit_of_the_job(place: Workplace) -> None:
+    with pytest.raises(SetupFailed, match=r"its setup was ended after 0\.5 s, the time limit of the job: sleep 1000"):
+        await place.setup.folder_for(place.job("a", "sleep 1000", timeout_seconds=0.5))
+
+
+async def test_folders_that_no_job_has_used_for_long_are_deleted(place: Workplace) -> None:
+    found = [await place.setup.folder_for(place.job("a", f"echo {n}")) for n in range(job_setup.KEPT + 2)]
+    folders = [folder.parent for folder in found if folder is not None]
+    made = (folders[0] / "done").stat().st_mtime
+    for age, folder in enumerate(folders):
+        os.utime(folder / "done", (0, made - 2 * job_setup.YOUNG_SECONDS - age))
+    (interrupted := place.folder / "setup/interrupted/work").mkdir(parents=True)
+    os.utime(folders[0] / "done", (0, 0))
+    place.setup.tidy()
+    assert [folder.exists() for folder in folders] == [False, *[True] * (job_setup.KEPT - 1), False, False]
+    assert not interrupted.exists()

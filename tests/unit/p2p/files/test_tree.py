@@ -1,0 +1,172 @@
+"""Lists of files as anybody may send them: what could write outside of its folder is refused, by name."""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+from itertools import pairwise
+from pathlib import Path
+
+import msgpack
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from p2p.files.content import DIGEST_BYTES
+from p2p.files.parts import BadParts, Parts, batches, ranges
+from p2p.files.tree import VERSION, BadTree, Entry, decode, tree_of
+from tests.unit.p2p.files.trees import LARGE, file, folder, link
+
+
+def sent(*entries: tuple[object, ...]) -> bytes:
+    return msgpack.packb([VERSION, [tuple(entry) for entry in entries]])
+
+
+@pytest.mark.parametrize(
+    ("entries", "named"),
+    [
+        ([file(b"../up")], "'../up'"),
+        ([file(b"/etc/passwd")], "'/etc/passwd'"),
+        ([file(b"a/../../up")], "'a/../../up'"),
+        ([file(b"a//b")], "'a//b'"),
+        ([file(b"./a")], "'./a'"),
+        ([file(b"a\0b")], "is no path"),
+        ([file(b""), file(b"b")], "''"),
+        ([link(b"l", b"/etc")], "'l' is a link to '/etc'"),
+        ([link(b"l", b"..")], "'l' is a link to '..'"),
+        ([link(b"a/l", b"../../up")], "'a/l' is a link"),
+        ([link(b"l", b"a/../..")], "'l' is a link"),
+        ([link(b"l", b"")], "'l' is a link"),
+        ([link(b"l", b"a"), file(b"l/passwd")], "below 'l'"),
+        ([file(b"f"), file(b"f-"), file(b"f/g")], "below 'f'"),
+        ([folder(b"d"), file(b"d/f")], "below 'd'"),
+        ([folder(b"d")._replace(mode=stat.S_IFIFO | 0o644)], "'d' is neither"),
+        ([file(b"f", mode=0o4755)], "'f' is neither"),
+        ([file(b"f")._replace(size=0)], "'f' has the wrong number"),
+        ([file(b"f")._replace(content=b"short")], "'f' has the wrong number"),
+        ([folder(b"d")._replace(size=7)], "'d' has a size"),
+        ([file(b"n" * 256)], "too long"),
+        ([file(b"/".join([b"d"] * 300))], "below more than"),
+        ([link(b"", b"a")], "empty path"),
+        ([file(b"b"), file(b"a")], "not in order"),
+        ([file(b"a"), file(b"a")], "twice"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_a_list_that_leads_out_of_its_folder_or_contradicts_itself_is_refused_by_name(
+    entries: list[Entry], named: str
+) -> None:
+    with pytest.raises(BadTree) as refused:
+        decode(sent(*entries))
+    assert named in str(refused.value)
+
+
+@pytest.mark.parametrize(
+    "raw",
+    [
+        b"",
+        b"\xc1",
+        b"\x93" * 2_000,
+        msgpack.packb({}),
+        msgpack.packb([VERSION + 1, []]),
+        msgpack.packb([VERSION, [[b"f"]]]),
+        msgpack.packb([VERSION, {b"f": 1}]),
+        msgpack.packb([VERSION, [["text", 0o100644, 0, b""]]]),
+        msgpack.packb([VERSION, [[b"f", -1, 0, b""]]]),
+        msgpack.packb([VERSION, [[b"f", 2**63, 0, b""]]]),
+        msgpack.packb([VERSION, [[b"f", 0o100644, 2**64 - 1, b""]]]),
+        msgpack.packb([VERSION, []]) + b"more",
+    ],
+)
+def test_what_is_no_list_of_files_is_refused_and_nothing_worse(raw: bytes) -> None:
+    with pytest.raises(BadTree):
+        decode(raw)
+
+
+@given(st.recursive(st.integers() | st.binary() | st.none(), lambda inner: st.lists(inner, max_size=5), max_leaves=20))
+def test_any_other_message_is_refused_too(value: object) -> None:
+    try:
+        raw = msgpack.packb([VERSION, value])
+    except OverflowError:
+        return
+    try:
+        assert decode(raw).raw == raw
+    except BadTree:
+        pass
+
+
+NAMES = st.sampled_from([b"a", b"b", b"..", b".", b"", b"a b", b"\n", b"\xff", b"a-"])
+PATHS = st.lists(NAMES, min_size=1, max_size=4).map(b"/".join)
+ENTRIES = st.one_of(st.builds(file, PATHS), st.builds(folder, PATHS), st.builds(link, PATHS, PATHS))
+
+
+def _leads_in_circles(link: Path) -> bool:
+    """The kernel follows such a link nowhere; what Python's `realpath` makes of it then may be anything."""
+    try:
+        link.stat()
+    except OSError as error:
+        return error.errno == errno.ELOOP
+    return False
+
+
+@given(st.lists(ENTRIES, max_size=6))
+def test_whatever_is_accepted_stays_inside_when_the_kernel_follows_it(
+    tmp_path_factory: pytest.TempPathFactory, entries: list[Entry]
+) -> None:
+    try:
+        tree = tree_of(entries)
+    except BadTree:
+        return
+    assert decode(tree.raw) == tree
+    assert all(first.path < second.path for first, second in pairwise(tree.entries))
+    top = tmp_path_factory.mktemp("tree") / "inside"
+    top.mkdir()
+    for entry in tree.entries:
+        path = top / os.fsdecode(entry.path or b"single")
+        path.parent.mkdir(parents=True, exist_ok=True)
+        if entry.is_link:
+            path.symlink_to(os.fsdecode(entry.content))
+        elif entry.is_file:
+            path.write_bytes(b"x")
+        else:
+            path.mkdir()
+    for entry in tree.entries:
+        if entry.is_link and not _leads_in_circles(top / os.fsdecode(entry.path)):
+            assert Path(os.path.realpath(top / os.fsdecode(entry.path))).is_relative_to(top)
+
+
+def test_equal_folders_have_equal_roots_and_any_difference_another() -> None:
+    one = tree_of([file(b"b"), file(b"a")])
+    assert one.root == tree_of([file(b"a"), file(b"b")]).root
+    others = [[file(b"a")], [file(b"a"), file(b"b", b"y")], [file(b"a"), file(b"b", mode=0o755)]]
+    assert len({one.root, *(tree_of(entries).root for entries in others)}) == 4
+
+
+def test_a_large_file_cannot_be_given_the_id_of_a_small_one() -> None:
+    large = file(b"large", LARGE)
+    forged = file(b"small", large.content)  # a small file whose bytes are the digests of the large one
+    assert len(large.content) == 3 * DIGEST_BYTES
+    assert large.object != forged.object
+
+
+@given(st.sets(st.integers(0, 4)), st.integers(1, 10 << 20), st.integers(1, 3))
+def test_parts_are_named_as_ranges_and_asked_for_in_batches_that_leave_none_out(
+    wanted: set[int], size: int, spans: int
+) -> None:
+    parts = Parts(tree_of([file(b"a", LARGE), file(b"b", LARGE), file(b"c", b"small"), file(b"d"), file(b"e", b"")]))
+    assert len(parts) == 5  # equal files once, empty ones not at all
+    numbers = sorted(wanted)
+    if numbers:
+        assert parts.parse(ranges(numbers)) == numbers
+    batched = list(batches(parts, numbers, size=size, spans=spans))
+    assert [number for batch in batched for number in batch] == numbers
+    assert all(ranges(batch).count(",") < spans for batch in batched)
+
+
+@pytest.mark.parametrize(
+    "text", ["", "5", "0-5", "1-0", "1,0", "0,0", "0-1,1", "-1", "a", "0,", "9" * 400, " 1", "1\n", "²"]
+)
+def test_ranges_that_name_no_parts_are_refused(text: str) -> None:
+    with pytest.raises(BadParts):
+        Parts(tree_of([file(b"a", LARGE), file(b"b", b"y"), file(b"c", b"z")])).parse(text)

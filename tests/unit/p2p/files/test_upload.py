@@ -1,0 +1,52 @@
+"""A folder is sent to a node that takes it, breaks off, or refuses."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from p2p.files import upload as sending
+from p2p.files.link import LinkRefused, Links
+from p2p.files.scan import Scanned, scan
+from p2p.files.upload import upload
+from tests.unit.p2p.files.sources import Source, folder_of, sources
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[Source]:
+    with sources(tmp_path / "node", "n", chunks=1) as made:
+        yield made[0]
+
+
+@pytest.fixture
+def folder(tmp_path: Path) -> Scanned:
+    """Several chunks that the node lacks."""
+    return scan(folder_of(tmp_path / "mine", 5))
+
+
+def test_what_had_come_before_it_broke_off_is_not_sent_again(
+    node: Source, folder: Scanned, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sending, "PAUSE_SECONDS", 0.0)
+
+    def once(source: Source, number: int, data: bytes) -> bytes:
+        if number == 3 and 3 not in broken:
+            broken.append(number)
+            raise ConnectionError
+        return data
+
+    broken: list[int] = []
+    node.send = once
+    with Links().to(node.way) as link:
+        upload(link, folder)
+    assert node.arrival is not None
+    assert not node.arrival.missing()
+    assert len(node.sent) == len(set(node.sent))
+
+
+def test_a_node_that_refuses_before_it_has_read_all_is_quoted(node: Source, folder: Scanned) -> None:
+    node.refuses = "there is no room"
+    with Links().to(node.way) as link, pytest.raises(LinkRefused, match="there is no room"):
+        upload(link, folder)

@@ -1,0 +1,64 @@
+"""When the leader gives up attempts, and when it has to doubt itself first."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from coordination.leader.dispatcher import Beat
+from coordination.leader.leases import ActivityReport
+from p2p.loops.reaper import JobReaperLoop
+from tests.unit.coordination.leader.harness import LeaderWithWorkers
+from tests.unit.coordination.leader.test_new_leader import LEASE
+
+
+@pytest.fixture
+async def office(tmp_path: Path) -> AsyncIterator[LeaderWithWorkers]:
+    """One job is on a worker that was heard a moment ago."""
+    office = LeaderWithWorkers(str(tmp_path / "state.db"))
+    await office.dispatcher.begin_term()
+    office.give("a", "w")
+    yield office
+    office.close()
+
+
+async def test_a_leader_that_was_frozen_gives_up_nobodys_job(office: LeaderWithWorkers) -> None:
+    """Its workers spoke all the while, and nobody listened."""
+    reaper = JobReaperLoop(office.dispatcher)
+    await reaper.turn()
+    office.clock.advance(2 * LEASE)
+    await reaper.turn()
+    assert reaper.stats["jobs_reaped"] == 0
+
+
+async def test_a_worker_that_is_silent_for_a_lease_loses_its_job(office: LeaderWithWorkers) -> None:
+    reaper = JobReaperLoop(office.dispatcher)
+    for _ in range(LEASE // 5_000):
+        assert reaper.stats["jobs_reaped"] == 0
+        await reaper.turn()
+        office.clock.advance(5_000)
+    await reaper.turn()
+    assert reaper.stats["jobs_reaped"] == 1
+
+
+@pytest.mark.parametrize("then", ["the same leader", "another leader"])
+@pytest.mark.parametrize(("limit", "reaped"), [({"timeout_seconds": 6 * 3_600}, 0), ({}, 1)], ids=["own limit", "none"])
+async def test_a_silent_job_has_the_time_that_it_was_given(
+    office: LeaderWithWorkers, limit: dict[str, float], reaped: int, then: str
+) -> None:
+    """It may wait for a licence, or for another machine. Only of a job without a limit nobody knows how long."""
+    body = {"command": ["sleep", "20000"], **limit}
+    (job,) = (await office.dispatcher.submit([body], batch=False, key="", digest=""))["ids"]
+    office.hire("v")
+    await office.dispatcher.claim("v", wait_seconds=0)
+    silent = [Beat(ActivityReport(job, 1, cpu_seconds=0.0, output_bytes=0), office.clock.now)]
+    await office.dispatcher.heartbeat("v", silent, first=False)
+    if then == "another leader":
+        await office.dispatcher.begin_term()
+    for _ in range(2):
+        office.clock.advance(3_700_000)
+        await office.dispatcher.heartbeat("v", silent, first=False)
+    verdicts = JobReaperLoop(office.dispatcher).verdicts()
+    assert [verdict.cause for verdict in verdicts if verdict.lease.job == job] == ["no_sign_of_life"] * reaped

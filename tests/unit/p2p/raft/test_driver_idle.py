@@ -1,0 +1,73 @@
+"""A leader to which nobody writes notices that its disk hangs: it may be the reason why nobody can."""
+
+from __future__ import annotations
+
+import queue
+from collections.abc import Sequence
+from typing import Any
+
+import pytest
+
+from p2p.ids import Index, Term, VoterId
+from p2p.raft.effects import Config, Entry
+from p2p.raft.messages import Append, AppendReply, Message, PreVote, PreVoteReply, Vote, VoteReply
+from tests.support.nodes import wait_until
+from tests.unit.p2p.raft.driving import SECONDS, Gate, Rig, in_thread
+
+OTHER = VoterId("n2@d")
+
+
+def obliging(message: Message) -> Message | None:
+    """What a voter answers that has all it is sent, and would have anybody lead."""
+    match message:
+        case Append():
+            match_index = Index(message.prev_index + len(message.entries))
+            return AppendReply(message.term, True, match_index, Term(0), Index(0), match_index, message.round, 0, True)
+        case PreVote():
+            return PreVoteReply(message.term, message.next_term, True, "")
+        case Vote():
+            return VoteReply(message.term, True, "")
+    return None
+
+
+@pytest.fixture
+def rig() -> Any:
+    """The leader of two voters."""
+    sent: queue.SimpleQueue[Message | None] = queue.SimpleQueue()
+
+    def answer() -> None:
+        while (message := sent.get()) is not None:
+            if (reply := obliging(message)) is not None:
+                rig.driver.receive(OTHER, reply)
+
+    rig = Rig(send=lambda messages: [sent.put(message) for _, message in messages])
+    other = in_thread(answer)
+    rig.start()
+    rig.driver.reconfigure(Config((rig.replica.me,), (OTHER,))).result(SECONDS)
+    wait_until(lambda: rig.driver.view.followers[0].match == rig.driver.view.last_index)
+    rig.driver.reconfigure(Config(tuple(sorted((rig.replica.me, OTHER))))).result(SECONDS)
+    yield rig
+    rig.stop()
+    sent.put(None)
+    other.join(SECONDS)
+
+
+def test_a_leader_whose_disk_hangs_while_nobody_writes_leads_no_more(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    """What hangs is the note of how far answers have gone, which it writes down by itself."""
+    disk, append = Gate(), rig.log.append
+
+    def hung(entries: Sequence[Entry], *more: Any) -> None:
+        if not entries:
+            disk.passing()
+        append(entries, *more)
+
+    try:
+        disk.shut()
+        monkeypatch.setattr(rig.log, "append", hung)
+        rig.propose(b"x")  # answered or not: the note that hangs may be that of the entry before
+        disk.arrived()
+        wait_until(lambda: rig.driver.view.role != "leader")
+        disk.open()
+        wait_until(lambda: rig.driver.view.role == "leader")
+    finally:
+        disk.open()

@@ -1,0 +1,284 @@
+"""The way of snapshots through a worker: what is copied, offered, deleted and restored, also beside older releases."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from types import SimpleNamespace
+
+import pytest
+
+from coordination.errors import OutcomeUnknown, Refused
+from coordination.queue.file_table import Outputs, Saved
+from coordination.queue.snapshot_table import Recorded, Snapshot
+from coordination.scheduling.fit import Offer
+from p2p.files.download import Unavailable
+from p2p.files.node_files import Copies
+from p2p.files.store import Store
+from p2p.runner.client import AttemptReport
+from p2p.worker.agent import job_files, job_snapshots
+from p2p.worker.agent.activity import activity_of
+from p2p.worker.agent.attempt_results import result_of
+from p2p.worker.agent.job_files import JobFiles
+from p2p.worker.agent.job_snapshots import JobSnapshots
+from p2p.worker.allocations import Allocations
+from p2p.worker.snapshots import rhythm
+from tests.unit.p2p.worker.snapshots.attempt import read
+
+
+class Node:
+    """A node's files with a real store, its jobs, and a leader. `away` are trees that no node has, `takes` the nodes
+    that take copies, and `refusal` is what the leader answers to offers."""
+
+    def __init__(self, folder):
+        self.store, self.settings = Store(folder / "files"), SimpleNamespace(copies=2)
+        self.old = self.ways = self.leader = self
+        self.away, self.takes, self.older_voters, self.refusal = set(), ["n2"], [], None
+        self.copied, self.discarded, self.entries, self.checkpoints = [], set(), [], []
+        self.allocations = Allocations("n1", Offer(node="n1", cpus=64), folder / "jobs", "http://127.0.0.1:1", 64)
+        self.snapshots = JobSnapshots(self, "n1")
+
+    run, node = staticmethod(asyncio.to_thread), "n1"
+
+    def others(self):
+        return ["n2", "n3"]
+
+    def voters_without_files(self):
+        return self.older_voters
+
+    def on_change(self): ...
+
+    def make_room(self, size): ...
+
+    async def verify(self, root): ...
+
+    async def ensure(self, root):
+        if root in self.away or not self.store.has(root):
+            raise Unavailable("no node has it")
+
+    async def holders(self, roots):
+        return {root: ["n2"] for root in roots}
+
+    async def spread(self, root, copies=0, near=()):
+        self.copied.append(root)
+        return ["n1", *self.takes]
+
+    async def replicate(self, root):
+        return Copies(await self.spread(root), 2, [] if self.takes else ["n2: its disk is full"])
+
+    async def discard(self, roots, nodes):
+        needed = {tree.root for one in self.recorded[-2:] for tree in one.trees.values()}
+        self.discarded |= set(roots) - needed
+        return set(roots) & needed
+
+    async def offer_snapshots(self, offers):
+        if self.refusal is not None:
+            raise self.refusal
+        self.entries.append({offer.job: Snapshot.unpacked(offer.candidates[-1].packed) for offer in offers})
+        return [offer.candidates[-1].serial for offer in offers], 0
+
+    async def keep(self, worker, saved):
+        self.checkpoints += [Saved.unpacked(item.saved) for item in saved]
+
+    @property
+    def recorded(self):
+        return [snapshot for entry in self.entries for snapshot in entry.values()]
+
+    def add(self, name, **description):
+        job = self.allocations.add({"id": name, "attempt": 1, "requires": {}, **description})
+        for folder in (job.outputs_folder, job.checkpoints_folder):
+            folder.mkdir(parents=True)
+        return job
+
+    async def save(self, *jobs, name):
+        """Has the jobs save, and returns once their snapshots are copied. No watch task runs."""
+        for job in jobs:
+            job.started_ms = 5
+            (job.checkpoints_folder / name).write_text(name)
+            attempt = await self.snapshots._attempt(job)
+            attempt.watching = attempt.watching or asyncio.get_running_loop().create_future()
+            while (taken := attempt.watcher.step(0).taken) is None:
+                await asyncio.sleep(0.005)
+            await self.snapshots._copy(attempt, taken)
+
+    async def turn(self):
+        await self.snapshots.turn(list(self.allocations.jobs.values()))
+        await asyncio.gather(*self.snapshots._tasks)
+
+    async def end(self, job, **how):
+        files, done, job.ended = JobFiles(self, None, self.snapshots), asyncio.Event(), True
+        fields = {"job": job.id, "attempt": 1, "state": "exited", "reason": "exit", "exit_code": 1, "started_ms": 5}
+        report = AttemptReport(**fields | how)
+        if files.has_left(job, report):
+            files.save(job, report, done.set)
+            await done.wait()
+        assert not files.has_left(job, report)
+        return report
+
+    async def inherited(self, *names):
+        """What a leader sends of the snapshots after these saves."""
+        job = self.add("before")
+        for name in names:
+            await self.save(job, name=name)
+            await self.turn()
+        return [Recorded(1, 0, {0: snapshot}).for_worker() for snapshot in reversed(self.recorded)]
+
+
+@pytest.fixture
+async def node(tmp_path, monkeypatch):
+    monkeypatch.setattr(rhythm, "LONGEST_QUIET_SECONDS", 0)
+    monkeypatch.setattr("p2p.worker.snapshots.activity.DOUBT_SECONDS", -math.inf)
+    monkeypatch.setattr(job_snapshots, "AGAIN_SECONDS", 0)
+    return Node(tmp_path)
+
+
+async def test_a_snapshot_is_offered_only_once_another_node_has_it(node):
+    job, node.takes = node.add("a"), []
+    await node.save(job, name="step-1")
+    await node.turn()
+    assert (node.entries, job.snapshot_problem) == ([], "the newest snapshot is not kept: no other node takes a copy")
+    node.takes = ["n3"]
+    await node.save(job, name="step-1")
+    await node.turn()
+    assert ([one.name for one in node.recorded], job.snapshot_problem) == (["step-1"], "")
+
+
+async def test_the_jobs_of_a_node_share_one_entry_which_is_repeated_until_a_leader_takes_it(node):
+    await node.save(node.add("a"), node.add("b"), name="step-1")
+    node.refusal = OutcomeUnknown("the leader has gone")
+    with pytest.raises(OutcomeUnknown):
+        await node.turn()
+    node.refusal = None
+    for _ in range(2):
+        await node.turn()
+    assert [list(entry) for entry in node.entries] == [["a", "b"]]
+
+
+async def test_replaced_snapshots_are_deleted(node):
+    await node.inherited("step-1", "step-2", "step-3", "step-4")
+    assert node.discarded == {tree.root for one in node.recorded[:2] for tree in one.trees.values()}
+
+
+async def test_a_tree_that_a_job_is_about_to_record_is_in_use(node):
+    await node.save(node.add("a"), name="step-1")
+    assert all(map(node.is_in_use, node.copied))
+
+
+@pytest.mark.parametrize(
+    ("away", "found", "warning"),
+    [(0, ["step-1", "step-2"], ""), (1, ["step-1"], "from an older snapshot"), (2, [], "no node had its checkpoints")],
+)
+async def test_the_newest_snapshot_that_some_node_has_is_restored(node, away, found, warning):
+    job = node.add("a", snapshots=await node.inherited("step-1", "step-2"))
+    node.away = {one.whole.root for one in node.recorded[::-1][:away]}
+    await node.snapshots.restore(job)
+    assert (sorted(read(job.checkpoints_folder)), bool(job.saved_problem)) == (found, bool(warning))
+    assert warning in job.saved_problem
+
+
+async def test_a_member_of_a_gang_does_not_fall_back_to_an_older_snapshot_alone(node):
+    job = node.add("a", snapshots=await node.inherited("step-1", "step-2"), gang={"rank": 1, "members": ["n1", "n2"]})
+    node.away = {node.recorded[-1].whole.root}
+    with pytest.raises(Unavailable, match="other members"):
+        await node.snapshots.restore(job)
+
+
+async def test_checkpoints_that_an_older_worker_recorded_are_restored(node):
+    await node.inherited("step-1")
+    job = node.add("a", checkpoints=[{"name": "step-1", "root": node.recorded[0].checkpoints.root}])
+    await node.snapshots.restore(job)
+    assert read(job.checkpoints_folder) == {"step-1": b"step-1"}
+
+
+async def test_a_stale_last_checkpoint_of_lightning_is_pointed_out(node):
+    job = node.add("a", snapshots=await node.inherited("last.ckpt", "last-v1.ckpt"))
+    await node.snapshots.restore(job)
+    assert 'ckpt_path="last"' in job.saved_problem
+
+
+@pytest.mark.parametrize("status", [404, 409], ids=["older leader", "older voter"])
+async def test_beside_an_older_voter_the_checkpoint_directory_is_recorded(node, status):
+    job, node.refusal = node.add("a"), Refused(status, "no snapshots")
+    await node.save(job, name="step-1")
+    await node.turn()
+    (job.checkpoints_folder / "step-2").write_text("step-2")
+    await node.end(job)
+    assert [(one.name, one.files) for one in (*node.checkpoints, Saved.unpacked(job.saved))] == [
+        ("step-1", 1),
+        ("step-2", 2),
+    ]
+
+
+async def test_a_result_with_files_waits_until_every_voter_can_record_them(node, monkeypatch):
+    monkeypatch.setattr(job_files, "UPGRADE_CHECK_SECONDS", 0)
+    job, node.older_voters = node.add("a"), ["n2"]
+    (job.checkpoints_folder / "step").write_text("1")
+    ending = asyncio.create_task(node.end(job))
+    while job.held_progress is None and not ending.done():
+        await asyncio.sleep(0)
+    assert b"after an upgrade of n2" in activity_of(job, None, None, None).progress
+    node.older_voters = []
+    await ending
+    assert [one.name for one in node.recorded] == ["step"]
+
+
+@pytest.mark.parametrize(
+    ("how", "endings", "has_outputs"),
+    [
+        pytest.param({}, ["failed"], True, id="failed"),
+        pytest.param({"exit_code": 0}, ["completed"], True, id="completed"),
+        pytest.param({"reason": "preempted"}, ["stopped"], False, id="preempted"),
+        pytest.param({"reason": "machine_restarted", "exit_code": None}, [], True, id="power cut"),
+        pytest.param({"reason": "files_missing", "started_ms": None}, [], False, id="never started"),
+    ],
+)
+async def test_what_is_kept_of_an_attempt_depends_on_its_end(node, how, endings, has_outputs):
+    """The last snapshot is recorded even though no other node takes a copy."""
+    job, node.takes = node.add("a"), []
+    (job.checkpoints_folder / "step").write_text("1")
+    (job.outputs_folder / "model").write_text("1")
+    await node.end(job, **how)
+    assert ([one.ending for one in node.recorded], bool(job.outputs)) == (endings, has_outputs)
+
+
+async def test_a_placeholder_in_a_declared_output_does_not_hide_the_files_written_elsewhere(node):
+    job = node.add("a", output_paths=["checkpoints"], working_dir="0" * 64)
+    (job.work / "checkpoints").mkdir(parents=True)
+    (job.work / "checkpoints/.gitkeep").touch()
+    await node.snapshots.restore(job)
+    job.started_ms = 5
+    (job.work / "model.pt").write_text("weights")
+    await node.end(job, exit_code=0)
+    kept = [entry.path for entry in node.store.tree(Outputs.unpacked(job.outputs).root).entries]
+    assert (kept, job.outputs_problem) == (
+        [b"checkpoints/.gitkeep", b"model.pt"],
+        "it did not write a declared output: 'checkpoints'",
+    )
+
+
+async def test_checkpoints_are_the_outputs_of_a_job_that_has_no_others(node):
+    (node.add("a").checkpoints_folder / "model").write_text("1")
+    await node.end(job := node.allocations.jobs["a", 1], exit_code=0)
+    assert [entry.path for entry in node.store.tree(Outputs.unpacked(job.outputs).root).entries] == [b"model"]
+
+
+async def test_job_completes_with_a_warning_if_no_node_takes_a_copy_of_its_outputs(node):
+    job, node.takes = node.add("train"), []
+    (job.outputs_folder / "model").write_text("weights")
+    done = result_of(node.allocations, await node.end(job, exit_code=0), job)
+    assert done.ok and done.outputs
+    assert "only on n1, instead of 2 nodes (n2: its disk is full)" in done.error
+
+
+@pytest.mark.parametrize("error", [OSError(28, "No space left on device"), RuntimeError("a defect")])
+async def test_attempt_fails_and_names_its_folder_if_its_outputs_cannot_be_stored(node, monkeypatch, error):
+    def fail(*arguments, **options):
+        raise error
+
+    monkeypatch.setattr(job_files, "AGAIN_SECONDS", 0)
+    monkeypatch.setattr(job_files, "outputs_of", fail)
+    job = node.add("train")
+    (job.outputs_folder / "model").write_text("weights")
+    done = result_of(node.allocations, await node.end(job, exit_code=0), job)
+    assert (done.ok, done.cause) == (False, "outputs_not_stored")
+    assert f"{error.args[-1]}; its files are in {job.folder} on node n1" in done.error

@@ -1,0 +1,312 @@
+"""Single situations: what delays a snapshot, what the last state of a process is worth, and what a restore does."""
+
+from __future__ import annotations
+
+import io
+import itertools
+import json
+import os
+import pickle
+import stat
+import zipfile
+
+import pytest
+
+from coordination.queue.snapshot_table import COMPLETED, STOPPED
+from p2p.files.tree import Entry
+from p2p.worker.snapshots import capture
+from p2p.worker.snapshots.half_saves import is_whole
+from p2p.worker.snapshots.restore import ASIDE, Contents
+from tests.unit.p2p.worker.snapshots.attempt import Attempt, read
+
+
+@pytest.fixture
+def job(tmp_path):
+    return Attempt(tmp_path)
+
+
+def saved(job, **files):
+    for name, data in files.items():
+        job.write(f"{name}.pt", data)
+    job.run(30)
+
+
+def zipped():
+    with zipfile.ZipFile(buffer := io.BytesIO(), "w") as archive:
+        archive.writestr("data.pkl", b"weights" * 100)
+    return buffer.getvalue()
+
+
+def safetensors():
+    header = json.dumps({"__metadata__": {}, "w": {"data_offsets": [0, 40]}}).encode()
+    return len(header).to_bytes(8, "little") + header + bytes(40)
+
+
+# -- while the job runs ------------------------------------------------------------------------------------------------
+
+
+def test_an_unchanged_folder_gets_no_further_snapshot_and_only_changed_files_are_read(job, monkeypatch):
+    saved(job, large=b"x" * 1_000, small=b"1")
+    copied, copy_range = [], capture.copy_range
+    monkeypatch.setattr(capture, "copy_range", lambda *arguments: copied.append(arguments[3]) or copy_range(*arguments))
+    saved(job, small=b"22")
+    job.run(60)
+    assert (len(job.snapshots), copied) == (2, [2])
+
+
+@pytest.mark.parametrize("name", ["train.log", "events.out.tfevents.1.host", "history"])
+def test_an_open_log_does_not_delay_snapshots(job, name):
+    def log():
+        for line in itertools.count():
+            job.write(name, b"%d\n" % line, "ab")
+            yield 0.05
+
+    job.opened.add(name)
+    job.start(log())
+    job.run(4)
+    assert read(job.out)[name].startswith(read(job.next_attempt().out)[name])
+    assert job.pauses == 0
+
+
+def test_a_stalled_write_is_waited_for_and_reported(job):
+    saved(job, model=b"complete")
+    job.start(job.write_slowly("model.pt", b"the next", 400))
+    job.run(300)
+    assert (len(job.snapshots), job.watcher.problem.endswith("'out/model.pt' is open for writing")) == (1, True)
+    job.run(130)
+    assert (read(job.next_attempt().out), job.watcher.problem) == ({"model.pt": b"the next"}, "")
+
+
+def test_a_file_that_is_always_open_does_not_prevent_snapshots(job):
+    job.opened.add("results.h5")
+    job.write("results.h5", b"\0" * 10)
+    job.run(40)
+    assert len(job.snapshots) == 1
+
+
+def test_a_folder_without_pauses_gets_snapshots_by_pausing_the_job(job):
+    def hurry():
+        for step in itertools.count():
+            job.write("model.pt", b"%08d" % step)
+            yield 0.008
+
+    job.start(hurry())
+    job.run(10)
+    assert job.pauses
+    assert job.snapshots
+
+
+def test_ever_new_names_do_not_prevent_snapshots(job):
+    def write_results():
+        for letters in itertools.product("abcdefgh", repeat=3):
+            job.write("".join(letters) + ".png", b"image")
+            yield 0.3
+
+    job.start(write_results())
+    job.run(40)
+    assert job.now - job.snapshots[-1].at < 20
+
+
+def test_saves_that_take_turns_do_not_prevent_snapshots(job):
+    def take_turns():
+        for name in itertools.cycle(("actor.pt", "critic.pt")):
+            job.write(name, b"%f" % job.now)
+            yield 1.0
+
+    job.start(take_turns())
+    job.run(60)
+    assert job.now - job.snapshots[-1].at < 25
+
+
+def test_a_full_disk_is_reported_and_the_snapshot_follows_when_there_is_room(job):
+    def no_room(size):
+        raise OSError("there is no room")
+
+    job.watcher.capture._make_room = no_room
+    saved(job, model=b"1")
+    assert (job.snapshots, job.watcher.problem) == ([], "no snapshot can be taken: there is no room")
+    job.watcher.capture._make_room = lambda size: None
+    job.run(15)
+    assert (len(job.snapshots), job.watcher.problem) == (1, "")
+
+
+# -- when it ends ------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("name", "data"),
+    [("a.pt", zipped()), ("a.safetensors", safetensors()), ("a.pkl", pickle.dumps([1])), ("a.json", b'{"step": 12}')],
+    ids=["zip", "safetensors", "pickle", "json"],
+)
+def test_half_a_file_is_recognised_by_its_format(job, name, data):
+    job.write(name, data)
+    assert is_whole(os.fsencode(job.out / name)) is not False
+    job.write(name, data[:-1] if name.endswith("json") else data[: -len(data) // 4])
+    assert job.end().interruption == f"'out/{name}' is cut off"
+
+
+def test_a_save_just_before_an_exit_with_an_error_is_kept(job):
+    saved(job, model=b"1", optimizer=b"1")
+    job.write("model.pt", b"2")
+    job.write("optimizer.pt", b"2")
+    job.end()
+    assert read(job.next_attempt().out) == {"model.pt": b"2", "optimizer.pt": b"2"}
+
+
+def test_the_files_of_an_interrupted_save_are_still_outputs(job):
+    saved(job, model=b"1", optimizer=b"1")
+    job.write("model.pt", b"22")
+    final = job.end()
+    assert (final.taken, job.store.tree(final.outputs.root).size) == (None, 3)
+    assert final.interruption == "'out/model.pt' was saved without 'out/optimizer.pt'"
+
+
+@pytest.mark.parametrize(("data", "is_kept"), [(b"unknown format", False), (zipped(), True)], ids=["unknown", "zip"])
+def test_the_last_write_of_a_killed_process_counts_only_if_it_is_known_to_be_whole(job, data, is_kept):
+    job.write("model.pt", data)
+    assert (job.end(was_killed=True).taken is not None) == is_kept
+
+
+@pytest.mark.parametrize("wiped", [False, True])
+def test_what_a_power_cut_has_left_never_becomes_a_snapshot(job, wiped):
+    if not wiped:
+        job.write("model.pt", b"\0\0\0")
+    job.advance(100)
+    assert job.end(was_killed=True, is_unsynced=True).taken is None
+
+
+def test_an_attempt_that_changed_nothing_adds_no_snapshot(job):
+    saved(job, model=b"1")
+    assert job.next_attempt().end().taken is None
+
+
+def test_drafts_are_not_restored_but_hidden_files_are(job):
+    for name in ("step-2.tmp", ".draft", ".metadata", "step-1"):
+        (job.job.checkpoints_folder / name).write_text("x")
+    job.advance(10)
+    job.end(STOPPED, was_asked=True)
+    assert sorted(read(job.next_attempt().job.checkpoints_folder)) == [".metadata", "step-1"]
+
+
+def test_outputs_of_the_same_name_are_both_kept(job):
+    job.write("a", b"declared")
+    (job.job.outputs_folder / "out").write_text("in the output directory")
+    assert [entry.path for entry in job.end(COMPLETED).outputs.entries] == [b"P2P_OUTPUT_DIR/out", b"out/a"]
+
+
+def test_the_whole_directory_as_an_output_leaves_out_what_the_job_was_given(tmp_path):
+    job = Attempt(tmp_path, output_paths=["."], inputs={"data": {}}, links={"sets": "/usr"})
+    for name in ("env/pyvenv.cfg", "data/a", "__pycache__/a.pyc", "model.pt"):
+        job.write(f"../{name}", b"x")
+    (job.job.work / "sets").symlink_to("/usr")
+    final = job.end(COMPLETED)
+    assert ([entry.path for entry in final.outputs.entries], final.outside_links) == ([b"model.pt", b"out"], [])
+
+
+# -- the restore -------------------------------------------------------------------------------------------------------
+
+
+def test_a_restore_has_times_links_modes_and_odd_names(job):
+    odd = os.fsdecode(b"run \xff\n\xc3\xa9/step-1/w.pt")
+    job.write(odd, b"weights")
+    (job.out / odd).chmod(0o755)
+    (job.out / "empty").mkdir()
+    (job.out / "last").symlink_to(job.out / odd)
+    (job.out / "data").symlink_to("/usr/share")
+    job.run(10)
+    out = job.next_attempt().out
+    assert read(out) == {
+        odd: b"weights",
+        "last": f"-> {odd}".encode(errors="surrogateescape"),
+        "data": b"-> /usr/share",
+    }
+    for path in (odd, os.path.dirname(odd), "empty"):  # noqa: PTH120
+        assert (out / path).stat().st_mtime_ns == (job.out / path).stat().st_mtime_ns
+    assert ((out / odd).stat().st_mode & 0o777, (out / odd).stat().st_nlink) == (0o755, 1)
+
+
+def test_a_restore_in_a_directory_of_the_host_deletes_nothing(tmp_path):
+    (host := tmp_path / "host").mkdir()
+    job = Attempt(tmp_path, cwd=str(host))
+    saved(job, model=b"complete", same=b"same")
+    inode = (job.out / "same.pt").stat().st_ino
+    job.write("model.pt", b"half")
+    job.write("notes/mine.txt", b"the user's")
+    job.next_attempt()
+    assert read(host) == {
+        "out/model.pt": b"complete",
+        "out/same.pt": b"same",
+        f"{ASIDE}/a.2/out/model.pt": b"half",
+        f"{ASIDE}/a.2/out/notes/mine.txt": b"the user's",
+    }
+    assert (job.out / "same.pt").stat().st_ino == inode
+
+
+def test_files_in_a_directory_of_the_host_stay_writable(tmp_path):
+    job = Attempt(tmp_path, cwd=str(tmp_path))
+    job.write("model.pt", b"weights")
+    job.end(COMPLETED)
+    assert ((status := (job.out / "model.pt").stat()).st_nlink, status.st_mode & stat.S_IWUSR) == (1, stat.S_IWUSR)
+
+
+def test_a_hard_link_to_a_file_of_the_user_does_not_put_that_file_into_the_store(job, tmp_path):
+    (mine := tmp_path / "mine.pt").write_bytes(b"weights")
+    (job.job.outputs_folder / "model.pt").hardlink_to(mine)
+    root = job.end(COMPLETED).outputs.root
+    mine.write_bytes(b"changed")
+    assert job.store.verify(root)
+
+
+def test_a_restore_leaves_an_input_inside_an_output_alone(tmp_path):
+    job = Attempt(tmp_path, inputs={"out/data/images": {}})
+    job.write("data/images/a.png", b"input")
+    saved(job, model=b"weights")
+    after = Attempt(tmp_path, 2, job.store, **job.job.description)
+    after.write("data/images/a.png", b"input")
+    after.restore(job.snapshots[-1])
+    assert read(after.out) == {"data/images/a.png": b"input", "model.pt": b"weights"}
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_no_file_of_one_member_is_restored_below_a_link_of_another(order):
+    entries = [Entry(b"out/a", stat.S_IFLNK, 0, b"/usr"), Entry(b"out/a/b/c", stat.S_IFREG, 0, b"")][::order]
+    contents = Contents()
+    for entry in entries:
+        contents.add(entry, None)
+    assert (list(contents.entries), contents.conflicts) == ([entries[0].path], {entries[1].path})
+
+
+def during_the_next_copy(monkeypatch, action):
+    copy_range = capture.copy_range
+
+    def copy_and_act(*arguments):
+        monkeypatch.setattr(capture, "copy_range", copy_range)
+        length = copy_range(*arguments)
+        action()
+        return length
+
+    monkeypatch.setattr(capture, "copy_range", copy_and_act)
+
+
+@pytest.mark.parametrize(
+    ("name", "new"), [("model.pt", b"new weights"), ("model.pt", b"new, longer weights"), ("train.log", b"new weights")]
+)
+def test_a_host_file_that_is_rewritten_during_the_final_copy_is_read_again(tmp_path, monkeypatch, name, new):
+    job = Attempt(tmp_path, cwd=str(tmp_path))
+    job.write(name, b"old weights")
+    job.advance(1)
+    during_the_next_copy(monkeypatch, lambda: job.write(name, new, "r+b"))
+    with pytest.raises(capture.Changed, match=name):
+        job.end(COMPLETED)
+    (entry,) = job.end(COMPLETED).outputs.entries
+    assert job.store.object_path(entry.object).read_bytes() == new
+
+
+def test_a_host_log_may_grow_during_the_final_copy(tmp_path, monkeypatch):
+    job = Attempt(tmp_path, cwd=str(tmp_path))
+    job.write("train.log", b"one\n")
+    job.run(2)
+    job.write("train.log", b"two\n", "ab")
+    during_the_next_copy(monkeypatch, lambda: job.write("train.log", b"three\n", "ab"))
+    (entry,) = job.end(COMPLETED).outputs.entries
+    assert job.store.object_path(entry.object).read_bytes() == b"one\ntwo\n"
