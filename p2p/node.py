@@ -61,7 +61,6 @@ from p2p.api.routes import stacks
 from p2p.api.server.context import Context
 from p2p.api.server.listener import listen
 from p2p.cluster.cluster import Cluster, ClusterCallbacks
-from p2p.cluster.dispatcher_client import DispatcherClient
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.peer_client import PeerClient
 from p2p.cluster.releases import voters_below
@@ -108,6 +107,7 @@ from p2p.status.node_info import NodeInfo
 from p2p.status.node_status import NodeStatus
 from p2p.tls import Tls, TlsError
 from p2p.worker import job_environment
+from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.job_files import JobFiles
 from p2p.worker.agent.job_logs import JobLogs
 from p2p.worker.agent.job_setup import JobSetup

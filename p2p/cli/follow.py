@@ -2,8 +2,8 @@
 
 One thread for each of stdout and stderr (of a gang: of each member's) copies the log of one attempt, then of the next.
 The caller's thread polls the job's record, which alone says that the job has ended. After a broken connection the copy
-continues at the next byte (`p2p.api.routes.logs` counts the bytes of an attempt), so nothing is shown twice, and nothing is
-missed that the node still keeps. Output that cannot be had is reported; a silent node is given up after
+continues at the next byte (`p2p.api.routes.logs` counts the bytes of an attempt), so nothing is shown twice, and
+nothing is missed that the node still keeps. Output that cannot be had is reported; a silent node is given up after
 PATIENCE_SECONDS.
 
 Changes nothing about the job: it runs on when nobody follows it any more.

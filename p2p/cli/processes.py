@@ -1,5 +1,5 @@
-"""What the processes of a running job do now: asked of the nodes that run it, and shown. `p2p.worker.inspection.summary` has
-the words."""
+"""What the processes of a running job do now: asked of the nodes that run it, and shown.
+`p2p.worker.inspection.summary` has the words."""
 
 from __future__ import annotations
 

@@ -15,12 +15,11 @@ from typing import Any, ClassVar, Self
 
 from coordination import live
 from coordination.answers import Answer
-from coordination.errors import OutcomeUnknown, Refused, in_words
-from p2p.raft.driver import Overloaded, Stopped
+from coordination.errors import in_words
+from p2p.cluster.transient import TRANSIENT_ERRORS
 
 log = logging.getLogger(__name__)
 LOG_AGAIN_SECONDS = 30.0  # the same failure is logged once in this; it is counted every time
-TRANSIENT_ERRORS = (Refused, OutcomeUnknown, Overloaded, Stopped)
 
 
 class Loop(ABC):

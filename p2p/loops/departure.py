@@ -16,10 +16,11 @@ from typing import Protocol
 from coordination.errors import Refused, in_words
 from coordination.leader.departures import DepartureOrder, Remaining
 from p2p.cluster.membership.member import Member
+from p2p.cluster.transient import TRANSIENT_ERRORS
 from p2p.cluster.voter_admin import VoteNeeded
 from p2p.files.evacuation import Evacuation, Shortfall
 from p2p.files.node_files import NodeFiles
-from p2p.loops.base import TRANSIENT_ERRORS, Loop
+from p2p.loops.base import Loop
 from p2p.loops.worker_pull import WorkerPullLoop
 
 log = logging.getLogger("p2p.node")

@@ -1,9 +1,9 @@
 """Watches this node's GPUs: raises alerts for unhealthy ones, holds jobs to the GPU memory they were granted, and ends
 processes that ended jobs left on a GPU.
 
-`p2p.worker.gpu.sampler` takes the readings; `p2p.worker.gpu.devices` and `p2p.worker.gpu.accounting` interpret them; this loop
-acts on them. It never touches other people's processes: only those that carry the mark of an attempt of this node that
-has ended.
+`p2p.worker.gpu.sampler` takes the readings; `p2p.worker.gpu.devices` and `p2p.worker.gpu.accounting` interpret them;
+this loop acts on them. It never touches other people's processes: only those that carry the mark of an attempt of this
+node that has ended.
 """
 
 from __future__ import annotations

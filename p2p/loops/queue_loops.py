@@ -9,7 +9,8 @@ from coordination.jobs.schedules import Schedule
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.recurring import Scheduler
 from coordination.unified_queue_populator import Populator
-from p2p.loops.base import TRANSIENT_ERRORS, Loop
+from p2p.cluster.transient import TRANSIENT_ERRORS
+from p2p.loops.base import Loop
 
 PRUNE_SECONDS = 30.0
 TICK_SECONDS = 0.9

@@ -20,7 +20,6 @@ from tenacity import AsyncRetrying, retry_if_exception_type, wait_random_exponen
 from config.settings import WorkerSettings
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.leases import Notice
-from p2p.cluster.dispatcher_client import LeaderDispatcher
 from p2p.loops.base import Loop
 from p2p.raft.driver import Overloaded
 from p2p.runner.client import ActivitySample, AttemptReport, RunnerBusy, RunnerClient, RunnerUnavailable
@@ -30,6 +29,7 @@ from p2p.worker.agent import unprotected_files
 from p2p.worker.agent.attempt_results import ResultOutbox
 from p2p.worker.agent.capacity import CapacityReporter
 from p2p.worker.agent.checkpoints import Checkpoints
+from p2p.worker.agent.dispatcher_client import LeaderDispatcher
 from p2p.worker.agent.gang_ports import GangPorts
 from p2p.worker.agent.heartbeats import Heartbeats
 from p2p.worker.agent.job_files import JobFiles, has_files

@@ -204,7 +204,8 @@ def given_variables(given: Mapping[str, str]) -> dict[str, str]:
 
 def venv_variables(setup: str, work: Path, env: Mapping[str, str]) -> dict[str, str]:
     """The variables that activate `VENV` in `work`, if the `setup` line needs that environment: it starts with ``uv pip
-    install``, and neither the line nor the job's `env` says where to install. `p2p.worker.agent.job_setup` creates it."""
+    install``, and neither the line nor the job's `env` says where to install. `p2p.worker.agent.job_setup` creates
+    it."""
     conda = env.get("CONDA_DEFAULT_ENV", "base") != "base" and _real(env.get("CONDA_PREFIX", "/")) != _real(sys.prefix)
     chosen = conda or any(env.get(name) for name in ("VIRTUAL_ENV", "UV_SYSTEM_PYTHON"))
     if chosen or not _UV_INSTALL.match(setup) or _UV_DESTINATION.search(setup):

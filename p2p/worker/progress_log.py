@@ -1,7 +1,7 @@
 """Keeps what each attempt has reported in its ``progress.json`` over time, in a file of its folder: a line each time.
 
-Only the numbers are kept, for `coordination.reads.curves`. The file has at most `MOST_BYTES`: then every other line goes, so
-that a month of training takes no more room than a day, and its curve keeps its shape.
+Only the numbers are kept, for `coordination.reads.curves`. The file has at most `MOST_BYTES`: then every other line
+goes, so that a month of training takes no more room than a day, and its curve keeps its shape.
 
 Between two heartbeats a job may report many times. One that wants every report to be kept writes them itself, a JSON
 object a line, into ``reports.jsonl`` (`p2p.client.in_job`). Then that file counts alone; `report_file` reads it.

@@ -1,7 +1,8 @@
 """Four nodes, of which three vote: what each of them answers, with a majority and without one, and how operators and
 the autopilot change who votes.
 
-How a request travels is shown in tests/unit/p2p/api/test_forward.py, which change of voters is due in test_autopilot.py."""
+How a request travels is shown in tests/unit/p2p/api/test_forward.py, which change of voters is due in
+test_autopilot.py."""
 
 from __future__ import annotations
 

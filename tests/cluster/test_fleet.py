@@ -1,7 +1,7 @@
 """``p2pctl fleet`` on a host behind a real ssh server: the page that says how, and a restart.
 
-What orders decide is shown in tests/unit/p2p/fleet, and fleets of three live in test_fleet_life.py. There is no systemd
-on these hosts, so nohup and the keeper are what runs there.
+What orders decide is shown in tests/unit/p2p/deploy, and fleets of three live in test_fleet_life.py. There is no
+systemd on these hosts, so nohup and the keeper are what runs there.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 """Three hosts behind real ssh servers: what a laptop that vanishes, a release that breaks and a box that is gone leave
-behind. What orders decide is shown in tests/unit/p2p/fleet."""
+behind. What orders decide is shown in tests/unit/p2p/deploy."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 """The real shell over real HTTP on loopback keeps what the core promises (the simulated twin is held to the same in
-tests/unit/p2p/membership)."""
+tests/unit/p2p/cluster/membership)."""
 
 from __future__ import annotations
 

@@ -1,11 +1,12 @@
 """``p2pctl`` and nodes without the start of an interpreter, which takes longer than most of what they are asked.
 
-One process for each (``python -m tests.support.forked NAME orders|fleet|nodes``) imports what every order, every order to a
-fleet, or every node imports, and no more; each one is a fork of it with streams, a folder and an environment of its
-own, which ends as any process ends. So a test sees what it would see of ``python -m p2p`` or
+One process for each (``python -m tests.support.forked NAME orders|fleet|nodes``) imports what every order, every order
+to a fleet, or every node imports, and no more; each one is a fork of it with streams, a folder and an environment of
+its own, which ends as any process ends. So a test sees what it would see of ``python -m p2p`` or
 ``scripts/p2p_orchestrator.py``: the exit code, signals, what is said while the interpreter is taken down, and in ``ps``
 the words that it was started with; and each order's own module is imported anew. What depends on the start (variables
-that Python reads, closed streams, terminals) is started as people start it: `tests.support.cli` and `tests.support.nodes` say when.
+that Python reads, closed streams, terminals) is started as people start it: `tests.support.cli` and
+`tests.support.nodes` say when.
 """
 
 from __future__ import annotations

@@ -21,7 +21,7 @@ class Hub:
     def __init__(self, *, seed: int = 0) -> None:
         self.loss = 0.0
         self.lost = 0  # payloads
-        self._random = random.Random(seed)  # noqa: S311  (a test's dice)
+        self._random = random.Random(seed)
         self._endpoints: dict[NodeId, MemoryTransport] = {}
         self._cuts: set[tuple[NodeId, NodeId]] = set()
 

@@ -1,6 +1,6 @@
-"""``-p tests.tools.dawdle`` finds tests that are red by chance. It makes their own code slow, by a pause now and then between
-two lines, so that what runs beside a test gets ahead of it; and it freezes their nodes for moments, so that it falls
-behind. Runners in their own tests learn late that a process has begun. ``P2P_DAWDLE`` is the seed."""
+"""``-p tests.tools.dawdle`` finds tests that are red by chance. It makes their own code slow, by a pause now and then
+between two lines, so that what runs beside a test gets ahead of it; and it freezes their nodes for moments, so that it
+falls behind. Runners in their own tests learn late that a process has begun. ``P2P_DAWDLE`` is the seed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""Plants the faults of `tests.tools.regressions` into copies of the project, one at a time, and runs the test that finds each.
+"""Plants the faults of `tests.tools.regressions` into copies of the project, one at a time, and runs the test that
+finds each.
 
 A copy has what git has and what has changed here since, and no .venv: this interpreter runs its tests, and PYTHONPATH
 leads whatever they start to the copy as well. The tests run once without any fault first, for one that is red anyway

@@ -1,5 +1,5 @@
-"""``-p tests.tools.stall`` finds tests that are red by chance. Once in each test all threads of its process stand still for
-long, as they do while garbage is collected or the host has taken the machine away. ``P2P_STALL`` is the seed."""
+"""``-p tests.tools.stall`` finds tests that are red by chance. Once in each test all threads of its process stand still
+for long, as they do while garbage is collected or the host has taken the machine away. ``P2P_STALL`` is the seed."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """``/curves``: the numbers that jobs have reported, each as a chart with a line for each job.
 
-Brings together what `coordination.reads.curves` draws: the result from the journal, and what each attempt has reported from
-the node that had it, or from the stored copy. An attempt that has neither is missing, and the answer says so.
+Brings together what `coordination.reads.curves` draws: the result from the journal, and what each attempt has reported
+from the node that had it, or from the stored copy. An attempt that has neither is missing, and the answer says so.
 """
 
 from __future__ import annotations

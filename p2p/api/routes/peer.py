@@ -18,11 +18,11 @@ from p2p.api.server.bodies import check_query, query_int, query_number, read_obj
 from p2p.api.server.context import answer, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.relay import relay
-from p2p.cluster import dispatcher_client
 from p2p.cluster.membership.member import MalformedMessage, MembershipError
 from p2p.cluster.peer_client import PACKED
 from p2p.cluster.refused_nodes import MOST
 from p2p.raft.journal import snapshot
+from p2p.worker.agent import dispatcher_client
 from p2p.worker.report_file import Window
 
 routes = web.RouteTableDef()
@@ -201,7 +201,7 @@ async def chunk(request: web.Request) -> web.Response:
 
 @routes.post("/peer/desk/{call}")
 async def dispatcher_call(request: web.Request) -> web.Response:
-    """Carries out a worker's call to the leader's dispatcher, see `p2p.cluster.dispatcher_client`."""
+    """Carries out a worker's call to the leader's dispatcher, see `p2p.worker.agent.dispatcher_client`."""
     check_query(request)
     node_context, transport = context(request), request.transport
 

@@ -1,1 +1,2 @@
-"""What the handlers share: listeners, access control, request bodies, errors, forwarding and the OpenAPI description."""
+"""What the handlers share: listeners, access control, request bodies, errors, forwarding and the OpenAPI
+description."""

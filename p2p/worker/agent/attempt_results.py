@@ -11,10 +11,10 @@ from typing import NamedTuple
 from coordination import job_warnings
 from coordination.queue.commands import SETUP_FAILED, UNSPENT, AttemptDone
 from coordination.scheduling.cuda_oom import TAIL_BYTES, is_cuda_oom
-from p2p.cluster.dispatcher_client import LeaderDispatcher
 from p2p.runner.client import AttemptReport, RunnerClient
 from p2p.worker import input_notes, progress_log
 from p2p.worker.agent import missing_files
+from p2p.worker.agent.dispatcher_client import LeaderDispatcher
 from p2p.worker.agent.job_files import JobFiles, completed
 from p2p.worker.agent.job_logs import JobLogs, is_long
 from p2p.worker.agent.pending_logs import LogSource

@@ -8,7 +8,7 @@ from dataclasses import replace
 from coordination.jobs import features
 from coordination.leader.dispatcher import WorkerCapacity
 from coordination.scheduling.fit import GpuOffer
-from p2p.cluster.dispatcher_client import LeaderDispatcher
+from p2p.worker.agent.dispatcher_client import LeaderDispatcher
 from p2p.worker.agent.gang_ports import GangPorts
 from p2p.worker.allocations import Allocations
 

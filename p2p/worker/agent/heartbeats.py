@@ -9,10 +9,10 @@ from collections.abc import Awaitable, Callable
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.dispatcher import Beat
 from coordination.leader.leases import AttemptId, Notice
-from p2p.cluster.dispatcher_client import LeaderDispatcher
 from p2p.raft.driver import Overloaded
 from p2p.runner.client import ActivitySample
 from p2p.worker.agent.activity import activity_of, changed_progress, gpu_use_of
+from p2p.worker.agent.dispatcher_client import LeaderDispatcher
 from p2p.worker.allocations import Allocations, Key, LocalJob
 
 BEAT_GAP_SECONDS = 0.05  # a start is reported at once, together with others of that moment

@@ -19,7 +19,7 @@ from coordination.leader.work_alerts import work_alerts
 from coordination.queue import commands as c
 from coordination.queue.file_table import Outputs
 from coordination.scheduling.fit import Offer
-from p2p.cluster.dispatcher_client import capacity_message, capacity_of
+from p2p.worker.agent.dispatcher_client import capacity_message, capacity_of
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 from tests.unit.coordination.leader.test_new_leader import leading
 

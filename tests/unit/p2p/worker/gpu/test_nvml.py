@@ -299,7 +299,7 @@ def test_pynvml_of_a_lost_gpu_and_of_a_driver_that_is_not_loaded(fake_library: P
 def test_this_machine_can_be_recorded(fake_library: Path, tmp_path: Path) -> None:
     (body,) = look(
         fake_library,
-        "import p2p.worker.gpu.nvml, json; print(json.dumps(p2p.worker.gpu.nvml.record(p2p.worker.gpu.nvml.Library())))",
+        "import json; from p2p.worker.gpu import nvml; print(json.dumps(nvml.record(nvml.Library())))",
     )
     path = tmp_path / "recording.json"
     path.write_text(json.dumps(body))

@@ -22,7 +22,10 @@ from coordination.leader.leases import ActivityReport, Notice
 from coordination.queue import commands as c
 from coordination.queue.commands import AttemptDone
 from coordination.scheduling.fit import GpuOffer, Offer
-from p2p.cluster.dispatcher_client import (
+from p2p.cluster.leader_tracker import Leader
+from p2p.cluster.peer_client import PeerClient
+from p2p.ids import NodeId, Term
+from p2p.worker.agent.dispatcher_client import (
     DispatcherClient,
     capacity_message,
     capacity_of,
@@ -30,9 +33,6 @@ from p2p.cluster.dispatcher_client import (
     serve,
     unpack_capacity,
 )
-from p2p.cluster.leader_tracker import Leader
-from p2p.cluster.peer_client import PeerClient
-from p2p.ids import NodeId, Term
 from tests.support.patience import HUNG
 from tests.unit.p2p.api.boxes import Boxes, boxes
 
@@ -291,7 +291,7 @@ async def test_a_call_that_there_is_not_is_404(led: Boxes) -> None:
 
 
 async def test_no_wait_is_without_end(led: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("p2p.cluster.dispatcher_client.MAX_WAIT_SECONDS", 0.01)
+    monkeypatch.setattr("p2p.worker.agent.dispatcher_client.MAX_WAIT_SECONDS", 0.01)
     body = {"room": pack_capacity(NONE), "worker": "w", "wait_seconds": float("inf")}
     async with asyncio.timeout(HUNG):
         assert await serve(led.a.dispatcher, "claim", body, lambda: False) == {"jobs": [], "doomed": [], "mark": ""}
