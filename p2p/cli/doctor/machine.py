@@ -307,7 +307,7 @@ def look_at_driver(
 def _ask_nvml() -> str:
     """NVML's error message; "" if it works."""
     process = subprocess.Popen(
-        [sys.executable, "-m", "p2p.worker.gpu.nvml"],
+        [sys.executable, "-m", "p2p.worker.nvml"],
         stdin=subprocess.DEVNULL,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.PIPE,

@@ -2,7 +2,7 @@
 
 `NvmlReader` makes a `Reading` of NVML's answers. It calls the library through a protocol of six methods, `Nvml`:
 `Library` is the real one (`pynvml`, imported when it is first opened), and `Recorded` replays a file. So machines
-without a GPU run the same code as machines with one. ``python -m p2p.worker.gpu.nvml > recording.json`` records this
+without a GPU run the same code as machines with one. ``python -m p2p.worker.nvml > recording.json`` records this
 machine.
 
 Every call may block for as long as a broken driver likes, so only the thread of `p2p.worker.gpu.sampler` makes them.
@@ -580,7 +580,3 @@ def main(write: Callable[[str], Any] = sys.stdout.write) -> int:
         return 1
     write(json.dumps(body, indent=1) + "\n")
     return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
