@@ -16,6 +16,12 @@ what `p2pctl` and the dashboard say. Whoever reads one is tired, may not know th
 
 from __future__ import annotations
 
+import re
+import time
+
+# Control characters (C0, DEL, C1), line and paragraph separators, and characters that change the writing direction.
+_STEERING = re.compile("[\x00-\x1f\x7f-\x9f\u2028\u2029\u200e\u200f\u202a-\u202e\u2066-\u2069\ud800-\udfff]")
+
 
 def span(seconds: float) -> str:
     """A duration in the largest unit that fits: ``3.2 s``, ``45 min``, ``7 h``."""
@@ -36,3 +42,32 @@ def size(mb: float) -> str:
 def count(number: int, noun: str) -> str:
     """``1 job``, ``2 jobs``."""
     return f"{number} {noun}{'s' * (number != 1)}"
+
+
+def size_of(size: float) -> str:
+    """``1.3 GB``"""
+    for unit in ("B", "kB", "MB", "GB"):
+        if size < 999.5:
+            return f"{size:.0f} {unit}" if unit == "B" or size >= 99.95 else f"{size:.3g} {unit}"
+        size /= 1000
+    return f"{size:.3g} TB"
+
+
+def files_of(count: int) -> str:
+    """``1 file``, ``1,234 files``"""
+    return f"{count:,} file{'s' * (count != 1)}"
+
+
+def clock(unix: float) -> str:
+    """Local time with its zone."""
+    return time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(unix))
+
+
+def last_line(text: str) -> str:
+    """In a traceback, this line has the exception."""
+    return text.rstrip().rpartition("\n")[2].strip()
+
+
+def plain(text: object) -> str:
+    """Untrusted text on one line, with control characters escaped."""
+    return _STEERING.sub(lambda m: " " if m[0] in "\n\t" else repr(m[0])[1:-1], str(text))

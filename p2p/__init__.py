@@ -8,6 +8,7 @@ Folders, in the order in which a job passes through them:
 - `cluster`: the node among others. Who is alive, the links between nodes, how a cluster begins and who votes.
 - `loops`: background work, one file a loop: pull jobs, reap lost ones, keep the queue stocked.
 - `worker`: what this machine has, what is free, and what a job's process gets.
+- `files`: the format of a folder, and how it is sent and fetched. `filestore`: how nodes store and replicate folders.
 - `engines`: starts Dask, Ray and torchrun in jobs.
 - `runner`: the process beside the node that starts, watches and ends jobs. It outlives the node.
 - `status`, `metrics`, `alerting`: what a node reports to people, to Prometheus and to a receiver of alerts.

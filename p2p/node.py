@@ -64,11 +64,11 @@ from p2p.cluster.cluster import Cluster, ClusterCallbacks
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.peer_client import PeerClient
 from p2p.cluster.releases import voters_below
-from p2p.files import job_storage
-from p2p.files.archive import Archive
-from p2p.files.bucket import open_bucket
-from p2p.files.node_files import NodeFiles
-from p2p.files.store import Store
+from p2p.filestore import job_storage
+from p2p.filestore.archive import Archive
+from p2p.filestore.bucket import open_bucket
+from p2p.filestore.node_files import NodeFiles
+from p2p.filestore.store import Store
 from p2p.histograms import Traffic
 from p2p.ids import Index, NodeId
 from p2p.loops import alert_watch as alert_loops

@@ -1,8 +1,8 @@
 """Deletes the files of finished jobs when nodes need the space, and warns before unfetched outputs are deleted.
 
-Each node reports how many bytes it lacks beyond what it can drop itself (`p2p.files.keeper`). The start of a warning is
-stored in the queue, so a change of leader does not restart its day. An explicit count limit does not wait for a
-warning: its alert starts when jobs are close to the limit, and a second alert names those deleted unfetched.
+Each node reports how many bytes it lacks beyond what it can drop itself (`p2p.filestore.keeper`). The start of a
+warning is stored in the queue, so a change of leader does not restart its day. An explicit count limit does not wait
+for a warning: its alert starts when jobs are close to the limit, and a second alert names those deleted unfetched.
 """
 
 from __future__ import annotations

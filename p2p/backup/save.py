@@ -7,13 +7,13 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import compress
 from typing import Protocol
 
-from p2p.files.archive import Archive, BadObject, chunk_key, in_parallel, tree_key
 from p2p.files.content import digest_of, digests_of, read_fully
 from p2p.files.download import BATCH_SPANS, MOST_BATCH_BYTES, TRIES, Stopped, Unavailable, fetch_tree
 from p2p.files.link import Address, LinkBroken, LinkRefused, Links, read_into
 from p2p.files.parts import Part, Parts, batches, ranges
 from p2p.files.scan import Scanned
 from p2p.files.tree import Tree
+from p2p.filestore.archive import Archive, BadObject, chunk_key, in_parallel, tree_key
 
 STATE, TREE_LIST = "state.db", "trees.txt"  # the files in a copy of the queue
 PARALLEL_TREES = 4

@@ -20,10 +20,10 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from p2p.cli import outcome
+from coordination.jobs import outcome
+from coordination.wording import clock
 from p2p.cli.client import Client, CliError, Failed, Unreachable
 from p2p.cli.output import jobs as show_jobs
-from p2p.cli.output.cluster import clock
 
 BRIEF_SECONDS = 10.0  # the patience of `Output.copy`: long enough for an election, or a restart
 PATIENCE_SECONDS = 120.0

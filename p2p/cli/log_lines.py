@@ -9,10 +9,10 @@ from contextlib import suppress
 from typing import Any
 from urllib.parse import quote
 
-from p2p.cli import outcome
+from coordination.jobs import outcome
+from coordination.wording import last_line
 from p2p.cli.client import Client, CliError
 from p2p.cli.follow import Contact, Output, Part, Say, Sink, Source, get_with_retries
-from p2p.cli.output.cluster import last_line
 from p2p.cli.pages import pages
 
 LOOK_SECONDS, LONGEST_SECONDS = 0.5, 10.0

@@ -14,9 +14,9 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
+from coordination.wording import size_of
 from p2p.cli.client import Client, CliError, Usage, ask_until
 from p2p.cli.output.terminal import Bar
-from p2p.cli.transfers import size_of
 
 KIND, PROMOTED = "model", "promoted"
 MOST_AT_ONCE = 16

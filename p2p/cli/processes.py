@@ -9,8 +9,8 @@ from functools import partial
 from typing import Any
 from urllib.parse import quote, urlencode
 
+from coordination.wording import size_of, span
 from p2p.cli.client import Client, CliError
-from p2p.cli.output.cluster import size_of, span
 from p2p.cli.output.terminal import Table, plain
 from p2p.cli.parallel import at_once
 

@@ -18,6 +18,7 @@ from typing import Any
 import apsw
 
 from coordination.queue import commands
+from coordination.wording import clock
 from p2p.cli.client import Failed, Usage
 from p2p.cli.output import cluster as show
 from p2p.ids import Index, NodeId, node_of
@@ -129,7 +130,7 @@ def lines(report: JsonObject) -> list[str]:
     node, others = report["node"], ", ".join(report["others"]) or "nobody else"
     committed, last = report["committed_index"], report["last_index"]
     newest = report["newest_command"]
-    when = f"; the newest is {show.age(time.time() - newest)} ({show.clock(newest)})" if newest else ""
+    when = f"; the newest is {show.age(time.time() - newest)} ({clock(newest)})" if newest else ""
     found = [
         f"{node} holds entries up to {last} of term {report['last_term']} of cluster {report['old_cluster']}{when}.",
         f"Kept: up to {committed} for certain acknowledged"

@@ -20,13 +20,13 @@ from typing import Any
 from weakref import WeakSet
 
 from coordination.leader.lost_files import reports_loss
+from coordination.wording import files_of, size_of
 from p2p.cli.client import Client, CliError, Failed, Unreachable, Usage
 from p2p.cli.follow import BRIEF_SECONDS, Contact
-from p2p.cli.landing import Landed, Wanted, land
 from p2p.cli.output import terminal
 from p2p.cli.output.byte_bar import Bytes, counting
-from p2p.cli.output.cluster import files_of, size_of
 from p2p.files.download import Unavailable
+from p2p.files.landing import Landed, Wanted, land
 from p2p.files.link import Address, Link, LinkBroken, LinkRefused
 from p2p.files.remembered import RememberedFolder, usual_place
 from p2p.files.scan import Scanned, scan

@@ -6,11 +6,13 @@ import logging
 import time
 from pathlib import Path
 
-from p2p.cli import outcome
-from p2p.cli.fetch_record import FinalResult, final_result, request_bodies
-from p2p.cli.job_changes import JobChanges, JsonObject, record_of
-from p2p.cli.landing import land
-from p2p.cli.results import (
+from coordination.jobs import outcome
+from p2p.client.connection import Connection
+from p2p.files.download import Unavailable
+from p2p.files.fetch_record import FinalResult, final_result, request_bodies
+from p2p.files.job_changes import JobChanges, JsonObject, record_of
+from p2p.files.landing import land
+from p2p.files.results import (
     TRIES,
     Choice,
     Nothing,
@@ -20,8 +22,6 @@ from p2p.cli.results import (
     left_by,
     why_nothing,
 )
-from p2p.client.connection import Connection
-from p2p.files.download import Unavailable
 from p2p.files.selection import Selection
 
 log = logging.getLogger(__name__)

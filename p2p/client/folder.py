@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from coordination.errors import InvalidInput, NodeUnreachable, Refused
-from p2p.cli.output.cluster import size_of
+from coordination.wording import size_of
 from p2p.client.connection import Connection
 from p2p.files.link import Link, LinkBroken, LinkRefused
 from p2p.files.remembered import RememberedFolder, usual_place

@@ -15,9 +15,9 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
 from p2p.files.content import CHUNK_BYTES, digest_of
+from p2p.files.incoming import BadPart, Incoming
 from p2p.files.link import Address, Link, LinkBroken, LinkRefused, Links, read_into
 from p2p.files.parts import batches, ranges
-from p2p.files.store import BadPart, Incoming
 from p2p.files.tree import MAX_BYTES, BadTree, Tree, decode
 
 FIRST_BATCH_BYTES, MOST_BATCH_BYTES = 8 << 20, 32 << 20

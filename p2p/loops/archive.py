@@ -22,12 +22,12 @@ from p2p.alerting.detectors.archive_leader import LeaderCheck
 from p2p.backup.prune import HOUR, expired, prune
 from p2p.backup.queue_copy import QueueCopy, copy_queue
 from p2p.backup.save import FolderSource, NodeSource, Saver, named_trees
-from p2p.files.archive import Archive, BadObject, Manifest, NotOwner, in_thread
-from p2p.files.bucket import BucketError
 from p2p.files.download import Stopped, Unavailable
 from p2p.files.durable import delete
 from p2p.files.link import Links
-from p2p.files.node_files import NodeFiles
+from p2p.filestore.archive import Archive, BadObject, Manifest, NotOwner, in_thread
+from p2p.filestore.bucket import BucketError
+from p2p.filestore.node_files import NodeFiles
 from p2p.loops.base import Loop
 
 log = logging.getLogger(__name__)

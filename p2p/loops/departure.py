@@ -2,7 +2,7 @@
 
 Three things happen concurrently. The node announces ``leaving`` by gossip, upon which the autopilot moves its
 leadership and its vote. Its jobs finish, or save and move. Its files are copied to nodes that stay
-(`p2p.files.evacuation`). What remains of all this goes to the log and to the leader.
+(`p2p.filestore.evacuation`). What remains of all this goes to the log and to the leader.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from coordination.leader.departures import DepartureOrder, Remaining
 from p2p.cluster.membership.member import Member
 from p2p.cluster.transient import TRANSIENT_ERRORS
 from p2p.cluster.voter_admin import VoteNeeded
-from p2p.files.evacuation import Evacuation, Shortfall
-from p2p.files.node_files import NodeFiles
+from p2p.filestore.evacuation import Evacuation, Shortfall
+from p2p.filestore.node_files import NodeFiles
 from p2p.loops.base import Loop
 from p2p.loops.worker_pull import WorkerPullLoop
 

@@ -3,7 +3,7 @@ their share of its disk.
 
 The leader raises the first two, because it knows which node has what. New files, and those of a node that has just
 died, normally get their copies soon (`p2p.loops.file_copies`), so only a lasting shortfall is an alert. A loss is
-reported immediately. The disk alert means that `p2p.files.keeper` found too little to delete.
+reported immediately. The disk alert means that `p2p.filestore.keeper` found too little to delete.
 
 The leader also runs `file_expiry` here, and raises its warning about unfetched outputs.
 """
@@ -24,7 +24,7 @@ from coordination.leader.lost_files import LOST, Absence
 from coordination.reads.file_owners import INPUTS, LOGS, NAME, OUTPUTS, SCHEDULE, SNAPSHOT, Owner
 from coordination.reads.files import Version
 from coordination.scheduling.space import shortage
-from p2p.files.node_files import NodeFiles
+from p2p.filestore.node_files import NodeFiles
 from p2p.loops.base import Loop
 
 NAMES, DISK = "files", "file_store"  # the sources of the alerts

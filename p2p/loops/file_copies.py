@@ -3,8 +3,8 @@
 Only the leader does this, from what the nodes have reported to it. A *survey* compares every needed tree with its
 holders. It yields a backlog of trees to copy, the ones with the fewest copies first, and tells `FileHolders` which
 trees are missing and which have surplus copies. Whenever a copy finishes, the next one in the backlog starts. The
-leader only chooses the node (`p2p.files.takers`), which then fetches the tree from its holders. The small trees of a
-long backlog are copied in bundles (`p2p.files.bulk_copies`).
+leader only chooses the node (`p2p.filestore.takers`), which then fetches the tree from its holders. The small trees of
+a long backlog are copied in bundles (`p2p.filestore.bulk_copies`).
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ from coordination.leader.file_holders import FileHolders
 from coordination.leader.lost_files import AWAY, LOST, UNKNOWN, Absence
 from coordination.scheduling.space import shortage
 from p2p.cluster.membership.member import Member, State
-from p2p.files.bulk_copies import BulkCopies
 from p2p.files.download import Unavailable
-from p2p.files.node_files import NodeFiles
-from p2p.files.takers import SPOT, Taker, is_leaving, preference, risk_of
+from p2p.filestore.bulk_copies import BulkCopies
+from p2p.filestore.node_files import NodeFiles
+from p2p.filestore.takers import SPOT, Taker, is_leaving, preference, risk_of
 from p2p.ids import NodeId
 from p2p.loops.base import Loop
 

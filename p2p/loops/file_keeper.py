@@ -7,10 +7,10 @@ from collections.abc import Awaitable, Callable, Collection, Iterable
 
 from coordination.errors import Refused, in_words
 from p2p.cluster.transient import TRANSIENT_ERRORS
-from p2p.files.eviction import evictable
-from p2p.files.keeper import NO_LEADER, Keeper
-from p2p.files.node_files import NodeFiles
-from p2p.files.store import Held
+from p2p.filestore.eviction import evictable
+from p2p.filestore.keeper import NO_LEADER, Keeper
+from p2p.filestore.node_files import NodeFiles
+from p2p.filestore.store import Held
 from p2p.loops.base import Loop
 
 INTERVAL_SECONDS = 300.0

@@ -7,7 +7,7 @@ import secrets
 from coordination.leader.file_holders import FilesReport
 from coordination.scheduling.space import shortage
 from p2p.cluster.leader_tracker import LeaderTracker
-from p2p.files.node_files import NodeFiles
+from p2p.filestore.node_files import NodeFiles
 from p2p.loops.base import Loop
 
 INTERVAL_SECONDS = 2.0

@@ -19,7 +19,7 @@ from coordination.reads.reader import QueueReader
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.peer_client import PeerClient
-from p2p.files.node_files import NodeFiles
+from p2p.filestore.node_files import NodeFiles
 from p2p.histograms import Traffic
 from p2p.loops.base import Loop
 from p2p.metrics.catalogue import MAX_KINDS, OTHER, REASONS

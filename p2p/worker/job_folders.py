@@ -135,7 +135,7 @@ def delete_attempts(root: Path, may_go: Callable[[str, int], bool]) -> int:
 
 
 def _delete(folder: Path) -> None:
-    """An attempt that `p2p.files.job_storage` could not move is a link to a folder of the same name."""
+    """An attempt that `p2p.filestore.job_storage` could not move is a link to a folder of the same name."""
     with suppress(OSError):
         if folder.is_symlink():
             link, folder = folder, folder.readlink()

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from p2p.backup.prune import HOUR, expired
-from p2p.files.archive import ManifestKey, chunk_key
 from p2p.files.content import CHUNK_BYTES, digest_of
+from p2p.filestore.archive import ManifestKey, chunk_key
 from tests.support.cli import DONE, REFUSED, USAGE, p2pctl
 from tests.support.nodes import NodeProcess, wait_until
 

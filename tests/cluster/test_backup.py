@@ -12,8 +12,8 @@ import pytest
 import yaml
 
 from config.settings import ArchiveSettings
-from p2p.files.archive import chunk_key
 from p2p.files.content import digest_of
+from p2p.filestore.archive import chunk_key
 from tests.support.cli import DONE, REFUSED, USAGE, p2pctl
 from tests.support.documents import Page, run
 from tests.support.nodes import QUICK, NodeProcess

@@ -19,7 +19,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from p2p.cli.landing import Wanted, land
+from p2p.files.landing import Wanted, land
 from p2p.files.link import address
 from tests.support.cli import DONE, begin
 from tests.support.inside import p2pctl

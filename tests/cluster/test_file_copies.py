@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 import yaml
 
-from p2p.cli.landing import Wanted, land
+from p2p.files.landing import Wanted, land
 from p2p.files.link import Address, Link, address
 from p2p.files.scan import Scanned, scan
 from p2p.files.upload import upload

@@ -52,6 +52,7 @@ CAMPAIGNS = {
             *(
                 "p2p/loops/*",
                 "p2p/files/*",
+                "p2p/filestore/*",
                 "coordination/queue/*",
                 "tests/cluster/*crash*",
             ),

@@ -63,7 +63,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/files/incoming.py",
         "        except OSError:\n            if self._lacks(id):\n",
         "        except OSError:\n            if True:\n",
-        "tests/unit/p2p/files/test_store.py::test_two_that_take_the_same_file_do_not_disturb_each_other",
+        "tests/unit/p2p/filestore/test_store.py::test_two_that_take_the_same_file_do_not_disturb_each_other",
     ),
     "the data of a node travel with the folder that they lie in": Fault(
         "8c4f1cd",

@@ -10,10 +10,10 @@ from typing import NamedTuple
 from aiohttp import web
 
 from p2p.api.server.errors import Problem
-from p2p.files.archive import Archive, BadObject, in_parallel, in_thread
-from p2p.files.bucket import BucketError
 from p2p.files.content import CHUNK_BYTES, digests_of
 from p2p.files.tree import Entry
+from p2p.filestore.archive import Archive, BadObject, in_parallel, in_thread
+from p2p.filestore.bucket import BucketError
 
 log = logging.getLogger(__name__)
 

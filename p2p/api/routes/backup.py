@@ -15,7 +15,7 @@ from p2p.api.server.errors import Problem
 from p2p.api.server.operation import operation
 from p2p.backup.queue_copy import QueueCopy, copy_queue
 from p2p.files.durable import delete
-from p2p.files.node_files import NodeFiles
+from p2p.filestore.node_files import NodeFiles
 from p2p.raft.recovery import state_path
 from p2p.raft.storage.room import is_full
 

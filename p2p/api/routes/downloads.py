@@ -23,10 +23,10 @@ from p2p.api.server.context import context
 from p2p.api.server.errors import Problem
 from p2p.api.server.file_body import Piece, send
 from p2p.api.server.relay import NO_HEADERS
-from p2p.files.archive import Archive
 from p2p.files.link import BYTES
-from p2p.files.store import Missing, Store
 from p2p.files.tree import Entry, Tree, shown
+from p2p.filestore.archive import Archive
+from p2p.filestore.store import Missing, Store
 
 routes = web.RouteTableDef()
 

@@ -20,8 +20,8 @@ from p2p.api.server.leader_lookup import from_leader
 from p2p.cluster.peer_client import PeerRefused
 from p2p.cluster.releases import is_below, voters_below
 from p2p.files.download import Unavailable
-from p2p.files.store import Missing
-from p2p.files.tree_reader import TreeReader
+from p2p.filestore.store import Missing
+from p2p.filestore.tree_reader import TreeReader
 from p2p.ids import NodeId
 from p2p.runner.stream import Stream
 from p2p.worker.log_trees import StoredAttempt, written_in

@@ -24,12 +24,12 @@ from p2p.api.server.errors import Problem
 from p2p.api.server.file_body import Piece, send
 from p2p.api.server.relay import DIRECT, NO_HEADERS, NOT_HERE, elsewhere, relay
 from p2p.cluster.releases import voters_below
-from p2p.files import bundles
-from p2p.files.archive import Archive, in_thread
 from p2p.files.link import BYTES
 from p2p.files.parts import BadParts, Part, Parts, ranges
-from p2p.files.store import BadPart, Incoming, Missing
 from p2p.files.tree import MAX_BYTES, ROOT, BadTree, Tree, decode
+from p2p.filestore import bundles
+from p2p.filestore.archive import Archive, in_thread
+from p2p.filestore.store import BadPart, Incoming, Missing
 from p2p.raft.storage.room import is_full
 
 routes = web.RouteTableDef()
@@ -261,7 +261,7 @@ async def verify(request: web.Request) -> web.StreamResponse:
 
 @routes.get("/trees")
 async def bundle(request: web.Request) -> web.Response:
-    """The small trees among ?roots= that this node has, as a bundle (`p2p.files.bundles`)."""
+    """The small trees among ?roots= that this node has, as a bundle (`p2p.filestore.bundles`)."""
     files = context(request).files
     return web.Response(body=await files.run(bundles.pack, files.store, _roots_of(request)), content_type=BYTES)
 

@@ -29,7 +29,7 @@ from p2p.api.server.operation import CONSISTENCY, MIN_INDEX
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
-from p2p.files.node_files import NodeFiles
+from p2p.filestore.node_files import NodeFiles
 from p2p.histograms import Traffic
 from p2p.loops.process_watch import JobView
 from p2p.raft.driver import View

@@ -1,4 +1,4 @@
-"""Sends bytes of this node's files (`p2p.files.store`) as the body of an answer.
+"""Sends bytes of this node's files (`p2p.filestore.store`) as the body of an answer.
 
 Large pieces go from the page cache to the socket without passing through this process. What is not in that cache is
 read by a thread first: the event loop has heartbeats to send, and must not wait for a disk. Small pieces are read by a
@@ -24,7 +24,7 @@ from aiohttp import web
 
 from p2p import syscalls
 from p2p.files.content import read_fully
-from p2p.files.node_files import NodeFiles
+from p2p.filestore.node_files import NodeFiles
 
 log = logging.getLogger(__name__)
 

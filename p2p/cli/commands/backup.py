@@ -14,6 +14,7 @@ from typing import Annotated
 import typer
 
 from config.settings import NODE_ID
+from coordination.wording import clock, size_of
 from p2p.backup.prune import prune
 from p2p.backup.save import NodeSource, Saver, named_trees
 from p2p.cli import cluster_requests as orders
@@ -22,10 +23,10 @@ from p2p.cli.client import Client, Failed, Usage
 from p2p.cli.output import cluster as show
 from p2p.cli.output.byte_bar import counting
 from p2p.cli.output.terminal import plain
-from p2p.files.archive import Archive, BadObject, Manifest
-from p2p.files.bucket import BucketError, open_bucket
 from p2p.files.download import Unavailable
 from p2p.files.link import Links
+from p2p.filestore.archive import Archive, BadObject, Manifest
+from p2p.filestore.bucket import BucketError, open_bucket
 
 app = typer.Typer()
 COPY_SECONDS = 300.0  # for the leader to copy a large queue
@@ -100,7 +101,7 @@ def backup(
     lines += [f"NOT SAVED: {trees[root]}: {why}" for root, why in missing.items()]
     lines.append(
         f"{f'backup {number} in' if number else 'verified'} {archive.name}: the queue at entry {copy['applied']} and "
-        f"{len(trees) - len(missing)} of {len(trees)} file sets; uploaded {show.size_of(saver.uploaded_bytes)}"
+        f"{len(trees) - len(missing)} of {len(trees)} file sets; uploaded {size_of(saver.uploaded_bytes)}"
     )
     if keep is not None and number is not None:
         if missing:
@@ -192,7 +193,7 @@ def restore(
     lines = [
         *done.skipped,
         *(f"NOT RESTORED: {trees[root]}: {why}" for root, why in done.failed.items()),
-        f"restored backup {done.number} from {show.clock(taken_at)} ({show.age(time.time() - taken_at)}): "
+        f"restored backup {done.number} from {clock(taken_at)} ({show.age(time.time() - taken_at)}): "
         f"the queue at entry {done.manifest.applied} and {files}",
         f"{node} is the only voter of the new cluster {done.cluster}. Start it with:",
         f"  p2pctl node start --node-id {node} --data-dir {shlex.quote(str(data_dir))}",

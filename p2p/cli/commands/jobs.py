@@ -8,7 +8,8 @@ from urllib.parse import quote, urlencode
 
 import typer
 
-from p2p.cli import outcome, pages, processes
+from coordination.jobs import outcome
+from p2p.cli import pages, processes
 from p2p.cli.call import Answer, Call, JsonObject, order
 from p2p.cli.client import Client, CliError, Failed, Usage
 from p2p.cli.complete import a_group, a_job, a_kind, a_node, a_state

@@ -11,7 +11,7 @@ from p2p.cli.client import Failed
 from p2p.cli.commands.jobs import Ids
 from p2p.cli.ids import full_ids
 from p2p.cli.output.terminal import plain
-from p2p.cli.results import record_batches
+from p2p.files.results import record_batches
 
 app = typer.Typer()
 

@@ -11,7 +11,8 @@ from urllib.parse import quote
 
 import typer
 
-from p2p.cli import log_lines, outcome, processes
+from coordination.jobs import outcome
+from p2p.cli import log_lines, processes
 from p2p.cli.call import Answer, Call, JsonObject, order
 from p2p.cli.client import Client, CliError, Failed, Usage
 from p2p.cli.commands.jobs import Id, Ids

@@ -8,6 +8,7 @@ from urllib.parse import quote
 
 import typer
 
+from coordination.wording import count, size_of
 from p2p.cli.call import Answer, Call, JsonObject, order
 from p2p.cli.client import Client, CliError, Failed
 from p2p.cli.commands.logs import say, time_of
@@ -15,7 +16,6 @@ from p2p.cli.complete import a_node
 from p2p.cli.follow import Contact
 from p2p.cli.output import queue as show_queue
 from p2p.cli.output import terminal
-from p2p.cli.output.cluster import count, size_of
 from p2p.cli.output.terminal import plain
 
 app = typer.Typer()

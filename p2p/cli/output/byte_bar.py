@@ -13,8 +13,8 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from coordination.wording import size_of
 from p2p.cli.output import terminal
-from p2p.cli.output.cluster import size_of
 
 SHOWN_AFTER_SECONDS = 1.0
 DRAW_SECONDS = 0.1

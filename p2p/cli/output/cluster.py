@@ -3,11 +3,11 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 from typing import Any
 
 from coordination.troubles import lasting
+from coordination.wording import clock
 from coordination.wording import count as count
 from coordination.wording import span as span
 from p2p.cli.output.terminal import Table, plain
@@ -164,32 +164,8 @@ def gone_for(member: JsonObject) -> str:
     )
 
 
-def clock(unix: float) -> str:
-    """Local time with its zone."""
-    return time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(unix))
-
-
 def _number(value: Any) -> str:
     return "-" if value is None else str(value)
-
-
-def size_of(size: float) -> str:
-    """``1.3 GB``"""
-    for unit in ("B", "kB", "MB", "GB"):
-        if size < 999.5:
-            return f"{size:.0f} {unit}" if unit == "B" or size >= 99.95 else f"{size:.3g} {unit}"
-        size /= 1000
-    return f"{size:.3g} TB"
-
-
-def files_of(count: int) -> str:
-    """``1 file``, ``1,234 files``"""
-    return f"{count:,} file{'s' * (count != 1)}"
-
-
-def last_line(text: str) -> str:
-    """Of a traceback this has the error."""
-    return text.rstrip().rpartition("\n")[2].strip()
 
 
 def age(seconds: float) -> str:

@@ -10,12 +10,13 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
+from coordination.jobs import outcome
 from coordination.reads.progress import WAITS_FOR_UPGRADE
-from p2p.cli import outcome
+from coordination.wording import clock, files_of, last_line, size_of, span
 from p2p.cli.output.arrays import members, name_of, time_left
-from p2p.cli.output.cluster import age, clock, files_of, last_line, size_of, span
+from p2p.cli.output.cluster import age
 from p2p.cli.output.terminal import Table, plain
-from p2p.cli.results import deletion
+from p2p.files.results import deletion
 
 JsonObject = dict[str, Any]
 _HEAD = ("ID", "STATE", "KIND", "NODE", "AGE", "TIME", "TRY", "FILES", "NAME", "COMMAND", "DETAILS")

@@ -8,7 +8,8 @@ import time
 from typing import Any
 
 from coordination.troubles import worst_first
-from p2p.cli.output.cluster import age, clock, copy_age, count, departures, gone_for, last_line, span
+from coordination.wording import clock, count, last_line, span
+from p2p.cli.output.cluster import age, copy_age, departures, gone_for
 from p2p.cli.output.terminal import Table, plain
 
 JsonObject = dict[str, Any]

@@ -21,11 +21,10 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any, TextIO
 
+from coordination.wording import plain as plain
 from p2p.cli.output.widths import beginning, told_apart
 from p2p.cli.output.widths import width as _width
 
-# Control characters (C0, DEL, C1), line and paragraph separators, and characters that change the writing direction.
-_STEERING = re.compile("[\x00-\x1f\x7f-\x9f\u2028\u2029\u200e\u200f\u202a-\u202e\u2066-\u2069\ud800-\udfff]")
 _BOLD, _DIM, _RED, _GREEN, _YELLOW, _CYAN = "1", "2", "31", "32", "33", "36"
 STYLES = {
     "alive": _GREEN, "completed": _GREEN, "running": _CYAN, "claimed": _CYAN, "leader": _BOLD,
@@ -66,11 +65,6 @@ class Table:
         kept = [at for at, name in enumerate(head) if name not in names]
         rows = [[row[from_.get(at, at) if row[at] == NOTHING else at] for at in kept] for row in self.rows]
         return replace(self, head=[head[at] for at in kept], rows=rows)
-
-
-def plain(text: Any) -> str:
-    """Untrusted text on one line, with control characters escaped."""
-    return _STEERING.sub(lambda m: " " if m[0] in "\n\t" else repr(m[0])[1:-1], str(text))
 
 
 def colours(stream: TextIO) -> bool:

@@ -20,9 +20,9 @@ from coordination.queue.commands import SETUP_FAILED, UNSPENT
 from coordination.queue.file_table import Outputs
 from p2p.files import outside_links
 from p2p.files.download import Unavailable
-from p2p.files.node_files import Copies, NodeFiles
-from p2p.files.store import BadPart, Missing
 from p2p.files.tree import BadTree
+from p2p.filestore.node_files import Copies, NodeFiles
+from p2p.filestore.store import BadPart, Missing
 from p2p.runner.client import AttemptReport
 from p2p.worker.agent.job_outputs import outputs_of
 from p2p.worker.agent.job_setup import SetupFailed

@@ -20,8 +20,8 @@ from coordination import job_warnings
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.queue.commands import AttemptLog
 from p2p.cluster.transient import TRANSIENT_ERRORS
-from p2p.files.node_files import NodeFiles
-from p2p.files.store import Missing
+from p2p.filestore.node_files import NodeFiles
+from p2p.filestore.store import Missing
 from p2p.raft.driver import Overloaded
 from p2p.runner.client import AttemptReport
 from p2p.worker.agent.pending_logs import LogSource, PendingLogs

@@ -10,8 +10,8 @@ import os
 
 from coordination import job_warnings
 from coordination.queue.file_table import Outputs
-from p2p.files.store import Store
 from p2p.files.tree import BadTree, tree_of
+from p2p.filestore.store import Store
 from p2p.worker.agent.undeclared import UndeclaredFiles, may_fall_back
 from p2p.worker.allocations import LocalJob
 from p2p.worker.snapshots.capture import merged

@@ -22,9 +22,9 @@ from typing import NamedTuple
 from p2p.files import outside_links
 from p2p.files.content import digest_of
 from p2p.files.durable import delete, sync_file_system
-from p2p.files.node_files import NodeFiles
-from p2p.files.shared_work import SharedWork
-from p2p.files.unpack import unpack
+from p2p.filestore.node_files import NodeFiles
+from p2p.filestore.shared_work import SharedWork
+from p2p.filestore.unpack import unpack
 from p2p.worker import side_process, uv_guard
 from p2p.worker.allocations import LocalJob, read_end
 from p2p.worker.job_environment import VENV

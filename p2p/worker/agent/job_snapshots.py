@@ -20,7 +20,7 @@ from coordination.queue.commands import UNSPENT, Began
 from coordination.queue.snapshot_table import COMPLETED, FAILED, STOPPED
 from p2p.files.download import Unavailable
 from p2p.files.durable import delete
-from p2p.files.node_files import NodeFiles
+from p2p.filestore.node_files import NodeFiles
 from p2p.raft.driver import Overloaded
 from p2p.runner.client import AttemptReport
 from p2p.runner.processes import Stat

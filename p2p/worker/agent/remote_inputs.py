@@ -18,11 +18,11 @@ from typing import Any, NamedTuple
 
 from p2p.files.content import digest_of
 from p2p.files.download import Unavailable
-from p2p.files.node_files import NodeFiles
-from p2p.files.remote_fetch import ANSWER, CONTENT, ORDER, shown
 from p2p.files.scan import scan
-from p2p.files.shared_work import SharedWork
 from p2p.files.tree import BadTree
+from p2p.filestore.node_files import NodeFiles
+from p2p.filestore.remote_fetch import ANSWER, CONTENT, ORDER, shown
+from p2p.filestore.shared_work import SharedWork
 from p2p.startup import import_path
 from p2p.worker import job_environment, side_process
 
@@ -66,7 +66,7 @@ class RemoteInputs:
             if 0 <= age < (FRESH_SECONDS if copy.mark else UNMARKED_SECONDS):
                 return copy.root
         await self._files.run(_order, folder, url, copy.mark if copy is not None else "")
-        command = [*import_path.isolated_command("p2p.files.remote_fetch"), str(folder)]
+        command = [*import_path.isolated_command("p2p.filestore.remote_fetch"), str(folder)]
         env = job_environment.environment(os.environ)
         await side_process.run(command, env=env, cwd=folder, log=folder / LOG, seconds=None)
         root = await self._files.run(self._take, url, folder, copy)

@@ -13,9 +13,9 @@ import msgpack
 
 from coordination import job_warnings
 from p2p.files.download import Unavailable
-from p2p.files.node_files import NodeFiles
-from p2p.files.store import Missing
 from p2p.files.tree import BadTree
+from p2p.filestore.node_files import NodeFiles
+from p2p.filestore.store import Missing
 from p2p.worker.allocations import LocalJob
 from p2p.worker.snapshots.activity import Borrowed
 from p2p.worker.snapshots.places import Place, Places, user_path

@@ -16,15 +16,15 @@ from pathlib import Path
 
 from coordination import job_warnings
 from coordination.jobs.job import INPUT_MODE
-from p2p.files.copy_folder import copy_folder
 from p2p.files.durable import delete
-from p2p.files.input_paths import PathBlocked, make_parents, remove_conflicts
-from p2p.files.keeper import NoRoom
-from p2p.files.node_files import NodeFiles
-from p2p.files.shared_folder import SINGLE
-from p2p.files.store import Missing
 from p2p.files.tree import Tree
-from p2p.files.unpack import unpack
+from p2p.filestore.copy_folder import copy_folder
+from p2p.filestore.input_paths import PathBlocked, make_parents, remove_conflicts
+from p2p.filestore.keeper import NoRoom
+from p2p.filestore.node_files import NodeFiles
+from p2p.filestore.shared_folder import SINGLE
+from p2p.filestore.store import Missing
+from p2p.filestore.unpack import unpack
 from p2p.worker import input_notes, overlays
 from p2p.worker.agent import input_copies
 from p2p.worker.agent.input_copies import InputCopies, disk_bytes

@@ -12,12 +12,12 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from p2p.files.weights import is_weights
 from p2p.worker.snapshots import half_saves, names
 from p2p.worker.snapshots.growth import Growth
 from p2p.worker.snapshots.half_saves import Sign
 from p2p.worker.snapshots.places import Listing, Places, Stamp, user_path
 from p2p.worker.snapshots.rhythm import Change, Rhythm
+from p2p.worker.snapshots.weights import is_weights
 from p2p.worker.snapshots.writers import Writers
 
 # A file that stays open for so long, and grows more slowly than a save would, is not being saved: a memory map, say.

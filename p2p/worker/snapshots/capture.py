@@ -17,8 +17,8 @@ from pathlib import Path
 from p2p.files.content import CHUNK_BYTES
 from p2p.files.durable import delete, write_behind
 from p2p.files.scan import scan
-from p2p.files.store import Store
 from p2p.files.tree import BadTree, Entry, Tree, tree_of
+from p2p.filestore.store import Store
 from p2p.syscalls import READ_NO_FOLLOW, copy_range
 from p2p.worker.snapshots import manifest
 from p2p.worker.snapshots.growth import ends_with

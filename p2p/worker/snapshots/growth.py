@@ -5,10 +5,10 @@ from __future__ import annotations
 import os
 from dataclasses import dataclass
 
-from p2p.files.weights import is_weights
 from p2p.syscalls import READ_NO_FOLLOW
 from p2p.worker.snapshots import names
 from p2p.worker.snapshots.places import Stamp
+from p2p.worker.snapshots.weights import is_weights
 
 TAIL_BYTES = 64
 APPENDS = 3  # of whole lines, after which a file of any name is a log

@@ -8,11 +8,11 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator
 from typing import NamedTuple
 
-from p2p.files.weights import is_weights
 from p2p.syscalls import READ_NO_FOLLOW
 from p2p.worker.snapshots import names
 from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import Listing, user_path
+from p2p.worker.snapshots.weights import is_weights
 
 MOST_READ = 200  # of the changed files, the newest
 ZIP_END_BYTES = 22 + 65_535  # the end record and the longest comment

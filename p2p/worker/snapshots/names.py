@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from functools import lru_cache
 
-from p2p.files.weights import is_weights
+from p2p.worker.snapshots.weights import is_weights
 
 _NUMBERED = re.compile(rb"[A-Za-z0-9]*[0-9][A-Za-z0-9]*(?:\.[0-9]+)*")
 _COUNTED = re.compile(rb"([A-Za-z]+)[0-9]+")

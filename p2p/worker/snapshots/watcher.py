@@ -12,8 +12,8 @@ from typing import NamedTuple
 from coordination.job_warnings import first_of
 from coordination.queue.file_table import Outputs
 from coordination.queue.snapshot_table import COMPLETED, RUNNING, Snapshot
-from p2p.files.store import BadPart
 from p2p.files.tree import BadTree, Tree
+from p2p.filestore.store import BadPart
 from p2p.worker.snapshots import names
 from p2p.worker.snapshots.activity import Activity, End, Period
 from p2p.worker.snapshots.capture import Capture, Changed, Files

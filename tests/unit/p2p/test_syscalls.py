@@ -18,7 +18,7 @@ from coordination.shared_log import LogEnd, WrittenEvents
 from p2p import syscalls
 from p2p.api.server import file_body
 from p2p.files import durable
-from p2p.files.copy_folder import copy_folder
+from p2p.filestore.copy_folder import copy_folder
 from p2p.runner import processes
 from p2p.syscalls import ProcessHandle, first_ready
 from tests.support.nodes import wait_until

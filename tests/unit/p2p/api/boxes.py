@@ -42,8 +42,8 @@ from p2p.cluster.clocks import Clocks
 from p2p.cluster.leader_tracker import NOBODY, Leader, LeaderTracker
 from p2p.cluster.membership.member import State
 from p2p.cluster.peer_client import PeerClient
-from p2p.files.node_files import NodeFiles
-from p2p.files.store import Store
+from p2p.filestore.node_files import NodeFiles
+from p2p.filestore.store import Store
 from p2p.ids import DiskId, NodeId, Term, voter_id
 from p2p.loops.process_watch import JobView
 from p2p.raft.effects import Config

@@ -7,8 +7,8 @@ import sys
 
 import pytest
 
+from coordination.wording import size_of
 from p2p.cli.output import byte_bar
-from p2p.cli.output.cluster import size_of
 from tests.support.patience import HUNG
 
 

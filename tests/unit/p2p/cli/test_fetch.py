@@ -13,7 +13,7 @@ import pytest
 
 from p2p import Client
 from p2p.cli.commands import fetch as orders_fetch
-from p2p.cli.job_changes import JobChanges
+from p2p.files.job_changes import JobChanges
 from tests.support.cli import Said
 from tests.support.inside import p2pctl
 from tests.unit.p2p.cli.cluster_files import FakeNode, Files, fake_node

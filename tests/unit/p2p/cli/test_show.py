@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from coordination.wording import size_of
 from p2p.cli import cluster_requests as orders
 from p2p.cli.commands import jobs as orders_jobs
 from p2p.cli.output import cluster as show
@@ -179,10 +180,10 @@ def details(record: dict[str, Any]) -> dict[str, str]:
 @pytest.mark.parametrize(
     ("more", "expected"),
     [
-        ({"snapshot": SNAPSHOT}, f"12 s ago, 2 files, {show.size_of(3 << 20)}: p2pctl fetch j"),
+        ({"snapshot": SNAPSHOT}, f"12 s ago, 2 files, {size_of(3 << 20)}: p2pctl fetch j"),
         (
             {"snapshot": {**SNAPSHOT, "final": True}, "attempt": 2},
-            f"12 s ago, 2 files, {show.size_of(3 << 20)}, at the end of attempt 1: p2pctl fetch j",
+            f"12 s ago, 2 files, {size_of(3 << 20)}, at the end of attempt 1: p2pctl fetch j",
         ),
         ({"snapshot": None}, "none yet"),
         ({"snapshot": None, "output_paths": []}, None),

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2p.cli import outcome
+from coordination.jobs import outcome
 from p2p.cli.output import terminal, widths
 from p2p.cli.output.sinks import TerminalFilter
 from p2p.cli.output.terminal import Table

@@ -14,9 +14,9 @@ import pytest
 
 from p2p.cli import transfers as travel
 from p2p.cli.client import Client, CliError, Unreachable
-from p2p.cli.landing import Landed
 from p2p.cli.transfers import Wanted
 from p2p.files import link, staging
+from p2p.files.landing import Landed
 from p2p.files.scan import scan
 from tests.support.patience import HUNG
 

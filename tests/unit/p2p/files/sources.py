@@ -15,8 +15,8 @@ from p2p.files.content import CHUNK_BYTES, read_fully
 from p2p.files.link import Address, address
 from p2p.files.parts import Parts, ranges
 from p2p.files.scan import scan
-from p2p.files.store import Incoming, Store
 from p2p.files.tree import Tree, decode
+from p2p.filestore.store import Incoming, Store
 from tests.support.patience import HUNG
 
 Send = Callable[["Source", int, bytes], bytes]

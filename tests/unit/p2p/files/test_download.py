@@ -12,7 +12,7 @@ import pytest
 from p2p.files import download, link
 from p2p.files.download import Download, Stopped, Unavailable, fetch_tree
 from p2p.files.link import Links
-from p2p.files.store import Incoming, Store
+from p2p.filestore.store import Incoming, Store
 from tests.support.nodes import wait_until
 from tests.support.patience import HUNG
 from tests.unit.p2p.files.sources import Source, sources

@@ -24,8 +24,8 @@ from p2p.worker.agent.job_setup import JobSetup
 from p2p.worker.agent.work_folder import NotPrepared, WorkFolders
 from p2p.worker.allocations import Allocations, LocalJob
 from p2p.worker.job_folders import INPUT_COPIES
-from tests.unit.p2p.files.on_threads import FilesOnThreads
 from tests.unit.p2p.files.trees import look, written
+from tests.unit.p2p.filestore.on_threads import FilesOnThreads
 
 DATA = {"train/a.txt": b"original", "train/same.txt": b"original", "b.bin": b"weights", "empty": b""}
 ACCIDENTS = [

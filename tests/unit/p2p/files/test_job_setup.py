@@ -15,7 +15,7 @@ from p2p.worker.agent import job_setup
 from p2p.worker.agent.job_setup import JobSetup, SetupFailed
 from p2p.worker.allocations import LocalJob
 from tests.support.nodes import wait_until
-from tests.unit.p2p.files.on_threads import FilesOnThreads
+from tests.unit.p2p.filestore.on_threads import FilesOnThreads
 
 
 class Workplace:

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from coordination.jobs.job import JobSpec
-from p2p.cli.output.cluster import size_of
+from coordination.wording import size_of
 from p2p.files import not_sent
 from p2p.files.choose import choose
 from p2p.files.not_sent import NotSent

@@ -14,12 +14,12 @@ from typing import Any
 
 import pytest
 
-from p2p.files import remote_fetch
 from p2p.files.download import Unavailable
+from p2p.filestore import remote_fetch
 from p2p.worker.agent import remote_inputs
 from p2p.worker.agent.remote_inputs import RemoteInputs
 from tests.support.patience import HUNG
-from tests.unit.p2p.files.on_threads import FilesOnThreads
+from tests.unit.p2p.filestore.on_threads import FilesOnThreads
 
 
 class Server(ThreadingHTTPServer):

@@ -8,8 +8,8 @@ from pathlib import Path
 
 from p2p.files.content import CHUNK_BYTES, hash_file
 from p2p.files.scan import Scanned, scan
-from p2p.files.store import Incoming, Store
 from p2p.files.tree import Entry
+from p2p.filestore.store import Incoming, Store
 
 LARGE = bytes(range(256)) * (CHUNK_BYTES // 128) + b"the third chunk"  # of three chunks
 

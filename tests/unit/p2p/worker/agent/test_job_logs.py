@@ -14,8 +14,8 @@ import pytest
 
 from coordination.errors import Refused
 from coordination.scheduling.fit import Offer
-from p2p.files.node_files import Copies
-from p2p.files.store import Store
+from p2p.filestore.node_files import Copies
+from p2p.filestore.store import Store
 from p2p.runner.client import AttemptReport
 from p2p.worker.agent import job_logs
 from p2p.worker.agent.attempt_results import ResultOutbox

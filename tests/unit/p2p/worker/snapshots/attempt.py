@@ -7,7 +7,7 @@ import shutil
 from contextlib import contextmanager
 
 from coordination.queue.snapshot_table import FAILED
-from p2p.files.store import Store
+from p2p.filestore.store import Store
 from p2p.worker.allocations import LocalJob
 from p2p.worker.snapshots.activity import Activity, End
 from p2p.worker.snapshots.capture import Capture

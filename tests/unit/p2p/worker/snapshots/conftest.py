@@ -1,6 +1,6 @@
 import pytest
 
-from p2p.files import store
+from p2p.filestore import store
 from p2p.worker.snapshots import watcher
 
 

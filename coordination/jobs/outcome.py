@@ -1,0 +1,114 @@
+"""How a job ended, as one sentence and one exit code. Users rely on the codes (``p2pctl wait --help``)."""
+
+from __future__ import annotations
+
+import re
+import signal
+from typing import Any
+
+from coordination import job_warnings
+from coordination.wording import last_line, plain, span
+
+NO_CODE, CANCELLED, TOO_LATE = 120, 121, 124
+FINISHED = ("completed", "failed", "cancelled")
+MOST_SHOWN = 500  # characters of the line that explains a failure
+# The start of an error that continues with the end of the job's stderr (`p2p.runner.attempts.failure_sentence`).
+_HOW_IT_ENDED = re.compile(r"(?:rank \d+ on \S+: )?(?:exit code \d+|killed by [^\n]{1,200}?): ")
+
+JsonObject = dict[str, Any]
+
+
+def is_over(record: JsonObject) -> bool:
+    """Whether a job or an array has ended."""
+    return record.get("state") in FINISHED
+
+
+def exit_code(record: JsonObject) -> int:
+    """0 if it completed; the job's own exit code if it failed with one; 128 + N for signal N, as in shells; 120 if it
+    failed without one (and for an array with failed members); 121 if it was cancelled."""
+    match record["state"]:
+        case "completed":
+            return 0
+        case "cancelled":
+            return CANCELLED
+    code = record.get("exit_code")
+    if not code:
+        return NO_CODE
+    return int(code) if code > 0 else 128 - int(code)
+
+
+def sentence(record: JsonObject) -> str:
+    """``ID completed on n1 after 3.2 s``, ``ID failed: exit code 3: …``."""
+    text = f"{record['id']} {record['state']}"
+    if "counts" in record:
+        return plain(f"{text}: {counts(record)}")
+    if record["state"] == "completed":
+        where = f" on {record['worker']}" if record.get("worker") else ""
+        taken = (record.get("finished_at") or 0) - (record.get("started_at") or record.get("finished_at") or 0)
+        return plain(f"{text}{where} after {span(taken)}")
+    return plain(f"{text}: {why(record)}")
+
+
+def why(record: JsonObject) -> str:
+    """Why a job has not completed. Of a traceback, only the exception line is shown."""
+    code, error, reason = record.get("exit_code"), cause(record), record.get("reason")
+    if record["state"] == "cancelled":
+        return str(reason or "by hand")
+    detail = _in_one_line(str(error or reason or "no reason was given").strip())
+    name = code_name(code)
+    return detail if name is None or name in detail else f"{name}: {detail}"
+
+
+def _in_one_line(error: str) -> str:
+    """How the process ended, and the last line of its stderr. Other errors stay whole, because no log has them."""
+    if (how := _HOW_IT_ENDED.match(error)) is None:
+        return error
+    line = last_line(error[how.end() :])
+    return how.group() + (line if len(line) <= MOST_SHOWN else f"{line[:MOST_SHOWN]}…")
+
+
+def is_shortened(record: JsonObject) -> bool:
+    """Whether `why` shows only a part of the job's error."""
+    error = cause(record).strip()
+    return _in_one_line(error) != error
+
+
+def cause(record: JsonObject) -> str:
+    """The error of the job's newest failed attempt, without warnings; empty if there is none."""
+    return _split(record).cause
+
+
+def warnings(record: JsonObject) -> list[str]:
+    """What was dropped or changed of the results of a job, or of an array's members."""
+    # A leader of an earlier release sends no "warnings", but has them in "error".
+    return list(record.get("warnings") or _split(record).warnings)
+
+
+def warning_lines(record: JsonObject) -> list[str]:
+    """``warning: ID: …`` for each warning. Those of an array name their member already."""
+    whose = "" if "counts" in record else f"{record['id']}: "
+    return [plain(f"warning: {whose}{warning}") for warning in warnings(record)]
+
+
+def _split(record: JsonObject) -> job_warnings.Split:
+    return job_warnings.split(record.get("error"), completed=record.get("state") == "completed")
+
+
+def code_name(code: int | None) -> str | None:
+    """``exit code 3``, ``signal 9 (SIGKILL)``."""
+    if code is None:
+        return None
+    if code >= 0:
+        return f"exit code {code}"
+    try:
+        return f"signal {-code} ({signal.Signals(-code).name})"
+    except ValueError:
+        return f"signal {-code}"
+
+
+def counts(record: JsonObject) -> str:
+    """The members of an array by state: ``9 completed, 3 failed``."""
+    parts = [f"{n} {state}" for state, n in record["counts"].items() if n]
+    if record.get("to_come"):
+        parts.append(f"{record['to_come']} to come")
+    return ", ".join(parts) or "nothing yet"

@@ -1,0 +1,80 @@
+"""Reads the records of a job or of an array's members again and again, for ``fetch --watch``.
+
+After the first round, only the members that are running and those that have just finished are read. The cost of a round
+therefore does not depend on the size of the array.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any
+from urllib.parse import quote, urlencode
+
+from coordination.jobs import outcome
+
+PAGE = 1_000
+JsonObject = dict[str, Any]
+Ask = Callable[[str], JsonObject]
+
+
+def record_of(ask: Ask, id: str) -> JsonObject:
+    return ask(f"/jobs/{quote(id, safe='')}")
+
+
+class JobChanges:
+    """Follows one job or array. `record` is its newest record."""
+
+    def __init__(self, ask: Ask, id: str) -> None:
+        self._ask, self._id = ask, id
+        self.record: JsonObject = {}
+        self._cursor = ""
+        self._running: set[str] = set()
+
+    @property
+    def is_over(self) -> bool:
+        return outcome.is_over(self.record)
+
+    def all(self) -> Iterator[JsonObject]:
+        """The record of the job, or of every member."""
+        self.record = record_of(self._ask, self._id)
+        return self._members() if "counts" in self.record else iter([self.record])
+
+    def changed(self) -> Iterator[JsonObject]:
+        """The records that may have changed since the previous call. Of two records of a job, the later counts."""
+        if self.is_over:
+            return
+        self.record = record_of(self._ask, self._id)
+        if "counts" not in self.record:
+            yield self.record
+            return
+        stopped, self._running = self._running, set()
+        for member in self._members(state="running"):
+            self._running.add(member["id"])
+            yield member
+        if not self._cursor:
+            for state in ("pending", "claimed"):  # they may have files of an earlier attempt
+                yield from self._members(state=state)
+        for member in self._finished():
+            stopped.discard(member["id"])
+            self._running.discard(member["id"])
+            yield member
+        for id in stopped - self._running:
+            yield record_of(self._ask, id)
+
+    def _members(self, **filters: str) -> Iterator[JsonObject]:
+        query = {"array": self._id, **filters, "limit": PAGE}
+        while True:
+            page = self._ask(f"/jobs?{urlencode(query)}")
+            yield from page["jobs"]
+            if page["cursor"] is None:
+                return
+            query["cursor"] = page["cursor"]
+
+    def _finished(self) -> Iterator[JsonObject]:
+        while True:
+            before = self._cursor or "0"
+            page = self._ask(f"/jobs?{urlencode({'ended_after': before, 'jobs': self._id, 'limit': PAGE})}")
+            self._cursor = page["cursor"]
+            yield from page["jobs"]
+            if not page["jobs"] or self._cursor == before:
+                return

@@ -1,0 +1,238 @@
+"""Decides which files of a job are fetched, where they go, and what to say about them.
+
+A job's result is what its completed attempt has left. Any other job has *partial* files: the newest of what an attempt
+has published at its end and the newest snapshot. They go to the same place as a result, which replaces them. Files that
+are requested with ``--failed`` or ``--attempt`` go into a folder ``attempt-N`` instead.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from coordination.jobs import outcome
+from coordination.wording import clock, span
+from p2p.files.landing import Landed, Wanted
+from p2p.files.selection import Selection
+
+JsonObject = dict[str, Any]
+MOST_NAMED = 3
+TRIES = 4  # downloads in a row of snapshots that are deleted before they have arrived
+
+
+class Place(NamedTuple):
+    """Where the files of a job or an array go. Each member of an array has a folder there, named by its index."""
+
+    id: str
+    folder: Path
+
+
+class Choice(NamedTuple):
+    """The options of ``fetch`` that decide which attempt's files are fetched."""
+
+    attempt: int | None = None
+    failed: bool = False
+    completed: bool = False
+    checkpoints: bool = False
+
+
+class Part(NamedTuple):
+    """The tree of a job, or of one member of a gang."""
+
+    rank: int
+    ok: bool
+    root: str
+    size: int
+    files: int
+
+
+class Left(NamedTuple):
+    """The files of one attempt, and where they go."""
+
+    job: str
+    state: str
+    attempt: int
+    parts: tuple[Part, ...]
+    into: Path
+    at: float | None  # when the files were taken, in unix seconds
+    is_snapshot: bool
+    is_partial: bool  # neither the job's result nor an ended attempt that was asked for
+    skips_end: bool  # a snapshot is taken in place of what the attempt published at its end
+    rank_folders: bool
+    checkpoints: bool
+
+    @property
+    def version(self) -> tuple[object, ...]:
+        """Changes when there is something new to download or to report."""
+        return self.parts, self.into, self.state
+
+    def wanted(self, selection: Selection, *, overwrite: bool) -> Wanted:
+        return Wanted(
+            {part.rank: part.root for part in self.parts},
+            self.into,
+            self.at,
+            owner=f"{self.job} checkpoints" if self.checkpoints else self.job,
+            is_final=not self.is_partial,
+            rank_folders=self.rank_folders,
+            selection=selection,
+            overwrite=overwrite,
+        )
+
+    def origin(self, now: float) -> str:
+        """``running; snapshot taken 4 s ago``."""
+        age = "" if self.at is None else f" {span(max(now - self.at, 0))} ago"
+        what = f"snapshot taken{age}" if self.is_snapshot else f"attempt {self.attempt} ended{age}"
+        return f"{self.state}; {what}"
+
+
+def record_batches(ids: list[str]) -> list[list[str]]:
+    """The ids, in as few requests to ``/retention`` as possible."""
+    return [ids[at : at + 1_000] for at in range(0, len(ids), 1_000)]
+
+
+def places(ids: Iterable[str], folder: Path | None) -> list[Place]:
+    """`folder` itself for one job or array, and a folder in it for each of several. Without `folder` it is the current
+    one, in which even a single job has a folder of its own. The members of one array belong together."""
+    arrays = {id: id.partition(".")[0] for id in ids}
+    alone = len(set(arrays.values())) == 1 and folder is not None
+    base = folder if folder is not None else Path()
+    return [Place(id, base if alone else base / array) for id, array in arrays.items()]
+
+
+def folder_of(record: JsonObject, folder: Path) -> Path:
+    """The folder of a job, given that of its `Place`."""
+    return folder if record.get("array") is None else folder / str(record["array"]["index"])
+
+
+def left_by(record: JsonObject, into: Path, choice: Choice) -> Left | None:
+    """What is to be fetched of a job, if anything."""
+    published = [] if choice.checkpoints else record.get("outputs") or []
+    snapshot = record.get("snapshot") or {}
+    kind = "checkpoints" if choice.checkpoints else "outputs"
+    taken = [Part(one["rank"], False, *_tree(one[kind])) for one in snapshot.get("members", ()) if one[kind]]
+    attempt = _attempt(record, choice, [row["attempt"] for row in published] + [snapshot["attempt"] for _ in taken])
+    is_result = record["state"] == "completed" and attempt == record["attempt"]
+    parts = {row["rank"]: Part(row["rank"], row["ok"], *_tree(row)) for row in published if row["attempt"] == attempt}
+    if snapshot.get("attempt") != attempt or (is_result and not choice.checkpoints):
+        taken = []
+    is_apart = not is_result and (choice.failed or choice.attempt is not None)
+    is_running = attempt == record["attempt"] and record["state"] in ("claimed", "running")
+    # An attempt that ended without a final snapshot died during a save, so what it published may be half written.
+    skips_end = bool(taken and parts) and not (snapshot["final"] or is_apart or is_running)
+    if skips_end:
+        parts = {rank: part for rank, part in parts.items() if all(rank != one.rank for one in taken)}
+    taken = [part for part in taken if part.rank not in parts]
+    if attempt is None or not (parts or taken):
+        return None
+    return Left(
+        job=record["id"],
+        state=record["state"],
+        attempt=attempt,
+        parts=tuple(sorted([*parts.values(), *taken])),
+        into=into / f"attempt-{attempt}" if is_apart else into,
+        at=snapshot["at"] if taken else _ended_at(record, attempt),
+        is_snapshot=bool(taken),
+        is_partial=not is_result and (not is_apart or (is_running and bool(taken))),
+        skips_end=skips_end,
+        rank_folders=record.get("nodes", 1) > 1 and not record.get("output_paths") and not choice.checkpoints,
+        checkpoints=choice.checkpoints,
+    )
+
+
+def _tree(row: JsonObject) -> tuple[str, int, int]:
+    return row["root"], row["size"], row["files"]
+
+
+def _attempt(record: JsonObject, choice: Choice, with_files: list[int]) -> int | None:
+    if choice.completed and record["state"] != "completed":
+        return None
+    if choice.attempt is not None:
+        return choice.attempt
+    if record["state"] == "completed":
+        return int(record["attempt"])
+    return None if choice.failed and not outcome.is_over(record) else max(with_files, default=None)
+
+
+def _ended_at(record: JsonObject, attempt: int) -> float | None:
+    """None if the record does not say: in a list it has no history. A job may be cancelled long after its last attempt,
+    so the earliest time counts."""
+    finished = [record["finished_at"]] if attempt == record["attempt"] and record["finished_at"] is not None else []
+    if finished and record["state"] != "cancelled":
+        return float(finished[0])
+    steps = [step for step in record.get("history", ()) if step["attempt"] == attempt]
+    ends = [step["at"] for step in steps if step["state"] not in ("claimed", "running")]
+    snapshot = record.get("snapshot") or {}
+    if snapshot.get("attempt") == attempt and snapshot["final"]:
+        ends.append(snapshot["at"])
+    return min(finished + ends, default=None)
+
+
+class Nothing(NamedTuple):
+    """A job of which nothing is fetched."""
+
+    id: str
+    state: str
+    has_left: bool
+    output_paths: tuple[str, ...] = ()
+    files_deleted: JsonObject | None = None
+
+    @classmethod
+    def of(cls, record: JsonObject) -> Nothing:
+        has_left = bool(record.get("outputs") or record.get("snapshot"))
+        output_paths = tuple(record.get("output_paths") or ())
+        return cls(record["id"], record["state"], has_left, output_paths, record.get("files_deleted"))
+
+
+def why_nothing(jobs: Iterable[Nothing], choice: Choice) -> list[tuple[str, str]]:
+    """(message, what to do), one for all jobs that have the same reason."""
+    found: dict[tuple[str, str], list[str]] = {}
+    for job in jobs:
+        found.setdefault(_why(job, choice), []).append(job.id)
+    return [(f"{named(ids)}: {why}", hint.format(id=ids[0])) for (why, hint), ids in found.items()]
+
+
+def _why(job: Nothing, choice: Choice) -> tuple[str, str]:
+    is_over = job.state in outcome.FINISHED
+    if job.files_deleted and not job.has_left:
+        return f"{job.state}, but its files were {deletion(job.files_deleted)}", "see its record: p2pctl job {id}"
+    if job.state != "completed" and (choice.completed or (choice.failed and not is_over)):
+        return f"{job.state}, so it is skipped", "fetch its newest files with: p2pctl fetch {id}"
+    if choice.checkpoints:
+        return f"{job.state}, and has no snapshot of $P2P_CHECKPOINT_DIR", "see what it has: p2pctl job {id}"
+    if choice.attempt is not None:
+        return f"attempt {choice.attempt} left no files", "see which attempts did: p2pctl job {id}"
+    if job.state == "completed" and job.output_paths:
+        return f"completed, and left no files in {named(job.output_paths)}", "check that --output names where it writes"
+    if job.state == "completed":
+        hint = "submit with --output PATH to keep a folder or file that the job writes, or write to $P2P_OUTPUT_DIR"
+        return "completed, and left no files", hint
+    if job.state == "running" and not job.output_paths:
+        hint = "wait with p2pctl fetch --watch {id}, or submit with --output PATH to fetch a folder while the job runs"
+        return "running, and has no snapshot yet", hint
+    if not is_over:
+        return f"{job.state}, and has no files yet", "fetch them as they appear: p2pctl fetch --watch {id}"
+    return f"{job.state}, and left no files", "see why: p2pctl why {id}"
+
+
+def deletion(files_deleted: JsonObject) -> str:
+    """When and why the files of a job were deleted."""
+    return f"deleted on {clock(files_deleted['at'])} ({files_deleted['reason']})"
+
+
+def differing(landed: Landed) -> str:
+    """The first paths that were left alone."""
+    return named([str(landed.path / name) for name in landed.differing])
+
+
+def conflicts(landed: Landed) -> str:
+    """A warning about the paths at which the members of a gang have written different things."""
+    paths = named(list(dict.fromkeys(os.fsdecode(one.path) for one in landed.conflicts)))
+    kept = named([os.fsdecode(one.kept_at) for one in landed.conflicts])
+    return f"ranks wrote different versions of {paths}; the lowest rank's is at that path, the others at {kept}"
+
+
+def named(names: Sequence[str]) -> str:
+    more = f" and {len(names) - MOST_NAMED} more" if len(names) > MOST_NAMED else ""
+    return ", ".join(names[:MOST_NAMED]) + more

@@ -1,0 +1,11 @@
+"""The node's half of the file plane: it stores trees and replicates them. `p2p.files` defines the format.
+
+- `store` keeps this node's trees on disk. `keeper` decides which may be deleted, and verifies the others.
+- `unpack` writes a tree to a job's directory, and `shared_folder` to one that jobs read through overlays.
+- `node_files` gets trees from other nodes and sends them copies. Transfers run on their own threads, so they and the
+  event loop never wait for each other.
+- `archive` and `bucket` are the layout and the storage of backups. `remote_fetch` downloads inputs that are URLs.
+
+The leader knows which node has which tree (`coordination.leader.file_holders`). Named versions and job results are
+small entries in the queue's state (`coordination.queue.file_table`); file content never goes through the journal.
+"""

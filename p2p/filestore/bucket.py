@@ -1,0 +1,213 @@
+"""A flat store of byte strings by key: a local folder, or any file system of fsspec. Blocks; thread-safe."""
+
+from __future__ import annotations
+
+import errno
+import os
+import secrets
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from functools import cached_property
+from pathlib import Path
+from typing import Any, Protocol
+
+from config.urls import without_passwords
+from p2p.files.durable import sync_file_system
+from p2p.filestore.remote_fetch import install_command, shown
+
+
+class BucketError(Exception):
+    """The store cannot be used: it is unreachable, full or misconfigured, or it belongs to something else."""
+
+
+class Bucket(Protocol):
+    """All methods raise BucketError. `name` is the location without credentials. `responded_at` is the monotonic
+    time at which the last call returned or failed."""
+
+    name: str
+    responded_at: float
+
+    def get(self, key: str) -> bytes | None:
+        """Return the value, or None if the key does not exist."""
+
+    def put(self, key: str, data: bytes) -> None:
+        """Create or replace a value atomically."""
+
+    def has(self, key: str) -> bool: ...
+
+    def keys(self, folder: str) -> list[str]:
+        """Return all keys below a folder; with "", all keys."""
+
+    def is_empty(self) -> bool: ...
+
+    def delete(self, keys: Sequence[str]) -> None: ...
+
+    def flush(self) -> None:
+        """Make everything that was written so far durable."""
+
+
+def open_bucket(location: str) -> Bucket:
+    """Return the store at a path or URL, without accessing it."""
+    if "://" in location and not location.startswith("file://"):
+        return _Remote(location)
+    return _Folder(Path(location.removeprefix("file://")).expanduser().absolute())
+
+
+class _Folder:
+    """Only the owner can read what is written."""
+
+    def __init__(self, path: Path) -> None:
+        self._path, self.name = path, str(path)
+        self.responded_at = time.monotonic()
+
+    @contextmanager
+    def _errors(self) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            raise BucketError(f"{self.name}: {error.strerror or error}") from None
+        finally:
+            self.responded_at = time.monotonic()
+
+    def get(self, key: str) -> bytes | None:
+        with self._errors():
+            try:
+                return (self._path / key).read_bytes()
+            except FileNotFoundError:
+                return None
+
+    def put(self, key: str, data: bytes) -> None:
+        target = self._path / key
+        draft = target.with_name(f".{secrets.token_hex(8)}")
+        with self._errors():
+            for folder in reversed(Path(key).parents):
+                (self._path / folder).mkdir(mode=0o700, parents=True, exist_ok=True)
+            try:
+                with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+                    file.write(data)
+                    file.flush()
+                    os.fsync(file.fileno())
+                draft.replace(target)
+            finally:
+                draft.unlink(missing_ok=True)
+
+    def has(self, key: str) -> bool:
+        with self._errors():
+            return (self._path / key).is_file()
+
+    def keys(self, folder: str) -> list[str]:
+        def fail(error: OSError) -> None:
+            if not isinstance(error, FileNotFoundError):
+                raise error
+
+        with self._errors():
+            walk = os.walk(self._path / folder, onerror=fail)
+            return [str(Path(place, name).relative_to(self._path)) for place, _, names in walk for name in names]
+
+    def is_empty(self) -> bool:
+        with self._errors():
+            return not self._path.exists() or not {path.name for path in self._path.iterdir()} - {"lost+found"}
+
+    def delete(self, keys: Sequence[str]) -> None:
+        with self._errors():
+            for key in keys:
+                (self._path / key).unlink(missing_ok=True)
+
+    def flush(self) -> None:
+        with self._errors():
+            sync_file_system(self._path)
+
+
+class _Remote:
+    """The driver is imported on first use, so on the thread of the caller."""
+
+    def __init__(self, url: str) -> None:
+        self._url, self.name = url, shown(url).rstrip("/")
+        self.responded_at = time.monotonic()
+
+    @cached_property
+    def _opened(self) -> tuple[Any, str]:
+        try:
+            from fsspec.core import url_to_fs
+
+            system, top = url_to_fs(self._url, use_listings_cache=False)
+        except ImportError:
+            install = install_command(self._url)
+            raise BucketError(f"{self.name} needs a driver that is not installed: {install}") from None
+        return system, top.rstrip("/")
+
+    @contextmanager
+    def _system(self) -> Iterator[tuple[Any, str]]:
+        try:
+            yield self._opened
+        except BucketError:
+            raise
+        except Exception as error:  # each driver has its own exceptions
+            raise BucketError(without_passwords(f"{self.name}: {type(error).__name__}: {error}")) from None
+        finally:
+            self.responded_at = time.monotonic()
+
+    def get(self, key: str) -> bytes | None:
+        with self._system() as (system, top):
+            try:
+                return bytes(system.cat_file(f"{top}/{key}"))
+            except FileNotFoundError:
+                return None
+
+    def put(self, key: str, data: bytes) -> None:
+        with self._system() as (system, top):
+            path = f"{top}/{key}"
+            if system.async_impl:  # an object store: no folders, and an upload is atomic
+                system.pipe_file(path, data)
+                return
+            folder = path.rpartition("/")[0]
+            system.makedirs(folder, exist_ok=True)
+            system.pipe_file(draft := f"{folder}/.{secrets.token_hex(8)}", data)
+            system.mv(draft, path)
+
+    def has(self, key: str) -> bool:
+        """Reads one byte. For a missing key, `exists` would make a second request to look for a folder."""
+        with self._system() as (system, top):
+            try:
+                return bool(system.cat_file(f"{top}/{key}", start=0, end=1))
+            except FileNotFoundError:
+                return False
+            except OSError as error:
+                if error.errno != errno.EINVAL:
+                    raise
+                return False  # the range is invalid, so the object was truncated to nothing
+
+    def keys(self, folder: str) -> list[str]:
+        with self._system() as (system, top):
+            try:
+                paths = system.find(f"{top}/{folder}") if system.async_impl else _walk(system, f"{top}/{folder}")
+            except FileNotFoundError:
+                return []
+            return [path.removeprefix(f"{top}/") for path in paths if not path.endswith("/")]
+
+    def is_empty(self) -> bool:
+        with self._system() as (system, top):
+            try:
+                return not [path for path in system.ls(top, detail=False) if path.rstrip("/") != top]
+            except FileNotFoundError:
+                return True
+
+    def delete(self, keys: Sequence[str]) -> None:
+        with self._system() as (system, top):
+            if keys:
+                system.rm([f"{top}/{key}" for key in keys])
+
+    def flush(self) -> None:
+        """An acknowledged upload is durable."""
+
+
+def _walk(system: Any, folder: str) -> list[str]:
+    """Return the files below a folder. fsspec's generic `find` would omit every folder that it fails to list."""
+    paths = []
+    for entry in system.ls(folder, detail=True):
+        if entry["type"] != "directory":
+            paths.append(entry["name"])
+        elif entry["name"].rstrip("/") != folder.rstrip("/"):
+            paths += _walk(system, entry["name"])
+    return paths

@@ -1,0 +1,105 @@
+"""Works off a long backlog of copies in bundles (`p2p.filestore.bundles`). Belongs to the event loop.
+
+`BulkCopies` runs on the node that decides which copies are needed, and `BundleFetches` on the node that takes them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections import deque
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence, Set
+
+from p2p.filestore.bundles import MOST_TREES
+
+log = logging.getLogger(__name__)
+
+LEAST_COPIES = 16  # a shorter backlog is copied tree by tree
+RETRY_SECONDS = 10.0  # a tree may be left out of a bundle for a passing reason, such as the death of a node
+
+
+class BulkCopies:
+    """Sends each node one bundle at a time. `give` returns the trees of a bundle that the node has afterwards.
+    `on_bundle` is called with the node, those trees and the others, which the caller must copy one by one."""
+
+    def __init__(
+        self,
+        give: Callable[[Sequence[str], str], Awaitable[Set[str]]],
+        on_bundle: Callable[[str, Set[str], Set[str]], None],
+    ) -> None:
+        self._give, self._on_bundle = give, on_bundle
+        self._waiting: dict[str, deque[str]] = {}  # by node
+        self._planned: set[str] = set()
+        self._sending: dict[str, Set[str]] = {}  # by node
+        self._left_out: dict[str, float] = {}  # until when
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+
+    def plan(self, takers: Mapping[str, str]) -> None:
+        """Replaces the copies that have not started. `takers` maps roots to nodes, the most urgent first."""
+        now = time.monotonic()
+        self._left_out = {root: until for root, until in self._left_out.items() if until > now}
+        sending = set[str]().union(*self._sending.values())
+        roots = [root for root in takers if root not in self._left_out and root not in sending]
+        if len(roots) + len(sending) < LEAST_COPIES:
+            roots = []
+        self._waiting, self._planned = {}, sending.union(roots)
+        for root in roots:
+            self._waiting.setdefault(takers[root], deque()).append(root)
+        for node in self._waiting.keys() - self._tasks.keys():
+            self._tasks[node] = asyncio.create_task(self._send(node), name=f"bundles-{node}")
+
+    def __contains__(self, root: str) -> bool:
+        """Whether the tree is in a bundle, or waits for one."""
+        return root in self._planned
+
+    async def _send(self, node: str) -> None:
+        try:
+            while waiting := self._waiting.get(node):
+                roots = [waiting.popleft() for _ in range(min(len(waiting), MOST_TREES))]
+                self._sending[node] = set(roots)
+                taken = await self._give(roots, node)
+                left_out = self._sending.pop(node) - taken
+                self._planned.difference_update(roots)
+                self._left_out |= dict.fromkeys(left_out, time.monotonic() + RETRY_SECONDS)
+                self._on_bundle(node, taken, left_out)
+        finally:
+            self._sending.pop(node, None)
+            del self._tasks[node]
+
+    async def stop(self) -> None:
+        tasks = list(self._tasks.values())
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        self._waiting, self._planned, self._left_out, self._tasks = {}, set(), {}, {}
+
+
+class BundleFetches:
+    """The bundles that this node is fetching. A fetch continues when its caller stops waiting."""
+
+    def __init__(self, fetch: Callable[[Collection[str]], Awaitable[None]]) -> None:
+        self._fetch = fetch
+        self._tasks: dict[frozenset[str], asyncio.Task[None]] = {}
+
+    async def wait(self, roots: Collection[str], seconds: float) -> bool:
+        """Starts or joins the fetch of these trees, and returns whether it finished in time."""
+        key = frozenset(roots)
+        if key not in self._tasks:
+            self._tasks[key] = asyncio.create_task(self._run(key), name="bundle")
+        done, _ = await asyncio.wait([self._tasks[key]], timeout=seconds)
+        return bool(done)
+
+    async def _run(self, roots: frozenset[str]) -> None:
+        try:
+            await self._fetch(roots)
+        except OSError as error:
+            log.info("a bundle of %d trees was not stored: %s", len(roots), error)  # their single copies report it
+        finally:
+            del self._tasks[roots]
+
+    async def stop(self) -> None:
+        tasks = list(self._tasks.values())
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)

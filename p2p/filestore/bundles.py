@@ -1,0 +1,71 @@
+"""Transfers many small trees in one request, and stores them with one flush of the disk. Blocks.
+
+Copying a tree on its own costs several requests and flushes, however small it is. That is too slow to replace a node
+that holds thousands of small outputs. A *bundle* is a msgpack list with one ``[list of the tree, its parts in order]``
+for each tree. It leaves out any tree that is large, absent or corrupt: such a tree is copied on its own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
+
+import msgpack
+
+from p2p.files.incoming import BadPart, Incoming, Missing, finish_together
+from p2p.files.link import Link, LinkBroken
+from p2p.files.parts import Parts
+from p2p.files.tree import BadTree, decode
+from p2p.filestore.store import Store
+
+MOST_TREES = 100  # their roots must fit in a request line of 8,000 characters
+SMALL_BYTES, SMALL_FILES = 256 << 10, 32
+MOST_BYTES = 2 * MOST_TREES * SMALL_BYTES  # a tree's list may be as large as its content
+
+
+def pack(store: Store, roots: Iterable[str]) -> bytes:
+    """The bundle of those of these trees that are small and in the store."""
+    trees = []
+    for root in roots:
+        held = store.find(root)
+        if held is not None and held.size <= SMALL_BYTES and held.files <= SMALL_FILES:
+            with suppress(Missing, OSError):
+                tree = store.tree(root)
+                if len(tree.raw) <= SMALL_BYTES // 2:
+                    trees.append((tree.raw, b"".join(store.object_path(id).read_bytes() for id in Parts(tree).objects)))
+    bundle: bytes = msgpack.packb(trees)
+    return bundle
+
+
+def download(link: Link, roots: Collection[str]) -> bytes:
+    """Raises LinkBroken and LinkRefused."""
+    with link.get(f"/trees?roots={','.join(roots)}") as response:
+        bundle = response.read(MOST_BYTES + 1)
+    if len(bundle) > MOST_BYTES:
+        raise LinkBroken(f"{link.address.node}: its bundle is too large")
+    return bundle
+
+
+def unpack(store: Store, bundle: bytes, roots: Collection[str], make_room: Callable[[int], None]) -> None:
+    """Adds the intact trees of the bundle that have one of these roots. Raises OSError if the disk is full."""
+    try:
+        trees = [(raw, memoryview(content)) for raw, content in msgpack.unpackb(bundle)]
+    except (ValueError, TypeError, msgpack.UnpackException):
+        return
+    make_room(len(bundle))
+    arrivals = []
+    for raw, content in trees:
+        with suppress(BadTree, BadPart, TypeError):
+            tree = decode(raw)
+            if tree.root in roots and not store.has(tree.root):
+                arrivals.append(_write(store.receive(tree), content))
+    finish_together(store, arrivals)
+
+
+def _write(arrival: Incoming, content: memoryview) -> Incoming:
+    offset = 0
+    for number in range(len(arrival.parts)):
+        length = arrival.parts[number].length
+        arrival.write(number, content[offset : offset + length])
+        offset += length
+    return arrival

@@ -1,0 +1,68 @@
+"""Chooses the local trees that may be evicted under disk pressure, because the archive has them. Blocks."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable, Collection, Iterator
+
+from p2p.files.content import digest_of, read_fully
+from p2p.files.parts import Part, Parts
+from p2p.filestore.archive import Archive, BadObject, chunk_key, in_parallel, tree_key
+from p2p.filestore.bucket import BucketError
+from p2p.filestore.store import Held, Missing, Store
+
+log = logging.getLogger(__name__)
+
+IN_USE_SECONDS = 10.0  # a tree that has just been fetched is about to be used
+MOUNTED_SECONDS = 3600.0  # a tree that a job has mounted is touched more often than this
+RESPONSE_SECONDS = 30.0  # arriving files wait meanwhile, and a driver may retry for minutes
+ASK_AT_ONCE = 1_000
+
+
+def evictable(store: Store, archive: Archive, archived: Callable[[Collection[str]], set[str]]) -> Iterator[Held]:
+    """Yield trees, least recently used first. `archived` asks the leader which roots the newest manifest names.
+
+    The local copy may be the last one. So each tree is first read back from the archive, and repaired there."""
+    now = time.time()
+
+    def is_idle(held: Held) -> bool:
+        is_shared = (store.folder / "folders" / held.root).exists()
+        return now - held.used_at >= (MOUNTED_SECONDS if is_shared else IN_USE_SECONDS)
+
+    idle = sorted(filter(is_idle, store.held()), key=lambda held: held.used_at)
+    for at in range(0, len(idle), ASK_AT_ONCE):
+        page = idle[at : at + ASK_AT_ONCE]
+        roots = archived([held.root for held in page])
+        for held in (held for held in page if held.root in roots):
+            try:
+                _verify(store, archive, held.root)
+            except (BucketError, TimeoutError) as error:
+                log.warning("nothing is evicted while the archive is unavailable: %s", str(error) or "no response")
+                return
+            except (Missing, OSError) as error:
+                log.warning("files %s are not evicted: %s", held.root[:12], error)
+            else:
+                yield held
+
+
+def _verify(store: Store, archive: Archive, root: str) -> None:
+    def verify_part(part: Part) -> None:
+        try:
+            archive.chunk(part.digest)
+        except BadObject as error:
+            with store.object_path(part.object).open("rb") as file:
+                data = read_fully(file.fileno(), part.length, part.offset)
+            if digest_of(data) != part.digest:
+                raise Missing(f"{error}, and the local copy is damaged") from None
+            log.warning("repairing the archive: %s", error)
+            archive.bucket.put(chunk_key(part.digest), data)
+
+    def verify_list(raw: bytes) -> None:
+        if archive.bucket.get(tree_key(root)) != raw:
+            archive.bucket.put(tree_key(root), raw)
+
+    tree = store.tree(root)
+    parts = Parts(tree)
+    list(in_parallel(verify_part, (parts[number] for number in range(len(parts))), seconds=RESPONSE_SECONDS))
+    list(in_parallel(verify_list, [tree.raw], seconds=RESPONSE_SECONDS))

@@ -1,0 +1,260 @@
+"""Which trees a node may delete, and whether those that it has are sound. Blocks.
+
+A tree that a name, a job or an array needs is not deleted here, unless this copy is surplus; the leader says which
+these are. Any other one goes when it was unused for `keep_unused_hours`, or earlier, the longest unused first, when
+files take more than their share of the disk or something new needs the room. A surplus copy of a named tree goes only
+when space is needed, because a user may have put it here on purpose. Three rules stand before all that:
+
+- A tree that was used within the last hour stays: perhaps its job is being submitted just now.
+- Nothing is deleted while no leader answers.
+- Nor in the first minute after one does again: results may have waited for it, and nobody has told it of them yet.
+
+Trees in the archive are a cache: they are evicted when space is short, even if they are needed (`eviction`).
+
+All objects are read once a week, slowly. One that is damaged is deleted, and fetched anew.
+"""
+
+from __future__ import annotations
+
+import errno
+import logging
+import shutil
+import threading
+import time
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import suppress
+from itertools import chain
+
+from config.settings import FileSettings
+from coordination.errors import OutcomeUnknown, Refused
+from p2p.files.download import Pace
+from p2p.filestore.sizes import size_text
+from p2p.filestore.store import Held, Store
+
+log = logging.getLogger(__name__)
+
+YOUNG_SECONDS = 3600.0
+SETTLED_SECONDS = 60.0  # a leader has heard of all results so long after it began to answer
+SILENCE_SECONDS = 900.0  # not asked for so long: perhaps there was no leader meanwhile
+SWEEP_SECONDS = 3600.0
+WEEK_SECONDS = 7 * 86_400.0
+READ_BYTES_PER_SECOND = 50e6
+HEADROOM = 0.25  # archived trees are evicted ahead of need, until this share of the space for files is free
+LOW_SPACE = 0.1  # with less than this share free, the leader is asked to delete the files of finished jobs
+REFUSED_SECONDS = 2 * 86_400.0  # room for a refused tree is requested for longer than a deletion warning takes
+ASK_AT_ONCE = 1_000
+COMING_SECONDS = 60.0  # room is kept for what has begun to arrive and went on within this time
+NO_LEADER = (Refused, OutcomeUnknown, TimeoutError)
+
+
+class NoRoom(OSError):
+    """There is no room for files that were to come (ENOSPC). As text it is its sentence, without the number."""
+
+    def __init__(self, sentence: str) -> None:
+        super().__init__(errno.ENOSPC, sentence)
+
+    def __str__(self) -> str:
+        return str(self.strerror)
+
+
+class Keeper:
+    """`needed` asks the leader which of these trees something needs, and raises one of `NO_LEADER` if there is none.
+    `reserve_bytes` of the disk are left to others than files. `free_disk` deletes caches outside the store until so
+    many bytes of the disk are free. `surplus` asks the leader which of these needed trees enough other nodes keep; its
+    second argument says whether named trees are included."""
+
+    def __init__(
+        self,
+        store: Store,
+        settings: FileSettings,
+        needed: Callable[[Collection[str]], set[str]],
+        *,
+        reserve_bytes: int = 0,
+        free_disk: Callable[[int], object] = lambda size: None,
+        surplus: Callable[[Collection[str], bool], set[str]] = lambda roots, named: set(),
+        evictable: Callable[[], Iterable[Held]] = tuple,
+        now: Callable[[], float] = time.time,
+    ) -> None:
+        self._store, self._settings, self._needed, self._now = store, settings, needed, now
+        self._reserve, self._free_disk, self._surplus = reserve_bytes, free_disk, surplus
+        self._evictable = evictable
+        self._lock = threading.Lock()  # one at a time decides what goes
+        self._swept_at = float("-inf")
+        self._answers_since: float | None = None  # since when a leader has answered whenever it was asked
+        self._answered_at = float("-inf")
+        self._pace = Pace(READ_BYTES_PER_SECOND)
+        self._reading: Iterator[int] | None = None
+        self._to_read = 0.0  # bytes that are due; below zero after a large file
+        self._place = store.folder / "read"  # names the object that was read last
+        self._refused = (0, float("-inf"))  # the size of the last tree that found no room, and when
+        self.is_stopping = False
+
+    # -- what goes ---------------------------------------------------------------------------------------------------
+
+    def tidy(self) -> int:
+        """Deletes what may go by now; returns how many trees. Raises one of `NO_LEADER`."""
+        with self._lock:
+            if self._now() - self._swept_at >= SWEEP_SECONDS:
+                self._sweep()
+            unneeded = self._unneeded(is_pressed=False)
+            expired = self._now() - self._settings.keep_unused_hours * 3600
+            dropped = sum(self._drop(held) for held in unneeded if held.used_at <= expired)
+            if dropped:
+                self._sweep()
+            headroom = int(HEADROOM * (self._store.used_bytes + self._room()))
+            dropped += self._drop_until(lambda: headroom - self._room(), self._evictable())
+            over = self._store.used_bytes - self.share_bytes()
+            return dropped + (self._free(lambda: self._store.used_bytes - self.share_bytes()) if over > 0 else 0)
+
+    def share_bytes(self) -> int:
+        """How much of its disk files may take."""
+        return int(shutil.disk_usage(self._store.folder).total * self._settings.disk_share)
+
+    def make_room(self, size: int) -> None:
+        """Returns when so many bytes can come. Raises NoRoom if they cannot."""
+        wanted = size + self._coming(but=size)
+        if size <= 0 or (self._swept_at > float("-inf") and wanted <= self._room()):
+            return
+        with self._lock:
+            if self._swept_at == float("-inf"):
+                self._sweep()
+            self._free_disk(wanted + self._reserve)
+            why = "the others are needed, or were used within the last hour"
+            if wanted > self._room():
+                try:
+                    self._free(lambda: wanted - self._room())
+                    if not self._is_settled():
+                        why = "whether others may go is not known yet"
+                except NO_LEADER:
+                    why = "there is no leader to say whether others may go"
+            if wanted > (room := self._room()):
+                if size <= (self._store.used_bytes + room) // 2:  # a huge upload must not displace everything else
+                    self._refused = size, self._now()
+                free = size_text(max(room, 0))
+                problem = f"there is no room for {size_text(size)} of files on this node: {free} are free for them"
+                if wanted > size:
+                    problem += f", and {size_text(wanted - size)} are on their way already"
+                raise NoRoom(f"{problem}; {why}")
+
+    def free_bytes(self) -> int:
+        """How many more bytes fit without deleting anything."""
+        return max(self._room(), 0)
+
+    def lacking_bytes(self) -> int:
+        """How much space only the deletion of needed trees can free. Raises one of `NO_LEADER`."""
+        room, (refused, refused_at) = self._room(), self._refused
+        if room >= refused or self._now() - refused_at >= REFUSED_SECONDS:
+            refused, self._refused = 0, (0, refused_at)
+        lacking = max(int(LOW_SPACE * (self._store.used_bytes + room)), refused) - room
+        if lacking <= 0:
+            return 0
+        # Unneeded trees count even if they are too young to be dropped yet.
+        held = list(self._store.held())
+        for at in range(0, len(held), ASK_AT_ONCE):
+            page = held[at : at + ASK_AT_ONCE]
+            needed = self._needed([one.root for one in page])
+            needed -= self._surplus(needed, True) if needed else needed
+            lacking -= sum(one.size for one in page if one.root not in needed)
+        return max(lacking, 0)
+
+    def _room(self) -> int:
+        """Bytes that can come."""
+        on_disk = shutil.disk_usage(self._store.folder).free - self._reserve
+        return min(on_disk, self.share_bytes() - self._store.used_bytes)
+
+    def _coming(self, *, but: int) -> int:
+        """Bytes that other trees will still bring. Whoever asks for room has an arrival too, and misses `but` bytes."""
+        since = time.time() - COMING_SECONDS
+        coming = [arrival.missing_bytes for arrival in self._store.arrivals() if arrival.written_at >= since]
+        with suppress(ValueError):
+            coming.remove(but)
+        return sum(coming)
+
+    def _free(self, lacking: Callable[[], int]) -> int:
+        """Deletes trees, the longest unused first, until nothing is lacking or none is left that may go. Returns how
+        many."""
+        return self._drop_until(lacking, chain(self._unneeded(is_pressed=True), self._evictable()))
+
+    def _drop_until(self, lacking: Callable[[], int], trees: Iterable[Held]) -> int:
+        dropped, unneeded = 0, iter(trees)
+        while (least := lacking()) > 0:
+            some = 0
+            for held in unneeded:
+                if self._drop(held):
+                    dropped += 1
+                    some += held.size
+                if some >= least:
+                    break
+            if not some:
+                break
+            self._sweep()  # what others share stays, so this may not have been enough
+        return dropped
+
+    def _unneeded(self, *, is_pressed: bool) -> list[Held]:
+        """The trees that may go, the longest unused first."""
+        young = self._now() - YOUNG_SECONDS
+        old = sorted((held for held in self._store.held() if held.used_at <= young), key=lambda held: held.used_at)
+        needed = set[str]()
+        for at in range(0, max(len(old), 1), ASK_AT_ONCE):  # once at least, to know whether there is a leader
+            some = self._ask([held.root for held in old[at : at + ASK_AT_ONCE]])
+            needed |= some - self._surplus(some, is_pressed) if some else some
+        return [held for held in old if held.root not in needed] if self._is_settled() else []
+
+    def _ask(self, roots: Collection[str]) -> set[str]:
+        try:
+            needed = self._needed(roots)
+        except NO_LEADER:
+            self._answers_since = None
+            raise
+        now = self._now()
+        if self._answers_since is None or not 0 <= now - self._answered_at < SILENCE_SECONDS:
+            self._answers_since = now
+        self._answered_at = now
+        return needed
+
+    def _is_settled(self) -> bool:
+        return self._answers_since is not None and self._now() - self._answers_since >= SETTLED_SECONDS
+
+    def _drop(self, held: Held) -> bool:
+        """Unless it was used since the leader was asked."""
+        return self._store.drop(held.root, unused_since=held.used_at)
+
+    def _sweep(self) -> None:
+        self._store.sweep()
+        self._swept_at = self._now()
+
+    # -- what is damaged ---------------------------------------------------------------------------------------------
+
+    def read_on(self, seconds: float) -> int:
+        """Reads as much as is due after so many seconds; returns how many bytes."""
+        self._to_read += min(self._store.used_bytes / WEEK_SECONDS, READ_BYTES_PER_SECOND) * seconds
+        read = 0
+        while self._to_read > 0 and not self.is_stopping:
+            if self._reading is None:
+                self._reading = self._read_all()
+            size = next(self._reading, None)
+            if size is None:
+                self._reading = None  # all has been read: it begins anew next time
+                break
+            self._to_read -= size
+            read += size
+            self._pace.spend(size)
+        return read
+
+    def _read_all(self) -> Iterator[int]:
+        """Reads the objects from where it was, also over a restart, to the last; yields the sizes of the pieces."""
+        after = ""
+        with suppress(OSError, UnicodeDecodeError):
+            after = self._place.read_text()
+        for id, _ in self._store.objects(after):
+            sound, last = True, 0
+            for size, is_sound in self._store.read(id):
+                sound = sound and is_sound
+                if size and last:
+                    yield last
+                last = size or last
+            if not sound and self._store.object_path(id).exists():  # and was not deleted meanwhile
+                self._store.lose([id])
+            self._place.write_text(id)
+            yield last  # only now: nobody may go on from here before tomorrow, or after a restart
+        self._place.unlink(missing_ok=True)

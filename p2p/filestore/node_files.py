@@ -1,0 +1,424 @@
+"""The files of this node among those of the others: gets a tree from whoever has it, and has others take copies.
+
+Decides whom to ask. What is on its way is in `fetches`, and what this node has is told to the leader by
+`p2p.loops.file_report`. Belongs to the event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+import ssl
+import time
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any, NamedTuple, Protocol, TypeVar
+from urllib.parse import quote
+
+from config.settings import FileSettings
+from coordination.errors import OutcomeUnknown, Refused
+from coordination.leader.file_holders import ARCHIVE, FilesReport
+from coordination.leader.lost_files import Absence
+from coordination.leader.snapshot_keeper import SnapshotReceipt
+from coordination.leader.snapshot_offers import SnapshotOffer
+from coordination.queue.commands import Began
+from coordination.scheduling.space import shortage
+from p2p.cluster.cluster import Cluster
+from p2p.files.download import Pace, Unavailable, fetch_tree
+from p2p.files.link import Address, LinkBroken, LinkRefused, Links
+from p2p.files.parts import Parts
+from p2p.files.tree import Tree
+from p2p.filestore import bundles
+from p2p.filestore.archive import Archive
+from p2p.filestore.bulk_copies import BundleFetches
+from p2p.filestore.fetches import Fetch, Fetches
+from p2p.filestore.old_trees import OldTrees
+from p2p.filestore.store import Missing, Store
+from p2p.filestore.takers import Taker, preference
+from p2p.filestore.ways import Ways
+
+log = logging.getLogger(__name__)
+T = TypeVar("T")
+
+THREADS = 16  # that read for others, and hash
+HOLD_SECONDS = 4.0  # a request that takes longer is answered with how far it is; tunnels wait five seconds
+HEARD_SECONDS = 60.0  # for so long the result of reading a copy waits for whoever asked
+KNOWN_TREES = 8
+ASK_THREADS = 64  # more than the leader's repairs occupy, so that the outputs of its own jobs do not wait for them
+SPACE_SECONDS = 60.0  # for so long the free space that another node has reported is believed
+
+
+class LeaderFiles(Protocol):
+    """What the leader knows of files."""
+
+    async def report_files(self, report: FilesReport) -> bool: ...
+    async def holders(self, roots: Sequence[str]) -> dict[str, list[str]]: ...
+    async def needed_files(self, roots: Sequence[str]) -> set[str]: ...
+    async def surplus_files(self, node: str, roots: Sequence[str], *, named: bool) -> set[str]: ...
+    async def missing_files(self, roots: Sequence[str]) -> dict[str, Absence]: ...
+    async def offer_snapshots(self, offers: Sequence[SnapshotOffer]) -> SnapshotReceipt: ...
+    async def keep(self, worker: str, saved: tuple[Began, ...]) -> None: ...
+
+
+class Copies(NamedTuple):
+    """The nodes that have a tree. If they are fewer than `wanted`, `refusals` says why others have taken no copy."""
+
+    nodes: list[str]
+    wanted: int
+    refusals: list[str]
+
+
+@dataclass
+class _Known:
+    """A decoded tree. Decoding takes time in proportion to its files, and a client requests them one page, one batch or
+    one file at a time."""
+
+    tree: Tree
+
+    @cached_property
+    def parts(self) -> Parts:
+        return Parts(self.tree)
+
+
+class NodeFiles:
+    """See the module's docstring."""
+
+    def __init__(
+        self,
+        store: Store,
+        cluster: Cluster,
+        leader: LeaderFiles,
+        settings: FileSettings,
+        *,
+        node: str,
+        here: str,
+        token: str | None,
+        tls: ssl.SSLContext | None,
+    ) -> None:
+        """`here`: HOST:PORT of this node for this machine."""
+        self.store, self.leader, self.settings = store, leader, settings
+        self._node, self.ways = node, Ways(cluster, node=node, here=here, token=token, tls=tls)
+        self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="files")
+        self._ask_threads = ThreadPoolExecutor(ASK_THREADS, thread_name_prefix="files-ask")
+        self._asking = Links()  # the orders to other nodes that are under way
+        self._pace, self._bundles = Pace(settings.bandwidth_mb * 1e6), BundleFetches(self._fetch_bundles)
+        self._fetches = Fetches(
+            store,
+            self._pace,
+            sources=self._sources,
+            make_room=self._make_room,
+            on_arrival=self._tell_change,
+        )
+        self._soon: set[asyncio.Task[None]] = set()
+        self._checks: dict[str, asyncio.Task[bool]] = {}  # copies that are read, or whose result nobody has heard yet
+        self._known: dict[str, _Known] = {}  # recently requested trees
+        self.make_room: Callable[[int], None] = lambda size: None  # raises OSError if there is none; see `keeper`
+        self.free_disk: Callable[[int], object] = lambda size: None  # deletes caches until `size` bytes are free
+        self.measure_space: Callable[[], int | None] = lambda: None  # blocks; see `keeper`
+        self.lacking_bytes: int | None = None  # measured by the keeper, and not yet reported to the leader
+        self._free_on: dict[str, tuple[int | None, float]] = {}  # the free space of other nodes, and when it was heard
+        self.on_change: Callable[[], None] = lambda: None  # called when a tree has come
+        self.archive: Archive | None = None
+        self.old = OldTrees(self)
+
+    def _make_room(self, size: int) -> None:
+        self.make_room(size)
+
+    def _tell_change(self) -> None:
+        self.on_change()
+
+    async def run(self, work: Callable[..., T], *arguments: Any) -> T:
+        """Runs blocking work on a thread for files: others, such as those for leases, never wait behind it."""
+        return await asyncio.get_running_loop().run_in_executor(self._threads, work, *arguments)
+
+    async def stop(self) -> None:
+        self._asking.end()
+        await self._fetches.stop()
+        await self._bundles.stop()
+        tasks = [*self._soon, *self._checks.values()]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        for pool in (self._threads, self._ask_threads):
+            await asyncio.to_thread(pool.shutdown, cancel_futures=True)
+
+    async def free_bytes(self) -> int | None:
+        """How many more bytes of files this node can take; None if that is not known."""
+        return await self.run(self.measure_space)
+
+    @property
+    def node(self) -> str:
+        return self._node
+
+    @property
+    def left(self) -> dict[str, int]:
+        """The bytes that are still to come, of each tree that is being fetched."""
+        return self._fetches.left
+
+    @property
+    def bytes_fetched(self) -> int:
+        return self._fetches.bytes_fetched
+
+    # -- who has it --------------------------------------------------------------------------------------------------
+
+    def others(self) -> list[str]:
+        """The other nodes that are alive."""
+        return self.ways.others()
+
+    async def holders(self, root: str) -> list[str]:
+        """The nodes that have a tree, as the leader knows it. Any node may have it if there is no leader, or if the
+        leader knows of none: a new one has not heard from every node yet."""
+        return await self._known_holders(root) or self.others()
+
+    async def _known_holders(self, root: str) -> list[str] | None:
+        try:
+            return (await self.leader.holders([root])).get(root, [])
+        except (Refused, OutcomeUnknown):
+            return None
+
+    async def surplus(self, roots: Sequence[str], *, named: bool) -> set[str]:
+        """Those of these trees of which the copy here is surplus. Empty if no leader responds, or an older one."""
+        try:
+            surplus = await self.leader.surplus_files(self._node, roots, named=named)
+        except (Refused, OutcomeUnknown):
+            return set()
+        return {root for root in surplus if not self.old.is_in_use(root)}
+
+    async def absence(self, root: str) -> Absence | None:
+        """Why no live node has a needed tree. None if one has it, or if no leader responds."""
+        try:
+            return (await self.leader.missing_files([root])).get(root)
+        except (Refused, OutcomeUnknown):
+            return None
+
+    @asynccontextmanager
+    async def _explained(self, root: str) -> AsyncIterator[None]:
+        """Replaces the message of Unavailable if the leader knows that the tree is lost, or its nodes are away."""
+        try:
+            yield
+        except Unavailable:
+            if (absence := await self.absence(root)) is None:
+                raise
+            raise Unavailable(absence.about(root)) from None
+
+    def addresses(self, nodes: Iterable[str]) -> list[Address]:
+        """The ways to these nodes, but for this one and those that cannot be reached."""
+        return self.ways.to(nodes)
+
+    # -- getting it --------------------------------------------------------------------------------------------------
+
+    async def ensure(self, root: str, *, hints: Collection[str] = ()) -> None:
+        """Returns when this node has the tree. `hints`: nodes that may have it. Raises Unavailable, or OSError if there
+        is no room for it."""
+        if not self.store.has(root):
+            async with self._explained(root):
+                await self._fetches.wait(self._fetches.begin(root, hints))
+
+    async def _sources(self, fetch: Fetch) -> Sequence[Address]:
+        return await self._ways_to(fetch.root, fetch.hints)
+
+    async def _ways_to(self, root: str, hints: Iterable[str] = ()) -> list[Address]:
+        """The sources of a tree. The archive is one only if no node is known to have the tree."""
+        known = await self._known_holders(root)
+        ways = self.addresses([*(known or self.others()), *hints])
+        return ways if known and ways else ways + self.ways_to_archive()
+
+    def ways_to_archive(self) -> list[Address]:
+        return [self.ways.own()] if self.archive is not None else []
+
+    async def archived(self, roots: Sequence[str]) -> set[str]:
+        """Those of these trees that this node may evict because the archive has them."""
+        holders = await self.leader.holders(roots)
+        return {root for root, nodes in holders.items() if ARCHIVE in nodes and not self.old.is_in_use(root)}
+
+    def numbered(self, root: str) -> Parts:
+        """The parts of a tree that is here. Blocks. Raises Missing."""
+        return self._local(root).parts
+
+    def listed(self, root: str) -> Tree:
+        """The file list of a tree that is here. Blocks. Raises Missing."""
+        return self._local(root).tree
+
+    async def listed_anywhere(self, root: str) -> Tree:
+        """The file list of a tree, from this node or another. Raises Unavailable."""
+        if (known := self._known.get(root)) is not None:
+            return known.tree
+        with suppress(Missing):
+            return await self.run(self.listed, root)
+        async with self._explained(root):
+            return self._remember(await self.run(fetch_tree, root, await self._ways_to(root))).tree
+
+    def _local(self, root: str) -> _Known:
+        known = self._known.get(root)
+        return known if known is not None and self.store.has(root) else self._remember(self.store.tree(root))
+
+    def _remember(self, tree: Tree) -> _Known:
+        for root in list(self._known)[: 1 - KNOWN_TREES]:
+            self._known.pop(root, None)
+        known = self._known[tree.root] = _Known(tree)
+        return known
+
+    def fetch_soon(self, root: str) -> None:
+        """Begins to get a tree, and waits for nothing."""
+
+        async def fetch() -> None:
+            try:
+                await self.ensure(root)
+            except (Unavailable, OSError) as error:
+                log.warning("files %s: %s", root[:12], error)
+
+        task = asyncio.create_task(fetch(), name=f"files-{root[:12]}")
+        self._soon.add(task)
+        task.add_done_callback(self._soon.discard)
+
+    async def verify(self, root: str) -> bool | None:
+        """Reads the copy here; what is damaged is fetched anew, in the background. Returns soon: None while it reads,
+        and is asked again. Raises Missing."""
+        check = self._checks.get(root)
+        if check is None:
+            check = self._checks[root] = asyncio.create_task(self._check(root), name=f"verify-{root[:12]}")
+            check.add_done_callback(
+                lambda check: asyncio.get_running_loop().call_later(HEARD_SECONDS, self._forget_check, root, check)
+            )
+        await asyncio.wait([check], timeout=HOLD_SECONDS)
+        if not check.done():
+            return None
+        self._forget_check(root, check)
+        return check.result()
+
+    def _forget_check(self, root: str, check: asyncio.Task[bool]) -> None:
+        if self._checks.get(root) is check:
+            del self._checks[root]
+            if not check.cancelled():
+                check.exception()  # perhaps nobody asks for it any more
+
+    async def _check(self, root: str) -> bool:
+        sound = await self.run(self.store.verify, root)
+        if not sound:
+            self.on_change()
+            self.fetch_soon(root)
+        return sound
+
+    # -- giving it ---------------------------------------------------------------------------------------------------
+
+    async def hold(self, root: str, source: str | None) -> dict[str, Any]:
+        """Takes a copy, for another node that asked for it. Returns soon, and is asked again: ``{"has", "left", "took",
+        "why", "free_bytes"}``, with the bytes that are to come, that came for this, and that would still fit."""
+        return {**await self._hold(root, source), "free_bytes": await self.free_bytes()}
+
+    async def _hold(self, root: str, source: str | None) -> dict[str, Any]:
+        if self.store.has(root):
+            return {"has": True, "left": 0, "took": 0, "why": ""}
+        why, fetch = "", self._fetches.begin(root, [source] if source else ())
+        try:
+            async with asyncio.timeout(HOLD_SECONDS):
+                await self._fetches.wait(fetch)
+        except TimeoutError:
+            pass  # it goes on
+        except (Unavailable, OSError) as error:
+            why = str(error)
+        return {"has": self.store.has(root), "left": fetch.left, "took": fetch.took, "why": why}
+
+    async def hold_bundle(self, roots: Sequence[str]) -> dict[str, Any]:
+        """As `hold`, for the small trees among these: ``{"has", "done"}``, with the roots that this node has now."""
+        done = await self._bundles.wait(roots, HOLD_SECONDS)
+        return {"has": [root for root in roots if self.store.has(root)], "done": done}
+
+    async def _fetch_bundles(self, roots: Collection[str]) -> None:
+        holders: dict[str, list[str]] = {}
+        with suppress(Refused, OutcomeUnknown):
+            holders = await self.leader.holders(list(roots))
+        for node in {node for nodes in holders.values() for node in nodes}:
+            wanted = [root for root, nodes in holders.items() if node in nodes and not self.store.has(root)]
+            if wanted and (ways := self.addresses([node])):
+                await asyncio.get_running_loop().run_in_executor(self._ask_threads, self._fetch_bundle, wanted, ways[0])
+                self.on_change()
+
+    def _fetch_bundle(self, roots: Sequence[str], way: Address) -> None:
+        with suppress(LinkBroken, LinkRefused), self._asking.to(way) as link:
+            bundle = bundles.download(link, roots)
+            bundles.unpack(self.store, bundle, roots, self.make_room)
+            self._pace.spend(len(bundle), self._asking)
+
+    async def give_bundle(self, roots: Sequence[str], node: str) -> set[str]:
+        """Has a node, which may be this one, take the small trees among these. Returns those that it has afterwards."""
+        path = f"/trees/hold?roots={','.join(roots)}"
+        while True:
+            try:
+                answer = await (self.hold_bundle(roots) if node == self._node else self._ask(node, path))
+            except (LinkBroken, LinkRefused):
+                return set()  # also from an older release
+            if answer["done"]:
+                return set(answer["has"])
+
+    async def spread(self, root: str, copies: int = 0, near: Collection[str] = ()) -> list[str]:
+        """Has other nodes take a copy until `copies` have it (0: as the settings say, -1: all), as far as there are so
+        many that can. Returns those that have it. `near`: nodes that are asked first, because they have much of it."""
+        return (await self.replicate(root, copies, near)).nodes
+
+    async def replicate(self, root: str, copies: int = 0, near: Collection[str] = ()) -> Copies:
+        """As `spread`, with the reasons for missing copies. A copy on a leaving node is listed but does not count."""
+        risks = self.ways.staying()
+        wanted = len(risks) if copies < 0 else min(copies or self.settings.copies, len(risks))
+        has = {self._node} if self.store.has(root) else set()
+        candidates = [node for node in risks if node != self._node]
+        if wanted > len(has & risks.keys()) and candidates:
+            has |= set(await self._known_holders(root) or ()) & set(candidates)
+        candidates = [node for node in candidates if node not in has]
+        random.shuffle(candidates)
+        refusals: list[str] = []
+        while (lacking := wanted - len(has & risks.keys())) > 0 and candidates:
+            holders = [Taker(risks[node]) for node in has if node in risks]
+            ranks = {node: preference(Taker(risks[node], self._shortage(node)), holders) for node in candidates}
+            candidates.sort(key=lambda node: (ranks[node][:2], node not in near, ranks[node]))
+            asked, candidates = candidates[:lacking], candidates[lacking:]
+            taken = await asyncio.gather(*(self.give(root, node) for node in asked))
+            has.update(node for node, why in zip(asked, taken, strict=True) if not why)
+            refusals += filter(None, taken)
+        return Copies(sorted(has), wanted, refusals if lacking > 0 else [])
+
+    def _shortage(self, node: str) -> int:
+        free_bytes, at = self._free_on.get(node, (None, 0.0))
+        return shortage(free_bytes) if time.monotonic() - at < SPACE_SECONDS else 0
+
+    async def give(self, root: str, node: str) -> str:
+        """Has a node take a copy, from this one or whoever has it; returns why it does not, or ""."""
+        source = f"?source={quote(self._node, safe='')}" if self.store.has(root) else ""
+        while True:
+            try:
+                answer = await self._ask(node, f"/trees/{root}/hold{source}")
+            except (LinkBroken, LinkRefused) as error:
+                return str(error)
+            self._free_on[node] = answer.get("free_bytes"), time.monotonic()
+            if answer.get("has"):
+                return ""
+            if answer.get("why"):
+                return f"{node}: {answer['why']}"
+
+    async def _ask(self, node: str, path: str) -> dict[str, Any]:
+        """As `_post`. Gives up when the node is declared dead, which is sooner than its connection times out."""
+        if ways := self.addresses([node]):
+            answer = asyncio.get_running_loop().run_in_executor(self._ask_threads, self._post, ways, path)
+            try:
+                while self.addresses([node]):
+                    await asyncio.wait([answer], timeout=1.0)
+                    if answer.done():
+                        return answer.result()
+            finally:
+                answer.cancel()
+        raise LinkBroken(f"{node} cannot be reached")
+
+    def _post(self, ways: Sequence[Address], path: str) -> dict[str, Any]:
+        """The answer over the first way that works. Raises LinkBroken or LinkRefused, that of the last."""
+        for way in ways:
+            try:
+                with self._asking.to(way) as link:
+                    return link.post(path)
+            except (LinkBroken, LinkRefused):
+                if way is ways[-1]:
+                    raise
+        raise LinkBroken("there is no way to it")

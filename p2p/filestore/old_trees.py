@@ -1,0 +1,103 @@
+"""Deletes trees that nobody needs any more at once, on all nodes that have them, where waiting for each node's own
+policy would fill the disks: a training that saves 200 MB every ten seconds writes 70 GB an hour.
+
+Belongs to the event loop.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+from coordination.errors import OutcomeUnknown, Refused
+from p2p.files.link import Address, Link, LinkBroken, LinkRefused
+from p2p.filestore.keeper import ASK_AT_ONCE
+
+if TYPE_CHECKING:
+    from p2p.filestore.node_files import NodeFiles
+
+# A sweep reads the lists of all trees, so it comes after so many bytes, and takes at most this share of the time.
+SWEEP_BYTES, SWEEP_SHARE = 2 << 30, 0.02
+
+
+class OldTrees:
+    """See the module's docstring."""
+
+    def __init__(self, files: NodeFiles) -> None:
+        self._files = files
+        self._unswept = 0  # bytes of trees that were deleted since the last sweep
+        self._sweep_at = -math.inf  # monotonic
+        # Whether a job on this node is about to record a tree. Jobs that write the same files have the same trees.
+        self.is_in_use: Callable[[str], bool] = lambda root: False
+
+    async def discard(self, roots: Collection[str], nodes: Iterable[str] = ()) -> set[str]:
+        """Has these trees deleted here and wherever the leader, or the caller, knows them. Returns those that stay
+        because something may need them. A node that cannot be reached deletes them by itself later."""
+        try:
+            needed = await self._files.leader.needed_files(list(roots)) if roots else set()
+        except (Refused, OutcomeUnknown):
+            return set(roots)
+        needed |= set(filter(self.is_in_use, roots))
+        for root in set(roots) - needed:
+            known = [*nodes, *await self._files.holders(root)]
+            await self.drop(root)
+            for way in self._files.addresses(known):
+                with suppress(LinkBroken, LinkRefused):
+                    await self._files.run(_ask_to_drop, way, root)
+        return needed
+
+    async def drop(self, root: str) -> bool:
+        """Deletes the copy here unless something needs the tree; returns whether it did."""
+        store = self._files.store
+        held = next((held for held in store.held() if held.root == root), None)
+        try:
+            if held is None or self.is_in_use(root) or await self._files.leader.needed_files([root]):
+                return False
+        except (Refused, OutcomeUnknown):
+            return False  # nobody leads
+        if self.is_in_use(root) or not await self._files.run(partial(store.drop, root, unused_since=held.used_at)):
+            return False
+        self._files.on_change()
+        self._unswept += held.size
+        if self._unswept >= SWEEP_BYTES and (began := time.monotonic()) >= self._sweep_at:
+            self._unswept = 0
+            await self._files.run(store.sweep)
+            self._sweep_at = began + (time.monotonic() - began) / SWEEP_SHARE
+        return True
+
+    async def free(self, roots: Collection[str]) -> tuple[int, bool]:
+        """Deletes the copies here of those trees that nothing needs, and frees their space now. Returns the bytes, and
+        whether no tree had to stay because it is in use or there is no leader."""
+        store, wanted = self._files.store, set(roots)
+        here = [held for held in store.held() if held.root in wanted]
+        dropped, complete = 0, True
+        for at in range(0, len(here), ASK_AT_ONCE):
+            some = here[at : at + ASK_AT_ONCE]
+            try:
+                needed = await self._files.leader.needed_files([held.root for held in some])
+            except (Refused, OutcomeUnknown):
+                complete = False
+                break
+            for root, _, _, used_at in (held for held in some if held.root not in needed):
+                if not self.is_in_use(root) and await self._files.run(partial(store.drop, root, unused_since=used_at)):
+                    dropped += 1
+                elif store.has(root):
+                    complete = False
+        if not dropped:
+            return 0, complete
+        before = store.used_bytes
+        after = await self._files.run(store.sweep)
+        self._files.on_change()
+        return max(before - after, 0), complete
+
+
+def _ask_to_drop(way: Address, root: str) -> None:
+    link = Link(way)
+    try:
+        link.post(f"/trees/{root}/drop")
+    finally:
+        link.close()

@@ -1,0 +1,445 @@
+"""The trees of one node, on its disk. Blocks; may be called from any thread.
+
+::
+
+    objects/ab/cdef…            the content of a file, by its id; never changed
+    trees/ROOT.BYTES.FILES      a tree, there only while all of its objects are; its time is its last use
+    incoming/ROOT/              a tree that is on its way, and the objects that have come, whole or in part
+    folders/ROOT/               a tree as a folder, the lower layer of overlays (`shared_folder`)
+    staging/                    files of a snapshot that is being taken (`p2p.worker.snapshots.capture`)
+    trash/                      what is being deleted
+
+Nothing is under its final name before all of it is on the disk, so a crash at any moment leaves complete trees, and
+arrivals that go on where they were (`incoming`). Which trees may go is decided by `keeper`.
+"""
+
+from __future__ import annotations
+
+import errno
+import logging
+import os
+import secrets
+import threading
+import time
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from itertools import islice
+from pathlib import Path
+from typing import NamedTuple
+
+from p2p.files.content import CHUNK_BYTES, chunk_length, digest_of, digests_of, object_id, read_chunks, read_fully
+from p2p.files.durable import delete, sync_files, sync_names, write_behind
+from p2p.files.incoming import BadPart, Incoming, Missing
+from p2p.files.tree import ROOT, BadTree, Entry, Tree, decode
+from p2p.filestore.shared_folder import SharedFolders
+
+__all__ = ["BadPart", "Held", "Incoming", "Missing", "Store"]
+
+log = logging.getLogger(__name__)
+
+ABANDONED_SECONDS = 3600.0  # an arrival that nobody has gone on with for so long is deleted
+_AT_ONCE = 200  # names that are taken away without letting others in between
+_FICLONE = 0x40049409  # ioctl: share the blocks of another file, on btrfs, XFS and others
+
+
+class Held(NamedTuple):
+    """A tree that is here."""
+
+    root: str
+    size: int  # bytes of its files
+    files: int
+    used_at: float  # unix seconds
+
+
+class Store:
+    """The trees under `folder`, which is made if it is not there."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self._objects, self._trees, self._trash = folder / "objects", folder / "trees", folder / "trash"
+        self._incoming, folders = folder / "incoming", folder / "folders"
+        for part in (self._objects, self._trees, self._incoming, folders, self._trash):
+            part.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self._lock = threading.RLock()  # held for moments only: neither content nor lists are read under it
+        self._sweeping = threading.Lock()
+        self._folders = SharedFolders(folders, self)
+        self._held: dict[str, Held] = {}
+        self._arrivals: dict[str, Incoming] = {}
+        self._spared: set[str] | None = None  # objects of trees that have begun to arrive during a sweep
+        self._busy: Counter[str] = Counter()  # roots that are being read
+        self._clones = True  # whether this file system can share blocks, as far as is known
+        self.losses = 0  # how often damaged objects were deleted
+        self.lost: set[str] = set()  # trees that were here until some of them was found damaged
+        self.used_bytes = 0  # by objects; known from the first `sweep` on
+        for entry in os.scandir(self._trees):
+            root, _, rest = entry.name.partition(".")
+            size, _, files = rest.partition(".")
+            if ROOT.fullmatch(root) and size.isdigit() and files.isdigit():
+                self._held[root] = Held(root, int(size), int(files), entry.stat().st_mtime)
+
+    # -- what is here ------------------------------------------------------------------------------------------------
+
+    def has(self, root: str) -> bool:
+        return root in self._held
+
+    def find(self, root: str) -> Held | None:
+        return self._held.get(root)
+
+    def held(self) -> list[Held]:
+        """All complete trees."""
+        return list(self._held.values())
+
+    def tree(self, root: str) -> Tree:
+        """A complete tree. Raises Missing, and OSError if it cannot be read now."""
+        held = self._held.get(root)
+        if held is None:
+            raise Missing(f"this node has no files {root[:12]}")
+        try:
+            raw = self._file_of(held).read_bytes()
+            if digest_of(raw).hex() != root:
+                raise BadTree("it is damaged")
+            return decode(raw)
+        except (OSError, BadTree) as error:
+            if isinstance(error, OSError) and error.errno not in (errno.ENOENT, errno.EIO):
+                raise  # too many open files, say: that says nothing of the tree
+            if self.has(root):
+                log.warning("files %s: their list cannot be read: %s", root[:12], error)
+                self._forget([root])
+                self.lost.add(root)
+            raise Missing(f"the list of the files {root[:12]} cannot be read here any more: {error}") from None
+
+    @contextmanager
+    def using(self, root: str) -> Iterator[Tree]:
+        """The tree, which is not deleted meanwhile; this counts as its last use. Raises Missing."""
+        with self._lock:
+            self._busy[root] += 1
+        try:
+            tree = self.tree(root)
+            self.touch(root)
+            yield tree
+        finally:
+            with self._lock:
+                self._busy[root] -= 1
+                if not self._busy[root]:
+                    del self._busy[root]
+
+    def touch(self, root: str) -> None:
+        """Counts as a use of the tree."""
+        with self._lock, suppress(OSError, KeyError):
+            held = self._held[root]
+            os.utime(self._file_of(held))
+            self._held[root] = held._replace(used_at=time.time())
+
+    def _file_of(self, held: Held) -> Path:
+        return self._trees / f"{held.root}.{held.size}.{held.files}"
+
+    def object_path(self, id: str) -> Path:
+        return self._objects / id[:2] / id[2:]
+
+    def has_object(self, id: str, size: int) -> bool:
+        try:
+            return self.object_path(id).stat().st_size == size
+        except OSError:
+            return False
+
+    # -- what arrives ------------------------------------------------------------------------------------------------
+
+    def receive(self, tree: Tree) -> Incoming:
+        """Begins to take in a tree, or goes on with it. Several callers may bring parts of one tree at the same
+        time."""
+        with self._lock:
+            arrival = self._arrivals.get(tree.root)
+            if arrival is None:
+                arrival = self._arrivals[tree.root] = Incoming(self, tree, self._incoming / tree.root)
+                if self._spared is not None:
+                    self._spared.update(arrival.sizes)
+            arrival.touched_at = time.time()
+        arrival.prepare()
+        return arrival
+
+    def arriving(self, root: str) -> Incoming | None:
+        """The arrival of this tree that `receive` has begun."""
+        return self._arrivals.get(root)
+
+    def arrivals(self) -> list[Incoming]:
+        return list(self._arrivals.values())
+
+    def add(self, tree: Tree, files: Mapping[str, Path], *, link: bool) -> None:
+        """Takes in a tree whose files lie on this machine: object id -> file. With `link` the files are not copied:
+        they become read-only, and nobody may change them from now on. Raises BadPart if one has changed since it was
+        hashed."""
+        while not self.has(tree.root):
+            arrival = self.receive(tree)
+            for id in arrival.missing_objects():
+                arrival.take(id, files[id], link=link)
+            with suppress(Missing):  # some of it was found damaged just now
+                arrival.finish()
+        self.touch(tree.root)
+
+    def complete(self, arrivals: Mapping[Incoming, Collection[str]], losses: int) -> bool:
+        """Moves the given objects of each arrival, and then its tree, to their final names. Nothing deletes them before
+        that, since the arrival is known. Returns False if an object has been deleted since `losses` was read: the
+        caller must check again that all are here."""
+        waiting = {id: arrival for arrival, objects in arrivals.items() for id in objects}
+        lists = [arrival.folder / "tree" for arrival in arrivals]
+        sync_files([*(arrival.folder / id for id, arrival in waiting.items()), *lists], self.folder)
+        entries = (entry for arrival in arrivals for entry in arrival.tree.entries)
+        executable = {entry.object for entry in entries if entry.is_file and entry.mode & 0o111}
+        changed = {self._objects / prefix for prefix in {id[:2] for id in waiting}}
+        for place in list(changed):
+            if not place.exists():
+                place.mkdir(mode=0o700, exist_ok=True)
+                changed.add(self._objects)
+        for id, arrival in waiting.items():  # for thousands of files a Path each takes longer than the work
+            os.chmod(f"{arrival.folder}/{id}", 0o555 if id in executable else 0o444)  # noqa: PTH101
+            os.replace(f"{arrival.folder}/{id}", f"{self._objects}/{id[:2]}/{id[2:]}")  # noqa: PTH105
+            self.used_bytes += arrival.sizes[id]
+        for id in executable.difference(waiting):
+            with suppress(OSError):  # another tree has brought it, without that permission
+                self.object_path(id).chmod(0o555)
+        sync_names(changed, self.folder)
+        with self._lock:
+            if self.losses != losses:
+                return False
+            leftovers = [self._publish(arrival) for arrival in arrivals]
+        sync_names([self._trees], self._trees)
+        for folder in leftovers:
+            delete(folder)
+        return True
+
+    def _publish(self, arrival: Incoming) -> Path:
+        """Makes an arrival a tree of the store, and returns its folder for deletion."""
+        tree, folder = arrival.tree, arrival.folder
+        held = Held(tree.root, tree.size, tree.files, time.time())
+        os.utime(folder / "tree")
+        (folder / "tree").replace(self._file_of(held))
+        self._held[tree.root] = held
+        self._arrivals.pop(tree.root, None)
+        self.lost.discard(tree.root)
+        return self._throw_away(folder)
+
+    # -- out of it ---------------------------------------------------------------------------------------------------
+
+    def copy_object(self, entry: Entry, target: Path) -> None:
+        """Writes a file's content to `target`, which must not be there. Raises Missing if the object is gone or
+        damaged: then no tree that has it counts as here any more."""
+        try:
+            source = os.open(self.object_path(entry.object), os.O_RDONLY | os.O_CLOEXEC) if entry.size else -1
+        except FileNotFoundError:
+            self.lose([entry.object])
+            raise Missing(f"the content {entry.object[:12]} is gone") from None
+        try:
+            into = os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+            try:
+                if entry.size and not _copy(source, into, entry, cloned=self._clone(source, into)):
+                    self.lose([entry.object])
+                    raise Missing(f"the content {entry.object[:12]} is damaged on this disk")
+                os.fchmod(into, entry.mode & 0o777)
+            finally:
+                os.close(into)
+        finally:
+            if source >= 0:
+                os.close(source)
+
+    def clone_object(self, entry: Entry, target: Path) -> bool:
+        """Creates `target` as a reflink of a file's content, without reading or verifying it. Returns False, and
+        creates nothing, if that is not possible."""
+        if not self._clones or not self.has_object(entry.object, entry.size):
+            return False
+        with self.object_path(entry.object).open("rb") as source, target.open("xb") as into:
+            if self._clone(source.fileno(), into.fileno()):
+                os.fchmod(into.fileno(), entry.mode & 0o777)
+                return True
+        target.unlink()
+        return False
+
+    def _clone(self, source: int, into: int) -> bool:
+        """Shares the blocks of a file, if this file system can."""
+        if not self._clones:
+            return False
+        import fcntl
+
+        try:
+            fcntl.ioctl(into, _FICLONE, source)
+        except OSError as error:
+            if error.errno != errno.EXDEV:
+                self._clones = False
+            return False
+        return True
+
+    def shared_folder(self, tree: Tree) -> Path:
+        """The tree as a folder of hard links to the objects. Jobs must see it only through an overlay. Entries that
+        have changed are made again. Raises Missing if an object is gone or damaged."""
+        return self._folders.get(tree)
+
+    # -- what is damaged ---------------------------------------------------------------------------------------------
+
+    def verify(self, root: str) -> bool:
+        """Reads all of a tree. If some of it is damaged, that is deleted, and the tree counts as not here: `receive`
+        then wants only what is gone. Raises Missing."""
+        with self.using(root) as tree:
+            damaged = [id for id in _objects_of(tree) if not self.is_sound(id)]
+        self.lose(damaged)
+        return not damaged
+
+    def is_sound(self, id: str) -> bool:
+        """Reads an object."""
+        return all(sound for _, sound in self.read(id))
+
+    def read(self, id: str) -> Iterator[tuple[int, bool]]:
+        """Reads an object, chunk by chunk: the size of each, and in the end whether all of it is sound."""
+        digests = b""
+        try:
+            with self.object_path(id).open("rb", buffering=0) as file:
+                for size, digest in read_chunks(file.fileno()):
+                    digests += digest
+                    yield size, True
+        except OSError as error:
+            if error.errno not in (errno.EIO, errno.ENOENT):
+                raise  # too many open files, say
+            digests = b""  # the disk cannot read it
+        yield 0, object_id(digests) == id
+
+    def lose(self, ids: Collection[str]) -> None:
+        """Deletes objects that are damaged. The trees that have them count as not here; what is left of these is kept,
+        as that of trees which are on their way."""
+        if not ids:
+            return
+        looked: dict[str, Tree | None] = {}
+        while True:
+            for root in self._held.keys() - looked.keys():
+                looked[root] = None
+                with suppress(Missing):
+                    tree = self.tree(root)
+                    if not _objects_of(tree).isdisjoint(ids):
+                        looked[root] = tree
+            for root, found in looked.items():
+                if found is not None:
+                    self._folders.doubt(root)
+            with self._lock:
+                if self._held.keys() - looked.keys():
+                    continue  # one has come meanwhile
+                self.losses += 1
+                hit = [tree for root, tree in looked.items() if tree is not None and root in self._held]
+                self._forget([tree.root for tree in hit])
+                self.lost.update(tree.root for tree in hit)
+                for id in ids:
+                    self.object_path(id).unlink(missing_ok=True)
+            break
+        log.warning("%d files are damaged on this disk, and %d trees have them", len(ids), len(hit))
+        for tree in hit:
+            self.receive(tree)
+
+    # -- what goes ---------------------------------------------------------------------------------------------------
+
+    def drop(self, root: str, *, unused_since: float = float("inf")) -> bool:
+        """Forgets a tree, unless it is being read or was used after that time. `sweep` frees its space."""
+        with self._lock:
+            held = self._held.get(root)
+            if held is None or root in self._busy or held.used_at > unused_since:
+                return False
+            self._forget([root])
+            return True
+
+    def _forget(self, roots: Iterable[str]) -> None:
+        with self._lock:
+            for root in roots:
+                held = self._held.pop(root, None)
+                if held is not None:
+                    self._file_of(held).unlink(missing_ok=True)
+            sync_names([self._trees], self._trees)  # before any of their objects goes
+
+    def sweep(self, *, abandoned_seconds: float = ABANDONED_SECONDS) -> int:
+        """Deletes the objects that no tree names any more, and arrivals that nobody has gone on with. Returns how many
+        bytes of objects are left."""
+        with self._sweeping:
+            self._abandon(time.time() - abandoned_seconds)
+            with self._lock:
+                self._spared = set()
+                roots, arrivals = list(self._held), dict(self._arrivals)
+            try:
+                named = set[str]()
+                for root in roots:
+                    with suppress(Missing):
+                        named |= _objects_of(self.tree(root))
+                for arrival in arrivals.values():
+                    named.update(arrival.sizes)
+                for entry in os.scandir(self._incoming):
+                    if entry.name not in arrivals:  # from before a restart
+                        with suppress(OSError, BadTree):
+                            named |= _objects_of(decode(Path(entry.path, "tree").read_bytes()))
+                self.used_bytes = self._delete_but(named)
+            finally:
+                self._spared = None
+            self._folders.sweep(lambda root: root in self._held or root in self._arrivals)
+            for entry in os.scandir(self._trash):
+                delete(Path(entry.path))
+        return self.used_bytes
+
+    def _abandon(self, before: float) -> None:
+        for entry in list(os.scandir(self._incoming)):
+            with suppress(FileNotFoundError):  # it has just become complete
+                newest = max(one.stat().st_mtime for one in (entry, *os.scandir(entry.path)))
+                with self._lock:
+                    arrival = self._arrivals.get(entry.name)
+                    if arrival is not None and (arrival.is_busy or arrival.touched_at >= before):
+                        continue
+                    if newest < before:
+                        self._arrivals.pop(entry.name, None)
+                        self._throw_away(Path(entry.path))
+
+    def _delete_but(self, named: set[str]) -> int:
+        """Deletes all other objects; returns the bytes of what is left."""
+        used = 0
+        unnamed: list[tuple[str, int]] = []
+        for id, size in self.objects():
+            if id in named:
+                used += size
+            else:
+                unnamed.append((id, size))
+        left = iter(unnamed)
+        while some := list(islice(left, _AT_ONCE)):
+            with self._lock:
+                assert self._spared is not None, "a sweep is under way"
+                for id, size in some:
+                    if id in self._spared:
+                        used += size
+                    else:
+                        self._throw_away(self.object_path(id))
+        return used
+
+    def objects(self, after: str = "") -> Iterator[tuple[str, int]]:
+        """(id, size) of all objects by id, from behind that one on."""
+        for place in sorted(entry.name for entry in os.scandir(self._objects)):
+            if place < after[:2]:
+                continue
+            for entry in sorted(os.scandir(self._objects / place), key=lambda entry: entry.name):
+                if place + entry.name > after:
+                    with suppress(FileNotFoundError):
+                        yield place + entry.name, entry.stat().st_size
+
+    def _throw_away(self, path: Path) -> Path:
+        """Takes it away at once; deleting it may last."""
+        thrown = self._trash / secrets.token_hex(8)
+        with suppress(FileNotFoundError):
+            path.rename(thrown)
+        return thrown
+
+
+def _objects_of(tree: Tree) -> set[str]:
+    return {entry.object for entry in tree.entries if entry.is_file and entry.size}
+
+
+def _copy(source: int, into: int, entry: Entry, *, cloned: bool) -> bool:
+    """Copies a file chunk by chunk, unless that is done. Checks each: a damaged file must not reach a job. Returns
+    whether they are sound."""
+    for number, digest in enumerate(digests_of(entry.content)):
+        data = read_fully(source, chunk_length(entry.size, number), number * CHUNK_BYTES)
+        if digest_of(data) != digest:
+            return False
+        while data and not cloned:
+            data = data[os.write(into, data) :]
+        if not cloned:
+            write_behind(into, number * CHUNK_BYTES, chunk_length(entry.size, number))
+    return True

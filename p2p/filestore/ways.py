@@ -1,0 +1,63 @@
+"""How this node reaches the others for files: directly, or through the tunnel that a node which only dials out holds to
+its anchors."""
+
+from __future__ import annotations
+
+import ssl
+import time
+from collections.abc import Iterable
+from dataclasses import replace
+from urllib.parse import quote
+
+from coordination.queue.commands import FILES
+from p2p.cluster.cluster import Cluster
+from p2p.cluster.membership.member import State
+from p2p.cluster.releases import level_of, voters_below
+from p2p.files.link import DIRECT, Address, address
+from p2p.filestore.takers import is_leaving, risk_of
+from p2p.ids import NodeId
+
+
+class Ways:
+    """`here`: HOST:PORT of this node for this machine."""
+
+    def __init__(
+        self, cluster: Cluster, *, node: str, here: str, token: str | None, tls: ssl.SSLContext | None
+    ) -> None:
+        self._cluster, self._node, self._here, self._token, self._tls = cluster, node, here, token, tls
+
+    def others(self) -> list[str]:
+        """The other nodes that are alive, and whose release stores files."""
+        alive = (member for member in self._cluster.members() if member.state is State.ALIVE)
+        return [str(member.node) for member in alive if member.node != self._node and level_of(member) >= FILES]
+
+    def staying(self) -> dict[str, int]:
+        """This node and the `others`, without those that are leaving, each with its risk (`takers.risk_of`)."""
+        nodes, now = {self._node, *self.others()}, time.time()
+        members = (member for member in self._cluster.members() if member.node in nodes and not is_leaving(member))
+        return {str(member.node): risk_of(member, now) for member in members}
+
+    def voters_without_files(self) -> list[str]:
+        """The voters whose release cannot record files. While there are any, the queue records none."""
+        return voters_below(self._cluster, FILES)
+
+    def to(self, nodes: Iterable[str]) -> list[Address]:
+        """The ways to those of these nodes that are not dead, without this one. Several to a node follow each other."""
+        here = {str(member.node) for member in self._cluster.members() if member.state.here} - {self._node}
+        return [way for node in dict.fromkeys(nodes) if node in here for way in self._to(node)]
+
+    def own(self) -> Address:
+        """This node, asked as a client would ask it: it relays to other nodes, and falls back to the archive."""
+        way = self._address(self._node, self._here)
+        return replace(way, headers={name: value for name, value in way.headers.items() if name != DIRECT})
+
+    def _to(self, node: str) -> list[Address]:
+        direct, anchors = self._cluster.route_to(NodeId(node))
+        if direct is not None:
+            return [self._address(node, direct)]
+        if self._node in self._cluster.anchors_of(node):
+            anchors = (self._here, *anchors)
+        return [self._address(node, anchor, f"/peer/tunnel/{quote(node, safe='')}") for anchor in anchors]
+
+    def _address(self, node: str, host_and_port: str, prefix: str = "") -> Address:
+        return address(node, host_and_port, token=self._token, tls=self._tls, prefix=prefix)

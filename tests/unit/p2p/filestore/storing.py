@@ -1,0 +1,73 @@
+"""A process that works on a store until it is killed (`test_store_kills`), and says on stdout what is done.
+
+``python -m tests.unit.p2p.filestore.storing STORE SOURCES SEED OPERATIONS`` kills itself right before so many
+operations on files are done (0: never): a kill by the clock seldom comes between two of them.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import signal
+import sys
+from itertools import count
+from pathlib import Path
+
+from p2p.files.scan import Scanned, scan
+from p2p.filestore.store import Store
+
+
+def say(*words: object) -> None:
+    os.write(1, " ".join(map(str, words)).encode() + b"\n")
+
+
+def arrive(store: Store, source: Scanned, rng: random.Random) -> None:
+    """As from several other nodes: in any order, and perhaps not to the end."""
+    arrival = store.receive(source.tree)
+    numbers = arrival.missing()
+    rng.shuffle(numbers)
+    for number in numbers:
+        part = arrival.parts[number]
+        arrival.write(number, source.files[part.object].read_bytes()[part.offset :][: part.length])
+        say("part", source.tree.root, number)
+        if rng.random() < 0.02:
+            return
+    arrival.finish()
+
+
+def die_before(operations: int) -> None:
+    numbers = count(1)
+
+    def hook(event: str, _: object) -> None:
+        if event.startswith("os.") and event not in ("os.scandir", "os.listdir") and next(numbers) == operations:
+            os.kill(os.getpid(), signal.SIGKILL)
+
+    sys.addaudithook(hook)
+
+
+def main(store_folder: str, sources_folder: str, seed: str, operations: str) -> None:
+    rng, store = random.Random(seed), Store(Path(store_folder))
+    sources = [scan(folder) for folder in sorted(Path(sources_folder).iterdir())]
+    say("begun")
+    if int(operations):
+        die_before(int(operations))
+    while True:
+        source = rng.choice(sources)
+        root = source.tree.root
+        if not store.has(root):
+            if rng.random() < 0.5:
+                arrive(store, source, rng)
+            else:
+                store.add(source.tree, source.files, link=rng.random() < 0.5)
+        if store.has(root):
+            say("has", root)
+            store.shared_folder(store.tree(root))
+            if rng.random() < 0.5:
+                say("drop", root)
+                store.drop(root)
+        if rng.random() < 0.3:
+            store.sweep()
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

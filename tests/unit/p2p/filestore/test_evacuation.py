@@ -1,0 +1,101 @@
+"""Which copies a leaving node makes, in which order, and what it reports as missing."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from coordination.leader.file_holders import ARCHIVE
+from p2p.filestore import evacuation
+from p2p.filestore.evacuation import Evacuation, Shortfall
+from p2p.filestore.store import Held
+
+LONG_LIVED = {"a": False, "b": False}
+
+
+class Files:
+    """Stands in for the node's files and for the leader. Every tree is one file of 10 bytes."""
+
+    def __init__(self, **holders: set[str]) -> None:
+        self.having, self.full, self.given = holders, set[str](), list[tuple[str, str]]()
+        self.store = self.leader = self
+        self.settings = SimpleNamespace(copies=2)
+        self._idle = asyncio.Event()
+        self.evacuation = Evacuation(cast(Any, self), self._idle.set)
+
+    def held(self) -> list[Held]:
+        return [Held(root, 10, 1, 0.0) for root in self.having]
+
+    async def needed_files(self, roots: Sequence[str]) -> set[str]:
+        return set(roots) - {"unneeded"}
+
+    async def holders(self, roots: Sequence[str]) -> dict[str, list[str]]:
+        return {root: ["me", *self.having[root]] for root in roots}
+
+    async def give(self, root: str, node: str) -> str:
+        if node in self.full:
+            return f"{node}: no room"
+        self.given.append((root, node))
+        self.having[root].add(node)
+        return ""
+
+    async def give_bundle(self, roots, node):
+        small = {root for root in roots if root != "large"}
+        for root in small:
+            self.having[root].add(node)
+        return small
+
+    async def copy(self, staying: dict[str, bool]) -> Shortfall:
+        """Returns what was missing before."""
+        self._idle.clear()
+        before = await self.evacuation.survey(staying)
+        await self._idle.wait()
+        return before
+
+
+async def test_trees_with_the_fewest_copies_on_staying_nodes_go_first(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(evacuation, "MOST_AT_ONCE", 1)
+    files = Files(half={"a"}, safe={"a", "b"}, unneeded=set(), with_leaver={"leaver"}, zero=set())
+    assert await files.copy(LONG_LIVED) == Shortfall(files=3, bytes=30, trees=3, only_here=2)
+    assert [root for root, _ in files.given] == ["with_leaver", "zero", "half", "with_leaver", "zero"]
+    assert await files.evacuation.survey(LONG_LIVED) == Shortfall()
+
+
+async def test_many_small_trees_are_copied_in_bundles() -> None:
+    files = Files(large={"a"}, **{f"small{n}": {"a"} for n in range(250)})
+    while await files.evacuation.survey(LONG_LIVED) != Shortfall():
+        await asyncio.sleep(0)
+    assert files.given == [("large", "b")]
+
+
+async def test_one_copy_is_enough_if_one_node_stays() -> None:
+    assert await Files(tree={"a"}).evacuation.survey({"a": False}) == Shortfall()
+
+
+async def test_an_archived_tree_needs_no_copy() -> None:
+    assert await Files(tree={ARCHIVE}).evacuation.survey(LONG_LIVED) == Shortfall()
+
+
+async def test_nothing_is_safe_if_no_node_stays() -> None:
+    assert (await Files(tree={"leaver"}).evacuation.survey({})).only_here == 1
+
+
+async def test_one_copy_goes_to_a_long_lived_node() -> None:
+    files = Files(tree={"spot0"})
+    await files.copy({f"spot{n}": True for n in range(20)} | {"a": False})
+    assert files.given == [("tree", "a")]
+
+
+async def test_a_full_node_is_passed_over_and_reported_once_no_other_is_left() -> None:
+    files = Files(tree={"a"})
+    files.full = {"b"}
+    await files.copy(LONG_LIVED)
+    assert (await files.evacuation.survey(LONG_LIVED)).refusal == "b: no room"
+    await files.evacuation.stop()
+    while files.having["tree"] == {"a"}:
+        await files.copy({**LONG_LIVED, "c": False})
+    assert files.given == [("tree", "c")]

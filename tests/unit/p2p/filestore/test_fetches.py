@@ -1,0 +1,93 @@
+"""One fetch for each tree, however many wait for it: how long it goes on, and when it ends."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from pathlib import Path
+
+import pytest
+
+from p2p.files import download
+from p2p.files.download import Pace
+from p2p.files.link import Address
+from p2p.filestore import fetches
+from p2p.filestore.fetches import Fetch, Fetches
+from p2p.filestore.store import Store
+from tests.support.patience import HUNG
+from tests.unit.p2p.files.sources import Source, sources
+
+
+class Here:
+    """A node, and two others that have a tree. `ways` is where it may be had now."""
+
+    def __init__(self, folder: Path, others: list[Source]) -> None:
+        self.others, self.root = others, others[0].tree.root
+        self.ways: list[Address] = []
+        self.asked, self.arrived = asyncio.Event(), 0
+        self.store = Store(folder / "ours")
+        self.fetches = Fetches(
+            self.store, Pace(), sources=self._sources, make_room=lambda size: None, on_arrival=self._on_arrival
+        )
+
+    async def _sources(self, fetch: Fetch) -> Sequence[Address]:
+        self.asked.set()
+        return self.ways
+
+    def _on_arrival(self) -> None:
+        self.arrived += 1
+
+
+@pytest.fixture
+async def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Here]:
+    monkeypatch.setattr(fetches, "AGAIN_SECONDS", 0.01)
+    monkeypatch.setattr(download, "PAUSE_SECONDS", 0.001)
+    with sources(tmp_path, "a", "b") as others:
+        made = Here(tmp_path, others)
+        yield made
+        await made.fetches.stop()
+
+
+async def test_a_tree_comes_once_its_nodes_are_back(here: Here) -> None:
+    both = [asyncio.create_task(here.fetches.wait(here.fetches.begin(here.root, ()))) for _ in range(2)]
+    await here.asked.wait()
+    here.ways = [here.others[0].way]
+    await asyncio.wait_for(asyncio.gather(*both), HUNG)
+    assert here.store.has(here.root)
+    assert here.arrived == 1
+    assert here.fetches.bytes_fetched == here.others[0].tree.size
+
+
+async def test_a_fetch_goes_on_for_as_long_as_something_comes(here: Here, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A node that breaks off after each part, and is given up each time."""
+    monkeypatch.setattr(fetches, "PATIENCE_SECONDS", 0.0)
+    monkeypatch.setattr(download, "TRIES", 1)
+    source = here.others[0]
+
+    def one(source: Source, number: int, data: bytes) -> bytes:
+        if source.sent and source.sent[-1] == number - 1:
+            source.sent.append(-9)
+            raise ConnectionError
+        return data
+
+    source.send, here.ways = one, [source.way]
+    await asyncio.wait_for(here.fetches.wait(here.fetches.begin(here.root, ())), HUNG)
+    assert here.store.has(here.root)
+    assert -9 in source.sent
+
+
+async def test_a_fetch_that_nobody_waits_for_any_more_ends(here: Here, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fetches, "UNWANTED_SECONDS", 0.0)
+    source = here.others[0]
+    source.send, here.ways = Source.hang, [source.way]
+    fetch = here.fetches.begin(here.root, ())
+    waiting = [asyncio.create_task(here.fetches.wait(fetch)) for _ in range(2)]
+    await here.asked.wait()
+    waiting[0].cancel()
+    await asyncio.wait([waiting[0]])
+    await asyncio.sleep(0)
+    assert not fetch.task.done(), "the other still wants it"
+    waiting[1].cancel()
+    await asyncio.wait([waiting[1], fetch.task], timeout=HUNG)
+    assert fetch.task.cancelled()
+    assert fetch.links.ended

@@ -1,0 +1,201 @@
+"""What a node deletes, what it never does, and how it finds damage by itself."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import shutil
+import time
+from collections.abc import Collection
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from config.settings import FileSettings
+from coordination.errors import Refused
+from p2p.filestore import keeper
+from p2p.filestore.keeper import SETTLED_SECONDS, YOUNG_SECONDS, Keeper
+from p2p.filestore.store import Store
+from p2p.loops.file_keeper import FileKeeperLoop
+from tests.support.patience import HUNG
+from tests.unit.p2p.files.trees import kept, written
+
+HOUR = 3600.0
+
+
+class Box:
+    """A store, its keeper, a leader that says what is needed, and a clock that the test moves. Files may take `room`
+    bytes."""
+
+    def __init__(self, folder: Path, *, room: float = 1e9, hours: float = 24) -> None:
+        self.folder, self.store = folder, Store(folder / "store")
+        self.needed: set[str] = set()
+        self.leads, self.later = True, 0.0
+        share = room / shutil.disk_usage(folder).total
+        settings = FileSettings(disk_share=share, keep_unused_hours=hours)
+        self.keeper = Keeper(self.store, settings, self.ask, now=lambda: time.time() + self.later)
+
+    def ask(self, roots: Collection[str]) -> set[str]:
+        if not self.leads:
+            raise Refused(503, "nobody leads")
+        return self.needed.intersection(roots)
+
+    def settle(self) -> None:
+        """A leader has answered for a while."""
+        self.keeper.tidy()
+        self.later += SETTLED_SECONDS
+
+    def add(self, name: str, size: int = 1_000) -> str:
+        return kept(self.store, self.folder / name, {"f": name.encode() * (size // len(name))})
+
+    def roots(self) -> set[str]:
+        return {held.root for held in self.store.held()}
+
+
+def test_what_nothing_needs_goes_once_it_was_unused_for_long(tmp_path: Path) -> None:
+    box = Box(tmp_path)
+    needed, unneeded = box.add("a"), box.add("b")
+    box.needed = {needed}
+    box.later = 23 * HOUR
+    box.settle()
+    assert box.keeper.tidy() == 0
+    box.later = 25 * HOUR
+    box.settle()
+    assert box.keeper.tidy() == 1
+    assert box.roots() == {needed}
+    assert unneeded not in box.roots()
+    assert box.store.used_bytes == 1_000
+
+
+def test_a_young_tree_is_safe_even_if_unneeded_files_go_at_once(tmp_path: Path) -> None:
+    box = Box(tmp_path, room=1_500, hours=0)
+    young = box.add("a")
+    box.settle()
+    assert box.keeper.tidy() == 0
+    with pytest.raises(OSError, match="within the last hour"):
+        box.keeper.make_room(1_000)
+    assert box.roots() == {young}
+
+
+def test_nothing_goes_without_a_leader_nor_in_the_first_minute_of_one(tmp_path: Path) -> None:
+    box = Box(tmp_path, room=1_500)
+    box.add("a")
+    box.later, box.leads = 100 * HOUR, False
+    with pytest.raises(Refused):
+        box.keeper.tidy()
+    with pytest.raises(OSError, match="no leader") as refused:
+        box.keeper.make_room(1_000)
+    assert refused.value.errno == errno.ENOSPC
+    box.leads = True  # results may have waited for it
+    assert box.keeper.tidy() == 0
+    with pytest.raises(OSError, match="not known yet"):
+        box.keeper.make_room(1_000)
+    box.later += SETTLED_SECONDS
+    assert box.keeper.tidy() == 1
+
+
+def test_room_is_made_by_what_was_unused_for_longest(tmp_path: Path) -> None:
+    box = Box(tmp_path, room=4_500)
+    roots = [box.add(name) for name in "abcd"]
+    box.later = YOUNG_SECONDS + 60
+    box.needed = {roots[0]}
+    box.store.touch(roots[1])
+    box.settle()
+    box.keeper.make_room(400)
+    assert box.roots() == set(roots)  # there was room
+    box.keeper.make_room(1_000)
+    assert box.roots() == {roots[0], roots[1], roots[3]}
+    with pytest.raises(OSError, match="4\\.5 MB") as refused:
+        box.keeper.make_room(4_500_000)
+    assert refused.value.errno == errno.ENOSPC
+    assert "no room for 4.5 MB of files on this node: 3,500 bytes are free" in str(refused.value)
+    assert roots[0] in box.roots()
+
+
+def test_files_that_take_more_than_their_share_make_way_early(tmp_path: Path) -> None:
+    box = Box(tmp_path, room=2_500)
+    roots = [box.add(name) for name in "abc"]
+    box.later = YOUNG_SECONDS + 60
+    box.settle()
+    assert box.keeper.tidy() == 1
+    assert box.roots() == set(roots[1:])
+
+
+def test_room_is_kept_for_what_is_on_its_way(tmp_path: Path) -> None:
+    box = Box(tmp_path, room=10_000)
+    source = written(tmp_path / "source", {"f": b"f" * 6_000, "g": b"g"})
+    arrival = box.store.receive(source.tree)
+    box.keeper.make_room(arrival.missing_bytes)
+    arrival.write(next(number for number in arrival.missing() if arrival.parts[number].length == 1), b"g")
+    box.keeper.make_room(arrival.missing_bytes)  # it goes on, and is not counted twice
+    with pytest.raises(OSError, match="on their way"):
+        box.keeper.make_room(6_001)
+
+
+def test_all_is_read_within_a_week_over_restarts_and_damage_is_found(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(keeper, "READ_BYTES_PER_SECOND", 1e12)
+    box = Box(tmp_path)
+    roots = [box.add(name) for name in "abcdefgh"]
+    bad = box.store.tree(roots[5]).entries[0].object
+    box.store.object_path(bad).chmod(0o644)
+    box.store.object_path(bad).write_bytes(b"F" * 1_000)
+    read, lost = 0, set[str]()
+    for _ in range(8):
+        again = Box(tmp_path)  # a restart
+        again.keeper.tidy()
+        read += again.keeper.read_on(7 * 24 * HOUR / 8)
+        lost |= again.store.lost
+    assert read == 8_000
+    assert lost == {roots[5]}
+    assert not Store(tmp_path / "store").has(roots[5])
+
+
+async def test_the_loop_asks_the_leader_and_has_what_is_damaged_fetched(tmp_path: Path) -> None:
+    box = Box(tmp_path)
+    root = box.add("a")
+    fetched: list[str] = []
+
+    async def needed_files(roots: list[str]) -> set[str]:
+        return set(roots)
+
+    async def run(work: Any, *arguments: Any) -> Any:
+        return await asyncio.to_thread(work, *arguments)
+
+    files: Any = SimpleNamespace(
+        archive=None,
+        store=box.store,
+        settings=FileSettings(),
+        leader=SimpleNamespace(needed_files=needed_files),
+        run=run,
+        fetch_soon=fetched.append,
+    )
+    loop = FileKeeperLoop(files, reserve_bytes=0)
+    box.store.lose([box.store.tree(root).entries[0].object])
+    async with asyncio.timeout(HUNG):
+        await loop.run_once()
+        assert fetched == [root]
+        assert loop.errors == 0
+
+        async def nobody(roots: list[str]) -> set[str]:
+            raise Refused(503, "nobody leads")
+
+        files.leader.needed_files = nobody
+        await loop.run_once()
+    assert loop.errors == 1
+    assert loop.last_error == "Refused: nobody leads"
+    files.make_room(1_000)
+
+
+def test_space_is_lacking_only_if_unneeded_trees_cannot_free_it(tmp_path: Path) -> None:
+    box = Box(tmp_path, room=3_100)
+    box.needed = {box.add(name) for name in "abc"}
+    assert box.keeper.lacking_bytes() == pytest.approx(210, abs=2)
+    with pytest.raises(OSError, match="no room"):
+        box.keeper.make_room(1_000)
+    assert box.keeper.lacking_bytes() == pytest.approx(900, abs=2)
+    box.needed.pop()
+    assert box.keeper.lacking_bytes() == 0

@@ -1,0 +1,53 @@
+"""Two nodes that give each other many trees at once do not wait for each other: whatever other nodes are asked, and
+whatever is fetched from them, this node's own disk can be read, and so the others get theirs."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from config.settings import FileSettings
+from p2p.filestore.fetches import Fetches
+from p2p.filestore.node_files import NodeFiles
+from p2p.filestore.store import Store
+from tests.support.patience import HUNG
+from tests.unit.p2p.filestore.test_node_files import Cluster, Leader
+
+
+@pytest.mark.parametrize("work", ["asks others to take copies", "fetches", "does both"])
+async def test_the_disk_is_read_while_everything_else_waits(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, work: str
+) -> None:
+    go_on, begun = threading.Event(), list[object]()
+
+    def wait(*arguments: object) -> dict[str, bool]:
+        begun.append(arguments)
+        go_on.wait(HUNG)
+        return {"has": True}
+
+    monkeypatch.setattr(NodeFiles, "_post", wait)
+    monkeypatch.setattr(Fetches, "_download", wait)
+    cluster: Any = Cluster()
+    leader: Any = Leader()
+    cluster.put("n2")
+    files = NodeFiles(Store(tmp_path), cluster, leader, FileSettings(), node="n1", here="", token=None, tls=None)
+    waiting = []
+    for n in range(100):
+        if work != "fetches":
+            waiting.append(asyncio.create_task(files.give(f"{n:064x}", "n2")))
+        if work != "asks others to take copies":
+            waiting.append(asyncio.create_task(files.ensure(f"{n:064x}")))
+    for _ in range(10):  # until each of them stands in line for a thread
+        await asyncio.sleep(0)
+    try:
+        async with asyncio.timeout(HUNG / 2):
+            assert await files.run(files.store.held) == []
+    finally:
+        go_on.set()
+        await asyncio.gather(*waiting)
+        await files.stop()
+    assert len(begun) >= 100

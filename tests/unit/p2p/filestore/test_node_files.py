@@ -1,0 +1,146 @@
+"""Which nodes are asked for files and to take them, and on which ways."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from config.settings import FileSettings
+from coordination.errors import Refused
+from coordination.queue.commands import LEVEL
+from p2p.cluster.membership.member import State
+from p2p.files.scan import scan
+from p2p.filestore.node_files import NodeFiles
+from p2p.filestore.store import Missing, Store
+from tests.unit.p2p.alerting.test_dead_nodes import Gossip
+from tests.unit.p2p.files.sources import folder_of
+
+
+class Cluster(Gossip):
+    """`hidden` can be reached only through these anchors."""
+
+    hidden: Sequence[str] = ()
+
+    def put(self, node: str, state: State = State.ALIVE, **meta: bool) -> None:
+        super().put(node, state, entries=LEVEL, **meta)
+
+    def route_to(self, node: str) -> tuple[str | None, tuple[str, ...]]:
+        if node != "hidden":
+            return f"{node}:1", ()
+        return None, tuple(f"{anchor}:1" for anchor in self.hidden if anchor != "n1")
+
+    def anchors_of(self, node: str) -> Sequence[str]:
+        return self.hidden if node == "hidden" else ()
+
+
+class Leader:
+    """Knows who has what, unless there is none."""
+
+    known: Sequence[str] | None = None
+
+    async def holders(self, roots: Sequence[str]) -> dict[str, list[str]]:
+        if self.known is None:
+            raise Refused(503, "nobody leads")
+        return {root: list(self.known) for root in roots}
+
+
+@pytest.fixture
+async def here(tmp_path: Path) -> AsyncIterator[SimpleNamespace]:
+    """n1, which has a tree, among others that take what they are given."""
+    cluster, leader, given = Cluster(), Leader(), list[str]()
+    for node in ("n1", "n2", "n3"):
+        cluster.put(node)
+    store = Store(tmp_path / "store")
+    scanned = scan(folder_of(tmp_path / "folder", 1))
+    store.add(scanned.tree, scanned.files, link=False)
+    files = NodeFiles(
+        store,
+        cluster,
+        leader,
+        FileSettings(),
+        node="n1",
+        here="127.0.0.1:9",
+        token=None,
+        tls=None,  # type: ignore[arg-type]
+    )
+
+    async def give(root: str, node: str) -> str:
+        given.append(node)
+        return "" if node != "n2" else "its disk is full"
+
+    files.give = give  # type: ignore[method-assign]
+    yield SimpleNamespace(files=files, cluster=cluster, leader=leader, given=given, root=scanned.tree.root)
+    await files.stop()
+
+
+async def test_without_a_leader_no_other_node_counts_as_having_a_copy(here: SimpleNamespace) -> None:
+    assert await here.files.spread(here.root) == ["n1", "n3"]
+    assert "n3" in here.given
+
+
+async def test_any_node_may_have_what_a_new_leader_has_heard_of_from_none_yet(here: SimpleNamespace) -> None:
+    here.leader.known = []
+    assert sorted(await here.files.holders(here.root)) == ["n2", "n3"]
+    here.leader.known = ["n3"]
+    assert await here.files.holders(here.root) == ["n3"]
+
+
+async def test_copies_that_there_are_already_are_enough(here: SimpleNamespace) -> None:
+    here.leader.known = ["n1", "n2"]
+    assert await here.files.spread(here.root) == ["n1", "n2"]
+    assert not here.given
+
+
+async def test_leaving_nodes_are_given_no_copy_and_do_not_count(here: SimpleNamespace) -> None:
+    here.leader.known = ["n1", "n4"]
+    for node in ("n1", "n2", "n4"):
+        here.cluster.put(node, leaving=True)
+    here.cluster.put("n5")
+    await here.files.spread(here.root)
+    assert sorted(here.given) == ["n3", "n5"]
+
+
+async def test_spot_node_gives_its_copy_to_a_node_that_is_not_spot(here: SimpleNamespace) -> None:
+    for number in (1, 2, *range(4, 30)):
+        here.cluster.put(f"n{number}", spot=True)
+    assert await here.files.spread(here.root, near=["n4"]) == ["n1", "n3"]
+
+
+async def test_missing_copy_comes_with_its_reason(here: SimpleNamespace) -> None:
+    assert await here.files.replicate(here.root, 3) == (["n1", "n3"], 3, ["its disk is full"])
+
+
+async def test_a_copy_on_a_dead_node_is_none(here: SimpleNamespace) -> None:
+    here.leader.known = ["n1", "n2"]
+    here.cluster.put("n2", State.DEAD)
+    assert await here.files.spread(here.root) == ["n1", "n3"]
+
+
+async def test_a_node_that_only_dials_out_is_reached_through_each_of_its_anchors(here: SimpleNamespace) -> None:
+    here.cluster.put("hidden")
+    here.cluster.hidden = ("n1", "n2")
+    ways = here.files.addresses(["hidden", "n1", "n3", "nobody"])
+    connections = [(way.node, way.connect().host, way.prefix) for way in ways]
+    assert connections == [
+        ("hidden", "127.0.0.1", "/peer/tunnel/hidden"),
+        ("hidden", "n2", "/peer/tunnel/hidden"),
+        ("n3", "n3", ""),
+    ]
+
+
+async def test_file_list_is_decoded_once_for_consecutive_requests(
+    here: SimpleNamespace, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store, reads = here.files.store, list[str]()
+    read = store.tree
+    monkeypatch.setattr(store, "tree", lambda root: reads.append(root) or read(root))
+    for _ in range(3):
+        assert here.files.listed(here.root).root == here.root
+        assert len(here.files.numbered(here.root)) == 2
+    assert reads == [here.root]
+    store.drop(here.root)
+    with pytest.raises(Missing):
+        here.files.listed(here.root)
