@@ -106,10 +106,14 @@ class Declared(NamedTuple):
     method: str
     path: str
     id: str
-    tag: str
+    module: str
     summary: str
     description: str
     operation: Operation
+
+    @property
+    def tag(self) -> str:
+        return self.module.rpartition(".")[2]
 
     @property
     def writes(self) -> bool:
@@ -128,12 +132,11 @@ def declared(routes: Iterable[web.RouteDef]) -> Iterator[Declared]:
         if found is None:
             continue
         text = inspect.cleandoc(route.handler.__doc__ or "").replace("``", "`")
-        tag = route.handler.__module__.rpartition(".")[2]
         verbs = VERB.search(route.path)
         for verb in verbs[1].split("|") if verbs else [""]:
             path, id = PATTERN.sub(r"{\1}", VERB.sub(verb, route.path)), found.id.replace("{verb}", verb)
             summary = found.verbs.get(verb) or first_sentence(text)
-            yield Declared(route.method, path, id, tag, summary, text, found)
+            yield Declared(route.method, path, id, route.handler.__module__, summary, text, found)
 
 
 def describe(
@@ -157,8 +160,8 @@ def describe(
             "description": f"{INFO}\n**Who may ask**: {AUTH[secured]}\n",
         },
         "tags": [
-            {"name": tag, "description": _about(tag)}
-            for tag in dict.fromkeys(declaration.tag for declaration in operations)
+            {"name": module.rpartition(".")[2], "description": _about(module)}
+            for module in dict.fromkeys(declaration.module for declaration in operations)
         ],
         "paths": paths,
         "components": {
@@ -171,9 +174,9 @@ def describe(
     return described
 
 
-def _about(tag: str) -> str:
+def _about(module: str) -> str:
     """The first paragraph of the docstring of the module that has these operations."""
-    docstring = sys.modules[f"{__package__}.{tag}"].__doc__ or ""
+    docstring = sys.modules[module].__doc__ or ""
     return " ".join(docstring.partition("\n\n")[0].split()).replace("``", "`")
 
 
