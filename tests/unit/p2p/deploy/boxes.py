@@ -42,7 +42,7 @@ TOLERANT: Told = {"failures": 1, "pending": False, "warning": None}
 @cache
 def routes() -> list[tuple[str, re.Pattern[str]]]:
     """The pages of the nodes' real API."""
-    found = [found for file in (ROOT / "p2p/api").glob("*.py") for found in ROUTE.findall(file.read_text())]
+    found = [found for file in (ROOT / "p2p/api").rglob("*.py") for found in ROUTE.findall(file.read_text())]
     return [(method.upper(), re.compile(re.sub(r"\{[^}]*\}", "[^/]+", path))) for method, path in found]
 
 
