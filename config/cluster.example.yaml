@@ -102,7 +102,7 @@ tracing:                          # docs/how-to/traces.md; needs the extra "trac
   sample: 1.0                     # the share of jobs that are traced
 
 archive:                          # a continuous backup (docs/how-to/backup.md)
-  url: null                       # s3://bucket/prefix, or a folder that all nodes mount; null: off
+  url: null                       # s3://bucket/prefix, or an existing folder that all nodes mount; null: off
   interval_seconds: 30            # between two backups while the queue changes
   keep_hours: 24                  # one backup per hour is kept for this long
 

@@ -343,7 +343,7 @@ class Node:
         )
         self._undo.append(self.files.stop)
         if self.settings.archive.url is not None:
-            self.files.archive = Archive(open_bucket(self.settings.archive.url))
+            self.files.archive = Archive(open_bucket(self.settings.archive.url, must_exist=True))
 
     def _start_tracing(self) -> None:
         """Starts the export of traces if a setting asks for it. Raises StartError if the package for it is missing."""

@@ -47,23 +47,29 @@ class Bucket(Protocol):
         """Make everything that was written so far durable."""
 
 
-def open_bucket(location: str) -> Bucket:
-    """Return the store at a path or URL, without accessing it."""
+def open_bucket(location: str, *, must_exist: bool = False) -> Bucket:
+    """Return the store at a path or URL, without accessing it.
+
+    A folder is created on the first write. With `must_exist`, every access fails while it is missing: its file system
+    may not be mounted, and the data would land on the local disk.
+    """
     if "://" in location and not location.startswith("file://"):
         return _Remote(location)
-    return _Folder(Path(location.removeprefix("file://")).expanduser().absolute())
+    return _Folder(Path(location.removeprefix("file://")).expanduser().absolute(), must_exist=must_exist)
 
 
 class _Folder:
     """Only the owner can read what is written."""
 
-    def __init__(self, path: Path) -> None:
-        self._path, self.name = path, str(path)
+    def __init__(self, path: Path, *, must_exist: bool) -> None:
+        self._path, self.name, self._must_exist = path, str(path), must_exist
         self.responded_at = time.monotonic()
 
     @contextmanager
     def _errors(self) -> Iterator[None]:
         try:
+            if self._must_exist and not self._path.exists():
+                raise BucketError(f"{self.name} does not exist: mount its file system, or create the folder")
             yield
         except OSError as error:
             raise BucketError(f"{self.name}: {error.strerror or error}") from None
@@ -81,8 +87,10 @@ class _Folder:
         target = self._path / key
         draft = target.with_name(f".{secrets.token_hex(8)}")
         with self._errors():
-            for folder in reversed(Path(key).parents):
-                (self._path / folder).mkdir(mode=0o700, parents=True, exist_ok=True)
+            if not self._must_exist:
+                self._path.mkdir(mode=0o700, parents=True, exist_ok=True)
+            for folder in reversed(Path(key).parents[:-1]):
+                (self._path / folder).mkdir(mode=0o700, exist_ok=True)
             try:
                 with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
                     file.write(data)

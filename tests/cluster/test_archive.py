@@ -24,6 +24,7 @@ SIZE = CHUNK_BYTES + 1_000_000
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
     """A node whose store has room for one file of `SIZE`, but not for two."""
     folder = tmp_path_factory.mktemp("archive")
+    (folder / "archive").mkdir()
     settings = {
         "archive": {"url": str(folder / "archive"), "interval_seconds": 0.2, "keep_hours": 0},
         "files": {"disk_share": 1.8 * SIZE / shutil.disk_usage(folder).total},
@@ -131,6 +132,19 @@ def test_follower_reports_a_leader_that_does_not_write_its_archive(node: NodePro
         message = wait_until(lambda: alerts(follower).get("archive_differs"))
     assert f"nothing is written to {tmp_path / 'other'}" in message
     assert f"the leader n1 archives to {archive_of(node)}" in message
+
+
+def test_leader_does_not_create_a_missing_archive_folder(node: NodeProcess) -> None:
+    wait_archived(node)
+    unmounted = archive_of(node).rename(node.folder / "unmounted")
+    try:
+        put(node, "during-outage", b"1")
+        error = wait_until(lambda: node.request("GET", "/admin/archive")[1]["error"] or archive_of(node).exists())
+        assert "does not exist" in str(error) and not archive_of(node).exists()
+    finally:
+        shutil.rmtree(archive_of(node), ignore_errors=True)
+        unmounted.rename(archive_of(node))
+    wait_archived(node)
 
 
 def test_archive_keeps_the_newest_manifests_and_one_per_hour() -> None:
