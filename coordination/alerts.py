@@ -200,6 +200,11 @@ class AlertBook:
         with self._lock:
             return [self._shown(alert) for alert in self._standing.values()]
 
+    def count_active(self) -> int:
+        """The number of alerts whose condition is not over."""
+        with self._lock:
+            return len(self._standing.keys() - self._over_since.keys())
+
     def _shown(self, alert: Alert) -> dict[str, Any]:
         over = alert.alert in self._over_since
         return {**alert.fields(), "over": over, "rank": rank(alert.alert, alert.severity, over=over)}

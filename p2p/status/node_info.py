@@ -109,7 +109,7 @@ class NodeInfo:
         if self.leaving:
             meta["leaving"] = True
         meta |= self.gpu_meta()
-        if standing := len(self._alerts.standing()):
+        if standing := self._alerts.count_active():
             meta["alerts"] = min(standing, MAX_ALERTS_REPORTED)  # left out if there is none: every node stores this
         if resources is not None:
             meta["caps"] = hashlib.sha256(json.dumps(resources, sort_keys=True).encode()).hexdigest()[:16]

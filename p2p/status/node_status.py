@@ -120,7 +120,7 @@ class NodeStatus:
             "gpu_use": gpus.get("gpu_use"),
             "running_jobs": self.node_info.running_jobs() if is_self else member.meta.get("running_jobs", 0),
             "draining": self.node_info.draining if is_self else bool(member.meta.get("draining", False)),
-            "alerts": len(self.alerts.standing()) if is_self else alerts_of(member.meta),
+            "alerts": self.alerts.count_active() if is_self else alerts_of(member.meta),
             "leaving": self.node_info.leaving if is_self else member.meta.get("leaving") is True,
             "spot": member.meta.get("spot") is True,
             "version": member.meta.get("version"),

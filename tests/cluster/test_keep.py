@@ -66,3 +66,11 @@ def test_files_drop_frees_space_unless_the_content_is_needed(running_node: NodeP
     assert "1 version still takes space" in p2pctl("files", "drop", "drop/a", via=node).out
     assert p2pctl("files", "get", "drop/b", tmp_path / "back", via=node).code == 0
     assert p2pctl("files", "drop", "drop/b", "--json", via=node).json["freed_bytes"] >= 2_000_000
+
+
+def test_rm_and_keep_report_files_that_are_already_deleted(running_node: NodeProcess) -> None:
+    job = p2pctl("submit", *WRITE, via=running_node).id
+    p2pctl("wait", job, via=running_node)
+    assert "deleted the files of 1 job" in p2pctl("rm", job, via=running_node).out
+    assert p2pctl("rm", job, via=running_node).out.startswith("the files of 1 job were already deleted")
+    assert f"{job} is pinned, but its files were deleted on " in p2pctl("keep", job, via=running_node).out

@@ -94,12 +94,19 @@ def _nodes(version: JsonObject) -> str:
 
 @order(app, "missing")
 def missing(call: Call) -> Answer:
-    """List outputs, logs, inputs and named files that are lost, or whose nodes are away."""
-    response = call.client().read("/missing-files")
+    """List outputs, logs, inputs and named files that are lost, or whose nodes are away.
+
+    Exits with 1 while the list may be incomplete, which is the case shortly after an election.
+    """
+    return missing_answer(call.client().read("/missing-files"))
+
+
+def missing_answer(response: JsonObject) -> Answer:
     rows = [(one["kind"], one["id"], one["message"]) for one in response["missing"]]
-    if rows:
-        return Answer(response, [Table(("KIND", "OF", "STATE"), rows, wide=("OF", "STATE"))])
-    return Answer(response, ["no files are missing" if response["complete"] else "the leader is new: try again soon"])
+    tables = [Table(("KIND", "OF", "STATE"), rows, wide=("OF", "STATE"))] if rows else []
+    if not response["complete"]:
+        return Answer(response, [*tables, "the leader is new and has not checked all files yet: try again soon"], 1)
+    return Answer(response, tables or ["no files are missing"])
 
 
 order(app, "usage")(usage)

@@ -11,7 +11,7 @@ from p2p.cli.client import Failed
 from p2p.cli.commands.jobs import Ids
 from p2p.cli.ids import full_ids
 from p2p.cli.output.terminal import plain
-from p2p.files.results import record_batches
+from p2p.files.results import deletion, record_batches
 
 app = typer.Typer()
 
@@ -35,6 +35,11 @@ def keep(
         raise Failed(f"there is no job {', '.join(unknown)}", f"{verb}: {', '.join(done)}" if done else hint)
     lines = []
     for id in done:
-        is_covered = undo and "." in id and client.get(f"/jobs/{id}").get("pinned")
-        lines.append(plain(f"{id} is still pinned by its array" if is_covered else f"{id} is {verb}"))
+        record = client.get(f"/jobs/{id}") if not undo or "." in id else {}
+        if undo and record.get("pinned"):
+            lines.append(plain(f"{id} is still pinned by its array"))
+        elif not undo and "files_deleted" in record:
+            lines.append(plain(f"{id} is pinned, but its files were {deletion(record['files_deleted'])}"))
+        else:
+            lines.append(plain(f"{id} is {verb}"))
     return Answer({"ids": done, "pinned": not undo}, lines)

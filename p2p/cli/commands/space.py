@@ -9,7 +9,7 @@ import typer
 
 from coordination.wording import size_of
 from p2p.cli.call import Answer, Call, JsonObject, order
-from p2p.cli.client import Failed
+from p2p.cli.client import Client, Failed
 from p2p.cli.complete import a_job
 from p2p.cli.ids import full_ids
 from p2p.cli.output.terminal import Table
@@ -39,17 +39,29 @@ def rm(
     is unfinished, or pinned without --force.
     """
     client = call.client()
+    ids = full_ids(client, ids)
+    is_repeat = all(_is_deleted(client, id, inputs=inputs) for id in ids)
     try:
-        response = client.post("/delete-job-files", {"ids": full_ids(client, ids), "force": force, "inputs": inputs})
+        response = client.post("/delete-job-files", {"ids": ids, "force": force, "inputs": inputs})
     except Failed as error:
         if error.field == "force":
             raise Failed(error.sentence, "to delete its files anyway, add --force", status=error.status) from None
         raise
     count = response["jobs"]
-    lines = freed_lines(f"deleted the files of {count:,} job{'s' * (count != 1)}", response)
+    files = f"the files of {count:,} job{'s' * (count != 1)}"
+    lines = freed_lines(f"{files} were already deleted" if is_repeat else f"deleted {files}", response)
     if response["skipped"]:
         lines.append(f"skipped, because they were retried, pinned or pruned meanwhile: {named(response['skipped'])}")
     return Answer(response, lines, int(bool(response["skipped"])))
+
+
+def _is_deleted(client: Client, id: str, *, inputs: bool) -> bool:
+    """Whether everything that ``rm`` would delete of this job is gone already."""
+    try:
+        deleted = client.get(f"/jobs/{id}").get("files_deleted")
+    except Failed:  # the deletion itself reports it
+        return False
+    return bool(deleted and deleted["logs"] and (deleted["inputs"] or not inputs))
 
 
 def freed_lines(action: str, response: JsonObject) -> list[str]:

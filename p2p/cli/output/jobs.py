@@ -56,7 +56,20 @@ def table(jobs: list[JsonObject], now: float) -> Table:
 def _attempts(job: JsonObject) -> str:
     if "attempt" not in job:
         return "-"
-    return f"{job['attempt']} of {job['max_attempts']}" if job.get("max_attempts") else str(job["attempt"])
+    if not job.get("max_attempts") or _has_uncounted_attempts(job):
+        return str(job["attempt"])
+    return f"{job['attempt']} of {job['max_attempts']}"
+
+
+def _has_uncounted_attempts(job: JsonObject) -> bool:
+    """Whether an earlier attempt ended without counting against `max_attempts`, as after a spot notice."""
+    return "failed_attempts" in job and bool(job["attempt"] > job["failed_attempts"] + 1)
+
+
+def _attempt_details(job: JsonObject) -> str:
+    if _has_uncounted_attempts(job):
+        return f"{job['attempt']} ({job['failed_attempts']} of {job['max_attempts']} allowed failures used)"
+    return _attempts(job)
 
 
 def details(record: JsonObject) -> str:
@@ -175,7 +188,7 @@ def _facts(record: JsonObject, now: float) -> list[str]:
         ("how far", details(record) if "counts" in record else far(record)),
         ("node", record.get("worker")),
         ("gpus", " ".join(record.get("gpus") or ())),
-        ("attempt", f"{record['attempt']} of {record['max_attempts']}" if "number" in record else None),
+        ("attempt", _attempt_details(record) if "number" in record else None),
         ("time limit", span(record["timeout_seconds"]) if record.get("timeout_seconds") else None),
         ("unique key", record.get("unique_key")),
         ("submitted", _when(record.get("created_at"), now)),

@@ -38,8 +38,10 @@ def test_an_alert_says_when_its_condition_is_over_before_it_is_cleared() -> None
     assert [row["over"] for row in book.standing()] == [False]
     book.reconcile("queue", {}, 2)
     assert [row["over"] for row in book.standing()] == [True]
+    assert book.count_active() == 0
     book.reconcile("queue", {"queue_depth": "deep"}, 3)
     assert [row["over"] for row in book.standing()] == [False]
+    assert book.count_active() == 1
 
 
 def test_what_lasts_grows_worse() -> None:

@@ -8,6 +8,7 @@ import pytest
 
 from coordination.wording import size_of
 from p2p.cli import cluster_requests as orders
+from p2p.cli.commands import files as orders_files
 from p2p.cli.commands import jobs as orders_jobs
 from p2p.cli.output import cluster as show
 from p2p.cli.output import jobs as show_jobs
@@ -204,3 +205,15 @@ def test_job_shows_its_declared_outputs() -> None:
 def test_progress_does_not_hide_a_warning_in_the_job_list() -> None:
     record = job(how_far={"says": "step 1 of 9"}, warnings=["the disk is full"])
     assert show_jobs.details(record) == "warning: the disk is full; step 1 of 9"
+
+
+def test_job_shows_that_an_interrupted_attempt_does_not_count() -> None:
+    record = job(number=1, attempt=2, max_attempts=3, failed_attempts=0)
+    assert details(record)["attempt"] == "2 (0 of 3 allowed failures used)"
+    assert details({**record, "failed_attempts": 1})["attempt"] == "2 of 3"
+
+
+@pytest.mark.parametrize("rows", [[], [{"kind": "outputs", "id": "j", "message": "lost"}]])
+def test_files_missing_fails_while_the_list_is_incomplete(rows: list[dict[str, str]]) -> None:
+    assert orders_files.missing_answer({"missing": rows, "complete": False}).code == 1
+    assert orders_files.missing_answer({"missing": rows, "complete": True}).code == 0
