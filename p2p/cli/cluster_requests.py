@@ -8,6 +8,7 @@ from typing import Any
 
 from p2p.cli.client import Client, CliError, Failed
 from p2p.cli.output.cluster import gone_for
+from p2p.cli.output.removal import is_down, is_removed
 
 JsonObject = dict[str, Any]
 
@@ -64,12 +65,12 @@ def transfer(node: Client, to: str | None) -> JsonObject:
     return node.post("/admin/leadership/transfer", {"to": to} if to else {})
 
 
-def _departures(node: Client, members: JsonObject) -> JsonObject:
-    """The ``departure`` of each node. Only the leader knows it, and is asked only while a node is leaving."""
-    if not any(member.get("leaving") for member in members.values()):
+def _marked_nodes(node: Client, members: JsonObject, *, has_leader: bool) -> JsonObject:
+    """The rows of ``/nodes``. Only the leader knows them, and is asked only while a node is leaving or down."""
+    if not any(member.get("leaving") or (has_leader and is_down(member)) for member in members.values()):
         return {}
     try:
-        return {name: row.get("departure") for name, row in node.get("/nodes")["nodes"].items()}
+        return dict(node.get("/nodes")["nodes"])
     except CliError:
         return {}
 
@@ -89,9 +90,12 @@ def status(node: Client) -> JsonObject:
     except CliError:
         alerts = (node_status.get("work_queue") or {}).get("alerts") or []  # the leader's
     rows = {row["node"]: row for key in ("voters", "learners") for row in voters_page.get(key, ())}
-    departures = _departures(node, node_status.get("peers") or {})
+    marked = _marked_nodes(node, node_status.get("peers") or {}, has_leader=bool(voters_page))
+    removed = sorted(name for name, row in marked.items() if is_removed(row) and name not in rows)
     nodes = []
     for name, member in sorted((node_status.get("peers") or {}).items()):
+        if name in removed:
+            continue
         row = rows.get(name)
         nodes.append(
             {
@@ -106,10 +110,10 @@ def status(node: Client) -> JsonObject:
                 "version": member["version"],
                 "draining": bool(member.get("draining")),
                 "spot": bool(member.get("spot")),
-                "departure": departures.get(name),
+                "departure": marked.get(name, {}).get("departure"),
             }
         )
-    known = {row["node"] for row in nodes}
+    known = {row["node"] for row in nodes}.union(removed)
     queue = node_status.get("work_queue") or {}
     for name in sorted({*rows, *(node_status.get("voters") or ()), *(node_status.get("learners") or ())} - known):
         row = rows.get(name)  # a voter that gossip has never heard of, or has forgotten
@@ -137,6 +141,7 @@ def status(node: Client) -> JsonObject:
         "cut_off": cut_off(node_status) or None,
         "alerts": alerts,
         "nodes": nodes,
+        "removed": removed,
         "queue": {"as_of": node_status.get("as_of"), **queue} if queue else None,
     }
 

@@ -8,8 +8,8 @@ import time
 from collections.abc import Collection
 
 from p2p.cli.client import Failed
+from p2p.cli.output import removal
 from p2p.cli.output.cluster import departures
-from p2p.cli.output.terminal import plain
 from p2p.deploy.host import Host, Say
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.rolling import POLL_SECONDS
@@ -17,9 +17,6 @@ from p2p.deploy.rolling import POLL_SECONDS
 REASON = "fleet remove"  # of a drain that `up` cancels
 LONGEST_POLL_SECONDS = 10.0
 ELECTION_SECONDS = 30.0  # a leaving leader hands over, so requests may fail for a moment
-SURVEY_SECONDS = 7.0  # the leader has looked at the copies twice this long after a death
-LOSS_SECONDS = 75.0  # a new leader may need a minute to hear from all nodes
-SHOWN = 20
 FORCE = "to remove it anyway, and risk that data: --force"
 
 
@@ -74,7 +71,7 @@ async def _wait(via: Host, nodes: Collection[str], say: Say, seconds: float) -> 
 
 async def lost_with(via: Host, nodes: Collection[str]) -> list[JsonObject] | None:
     """The rows of ``/missing-files`` that may be due to these nodes, which are not running. None if that is unknown."""
-    until = time.monotonic() + LOSS_SECONDS
+    until = time.monotonic() + removal.LOSS_SECONDS
     while nodes:
         rows = (await _ask(via, "GET", "/nodes"))["nodes"]
         try:
@@ -83,17 +80,11 @@ async def lost_with(via: Host, nodes: Collection[str]) -> list[JsonObject] | Non
             if error.status != 404:  # an older release
                 raise
             return None
-        if report["complete"] and all(_is_long_gone(rows[node]) for node in nodes if node in rows):
-            return [one for one in report["missing"] if not one["nodes"] or set(one["nodes"]).intersection(nodes)]
-        if time.monotonic() > until:
-            return None
+        lost = removal.lost_with(nodes, rows, report)
+        if lost is not None or time.monotonic() > until:
+            return lost
         await asyncio.sleep(POLL_SECONDS)
     return []
-
-
-def _is_long_gone(row: JsonObject) -> bool:
-    age = row.get("last_seen_age")
-    return row["state"] in ("dead", "left") and (age is None or age >= SURVEY_SECONDS)
 
 
 def check_stopped(lost: list[JsonObject], nodes: Collection[str]) -> None:
@@ -105,11 +96,14 @@ def check_stopped(lost: list[JsonObject], nodes: Collection[str]) -> None:
         )
 
 
-def loss_lines(lost: list[JsonObject] | None) -> list[str]:
-    if lost is None:
-        return ["warning: the leader cannot say whether files were lost; check later: p2pctl files missing"]
-    lines = [plain(f"lost: {one['kind']} {one['id']}") for one in lost[:SHOWN]]
-    return lines + [f"and {len(lost) - SHOWN} more: p2pctl files missing"] * (len(lost) > SHOWN)
+async def mark_removed(via: Host, nodes: Collection[str]) -> None:
+    """Records that these nodes, which are not running, are gone on purpose. `up` reverts it for its hosts."""
+    for node in sorted(nodes):
+        try:
+            await _ask(via, "POST", f"/nodes/{node}/drain", {"reason": REASON + removal.DONE, "remove": True})
+        except Failed as error:
+            if error.status not in (404, 422):  # the cluster has forgotten the node, or runs an older release
+                raise
 
 
 async def _ask(via: Host, method: str, path: str, body: JsonObject | None = None) -> JsonObject:

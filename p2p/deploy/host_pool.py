@@ -58,8 +58,9 @@ class HostPool:
 
     def all_present(self, what: str) -> None:
         """Raises Failed with every reason, unless every host is connected."""
-        rest = f"or leave it out: --skip {','.join(sorted(self.absent))}" if self.hosts else ""
-        raise_all(self.absent, f"{what}: nothing was changed on any host", rest)
+        names = ",".join(sorted(self.absent))
+        rest = f"or leave it out: --skip {names}; if it is gone permanently: p2pctl fleet remove {names}"
+        raise_all(self.absent, f"{what}: nothing was changed on any host", rest if self.hosts else "")
 
     async def hold(self, order: str, *, rolls: bool) -> None:
         """Locks the hosts for this order until the pool is left. Raises Failed if another order is under way. One host

@@ -18,6 +18,7 @@ from pathlib import Path
 from coordination.leader.departures import FOR_REMOVAL
 from p2p.cli.client import CliError, Failed
 from p2p.cli.output import cluster as show
+from p2p.cli.output import removal
 from p2p.deploy import hand_over
 from p2p.deploy import package as packages
 from p2p.deploy.certificates import authority_of
@@ -206,10 +207,10 @@ async def _start(host: Host, look: JsonObject, changes: list[str], notes: list[s
 
 async def _cancel_drains(pool: HostPool, nodes: JsonObject, changes: dict[str, list[str]]) -> None:
     """Ends the drains of ``down --drain`` and ``remove``. Those that somebody else has ordered stay."""
-    any_host = next(iter(pool.hosts.values()))
+    any_host, removing = next(iter(pool.hosts.values())), FOR_REMOVAL + hand_over.REASON
     for host in pool.hosts.values():
         node = nodes.get(host.plan.node_id, {})
-        if node.get("draining") and node.get("mark_reason") in (DOWN_REASON, FOR_REMOVAL + hand_over.REASON):
+        if node.get("draining") and node.get("mark_reason") in (DOWN_REASON, removing, removing + removal.DONE):
             await any_host.ask("POST", f"/nodes/{host.plan.node_id}/undrain", {})
             changes[host.name].append("undrained")
 
@@ -543,28 +544,29 @@ async def remove(
             _check_no_jobs({name: count for name, look in reached.items() if (count := _running(look))})
         via, running = serving[0], sorted(nodes[name] for name, look in reached.items() if look["node_pid"])
         down = set(nodes.values()).difference(running)
+        if down:
+            fleet.say("", removal.checking_line(down))
         lost = await hand_over.lost_with(via, down)
         if lost and not force:
             hand_over.check_stopped(lost, {nodes[name] for name in reached})
-        await _remove_votes(via, down)
+        await _remove_votes(via, down, fleet.say)
         unsafe = await hand_over.hand_over(
             via, running, fleet.say, move_jobs=kill_jobs and not drain, seconds=drain_seconds, force=force
         )
-        await _remove_votes(via, set(running))
+        await _remove_votes(via, set(running), fleet.say)
         await pool.all(lambda host: _stop(host, kill_jobs or force), reached)
         await pool.all(lambda host: host.order("forget_vote"), reached)
-        for node in running:  # so that a machine of the same name can join
-            await via.ask("POST", f"/nodes/{node}/undrain", {})
-        voters = await _wait_for_new_voters(via, wanted_voters(fleet.inventory, leaving))
+        await hand_over.mark_removed(via, nodes.values())
+        voters = await _wait_for_new_voters(via, wanted_voters(fleet.inventory, leaving), fleet.say)
     return {"removed": sorted(leaving), "gone": gone, "voters": voters, "unsafe": unsafe, "lost": lost}
 
 
-async def _remove_votes(host: Host, nodes: set[str]) -> None:
+async def _remove_votes(host: Host, nodes: set[str], say: Say) -> None:
     """Removes voters through `host`, which stays. The nodes that leave still serve meanwhile: no voter is missing."""
     table = await host.ask("GET", "/admin/voters")
     for row in [*table["voters"], *table["learners"]]:
         if row["node"] in nodes:
-            host.say(f"has the vote taken from {row['node']}")
+            say("", f"removing {row['node']} from the voters")
             try:
                 await host.ask("POST", "/admin/voters/remove", {"node": row["node"]}, seconds=70.0)
             except Failed as error:
@@ -572,13 +574,16 @@ async def _remove_votes(host: Host, nodes: set[str]) -> None:
                     raise
 
 
-async def _wait_for_new_voters(host: Host, wanted: int) -> list[str]:
+async def _wait_for_new_voters(host: Host, wanted: int, say: Say) -> list[str]:
     """The voters after the autopilot has replaced those that left, or after REPLACED_SECONDS."""
-    until = time.monotonic() + REPLACED_SECONDS
+    until, is_announced = time.monotonic() + REPLACED_SECONDS, False
     while True:
         voters = [row["node"] for row in (await host.ask("GET", "/admin/voters"))["voters"]]
         if len(voters) >= wanted or time.monotonic() > until:
             return voters
+        if not is_announced:
+            is_announced = True
+            say("", f"waiting up to {REPLACED_SECONDS:g} s for another node to become a voter")
         await asyncio.sleep(POLL_SECONDS)
 
 

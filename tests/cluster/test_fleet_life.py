@@ -16,6 +16,7 @@ from typing import Any
 import psutil
 import pytest
 
+from p2p.cli.output.removal import is_removed
 from p2p.deploy import inventory, package
 from p2p.deploy.certificates import DAY, authority_of, names_of
 from tests.support.long_job import LongJob
@@ -204,6 +205,7 @@ def test_a_box_that_is_gone_is_taken_out_without_a_restart(fleet: FleetOfHosts, 
     wait_until(lambda: fleet.ask("GET", "/status")[1]["peers"]["h3"]["state"] != "alive")
     before = fleet.pids()
     assert "voters: h1, h2" in fleet("remove", "h3")
+    assert is_removed(fleet.ask("GET", "/nodes")[1]["nodes"]["h3"])
     del fleet.body["hosts"]["h3"]
     assert fleet.json("up")["hosts"] == {"h1": ["wrote peers"], "h2": ["wrote peers"]} and fleet.pids() == before
 

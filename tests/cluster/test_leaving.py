@@ -86,3 +86,25 @@ def test_drain_for_removal_gives_up_if_no_other_node_may_vote(tmp_path: Path) ->
         blocked = p2pctl("drain", "n1", "--remove", "--within", "25s", via=cluster.start().all[0])
         assert blocked.code == 1, blocked.out
         assert "n1 is not safe to stop: it votes" in blocked.out and "--no-voter" in blocked.out
+
+
+def test_drain_for_removal_declares_a_dead_node_gone(tmp_path: Path) -> None:
+    settings = {**QUICK, "files": {"copies": 1}}
+    each = {"n2": ["--no-voter"], "n3": ["--no-voter"]}
+    with ClusterProcesses(tmp_path, 3, flags=["--no-populate"], settings=settings, each=each) as cluster:
+        home, *others = cluster.start().all
+        job = produce(home, "n3", "only copy")
+        for node in others:
+            node.destroy()
+        wait_until(lambda: all(home.status()["peers"][name]["state"] == "dead" for name in each))
+        assert "it is dead" in p2pctl("doctor", via=home).out
+
+        empty, holder = (p2pctl("drain", name, "--remove", "--gone", via=home) for name in each)
+        assert (empty.code, empty.out) == (0, "n2 is removed from the cluster\nno files were lost\n"), empty.err
+        assert holder.code == 1 and f"lost: outputs {job}" in holder.out
+        assert "it is dead" not in p2pctl("doctor", via=home).out
+        for command in ("status", "nodes"):
+            lines = p2pctl(command, via=home).out.splitlines()
+            assert "removed: n2, n3" in lines and not any(line.startswith(("n2", "n3")) for line in lines)
+        p2pctl("drain", "n1", "--remove", "--gone", via=home).refused(1, "n1 is alive")
+        assert not home.request("GET", "/nodes")[1]["nodes"]["n1"]["draining"]

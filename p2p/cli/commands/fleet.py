@@ -21,9 +21,9 @@ import typer
 from p2p.cli.call import Answer, Call, order
 from p2p.cli.client import Usage
 from p2p.cli.output import cluster as show
-from p2p.cli.output import terminal
+from p2p.cli.output import removal, terminal
 from p2p.cli.output.terminal import Table
-from p2p.deploy import hand_over, orders, package
+from p2p.deploy import orders, package
 from p2p.deploy.host_pool import DEFAULT_PARALLEL
 from p2p.deploy.inventory import DEFAULT_FILE, Inventory, load
 from p2p.deploy.onhost.protocol import JsonObject
@@ -240,10 +240,9 @@ def remove(
     voters = f"voters: {', '.join(result['voters'])}"
     out = f"out of the cluster: {', '.join(result['removed'])}"
     warnings = [f"warning: stopped by --force: {line}" for line in result["unsafe"]]
-    return Answer(
-        result,
-        [out, *warnings, *hand_over.loss_lines(result["lost"]), f"now take out of {known.path}: {where}", voters],
-    )
+    # Nodes that were stopped by force may have had the only copy of a file, which is not known yet.
+    losses = removal.loss_lines(None if result["unsafe"] and not result["lost"] else result["lost"])
+    return Answer(result, [out, *warnings, *losses, f"now take out of {known.path}: {where}", voters])
 
 
 @order(app, "run", remote=False, context_settings={"ignore_unknown_options": True})

@@ -10,12 +10,12 @@ import typer
 
 from coordination.wording import count, size_of
 from p2p.cli.call import Answer, Call, JsonObject, order
-from p2p.cli.client import Client, CliError, Failed
+from p2p.cli.client import Client, CliError, Failed, Usage
 from p2p.cli.commands.logs import say, time_of
 from p2p.cli.complete import a_node
 from p2p.cli.follow import Contact
 from p2p.cli.output import queue as show_queue
-from p2p.cli.output import terminal
+from p2p.cli.output import removal, terminal
 from p2p.cli.output.terminal import plain
 
 app = typer.Typer()
@@ -51,6 +51,10 @@ def drain(
         bool,
         typer.Option("--remove", help="Also hand over the node's vote and files, and wait until it is safe to stop."),
     ] = False,
+    gone: Annotated[
+        bool,
+        typer.Option("--gone", help="With --remove: the node is down and will not return. Lists the lost files."),
+    ] = False,
     reason: Reason = "operator",
 ) -> Answer:
     """Prepare a node for a restart, or for its removal: let its jobs finish and give it no new ones.
@@ -58,25 +62,62 @@ def drain(
     A plain drain leaves the node's vote and files where they are. Use --remove before you give up the machine. It exits
     with 0 once the node is safe to stop, and with 1 if that needs your help, for example a node with free space.
 
+    For a machine that is already gone, use --remove --gone. It exits with 1 unless it is certain that no file was lost.
+
     A drain lasts until `p2pctl undrain`, even across restarts or if you interrupt this command.
     """
+    if gone and not remove:
+        raise Usage("--gone needs --remove")
+    reason += removal.DONE if gone else ""
     body: JsonObject = {"reason": reason, "remove": True} if remove else {"reason": reason}
     if deadline is not None:
         body["deadline_seconds"] = time_of("deadline", deadline)
     limit = time_of("within", within)
     until = None if limit is None else time.monotonic() + limit
     client = call.client()
+    if gone:
+        _remove_dead_voter(client, node)
     try:
         response = client.post(f"/nodes/{quote(node, safe='')}/drain", body)
     except Failed as error:
         if error.field == "remove":
             raise Failed("the leader runs an older release without --remove", "finish the upgrade first") from None
         raise
+    if gone:
+        lost = _lost_with(client, node, until)
+        lines = [plain(f"{node} is removed from the cluster"), *removal.loss_lines(lost)]
+        return Answer({**response, "lost": lost}, lines, 0 if lost == [] else BLOCKED)
     if remove:
         return _until_safe(client, node, response, until)
     if wait:
         response = _until_drained(client, node, response, until)
     return Answer(response, [show_queue.marked(response)], TOO_LATE if wait and not response.get("drained") else 0)
+
+
+def _remove_dead_voter(client: Client, node: str) -> None:
+    """Takes the node's vote or its place as a learner, if it has one. Raises Failed if the node is running."""
+    row = client.get("/nodes")["nodes"].get(node)
+    if row is not None and not removal.is_down(row):
+        raise Failed(f"{node} is {row['state']}; nothing was changed", "to remove a running node, omit --gone")
+    table = client.get("/admin/voters")
+    if any(one["node"] == node for one in (*table["voters"], *table["learners"])):
+        say(plain(f"removing {node} from the voters"))
+        try:
+            client.post("/admin/voters/remove", {"node": node})
+        except Failed as error:
+            if error.status != 404:  # the autopilot was faster
+                raise
+
+
+def _lost_with(client: Client, node: str, until: float | None) -> list[JsonObject] | None:
+    """The files that only this node had, or None if the leader does not find that out in time."""
+    say(removal.checking_line([node]))
+    until = time.monotonic() + removal.LOSS_SECONDS if until is None else until
+    while True:
+        lost = removal.lost_with([node], client.get("/nodes")["nodes"], client.read("/missing-files"))
+        if lost is not None or time.monotonic() > until:
+            return lost
+        time.sleep(LOOK_SECONDS)
 
 
 def _until_safe(client: Client, node: str, response: JsonObject, until: float | None) -> Answer:
@@ -90,6 +131,8 @@ def _until_safe(client: Client, node: str, response: JsonObject, until: float | 
                 return Answer(response, [shown])
             if departure["blocked"] or (until is not None and time.monotonic() > until):
                 hint = plain(f"it remains drained for removal; to cancel that: p2pctl undrain {node}")
+                if removal.is_down(response):
+                    hint += plain(f"; if it will not return: p2pctl drain {node} --remove --gone")
                 return Answer(response, [shown, hint], BLOCKED if departure["blocked"] else TOO_LATE)
             bar.say(plain("; ".join(departure["remaining"])))
             if time.monotonic() - reported_at >= REPORT_SECONDS:

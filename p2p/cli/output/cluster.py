@@ -10,6 +10,7 @@ from coordination.troubles import lasting
 from coordination.wording import clock
 from coordination.wording import count as count
 from coordination.wording import span as span
+from p2p.cli.output.removal import removed_lines
 from p2p.cli.output.terminal import Table, plain
 
 JsonObject = dict[str, Any]
@@ -102,6 +103,7 @@ def status(data: JsonObject) -> list[str | Table]:
         shown.append(plain(f"{data['asked']} is cut off: {data['cut_off']}"))
     elif data["not_ready"]:
         shown.append(plain(f"{data['asked']} is not ready: {data['not_ready']}"))
+    shown += removed_lines(data.get("removed", ()))
     shown += departures({n["node"]: n.get("departure") for n in data["nodes"]})
     shown += fault_tolerance(data)
     return [*shown, *(_queue(data["queue"]) if data["queue"] else ["queue: nothing is known of it here"])]

@@ -10,6 +10,7 @@ from typing import Any
 from coordination.troubles import worst_first
 from coordination.wording import clock, count, last_line, span
 from p2p.cli.output.cluster import age, copy_age, departures, gone_for
+from p2p.cli.output.removal import is_removed, removed_lines
 from p2p.cli.output.terminal import Table, plain
 
 JsonObject = dict[str, Any]
@@ -153,7 +154,8 @@ def schedules(data: JsonObject, now: float) -> Shown:
 
 def nodes(data: JsonObject) -> Shown:
     rows = []
-    for name, node in sorted(data["nodes"].items(), key=lambda item: by_number(item[0])):
+    members = {name: node for name, node in data["nodes"].items() if not is_removed(node)}
+    for name, node in sorted(members.items(), key=lambda item: by_number(item[0])):
         has = node.get("resources") or {}
         rows.append(
             [
@@ -173,7 +175,8 @@ def nodes(data: JsonObject) -> Shown:
     head = ("NODE", "ROLE", "STATE", "JOBS", "CPUS", "MEMORY", "DISK", "GPUS", "LABELS", "ALERTS", "ADDRESS")
     spare = ("ADDRESS", "LABELS", "DISK", "ALERTS", "ROLE", "MEMORY", "CPUS")
     table = Table(head, rows, wide=("LABELS", "GPUS"), spare=spare, least={"GPUS": 24})
-    return [table, *departures({name: node.get("departure") for name, node in data["nodes"].items()}), *_copy(data)]
+    leaving = departures({name: node.get("departure") for name, node in members.items()})
+    return [table, *removed_lines(data["nodes"].keys() - members.keys()), *leaving, *_copy(data)]
 
 
 def by_number(name: str) -> list[tuple[int, str]]:

@@ -52,7 +52,9 @@ def test_remove_refuses_a_node_that_is_not_safe_to_stop_unless_forced(fleet: Box
     fleet("up")
     assert not fleet.boxes["h3"].draining
     assert "stopped by --force: h3 is not safe to stop" in fleet("remove", "h3", "--force")
-    assert fleet.pids()["h3"] is None and not fleet.boxes["h3"].draining
+    assert fleet.pids()["h3"] is None
+    fleet("up")
+    assert not fleet.boxes["h3"].draining
 
 
 def test_remove_waits_for_jobs_or_moves_them_as_asked(fleet: Boxes) -> None:
@@ -80,3 +82,13 @@ def test_a_box_that_is_gone_is_taken_out_and_its_line_told(fleet: Boxes) -> None
     line = fleet.file.read_text().splitlines().index("  h3:") + 1
     said = fleet("remove", "h3")
     assert f"hosts.yaml: h3 (line {line})" in said and "voters: h1, h2" in said
+
+
+def test_remove_of_a_dead_host_reports_its_steps_and_marks_the_node_as_removed(fleet: Boxes) -> None:
+    fleet.stop(fleet.boxes["h3"])
+    fleet.boxes["h3"].off = True
+    assert "p2pctl fleet remove h3" in fleet("up", code=3)
+    output = fleet("remove", "h3")
+    for line in ("checking whether h3 had the only copy", "removing h3 from the voters", "no files were lost"):
+        assert line in output
+    assert fleet.boxes["h3"].draining == "leaves the cluster: fleet remove; removed"

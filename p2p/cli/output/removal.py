@@ -1,0 +1,58 @@
+"""Nodes that were removed from the cluster, and the files that were lost with them. Pure.
+
+Gossip lists a node for a day after it has stopped. Its drain for removal is what distinguishes it from a failed node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import Any
+
+from p2p.cli.output.terminal import plain
+
+JsonObject = dict[str, Any]
+DONE = "; removed"  # suffix of the reason of a drain whose node has been declared gone
+SURVEY_SECONDS = 7.0  # the leader has looked at the copies twice this long after a death
+LOSS_SECONDS = 75.0  # a new leader may need a minute to hear from all nodes
+SHOWN = 20
+
+
+def is_down(row: JsonObject) -> bool:
+    return row.get("state") in ("dead", "left")
+
+
+def is_removed(row: JsonObject) -> bool:
+    """Whether this row of ``/nodes`` is a stopped node that has handed everything over or was declared gone."""
+    departure = row.get("departure")
+    if not departure or not is_down(row) or row.get("role") != "worker":
+        return False
+    return bool(departure["safe_to_stop"]) or (row.get("mark_reason") or "").endswith(DONE)
+
+
+def removed_lines(nodes: Iterable[str]) -> list[str]:
+    names = ", ".join(sorted(nodes))
+    return [plain(f"removed: {names}")] if names else []
+
+
+def lost_with(nodes: Collection[str], rows: JsonObject, report: JsonObject) -> list[JsonObject] | None:
+    """The entries of `report` (``/missing-files``) that may be due to these nodes. `rows` are those of ``/nodes``, read
+    before the report. None if the leader cannot know it yet."""
+    if not report["complete"] or not all(_is_long_gone(rows[node]) for node in nodes if node in rows):
+        return None
+    return [one for one in report["missing"] if not one["nodes"] or set(one["nodes"]).intersection(nodes)]
+
+
+def _is_long_gone(row: JsonObject) -> bool:
+    age = row.get("last_seen_age")
+    return is_down(row) and (age is None or age >= SURVEY_SECONDS)
+
+
+def checking_line(nodes: Iterable[str]) -> str:
+    return plain(f"checking whether {', '.join(sorted(nodes))} had the only copy of any file")
+
+
+def loss_lines(lost: list[JsonObject] | None) -> list[str]:
+    if lost is None:
+        return ["warning: the leader cannot say whether files were lost; check later: p2pctl files missing"]
+    lines = [plain(f"lost: {one['kind']} {one['id']}") for one in lost[:SHOWN]] or ["no files were lost"]
+    return lines + [f"and {len(lost) - SHOWN} more: p2pctl files missing"] * (len(lost) > SHOWN)
