@@ -17,6 +17,7 @@ from p2p.filestore.archive import chunk_key
 from tests.support.cli import DONE, REFUSED, USAGE, p2pctl
 from tests.support.documents import Page, run
 from tests.support.nodes import QUICK, NodeProcess
+from tests.support.sshd import FleetOfHosts
 
 WRITES = "echo model > $P2P_OUTPUT_DIR/model; echo notes > $P2P_OUTPUT_DIR/notes"
 
@@ -142,8 +143,26 @@ def test_commands_of_the_page(original: Original, tmp_path: Path) -> None:
     with Page("docs/how-to/backup.md") as page:
         (settings,) = page.take("yaml")
         ArchiveSettings(**yaml.safe_load(settings)["archive"])
-        printed = run("".join(page.take("bash")), tmp_path, P2P_URL=original.node.url)
+        backup, restore, _ = page.take("bash")  # the next test runs the third block
+    printed = run(backup + restore, tmp_path, P2P_URL=original.node.url)
     assert "p2pctl node start --node-id new-1 --data-dir data/new-1" in printed
+
+
+def test_restore_onto_a_fleet_host_as_on_the_page(original: Original, tmp_path: Path) -> None:
+    shutil.copytree(original.backup, tmp_path / "backups/cluster")
+    (tmp_path / "config").mkdir()
+    with FleetOfHosts(tmp_path / "config", 1) as fleet:
+        fleet.write()
+        host = fleet.servers["h1"]
+        options = f"-F /dev/null -o UserKnownHostsFile={fleet.known_hosts} -i {fleet.user_key}"
+        options += f" -o HostName=127.0.0.1 -o Port={host.port}"
+        block = Page("docs/how-to/backup.md").take("bash")[2].replace("ssh ", f"ssh {options} ")
+        block = block.replace("scp ", f"scp -O {options} ")  # the test's sshd has no sftp subsystem
+        run(block.replace("box-7", "h1").replace("p2p-fleet", str(host.folder)), tmp_path)
+        assert fleet.ask("GET", f"/jobs/{original.finished}")[1]["state"] == "completed"
+        url, token = f"http://127.0.0.1:{fleet.ports['h1']}", fleet.token_file
+        run(f"p2pctl --token-file {token} fetch {original.finished} out", tmp_path, P2P_URL=url)
+    assert (tmp_path / "out/model").read_text() == "model\n"
 
 
 def test_wrong_locations_are_rejected(original: Original, backup: Path, tmp_path: Path) -> None:
