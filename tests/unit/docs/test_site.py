@@ -19,7 +19,8 @@ from tests.support.documents import Page
 from tests.support.nodes import ROOT
 from tests.support.patience import HUNG
 
-PAGES = ["README.md", "CHANGELOG.md", *sorted(str(p.relative_to(ROOT)) for p in (ROOT / "docs").rglob("*.md"))]
+SITE = sorted(str(page.relative_to(ROOT)) for page in (ROOT / "docs").rglob("*.md"))
+PAGES = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", *SITE]
 LINK = re.compile(r"\]\((?!https?://|mailto:)([^)#\s]*)(?:#([^)\s]*))?\)")
 
 
@@ -64,7 +65,7 @@ def _anchors(page: Path) -> set[str]:
 
 def test_every_page_is_in_the_menu() -> None:
     menu = (ROOT / "mkdocs.yml").read_text(encoding="utf-8")
-    for name in PAGES[2:]:
+    for name in SITE:
         assert name.removeprefix("docs/") in menu, f"{name} is in no menu"
 
 
