@@ -90,5 +90,5 @@ nav:
       - "0024. The process that was started is told to end first": decisions/0024-who-is-told-to-end-first.md
       - "0025. In site-packages everything lies in one folder": decisions/0025-one-folder-in-site-packages.md
       - "0026. Files are known by their digests, and travel beside the journal": decisions/0026-bytes-travel-beside-the-journal.md
-      - "0027. A lone job starts when it is committed, not when it is applied": decisions/0027-a-lone-job-starts-when-it-is-committed.md
+      - "0027. A single job is submitted and claimed in one write": decisions/0027-submit-and-claim-in-one-write.md
       - "0028. Votes follow the machines": decisions/0028-votes-follow-the-machines.md

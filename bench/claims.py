@@ -67,7 +67,7 @@ class Applier:
         self._work.put((work, future))
         return future
 
-    def propose(self, body: bytes, *, more: bool = False, committed: Any = None) -> Future[Any]:
+    def propose(self, body: bytes, *, more: bool = False) -> Future[Any]:
         def apply() -> Any:
             ((result, events),) = self._state.apply_batch([(self._state.applied_index + 1, 1, body)])
             self._bus.publish(events)
@@ -77,9 +77,6 @@ class Applier:
 
     def query(self, question: Callable[[], Any]) -> Future[Any]:
         return self._do(question)
-
-    def pause(self, until: threading.Event, seconds: float) -> None:
-        """It tells of no commit, so nothing would be gained."""
 
     def read(self, question: Callable[[QueueReader], Any]) -> Future[Any]:
         return self._do(lambda: question(self._reader))

@@ -30,7 +30,6 @@ from coordination.jobs.kinds import Kinds
 from coordination.jobs.submission import Precedent, Submission
 from coordination.leader import older_voters
 from coordination.leader.another_try import decide_retries
-from coordination.leader.at_once import AtOnce
 from coordination.leader.batches import MOST_ENDS, MOST_ITEMS, entry_slices, laid_out, parts_of
 from coordination.leader.endings import Ending
 from coordination.leader.file_holders import FileHolders, FilesReport
@@ -46,7 +45,7 @@ from coordination.queue.arrays import parse
 from coordination.queue.commands import Command
 from coordination.queue.file_table import Outputs, Saved
 from coordination.queue.parts import is_blind
-from coordination.queue.state_machine import ChangedLanes, Claimed, GivenUp, QueueState
+from coordination.queue.state_machine import ChangedLanes, GivenUp, QueueState
 from coordination.reads.files import Version
 from coordination.reads.reader import HeldRow, QueueReader
 from coordination.scheduling.absent_nodes import AbsentNode
@@ -121,7 +120,6 @@ class Dispatcher:
         self.disk_low = False  # kept by the health loop; submits get 507 while it is set
         self._max_unfinished = max_unfinished
         self._proposals = Proposals(journal, level=lambda: self.level(), translate=translate)  # noqa: PLW0108 - it is set later
-        self._at_once = AtOnce(self._proposals, journal, state, self._grant_early)
         self.leads = False
         self.claims = {"jobs": 0, "nothing": 0}  # answered since the start: with jobs, or without
         self.jobs_handed_out = 0
@@ -305,7 +303,6 @@ class Dispatcher:
 
     async def ask(self, question: Callable[[QueueReader], T]) -> T:
         """Reads the queue off the event loop."""
-        await self._at_once.caught_up()
         return await asyncio.wrap_future(self._read(question))
 
     async def ask_again(self, question: Callable[[QueueReader], T]) -> T:
@@ -396,16 +393,23 @@ class Dispatcher:
         return {name: version for name, version in found.items() if version is not None}
 
     async def _submit_small(self, command: c.Submit) -> Any:
-        """Submits a batch that is made at once."""
-        placed = self._at_once.place(command, self.rounds)
-        return await (self.propose(command) if placed is None else self._at_once.submit(command, placed))
+        """Submits a batch that fits into one entry.
 
-    def _grant_early(self, job: Claimed, claim: c.Claim) -> bool:
-        """See `AtOnce`."""
-        if self.leads:
-            fields = {"job": job.id, "kind": job.kind, "attempt": job.attempt, "timeout_ms": job.timeout_ms}
-            self._grant(Event(E.WORK_CLAIMED, 0, fields | {"worker": claim.worker}), self.mono_ms(), self.steady_ms())
-        return self.leads
+        If it is a single job that a waiting worker can take, the claim is written together with it, which saves one
+        disk write. The claim names the job by its number, which is known only while nothing else is queued or proposed.
+        """
+        state, job = self._state, command.jobs[0]
+        alone = len(command.jobs) == 1 and not (self._proposals.under_way or state.pending_total or state.is_behind)
+        placed = self.rounds.place_new(state.next_number, job) if alone and c.is_plain(job) else None
+        if placed is None:
+            return await self.propose(command)
+        try:
+            submitted, claimed = self._proposals.send_together([command, placed.claim])
+        except Exception as error:
+            placed.settle(_raise(error))
+            raise
+        placed.settle(self._proposals.answer(claimed))
+        return await self._proposals.answer(submitted)
 
     async def _submit_large(self, command: c.Submit) -> Any:
         """Submits a batch that is cut into parts: see `batches`."""
@@ -884,8 +888,7 @@ class Dispatcher:
                 if fields["state"] == "waiting":
                     self.on_waiting()
             elif type is E.WORK_CLAIMED:
-                if event.entry != self._at_once.ahead_at:  # that has its lease
-                    self._grant(event, now, steady)
+                self._grant(event, now, steady)
             elif type is E.WORK_STARTED:
                 for job in event.jobs:
                     self.leases.started(job, fields["attempt"], steady, now)
@@ -957,6 +960,10 @@ class Dispatcher:
                     gang=len(workers) > 1,
                 )
             )
+
+
+async def _raise(error: Exception) -> None:
+    raise error
 
 
 def _lapse(verdict: Verdict) -> c.Lapse:

@@ -838,22 +838,6 @@ class QueueState:
         """See `PendingLanes.given_up`."""
         return self._lanes.given_up(lanes, since_ms, upto_ms)
 
-    def foresee(self, submit: c.Submit, claim: c.Claim) -> Claimed | None:
-        """What `claim` will have claimed if these two are the next entries; its token is the index that the claim then
-        has. None unless that is certain: it is for one plain job, whose request has never come before."""
-        job = submit.jobs[0]
-        if len(submit.jobs) > 1 or submit.lists or not c.is_plain(job) or self.is_behind:
-            return None
-        if [pick.seq for pick in claim.picks] != [self.next_number]:
-            return None
-        for name in (submit.key, *_refused_as(submit.ask, submit.key)):
-            if self._run("SELECT 1 FROM keys WHERE key = ?", (name,)).fetchone():
-                return None
-        (seq, gpus), token = claim.picks[0], self.applied_index + 2
-        return Claimed(
-            job.id, job.kind, 1, token, job.timeout_ms, gpus, job.spec, job.requires, None, seq, job.priority, 0
-        )
-
     # -- claim, begin, finish ----------------------------------------------------------------------------------------
 
     def _on_claim(self, index: int, command: c.Claim, workers: list[str] | None = None) -> list[Claimed]:

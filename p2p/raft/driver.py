@@ -175,7 +175,6 @@ class _Proposal(NamedTuple):
     body: bytes
     future: Future[Any]
     proposed_at: float  # seconds of the performance counter
-    committed: Callable[[int], object] | None = None
 
 
 class Driver:
@@ -281,13 +280,10 @@ class Driver:
         self._timer.start()
         return self._elected
 
-    def propose(
-        self, body: bytes, *, more: bool = False, committed: Callable[[int], object] | None = None
-    ) -> Future[Any]:
+    def propose(self, body: bytes, *, more: bool = False) -> Future[Any]:
         """Proposes an entry. The future has the state machine's result, once the entry is applied. Overloaded, Stopped
         and NotLeader, raised here or by the future, mean that nothing was done; Unknown, that the entry may be kept.
-        `more`: another follows at once, to be written with it. `committed` is given its index once it is committed,
-        before it is applied: in a turn, on any thread, so it must not block."""
+        `more`: another follows at once, to be written with it."""
         future: Future[Any] = Future()
         with self._wake:
             if self._stopping:
@@ -295,7 +291,7 @@ class Driver:
             if len(self._waiting) >= MAX_WAITING_ENTRIES or self._waiting_bytes + len(body) > MAX_WAITING_BYTES:
                 self._refused += 1
                 raise Overloaded("too much is waiting for the journal")
-            self._waiting.append(_Proposal(body, future, time.perf_counter(), committed))
+            self._waiting.append(_Proposal(body, future, time.perf_counter()))
             self._waiting_bytes += len(body)
         if not more:
             self._work()
@@ -304,10 +300,6 @@ class Driver:
     def query(self, question: Callable[[], T]) -> Future[T]:
         """Runs `question` on the apply thread, between batches: it sees whole batches only."""
         return self._applier.query(question)
-
-    def pause(self, until: threading.Event, seconds: float) -> None:
-        """What the apply thread is given from now on waits until that is set, so long at most. Raises Stopped."""
-        self._applier.do(lambda: until.wait(seconds))
 
     def read_index(self) -> Future[int]:
         """Done once everything that was committed at the call is applied here, and a majority has confirmed that this
@@ -696,8 +688,6 @@ class Driver:
                 waiting.append(None)
             else:
                 waiting.append((proposal.future, proposal.proposed_at))
-                if proposal.committed is not None:
-                    proposal.committed(entry.index)
         replica = self._replica
         start = replica.journal.term_start
         if not self._elected.done() and replica.role == "leader" and entries[0].index <= start <= entries[-1].index:

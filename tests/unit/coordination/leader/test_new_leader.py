@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import threading
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Future
 from contextlib import asynccontextmanager
@@ -63,16 +62,13 @@ class LocalLeader:
             lease_ms=LEASE,
         )
 
-    def propose(self, body: bytes, *, more: bool = False, committed: Any = None) -> Future[Any]:
+    def propose(self, body: bytes, *, more: bool = False) -> Future[Any]:
         ((result, events),) = self.state.apply_batch([(self.state.applied_index + 1, 1, body)])
         self.bus.publish(events)
         return done(lambda: result)
 
     def query(self, question: Callable[[], Any]) -> Future[Any]:
         return done(question)
-
-    def pause(self, until: threading.Event, seconds: float) -> None:
-        """It has no thread that could."""
 
     def read(self, question: Callable[[QueueReader], Any]) -> Future[Any]:
         answer = done(lambda: question(self.reader))

@@ -26,7 +26,7 @@ class Journal(LocalLeader):
 
     silent = False
 
-    def propose(self, body: bytes, *, more: bool = False, committed: Any = None) -> Future[Any]:
+    def propose(self, body: bytes, *, more: bool = False) -> Future[Any]:
         answer = super().propose(body)
         if self.silent:
             answer = Future()

@@ -28,7 +28,7 @@ class Workers(LocalLeader):
 
     held_up: Future[Any] | None = None  # the next proposal is answered by this instead
 
-    def propose(self, body: bytes, *, more: bool = False, committed: Any = None) -> Future[Any]:
+    def propose(self, body: bytes, *, more: bool = False) -> Future[Any]:
         if self.held_up is not None:
             held, self.held_up = self.held_up, None
             return held

@@ -124,7 +124,7 @@ class SlowLeader(LocalLeader):
             return self.reading
         return super().read(question)
 
-    def propose(self, body: bytes, *, more: bool = False, committed: Any = None) -> Future[Any]:
+    def propose(self, body: bytes, *, more: bool = False) -> Future[Any]:
         self.proposed += 1
         if self.proposing is not None:
             return self.proposing

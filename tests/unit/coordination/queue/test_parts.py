@@ -170,7 +170,7 @@ class Counting(LeaderWithWorkers):
         super().__init__(path)
         self.made: list[int] = []
 
-    def propose(self, body: bytes, *, more: bool = False, committed: object = None) -> object:  # type: ignore[override]
+    def propose(self, body: bytes, *, more: bool = False) -> object:  # type: ignore[override]
         before = self.state.unfinished_total
         answer = super().propose(body)
         self.made.append(self.state.unfinished_total - before)

@@ -7,7 +7,6 @@ import asyncio
 import io
 import os
 import socket
-import threading
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from concurrent.futures import Future
@@ -233,16 +232,13 @@ class Box:
 
     # -- the journal -------------------------------------------------------------------------------------------
 
-    def propose(self, body: bytes, *, more: bool = False, committed: Any = None) -> Future[Any]:
+    def propose(self, body: bytes, *, more: bool = False) -> Future[Any]:
         if self.ills:
             return self.ills.popleft()(self, body)
         return done(self.queue.commit(body))
 
     def query(self, question: Callable[[], Any]) -> Future[Any]:
         return done(question())
-
-    def pause(self, until: threading.Event, seconds: float) -> None:
-        """It has no thread that could."""
 
     def read(self, question: Callable[[QueueReader], Any]) -> Future[Any]:
         return done(self.queue.reader.asked(question)())

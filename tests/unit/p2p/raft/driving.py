@@ -152,7 +152,7 @@ class Rig:
         self.elected.result(SECONDS)
         return self
 
-    def propose(self, body: bytes, *, more: bool = False, committed: Any = None) -> Future[Any]:
+    def propose(self, body: bytes, *, more: bool = False) -> Future[Any]:
         future = self.driver.propose(body)
         future.add_done_callback(lambda done: done.exception() or self.story.append(("answered", done.result()[0])))
         return future

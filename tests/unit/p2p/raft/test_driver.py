@@ -54,38 +54,6 @@ def test_nothing_is_answered_before_it_is_on_disk_and_applied(rig: Rig) -> None:
         assert position["persisted", index] < position["applied", index] < position["answered", index]
 
 
-def test_a_commit_is_told_when_the_entry_is_on_disk_and_before_it_is_applied(rig: Rig) -> None:
-    rig.log.gate.shut()
-    rig.machine.gate.shut()
-    future = rig.driver.propose(b"a", committed=lambda index: rig.story.append(("committed", index)))
-    rig.log.gate.arrived()
-    assert "committed" not in dict(rig.story)
-    rig.log.gate.open()
-    rig.machine.gate.arrived()
-    index = rig.replica.journal.last_index
-    assert rig.story[-2:] == [("persisted", index), ("committed", index)]
-    rig.machine.gate.open()
-    assert future.result(SECONDS) == (index, b"a")
-
-
-def test_a_pause_keeps_what_is_committed_from_being_applied(rig: Rig) -> None:
-    until, committed = threading.Event(), threading.Event()
-    rig.driver.pause(until, 3_600)
-    try:
-        future = rig.driver.propose(b"a", committed=lambda index: committed.set())
-        assert committed.wait(SECONDS)
-        with pytest.raises(TimeoutError):
-            future.result(0.05)
-    finally:
-        until.set()  # else a failure would keep the stop waiting for an hour
-    assert future.result(SECONDS)[1] == b"a"
-
-
-def test_a_pause_that_nobody_ends_is_over_in_its_time(rig: Rig) -> None:
-    rig.driver.pause(threading.Event(), 0.01)
-    assert rig.propose(b"a").result(SECONDS)[1] == b"a"
-
-
 def test_answers_come_in_the_order_of_the_journal(rig: Rig) -> None:
     rig.proposed(*(b"%d" % n for n in range(300)))
     answered = [index for step, index in rig.story if step == "answered"]
