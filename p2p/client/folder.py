@@ -1,89 +1,65 @@
-"""The working folder of a program, as it travels with its jobs."""
+"""Sends a program's working directory and its pickled calls. `p2p.files.sender` does the work; this module logs its
+messages and translates its errors."""
 
 from __future__ import annotations
 
 import logging
 import tempfile
 import warnings
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 from coordination.errors import InvalidInput, NodeUnreachable, Refused
 from coordination.wording import size_of
 from p2p.client.connection import Connection
-from p2p.files.link import Link, LinkBroken, LinkRefused
-from p2p.files.remembered import RememberedFolder, usual_place
-from p2p.files.scan import Scanned, scan
+from p2p.files.link import LinkBroken, LinkRefused
+from p2p.files.sender import Sender
 from p2p.files.tree import BadTree, Tree
-from p2p.files.upload import READS, Changed, await_copies, upload
+from p2p.files.upload import Changed
 from p2p.files.working_dir import WorkingDir
 
 log = logging.getLogger("p2p.client")
 
-MOST_BYTES = 1 << 30
-
 
 def send_folder(connection: Connection, folder: Path, *, quiet: bool = False) -> dict[str, Any]:
-    """Uploads the files of a folder to the cluster, which takes only what it lacks. Returns the fields of a job that
-    runs in it. Unless `quiet`, large ignored files, Git LFS pointers and links are logged as warnings."""
-    if folder.resolve() in (Path("/"), Path.home().resolve()):
-        raise InvalidInput(
-            "working_dir",
-            f"{folder.resolve()} is too much to travel: go to the folder of your work, name it, or give None",
-        )
+    """Uploads a working directory, and returns the fields of a job that runs in it. Unless `quiet`, the files that are
+    left out are logged as warnings."""
+    top = folder.resolve()
+    if top in (top.parent, Path.home().resolve()):
+        raise InvalidInput("working_dir", f"{top} is too large to upload: name your project's directory, or pass None")
     try:
-        directory = _choose(folder)
-        for notice in () if quiet else directory.notices(size_of):
-            log.warning("%s: %s", folder.resolve(), notice)
-        for _ in range(READS - 1):
-            with suppress(Changed):
-                return _send_directory(connection, folder, directory)
-        return _send_directory(connection, folder, directory)
+        directory = WorkingDir(folder)
+        for warning in directory.chosen.warnings:
+            warnings.warn(f"{folder}/{warning}", stacklevel=1)
+            directory.chosen.notes.remove(warning)
+        with _sender(connection, quiet=quiet) as sender:
+            return sender.send_working_dir(directory, _reject_large)
     except Changed as error:
-        raise InvalidInput("working_dir", f"{error} (what a file .p2pignore in {folder} names stays here)") from None
+        raise InvalidInput("working_dir", f"{error} (to leave it out, list it in {folder / '.p2pignore'})") from None
     except BadTree as error:
         raise InvalidInput("working_dir", f"{folder}: {error}") from None
 
 
-def _choose(folder: Path) -> WorkingDir:
-    directory = WorkingDir(folder)
-    chosen = directory.chosen
-    for warning in chosen.warnings:
-        warnings.warn(f"{folder}/{warning}", stacklevel=1)
-    if chosen.size > MOST_BYTES:
-        raise BadTree(
-            f"has {chosen.size / (1 << 30):.1f} GiB, and at most 1 travels by itself: a file .p2pignore there "
-            "names what stays; p2pctl files put takes large data"
-        )
-    return directory
-
-
-def _send_directory(connection: Connection, folder: Path, directory: WorkingDir) -> dict[str, Any]:
-    scanned = scan(folder, directory.paths, remembered=RememberedFolder(folder, usual_place()))
-    return directory.job_fields(scanned.tree.root, _send(connection, scanned))
-
-
 def send_files(connection: Connection, files: Mapping[str, bytes]) -> Tree:
-    """Brings these contents to the cluster, as a folder."""
-    with tempfile.TemporaryDirectory(prefix="p2p-") as place:
+    """Uploads these contents as a folder."""
+    with tempfile.TemporaryDirectory(prefix="p2p-") as place, _sender(connection) as sender:
         for name, content in files.items():
             Path(place, name).write_bytes(content)
-        scanned = scan(Path(place))
-        _send(connection, scanned)
-        return scanned.tree
+        return sender.send(Path(place)).tree
 
 
-def _send(connection: Connection, folder: Scanned) -> dict[str, Any]:
-    """Returns the response of `await_copies`."""
-    link = Link(connection.address())
+def _reject_large(size: int) -> None:
+    advice = "list large files in .p2pignore, and upload them with p2pctl files put"
+    raise BadTree(f"has {size_of(size)}, and a working directory may have 1 GiB: {advice}")
+
+
+@contextmanager
+def _sender(connection: Connection, *, quiet: bool = False) -> Iterator[Sender]:
     try:
-        upload(link, folder)
-        return await_copies(link, folder.tree.root)
+        yield Sender(address=connection.address, info=log.debug, warn=log.debug if quiet else log.warning)
     except LinkRefused as error:
         raise Refused(error.status, str(error)) from None
     except LinkBroken as error:
         raise NodeUnreachable(str(error)) from None
-    finally:
-        link.close()

@@ -5,8 +5,8 @@ the tree's *root*. Equal folders therefore have equal roots, and a transfer can 
 
 - The format: `content`, `tree`, `parts`.
 - Sending: `choose` selects the files (with `git` and `ignore_files`), `scan` hashes them (with the cache `remembered`),
-  and `upload` transfers them. `working_dir` does this for a job's directory; `omitted` and `not_sent` report what it
-  leaves out, and `outside_links` handles the links that a tree cannot contain.
+  and `upload` transfers them. `sender` runs these steps. For a job's `working_dir`, `omitted` and `not_sent` report
+  what is left out, and `outside_links` handles the links that a tree cannot contain.
 - Fetching: `results` decides which trees of a job are fetched, and `landing` writes them to a local folder, using
   `selection`, `layout`, `folder_changes`, `fetch_log` and `staging`. `download` and `incoming` transfer and verify the
   chunks. `fetch_record` reports a complete download to the leader.

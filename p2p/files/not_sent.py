@@ -10,7 +10,7 @@ import json
 import os
 import stat
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import cached_property, partial
 from itertools import islice
@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from coordination.job_warnings import MOST_NAMED, first_of
+from coordination.wording import size_of
 from p2p.files.choose import MADE_ANEW, MARKS, OF_ENVIRONMENT, OWN, Chosen
 from p2p.files.omitted import ENVIRONMENT, LFS, Collector, Ignored, Omitted, as_line
 from p2p.syscalls import READ_NO_FOLLOW
@@ -115,17 +116,17 @@ class NotSent:
                         waiting += (f"{path}/{name}" for name in names)
         return Large(omitted.pattern, size, files, is_complete)
 
-    def line(self, size_of: Callable[[float], str]) -> str:
+    def line(self) -> str:
         """The large ignored files and the pointers, with how to include them; empty if there are none."""
         parts = []
         if large := self.large():
-            named = first_of([self._describe(one, size_of) for one in large])
+            named = first_of([self._describe(one) for one in large])
             parts.append(f"ignored and not sent: {named} (to send, add {as_line(large[0].pattern)} to {OWN})")
         if self.pointers:
             parts.append(f"Git LFS pointers without their content: {first_of(self.pointers)} (run git lfs pull)")
         return "; ".join(parts)
 
-    def _describe(self, large: Large, size_of: Callable[[float], str]) -> str:
+    def _describe(self, large: Large) -> str:
         prefix = os.fsencode(large.pattern)
         is_partly_sent = prefix.endswith(b"/") and any(path.startswith(prefix) for path in self._chosen.sizes)
         amount = size_of(large.size) if large.size >= LARGE_BYTES else f"{large.files:,} files"

@@ -18,7 +18,6 @@ from p2p.files.tree import BadTree
 BATCH_BYTES = 64 << 20
 BATCH_SPANS = 300
 TRIES, PAUSE_SECONDS = 6, 0.2  # a node that starts anew is back within some ten seconds
-READS = 3  # of a folder: a program may write into it while it submits, as Optuna does into its database
 MOST_REFUSALS = 3  # in a row, some eight seconds each
 NO_SUCH_ROUTE = (404, 415)  # how the first release responds to a request about files
 NO_FILES = "runs an older release without support for working directories and inputs; finish the upgrade first"

@@ -1,25 +1,27 @@
 """A working directory on the submitter's machine: the paths of its tree, the notices for the submitter, and the fields
-that its jobs get. ``p2pctl`` and `Client` both use it. Blocks."""
+that its jobs get. `p2p.files.sender` uploads it. Blocks."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping
+import posixpath
+from collections.abc import Mapping
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
 from coordination.job_warnings import first_of
 from p2p.files import outside_links
-from p2p.files.choose import OWN, choose
+from p2p.files.choose import OWN, choose, folders_above
 from p2p.files.not_sent import NotSent
-from p2p.files.tree import BadTree
+from p2p.files.tree import BadTree, Tree
 
 
 class WorkingDir:
     """Raises BadTree if the directory cannot be sent."""
 
     def __init__(self, top: Path) -> None:
-        self.chosen = choose(top)
+        self.top, self.chosen = top, choose(top)
         self.links = outside_links.find(top, self.chosen.links)
         self._not_sent = NotSent(top, self.chosen)
 
@@ -29,9 +31,33 @@ class WorkingDir:
         links = set(map(os.fsencode, self.links))
         return [path for path in self.chosen.sizes if path not in links]
 
-    def notices(self, size_of: Callable[[float], str]) -> list[str]:
+    def has(self, place: str) -> bool:
+        """Whether a job can start there, as far as that is known before its placeholders are filled."""
+        return "{" in place or (self._is_sent(place) and (self.top / place).is_dir())
+
+    @cached_property
+    def _folders(self) -> set[str]:
+        return folders_above(map(os.fsdecode, self.chosen.sizes))
+
+    def _is_sent(self, place: str) -> bool:
+        """Whether anything at this path is sent, or a link on the way to it."""
+        paths = (place, *folders_above([place]))
+        return place in self._folders or any(os.fsencode(path) in self.chosen.sizes for path in paths)
+
+    def dangling_links(self, tree: Tree) -> list[str]:
+        """A warning for each link whose target exists here and is not sent."""
+        links = [(os.fsdecode(entry.path), os.fsdecode(entry.content)) for entry in tree.entries if entry.is_link]
+        return [
+            f"{path} is a link to {target}, which is not sent"
+            for path, target in links
+            if (place := posixpath.normpath(f"{path}/../{target}")) != "."
+            and not self._is_sent(place)
+            and (self.top / place).exists()
+        ]
+
+    def notices(self) -> list[str]:
         """One line about large ignored files and Git LFS pointers, and one about links, if there are any."""
-        lines = [self._not_sent.line(size_of)]
+        lines = [self._not_sent.line()]
         if self.links:
             named = first_of([f"{path} -> {target}" for path, target in self.links.items()])
             lines.append(f"kept as links, whose targets are not sent and must exist on the node: {named}")

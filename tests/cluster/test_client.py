@@ -20,7 +20,6 @@ import pytest
 
 from coordination.errors import InvalidInput, NodeUnreachable, Refused
 from p2p import AsyncClient, Client
-from p2p.client import folder as travelling
 from p2p.client.calls import RemoteTraceback
 from p2p.client.futures import JobFailed
 from tests.support.changing_files import rewrite_after_reading
@@ -146,7 +145,7 @@ def test_a_node_that_runs_in_the_working_folder_does_not_go_along(tmp_path: Path
 def test_a_file_that_changes_on_its_way_is_read_again(
     node: NodeProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    rewrite_after_reading(monkeypatch, travelling, tmp_path / "study.db", 2)
+    rewrite_after_reading(monkeypatch, tmp_path / "study.db", 2)
     job = Client(node.url, working_dir=tmp_path).submit(Path("study.db").read_text)
     assert job.result(NEVER) == f"{tmp_path}/study.db 2"
 
@@ -154,7 +153,7 @@ def test_a_file_that_changes_on_its_way_is_read_again(
 def test_a_file_that_never_rests_is_named_with_what_to_do(
     node: NodeProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    rewrite_after_reading(monkeypatch, travelling, tmp_path / "study.db", 100)
+    rewrite_after_reading(monkeypatch, tmp_path / "study.db", 100)
     with pytest.raises(InvalidInput, match=r"study\.db has changed while it was sent.*\.p2pignore"):
         Client(node.url, working_dir=tmp_path).submit(["true"])
 
@@ -302,7 +301,7 @@ def test_what_is_wrong_is_said_at_once(node: NodeProcess, tmp_path: Path) -> Non
         client.submit("python train.py")
     with pytest.raises(InvalidInput, match=r"requires\.gpus"):
         client.submit(divided, 1, gpus=-1)
-    with pytest.raises(InvalidInput, match="too much to travel"):
+    with pytest.raises(InvalidInput, match="too large to upload"):
         Client(node.url, working_dir=Path.home()).submit(["true"])
     with pytest.raises(NodeUnreachable, match="P2P_URL"):
         Client(f"http://127.0.0.1:{free_port()}", working_dir=None).submit(["true"])

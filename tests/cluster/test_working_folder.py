@@ -7,12 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from p2p.cli import transfers as travel
-from p2p.cli import working_folder
+from coordination.errors import InvalidInput
+from p2p import Client
+from p2p.files import sender
 from tests.support.changing_files import rewrite_after_reading
 from tests.support.cli import DONE, USAGE, Said, command, environment
 from tests.support.inside import p2pctl
 from tests.support.nodes import ROOT, NodeProcess, wait_until
+from tests.support.patience import HUNG
 from tests.support.terminals import OnTerminal
 
 LIGHT = ("--cpus", "0.1", "--max-attempts", "1")
@@ -53,14 +55,14 @@ def test_each_job_has_a_copy_and_starts_where_the_person_is(running_node: NodePr
 def test_a_file_that_changes_on_its_way_is_read_again(
     running_node: NodeProcess, project: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    rewrite_after_reading(monkeypatch, travel, project / "study.db", 2)
+    rewrite_after_reading(monkeypatch, project / "study.db", 2)
     said = run(running_node, project, "--working-dir", ".", script="cat study.db")
     assert (said.code, said.out) == (DONE, f"{project}/study.db 2"), said.err
-    assert said.err.count("p2pctl: a file has changed on its way; reading it again\n") == 2
+    assert said.err.count("p2pctl: a file changed during the upload; reading it again\n") == 2
 
 
 def test_so_it_is_by_files_put(running_node: NodeProcess, project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    rewrite_after_reading(monkeypatch, travel, project / "study.db", 2)
+    rewrite_after_reading(monkeypatch, project / "study.db", 2)
     assert p2pctl("files", "put", "study.db", "study", via=running_node, cwd=project).code == DONE
     assert p2pctl("files", "get", "study", "back", via=running_node, cwd=project).code == DONE
     assert (project / "back").read_text() == f"{project}/study.db 2"
@@ -69,7 +71,7 @@ def test_so_it_is_by_files_put(running_node: NodeProcess, project: Path, monkeyp
 def test_a_file_that_never_rests_is_named_with_what_to_do(
     running_node: NodeProcess, project: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    rewrite_after_reading(monkeypatch, travel, project / "study.db", 100)
+    rewrite_after_reading(monkeypatch, project / "study.db", 100)
     said = run(running_node, project, "--working-dir", ".", script="true")
     assert said.code == USAGE
     assert "study.db has changed while it was sent" in said.err and ".p2pignore" in said.err
@@ -92,7 +94,7 @@ def test_a_folder_that_cannot_be_sent_is_refused_with_its_reason(
     refused("--working-dir", ".", "--cwd", "old.log", words="--cwd: of old.log nothing travels")
     refused("--working-dir", ".", "--cwd", "sub", "--no-cwd", words="--no-cwd: goes with no --cwd")
     refused("--working-dir", ".", "--memory", "much", words="--memory: must be a size")
-    monkeypatch.setattr(working_folder, "ASK_BYTES", 1_000)
+    monkeypatch.setattr(sender, "LARGE_BYTES", 1_000)
     refused("--working-dir", ".", words="--working-dir: has 20 kB, and more than 1 GiB is sent only with --yes")
     assert run(running_node, project, "--working-dir", ".", "--yes", script="true").code == DONE
     (project / "data").symlink_to("/mnt/data")
@@ -124,9 +126,23 @@ def test_links_and_pipes_that_lead_nowhere_for_the_job_are_named(running_node: N
     said = run(running_node, project, "--working-dir", ".", script="cat deeper")
     assert said.out == "as it was\n"
     assert said.err.splitlines()[1:3] == [
-        "p2pctl: 'pipe' is neither a file nor a folder, and stays here",
-        "p2pctl: latest is a link to old.log, which stays here",
+        "p2pctl: 'pipe' is neither a file nor a folder, and is not sent",
+        "p2pctl: latest is a link to old.log, which is not sent",
     ]
+
+
+def test_python_client_reports_skipped_files_and_applies_the_size_limit(
+    running_node: NodeProcess, project: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (project / "latest").symlink_to("old.log")
+    os.mkfifo(project / "pipe")
+    client = Client(running_node.url, working_dir=project, cpus=0.1)
+    client.submit(["true"]).result(HUNG)
+    assert "'pipe' is neither a file nor a folder" in caplog.text
+    assert "latest is a link to old.log" in caplog.text
+    monkeypatch.setattr(sender, "LARGE_BYTES", 1_000)
+    with pytest.raises(InvalidInput, match="has 20 kB, and a working directory may have 1 GiB"):
+        Client(running_node.url, working_dir=project).submit(["true"])
 
 
 def test_an_empty_folder_is_a_folder_too(running_node: NodeProcess, tmp_path: Path) -> None:

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from pathlib import Path
-from types import ModuleType
 from typing import Any
 
 import pytest
 
+from p2p.files import sender
 
-def rewrite_after_reading(monkeypatch: pytest.MonkeyPatch, sender: ModuleType, file: Path, times: int) -> None:
-    """So many times the file gets another content between the reading of its folder and the `upload` of `sender`."""
+
+def rewrite_after_reading(monkeypatch: pytest.MonkeyPatch, file: Path, times: int) -> None:
+    """Changes the file between the scan of its folder and the upload, this many times."""
     upload, versions = sender.upload, iter(range(1, times + 1))
     file.write_text(f"{file} 0")
 

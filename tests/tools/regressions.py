@@ -74,7 +74,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "p2pctl gives up on a folder of which a file changes on its way": Fault(
         "45ba8c3",
-        "p2p/cli/transfers.py",
+        "p2p/files/sender.py",
         "for _ in range(READS - 1):",
         "for _ in range(0):",
         "tests/cluster/test_working_folder.py::test_a_file_that_changes_on_its_way_is_read_again",

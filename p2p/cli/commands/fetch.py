@@ -14,7 +14,7 @@ from typing import Annotated
 import typer
 
 from coordination.jobs import outcome
-from p2p.cli import transfers as travel
+from p2p.cli import transfers
 from p2p.cli.call import Answer, Call, JsonObject, order
 from p2p.cli.client import Client, CliError, Failed, Usage
 from p2p.cli.commands.logs import Interrupted, say
@@ -208,7 +208,7 @@ class _Fetching:
 
         def came(_: object, landed: Landed | CliError) -> None:
             left, self.had_files = next(lefts), True
-            if isinstance(landed, travel.Superseded):
+            if isinstance(landed, transfers.Superseded):
                 superseded.append(left)
                 return
             self._fetched[left.job] = left.version
@@ -221,7 +221,7 @@ class _Fetching:
                     complete.append(final)
 
         if found:
-            travel.fetch_all(
+            transfers.fetch_all(
                 self._client,
                 [left.wanted(self._selection, overwrite=self._overwrite) for left in found],
                 came,

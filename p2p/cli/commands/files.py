@@ -10,7 +10,7 @@ from urllib.parse import quote, urlencode
 import typer
 
 from coordination.wording import files_of, size_of
-from p2p.cli import transfers as travel
+from p2p.cli import transfers
 from p2p.cli.call import Answer, Call, JsonObject, listing, order
 from p2p.cli.client import Client, Usage
 from p2p.cli.commands.logs import say
@@ -160,10 +160,8 @@ def put(
         raise Usage(f"PATH: there is no {str(path)!r}", turned)
     name = new_name(name)
     client = call.client()
-    scanned = travel.read(client, path)
-    for left_out in scanned.skipped:
-        say(f"left out: {left_out}")
-    tree, sent = travel.send_newest(client, scanned, lambda: travel.read(client, path), copies=max(copies, 0))
+    with transfers.sending(client) as sender:
+        tree, sent, _ = sender.send(path, copies=max(copies, 0))
     body = {"name": name, "root": tree.root, "size": tree.size, "files": tree.files, "kind": kind, "tags": tag or []}
     response = client.post_once("/files", {**body, "copies": copies, "keep": keep})
     what = f"{files_of(tree.files)}, {size_of(tree.size)}"
@@ -188,7 +186,7 @@ def get(
     found = _versions(client, name)["versions"][0]
     last = found["name"].rpartition("/")[2]
     wanted = Wanted({0: found["root"]}, target or Path(last), found["created_at"], last, keeps_modes=True)
-    landed = travel.fetch(client, wanted)
+    landed = transfers.fetch(client, wanted)
     what = f"{files_of(landed.files)}, {size_of(landed.size)}" if landed.is_new else "there already"
     which = f"{found['name']}@{found['version']}"
     lines = [f"{plain(landed.path)}: {which}, {what}"] if landed.is_new or not landed.differing else []

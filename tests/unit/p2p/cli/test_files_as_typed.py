@@ -7,12 +7,14 @@ import io
 import os
 import tracemalloc
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from config import documents
-from p2p.client.folder import _choose
+from p2p.client.folder import send_folder
 from p2p.files.choose import choose
+from p2p.files.sender import Sender
 from tests.support.cli import DONE, USAGE
 from tests.support.inside import p2pctl
 from tests.unit.p2p.cli.test_slurm_commands import Queue, queue  # noqa: F401 - a fixture
@@ -140,7 +142,8 @@ def test_doubtful_ignore_line_gives_a_warning(tmp_path: Path, name: str, row: st
     assert note.startswith(f"{name}:2: ")
 
 
-def test_python_client_warns_of_a_doubtful_ignore_line(tmp_path: Path) -> None:
+def test_python_client_warns_of_a_doubtful_ignore_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Sender, "send_working_dir", lambda *_: {})
     (tmp_path / ".p2pignore").write_text("../key\n")
     with pytest.warns(UserWarning, match=r"\.p2pignore:1: "):
-        _choose(tmp_path)
+        send_folder(Mock(), tmp_path)

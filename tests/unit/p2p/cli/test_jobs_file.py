@@ -185,7 +185,7 @@ def test_a_folder_of_many_jobs_is_sent_once(file: Path, monkeypatch: pytest.Monk
     went = []
 
     def send(working: WorkingFolder, client: object, *, yes: bool) -> dict[str, str]:
-        went.append(working._folder.resolve())
+        went.append(working.top.resolve())
         return {"working_dir": f"{len(went)}" * 64}
 
     monkeypatch.setattr(WorkingFolder, "send", send)

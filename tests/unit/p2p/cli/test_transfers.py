@@ -12,12 +12,12 @@ from pathlib import Path
 
 import pytest
 
-from p2p.cli import transfers as travel
+from p2p.cli import transfers
 from p2p.cli.client import Client, CliError, Unreachable
-from p2p.cli.transfers import Wanted
 from p2p.files import link, staging
-from p2p.files.landing import Landed
+from p2p.files.landing import Landed, Wanted
 from p2p.files.scan import scan
+from p2p.files.sender import announcement
 from tests.support.patience import HUNG
 
 ROOT = "0" * 64
@@ -37,7 +37,7 @@ def test_ctrl_c_ends_transfers_from_a_node_that_is_silent(tmp_path: Path, monkey
         thread.start()
         client = Client(f"http://127.0.0.1:{server.getsockname()[1]}", None, quiet=True)
         with pytest.raises(KeyboardInterrupt):
-            travel.fetch_all(client, [Wanted({0: ROOT}, tmp_path / "a")], lambda wanted, landed: None)
+            transfers.fetch_all(client, [Wanted({0: ROOT}, tmp_path / "a")], lambda wanted, landed: None)
         thread.join(HUNG)
         for one in threading.enumerate():
             if one.name == "fetch":
@@ -52,7 +52,7 @@ def test_each_transfer_that_fails_is_told_in_order_and_leaves_nothing(tmp_path: 
     with socket.socket() as nobody:
         nobody.bind(("127.0.0.1", 0))  # and does not listen
         client = Client(f"http://127.0.0.1:{nobody.getsockname()[1]}", None, quiet=True)
-        travel.fetch_all(client, wanted, lambda one, landed: told.append((one.into.name, landed)), patience=0.0)
+        transfers.fetch_all(client, wanted, lambda one, landed: told.append((one.into.name, landed)), patience=0.0)
     assert [name for name, _ in told] == [str(n) for n in range(9)]
     assert all(isinstance(landed, Unreachable) for _, landed in told)
     assert not list(tmp_path.iterdir())
@@ -61,7 +61,7 @@ def test_each_transfer_that_fails_is_told_in_order_and_leaves_nothing(tmp_path: 
 def test_a_large_folder_is_announced_with_its_largest_files(tmp_path: Path) -> None:
     for n in range(1, 6):
         (tmp_path / f"f{n}").write_bytes(bytes(n * 1000))
-    assert travel.announced(scan(tmp_path), 4_000) == (
+    assert announcement(scan(tmp_path), 4_000) == (
         "sending 4 kB of 5 files, 15 kB; the largest: f5 5 kB, f4 4 kB, f3 3 kB"
     )
 
@@ -98,7 +98,8 @@ def test_a_node_that_starts_anew_while_files_are_copied_is_asked_again(tmp_path:
     with HTTPServer(("127.0.0.1", 0), Node) as server:
         threading.Thread(target=server.serve_forever).start()
         try:
-            assert travel.send(Client(f"http://127.0.0.1:{server.server_port}", None, quiet=True), scan(tmp_path)) == 0
+            with transfers.sending(Client(f"http://127.0.0.1:{server.server_port}", None, quiet=True)) as sender:
+                assert sender.send(tmp_path).uploaded == 0
         finally:
             server.shutdown()
     assert asked == ["trees", "keep", "keep"]
@@ -108,6 +109,6 @@ def test_a_node_that_is_not_there_is_named_before_anything_is_read(tmp_path: Pat
     with socket.socket() as nobody:
         nobody.bind(("127.0.0.1", 0))  # and does not listen
         client = Client(f"http://127.0.0.1:{nobody.getsockname()[1]}", None, quiet=True)
-        with pytest.raises(Unreachable, match="no node answers at") as error:
-            travel.read(client, tmp_path / "that is not there")
+        with pytest.raises(Unreachable, match="no node answers at") as error, transfers.sending(client) as sender:
+            sender.send(tmp_path / "that is not there")
     assert "p2pctl node start" in error.value.hint

@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from coordination.jobs.job import JobSpec
-from coordination.wording import size_of
 from p2p.files import not_sent
 from p2p.files.choose import choose
 from p2p.files.not_sent import NotSent
@@ -59,7 +58,7 @@ def test_large_ignored_files_are_named_but_not_environments_and_caches(folder: P
         ".venv/x",
     ):
         sparse(folder / path, 20)
-    assert report(folder, in_git=in_git).line(size_of) == (
+    assert report(folder, in_git=in_git).line() == (
         "ignored and not sent: data/ 40 MB, runs/best.pt 20 MB (to send, add !/data/ to .p2pignore)"
     )
 
@@ -67,9 +66,9 @@ def test_large_ignored_files_are_named_but_not_environments_and_caches(folder: P
 def test_included_files_do_not_count_toward_the_size_of_their_directory(folder: Path) -> None:
     write(folder, git="weights/\n", own="!weights/best.pt\n")
     sparse(folder / "weights/best.pt", 30)
-    assert report(folder).line(size_of) == ""
+    assert report(folder).line() == ""
     sparse(folder / "weights/last.pt", 20)
-    assert "the rest of weights/ 20 MB" in report(folder).line(size_of)
+    assert "the rest of weights/ 20 MB" in report(folder).line()
 
 
 def test_only_a_part_of_a_huge_directory_is_measured(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -77,7 +76,7 @@ def test_only_a_part_of_a_huge_directory_is_measured(folder: Path, monkeypatch: 
     for number in range(30):
         sparse(folder / f"data/{number}", 5)
     monkeypatch.setattr(not_sent, "MAX_ENTRIES", 10)
-    assert "data/ over 45 MB" in report(folder).line(size_of)
+    assert "data/ over 45 MB" in report(folder).line()
 
 
 @pytest.mark.parametrize("text", [POINTER, POINTER.replace("\n", "\r\n"), POINTER.rstrip()])
@@ -85,7 +84,7 @@ def test_lfs_pointers_are_named(folder: Path, text: str) -> None:
     (folder / "model.bin").write_bytes(text.encode())
     (folder / "README").write_text(f"A pointer:\n{text}")
     found = report(folder)
-    assert found.line(size_of) == "Git LFS pointers without their content: model.bin (run git lfs pull)"
+    assert found.line() == "Git LFS pointers without their content: model.bin (run git lfs pull)"
     assert found.job_field() == {"git-lfs": ["model.bin"]}
 
 

@@ -1,0 +1,128 @@
+"""Sends a folder to the cluster: reads it, uploads what the node lacks, and waits for the copies. Blocks.
+
+``p2pctl`` and `p2p.Client` both use `Sender`. They differ only in how they show its messages and its errors.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager, closing, nullcontext, suppress
+from dataclasses import dataclass
+from heapq import nlargest
+from pathlib import Path
+from typing import Any, NamedTuple, Protocol
+
+from coordination.wording import files_of, size_of
+from p2p.files.choose import Chosen
+from p2p.files.link import Address, Link
+from p2p.files.remembered import RememberedFolder, usual_place
+from p2p.files.scan import Scanned, scan
+from p2p.files.tree import Tree
+from p2p.files.upload import Changed, await_copies, upload
+from p2p.files.working_dir import WorkingDir
+
+READS = 3  # a program may write into its folder while it submits jobs, as Optuna does
+LARGE_BYTES = 1 << 30  # a larger working directory needs confirmation, and a larger upload is announced
+MAX_NAMED, MAX_WARNINGS = 3, 5
+
+
+class Meter(Protocol):
+    """Shows the progress of one step, in bytes."""
+
+    def expect(self, size: int) -> None: ...
+    def add(self, size: int) -> None: ...
+    def say(self, text: str) -> None: ...
+
+
+class _NoMeter:
+    expect = add = say = staticmethod(lambda _: None)
+
+
+class Sent(NamedTuple):
+    """The tree that has arrived, the number of bytes uploaded for it, and the response of `await_copies`."""
+
+    tree: Tree
+    uploaded: int
+    kept: Mapping[str, Any]
+
+
+@dataclass(frozen=True, kw_only=True)
+class Sender:
+    """`address` returns the node to upload to. `info` and `warn` receive messages for the user. The methods raise
+    BadTree (Changed, if a file keeps changing), LinkBroken and LinkRefused."""
+
+    address: Callable[[], Address]
+    info: Callable[[str], None]
+    warn: Callable[[str], None]
+    meter: Callable[[str], AbstractContextManager[Meter]] = lambda step: nullcontext(_NoMeter())
+
+    def send_working_dir(self, directory: WorkingDir, confirm: Callable[[int], None]) -> dict[str, Any]:
+        """Returns the fields of a job that runs in the directory. If it is larger than `LARGE_BYTES`, `confirm` is
+        called with its size first, and raises an error to prevent the upload."""
+        chosen = directory.chosen
+        self._warn_all(chosen.notes)
+        self.info(f"{directory.top.resolve()}: {_summary(chosen)}")
+        self._warn_all(directory.notices())
+        if chosen.size > LARGE_BYTES:
+            confirm(chosen.size)
+        sent = self.send(directory.top, directory.paths)
+        self._warn_all(directory.dangling_links(sent.tree))
+        fields = directory.job_fields(sent.tree.root, sent.kept)
+        if sent.uploaded < sent.tree.size:
+            self.info(f"{size_of(sent.uploaded)} sent; the cluster had the rest")
+        return fields
+
+    def send(self, folder: Path, paths: Sequence[bytes] | None = None, *, copies: int = 0) -> Sent:
+        """Sends a file, a folder or those `paths` in it to as many nodes as the settings require, or to `copies`. The
+        folder is read again if a file changes during the upload."""
+        with closing(Link(self.address())) as link:
+            scanned = self._read(folder, paths)
+            self._warn_all([f"{problem}, and is not sent" for problem in scanned.skipped])
+            for _ in range(READS - 1):
+                with suppress(Changed):
+                    return self._upload(link, scanned, copies)
+                self.info("a file changed during the upload; reading it again")
+                scanned = self._read(folder, paths)
+            return self._upload(link, scanned, copies)
+
+    def _read(self, folder: Path, paths: Sequence[bytes] | None) -> Scanned:
+        with self.meter("reading") as meter:
+            return scan(folder, paths, meter.add, remembered=RememberedFolder(folder, usual_place()))
+
+    def _upload(self, link: Link, scanned: Scanned, copies: int) -> Sent:
+        def begin(size: int) -> Callable[[int], None]:
+            meter.expect(size)
+            if size >= LARGE_BYTES:
+                self.info(announcement(scanned, size))
+            return meter.add
+
+        with self.meter("sending") as meter:
+            uploaded = upload(link, scanned, begin)
+            meter.say("copying to another node")
+            kept = await_copies(link, scanned.tree.root, copies=copies)
+        if not kept["done"]:
+            self.warn(f"only {', '.join(kept['nodes'])} has it now; other nodes get a copy when they can take one")
+        return Sent(scanned.tree, uploaded, kept)
+
+    def _warn_all(self, warnings: Sequence[str]) -> None:
+        for warning in warnings[:MAX_WARNINGS]:
+            self.warn(warning)
+        if len(warnings) > MAX_WARNINGS:
+            self.warn(f"and {len(warnings) - MAX_WARNINGS} more of that kind")
+
+
+def announcement(scanned: Scanned, size: int) -> str:
+    """``sending 2 GB of 5 files, 3 GB; the largest: …``"""
+    tree = scanned.tree
+    largest = nlargest(MAX_NAMED, (entry for entry in tree.entries if entry.is_file), key=lambda entry: entry.size)
+    named = ", ".join(f"{scanned.files[entry.object].name} {size_of(entry.size)}" for entry in largest)
+    return f"sending {size_of(size)} of {files_of(tree.files)}, {size_of(tree.size)}; the largest: {named}"
+
+
+def _summary(chosen: Chosen) -> str:
+    """``312 files, 48 MB; the largest: data/train.csv 30 MB, …``"""
+    largest = nlargest(MAX_NAMED, ((size, path) for path, size in chosen.sizes.items() if size))
+    named = ", ".join(f"{os.fsdecode(path)} {size_of(size)}" for size, path in largest)
+    text = f"{files_of(chosen.files)}, {size_of(chosen.size)}"
+    return f"{text}; the largest: {named}" if chosen.files > 1 and named else text
