@@ -25,8 +25,8 @@ import psutil
 
 from bench.harness import node, quantile, report
 from coordination.jobs.kinds import Kinds
-from coordination.jobs.submission import Submission
 from coordination.leader.batches import MOST_ENDS, MOST_ITEMS, laid_out
+from coordination.leader.submission import Submission
 from coordination.queue import commands as c
 from coordination.queue.state_machine import QueueState
 from coordination.reads.reader import QueueReader

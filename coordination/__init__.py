@@ -1,4 +1,4 @@
-"""The work: what a job is, which states it goes through, and which node runs it.
+"""Jobs: what they are, which states they pass through, and which node runs them.
 
 The life of a job (`queue.state_machine.EDGES` is the authority)::
 
@@ -9,13 +9,14 @@ The life of a job (`queue.state_machine.EDGES` is the authority)::
                                                               │                                                   │
       failed, cancelled ──(retried by hand)───────────────────┘        completed | failed | cancelled <───────────┘
 
-Folders, in the order in which a job passes through them:
+Each package imports only from those below it, and its ``__init__`` says where to start reading:
 
-- `leader`: what only the leader does. Takes submissions, gives claims, watches leases, reacts to failing nodes.
-- `queue`: jobs, the `commands` that change them, the `state_machine` that applies the commands, its tables.
-- `scheduling`: which job runs on which node and GPU next, and who makes way. Pure decisions.
+- `leader` accepts submissions, gives jobs to workers, tracks leases and reacts to failing nodes.
+- `scheduling` decides which job runs on which node and GPU, and which job is preempted.
+- `reads` has the read-only queries of the queue.
+- `queue` is the replicated state machine: its commands and its tables.
+- `jobs` is the job model: fields, kinds and schedules.
 
-Beside them lie `operations`, which carries out every order of a person, for HTTP and Python alike, and the operators'
-API: `work_queue`, `unified_queue_populator`, `daemon_manager` and `alerts`. `live` decides which node their calls go
-to.
+Above them, `operations` implements every operator request once, for both HTTP and Python. The operators' Python API is
+`work_queue`, `unified_queue_populator`, `daemon_manager` and `alerts`, and `live` decides which node it calls.
 """

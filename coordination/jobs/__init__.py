@@ -1,1 +1,14 @@
-"""What a job is: its fields and limits, kinds and schedules, and how a request becomes jobs."""
+"""The job model: what users may submit, and what the values mean. Nothing here knows the queue or the cluster.
+
+Start with `job`. Its `JobSpec` declares every field of a job once: the type, the default, where the value goes and
+which nodes support it. `fields` derives the lists that the rest of the code needs from these declarations.
+
+- `kinds` reads ``config/jobs.yaml``, which has command templates and defaults, `schedules` and `training_loops`.
+- `indexes`, `ids`, `output_paths`, `links`, `file_names` and `names` hold the syntax and rules of single values.
+- `features` says what a job needs of a node's software while a cluster runs several releases.
+- `lane` encodes what placement needs to know about a job. Pending jobs with the same encoding form a *lane*.
+- `validation` turns a pydantic error into one message for the user, and `outcome` describes how a job finished.
+
+Read next: `coordination.leader.submission` turns a request into jobs for the queue. docs/internals/queue.md lists the
+steps for adding a field.
+"""

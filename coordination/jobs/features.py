@@ -13,8 +13,6 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from coordination.jobs.names import shortened_list
-from coordination.queue.commands import FILES as FILES_LEVEL
-from coordination.queue.commands import SNAPSHOTS
 
 
 class Feature(NamedTuple):
@@ -31,16 +29,16 @@ class Feature(NamedTuple):
 
 # The names are stored in lanes and sent between nodes, so they never change.
 FEATURES = {
-    "files": Feature("working directories and inputs", FILES_LEVEL, all_voters=True),
-    "outputs": Feature("$P2P_OUTPUT_DIR", FILES_LEVEL),
-    "checkpoint_files": Feature("$P2P_CHECKPOINT_DIR", FILES_LEVEL),
-    "stdin": Feature("standard input", FILES_LEVEL, all_voters=True),
-    "gpu_indexes": Feature("cuda_devices: index", FILES_LEVEL, all_voters=True),
-    "home_cwd": Feature("~ in cwd", FILES_LEVEL),
-    "job_commands": Feature("p2p-call, p2p-engine and p2p-python", FILES_LEVEL),
+    "files": Feature("working directories and inputs", 6, all_voters=True),
+    "outputs": Feature("$P2P_OUTPUT_DIR", 6),
+    "checkpoint_files": Feature("$P2P_CHECKPOINT_DIR", 6),
+    "stdin": Feature("standard input", 6, all_voters=True),
+    "gpu_indexes": Feature("cuda_devices: index", 6, all_voters=True),
+    "home_cwd": Feature("~ in cwd", 6),
+    "job_commands": Feature("p2p-call, p2p-engine and p2p-python", 6),
     "home_program": Feature("~ in the path of the program", 7),
-    "snapshots": Feature("declared outputs and snapshots", SNAPSHOTS, all_voters=True),
-    "links": Feature("links that lead out of a working directory", SNAPSHOTS, all_voters=True),
+    "snapshots": Feature("declared outputs and snapshots", 8, all_voters=True),
+    "links": Feature("links that lead out of a working directory", 8, all_voters=True),
 }
 
 # The first two releases advertise no features, so theirs are listed here.

@@ -30,11 +30,12 @@ from config.units import LATEST, listed, mib, moment, seconds
 from config.urls import check_http_url
 from coordination.jobs import output_paths
 from coordination.jobs.file_names import split_version
-from coordination.queue.arrays import parse
+from coordination.jobs.indexes import parse
 
 MAX_JOB_BYTES = 1 << 20
 MAX_STDIN_CHARS = 256 << 10
 MAX_BATCH_JOBS = 10_000
+MAX_SCHEDULES = 1_000
 MAX_ARGUMENT_BYTES = 131_071  # Linux MAX_ARG_STRLEN less its NUL: execve refuses longer ones
 RESERVED_ENV = re.compile(r"^(P2P_|CUDA_VISIBLE_DEVICES$|RINGRIFT_CLUSTER_AUTH_TOKEN)")
 INPUT_MODE = "P2P_INPUT_MODE"  # the one reserved variable that a job may set

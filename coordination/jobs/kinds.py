@@ -17,11 +17,21 @@ from pydantic import Field
 from config import typed, units
 from config.documents import Unreadable
 from coordination.errors import InvalidInput
-from coordination.jobs.job import Argument, ExitCodes, JobSpec, Number, Requires, Scalar, ShortWord, StrictModel, Whole
+from coordination.jobs.indexes import PLACEHOLDER
+from coordination.jobs.job import (
+    MAX_SCHEDULES,
+    Argument,
+    ExitCodes,
+    JobSpec,
+    Number,
+    Requires,
+    Scalar,
+    ShortWord,
+    StrictModel,
+    Whole,
+)
 from coordination.jobs.schedules import Schedule
 from coordination.jobs.training_loops import LoopName, TrainingLoop
-from coordination.queue.arrays import PLACEHOLDER
-from coordination.queue.commands import MAX_SCHEDULES
 
 MAX_TIMEOUT_SECONDS = 3650 * 86_400  # ten years: long enough for "never", and milliseconds of it fit a database
 _PLACEHOLDER = re.compile(r"\{([A-Za-z_][A-Za-z0-9_]*)\}")

@@ -25,9 +25,9 @@ from coordination.errors import InvalidInput, OutcomeUnknown, Refused
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
 from coordination.jobs.file_names import split_version
+from coordination.jobs.indexes import parse
 from coordination.jobs.job import FILE_FIELDS
 from coordination.jobs.kinds import Kinds
-from coordination.jobs.submission import Precedent, Submission
 from coordination.leader import older_voters
 from coordination.leader.another_try import decide_retries
 from coordination.leader.batches import MOST_ENDS, MOST_ITEMS, entry_slices, laid_out, parts_of
@@ -40,8 +40,8 @@ from coordination.leader.proposals import Journal, Proposals
 from coordination.leader.retention import Retention
 from coordination.leader.rounds import ENDS_SLACK_MS, HUNG_UP, PlacementRounds, WorkerCapacity
 from coordination.leader.snapshot_keeper import SnapshotKeeper
+from coordination.leader.submission import Precedent, Submission
 from coordination.queue import commands as c
-from coordination.queue.arrays import parse
 from coordination.queue.commands import Command
 from coordination.queue.file_table import Outputs, Saved
 from coordination.queue.parts import is_blind

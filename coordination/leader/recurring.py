@@ -15,10 +15,10 @@ from pydantic import ValidationError
 
 from coordination.errors import InvalidInput, Refused
 from coordination.jobs.schedules import Schedule
-from coordination.jobs.submission import Submission
 from coordination.jobs.validation import first_problem, join
 from coordination.leader import older_voters
 from coordination.leader.dispatcher import Dispatcher
+from coordination.leader.submission import Submission
 from coordination.queue import commands as c
 from coordination.reads.reader import QueueReader
 from coordination.wording import span

@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple, Protocol
 
 from coordination.errors import Refused
 from coordination.leader.snapshot_offers import SnapshotOffer, SnapshotOffers
 from coordination.queue import commands as c
 from coordination.queue.snapshot_table import Snapshot
 
-if TYPE_CHECKING:
-    from coordination.leader.dispatcher import Dispatcher
+
+class Leader(Protocol):
+    """The part of the dispatcher that this module uses."""
+
+    level: Callable[[], int]
+
+    def check_leads(self) -> None: ...
+    def now_ms(self) -> int: ...
+    def mono_ms(self) -> int: ...
+    async def propose(self, command: c.Command) -> Any: ...
 
 
 class SnapshotReceipt(NamedTuple):
@@ -25,7 +33,7 @@ class SnapshotReceipt(NamedTuple):
 class SnapshotKeeper:
     """Part of the dispatcher. Workers repeat their offers, so a new leader needs nothing from the previous one."""
 
-    def __init__(self, dispatcher: Dispatcher) -> None:
+    def __init__(self, dispatcher: Leader) -> None:
         self._dispatcher, self._offers = dispatcher, SnapshotOffers()
 
     async def offer(self, offers: Sequence[SnapshotOffer]) -> SnapshotReceipt:

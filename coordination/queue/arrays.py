@@ -1,4 +1,4 @@
-"""Job arrays: which indexes one has, and what the queue keeps of each. `state_machine` makes the members.
+"""What the queue stores for each job array. `state_machine` creates the members.
 
 An array is one row and a template. Its members are ordinary jobs, ``<array's id>.<index>``. Their numbers (`seq`) are
 set aside when the array is submitted, so that they have their place in line from then on. Their rows are made a window
@@ -10,97 +10,21 @@ What is to be made or cancelled next follows from the rows alone, never from how
 
 from __future__ import annotations
 
-import re
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
-from functools import lru_cache
-from itertools import pairwise
-from typing import Any, NamedTuple, cast
+from typing import Any, cast
 
 import msgpack
 
+from coordination.jobs.indexes import PLACEHOLDER, Indexes, parse
 from coordination.queue.commands import NewJob
 
-MAX_MEMBERS = 100_000
-MAX_INDEX = 9_999_999
-MAX_ARRAY_BYTES = 512 << 20  # of what all members carry together
 MOST_AHEAD = 1_000  # members that are made and have not started
 MOST_AT_ONCE = 500  # members made or cancelled by one entry
 CACHED = 1_000  # finished arrays kept in memory
-PLACEHOLDER = "{array_index}"
-_PART = re.compile(r"([0-9]{1,8})(?:-([0-9]{1,8})(?::([0-9]{1,8}))?)?")
 UNSTARTED, UNFINISHED = ("waiting", "pending"), ("waiting", "pending", "claimed", "running")
 STATES = (*UNFINISHED, "completed", "failed", "cancelled")
-
-
-class Indexes(NamedTuple):
-    """The members of an array in order; `at_once` of them may be in progress together, 0 = any number."""
-
-    spans: tuple[range, ...]
-    at_once: int
-
-    @property
-    def size(self) -> int:
-        return sum(map(len, self.spans))
-
-    def at(self, position: int) -> int:
-        """The index of the member at this position."""
-        for span in self.spans:
-            if position < len(span):
-                return span[position]
-            position -= len(span)
-        raise IndexError("there are not so many members")
-
-    def position(self, index: int) -> int | None:
-        """Where the member of this index is; None if there is none."""
-        before = 0
-        for span in self.spans:
-            if index in span:
-                return before + span.index(index)
-            before += len(span)
-        return None
-
-
-@lru_cache(maxsize=1_024)
-def parse(text: str) -> Indexes:
-    """Parses indexes: ``"1-1000"``, ``"1-1000:10"``, ``"1,5,9-20"``, each with or without ``%K`` at the end. Raises
-    ValueError with a sentence."""
-    listed, throttled, most = text.replace(" ", "").partition("%")
-    if throttled and not (most.isascii() and most.isdigit() and len(most) <= 6 and int(most) > 0):
-        raise ValueError(f"what follows % must be how many may run at once, not {most[:20]!r}")
-    spans = []
-    for part in listed.split(","):
-        match = _PART.fullmatch(part)
-        if match is None:
-            raise ValueError(
-                f"{part[:20]!r} is neither an index nor a range; write '1-1000', '1-1000:10' or '1,5,9-20'"
-            )
-        first, step = int(match[1]), int(match[3] or 1)
-        last = int(match[2] or first)
-        if last > MAX_INDEX:
-            raise ValueError(f"{last} is larger than the largest index there is, {MAX_INDEX}")
-        if last < first or step < 1:
-            raise ValueError(f"{part[:20]!r} has no members")
-        spans.append(range(first, last + 1, step))
-    indexes = Indexes(tuple(spans), int(most or 0))
-    if indexes.size > MAX_MEMBERS:
-        raise ValueError(f"at most {MAX_MEMBERS} members an array; these are {indexes.size}")
-    ordered = sorted(spans, key=lambda span: span[0])
-    if any(before[-1] >= span[0] for before, span in pairwise(ordered)):
-        _refuse_repeated(spans)
-    return indexes
-
-
-def _refuse_repeated(spans: Iterable[range]) -> None:
-    """Raises ValueError if an index is there twice. Goes through all members, of which there may be 100,000 for each of
-    the 10,000 arrays of a batch."""
-    seen: set[int] = set()
-    for span in spans:
-        both = seen.intersection(span)
-        if both:
-            raise ValueError(f"index {min(both)} is there twice")
-        seen.update(span)
 
 
 @dataclass(slots=True)

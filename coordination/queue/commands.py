@@ -45,7 +45,6 @@ LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level th
     "NewJob": {"files": FILES},
     "AttemptDone": {"outputs": FILES, "saved": FILES},
 }
-MAX_SCHEDULES = 1_000
 # Why an attempt was asked to end for the sake of other jobs: that spends no attempt.
 UNSPENT = frozenset({"preempted", "drained"})
 SETUP_FAILED = "setup_failed"  # cause: the line that prepares its folder has failed; no node is to blame for that
@@ -71,7 +70,7 @@ class NewJob(NamedTuple):
     depends_on: tuple[str, ...]
     spec: bytes
     no_retry: str = ""  # exit codes that fail it at once, see `job.exit_codes`
-    array: str = ""  # the indexes of an array, whose members are made of the rest, see `arrays.parse`
+    array: str = ""  # the indexes of an array, whose members are made of the rest, see `indexes.parse`
     files: tuple[str, ...] = ()  # roots of the trees that it needs, which are kept for as long as it is known
 
 

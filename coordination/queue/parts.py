@@ -16,8 +16,8 @@ from dataclasses import replace
 from itertools import groupby
 from typing import Any, NamedTuple
 
+from coordination.jobs.indexes import parse
 from coordination.queue import commands as c
-from coordination.queue.arrays import parse
 from coordination.queue.dependencies import renamed, stands_for
 
 _BLIND = (c.Claim, c.ClaimGang, c.Finish, c.Expire, c.Wake, c.KeepSnapshots, c.KeepLogs)

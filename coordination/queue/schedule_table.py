@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from coordination.errors import Refused
+from coordination.jobs.job import MAX_SCHEDULES
 from coordination.queue import commands as c
 
 
@@ -37,8 +38,8 @@ class ScheduleTable:
                 return Refused(409, f"schedule {command.name} is one of jobs.yaml; change it there", field="name")
             if known_due_ms and due_ms and _times(body) == _times(command.body):
                 due_ms = known_due_ms
-        elif self._run("SELECT count(*) FROM schedules").fetchone()[0] >= c.MAX_SCHEDULES:
-            return Refused(409, f"there are {c.MAX_SCHEDULES} schedules already; drop one first", field="name")
+        elif self._run("SELECT count(*) FROM schedules").fetchone()[0] >= MAX_SCHEDULES:
+            return Refused(409, f"there are {MAX_SCHEDULES} schedules already; drop one first", field="name")
         self._run(self._q["put_schedule"], (command.name, command.body, command.origin, due_ms, now_ms))
         return None
 

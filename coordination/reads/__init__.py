@@ -1,1 +1,13 @@
-"""Read-only queries of the queue, and the reports that are derived from them."""
+"""Read-only queries of the queue, and the reports that are derived from them.
+
+Start with `reader`. Its `QueueReader` has its own thread and SQLite connection, so a slow listing never delays the
+state machine. A caller passes a function to `Dispatcher.ask`, and that function sees one consistent snapshot. The
+result reflects the entries that this node has applied. The API layer decides whether that is recent enough.
+
+- `job_list`, `ended_jobs` and `failed_attempts` list and count jobs.
+- `files`, `file_owners` and `file_usage` report stored files.
+- `curves`, `progress`, `trace` and `error_groups` compute reports from records, without any I/O.
+- `tries` defines the records by which `coordination.scheduling.blame` judges nodes.
+
+Read next: `coordination.operations` combines these reads into responses, and `p2p.api.responses` describes those.
+"""

@@ -20,8 +20,9 @@ import apsw
 import msgpack
 
 from coordination import job_warnings
+from coordination.jobs.indexes import PLACEHOLDER, parse
 from coordination.jobs.lane import shown_hints, shown_requires
-from coordination.queue.arrays import PLACEHOLDER, STATES, parse, standing
+from coordination.queue.arrays import STATES, standing
 from coordination.queue.commands import NewJob
 from coordination.queue.dependencies import LIST
 from coordination.queue.kept_jobs import RetentionReads

@@ -16,7 +16,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from coordination.jobs.submission import id_time_ms
+from coordination.jobs.ids import id_time_ms
 from coordination.queue.causes import RETRY
 
 VARIABLE = "TRACEPARENT"

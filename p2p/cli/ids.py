@@ -23,7 +23,7 @@ MOST_NAMED = 5
 NAME_LENGTH = 30
 LISTING = "see what there is: p2pctl jobs"
 
-_WHOLE = re.compile(r"[0-9a-hjkmnp-tv-z]{21}(\.[0-9]+)?")  # see `coordination.jobs.submission.new_ids`
+_WHOLE = re.compile(r"[0-9a-hjkmnp-tv-z]{21}(\.[0-9]+)?")  # see `coordination.jobs.ids.new_ids`
 
 JsonObject = dict[str, Any]
 Ask = Callable[[str], JsonObject]

@@ -38,7 +38,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a thousand jobs that need a thousand others are a million rows": Fault(
         "6bcbe3e",
-        "coordination/jobs/submission.py",
+        "coordination/leader/submission.py",
         "if lists and len(ids) >= LISTED else []",
         "if lists and len(ids) >= 1_000_000 else []",
         "tests/unit/coordination/queue/test_dependencies.py::test_a_barrier_is_one_thing_not_the_product_of_its_sides",
@@ -788,7 +788,7 @@ FAULTS: dict[str, Fault] = {
     # What costs more than it should
     "a batch of large arrays has every voter go through all their members": Fault(
         "ee406d5",
-        "coordination/queue/arrays.py",
+        "coordination/jobs/indexes.py",
         "if any(before[-1] >= span[0] for before, span in pairwise(ordered)):",
         "if spans:",
         "tests/unit/coordination/queue/test_arrays.py::test_members_that_cannot_repeat_are_not_gone_through",

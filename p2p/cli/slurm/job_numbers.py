@@ -15,7 +15,7 @@ from __future__ import annotations
 import re
 
 CHARS = 10
-_ALPHABET = "0123456789abcdefghjkmnpqrstvwxyz"  # of `coordination.jobs.submission.new_ids`
+_ALPHABET = "0123456789abcdefghjkmnpqrstvwxyz"  # of `coordination.jobs.ids.new_ids`
 _MEMBER = re.compile(r"^([0-9a-z]+)_([0-9]+)$")
 _NUMBER = re.compile(r"([1-9][0-9]{13})(?:([0-9]{5,7})|[._]([0-9]+))?")
 

@@ -151,7 +151,7 @@ def _members(text: str) -> list[str]:
     match = _RANGE.fullmatch(text)
     if match is None:
         return [text]
-    from coordination.queue.arrays import parse
+    from coordination.jobs.indexes import parse
 
     try:
         return [f"{match[1]}_{index}" for span in parse(match[2]).spans for index in span]

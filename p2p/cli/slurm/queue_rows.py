@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from coordination.queue.arrays import parse
+from coordination.jobs.indexes import parse
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.slurm.job_numbers import number_of
 

@@ -212,7 +212,7 @@ def _last(options: Options, *names: str) -> str | None:
 
 
 def _say_array(request: Request, options: Options) -> None:
-    from coordination.queue.arrays import parse
+    from coordination.jobs.indexes import parse
 
     indexes = options.read("array", parse)
     if indexes is None:

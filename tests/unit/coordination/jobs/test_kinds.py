@@ -11,7 +11,7 @@ from config.settings import ROOT
 from coordination.errors import InvalidInput
 from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kind, Kinds
-from coordination.jobs.submission import Submission
+from coordination.leader.submission import Submission
 
 PLAY = Kind.model_validate(
     {
@@ -237,8 +237,8 @@ def test_shipped_catalogue_as_a_whole() -> None:
 
 
 def test_whatever_the_shipped_populator_adds_is_accepted() -> None:
-    from coordination.jobs.submission import Submission
     from coordination.leader.population import wanted
+    from coordination.leader.submission import Submission
 
     shipped = Kinds.load(ROOT / "config/jobs.yaml", {})
     plan = wanted(shipped, {}, force=True)

@@ -266,7 +266,7 @@ async def test_what_became_of_the_last_job_is_told(desk: LocalLeader, scheduler:
 async def test_there_is_an_end_to_the_number_of_schedules(
     scheduler: Scheduler, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("coordination.queue.commands.MAX_SCHEDULES", 2)
+    monkeypatch.setattr("coordination.queue.schedule_table.MAX_SCHEDULES", 2)
     for name in ("a", "b", "a"):
         await scheduler.put(name, HOURLY)
     with pytest.raises(Refused) as refused:

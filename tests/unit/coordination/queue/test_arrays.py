@@ -12,11 +12,12 @@ from typing import Any
 import pytest
 
 from coordination.errors import InvalidInput, Refused
+from coordination.jobs.indexes import MAX_MEMBERS, parse
 from coordination.jobs.kinds import Kind, Kinds
-from coordination.jobs.submission import Submission
+from coordination.leader.submission import Submission
 from coordination.queue import arrays
 from coordination.queue import commands as c
-from coordination.queue.arrays import MAX_MEMBERS, MOST_AHEAD, MOST_AT_ONCE, parse
+from coordination.queue.arrays import MOST_AHEAD, MOST_AT_ONCE
 from coordination.queue.state_machine import QueueState
 from coordination.reads.reader import QueueReader
 from tests.unit.coordination.drive import T0, Queue, connection, dump, new_job

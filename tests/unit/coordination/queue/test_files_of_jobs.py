@@ -10,7 +10,7 @@ import pytest
 
 from coordination.errors import Refused
 from coordination.jobs.kinds import Kinds
-from coordination.jobs.submission import LARGE_BYTES, Submission
+from coordination.leader.submission import LARGE_BYTES, Submission
 from coordination.queue import commands as c
 from coordination.queue.file_table import KEPT, Outputs, Saved
 from coordination.reads.files import Version

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from coordination.jobs.submission import new_ids
+from coordination.jobs.ids import new_ids
 from coordination.reads.reader import QueueReader
 from tests.unit.coordination.drive import Queue, new_job
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from coordination.jobs.submission import id_time_ms, new_ids
+from coordination.jobs.ids import id_time_ms, new_ids
 from coordination.reads import trace
 
 JOB, OTHER_JOB = new_ids(999_000, 2, random.Random(7).randbytes)

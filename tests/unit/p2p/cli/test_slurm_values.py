@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from config.units import InvalidValue
-from coordination.jobs.submission import id_time_ms, new_ids
+from coordination.jobs.ids import id_time_ms, new_ids
 from p2p.cli.slurm import values
 from p2p.cli.slurm.file_names import as_shell_word
 from p2p.cli.slurm.job_numbers import id_of, number_of

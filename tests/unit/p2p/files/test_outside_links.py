@@ -9,7 +9,7 @@ import pytest
 
 from coordination.errors import InvalidInput
 from coordination.jobs.kinds import Kinds
-from coordination.jobs.submission import Submission
+from coordination.leader.submission import Submission
 from p2p.files import outside_links
 from p2p.files.scan import scan
 from p2p.files.tree import BadTree

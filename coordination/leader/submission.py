@@ -7,8 +7,7 @@ taken) is decided by `state_machine` when the command is applied.
 from __future__ import annotations
 
 import json
-import secrets
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from functools import cached_property
 from types import MappingProxyType
 from typing import Any, NamedTuple
@@ -18,47 +17,25 @@ from pydantic import ValidationError
 from config import json_text
 from coordination.errors import InvalidInput
 from coordination.jobs import links, output_paths
-from coordination.jobs.alike import Pattern, pattern_of
 from coordination.jobs.features import needed_by
+from coordination.jobs.ids import new_ids
+from coordination.jobs.indexes import MAX_ARRAY_BYTES, parse
 from coordination.jobs.job import MAX_BATCH_JOBS, MAX_JOB_BYTES, JobSpec, exit_codes
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.lane import LaneKey, beside_files, lane_text, with_features
 from coordination.jobs.names import NameIndex
 from coordination.jobs.validation import first_problem, join
-from coordination.queue.arrays import MAX_ARRAY_BYTES, parse
+from coordination.leader.alike import Pattern, pattern_of
 from coordination.queue.commands import Needs, NewJob
 from coordination.reads.files import Version
 
 LISTED = 10  # so many dependencies or more are kept once, for all jobs that name the same ones
 LARGE_BYTES = 64 << 20  # inputs of this size are worth it to start where they are
 ID_BYTES = 24  # of an id among others in JSON
-_ALPHABET = "0123456789abcdefghjkmnpqrstvwxyz"  # Crockford's base 32: no i, l, o, u to misread over the phone
 _CARRIED = {  # fields that the queue only carries, and in which most jobs have these values
     "lost_after_seconds": None, "fence": "attempt", "signal": "main", "cuda_devices": "uuid", "stdin": None,
     "working_dir": None, "setup": None, "folder": True,
 }  # fmt: skip
-RANDOM_DIGITS = 12  # of an id
-_DIGIT_OF_BYTE = 8 * _ALPHABET.encode()
-
-
-def new_ids(now_ms: int, many: int, draw: Callable[[int], bytes] = secrets.token_bytes) -> list[str]:
-    """Job ids: 9 characters of time (so ids sort by age and index well), then 60 random bits, base 32."""
-    time, digits = _time_digits(now_ms), draw(RANDOM_DIGITS * many).translate(_DIGIT_OF_BYTE).decode()
-    return [time + digits[at : at + RANDOM_DIGITS] for at in range(0, len(digits), RANDOM_DIGITS)]
-
-
-def _time_digits(now_ms: int) -> str:
-    return "".join([_ALPHABET[(now_ms >> shift) & 31] for shift in range(40, -1, -5)])
-
-
-def id_time_ms(id: str) -> int | None:
-    """When `new_ids` made this id; None for an id of another kind, such as that of an array's member."""
-    if len(id) != 21 or not set(id) <= set(_ALPHABET):
-        return None
-    number = 0
-    for digit in id[:9]:
-        number = number << 5 | _ALPHABET.index(digit)
-    return number
 
 
 class Precedent(NamedTuple):
