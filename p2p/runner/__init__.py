@@ -9,7 +9,7 @@
        |                                                                  |   ^                         '- strays
        '-- connect(): all that runs or is not acked    end on disk <------'   '-- SIGCHLD, wait4 <--------'
 
-    starts.py has five threads begin what spawn.py has prepared, by posix_spawn.py. spare.py has a folder ready.
+    starts.py starts the processes that spawn.py prepares, on five threads, through posix_spawn.py.
 
     background_tasks.py runs: logs.py, which caps stdout and stderr (stream.py has their layout on disk); memory.py,
     which watches memory limits that no cgroup enforces (groups.py); activity.py, which samples signs of life; and

@@ -27,7 +27,6 @@ from p2p.runner.orphans import Orphans
 from p2p.runner.protocol import MAX_KNOWN_ATTEMPTS, AttemptReport, Key, StartSpec
 from p2p.runner.recorder import Recorder
 from p2p.runner.session import Session
-from p2p.runner.spare import SpareFolder
 from p2p.runner.spawn import NOT_RUNNABLE
 from p2p.runner.store import Store
 from p2p.runner.supervisor import ProcessSupervisor
@@ -50,11 +49,7 @@ class Daemon:
         self._store_thread = ThreadPoolExecutor(1, "store")
         self._recorder = Recorder(store=store, thread=self._store_thread, listener=self, log=self.log)
         self._supervisor = ProcessSupervisor(
-            changed=self._on_changed,
-            log=self.log,
-            find_groups=self._find_groups,
-            kernel_log=KernelLog.open(),
-            spare=SpareFolder(directory.absolute() / "spare"),
+            changed=self._on_changed, log=self.log, find_groups=self._find_groups, kernel_log=KernelLog.open()
         )
         self._background = BackgroundTasks(supervisor=self._supervisor, orphans=Orphans(self._load()), log=self.log)
         self._session: Session | None = None

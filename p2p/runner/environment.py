@@ -1,6 +1,6 @@
 """The environment of a process, in two layers: what all jobs of a node have, and what is one job's own.
 
-The first is most of it. Kept apart, it is sent, checked and encoded once, not for each start. The second travels
+The first is most of it. Kept apart, it is sent and checked once, not for each start. The second travels
 as one text where it can: to take a dozen variables apart and to put them together again is a sixth of a runner's work.
 """
 

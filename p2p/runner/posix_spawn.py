@@ -1,7 +1,7 @@
-"""``posix_spawn`` without Python's lock.
+"""Calls ``posix_spawn`` with the GIL released.
 
-Who calls ``posix_spawn`` sleeps until the child has begun its program. That is most of what a start takes, and
-`os.posix_spawn` keeps the interpreter's lock meanwhile, so that no other thread gets on. ``ctypes`` lets go of it.
+The caller of ``posix_spawn`` blocks until the child has called ``exec``, which is most of the time that a start takes.
+`os.posix_spawn` holds the GIL meanwhile, so one hung disk would stop every thread. ``ctypes`` releases it.
 """
 
 from __future__ import annotations
@@ -10,25 +10,21 @@ import contextlib
 import ctypes
 import os
 import threading
-from array import array
 from collections.abc import Iterator, Mapping, Sequence
-from functools import lru_cache
-from itertools import accumulate
 
-from p2p.runner.environment import NOTHING, Added, entries, layers
+from p2p.runner.environment import Added, entries, layers
 
 # <spawn.h>, the same in glibc and musl.
 _SETSIGDEF, _SETSIGMASK, _SETSID = 0x04, 0x08, 0x80
 LOG_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW
-_Structure = ctypes.c_uint64 * 64  # more than any of them has
+_Structure = ctypes.c_uint64 * 64  # larger than any of the opaque C structures
 
 _spawn = ctypes.CDLL(None).posix_spawn
-_quick = ctypes.PyDLL(None)  # for calls that never wait: they keep the lock
+_quick = ctypes.PyDLL(None)  # for calls that never block: they keep the GIL
 _init, _destroy = _quick.posix_spawn_file_actions_init, _quick.posix_spawn_file_actions_destroy
 _add_dup2, _add_open = _quick.posix_spawn_file_actions_adddup2, _quick.posix_spawn_file_actions_addopen
 _add_chdir = getattr(_quick, "posix_spawn_file_actions_addchdir_np", None)  # glibc has it since 2.29
 _working_directory = threading.Lock()
-_NULL = array("Q", [0])
 
 
 def _attributes() -> ctypes.Array[ctypes.c_uint64]:
@@ -37,7 +33,7 @@ def _attributes() -> ctypes.Array[ctypes.c_uint64]:
     _quick.posix_spawnattr_init(attributes)
     _quick.sigfillset(every)
     _quick.sigemptyset(none)
-    # Of a signal that is not named, glibc's child first asks how it is handled: two system calls instead of one.
+    # For a signal that is not listed, glibc's child first queries its disposition, which costs another system call.
     _quick.posix_spawnattr_setsigdefault(attributes, every)
     _quick.posix_spawnattr_setsigmask(attributes, none)
     if _quick.posix_spawnattr_setflags(attributes, ctypes.c_short(_SETSIGDEF | _SETSIGMASK | _SETSID)) != 0:
@@ -49,63 +45,38 @@ _ATTRIBUTES = _attributes()
 
 
 class Process:
-    """A process that is about to begin, in a session of its own. It reads from `null`, and opens the two `logs` itself:
-    whatever the runner has open, every child has to copy and to close. Without any it writes to `null`. Raises
-    ValueError for text that cannot be passed on."""
+    """A process that is ready to start in a new session. Its stdin is the descriptor `null`. The child opens the two
+    `logs` itself, because every child has to copy and close whatever the runner has open. Without logs it writes to
+    `null`. Raises ValueError for a string that cannot be passed to a process."""
 
-    __slots__ = ("_actions", "_directory", "_pointers", "_shared", "_strings")
+    __slots__ = ("_actions", "_argv", "_directory", "_env")
 
     def __init__(
         self, argv: Sequence[str], env: Mapping[str, str], null: int, logs: Sequence[str], directory: str
     ) -> None:
-        shared, own = layers(env)
-        self._directory, self._shared = directory, _Shared.of(shared)
-        self._actions = _Actions(null, directory, *logs) if logs else _actions_without_logs(null, directory)
-        # One array has both lists: the arguments, a null pointer, the environment, another one.
-        if type(own) is Added:
-            self._strings, inherited = _Strings(_joined(argv) + os.fsencode(own.text) + b"\0"), self._shared.all
-        else:
-            self._strings, inherited = _Strings(_joined([*argv, *entries(own)])), self._shared.without(own)
-        addresses = self._strings.addresses
-        addresses[len(argv) : len(argv)] = _NULL + inherited
-        first, _ = addresses.buffer_info()
-        self._pointers = (ctypes.c_void_p(first), ctypes.c_void_p(first + (len(argv) + 1) * addresses.itemsize))
-
-    def begin(self, program: str) -> int:
-        """The pid. To be called once, on any thread. Raises OSError if a log cannot be opened, the directory not be
-        entered, or the program not be run."""
-        if _add_chdir is not None:
-            return self._begin(program)
-        with inside(self._directory):
-            return self._begin(program)
-
-    def _begin(self, program: str) -> int:
-        pid, actions = ctypes.c_int(), self._actions.structure
-        _check(_spawn(ctypes.byref(pid), os.fsencode(program), actions, _ATTRIBUTES, *self._pointers))
-        return pid.value
-
-
-class _Actions:
-    """What a child does before it begins its program. Any number of them may use it."""
-
-    __slots__ = ("structure",)
-
-    def __init__(self, null: int, directory: str, *logs: str) -> None:
-        self.structure = structure = _Structure()
-        _init(structure)
-        place, *paths, _ = _joined([directory, *logs]).split(b"\0")
+        self._actions = actions = _Structure()
+        _init(actions)
+        place, *paths = _encoded([directory, *logs])
         for number in (0,) if paths else (0, 1, 2):
-            _check(_add_dup2(structure, null, number))
+            _check(_add_dup2(actions, null, number))
         for number, path in enumerate(paths, 1):
-            _check(_add_open(structure, number, path, LOG_FLAGS, 0o666))
+            _check(_add_open(actions, number, path, LOG_FLAGS, 0o666))
         if _add_chdir is not None:
-            _check(_add_chdir(structure, place))
+            _check(_add_chdir(actions, place))
+        shared, own = layers(env)
+        variables = entries(shared) + own.text.split("\0") if type(own) is Added else entries({**shared, **own})
+        self._argv, self._env, self._directory = _c_array(argv), _c_array(variables), directory
 
     def __del__(self) -> None:
-        _destroy(self.structure)
+        _destroy(self._actions)
 
-
-_actions_without_logs = lru_cache(maxsize=8)(_Actions)
+    def begin(self, program: str) -> int:
+        """Starts the process and returns its pid. Any thread may call it, once. Raises OSError if a log cannot be
+        opened, the directory cannot be entered, or the program cannot be run."""
+        pid = ctypes.c_int()
+        with inside(self._directory) if _add_chdir is None else contextlib.nullcontext():
+            _check(_spawn(ctypes.byref(pid), os.fsencode(program), self._actions, _ATTRIBUTES, self._argv, self._env))
+        return pid.value
 
 
 def _check(code: int) -> None:
@@ -113,52 +84,17 @@ def _check(code: int) -> None:
         raise OSError(code, os.strerror(code))
 
 
-def _joined(texts: Sequence[str]) -> bytes:
-    """Each with a NUL behind it."""
-    joined = os.fsencode("\0".join([*texts, ""]))
-    if joined.count(0) != len(texts):
+def _encoded(texts: Sequence[str]) -> list[bytes]:
+    """The strings in the file system's encoding. One call of `os.fsencode` for all is much cheaper than one each."""
+    encoded = os.fsencode("\0".join([*texts, ""])).split(b"\0")[:-1]
+    if len(encoded) != len(texts):
         raise ValueError("embedded null byte")
-    return joined
+    return encoded
 
 
-class _Strings:
-    """An array of C's strings that ends with a null pointer."""
-
-    __slots__ = ("_characters", "addresses")
-
-    def __init__(self, joined: bytes) -> None:
-        self._characters = array("B", joined)
-        first, _ = self._characters.buffer_info()
-        sizes = [len(text) + 1 for text in joined.split(b"\0")[:-1]]
-        self.addresses = array("Q", list(accumulate(sizes, initial=first)))
-        self.addresses[-1] = 0
-
-
-class _Shared:
-    """The shared layer of environments as C has it."""
-
-    __slots__ = ("_env", "_strings", "all")
-    _newest: _Shared
-
-    def __init__(self, env: Mapping[str, str]) -> None:
-        self._env, self._strings = env, _Strings(_joined(entries(env)))
-        self.all = self._strings.addresses[:-1]
-
-    @classmethod
-    def of(cls, env: Mapping[str, str]) -> _Shared:
-        newest = cls._newest
-        if newest._env is not env:
-            newest = cls._newest = cls(env)
-        return newest
-
-    def without(self, own: Mapping[str, str]) -> array[int]:
-        """The addresses of the variables that a process does not set itself."""
-        if self._env.keys().isdisjoint(own):
-            return self.all
-        return array("Q", [at for name, at in zip(self._env, self.all, strict=True) if name not in own])
-
-
-_Shared._newest = _Shared(NOTHING)
+def _c_array(texts: Sequence[str]) -> ctypes.Array[ctypes.c_char_p]:
+    """A null-terminated array of C strings."""
+    return (ctypes.c_char_p * (len(texts) + 1))(*_encoded(texts))
 
 
 @contextlib.contextmanager

@@ -17,7 +17,6 @@ from pathlib import Path
 from p2p.runner import scripts
 from p2p.runner.posix_spawn import LOG_FLAGS, Process, inside
 from p2p.runner.protocol import StartSpec
-from p2p.runner.spare import SpareFolder
 
 NOT_FOUND = 127  # as shells have it
 NOT_RUNNABLE = 126
@@ -47,14 +46,13 @@ class Start:
         except (OSError, ValueError) as error:  # no memory; a NUL byte, or "=" in a variable's name
             self._process = error
 
-    def begin(self, spare: SpareFolder | None = None) -> int:
-        """Makes the attempt's folder, or takes the `spare` one, and returns the pid. Blocks for as long as a disk does;
-        any thread may call it, once. Raises ``SpawnFailed`` with a sentence that a user can act on."""
+    def begin(self) -> int:
+        """Creates the attempt's folder, starts the process and returns its pid. Blocks on disk access. Any thread may
+        call it, once. Raises ``SpawnFailed`` with a message that a user can act on."""
         spec = self._spec
         if not spec.directory.startswith("/"):
             raise SpawnFailed(NOT_RUNNABLE, f"the attempt directory {spec.directory!r} is not an absolute path")
-        if spec.bare or spare is None or not spare.become(spec.directory, spec.folders):
-            self._make_folders()
+        self._make_folders()
         try:
             return self._begin()
         except SpawnFailed:

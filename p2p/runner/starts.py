@@ -1,9 +1,10 @@
-"""Starts the main processes of attempts, five at a time, on threads of their own.
+"""Starts the main processes of attempts, five at a time, on dedicated threads.
 
-Who starts a process sleeps until it has begun its program: longer than the runner works for a short job, and for ever
-if the program lies on a network disk that hangs. Meanwhile the event loop prepares others, and handles those that end.
+A thread that starts a process blocks until the child has called ``exec``. That takes longer than the rest of the
+runner's work for a short job, and forever if the program is on a hung network disk. Meanwhile the event loop prepares
+other starts and handles exits.
 
-Decides: when an attempt's process is started. Does not decide: what becomes of it (``supervisor.py``).
+Decides when an attempt's process is started. ``supervisor.py`` handles the process from then on.
 """
 
 from __future__ import annotations
@@ -15,21 +16,20 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from queue import SimpleQueue
 from typing import NamedTuple
 
 from p2p.runner.attempts import Attempt
-from p2p.runner.spare import SpareFolder
 from p2p.runner.spawn import NOT_RUNNABLE, SpawnFailed, Start
-from p2p.runner.warm_queue import WarmQueue
 
 THREADS = 5  # with fewer, a core may be idle while a process begins; more gain nothing
-PREPARED_AT_ONCE = 128  # then the event loop handles messages, and all that have ended since
-FEW = 48  # prepared ones: it is time for more
-LOW = 120  # starts that are left: they last while the node hears of ends, and gets jobs in their place
+PREPARED_AT_ONCE = 128  # after this many, the event loop handles messages and exits
+FEW = 48  # more starts are prepared when only this many are queued
+LOW = 120  # this many remaining starts last while the node learns of exits and claims new jobs
 
 
 class Death(NamedTuple):
-    """The end of a child, as ``wait4`` tells it, and when that was (monotonic)."""
+    """The exit of a child as ``wait4`` reports it, and its monotonic time."""
 
     status: int
     usage: resource.struct_rusage
@@ -37,8 +37,8 @@ class Death(NamedTuple):
 
 
 class Outcome(NamedTuple):
-    """What became of a start. `pid`: None if there is no process, because of `failure`, or because the attempt had been
-    stopped before. `death`: it has been reaped already."""
+    """The result of a start. `pid` is None if there is no process, because of `failure` or because the attempt was
+    stopped first. `death` is set if the process has already been reaped."""
 
     attempt: Attempt
     pid: int | None = None
@@ -50,41 +50,36 @@ class Outcome(NamedTuple):
 class _Prepared(NamedTuple):
     attempt: Attempt
     start: Start
-    refills: bool  # after it, it is time to prepare more
+    refills: bool  # more starts are prepared after this one
 
 
-# What was prepared; the pid, why there is none, or None if it was stopped; monotonic seconds before; unix ns after.
+# The prepared start; the pid, an error, or None if it was stopped; monotonic seconds before; unix ns after.
 _Begun = tuple[_Prepared, int | Exception | None, float, int]
 
 
 class Starts:
-    """Attempts wait here until they are started. `prepare` is called with each just before. `told` is called when there
-    are outcomes to be taken, with whether that is urgent: it is not while there are others to be started. Without
-    `threads` the event loop itself starts them. With them, `spare` is renewed whenever the last one has begun."""
+    """The queue of attempts to start. `prepare` is called with each attempt just before its start. `told(urgent)` is
+    called when `take` has outcomes; they are not urgent while other starts are queued. With `threads=0`, the event loop
+    starts the processes."""
 
     def __init__(
-        self,
-        *,
-        prepare: Callable[[Attempt], None],
-        told: Callable[[bool], None],
-        threads: int = THREADS,
-        spare: SpareFolder | None = None,
+        self, *, prepare: Callable[[Attempt], None], told: Callable[[bool], None], threads: int = THREADS
     ) -> None:
-        self._prepare, self._told, self._threads, self._spare = prepare, told, threads, spare
+        self._prepare, self._told, self._threads = prepare, told, threads
         self._loop = asyncio.get_running_loop()
         self._null_fd = os.open("/dev/null", os.O_RDWR | os.O_CLOEXEC)
         self._waiting: deque[Attempt] = deque()
-        self._prepared: WarmQueue[_Prepared] = WarmQueue()
+        self._prepared: SimpleQueue[_Prepared] = SimpleQueue()
         self._begun: deque[_Begun] = deque()
-        self._stopped: deque[Outcome] = deque()  # before it was their turn
-        self._deaths: dict[int, Death] = {}  # by pid, of children that nobody knew
-        self.under_way = 0  # starts whose outcome has not been taken: there may be a child that nobody knows yet
+        self._stopped: deque[Outcome] = deque()  # stopped before their start
+        self._deaths: dict[int, Death] = {}  # by pid, of children not yet matched to an attempt
+        self.under_way = 0  # starts whose outcome has not been taken: their pids are not known yet
         for number in range(threads):
             threading.Thread(target=self._begin_all, name=f"start-{number}", daemon=True).start()
 
     def add(self, attempts: Iterable[Attempt]) -> None:
         self._waiting.extend(attempts)
-        if len(self._prepared) <= FEW:
+        if self._prepared.qsize() <= FEW:
             self._prepare_some()
 
     def note_death(self, pid: int, status: int, usage: resource.struct_rusage) -> None:
@@ -129,30 +124,28 @@ class Starts:
             self._loop.call_soon(self._on_told, True)
 
     def _on_told(self, urgent: bool) -> None:
-        if len(self._prepared) <= FEW:
+        if self._prepared.qsize() <= FEW:
             self._prepare_some()
         self._told(urgent)
 
     def _begin_all(self) -> None:
         """Runs on each of the threads."""
-        for prepared in self._prepared.take_all():
-            spec = prepared.attempt.spec  # the event loop drops it once it knows of the start
+        while True:
+            prepared = self._prepared.get()
             self._begin(prepared)
             # A memory cgroup has yet to be entered.
-            urgent = not self._prepared or prepared.attempt.group is not None or self._runs_low()
+            urgent = self._prepared.empty() or prepared.attempt.group is not None or self._runs_low()
             if urgent or prepared.refills:
                 self._loop.call_soon_threadsafe(self._on_told, urgent)
-            if self._spare and spec and not spec.bare and not self._prepared and not self._waiting:
-                self._spare.renew(spec.folders)
 
     def _runs_low(self) -> bool:
-        return len(self._begun) >= LOW and len(self._waiting) + len(self._prepared) <= LOW
+        return len(self._begun) >= LOW and len(self._waiting) + self._prepared.qsize() <= LOW
 
     def _begin(self, prepared: _Prepared) -> None:
         began, result = time.monotonic(), None  # type: float, int | Exception | None
         if prepared.attempt.ending is None:
             try:
-                result = prepared.start.begin(self._spare)
-            except Exception as error:  # whatever it is, the attempt ends with it, and the thread goes on
+                result = prepared.start.begin()
+            except Exception as error:  # any error fails the attempt, and the thread continues
                 result = error
         self._begun.append((prepared, result, began, time.time_ns()))

@@ -39,7 +39,6 @@ from p2p.runner.kernel_log import WRITE_SECONDS, KernelLog
 from p2p.runner.logs import LogPair, cap_once, tail
 from p2p.runner.processes import JobMark
 from p2p.runner.protocol import Key, StartSpec
-from p2p.runner.spare import SpareFolder
 from p2p.runner.starts import THREADS, Starts
 
 TOGETHER_SECONDS = 0.1  # for so long ends may wait for others while processes are started
@@ -59,13 +58,12 @@ class ProcessSupervisor:
         log: Callable[[str], None],
         find_groups: Callable[[], Groups | None],
         kernel_log: KernelLog | None,
-        spare: SpareFolder | None = None,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         # What a thread starts is listed as the child of that thread, strays as those of the first one. Where the kernel
         # has no such lists, nothing is started but when this looks at all children.
         threads = THREADS if processes.lists_children() else 0
-        self._starts = Starts(prepare=self._prepare, told=self._reap_soon, threads=threads, spare=spare)
+        self._starts = Starts(prepare=self._prepare, told=self._reap_soon, threads=threads)
         self._changed = changed
         self._log = log
         self.boot_id = processes.boot_id()
