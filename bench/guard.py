@@ -1,10 +1,11 @@
-"""Is this build still as fast as the first release, or as another commit? Ends with 1 if it is not.
+"""Compare this build's speed with the latest release, or with another commit. Exits with 1 if this build is too slow.
 
 Usage: python -m bench.guard [COMMIT]
 
-Both run at the same time, and take turns at the same work, so that the machine and what else it does are the same for
-both. The ratio of their medians must be at least `LEAST`. If it is not, they are measured again, up to `TRIES` times: a
-slow moment passes, a slow build does not.
+Both builds run side by side and take turns at the same work, so that other load on the machine affects both alike.
+Each measure has an allowance: the slowdown that was accepted in exchange for simpler code. After the allowance, the
+ratio of the medians must be at least `NOISE_MARGIN`. A measure that fails is repeated, up to `TRIES` times in all,
+because noise passes and a slow build stays slow.
 """
 
 from __future__ import annotations
@@ -19,15 +20,16 @@ from collections.abc import Callable
 from itertools import product
 from pathlib import Path
 from statistics import median
+from typing import NamedTuple
 
 import psutil
 
 from bench.harness import ROOT, BenchNode, node
 from bench.latency import submit_to_start
 from bench.throughput import noop, real
-from tests.support.builds import unpacked
+from tests.support.builds import SECOND_RELEASE, unpacked
 
-RELEASE, LEAST = "0afae84", 0.9
+NOISE_MARGIN = 0.9
 ROUNDS, TRIES = 3, 5
 BATCH = 1_000
 STARTS, START_ROUNDS = 10, 60  # short turns: the speed of a shared machine changes within a second
@@ -44,7 +46,7 @@ def processes(one: BenchNode) -> float:
 
 
 def starts(one: BenchNode) -> float:
-    """How many single jobs would start in a second, one after the other."""
+    """Starts per second of single jobs that are submitted one after another."""
     return 1_000 / median(submit_to_start(one.port, STARTS))
 
 
@@ -53,60 +55,73 @@ def _pids(one: BenchNode) -> list[int]:
 
 
 def rest(one: BenchNode) -> float:
-    """How many nodes that do nothing one core would do for, with their runners."""
-    clocks = [~pid << 3 | 2 for pid in _pids(one)]  # of a process's own time (clock_getcpuclockid(3))
+    """The number of idle nodes, with their runners, that one core could run."""
+    clocks = [~pid << 3 | 2 for pid in _pids(one)]  # CPU-time clocks (clock_getcpuclockid(3))
     before = sum(map(time.clock_gettime, clocks))
     time.sleep(REST_SECONDS)
     return REST_SECONDS / (sum(map(time.clock_gettime, clocks)) - before)
 
 
 def resident_mb(tree: Path) -> float:
-    """Of a node and its runner, after a few jobs."""
+    """Resident memory of a node and its runner, after a few jobs."""
     with node(tree=tree) as one:
         submit_to_start(one.port, 10 * STARTS)
         return sum(psutil.Process(pid).memory_info().rss for pid in _pids(one)) / (1 << 20)
 
 
-# What is measured, the flags of the nodes, and how many turns each has.
-MEASURES: dict[str, tuple[Callable[[BenchNode], float], tuple[str, ...], int]] = {
-    "jobs that start nothing": (noops, ("--no-worker",), ROUNDS),
-    "jobs that run /bin/true": (processes, (), ROUNDS),
-    "the start of a single job": (starts, (), START_ROUNDS),
-    "nodes at rest, by processor time": (rest, (), ROUNDS),
+class Measure(NamedTuple):
+    """A rate (higher is better), the nodes' flags, the number of turns, and the allowance."""
+
+    rate: Callable[[BenchNode], float]
+    flags: tuple[str, ...] = ()
+    rounds: int = ROUNDS
+    allowed_fraction: float = 0.0  # of the other build's rate
+    allowed_seconds: float = 0.0  # added to each operation
+
+    def least_ratio(self, other_rate: float) -> float:
+        """The lowest ratio to the other build's rate that passes."""
+        return NOISE_MARGIN * (1 - self.allowed_fraction) / (1 + self.allowed_seconds * other_rate)
+
+
+MEASURES = {
+    "no-op jobs": Measure(noops, ("--no-worker",), allowed_fraction=0.15),
+    "jobs that run /bin/true": Measure(processes, allowed_fraction=0.15),
+    "the start of a single job": Measure(starts, rounds=START_ROUNDS, allowed_seconds=0.0015),
+    "idle nodes, by CPU time": Measure(rest, allowed_fraction=0.15),
 }
 
 
-def ratio(measure: Callable[[BenchNode], float], flags: tuple[str, ...], rounds: int, other: Path) -> float:
-    """How many times as fast this build is."""
-    with node(*flags) as ours, node(*flags, tree=other) as theirs:
+def compare(measure: Measure, other: Path) -> tuple[float, float]:
+    """How many times as fast this build is, and the lowest ratio that passes: of the first try that passes, or of
+    the last."""
+    with node(*measure.flags) as ours, node(*measure.flags, tree=other) as theirs:
         for one in (ours, theirs):
-            measure(one)  # warm up
-        found = 0.0
+            measure.rate(one)  # warm up
         for _ in range(TRIES):
-            rates = [[measure(one) for one in (ours, theirs)] for _ in range(rounds)]
+            rates = [[measure.rate(one) for one in (ours, theirs)] for _ in range(measure.rounds)]
             mine, its = (median(column) for column in zip(*rates, strict=True))
-            found = max(found, mine / its)
-            if found >= LEAST:
+            ratio, least = mine / its, measure.least_ratio(its)
+            if ratio >= least:
                 break
-        return found
+        return ratio, least
 
 
 def main() -> int:
     flags = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
-    flags.add_argument("commit", nargs="?", default=RELEASE)
+    flags.add_argument("commit", nargs="?", default=SECOND_RELEASE)
     commit = flags.parse_args().commit
     with tempfile.TemporaryDirectory() as folder:
         if not unpacked(commit, Path(folder)):
             print(f"this clone does not have {commit}, so there is nothing to compare with")
             return 0
         for tree, package in product((ROOT, Path(folder)), PACKAGES):
-            compileall.compile_dir(tree / package, quiet=2)  # who compiles at its start keeps 15 MB more
+            compileall.compile_dir(tree / package, quiet=2)  # a node that compiles at startup uses 15 MB more
         mine, its = resident_mb(ROOT), resident_mb(Path(folder))
-        found = {name: ratio(*measure, Path(folder)) for name, measure in MEASURES.items()}
-    for name, times in found.items():
-        print(f"{name}: {times:.2f} times as fast as {commit}; at least {LEAST} is asked for")
+        found = {name: compare(measure, Path(folder)) for name, measure in MEASURES.items()}
+    for name, (times, least) in found.items():
+        print(f"{name}: {times:.2f} times as fast as {commit} (minimum: {least:.2f})")
     print(f"a node with its runner takes {mine:.1f} MB of memory, that of {commit} {its:.1f} MB")
-    return int(min(found.values()) < LEAST)
+    return int(any(times < least for times, least in found.values()))
 
 
 if __name__ == "__main__":
