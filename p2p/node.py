@@ -21,7 +21,6 @@ import socket
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import nullcontext
 from dataclasses import replace
 from importlib import metadata
 from io import FileIO
@@ -94,7 +93,6 @@ from p2p.loops.spot_notices import SpotNoticeLoop
 from p2p.loops.tls_watch import TlsWatchLoop
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.metrics import Exposition, Parts
-from p2p.patient_loop import PatientLoop
 from p2p.raft.driver import Driver, NotLeader, Stopped, Unknown, boot_seconds, die
 from p2p.raft.election.rank import WAN, Timers
 from p2p.raft.recovery import mark_suspect, open_stores, state_path
@@ -531,7 +529,6 @@ class Node:
             snapshot_entries=policy.snapshot_entries,
             keep_entries=policy.keep_entries,
             on_fatal=self._fatal,
-            together=self._loop.waking_once if isinstance(self._loop, PatientLoop) else nullcontext,
         )
 
     def _host_of(self, node: str) -> str:
