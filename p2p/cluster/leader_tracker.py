@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable
 from typing import NamedTuple, TypeVar
 
 from p2p.ids import NodeId, Term
+from p2p.tasks import wait_for_event
 
 T = TypeVar("T")
 LISTEN_SECONDS = 0.5  # how often `unless_deposed` checks whether the client is still there
@@ -80,12 +81,7 @@ class LeaderTracker:
 
     async def change(self, seconds: float) -> bool:
         """Waits for any change; whether there was one in time."""
-        try:
-            async with asyncio.timeout(seconds):
-                await self._changed.wait()
-        except TimeoutError:
-            return False
-        return True
+        return await wait_for_event(self._changed, seconds)
 
     async def successor(self, node: NodeId, term: Term, seconds: float) -> Leader | None:
         """Waits for the leader after `node`, which led `term`; None if none is known in time."""

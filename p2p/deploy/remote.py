@@ -25,6 +25,7 @@ from typing import Any, Self, cast
 from p2p.cli.client import CliError, Failed, Unreachable
 from p2p.deploy.inventory import HostPlan, Inventory
 from p2p.deploy.openssh import USERS_KNOWN, SshTarget, asyncssh
+from p2p.tasks import cancel_all
 
 CONNECT_SECONDS = 15.0
 COMMAND_SECONDS = 60.0
@@ -385,9 +386,7 @@ async def _close(
         if not finishes:
             process.terminate()
         process.close()
-    for task in tasks:
-        task.cancel()
-    await asyncio.gather(*tasks, return_exceptions=True)
+    await cancel_all(tasks)
 
 
 async def _send(process: asyncssh.SSHClientProcess[bytes], content: bytes | Path | None, *, beats: bool) -> None:

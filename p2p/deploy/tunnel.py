@@ -21,6 +21,7 @@ from p2p.deploy.onhost.node_client import NO_RESPONSE
 from p2p.deploy.openssh import asyncssh
 from p2p.deploy.orders import Fleet
 from p2p.deploy.remote import CHUNK, Remote
+from p2p.tasks import spawn
 
 POLL_SECONDS = 2.0  # between two checks of the node, and between two rounds of connection attempts
 SILENT_SECONDS = 10.0  # the tunnel moves when the node has not responded for this long
@@ -156,9 +157,7 @@ class Tunnel:
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Owns the task itself, because `start_server` logs a traceback for each of its tasks that Ctrl-C cancels."""
-        task = asyncio.create_task(self._serve(reader, writer))
-        self._clients.add(task)
-        task.add_done_callback(self._clients.discard)
+        spawn(self._clients, self._serve(reader, writer))
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Copies one local connection in both directions. After an error the client sees its connection close."""

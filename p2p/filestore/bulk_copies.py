@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence, Set
 
 from p2p.filestore.bundles import MOST_TREES
+from p2p.tasks import cancel_all
 
 log = logging.getLogger(__name__)
 
@@ -68,10 +69,7 @@ class BulkCopies:
             del self._tasks[node]
 
     async def stop(self) -> None:
-        tasks = list(self._tasks.values())
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_all(self._tasks.values())
         self._waiting, self._planned, self._left_out, self._tasks = {}, set(), {}, {}
 
 
@@ -99,7 +97,4 @@ class BundleFetches:
             del self._tasks[roots]
 
     async def stop(self) -> None:
-        tasks = list(self._tasks.values())
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_all(self._tasks.values())

@@ -18,6 +18,7 @@ from coordination.leader.file_holders import ARCHIVE
 from p2p.filestore.bulk_copies import BulkCopies
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Held
+from p2p.tasks import cancel_all
 
 PAGE = 1_000
 MOST_AT_ONCE = 6  # leaves threads and bandwidth for the last snapshots of jobs
@@ -137,7 +138,5 @@ class Evacuation:
         await self._bulk.stop()
         tasks = list(self._copying.values())
         self._queue = []
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_all(tasks)
         self._copying, self._short, self._refused = {}, {}, {}

@@ -15,6 +15,7 @@ from contextlib import suppress
 from p2p.files.download import Download, Pace, Unavailable, fetch_tree
 from p2p.files.link import Address, Links
 from p2p.filestore.store import Missing, Store
+from p2p.tasks import cancel_all
 
 log = logging.getLogger(__name__)
 
@@ -60,10 +61,7 @@ class Fetches:
         self._bytes = 0  # of the fetches that are over
 
     async def stop(self) -> None:
-        tasks = [fetch.task for fetch in self._under_way.values()]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_all([fetch.task for fetch in self._under_way.values()])
         await asyncio.to_thread(self._threads.shutdown, cancel_futures=True)
 
     @property

@@ -40,6 +40,7 @@ from p2p.filestore.old_trees import OldTrees
 from p2p.filestore.store import Missing, Store
 from p2p.filestore.takers import Taker, preference
 from p2p.filestore.ways import Ways
+from p2p.tasks import cancel_all, spawn
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -139,10 +140,7 @@ class NodeFiles:
         self._asking.end()
         await self._fetches.stop()
         await self._bundles.stop()
-        tasks = [*self._soon, *self._checks.values()]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_all([*self._soon, *self._checks.values()])
         for pool in (self._threads, self._ask_threads):
             await asyncio.to_thread(pool.shutdown, cancel_futures=True)
 
@@ -271,9 +269,7 @@ class NodeFiles:
             except (Unavailable, OSError) as error:
                 log.warning("files %s: %s", root[:12], error)
 
-        task = asyncio.create_task(fetch(), name=f"files-{root[:12]}")
-        self._soon.add(task)
-        task.add_done_callback(self._soon.discard)
+        spawn(self._soon, fetch(), name=f"files-{root[:12]}")
 
     async def verify(self, root: str) -> bool | None:
         """Reads the copy here; what is damaged is fetched anew, in the background. Returns soon: None while it reads,

@@ -17,6 +17,7 @@ from coordination import live
 from coordination.answers import Answer
 from coordination.errors import in_words
 from p2p.cluster.transient import TRANSIENT_ERRORS
+from p2p.tasks import wait_for_event
 
 log = logging.getLogger(__name__)
 LOG_AGAIN_SECONDS = 30.0  # the same failure is logged once in this; it is counted every time
@@ -63,13 +64,7 @@ class Loop(ABC):
         try:
             while True:
                 await self.run_once()
-                try:
-                    # Not wait_for: in Python 3.11 it loses a cancellation that comes together with the poke, and
-                    # the loop would never stop.
-                    async with asyncio.timeout(self.interval_seconds):
-                        await self._poke.wait()
-                except TimeoutError:
-                    pass  # nobody cut the wait short
+                await wait_for_event(self._poke, self.interval_seconds)
                 self._poke.clear()
         finally:
             self.is_running = False

@@ -28,6 +28,7 @@ from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.takers import SPOT, Taker, is_leaving, preference, risk_of
 from p2p.ids import NodeId
 from p2p.loops.base import Loop
+from p2p.tasks import cancel_all
 
 log = logging.getLogger(__name__)
 
@@ -117,10 +118,7 @@ class FileCopiesLoop(Loop):
     async def _end_all(self) -> None:
         self._backlog.clear()
         await self._bulk.stop()
-        tasks = list(self._under_way.values())
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_all(self._under_way.values())
 
     @property
     def _leads(self) -> bool:

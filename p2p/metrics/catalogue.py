@@ -200,5 +200,3 @@ FAMILIES: tuple[Family, ...] = (
 )  # fmt: skip
 
 CATALOGUE: dict[str, Family] = {family.name: family for family in FAMILIES}
-# Prefixes of the metrics that prometheus_client itself adds, about the process and about Python.
-OF_THE_LIBRARY = ("process_", "python_")

@@ -22,6 +22,7 @@ from coordination.reads.reader import QueueReader
 from p2p.metrics import consensus, files, machine, work
 from p2p.metrics.parts import Parts
 from p2p.metrics.renderer import Renderer, prefers_openmetrics, text_of
+from p2p.tasks import cancel_all
 
 log = logging.getLogger(__name__)
 
@@ -79,10 +80,7 @@ class Exposition:
 
     async def stop(self) -> None:
         """Cancels the pages that are being rendered."""
-        rendering = list(self._rendering.values())
-        for task in rendering:
-            task.cancel()
-        await asyncio.gather(*rendering, return_exceptions=True)
+        await cancel_all(self._rendering.values())
 
     def _add(self, whole_page: Renderer, name: str, part: Part) -> None:
         page = Renderer()

@@ -111,9 +111,9 @@ async def test_meta_and_capabilities_reach_everybody(cluster: Cluster) -> None:
     assert reader.gossip.capabilities_of(NodeId("n2")) == {"cpus": 64}
     assert reader.gossip.capabilities_of(NodeId("n5")) == {"asked_for": "n5"}, "an anchor answers for who cannot"
     assert all(peer.gossip.members()[NodeId("n2")].meta["role"] == "worker" for peer in peers[:3])
-    assert await reader.gossip.fetch_capabilities(NodeId("n2")) == {"cpus": 64}
+    assert await reader.gossip._capabilities.fetch(NodeId("n2")) == {"cpus": 64}
     with pytest.raises(ExchangeFailed, match="no member"):
-        await reader.gossip.fetch_capabilities(NodeId("nobody"))
+        await reader.gossip._capabilities.fetch(NodeId("nobody"))
 
 
 @pytest.mark.parametrize(

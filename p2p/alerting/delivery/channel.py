@@ -23,6 +23,7 @@ from tenacity import wait_random_exponential as jittered
 
 from p2p.alerting.delivery.notice import DeliveryFailed, Notice
 from p2p.alerting.delivery.outbox import Outbox, Outcome
+from p2p.tasks import wait_for_event
 
 log = logging.getLogger(__name__)
 
@@ -101,12 +102,8 @@ class Channel:
     async def _wait(self) -> None:
         """Waits for a new notice, or until it is time to try a postponed one."""
         self._wake.clear()
-        try:
-            async with asyncio.timeout(
-                max(self._pause_seconds, self._requested_seconds) if self.outbox.postponed else None
-            ):
-                await self._wake.wait()
-        except TimeoutError:
+        pause = max(self._pause_seconds, self._requested_seconds) if self.outbox.postponed else None
+        if not await wait_for_event(self._wake, pause):
             self._pause_seconds = min(2 * self._pause_seconds, self._postponed_pauses[1])
             self.outbox.resume(one=True)
 
@@ -172,11 +169,7 @@ class Channel:
 
     async def _sleep(self, seconds: float) -> None:
         """Ends early when this node stops."""
-        try:
-            async with asyncio.timeout(seconds):
-                await self._closing.wait()
-        except TimeoutError:
-            pass  # the pause is over
+        await wait_for_event(self._closing, seconds)
 
     def _report(self) -> None:
         for notice in self.outbox.settled:

@@ -23,6 +23,7 @@ from p2p.api.server.errors import Problem
 from p2p.api.server.event_relay import LOST, REPLAYED, EventRelay
 from p2p.api.server.operation import DeclaredAnswer, Header, integer, operation, string
 from p2p.api.server.relay import DIRECT, relay
+from p2p.tasks import wait_for_event
 
 routes = web.RouteTableDef()
 
@@ -68,12 +69,7 @@ class _Feed:
         self._wake.set()
 
     async def next(self) -> list[tuple[int, Event]]:
-        try:
-            async with asyncio.timeout(SSE_PING_SECONDS):
-                await self._wake.wait()
-            self.idle = False
-        except TimeoutError:
-            self.idle = True
+        self.idle = not await wait_for_event(self._wake, SSE_PING_SECONDS)
         self._wake.clear()
         batch, self._waiting = self._waiting, []
         return batch

@@ -27,6 +27,7 @@ from coordination.leader.leader_events import key_of
 from p2p.api.server.context import Context
 from p2p.api.server.relay import DIRECT
 from p2p.cluster.leader_tracker import Deposed
+from p2p.tasks import wait_for_event
 
 log = logging.getLogger(__name__)
 
@@ -94,10 +95,7 @@ class EventRelay:
             self._linger_timer = None
         if self._task is None or self._task.done():
             self._task = asyncio.create_task(self._run(), name="passed-on events")
-        try:
-            async with asyncio.timeout(FIRST_SECONDS):
-                await self._caught_up.wait()
-        except TimeoutError:
+        if not await wait_for_event(self._caught_up, FIRST_SECONDS):
             self._publish_backlog()
         return self.bus
 

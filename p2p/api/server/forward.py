@@ -42,6 +42,7 @@ from p2p.api.server.operation import WAIT
 from p2p.cluster.leader_tracker import AskerGone, Deposed, Leader
 from p2p.cluster.transport.headers import HOP_BY_HOP, without
 from p2p.raft.driver import Overloaded, Stopped
+from p2p.tasks import cancel_all
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
@@ -352,9 +353,7 @@ class Forwarder:
                     return page
             return None
         finally:
-            for task in requests:
-                task.cancel()
-            await asyncio.gather(*requests, return_exceptions=True)
+            await cancel_all(requests)
 
     def _received_at(self, request: web.Request) -> int:
         """When the request came to the first node, in unix milliseconds. Raises Problem (400)."""

@@ -14,6 +14,7 @@ import socket
 import ssl
 from collections.abc import Callable
 
+from p2p.tasks import cancel_all
 from p2p.tls import describe_error
 
 log = logging.getLogger(__name__)
@@ -55,10 +56,7 @@ class TlsListener:
 
     async def close(self) -> None:
         """Accepts no more connections. Those with a finished handshake belong to the server, and stay."""
-        tasks = [*self._handshakes, *([self._accepting] if self._accepting is not None else [])]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_all([*self._handshakes, *([self._accepting] if self._accepting is not None else [])])
         self._listener.close()
 
     async def _accept(self) -> None:

@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 
 from p2p.cluster.transport.link import Link
 from p2p.cluster.transport.outbox import Outbox
+from p2p.tasks import wait_for_event
 
 T = TypeVar("T")
 
@@ -81,17 +82,10 @@ class Dialer:
             # next SYN should come soon after the network works again.
             jitter = random.uniform(0.5, 1.0)  # noqa: S311  (spreads load, guards nothing)
             waited = self._now() - began
-            await self._pause(max(backoff * jitter - waited, timing.backoff_min_seconds * jitter))
+            await wait_for_event(self._hurry, max(backoff * jitter - waited, timing.backoff_min_seconds * jitter))
             if not self.held and self._now() - self.wanted_at > timing.wanted_seconds:
                 return
             backoff = min(backoff * 2, timing.backoff_max_seconds)
-
-    async def _pause(self, seconds: float) -> None:
-        try:
-            async with asyncio.timeout(seconds):
-                await self._hurry.wait()
-        except TimeoutError:
-            pass  # the peer opened no link meanwhile
 
 
 async def race(

@@ -65,6 +65,7 @@ from p2p.cluster.transport.gossip_join import JoinRefused, JoinRound, NotJoined,
 from p2p.histograms import NETWORK_BOUNDS, Histogram, HistogramSnapshot
 from p2p.ids import ClusterId, DiskId, NodeId
 from p2p.patient_loop import next_beat
+from p2p.tasks import cancel_all, wait_for_event
 
 __all__ = ["Gossip", "GossipBusy", "GossipStopped", "JoinRefused", "NotJoined"]
 
@@ -192,10 +193,7 @@ class Gossip:
         for future in self._tickets.values():
             if not future.done():
                 future.set_exception(GossipStopped("this node's gossip has stopped"))
-        tasks = self._tasks - {asyncio.current_task()}
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_all(self._tasks - {asyncio.current_task()})
         await self._poster.close()
 
     # --- what is known --------------------------------------------------------------------------------------------
@@ -275,10 +273,6 @@ class Gossip:
     def capabilities_of(self, node: NodeId) -> dict[str, Any] | None:
         return self._capabilities.known.get(node)
 
-    async def fetch_capabilities(self, node: NodeId) -> dict[str, Any]:
-        """Fetches the description now, not when it is due; raises ExchangeFailed."""
-        return await self._capabilities.fetch(node)
-
     @property
     def on_capabilities(self) -> Callable[[NodeId, dict[str, Any]], None]:
         return self._capabilities.on_fetched
@@ -316,10 +310,8 @@ class Gossip:
         round_ = self._round = JoinRound(asked)
         try:
             self._step(JoinThrough(tuple(asked), self._unix_ms()))
-            async with asyncio.timeout(2 * self._config.request_timeout_seconds):
-                await round_.settled.wait()
-        except TimeoutError:
-            pass  # an answer was lost on the way; those that came count
+            # After a timeout, the responses that did arrive still count.
+            await wait_for_event(round_.settled, 2 * self._config.request_timeout_seconds)
         finally:
             self._round = None
         if round_.joined:

@@ -16,6 +16,7 @@ import aiohttp
 
 from p2p.cluster.membership.config import MAX_MESSAGE_BYTES
 from p2p.cluster.refused_nodes import ASKER
+from p2p.tasks import cancel_all
 from p2p.tls import describe_error
 
 PATH = "/peer/gossip"
@@ -130,9 +131,7 @@ async def _hedged(attempt: Callable[[], Coroutine[Any, Any, bytes]]) -> bytes:
                     return task.result()
             done, waiting = await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
     finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_all(tasks)
 
 
 def _is_answer(error: BaseException | None) -> bool:

@@ -10,9 +10,9 @@ import asyncio
 import logging
 import ssl
 from collections import Counter
-from collections.abc import Callable, Collection, Coroutine
+from collections.abc import Callable, Collection
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import aiohttp
 from aiohttp import web
@@ -25,10 +25,10 @@ from p2p.cluster.transport.link import End, Link, Socket
 from p2p.cluster.transport.link_table import LinkTable
 from p2p.cluster.transport.outbox import LIMITS, Outbox
 from p2p.ids import NodeId, VoterId, node_of
+from p2p.tasks import spawn
 from p2p.tls import describe_error
 
 log = logging.getLogger(__name__)
-T = TypeVar("T")
 
 RAFT: tuple[str, ...] = ("control", "log")
 
@@ -92,7 +92,7 @@ class Links:
         """Dials the nodes that are held."""
         await self._handshake.start()
         self._running = True
-        self._own(self._sweep())
+        spawn(self._tasks, self._sweep())
         for channel, nodes in self._held.items():
             self.hold(nodes, channels=(channel,))
 
@@ -211,7 +211,7 @@ class Links:
                 del self._dialers[target, channel]
                 self.counts["dropped"] += outbox.dropped
 
-        dialer.task = self._own(run())
+        dialer.task = spawn(self._tasks, run())
         return dialer
 
     async def _attempt(self, target: str, channel: str, dialer: Dialer) -> float:
@@ -343,9 +343,3 @@ class Links:
                 link = dialer.link
                 if link is not None and not dialer.held and link.idle_seconds > idle:
                     link.shut(DONE, "idle")
-
-    def _own(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        task = asyncio.create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task

@@ -42,6 +42,7 @@ from p2p.cluster.transport.streams import (
     reset_error,
 )
 from p2p.ids import NodeId
+from p2p.tasks import spawn
 
 log = logging.getLogger(__name__)
 
@@ -139,7 +140,7 @@ class Tunnel:
         self._base_url = base_url.rstrip("/") if base_url is not None else None
         self._token = token
         self._sides: dict[Link, _Side] = {}
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: set[asyncio.Task[Any]] = set()
         self._session: aiohttp.ClientSession | None = None
         links.carry(CHANNEL, self)
 
@@ -198,7 +199,7 @@ class Tunnel:
             async with asyncio.timeout(timeout):
                 side.write([OPEN, stream.number, method, path_qs, head, len(body)])
                 if body:
-                    self._own(_pump(stream, body))
+                    spawn(self._tasks, _pump(stream, body))
                 return TunnelResponse(stream, *await stream.head())
         except TimeoutError:
             raise TunnelTimeout(f"node {node} did not begin to answer within {timeout:g} s") from None
@@ -256,7 +257,7 @@ class Tunnel:
             stream.close("busy", f"{MAX_STREAMS} requests from this tunnel are under way")
         else:
             pairs = [(str(name), str(value)) for name, value in headers]
-            task = side.serving[number] = self._own(self._perform(side, stream, method, path, pairs, length))
+            task = side.serving[number] = spawn(self._tasks, self._perform(side, stream, method, path, pairs, length))
             task.add_done_callback(lambda _: side.serving.pop(number, None))
 
     async def _perform(
@@ -303,12 +304,6 @@ class Tunnel:
             stream.fail(TunnelLost(why))
         for task in side.serving.values():
             task.cancel()
-
-    def _own(self, work: Any) -> asyncio.Task[None]:
-        task: asyncio.Task[None] = asyncio.create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
 
 
 async def _pump(stream: Stream, body: bytes) -> None:

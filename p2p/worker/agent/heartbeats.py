@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Awaitable, Callable
 
 from coordination.errors import OutcomeUnknown, Refused
@@ -11,6 +10,7 @@ from coordination.leader.dispatcher import Beat
 from coordination.leader.leases import AttemptId, Notice
 from p2p.raft.driver import Overloaded
 from p2p.runner.client import ActivitySample
+from p2p.tasks import wait_for_event
 from p2p.worker.agent.activity import activity_of, changed_progress, gpu_use_of
 from p2p.worker.agent.dispatcher_client import LeaderDispatcher
 from p2p.worker.allocations import Allocations, Key, LocalJob
@@ -56,9 +56,7 @@ class Heartbeats:
     async def wait_for_renewal(self) -> None:
         """Waits until a heartbeat gets a response, for one period at most."""
         self._renewed.clear()
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(self._heartbeat_seconds):
-                await self._renewed.wait()
+        await wait_for_event(self._renewed, self._heartbeat_seconds)
 
     async def run(self) -> None:
         """Renews all leases each period, and reports starts as they happen."""

@@ -24,6 +24,7 @@ from p2p.files.tree import BadTree
 from p2p.filestore.node_files import Copies, NodeFiles
 from p2p.filestore.store import BadPart, Missing
 from p2p.runner.client import AttemptReport
+from p2p.tasks import cancel_all
 from p2p.worker.agent.job_outputs import outputs_of
 from p2p.worker.agent.job_setup import SetupFailed
 from p2p.worker.agent.job_snapshots import RESTORED, STOPPED_FOR, JobSnapshots
@@ -190,10 +191,7 @@ class JobFiles:
 
     async def stop(self) -> None:
         """What was under way is begun again when the worker is back."""
-        tasks = list(self._tasks.values())
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_all(self._tasks.values())
         await self.snapshots.stop()
 
 

@@ -24,6 +24,7 @@ from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Missing
 from p2p.raft.driver import Overloaded
 from p2p.runner.client import AttemptReport
+from p2p.tasks import wait_for_event
 from p2p.worker.agent.pending_logs import LogSource, PendingLogs
 from p2p.worker.allocations import Allocations, Key, LocalJob
 from p2p.worker.log_trees import TreeWriter, Written, written_in
@@ -147,9 +148,7 @@ class JobLogs:
                 self._wake_at = min((task.due_at for task in idle), default=math.inf)
                 seconds = self._wake_at - time.monotonic() if self._batches < MOST_AT_ONCE else math.inf
                 if seconds > 0:
-                    with suppress(TimeoutError):
-                        async with asyncio.timeout(seconds if seconds < math.inf else None):
-                            await self._wake.wait()
+                    await wait_for_event(self._wake, seconds if seconds < math.inf else None)
                     continue
                 await self._begin(group, idle)
 

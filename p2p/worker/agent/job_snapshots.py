@@ -24,6 +24,7 @@ from p2p.filestore.node_files import NodeFiles
 from p2p.raft.driver import Overloaded
 from p2p.runner.client import AttemptReport
 from p2p.runner.processes import Stat
+from p2p.tasks import cancel_all
 from p2p.worker.agent import snapshot_restore
 from p2p.worker.agent.snapshot_copies import SnapshotCopies
 from p2p.worker.allocations import CHECKPOINTS, OUTPUTS, Key, LocalJob
@@ -261,10 +262,7 @@ class JobSnapshots:
         """What was under way is begun again when the worker is back."""
         for attempt in self._attempts.values():
             attempt.watcher.capture.is_aborted = True
-        tasks = list(self._tasks)
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_all(self._tasks)
 
 
 def _graceful_from(attempt: _Attempt, report: AttemptReport, ended_at: float) -> float:
