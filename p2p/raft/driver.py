@@ -30,7 +30,6 @@ import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import CancelledError, Future, wait
-from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
@@ -80,7 +79,6 @@ from p2p.raft.replica import (
     Unreachable,
     can_wait,
 )
-from p2p.raft.shifts import seconds_to_shift
 from p2p.raft.state_applier import Batch, SnapshotPolicy, StateApplier, StateMachine, Stopped, Unknown, Waiter
 from p2p.raft.storage import LogStore
 from p2p.raft.storage.room import FULL, is_full
@@ -182,7 +180,6 @@ class Driver:
 
     `send` gets the messages of one turn and `on_role` every RoleChanged. `download(source, meta)` fetches a snapshot
     and returns a future of its verified file. All three are called in a turn, on any thread, and must not block.
-    `together`: see `StateApplier`.
     """
 
     def __init__(
@@ -202,7 +199,6 @@ class Driver:
         keep_entries: int | None = None,
         clock: Callable[[], float] = boot_seconds,
         on_fatal: Callable[[str], None] = die,
-        together: Callable[[], AbstractContextManager[None]] = nullcontext,
     ) -> None:
         self._replica, self._machine, self._clock = replica, machine, clock
         self._first_priority = replica.election.priority
@@ -238,7 +234,6 @@ class Driver:
         self._writing: int | None = None  # the write that holds the newest proposals
         self._committed = Index(replica.journal.applied_index)  # `upto` of the newest Apply
         self._applying = self._committed  # the last entry that the apply thread was given
-        self._shift_at = ALREADY  # until then committed entries gather, see `shifts`
         self._reading_back = False  # entries to apply are being read from the store
         self._no_room = False  # there is no room for a snapshot that this node needs
         self._floor_requested = Index(0)
@@ -256,7 +251,6 @@ class Driver:
             fatal=self._fatal,
             snapshots=snapshot_policy,
             on_trouble=self._set_unfit,
-            together=together,
         )
         self._writer = LogWriter(
             store,
@@ -464,8 +458,6 @@ class Driver:
     def _set_timer(self) -> None:
         deadline = self._replica.next_deadline()
         due = NEVER if deadline is None else deadline
-        if self._applying < self._committed and self._shift_at > ALREADY:
-            due = min(due, self._shift_at)
         if self._stopping:
             due = min(due, self._clock() + STOP_LOOK_SECONDS)
         with self._wake:
@@ -651,10 +643,6 @@ class Driver:
     def _apply_committed(self) -> None:
         """Gives committed entries to the apply thread, never more than a few batches ahead. Those that are not in
         memory, such as what the last run left unapplied, are first read from the store."""
-        gathered = self._committed - self._applying
-        if self._is_following() and gathered < MAX_BATCH_ENTRIES and self._clock() < self._shift_at:
-            return
-        self._shift_at = ALREADY
         while self._applying < self._committed and self._batches < MAX_UNAPPLIED_BATCHES and not self._reading_back:
             first = Index(self._applying + 1)
             last = Index(min(self._applying + MAX_BATCH_ENTRIES, self._committed))
@@ -664,10 +652,6 @@ class Driver:
                 self._writer.do(lambda store, first=first, last=last: self._read_back(store.read(first, last)))  # type: ignore[misc]
                 return
             self._apply(entries)
-
-    def _is_following(self) -> bool:
-        """Whether another node leads, and neither a proposer here nor a stop waits for an entry."""
-        return self._replica.leader not in (None, self._replica.me) and not (self._unanswered or self._stopping)
 
     def _read_back(self, entries: list[Entry]) -> None:
         def hand() -> None:
@@ -694,9 +678,6 @@ class Driver:
             waiting[start - entries[0].index] = (self._elected, None)
         self._applying = entries[-1].index
         self._applier.apply(Batch(entries, waiting))
-        if self._is_following():
-            wait = seconds_to_shift(replica.me, replica.leader, replica.config.voters, time.time())
-            self._shift_at = self._clock() + wait
 
     def _answer_reads(self, applied: Index) -> None:
         if self._ready_reads:

@@ -10,7 +10,6 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
-from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol, TypeVar
 
@@ -88,11 +87,8 @@ class StateApplier:
         fatal: Callable[[str], None],
         snapshots: SnapshotPolicy | None,
         on_trouble: Callable[[str], None] = lambda why: None,
-        together: Callable[[], AbstractContextManager[None]] = nullcontext,
     ) -> None:
-        """`together`: in this context the events and answers of one batch are given out."""
         self.machine = machine
-        self._together = together
         self._on_events, self._applied, self._fatal = on_events, applied, fatal
         self._snapshots = snapshots
         self._work = threading.Condition()
@@ -213,16 +209,15 @@ class StateApplier:
                     waiter[0].set_exception(Unknown("the node stopped before it could tell"))
             raise
         events = [event for _, caused in answers for event in caused]
-        with self._together():
-            if events:
-                self._on_events(events)
-            now = time.perf_counter()
-            for (result, _), waiter in zip(answers, batch.waiting, strict=True):
-                if waiter is not None:
-                    future, since = waiter
-                    if since is not None:
-                        self.commits.observe(now - since)
-                    future.set_result(result)
+        if events:
+            self._on_events(events)
+        now = time.perf_counter()
+        for (result, _), waiter in zip(answers, batch.waiting, strict=True):
+            if waiter is not None:
+                future, since = waiter
+                if since is not None:
+                    self.commits.observe(now - since)
+                future.set_result(result)
         self.bytes_since_snapshot += sum(len(entry.body) for entry in batch.entries)
         with self._work:
             self.batches -= 1
