@@ -222,7 +222,7 @@ class Links:
             return 0.0
         self.counts["dials"] += 1
         try:
-            ws = await self._handshake.connect(address, channel, own=self._own)
+            ws = await self._handshake.connect(address, channel, own=partial(spawn, self._tasks))
         except (aiohttp.ClientError, OSError, ValueError) as error:
             self._failed(node, address, error)
             return 0.0
