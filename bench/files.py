@@ -31,7 +31,7 @@ from aiohttp import web
 
 from bench.harness import ROOT, report
 from bench.voters import voters
-from p2p.files.link import Link, address
+from coordination.http.link import Link, address
 from p2p.files.scan import scan
 from p2p.files.upload import upload
 from tests.support.nodes import ClusterProcesses, NodeProcess, free_port

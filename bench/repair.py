@@ -16,7 +16,7 @@ from pathlib import Path
 
 from bench.harness import new_folder, report
 from bench.outputs import cpu_seconds
-from p2p.files.link import Link, address
+from coordination.http.link import Link, address
 from p2p.files.scan import scan
 from p2p.files.upload import upload
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until

@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import compress
 from typing import Protocol
 
+from coordination.http.link import Address, LinkBroken, LinkRefused, Links, read_into
 from p2p.files.content import digest_of, digests_of, read_fully
 from p2p.files.download import BATCH_SPANS, MOST_BATCH_BYTES, TRIES, Stopped, Unavailable, fetch_tree
-from p2p.files.link import Address, LinkBroken, LinkRefused, Links, read_into
 from p2p.files.parts import Part, Parts, batches, ranges
 from p2p.files.scan import Scanned
 from p2p.files.tree import Tree

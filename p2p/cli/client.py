@@ -22,7 +22,7 @@ from typing import Any
 
 from config import submitter
 from config.access import DEFAULT_PORT
-from p2p.files.link import Address
+from coordination.http.link import Address
 
 CONNECT_SECONDS = 5.0
 READ_SECONDS, ORDER_SECONDS = 10.0, 90.0  # a node answers sooner: adding a voter waits until it has caught up

@@ -11,8 +11,8 @@ from contextlib import suppress
 from typing import NamedTuple
 from urllib.parse import quote
 
+from coordination.http.link import NOT_NOW, Link, LinkBroken, LinkRefused
 from p2p.cli.client import Client, CliError
-from p2p.files.link import NOT_NOW, Link, LinkBroken, LinkRefused
 
 CHUNK_BYTES = 64 << 10
 PASSING = (502, NOT_NOW, 504)  # a node on the way is away, or the job reads nothing now

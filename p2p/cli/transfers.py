@@ -16,6 +16,7 @@ from dataclasses import replace
 from functools import partial
 from weakref import WeakSet
 
+from coordination.http.link import Address, LinkBroken, LinkRefused
 from coordination.leader.lost_files import reports_loss
 from p2p.cli.client import Client, CliError, Failed, Unreachable, Usage
 from p2p.cli.follow import BRIEF_SECONDS, Contact
@@ -23,7 +24,6 @@ from p2p.cli.output import terminal
 from p2p.cli.output.byte_bar import Bytes, counting
 from p2p.files.download import Unavailable
 from p2p.files.landing import Landed, Wanted, land
-from p2p.files.link import Address, LinkBroken, LinkRefused
 from p2p.files.sender import Sender
 from p2p.files.tree import BadTree
 

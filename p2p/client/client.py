@@ -27,8 +27,8 @@ from urllib.parse import quote, urlencode
 from typing_extensions import Unpack
 
 from coordination.errors import InvalidInput, Refused
+from coordination.http.connection import NOT_NOW, Connection
 from p2p.client.calls import PackedCall, dumps, import_paths, packed
-from p2p.client.connection import NOT_NOW, Connection
 from p2p.client.executor import Executor
 from p2p.client.fetching import fetch
 from p2p.client.fields import Fields, body_of

@@ -6,8 +6,8 @@ import logging
 import time
 from pathlib import Path
 
+from coordination.http.connection import Connection
 from coordination.jobs import outcome
-from p2p.client.connection import Connection
 from p2p.files.download import Unavailable
 from p2p.files.fetch_record import FinalResult, final_result, request_bodies
 from p2p.files.job_changes import JobChanges, JsonObject, record_of

@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Any
 
 from coordination.errors import InvalidInput, NodeUnreachable, Refused
+from coordination.http.connection import Connection
+from coordination.http.link import LinkBroken, LinkRefused
 from coordination.wording import size_of
-from p2p.client.connection import Connection
-from p2p.files.link import LinkBroken, LinkRefused
 from p2p.files.sender import Sender
 from p2p.files.tree import BadTree, Tree
 from p2p.files.upload import Changed

@@ -15,8 +15,8 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 from coordination.errors import CoordinationError, Refused
+from coordination.http.connection import Connection, Interrupted
 from coordination.reads.ended_jobs import STATES
-from p2p.client.connection import Connection, Interrupted
 
 log = logging.getLogger(__name__)
 

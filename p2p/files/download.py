@@ -14,9 +14,9 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
+from coordination.http.link import Address, Link, LinkBroken, LinkRefused, Links, read_into
 from p2p.files.content import CHUNK_BYTES, digest_of
 from p2p.files.incoming import BadPart, Incoming
-from p2p.files.link import Address, Link, LinkBroken, LinkRefused, Links, read_into
 from p2p.files.parts import batches, ranges
 from p2p.files.tree import MAX_BYTES, BadTree, Tree, decode
 

@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
+from coordination.http.link import Address
 from p2p.files.download import Unavailable, fetch_tree
-from p2p.files.link import Address
 from p2p.files.results import Choice, JsonObject, Left, left_by, record_batches
 from p2p.files.selection import Selection
 

@@ -20,12 +20,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from coordination.http.link import Address
 from p2p.files.content import CHUNK_BYTES
 from p2p.files.download import fetch_tree
 from p2p.files.fetch_log import FetchLog, Written
 from p2p.files.folder_changes import Changes, local_path
 from p2p.files.layout import Conflict, Layout, Placed, lay_out, parents, without_rank
-from p2p.files.link import Address
 from p2p.files.selection import Selection
 from p2p.files.staging import Begin, Staging, locked
 from p2p.files.tree import Entry, Tree

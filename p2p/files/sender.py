@@ -13,9 +13,9 @@ from heapq import nlargest
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
+from coordination.http.link import Address, Link
 from coordination.wording import files_of, size_of
 from p2p.files.choose import Chosen
-from p2p.files.link import Address, Link
 from p2p.files.remembered import RememberedFolder, usual_place
 from p2p.files.scan import Scanned, scan
 from p2p.files.tree import Tree

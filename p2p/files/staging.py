@@ -16,11 +16,11 @@ from contextlib import contextmanager, suppress
 from functools import cached_property
 from pathlib import Path
 
+from coordination.http.link import Address
 from p2p.files.content import read_fully
 from p2p.files.download import Download
 from p2p.files.durable import delete
 from p2p.files.incoming import BadPart, Incoming
-from p2p.files.link import Address
 from p2p.files.tree import Entry, Tree
 
 Begin = Callable[[int], Callable[[int], None]]

@@ -9,8 +9,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from coordination.http.link import Link, LinkBroken, LinkRefused
 from p2p.files.content import digest_of, read_fully
-from p2p.files.link import Link, LinkBroken, LinkRefused
 from p2p.files.parts import Parts, batches, ranges
 from p2p.files.scan import Scanned
 from p2p.files.tree import BadTree

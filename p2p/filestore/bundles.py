@@ -12,8 +12,8 @@ from contextlib import suppress
 
 import msgpack
 
+from coordination.http.link import Link, LinkBroken
 from p2p.files.incoming import BadPart, Incoming, Missing, finish_together
-from p2p.files.link import Link, LinkBroken
 from p2p.files.parts import Parts
 from p2p.files.tree import BadTree, decode
 from p2p.filestore.store import Store

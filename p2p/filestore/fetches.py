@@ -12,8 +12,8 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
+from coordination.http.link import Address, Links
 from p2p.files.download import Download, Pace, Unavailable, fetch_tree
-from p2p.files.link import Address, Links
 from p2p.filestore.store import Missing, Store
 from p2p.tasks import cancel_all
 

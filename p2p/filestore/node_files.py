@@ -21,6 +21,7 @@ from urllib.parse import quote
 
 from config.settings import FileSettings
 from coordination.errors import OutcomeUnknown, Refused
+from coordination.http.link import Address, LinkBroken, LinkRefused, Links
 from coordination.leader.file_holders import ARCHIVE, FilesReport
 from coordination.leader.lost_files import Absence
 from coordination.leader.snapshot_keeper import SnapshotReceipt
@@ -29,7 +30,6 @@ from coordination.queue.commands import Began
 from coordination.scheduling.space import shortage
 from p2p.cluster.cluster import Cluster
 from p2p.files.download import Pace, Unavailable, fetch_tree
-from p2p.files.link import Address, LinkBroken, LinkRefused, Links
 from p2p.files.parts import Parts
 from p2p.files.tree import Tree
 from p2p.filestore import bundles

@@ -14,7 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from coordination.errors import OutcomeUnknown, Refused
-from p2p.files.link import Address, Link, LinkBroken, LinkRefused
+from coordination.http.link import Address, Link, LinkBroken, LinkRefused
 from p2p.filestore.keeper import ASK_AT_ONCE
 
 if TYPE_CHECKING:

@@ -9,11 +9,11 @@ from collections.abc import Iterable
 from dataclasses import replace
 from urllib.parse import quote
 
+from coordination.http.link import DIRECT, Address, address
 from coordination.queue.commands import FILES
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.member import State
 from p2p.cluster.releases import level_of, voters_below
-from p2p.files.link import DIRECT, Address, address
 from p2p.filestore.takers import is_leaving, risk_of
 from p2p.ids import NodeId
 

@@ -16,6 +16,7 @@ from typing import Any
 
 from config.settings import ArchiveSettings
 from coordination.alerts import AlertBook
+from coordination.http.link import Links
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.file_holders import FileHolders
 from p2p.alerting.detectors.archive_leader import LeaderCheck
@@ -24,7 +25,6 @@ from p2p.backup.queue_copy import QueueCopy, copy_queue
 from p2p.backup.save import FolderSource, NodeSource, Saver, named_trees
 from p2p.files.download import Stopped, Unavailable
 from p2p.files.durable import delete
-from p2p.files.link import Links
 from p2p.filestore.archive import Archive, BadObject, Manifest, NotOwner, in_thread
 from p2p.filestore.bucket import BucketError
 from p2p.filestore.node_files import NodeFiles

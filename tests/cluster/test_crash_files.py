@@ -19,8 +19,8 @@ from pathlib import Path
 import pytest
 import yaml
 
+from coordination.http.link import address
 from p2p.files.landing import Wanted, land
-from p2p.files.link import address
 from tests.support.cli import DONE, begin
 from tests.support.inside import p2pctl
 from tests.support.nodes import QUICK, ClusterProcesses, NodeProcess, wait_until

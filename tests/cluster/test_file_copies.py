@@ -17,8 +17,8 @@ from typing import Any
 import pytest
 import yaml
 
+from coordination.http.link import Address, Link, address
 from p2p.files.landing import Wanted, land
-from p2p.files.link import Address, Link, address
 from p2p.files.scan import Scanned, scan
 from p2p.files.upload import upload
 from tests.support.certificates import Authority

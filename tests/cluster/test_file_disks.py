@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from p2p.files.link import Link, LinkRefused, address
+from coordination.http.link import Link, LinkRefused, address
 from p2p.files.tree import Entry, tree_of
 from p2p.files.upload import upload
 from tests.support.nodes import QUICK, ClusterProcesses, NodeProcess

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from p2p.files.link import Link, address
+from coordination.http.link import Link, address
 from p2p.files.scan import scan
 from p2p.files.upload import upload
 from tests.support.nodes import NodeProcess, wait_until

@@ -15,6 +15,7 @@ from urllib.parse import quote, unquote_to_bytes
 from aiohttp import web
 
 from coordination.errors import Refused
+from coordination.http.link import BYTES
 from p2p.api.routes import archived
 from p2p.api.routes.logs import range_of
 from p2p.api.routes.trees import from_elsewhere, root_of
@@ -23,7 +24,6 @@ from p2p.api.server.context import context
 from p2p.api.server.errors import Problem
 from p2p.api.server.file_body import Piece, send
 from p2p.api.server.relay import NO_HEADERS
-from p2p.files.link import BYTES
 from p2p.files.tree import Entry, Tree, shown
 from p2p.filestore.archive import Archive
 from p2p.filestore.store import Missing, Store

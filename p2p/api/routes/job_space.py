@@ -17,6 +17,7 @@ from pydantic import Field, ValidationError
 
 from config import submitter
 from coordination.errors import Refused
+from coordination.http.link import Address, Link, LinkBroken, LinkRefused
 from coordination.jobs.job import Root, StrictModel
 from coordination.queue import commands as c
 from coordination.reads.file_usage import Target
@@ -27,7 +28,6 @@ from p2p.api.server.context import Context, answer, context
 from p2p.api.server.gather import AT_ONCE, gather
 from p2p.api.server.operation import FRESHNESS, Header, fresh, integer, operation
 from p2p.cluster.releases import voters_below
-from p2p.files.link import Address, Link, LinkBroken, LinkRefused
 from p2p.worker.job_folders import delete_attempts
 
 routes = web.RouteTableDef()

@@ -18,6 +18,7 @@ from typing import Any
 from aiohttp import web
 
 from coordination.errors import Refused
+from coordination.http.link import BYTES
 from p2p.api.responses.processes import JobPorts
 from p2p.api.routes.logs import JOB, JOB_ID, NODE, RANK
 from p2p.api.routes.processes import ONE_OF_THEM, running_attempt, told_by
@@ -26,7 +27,6 @@ from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import operation
 from p2p.api.server.relay import elsewhere, next_chunk, relay
-from p2p.files.link import BYTES
 from p2p.worker.inspection.ports import Connection, Port, listening
 
 routes = web.RouteTableDef()

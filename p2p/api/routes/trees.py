@@ -16,6 +16,7 @@ from functools import partial
 from aiohttp import web
 
 from coordination.errors import Refused
+from coordination.http.link import BYTES
 from coordination.queue.commands import SNAPSHOTS
 from p2p.api.routes import archived
 from p2p.api.server.bodies import check_query, query_int, query_text
@@ -24,7 +25,6 @@ from p2p.api.server.errors import Problem
 from p2p.api.server.file_body import Piece, send
 from p2p.api.server.relay import DIRECT, NO_HEADERS, NOT_HERE, elsewhere, relay
 from p2p.cluster.releases import voters_below
-from p2p.files.link import BYTES
 from p2p.files.parts import BadParts, Part, Parts, ranges
 from p2p.files.tree import MAX_BYTES, ROOT, BadTree, Tree, decode
 from p2p.filestore import bundles

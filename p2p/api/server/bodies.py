@@ -20,9 +20,9 @@ from pydantic import BaseModel, ValidationError
 
 from config import json_text
 from coordination.errors import InvalidInput
+from coordination.http.link import BYTES
 from coordination.jobs.validation import MAX_DEPTH, first_problem, nested_deeper
 from p2p.api.server.errors import Problem
-from p2p.files.link import BYTES
 
 MAX_REQUEST_BYTES = 16 << 20
 SMALL_BYTES = 64 << 10

@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 from aiohttp import web
 from pydantic import TypeAdapter
 
+from coordination.http.link import BYTES
 from p2p.api.responses import Problem
 from p2p.api.server.bodies import MSGPACK_TYPES
 from p2p.api.server.errors import CONTENT_TYPE
@@ -36,7 +37,6 @@ from p2p.api.server.operation import (
     operation_of,
 )
 from p2p.api.server.security import OPEN_PATHS, SAFE_METHODS, is_private
-from p2p.files.link import BYTES
 
 VERB = re.compile(r"\{verb:([a-z|]+)\}")
 PATTERN = re.compile(r"\{(\w+):[^{}]+\}")  # of a parameter that may have slashes in it

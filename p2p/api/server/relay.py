@@ -19,13 +19,13 @@ import aiohttp
 from aiohttp import web
 
 from coordination.errors import Refused
+from coordination.http.link import BYTES
 from p2p import tls
 from p2p.api.server.context import Context, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import JSON
 from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
 from p2p.cluster.transport.streams import NoTunnel, TunnelError
-from p2p.files.link import BYTES
 from p2p.ids import NodeId
 
 DIRECT = "X-P2P-Direct"  # set by a node that has looked up where the answer is

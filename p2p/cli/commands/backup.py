@@ -14,6 +14,7 @@ from typing import Annotated
 import typer
 
 from config.settings import NODE_ID
+from coordination.http.link import Links
 from coordination.wording import clock, size_of
 from p2p.backup.prune import prune
 from p2p.backup.save import NodeSource, Saver, named_trees
@@ -24,7 +25,6 @@ from p2p.cli.output import cluster as show
 from p2p.cli.output.byte_bar import counting
 from p2p.cli.output.terminal import plain
 from p2p.files.download import Unavailable
-from p2p.files.link import Links
 from p2p.filestore.archive import Archive, BadObject, Manifest
 from p2p.filestore.bucket import BucketError, open_bucket
 

@@ -14,6 +14,7 @@ from typing import Any
 import aiohttp
 import pytest
 
+from coordination.http.link import BYTES
 from coordination.leader.file_holders import FilesReport
 from p2p.api import app
 from p2p.api.routes import trees
@@ -21,7 +22,6 @@ from p2p.api.server import file_body
 from p2p.api.server.file_body import Piece
 from p2p.api.server.listener import listen
 from p2p.files.content import CHUNK_BYTES
-from p2p.files.link import BYTES
 from p2p.files.parts import Parts
 from p2p.files.scan import Scanned, scan
 from tests.support.certificates import Authority

@@ -10,8 +10,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from urllib.parse import parse_qsl
 
+from coordination.http.link import Address, address
 from p2p.files.content import CHUNK_BYTES, digest_of
-from p2p.files.link import Address, address
 from p2p.files.parts import Parts
 from p2p.files.tree import Entry, Tree, tree_of
 

@@ -12,9 +12,10 @@ from pathlib import Path
 
 import pytest
 
+from coordination.http import link
 from p2p.cli import transfers
 from p2p.cli.client import Client, CliError, Unreachable
-from p2p.files import link, staging
+from p2p.files import staging
 from p2p.files.landing import Landed, Wanted
 from p2p.files.scan import scan
 from p2p.files.sender import announcement

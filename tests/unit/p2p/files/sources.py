@@ -11,8 +11,8 @@ from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
+from coordination.http.link import Address, address
 from p2p.files.content import CHUNK_BYTES, read_fully
-from p2p.files.link import Address, address
 from p2p.files.parts import Parts, ranges
 from p2p.files.scan import scan
 from p2p.files.tree import Tree, decode

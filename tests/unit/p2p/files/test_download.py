@@ -9,9 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from p2p.files import download, link
+from coordination.http import link
+from coordination.http.link import Links
+from p2p.files import download
 from p2p.files.download import Download, Stopped, Unavailable, fetch_tree
-from p2p.files.link import Links
 from p2p.filestore.store import Incoming, Store
 from tests.support.nodes import wait_until
 from tests.support.patience import HUNG

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from coordination.http.link import LinkRefused, Links
 from p2p.files import upload as sending
-from p2p.files.link import LinkRefused, Links
 from p2p.files.scan import Scanned, scan
 from p2p.files.upload import upload
 from tests.unit.p2p.files.sources import Source, folder_of, sources

@@ -15,12 +15,12 @@ from fsspec.implementations.local import LocalFileSystem
 from config.settings import ArchiveSettings
 from coordination.alerts import AlertBook
 from coordination.events import EventBus
+from coordination.http.link import Links
 from coordination.leader.file_holders import FileHolders
 from p2p.backup.prune import prune
 from p2p.backup.save import STATE, TREE_LIST, FolderSource, Saver
 from p2p.files.content import digest_of
 from p2p.files.download import Unavailable
-from p2p.files.link import Links
 from p2p.files.scan import Scanned, scan
 from p2p.filestore.archive import CHUNKS, MANIFESTS, TREES, Archive, Manifest, chunk_key, tree_key
 from p2p.filestore.bucket import BucketError, open_bucket

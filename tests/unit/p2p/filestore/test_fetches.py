@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from coordination.http.link import Address
 from p2p.files import download
 from p2p.files.download import Pace
-from p2p.files.link import Address
 from p2p.filestore import fetches
 from p2p.filestore.fetches import Fetch, Fetches
 from p2p.filestore.store import Store

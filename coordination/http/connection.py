@@ -22,8 +22,8 @@ from typing import Any
 from config import submitter
 from config.access import DEFAULT_PORT, read_token
 from coordination.errors import InvalidInput, NodeUnreachable, Refused
+from coordination.http.link import Address
 from coordination.live import client_tls, error_of
-from p2p.files.link import Address
 
 CONNECT_SECONDS, ANSWER_SECONDS = 5.0, 30.0
 PATIENCE_SECONDS = 60.0  # a node that starts anew, or an election, takes less

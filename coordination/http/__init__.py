@@ -1,0 +1,13 @@
+"""The synchronous HTTP layer under ``p2pctl``, the Python client, the operators' API and file transfer.
+
+- `endpoint`: one node's URL, TLS settings and token header, and a single request to it.
+- `connection`: requests to a cluster, with failover, retries and idempotency keys.
+- `events` and `logs`: the two streams, resumed after a lost connection.
+- `link`: bulk transfer of files.
+
+Errors are those of `coordination.errors`. One rule governs them: once a write may have reached a node, the only error
+raised is `OutcomeUnknown`, unless the queue itself reports the outcome.
+
+The layer is here because the operators' API uses it and `coordination` cannot import `p2p`. It imports only portable
+parts of the standard library, so that ``p2pctl`` starts quickly and clients run on any operating system.
+"""
