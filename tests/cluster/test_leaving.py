@@ -50,7 +50,8 @@ def test_spot_workers_that_leave_one_after_the_other_lose_nothing(tmp_path: Path
             assert "leaving: safe to stop" in spot.log_text
             spot.destroy()
         assert home.request("POST", "/nodes/n1/uncordon")[0] == 200
-        home.wait_for(jobs["saved"], "completed")
+        record = home.wait_for(jobs["saved"], "completed")
+        assert (record["attempt"], record["failed_attempts"]) == (2, 0)
         assert [output_of(home, job, tmp_path) for job in jobs.values()] == list(jobs)
 
 
