@@ -1,4 +1,4 @@
-"""The command line of ``p2pctl fleet``: flags, help, the display of progress, and output. `orders` does the work.
+"""The ``p2pctl fleet`` commands: their options, progress display and output. `p2p.deploy.orders` does the work.
 
 The docstrings of the commands are their help texts.
 """
@@ -6,6 +6,7 @@ The docstrings of the commands are their help texts.
 from __future__ import annotations
 
 import asyncio
+import inspect
 import os
 import shlex
 import shutil
@@ -13,6 +14,8 @@ import sys
 import time
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import cached_property, wraps
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -32,16 +35,8 @@ from p2p.deploy.tunnel import Tunnel
 
 app = typer.Typer(help="Installs, starts, upgrades and stops nodes on many hosts, by ssh.")
 
-InventoryFile = Annotated[Path, typer.Option("--inventory", metavar="FILE", help="Who the hosts are.")]
-Limit = Annotated[str | None, typer.Option("--limit", metavar="HOST,HOST", help="Only these hosts.")]
-Skip = Annotated[str | None, typer.Option("--skip", metavar="HOST,HOST", help="All but these hosts.")]
-Parallel = Annotated[int, typer.Option("--parallel", metavar="N", min=1, max=256, help="So many hosts at a time.")]
-AcceptNew = Annotated[
-    bool,
-    typer.Option("--accept-new-host-keys", help="Trusts hosts that known_hosts does not know, and notes their keys."),
-]
 Wait = Annotated[
-    float, typer.Option("--wait", metavar="SECONDS", min=1, max=3_600, help="Gives a node this long to become ready.")
+    float, typer.Option("--wait", metavar="SECONDS", min=1, max=3_600, help="Time limit for a node to become ready.")
 ]
 PackageName = Annotated[
     str | None,
@@ -49,119 +44,133 @@ PackageName = Annotated[
 ]
 Wheelhouse = Annotated[
     Path | None,
-    typer.Option("--wheelhouse", metavar="DIR", help="Wheels for hosts without internet; pip asks no index then."),
+    typer.Option("--wheelhouse", metavar="DIR", help="Folder of wheels to use instead of a package index."),
 ]
 AcceptPause = Annotated[
-    bool, typer.Option("--accept-pause", help="With one voter or two: writes wait while one of them restarts.")
+    bool, typer.Option("--accept-pause", help="Proceed with one or two voters. Writes pause while one restarts.")
 ]
-Drain = Annotated[bool, typer.Option("--drain", help="Waits until the jobs there have ended; no new ones start.")]
+Drain = Annotated[bool, typer.Option("--drain", help="Start no new jobs, and wait for running jobs to finish.")]
 DrainSeconds = Annotated[
-    float, typer.Option("--drain-seconds", metavar="SECONDS", min=1, help="For no longer than this.")
+    float, typer.Option("--drain-seconds", metavar="SECONDS", min=1, help="Time limit for draining the nodes.")
 ]
-KillJobs = Annotated[bool, typer.Option("--kill-jobs", help="Ends the jobs: SIGTERM, their grace, SIGKILL.")]
+KillJobs = Annotated[
+    bool, typer.Option("--kill-jobs", help="Terminate running jobs: SIGTERM, then SIGKILL after the grace period.")
+]
+WAIT_SECONDS = 120.0
+
+
+@dataclass
+class Hosts:
+    """The hosts that a command acts on. Each field after `call` is an option that `command` adds."""
+
+    call: Call
+    file: Annotated[Path, typer.Option("--inventory", metavar="FILE", help="File that lists the hosts.")] = DEFAULT_FILE
+    limit: Annotated[str | None, typer.Option("--limit", metavar="HOST,HOST", help="Act only on these hosts.")] = None
+    skip: Annotated[str | None, typer.Option("--skip", metavar="HOST,HOST", help="Leave out these hosts.")] = None
+    parallel: Annotated[
+        int, typer.Option("--parallel", metavar="N", min=1, max=256, help="Number of hosts to act on concurrently.")
+    ] = DEFAULT_PARALLEL
+    accept_new: Annotated[
+        bool, typer.Option("--accept-new-host-keys", help="Trust and record SSH host keys that are not in known_hosts.")
+    ] = False
+
+    @cached_property
+    def inventory(self) -> Inventory:
+        return load(self.file)
+
+    def run(
+        self, work: Callable[[Fleet], Coroutine[Any, Any, Any]], *, wait: float = WAIT_SECONDS, quiet: bool = False
+    ) -> Any:
+        """Runs `work` on the chosen hosts, shows its progress, and returns its result."""
+        chosen = self.inventory.chosen(self.limit, self.skip)
+        progress = _Progress([host.name for host in chosen], silent=self.call.as_json, quiet=quiet)
+        fleet = Fleet(
+            inventory=self.inventory,
+            chosen=chosen,
+            say=progress.say,
+            parallel=self.parallel,
+            wait_seconds=wait,
+            accept_new=self.accept_new,
+        )
+        with progress.shown():
+            return asyncio.run(work(fleet))
+
+
+def command(*, without: tuple[str, ...] = (), **options: Any) -> Callable[[Callable[..., Answer | None]], Any]:
+    """Registers a function whose first parameter is `Hosts`, with the options of `Hosts` except those in `without`."""
+    call, *shared = (p for p in inspect.signature(Hosts, eval_str=True).parameters.values() if p.name not in without)
+
+    def add(function: Callable[..., Answer | None]) -> Any:
+        @wraps(function)
+        def run(call: Call, **values: Any) -> Answer | None:
+            return function(Hosts(call, **{p.name: values.pop(p.name) for p in shared}), **values)
+
+        _, *own = inspect.signature(function, eval_str=True).parameters.values()
+        run.__signature__ = inspect.Signature([call, *own, *shared])  # type: ignore[attr-defined]
+        return order(app, function.__name__, remote=False, **options)(run)
+
+    return add
 
 
 @app.callback()
 def fleet() -> None:
-    """Installs, starts, upgrades and stops nodes on many hosts, by ssh.
+    """Install, start, upgrade and stop nodes on many hosts over SSH.
 
-    The hosts are in config/hosts.yaml (config/hosts.example.yaml explains every key); docs/how-to/fleet.md goes from
-    five rented boxes to a cluster. Nothing is changed unless all chosen hosts can be reached.
+    The hosts are listed in config/hosts.yaml, and config/hosts.example.yaml explains every key. docs/how-to/fleet.md
+    shows how to set up a cluster. Nothing is changed unless all chosen hosts are reachable.
     """
 
 
-@order(app, "up", remote=False)
-def up(
-    call: Call,
-    inventory: InventoryFile = DEFAULT_FILE,
-    limit: Limit = None,
-    skip: Skip = None,
-    parallel: Parallel = DEFAULT_PARALLEL,
-    package_: PackageName = None,
-    wheelhouse: Wheelhouse = None,
-    wait: Wait = 120.0,
-    accept_new: AcceptNew = False,
-) -> Answer:
-    """Makes a cluster of the hosts: installs, writes settings and token, starts. Again: changes what differs, no more.
+@command()
+def up(hosts: Hosts, package_: PackageName = None, wheelhouse: Wheelhouse = None, wait: Wait = WAIT_SECONDS) -> Answer:
+    """Create a cluster: install the package, write the settings and token, and start the nodes. Safe to repeat.
 
-    A node that runs is not restarted; what would need it is said.
+    Running nodes are not restarted. Changes that need a restart are reported.
     """
-    hosts = load(inventory)
-    what = package.find(package_)
-    result = _carry_out(
-        call, hosts, (limit, skip), parallel, wait, accept_new, lambda f: orders.up(f, what, wheelhouse)
-    )
+    inventory, what = hosts.inventory, package.find(package_)
+    result = hosts.run(lambda fleet: orders.up(fleet, what, wheelhouse), wait=wait)
     lines = [f"{name}: {', '.join(did)}" for name, did in sorted(result["hosts"].items()) if did]
     if not result["changed"] and not result["notes"]:
         lines.append("nothing to do: every host is as it should be")
     lines += result["notes"]
-    return Answer(result, [*lines, _table(result), *show.fault_tolerance(result), *_next_steps(hosts)])
+    return Answer(result, [*lines, _table(result), *show.fault_tolerance(result), *_next_steps(inventory)])
 
 
-@order(app, "status", remote=False)
-def status(
-    call: Call,
-    inventory: InventoryFile = DEFAULT_FILE,
-    limit: Limit = None,
-    skip: Skip = None,
-    parallel: Parallel = DEFAULT_PARALLEL,
-    accept_new: AcceptNew = False,
-) -> Answer:
-    """Shows the hosts and their nodes, those that cannot be reached too. Ends with 1 unless every node is ready."""
-    result = _carry_out(call, load(inventory), (limit, skip), parallel, 120.0, accept_new, orders.status)
+@command()
+def status(hosts: Hosts) -> Answer:
+    """Show the hosts and their nodes, including unreachable hosts. Exits with 1 unless every node is ready."""
+    result = hosts.run(orders.status)
     well = all(row.get("ready") for row in result["nodes"])
     failed = [row for row in result["nodes"] if row["ssh"] != "ok"]
     reasons = [*(row["ssh"] for row in failed), *dict.fromkeys(f"  {row['hint']}" for row in failed if row["hint"])]
-    leads = f"{result['leader']} leads" if result["leader"] else "no leader that all agree on"
+    leads = f"{result['leader']} leads" if result["leader"] else "the nodes do not agree on a leader"
     return Answer(result, [_table(result), *reasons, leads, *show.fault_tolerance(result)], 0 if well else 1)
 
 
-@order(app, "restart", remote=False)
-def restart(
-    call: Call,
-    inventory: InventoryFile = DEFAULT_FILE,
-    limit: Limit = None,
-    skip: Skip = None,
-    parallel: Parallel = DEFAULT_PARALLEL,
-    wait: Wait = 120.0,
-    accept_pause: AcceptPause = False,
-    accept_new: AcceptNew = False,
-) -> Answer:
-    """Restarts one node after the other, the leader last, with the settings of the inventory. Jobs run on.
+@command()
+def restart(hosts: Hosts, wait: Wait = WAIT_SECONDS, accept_pause: AcceptPause = False) -> Answer:
+    """Restart the nodes one at a time, the leader last, with the inventory's settings. Jobs keep running.
 
-    Stops at the first node that does not come back, and never takes a majority of the voters away.
+    The command stops at the first node that does not come back, and never takes down a majority of the voters.
     """
-
-    def run(fleet: Fleet) -> Coroutine[Any, Any, JsonObject]:
-        return orders.restart(fleet, accept_pause=accept_pause)
-
-    result = _carry_out(call, load(inventory), (limit, skip), parallel, wait, accept_new, run)
+    result = hosts.run(lambda fleet: orders.restart(fleet, accept_pause=accept_pause), wait=wait)
     return Answer(result, [f"restarted: {', '.join(result['done'])}", _table(result)])
 
 
-@order(app, "upgrade", remote=False)
+@command()
 def upgrade(
-    call: Call,
-    inventory: InventoryFile = DEFAULT_FILE,
-    limit: Limit = None,
-    skip: Skip = None,
-    parallel: Parallel = DEFAULT_PARALLEL,
+    hosts: Hosts,
     package_: PackageName = None,
     wheelhouse: Wheelhouse = None,
-    wait: Wait = 120.0,
+    wait: Wait = WAIT_SECONDS,
     accept_pause: AcceptPause = False,
-    accept_new: AcceptNew = False,
 ) -> Answer:
-    """Installs another release everywhere, then restarts one node after the other, the leader last. Jobs run on.
+    """Install another release, then restart the nodes one at a time, the leader last. Jobs keep running.
 
-    A node that does not come back gets the release back that it had, and the order ends there.
+    If a node does not come back, it is rolled back to its previous release and the upgrade stops.
     """
     what = package.find(package_)
-
-    def run(fleet: Fleet) -> Coroutine[Any, Any, JsonObject]:
-        return orders.upgrade(fleet, what, wheelhouse, accept_pause=accept_pause)
-
-    result = _carry_out(call, load(inventory), (limit, skip), parallel, wait, accept_new, run)
+    result = hosts.run(lambda fleet: orders.upgrade(fleet, what, wheelhouse, accept_pause=accept_pause), wait=wait)
     done = (
         f"upgraded to {result['release']}: {', '.join(result['done'])}"
         if result["done"]
@@ -170,58 +179,39 @@ def upgrade(
     return Answer(result, [done, _table(result)])
 
 
-@order(app, "down", remote=False)
+@command()
 def down(
-    call: Call,
-    inventory: InventoryFile = DEFAULT_FILE,
-    limit: Limit = None,
-    skip: Skip = None,
-    parallel: Parallel = DEFAULT_PARALLEL,
+    hosts: Hosts,
     drain: Drain = False,
     drain_seconds: DrainSeconds = 86_400.0,
     kill_jobs: KillJobs = False,
     keep_jobs: Annotated[
-        bool,
-        typer.Option("--keep-jobs", help="Leaves the jobs running without their nodes, for `up` to take up again."),
+        bool, typer.Option("--keep-jobs", help="Leave the jobs running. The nodes adopt them again after `up`.")
     ] = False,
     accept_pause: Annotated[
-        bool, typer.Option("--accept-pause", help="Also if too few voters are left to write anything.")
+        bool, typer.Option("--accept-pause", help="Proceed even if the remaining voters have no quorum.")
     ] = False,
-    accept_new: AcceptNew = False,
 ) -> Answer:
-    """Stops the nodes, and that they start at boot. Data, queue and releases stay; `up` goes on from there."""
+    """Stop the nodes and disable their start at boot. Data, the queue and releases are kept for the next `up`."""
     if keep_jobs and (drain or kill_jobs):
         raise Usage(f"--keep-jobs and {'--drain' if drain else '--kill-jobs'} exclude each other", "give one of them")
-
-    def run(fleet: Fleet) -> Coroutine[Any, Any, JsonObject]:
-        return orders.down(
-            fleet,
-            drain=drain,
-            kill_jobs=kill_jobs,
-            keep_jobs=keep_jobs,
-            accept_pause=accept_pause,
-            drain_seconds=drain_seconds,
-        )
-
-    result = _carry_out(call, load(inventory), (limit, skip), parallel, 120.0, accept_new, run)
+    jobs = {"drain": drain, "kill_jobs": kill_jobs, "keep_jobs": keep_jobs}
+    result = hosts.run(lambda fleet: orders.down(fleet, **jobs, accept_pause=accept_pause, drain_seconds=drain_seconds))
     left = result["jobs_running"]
-    jobs = [f"{left} jobs run on without their nodes: p2pctl fleet up takes them up again"] if left else []
-    return Answer(result, [f"stopped: {', '.join(result['stopped']) or 'none was running'}", *jobs])
+    notes = [f"{left} jobs run on without their nodes: p2pctl fleet up takes them up again"] if left else []
+    return Answer(result, [f"stopped: {', '.join(result['stopped']) or 'none was running'}", *notes])
 
 
-@order(app, "remove", remote=False)
+@command(without=("limit", "skip"))
 def remove(
-    call: Call,
-    hosts: Annotated[str, typer.Argument(metavar="HOST,HOST", help="Who leaves.")],
-    inventory: InventoryFile = DEFAULT_FILE,
-    parallel: Parallel = DEFAULT_PARALLEL,
+    hosts: Hosts,
+    names: Annotated[str, typer.Argument(metavar="HOST,HOST", help="Hosts to remove.")],
     drain: Drain = False,
     drain_seconds: DrainSeconds = 86_400.0,
     kill_jobs: KillJobs = False,
     force: Annotated[
         bool, typer.Option("--force", help="Stop the nodes even if the hand-over fails or times out. May lose data.")
     ] = False,
-    accept_new: AcceptNew = False,
 ) -> Answer:
     """Remove hosts from the cluster permanently, including hosts that are already gone.
 
@@ -229,13 +219,11 @@ def remove(
     become so, nothing is stopped. For a host that is gone, the output names what was lost. Delete the hosts' lines in
     the inventory afterwards.
     """
-    known = load(inventory)
-    leaving = frozenset(host.name for host in known.chosen(hosts))
-
-    def run(fleet: Fleet) -> Coroutine[Any, Any, JsonObject]:
-        return orders.remove(fleet, leaving, drain=drain, kill_jobs=kill_jobs, drain_seconds=drain_seconds, force=force)
-
-    result = _carry_out(call, known, (None, None), parallel, 120.0, accept_new, run)
+    known = hosts.inventory
+    leaving = frozenset(host.name for host in known.chosen(names))
+    result = hosts.run(
+        lambda f: orders.remove(f, leaving, drain=drain, kill_jobs=kill_jobs, drain_seconds=drain_seconds, force=force)
+    )
     where = ", ".join(f"{name} (line {known.lines[name]})" for name in result["removed"])
     voters = f"voters: {', '.join(result['voters'])}"
     out = f"out of the cluster: {', '.join(result['removed'])}"
@@ -245,109 +233,60 @@ def remove(
     return Answer(result, [out, *warnings, *losses, f"now take out of {known.path}: {where}", voters])
 
 
-@order(app, "run", remote=False, context_settings={"ignore_unknown_options": True})
+@command(context_settings={"ignore_unknown_options": True})
 def run(
-    call: Call,
-    command: Annotated[list[str], typer.Argument(metavar="CMD…", help="Behind --; for the shell if it is one word.")],
-    inventory: InventoryFile = DEFAULT_FILE,
-    limit: Limit = None,
-    skip: Skip = None,
-    parallel: Parallel = DEFAULT_PARALLEL,
-    seconds: Annotated[float, typer.Option("--seconds", min=1, help="For no longer than this.")] = 600.0,
-    accept_new: AcceptNew = False,
+    hosts: Hosts,
+    command: Annotated[
+        list[str], typer.Argument(metavar="CMD…", help="Command to run, after --. A single word is run by the shell.")
+    ],
+    seconds: Annotated[float, typer.Option("--seconds", min=1, help="Time limit for the command.")] = 600.0,
 ) -> Answer:
-    """Runs a command on every host, its output with the host's name before each line. Ends with 1 if any failed."""
+    """Run a command on every host, and prefix each output line with the host's name. Exits with 1 if any run fails."""
     shell_command = command[0] if len(command) == 1 else shlex.join(command)
     lines: list[tuple[str, str]] = []
-    hosts = load(inventory)
-    width = max(len(host.name) for host in hosts.chosen(limit, skip))
+    width = max(len(host.name) for host in hosts.inventory.chosen(hosts.limit, hosts.skip))
 
     def on_line(name: str, text: str) -> None:
-        if call.as_json:
+        if hosts.call.as_json:
             lines.append((name, text))
         else:
             terminal.out(f"{name.ljust(width)}  {terminal.plain(text)}")
 
-    def each(fleet: Fleet) -> Coroutine[Any, Any, JsonObject]:
-        return orders.run(fleet, shell_command, seconds, on_line)
-
-    result = _carry_out(call, hosts, (limit, skip), parallel, 120.0, accept_new, each, quiet=True)
-    if call.as_json:
+    result = hosts.run(lambda fleet: orders.run(fleet, shell_command, seconds, on_line), quiet=True)
+    if hosts.call.as_json:
         result["output"] = [{"host": name, "line": text} for name, text in lines]
     bad = [f"{name.ljust(width)}  exit code {code}" for name, code in sorted(result["exit_codes"].items()) if code]
     return Answer(result, [*bad, *result["failed"].values()], 1 if bad or result["failed"] else 0)
 
 
-@order(app, "logs", remote=False)
+@command()
 def logs(
-    call: Call,
-    inventory: InventoryFile = DEFAULT_FILE,
-    limit: Limit = None,
-    skip: Skip = None,
-    parallel: Parallel = DEFAULT_PARALLEL,
-    lines: Annotated[int, typer.Option("--lines", "-n", min=1, max=5_000, help="The last so many.")] = 20,
-    accept_new: AcceptNew = False,
+    hosts: Hosts,
+    lines: Annotated[int, typer.Option("--lines", "-n", min=1, max=5_000, help="Number of lines per node.")] = 20,
 ) -> Answer:
-    """Shows the end of each node's log: systemd's journal, or logs/p2p.log."""
-    result = _carry_out(
-        call, load(inventory), (limit, skip), parallel, 120.0, accept_new, lambda f: orders.log(f, lines)
-    )
+    """Show the end of each node's log, from the systemd journal or logs/p2p.log."""
+    result = hosts.run(lambda fleet: orders.log(fleet, lines))
     shown = [
         f"{name}  {terminal.plain(line)}" for name, text in sorted(result["logs"].items()) for line in text.splitlines()
     ]
     return Answer(result, [*shown, *result["failed"].values()], 1 if result["failed"] else 0)
 
 
-@order(app, "tunnel", remote=False)
+@command()
 def tunnel(
-    call: Call,
-    inventory: InventoryFile = DEFAULT_FILE,
-    limit: Limit = None,
-    skip: Skip = None,
-    parallel: Parallel = DEFAULT_PARALLEL,
-    port: Annotated[int, typer.Option("--port", min=0, max=65_535, help="On this machine; 0: any free one.")] = 8770,
-    accept_new: AcceptNew = False,
-) -> Answer | None:
-    """Forwards a port on 127.0.0.1 to a node, for curl, p2pctl and the dashboard, until Ctrl-C.
+    hosts: Hosts,
+    port: Annotated[int, typer.Option("--port", min=0, max=65_535, help="Local port; 0 picks a free one.")] = 8770,
+) -> None:
+    """Forward a port on 127.0.0.1 to a node, for curl, p2pctl and the dashboard, until Ctrl-C.
 
     If the host or its node fails, the tunnel moves to another of the chosen hosts and keeps the local port.
     """
-    hosts = load(inventory)
-    _carry_out(call, hosts, (limit, skip), parallel, 120.0, accept_new, lambda f: Tunnel(f).run(port), quiet=True)
-    return None
-
-
-# -- running an order, and its output --------------------------------------------------------------------------------
-
-
-def _carry_out(
-    call: Call,
-    inventory: Inventory,
-    which: tuple[str | None, str | None],
-    parallel: int,
-    wait: float,
-    accept_new: bool,
-    run: Callable[[Fleet], Coroutine[Any, Any, Any]],
-    *,
-    quiet: bool = False,
-) -> Any:
-    chosen = inventory.chosen(*which)
-    progress = _Progress([host.name for host in chosen], silent=call.as_json, quiet=quiet)
-    fleet = Fleet(
-        inventory=inventory,
-        chosen=chosen,
-        say=progress.say,
-        parallel=parallel,
-        wait_seconds=wait,
-        accept_new=accept_new,
-    )
-    with progress.shown():
-        return asyncio.run(run(fleet))
+    hosts.run(lambda fleet: Tunnel(fleet).run(port), quiet=True)
 
 
 class _Progress:
-    """Shows on stderr what happens on the hosts; stdout is for the result. A terminal has one line for each host, with
-    what is done there and for how long. These lines disappear if all goes well. Elsewhere each event is a line."""
+    """Shows progress on stderr, leaving stdout for the result. A terminal gets one line per host, with the current step
+    and its duration; these lines disappear on success. Other outputs get one line per event."""
 
     def __init__(self, hosts: list[str], *, silent: bool, quiet: bool) -> None:
         self._silent, self._quiet, self._began = silent, quiet, time.monotonic()
@@ -380,7 +319,7 @@ class _Progress:
             try:
                 yield
             except BaseException:
-                self._live.transient = False  # how far each had come is part of what went wrong
+                self._live.transient = False  # the last step of each host helps to explain the error
                 raise
 
     def _lines(self) -> Any:
