@@ -26,7 +26,6 @@ from p2p.api.routes import (
     jobs,
     logs,
     node,
-    old_trees,
     outputs,
     peer,
     ports,
@@ -134,7 +133,7 @@ def routes() -> list[web.RouteDef]:
     parts = (
         node, history, gpus, gpu_times, events, jobs, curves, reports, logs, processes, ports, stacks, outputs, files,
         retention,
-        worker, queue, alerts, schedules, admin, backup, disk, description, trees, old_trees, downloads, peer,
+        worker, queue, alerts, schedules, admin, backup, disk, description, trees, downloads, peer,
         job_space, dashboard,
     )  # fmt: skip
     return [route for part in parts for route in part.routes if isinstance(route, web.RouteDef)]

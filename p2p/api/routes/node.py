@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from collections.abc import Mapping
+from typing import Annotated, Any
 
 from aiohttp import web
 from pydantic import Field
@@ -10,11 +11,11 @@ from pydantic import Field
 from coordination.errors import InvalidInput
 from coordination.health import from_a_copy
 from coordination.jobs.job import Number, StrictModel, Text
-from coordination.leader.departures import FOR_REMOVAL
+from coordination.leader.departures import FOR_REMOVAL, Remaining
+from coordination.queue.commands import KEEPING
 from p2p.api.responses.node import BriefStatus, Health, Index, Mark, Nodes, Ready, ShuttingDown, Status
-from p2p.api.routes.departures import with_departure
 from p2p.api.routes.queue import Nothing
-from p2p.api.server.context import answer, context
+from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import (
     FRESHNESS,
@@ -26,12 +27,14 @@ from p2p.api.server.operation import (
     operation,
     operation_of,
 )
+from p2p.cluster.releases import is_below
 
 routes = web.RouteTableDef()
 
 NODE = {"id": ("the node's id", {"type": "string", "minLength": 1})}
 BRIEF = flag("brief", "1: without the peers, the loops and the queue")
 METRICS = DeclaredAnswer(media=TEXT, about="Prometheus text, version 0.0.4; OpenMetrics if Accept asks for it")
+RESTART_SECONDS = 30.0  # a node that has been down for longer is not just restarting
 
 
 @routes.get("/")
@@ -169,3 +172,28 @@ async def shutdown(request: web.Request, body: Nothing) -> web.Response:
     """Stops this node cleanly; its jobs go on under the runner."""
     context(request).shut_down()
     return answer(request, {"shutting_down": True})
+
+
+def with_departure(context: Context, node: str, row: Mapping[str, Any]) -> dict[str, Any]:
+    """Adds the field ``departure`` to a node's record and marks: whether a leaving node is safe to stop."""
+    is_up = row.get("state") in ("alive", "suspect")
+    is_removed = row.get("draining") and (row.get("mark_reason") or "").startswith(FOR_REMOVAL)
+    if not is_removed and not (is_up and row.get("leaving")):
+        return {**row, "departure": None}
+    remaining = _remaining(context, node, is_up=is_up, silent_seconds=row.get("last_seen_age"))
+    return {**row, "leaving": True, "departure": remaining.as_json()}
+
+
+def _remaining(context: Context, node: str, *, is_up: bool, silent_seconds: float | None) -> Remaining:
+    if not context.dispatcher.leads:
+        return Remaining(("the leader does not respond",))
+    maintenance = context.dispatcher.maintenance
+    report = maintenance.departures.of(node, maintenance.removal_ms(node), fresh=is_up)
+    if report is not None and (is_up or not report.reasons):
+        return report
+    if not is_up:
+        blocked = silent_seconds is None or silent_seconds >= RESTART_SECONDS
+        return Remaining(("the node is not running, so it cannot hand anything over",), blocked)
+    if is_below(context.cluster, node, KEEPING):
+        return Remaining(("the node runs an older release, which cannot hand over its files; upgrade it",), True)
+    return Remaining(("the node has not reported yet",))

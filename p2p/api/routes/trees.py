@@ -351,3 +351,10 @@ async def from_elsewhere(
     absence = None if DIRECT in request.headers else await node_context.files.absence(root)
     detail = absence.about(root) if absence else f"no node that can be reached has the files {root[:12]}"
     raise Problem(404, detail, field="root", headers={NOT_HERE: "1"})
+
+
+@routes.post("/trees/{root}/drop")
+async def drop(request: web.Request) -> web.Response:
+    """Has this node delete its copy now, unless a name or a job needs it: ``{"dropped"}``."""
+    check_query(request)
+    return answer(request, {"dropped": await context(request).files.old.drop(root_of(request))})

@@ -6,8 +6,7 @@ event loop, with loss and cuts). Both pass tests/conformance/test_transport.py. 
 - `frames`, `hello`, `outbox`: the wire format, the identity of each side, the queue (no I/O).
 - `link_table`: which link carries which messages, and whether a node is connected (no I/O).
 - `link`: one open socket, from hello to its end. `dialer`: when to dial, and when to dial again.
-- `handshake`: how a connection becomes a link (`greeting`: its frames; `duplicate_ids`: whether two processes are one
-  voter).
+- `handshake`: how a connection becomes a link (`greeting`: its frames), and the check for copies of a voter.
 - `links`: all links of a node. `tunnel`: HTTP to a node that cannot be dialled, over a link that it holds open
   (`streams`: one request and its answer; `headers`: which of their headers are passed on).
 

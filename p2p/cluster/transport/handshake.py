@@ -1,6 +1,6 @@
 """The handshake that makes a connection a link: each side sends a hello, and either side may refuse with a reason.
 
-The rules are in `hello` and `duplicate_ids`. `links` and `dialer` decide which links there are and when to dial. The
+The rules are in `hello` and `ensure_only_one`. `links` and `dialer` decide which links there are and when to dial. The
 token is sent to every node that is dialled, and is never logged.
 """
 
@@ -22,7 +22,6 @@ from yarl import URL
 
 from p2p.cluster.transport import MAX_FRAME_BYTES
 from p2p.cluster.transport.dialer import Timing, race
-from p2p.cluster.transport.duplicate_ids import ensure_only_one
 from p2p.cluster.transport.greeting import answers_ping, close, receive_hello
 from p2p.cluster.transport.hello import (
     DONE,
@@ -225,3 +224,28 @@ def _tuned_socket(address: Any) -> socket.socket:
     connection = socket.socket(family, kind, protocol)
     tune(connection)
     return connection
+
+
+async def ensure_only_one(
+    peer: Hello,
+    *,
+    rivals: Callable[[], list[Link]],
+    is_alive: Callable[[], Awaitable[bool]],
+    displace: Callable[[Link], None],
+    proof_seconds: float,
+) -> None:
+    """Returns when no link of another process of the peer is left. `rivals` lists those links, `displace` removes one,
+    and `is_alive` pings the new process. Nothing is awaited after the last check. Raises HelloRefused (another process
+    is alive) or ConnectionResetError (the new one has gone).
+
+    A voter that sends a new boot id while its old links are open was either restarted or copied. Only a ping that is
+    answered *after* the hello proves that a second process is alive: earlier messages may have waited in this node's
+    buffers while their senders died."""
+    while standing := rivals():
+        proofs = await asyncio.gather(*(rival.alive(proof_seconds) for rival in standing))
+        if any(proofs):
+            if not await is_alive():
+                raise ConnectionResetError("it was gone before it could be let in")
+            raise HelloRefused("clone", f"{peer.sender} is here already and lives: one is a copy")
+        for rival in standing:
+            displace(rival)

@@ -2,7 +2,7 @@
 peer.
 
 Addresses are reused and disks are emptied. If the two sides did not name each other at every connection, an answer
-could count for a voter that no longer exists. The checks here need only the two hellos; `duplicate_ids` checks whether
+could count for a voter that no longer exists. The checks here need only the two hellos; `handshake` checks whether
 a voter is there twice.
 """
 

@@ -7,7 +7,7 @@ whatever the network does, but does not care who wins. The two are combined like
     bully algorithm            here                                             who decides
     ELECTION                   PreVote, sent by the voter whose turn it is      rank.py: when to stand
     ANSWER ("I am higher")     PreVoteReply(granted=False, reason="higher")     core.py: may delay a pre-vote, once
-    COORDINATOR                the first Append of the new term                 the votes (ballot.py), by majority
+    COORDINATOR                the first Append of the new term                 the votes (`Ballot`), by majority
 
 ::
 
@@ -21,6 +21,6 @@ Invariants: one vote a term, durable before it is sent; no vote for a candidate 
 priority; no vote inside a live leader's lease unless that leader asked for the election; priority can only delay. What
 each of them prevents: docs/internals/consensus.md.
 
-`core.py` decides; `ballot.py` counts votes; `rank.py` has the order in which voters stand, and the timers. The term and
+`core.py` decides and counts votes; `rank.py` has the order in which voters stand, and the timers. The term and
 the persisted vote belong to `p2p.raft.replica`.
 """

@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from p2p.ids import Term, VoterId
-from p2p.raft.election.ballot import Ballot
 from p2p.raft.election.rank import Timers, order, rank
 from p2p.raft.messages import PreVote
+from p2p.raft.quorum import majority
 
 REMEMBERED_CHANGES = 16
 MOST_ROUNDS = 64  # beyond it the pause between two rounds grows no more
@@ -154,3 +154,31 @@ class ElectionCore:
 
     def since_change(self, now: float) -> float:
         return now - self._changes[-1] if self._changes else float("inf")
+
+
+class Ballot:
+    """One round of votes for a candidate of `term`; `real` is false for a pre-vote. Only the voters that were asked
+    count, each once."""
+
+    def __init__(self, term: Term, voters: Sequence[VoterId], *, real: bool) -> None:
+        self.term, self.voters, self.real = term, tuple(voters), real
+        self.granted: set[VoterId] = set()
+        self.refused: dict[VoterId, str] = {}
+
+    def count(self, voter: VoterId, granted: bool, reason: str = "") -> None:
+        if voter not in self.voters:
+            return
+        if granted:
+            self.granted.add(voter)
+            self.refused.pop(voter, None)
+        elif voter not in self.granted:
+            self.refused[voter] = reason
+
+    @property
+    def won(self) -> bool:
+        return len(self.granted) >= majority(len(self.voters))
+
+    @property
+    def lost(self) -> bool:
+        """Whether no majority is possible, even if all that have not answered granted."""
+        return len(self.voters) - len(self.refused) < majority(len(self.voters))
