@@ -50,6 +50,7 @@ nav:
       - HTTP API: reference/http-api.md
       - Settings: reference/settings.md
       - Events: reference/events.md
+      - Alerts: reference/alerts.md
       - Glossary: glossary.md
       - Benchmarks: benchmarks.md
       - Compared with others: comparison.md

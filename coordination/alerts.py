@@ -27,6 +27,7 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 from coordination import live
+from coordination.alert_catalogue import SEVERITIES, SHARED, AlertName, entry_of
 from coordination.answers import Answer
 from coordination.errors import InvalidInput
 from coordination.events import Event, EventBus
@@ -35,11 +36,6 @@ from coordination.troubles import rank
 
 log = logging.getLogger(__name__)
 
-SEVERITIES = ("info", "warning", "critical")
-# Sources whose alerts belong to the leader, whichever node that is.
-SHARED = frozenset(
-    {"queue", "cordon", "node", "members", "other_code", "work", "files", "archive", "retention", "pruning", "operator"}
-)
 MAX_MESSAGE = 2_000
 FLAPPING_SECONDS = 3_600.0  # an alert that was raised before within this time is cleared more slowly
 LONGEST_CALM_SECONDS = 1_800.0
@@ -111,35 +107,36 @@ class AlertBook:
 
     # -- what stands --------------------------------------------------------------------------------------------------
 
+    def update(self, name: AlertName, message: str, now_ms: int, *, severity: str | None = None) -> None:
+        """Raises an alert of the catalogue, or clears it immediately if `message` is empty."""
+        entry = entry_of(name)
+        assert entry is not None, f"{name} is not in the alert catalogue"
+        if not message:
+            self.clear_alert(name, now_ms)
+            return
+        with self._lock:
+            active = self._standing.get(name)
+        age, limit = now_ms / 1000 - active.since if active else 0.0, entry.escalates_after_seconds
+        level = SEVERITIES.index(severity or entry.severity) + (limit is not None and age >= limit)
+        self.raise_alert(name, message, now_ms, severity=SEVERITIES[level], source=entry.source)
+
     def reconcile(
-        self,
-        source: str,
-        breaches: Mapping[str, str],
-        now_ms: int,
-        *,
-        severity: str = "warning",
-        worse_after_seconds: float = float("inf"),
+        self, source: str, breaches: Mapping[AlertName, str], now_ms: int, *, severity: str | None = None
     ) -> None:
-        """Makes `breaches` (name -> message) the standing alerts of `source`, and publishes each change. An alert whose
-        condition is over is cleared once that has lasted for a while (see the module's docstring). One that has stood
-        for `worse_after_seconds` is a degree worse than `severity`."""
+        """Makes `breaches` (name -> message) the active alerts of `source`. Its other alerts are cleared after the
+        delay that the module's docstring describes. `severity` overrides that of the catalogue."""
         for name, message in breaches.items():
-            with self._lock:
-                standing = self._standing.get(name)
-            lasts = standing is not None and now_ms / 1000 - standing.since >= worse_after_seconds
-            severe = SEVERITIES[SEVERITIES.index(severity) + 1] if lasts else severity
-            self.raise_alert(name, message, now_ms, severity=severe, source=source)
+            self.update(name, message, now_ms, severity=severity)
         with self._lock:
             known = [name for name, alert in self._standing.items() if alert.source == source]
             over = [name for name in known if name not in breaches and self._may_clear(name)]
-        for name in over:
-            self.clear_alert(name, now_ms)
+        for finished in over:
+            self.clear_alert(finished, now_ms)
 
     def raise_alert(
         self, name: str, message: str, now_ms: int, *, severity: str = "warning", source: str = "operator"
     ) -> bool:
-        """Raises an alert unless it stands already. Returns whether that was published: the alert is new, or worse than
-        it was."""
+        """Raises an operator's alert; nodes use `update`. Returns whether it is new or has become more severe."""
         with self._lock:
             self._over_since.pop(name, None)
             standing = self._standing.get(name)

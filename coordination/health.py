@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from config.settings import HealthSettings
+from coordination import alert_catalogue as alerts
 from coordination.wording import count, span
 
 
@@ -40,7 +41,7 @@ class QueueFigures:
 class HealthVerdict:
     """The result of `judge`. `breaches` maps the name of each alert that should stand to its message."""
 
-    breaches: dict[str, str] = field(default_factory=dict)
+    breaches: dict[alerts.AlertName, str] = field(default_factory=dict)
 
     @property
     def is_healthy(self) -> bool:
@@ -66,14 +67,13 @@ class HealthVerdict:
         }
 
 
-NODE_DEAD = "node_dead:"  # the alert of a dead node is called this and the node's id
 NEWS_SECONDS = 3600.0  # for how long a dead node counts as a breach
 MAX_DEAD_NAMED = 5
 
 
-def with_dead_nodes(health: dict[str, Any], alerts: Iterable[Mapping[str, Any]], now: float) -> dict[str, Any]:
-    """Adds the dead nodes to a verdict (as JSON); `alerts` are those that stand. `now` is unix seconds."""
-    dead = [alert for alert in alerts if str(alert["alert"]).startswith(NODE_DEAD) and not alert.get("over")]
+def with_dead_nodes(health: dict[str, Any], active: Iterable[Mapping[str, Any]], now: float) -> dict[str, Any]:
+    """Adds the dead nodes to a verdict (as JSON); `active` are the active alerts. `now` is unix seconds."""
+    dead = [row for row in active if str(row["alert"]).startswith(alerts.NODE_DEAD.name) and not row.get("over")]
     if not dead:
         return health
     messages = {str(alert["alert"]): str(alert["message"]).partition(". ")[0] for alert in dead}
@@ -100,35 +100,39 @@ def from_a_copy(health: dict[str, Any], age: float | None) -> dict[str, Any]:
         return health
     reason = "no leader answers; " + ("how the queue is, is not known" if age is None else f"this was {age:.0f} s ago")
     message = reason if health["is_healthy"] else f"{reason}: {health['message']}"
-    details = {**health["details"], "breaches": {"no_leader": reason, **health["details"]["breaches"]}}
+    details = {**health["details"], "breaches": {alerts.NO_LEADER.name: reason, **health["details"]["breaches"]}}
     return {"is_healthy": False, "message": message, "details": details}
 
 
 def judge(figures: QueueFigures, limits: HealthSettings, standing: Set[str] = frozenset()) -> HealthVerdict:
     """Finds every threshold that is crossed. `standing`: the names of the queue's alerts that stand already."""
-    breaches: dict[str, str] = {}
+    breaches: dict[alerts.AlertName, str] = {}
     deep_for = figures.depth_over_for
     if figures.pending > limits.queue_depth and deep_for >= limits.queue_depth_seconds:
-        breaches["queue_depth"] = (
+        breaches[alerts.QUEUE_DEPTH.name] = (
             f"{figures.pending} jobs pending, over {limits.queue_depth} for {span(deep_for)}: {_pace(figures)}"
         )
-    elif figures.pending > limits.queue_depth and "queue_depth" in standing:
-        breaches["queue_depth"] = f"{figures.pending} jobs pending, still over {limits.queue_depth}: {_pace(figures)}"
+    elif figures.pending > limits.queue_depth and alerts.QUEUE_DEPTH.name in standing:
+        breaches[alerts.QUEUE_DEPTH.name] = (
+            f"{figures.pending} jobs pending, still over {limits.queue_depth}: {_pace(figures)}"
+        )
     if figures.stuck > limits.stuck_jobs:
-        breaches["stuck_jobs"] = (
+        breaches[alerts.STUCK_JOBS.name] = (
             f"{figures.stuck} jobs without a sign of life, more than {limits.stuck_jobs}: p2pctl stuck"
         )
-    elif "stuck_jobs" in standing and not _can_judge_stuck_jobs(figures, limits):
-        breaches["stuck_jobs"] = f"more than {limits.stuck_jobs} jobs were without a sign of life under the last leader"
+    elif alerts.STUCK_JOBS.name in standing and not _can_judge_stuck_jobs(figures, limits):
+        breaches[alerts.STUCK_JOBS.name] = (
+            f"more than {limits.stuck_jobs} jobs were without a sign of life under the last leader"
+        )
     finished = figures.completed_hour + figures.failed_hour
     if finished >= limits.failure_rate_least and figures.failed_hour / finished > limits.failure_rate:
-        breaches["failure_rate"] = f"{figures.failed_hour} of {finished} jobs failed in the last hour"
-    stood = "time_since_completion" in standing
+        breaches[alerts.FAILURE_RATE.name] = f"{figures.failed_hour} of {finished} jobs failed in the last hour"
+    stood = alerts.TIME_SINCE_COMPLETION.name in standing
     idle = _idle_for(figures, stood)
     if figures.pending and idle > limits.idle_seconds:
-        breaches["time_since_completion"] = f"work is pending and nothing completed for {idle / 60:.0f} min"
+        breaches[alerts.TIME_SINCE_COMPLETION.name] = f"work is pending and nothing completed for {idle / 60:.0f} min"
     elif figures.pending and stood and figures.since_completion is None:
-        breaches["time_since_completion"] = "work is pending and nothing has ever completed"
+        breaches[alerts.TIME_SINCE_COMPLETION.name] = "work is pending and nothing has ever completed"
     return HealthVerdict(breaches)
 
 

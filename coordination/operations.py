@@ -14,6 +14,7 @@ from typing import Any, cast
 
 from config.settings import HealthSettings
 from config.urls import without_passwords
+from coordination.alert_catalogue import FAILURE_RATE
 from coordination.alerts import AlertBook
 from coordination.daemon_manager import Supervisor
 from coordination.daemon_types import DaemonState, DaemonType
@@ -161,10 +162,10 @@ class Operations:
             stuck_seconds=DEFAULT_STUCK_SECONDS,
         )
         standing = self._alerts.standing()
-        verdict = judge(figures, self._limits, self._alerts.names("queue"))
-        if "failure_rate" in verdict.breaches:
-            verdict.breaches["failure_rate"] += await self._commonest_error(hour_ago * 60_000)
-            verdict.breaches["failure_rate"] += "; all of them: p2pctl failures"
+        verdict = judge(figures, self._limits, self._alerts.names(FAILURE_RATE.source))
+        if FAILURE_RATE.name in verdict.breaches:
+            verdict.breaches[FAILURE_RATE.name] += await self._commonest_error(hour_ago * 60_000)
+            verdict.breaches[FAILURE_RATE.name] += "; all of them: p2pctl failures"
         health = verdict.as_json(figures)
         return {
             "pending": by_state["pending"],

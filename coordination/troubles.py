@@ -1,9 +1,6 @@
-"""The order of troubles: of several alerts, which one a person is to read first. The dashboard, `p2pctl status`, `top`,
-`alerts` and `doctor` all take it from here.
+"""Sorts alerts by urgency for the dashboard and for `p2pctl status`, `top`, `alerts` and `doctor`.
 
-The more severe comes first. Of two that are equally severe it is the one that explains the other: without a leader
-nothing can be said of the queue, and a dead node explains jobs without a sign of life. Of two of a kind the newer is
-first.
+Alerts are sorted by severity, then by their rank in `coordination.alert_catalogue`, then newest first.
 """
 
 from __future__ import annotations
@@ -11,51 +8,40 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-WORST_FIRST = ("critical", "warning", "info")
-# The names of alerts without what follows a colon, and of the doctor's checks. What is not among them, as an alert of
-# an operator, comes after these.
-CAUSES_FIRST = (
-    ("votes_lost", "quorum"),
-    ("no_leader", "leader", "ready"),
-    ("diverged", "cloned_disk", "voters"),
-    ("disk_low", "disk"),
-    ("node_refused", "clock_off", "clock", "token", "cluster"),
-    ("node_dead", "alive"),
-    ("node_cordoned", "workers"),
-    ("other_code", "version"),
-    ("node_lacks",),
-    ("daemon_failed", "daemons"),
-    ("gpu_error", "gpus"),
-    ("fits_nowhere", "pending"),
-    ("slow_placement",),
-    ("silent_jobs", "stuck_jobs"),
-    ("failure_rate",),
-    ("time_since_completion", "queue_depth", "queue"),
-)
-_PLACES = {name: place for place, names in enumerate(CAUSES_FIRST) for name in names}
-OVER = 1_000  # is added for an alert whose condition is over: it only waits to be cleared
+from coordination import alert_catalogue as alerts
+
+_CHECKS = {  # the checks of `p2pctl doctor` rank with the corresponding alerts
+    "quorum": alerts.VOTES_LOST, "leader": alerts.NO_LEADER, "ready": alerts.NO_LEADER, "voters": alerts.DIVERGED,
+    "disk": alerts.DISK_LOW, "clock": alerts.CLOCK_OFF, "token": alerts.NODE_REFUSED, "cluster": alerts.NODE_REFUSED,
+    "alive": alerts.NODE_DEAD, "workers": alerts.NODE_CORDONED, "version": alerts.OTHER_CODE, "gpus": alerts.GPU_ERROR,
+    "daemons": alerts.DAEMON_FAILED, "pending": alerts.FITS_NOWHERE, "queue": alerts.QUEUE_DEPTH,
+}  # fmt: skip
+_ENTRIES = {entry.name.rstrip(":"): entry for entry in alerts.CATALOGUE} | _CHECKS
+WORST_FIRST = alerts.SEVERITIES[::-1]
+OVER = 1_000  # added to the rank of an alert whose condition is over and that only waits to be cleared
 
 
 def place(name: str) -> int:
-    """The place of an alert, or of a check of the doctor, among those that are as severe."""
-    return _PLACES.get(name.partition(":")[0], len(CAUSES_FIRST))
+    """Returns the rank of an alert or a doctor's check among those of equal severity. Unknown names come last."""
+    entry = _ENTRIES.get(name.partition(":")[0])
+    return entry.rank if entry else alerts.UNRANKED
 
 
 def rank(name: str, severity: str, *, over: bool = False) -> int:
-    """Where an alert stands among others: 0 is the worst. A severity of a later release comes last."""
+    """Returns the overall rank of an alert, where 0 is the most urgent. An unknown severity comes last."""
     severe = WORST_FIRST.index(severity) if severity in WORST_FIRST else len(WORST_FIRST)
     return 100 * severe + place(name) + OVER * over
 
 
-def worst_first(alerts: Iterable[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
-    """All of them; those that are over come last. They are rows as the API shows them, also of an earlier release."""
+def worst_first(rows: Iterable[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
+    """Sorts alerts as the API returns them, including those from an earlier release."""
 
     def order(row: Mapping[str, Any]) -> tuple[int, float]:
         return rank(str(row["alert"]), str(row["severity"]), over=bool(row.get("over"))), -float(row["since"])
 
-    return sorted(alerts, key=order)
+    return sorted(rows, key=order)
 
 
-def lasting(alerts: Iterable[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
-    """Those whose condition is not over, the worst first."""
-    return [alert for alert in worst_first(alerts) if not alert.get("over")]
+def lasting(rows: Iterable[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
+    """Returns the alerts whose condition is not over, the most urgent first."""
+    return [row for row in worst_first(rows) if not row.get("over")]

@@ -25,7 +25,7 @@ WAIT_SECONDS = 0.01
 
 
 class Populator:
-    """Fills the queue when it is called, which `p2p.loops.queue_loops.QueuePopulatorLoop` does at the right times."""
+    """Fills the queue. `p2p.loops.queue_populator` calls it periodically."""
 
     def __init__(
         self,

@@ -11,6 +11,7 @@ from collections.abc import Collection
 from functools import partial
 
 from config.settings import QueueSettings
+from coordination.alert_catalogue import OUTPUTS_DELETED
 from coordination.alerts import AlertBook
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.retention import HOUR_MS, PAGE
@@ -22,7 +23,6 @@ REPORT_SECONDS = 660.0  # every node has measured its space twice within this ti
 SHOWN = 20
 ADVICE = "p2pctl job JOB shows when; p2pctl fetch JOB downloads them, and p2pctl keep JOB prevents the deletion"
 NEAR_LIMIT = 0.8  # the alert names a job once this share of queue.keep_finished has finished after it
-PRUNING, DELETED = "pruning", "outputs_deleted"  # the source and the name of an alert
 
 
 class FileExpiry:
@@ -76,16 +76,16 @@ class FileExpiry:
         """Raises the alert about results that the count limit has deleted, and clears it a day after the last one."""
         retention, now = self._dispatcher.retention, self._dispatcher.now_ms()
         new, retention.deleted_unfetched = retention.deleted_unfetched, []
-        if DELETED not in alerts.names(PRUNING):
+        if OUTPUTS_DELETED.name not in alerts.names(OUTPUTS_DELETED.source):
             self._deleted_count, self._deleted_ids, self._deleted_ms = 0, [], None
         elif self._deleted_ms is None:  # an earlier leader has raised it
             self._deleted_ms = now
         if new:
             self._deleted_count, self._deleted_ms = self._deleted_count + len(new), now
             self._deleted_ids = [*self._deleted_ids, *new][-SHOWN:]
-            alerts.raise_alert(DELETED, _deleted(self._deleted_count, self._deleted_ids), now, source=PRUNING)
+            alerts.update(OUTPUTS_DELETED.name, _deleted(self._deleted_count, self._deleted_ids), now)
         elif self._deleted_ms is not None and now - self._deleted_ms >= WARNING_MS:
-            alerts.clear_alert(DELETED, now)
+            alerts.clear_alert(OUTPUTS_DELETED.name, now)
 
     async def _with_results(self) -> list[FinishedJob]:
         jobs: list[FinishedJob] = []

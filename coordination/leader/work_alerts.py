@@ -1,8 +1,6 @@
 """Alerts about single jobs: those that fit on no node, that placement overlooked, or that are stalled. Pure.
 
-`coordination.health` judges the queue by its sums, so one forgotten job that holds all GPUs is no breach there. These
-alerts begin as `info`, which only the pages show, and grow if they last (`p2p.loops.health_monitor`). Only
-`SLOW_PLACEMENT` is a warning from the start, because it reports a bug.
+`coordination.health` judges the queue by its sums, so one forgotten job that holds all GPUs is no breach there.
 """
 
 from __future__ import annotations
@@ -12,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 from typing import Any
 
+from coordination.alert_catalogue import FITS_NOWHERE, NO_WORKER, NODE_LACKS, SILENT_JOBS, SLOW_PLACEMENT, AlertName
 from coordination.leader.leases import Verdict
 from coordination.leader.stalls import GPUS_IDLE
 from coordination.scheduling.pending_reasons import NEVER_FITS
@@ -19,12 +18,7 @@ from coordination.scheduling.reasons import UPGRADE
 from coordination.scheduling.safety_net import OVERDUE_MS, SlowPlacements
 from coordination.wording import count
 
-SOURCE = "work"
-FITS_NOWHERE, SILENT, NO_WORKER = "fits_nowhere", "silent_jobs", "no_worker"
-SLOW_PLACEMENT = "slow_placement"
-NODE_LACKS = "node_lacks:"
 MOST_NAME = 60
-PATIENCE_SECONDS = 600.0
 _MORE_REASONS = re.compile(r" \(fails on |; (?:needs|asks|must|keeps) |; \d+ nodes? (?:is|are) cordoned")
 
 
@@ -36,14 +30,14 @@ def work_alerts(
     name: str = "",
     lacking: Mapping[str, str] = MappingProxyType({}),
     slow: SlowPlacements | None = None,
-) -> dict[str, str]:
+) -> dict[AlertName, str]:
     """Name -> message. `pending`: why jobs wait, as `Operations.pending_reasons` has it; `stalled`: the longest silent
     first, whose name is `name`; `workers`: how many nodes ask for work; `lacking`: what jobs do not find on a node;
     `slow`: the jobs that the slow path has placed recently."""
     found = {}
     never = [row for row in pending if NEVER_FITS in row["why"]]
     if pending and not workers:
-        found[NO_WORKER] = (
+        found[NO_WORKER.name] = (
             f"{_jobs(pending)} and no node takes work: {pending[0]['why']}. See what they are: p2pctl nodes"
         )
     elif never:
@@ -51,9 +45,9 @@ def work_alerts(
         reason, fix = _nearest(never[0]["why"]), f"Add one that it fits, or ask for less: p2pctl cancel {job}"
         if UPGRADE in reason:
             fix = "Finish the upgrade: p2pctl fleet upgrade"
-        found[FITS_NOWHERE] = f"{count(many, 'job')} fit{'s' * (many == 1)} on no node: {job} {reason}. {fix}"
+        found[FITS_NOWHERE.name] = f"{count(many, 'job')} fit{'s' * (many == 1)} on no node: {job} {reason}. {fix}"
     if slow is not None:
-        found[SLOW_PLACEMENT] = (
+        found[SLOW_PLACEMENT.name] = (
             f"the scheduler overlooked {count(slow.jobs, 'job')} for {OVERDUE_MS // 1000} s although a node had the "
             f"capacity. A fallback has started {'it' if slow.jobs == 1 else 'them, most recently'} on {slow.node}. "
             f"This is a bug that delays jobs. Report it with the output of: p2pctl job {slow.job} --json"
@@ -64,12 +58,12 @@ def work_alerts(
         named = f"job {lease.job}{f' ({name[:MOST_NAME]})' if name else ''} on {lease.worker}"
         wait = sum(row["jobs"] for row in pending if "GPU" in row["why"] and NEVER_FITS not in row["why"])
         others = f", while {_jobs_wait(wait)} for GPUs" if wait and reason.startswith(GPUS_IDLE) else ""
-        found[SILENT] = (
+        found[SILENT_JOBS.name] = (
             f"{named} does nothing: {reason}{others}{more}. Look with p2pctl why {lease.job}; "
             f"end it: p2pctl cancel {lease.job}"
         )
     for node, what in lacking.items():
-        found[f"{NODE_LACKS}{node}"] = (
+        found[NODE_LACKS.about(node)] = (
             f"jobs fail on {node} and run elsewhere: {what}. Install it there, or give that node no more work: "
             f"p2pctl cordon {node}"
         )

@@ -22,6 +22,7 @@ from typing import Any, NamedTuple
 from aiohttp import web
 
 from config.settings import Settings
+from coordination.alert_catalogue import CLONED_DISK, AlertName
 from coordination.clock import Clock
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.events import Event, EventBus
@@ -77,7 +78,7 @@ class ClusterCallbacks(NamedTuple):
     on_leadership_lost: Callable[[], Coroutine[Any, Any, None]]
     meta: Callable[[], dict[str, Any]]  # the few values that all members see of this node
     capabilities: Callable[[], dict[str, Any] | None]
-    alert: Callable[[str, str], None]  # a name and a sentence, once; an empty sentence clears the alert
+    alert: Callable[[AlertName, str], None]  # a name and a sentence, once; an empty sentence clears the alert
     refused: Callable[[str], None]  # this node cannot be part of the cluster; a sentence
 
 
@@ -251,7 +252,7 @@ class Cluster:
     def _on_clone(self, voter: VoterId) -> None:
         """The second of two living processes with one disk id was refused."""
         self._callbacks.alert(
-            "cloned_disk",
+            CLONED_DISK.name,
             f"two living processes have the disk of {node_of(voter)}: one of them was cloned or restored from a copy; "
             "stop it and start it with --adopt",
         )

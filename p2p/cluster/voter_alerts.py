@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
+from coordination.alert_catalogue import DIVERGED, VOTES_LOST, AlertName
 from p2p.cluster.membership.member import Member
 from p2p.ids import DiskId, NodeId, VoterId, disk_of, node_of
 from p2p.raft.driver import View
@@ -19,7 +20,7 @@ log = logging.getLogger(__name__)
 class VoterAlerts:
     """Raises each alert once, and clears it once. `alert` gets its name and a sentence; an empty sentence clears it."""
 
-    def __init__(self, me: VoterId, alert: Callable[[str, str], None]) -> None:
+    def __init__(self, me: VoterId, alert: Callable[[AlertName, str], None]) -> None:
         self._me, self._alert = me, alert
         self._raised: dict[str, str] = {}  # by name: the newest message
 
@@ -30,15 +31,15 @@ class VoterAlerts:
         if leader is None:
             disks = {m.node: m.disk for m in members if m.state.here} | {node_of(self._me): disk_of(self._me)}
             message = votes_lost(voters, disks)
-        self._update("votes_lost", message)
+        self._update(VOTES_LOST.name, message)
 
     def check_queues(self, view: View) -> None:
         """On the leader: whether equal journals have made equal queues. That one of them is wrong must not stay
         unknown."""
         copies = {node_of(f.voter): f.agrees for f in view.followers if f.voter in view.config.everyone}
-        self._update("diverged", queues_differ(node_of(self._me), copies))
+        self._update(DIVERGED.name, queues_differ(node_of(self._me), copies))
 
-    def _update(self, name: str, message: str) -> None:
+    def _update(self, name: AlertName, message: str) -> None:
         if message == self._raised.get(name, ""):
             return
         self._raised[name] = message

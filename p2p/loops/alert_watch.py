@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
+from coordination.alert_catalogue import NO_LEADER, STOOD_STILL
 from coordination.alerts import AlertBook
 from coordination.events import Event, EventBus
 from coordination.leader.leader_events import HeardUpTo, LeaderEvents
@@ -33,7 +34,6 @@ ASK_SECONDS = 3.0  # the leader takes two of them if there is nothing new
 GATHER_SECONDS = 0.02  # events of this time come together with the next response
 CERTAIN_SECONDS = 10.0  # by then it is known why there is no leader, or cannot be told
 PAUSE_TOLD_SECONDS = 5.0  # then it is over, and stays in the events
-SOURCE = "leader"
 FILE = "alerts.json"
 HEARD_KEY = "heard_ms"  # in a row of its own: the time of the newest event of a leader that this node has
 
@@ -94,19 +94,19 @@ class AlertWatchLoop(Loop):
         since, breaches = self._leaderless_since, {}
         late = time.monotonic() - since - self._no_leader_seconds if since is not None else -1.0
         if late >= 0 and ((text := self._no_leader_text()) or late >= CERTAIN_SECONDS):
-            breaches["no_leader"] = text or f"there is no leader. {LOOK}"
-        self._alerts.reconcile(SOURCE, breaches, self._now_ms(), severity="critical")
+            breaches[NO_LEADER.name] = text or f"there is no leader. {LOOK}"
+        self._alerts.reconcile(NO_LEADER.source, breaches, self._now_ms())
 
     def _check_pause(self) -> None:
         """Whoever looks afterwards finds out why there was another leader: this node was frozen."""
         seconds, ago = self._long_pause()
         breaches = {}
         if ago < PAUSE_TOLD_SECONDS:
-            breaches["stood_still"] = (
+            breaches[STOOD_STILL.name] = (
                 f"{self._node} was frozen for {seconds:.0f} s and goes on since: its process was stopped, or its "
                 "machine slept or had no memory or processor time left. See what it did then: dmesg -T | tail"
             )
-        self._alerts.reconcile("pause", breaches, self._now_ms(), severity="info")
+        self._alerts.reconcile(STOOD_STILL.source, breaches, self._now_ms())
 
     async def _copy_from_leader(self) -> bool:
         """Whether to ask again at once."""

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from config.settings import ArchiveSettings
+from coordination.alert_catalogue import ARCHIVE_FAILING, ARCHIVE_INCOMPLETE, ARCHIVE_NOT_PRUNED, AlertName
 from coordination.alerts import AlertBook
 from coordination.http.link import Links
 from coordination.leader.dispatcher import Dispatcher
@@ -32,8 +33,6 @@ from p2p.loops.base import Loop
 
 log = logging.getLogger(__name__)
 
-SOURCE = "archive"
-FAILING, INCOMPLETE, NOT_PRUNED = "archive_failing", "archive_incomplete", "archive_not_pruned"
 LOOK_SECONDS = 1.0
 IDLE_ROUNDS = 20  # while the queue is unchanged, the archive is checked once in this many intervals
 PRUNE_HOURS = 6.0  # an expired manifest is deleted at this age at the latest
@@ -129,21 +128,25 @@ class ArchiveLoop(Loop):
             self._error = f"{self._archive.name} has not responded for {STALLED_SECONDS / 60:g} minutes"
             self._is_known = True
         if self._is_known:
-            self._alerts.reconcile(SOURCE, self._breaches(), self._dispatcher.now_ms(), worse_after_seconds=HOUR)
+            self._alerts.reconcile(ARCHIVE_FAILING.source, self._breaches(), self._dispatcher.now_ms())
 
     def _is_stalled(self) -> bool:
         """A request to a hung mount or driver never fails, and cannot be interrupted."""
         return time.monotonic() - max(self._started_at, self._archive.bucket.responded_at) >= STALLED_SECONDS
 
-    def _breaches(self) -> dict[str, str]:
+    def _breaches(self) -> dict[AlertName, str]:
         found = {}
         if self._error:
-            found[FAILING] = f"the archive cannot be written, so new data is on the nodes only: {self._error}"
+            found[ARCHIVE_FAILING.name] = (
+                f"the archive cannot be written, so new data is on the nodes only: {self._error}"
+            )
         if names := self._still_missing:
             more = f" and {len(names) - SHOWN} more" if len(names) > SHOWN else ""
-            found[INCOMPLETE] = f"not archived, because no node provides them: {', '.join(names[:SHOWN])}{more}"
+            found[ARCHIVE_INCOMPLETE.name] = (
+                f"not archived, because no node provides them: {', '.join(names[:SHOWN])}{more}"
+            )
         if self._prune_error:
-            found[NOT_PRUNED] = f"old objects are not deleted from the archive: {self._prune_error}"
+            found[ARCHIVE_NOT_PRUNED.name] = f"old objects are not deleted from the archive: {self._prune_error}"
         return found
 
     async def _run_round(self) -> None:

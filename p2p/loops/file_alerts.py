@@ -16,6 +16,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
+from coordination.alert_catalogue import CRITICAL, FILES_FEW_COPIES, FILES_LOST, FILES_OVER_SHARE, OUTPUTS_EXPIRING
 from coordination.alerts import AlertBook
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.file_expiry import FileExpiry
@@ -27,9 +28,7 @@ from coordination.scheduling.space import shortage
 from p2p.filestore.node_files import NodeFiles
 from p2p.loops.base import Loop
 
-NAMES, DISK = "files", "file_store"  # the sources of the alerts
-FEW_COPIES, OVER_SHARE, FILES_LOST = "files_few_copies", "files_over_share", "files_lost"
-RETENTION, EXPIRING, EXPIRY_SECONDS = "retention", "outputs_expiring", 60.0
+EXPIRY_SECONDS = 60.0
 INTERVAL_SECONDS, LOSS_SECONDS, SOON_SECONDS = 30.0, 5.0, 2.0
 PATIENCE_SECONDS = 300.0  # for so long a name may be short of copies, or the disk of room, without an alert
 GATHER_SECONDS = 30.0  # a new leader hears from all nodes within this time what they have
@@ -100,7 +99,8 @@ class FileAlertsLoop(Loop):
         self._expired_at = self._monotonic()
         message = await self._expiry.run(self._alive())
         if self._dispatcher.leads:
-            self._alerts.reconcile(RETENTION, {EXPIRING: message} if message else {}, self._dispatcher.now_ms())
+            breaches = {OUTPUTS_EXPIRING.name: message} if message else {}
+            self._alerts.reconcile(OUTPUTS_EXPIRING.source, breaches, self._dispatcher.now_ms())
 
     # -- copies ------------------------------------------------------------------------------------------------------
 
@@ -115,26 +115,26 @@ class FileAlertsLoop(Loop):
     async def _look_at_copies(self) -> bool:
         """Returns whether a loss is reported."""
         # A new leader checks a standing alert itself, but does not wait again.
-        standing, now = self._alerts.names(NAMES), self._monotonic()
-        first = now - PATIENCE_SECONDS if FEW_COPIES in standing and self.short is None else now
+        standing, now = self._alerts.names(FILES_LOST.source), self._monotonic()
+        first = now - PATIENCE_SECONDS if FILES_FEW_COPIES.name in standing and self.short is None else now
         names, others = await self._short_names(first, now), await self._short_others(first, now)
         missing, holders = await all_missing(self._dispatcher), self._dispatcher.files
         if not self._dispatcher.leads:  # the next leader decides about the alerts
             return False
         breaches, now_ms = {}, self._dispatcher.now_ms()
         if names or others:
-            breaches[FEW_COPIES] = _in_words(names, others)
+            breaches[FILES_FEW_COPIES.name] = _in_words(names, others)
             if any(shortage(holders.free_bytes.get(node)) for node in self._alive()):
-                breaches[FEW_COPIES] += f". Some nodes are short of space: {FREE_SPACE}"
+                breaches[FILES_FEW_COPIES.name] += f". Some nodes are short of space: {FREE_SPACE}"
         # A standing alert lasts until the files are found, so a new leader does not clear it and raise it again.
-        lost = [one for one in missing if one.absence.state == LOST or FILES_LOST in standing]
+        lost = [one for one in missing if one.absence.state == LOST or FILES_LOST.name in standing]
         if lost:
-            breaches[FILES_LOST] = _loss_in_words(lost)
-            self._alerts.raise_alert(FILES_LOST, breaches[FILES_LOST], now_ms, severity="critical", source=NAMES)
-        if holders.is_surveyed or FILES_LOST not in standing:
-            severity = "critical" if any(not one.has for one in names) else "warning"
-            self._alerts.reconcile(NAMES, breaches, now_ms, severity=severity)
-        return FILES_LOST in self._alerts.names(NAMES)
+            breaches[FILES_LOST.name] = _loss_in_words(lost)
+            self._alerts.update(FILES_LOST.name, breaches[FILES_LOST.name], now_ms)
+        if holders.is_surveyed or FILES_LOST.name not in standing:
+            severity = CRITICAL if any(not one.has for one in names) else None
+            self._alerts.reconcile(FILES_LOST.source, breaches, now_ms, severity=severity)
+        return FILES_LOST.name in self._alerts.names(FILES_LOST.source)
 
     async def _short_others(self, first: float, now: float) -> list[Owner]:
         """The jobs and schedules whose trees have been short of copies for too long."""
@@ -182,11 +182,11 @@ class FileAlertsLoop(Loop):
             self._over_since = now
         breaches = {}
         if self._over_since is not None and now - self._over_since >= PATIENCE_SECONDS:
-            breaches[OVER_SHARE] = (
+            breaches[FILES_OVER_SHARE.name] = (
                 f"files take {used / 1e9:.1f} GB, {used / disk.total:.0%} of the disk under {store.folder}, and may "
                 f"take {share:.0%} (files.disk_share). Names and jobs need them. {FREE_SPACE}"
             )
-        self._alerts.reconcile(DISK, breaches, self._dispatcher.now_ms())
+        self._alerts.reconcile(FILES_OVER_SHARE.source, breaches, self._dispatcher.now_ms())
 
 
 def _in_words(names: list[Short], others: list[Owner]) -> str:

@@ -14,6 +14,7 @@ import signal
 from collections.abc import Callable
 from typing import Literal
 
+from coordination.alert_catalogue import GPU_ERROR, GPU_EXCESS, GPU_LEFTOVERS, GPU_UNHEALTHY, AlertName
 from coordination.alerts import AlertBook
 from p2p.loops.base import Loop
 from p2p.loops.worker_pull import WorkerPullLoop
@@ -23,7 +24,6 @@ from p2p.worker.gpu.devices import Reading
 
 log = logging.getLogger(__name__)
 
-SOURCE = "gpu"
 GPU_MEMORY = "gpu_memory"  # the cause of an attempt that was ended for using too much of it
 RUNNER_SECONDS = 10.0  # the runner has this long to end the leftovers of an attempt itself
 GRACE_SECONDS = 10.0  # from a leftover's SIGTERM to its SIGKILL
@@ -61,7 +61,8 @@ class GpuWatchLoop(Loop):
         self._worker.gpus_sampled()
         found = excesses(self._worker.allocations.gpu_grants(), reading)
         left = self._leftovers(reading)
-        self._alerts.reconcile(SOURCE, {**_unhealthy(reading), **_excessive(found), **_left(left)}, self._now_ms())
+        breaches = _unhealthy(reading) | _excessive(found) | _left(left)
+        self._alerts.reconcile(GPU_ERROR.source, breaches, self._now_ms())
         await self._apply_policy(found)
         await self._end(left)
 
@@ -102,23 +103,23 @@ class GpuWatchLoop(Loop):
                 self.stats["leftovers_ended"] += last_signal is None
 
 
-def _unhealthy(reading: Reading) -> dict[str, str]:
+def _unhealthy(reading: Reading) -> dict[AlertName, str]:
     """One alert for each GPU, or a single one if no GPU can be read."""
     if reading.error is not None:
-        return {"gpu_error": f"no GPU of this node is offered: {reading.error}"}
+        return {GPU_ERROR.name: f"no GPU of this node is offered: {reading.error}"}
     return {
-        f"gpu_unhealthy_{gpu.uuid}": f"GPU {gpu.uuid} ({gpu.model}) is not offered: {gpu.why}"
+        GPU_UNHEALTHY.about(gpu.uuid): f"GPU {gpu.uuid} ({gpu.model}) is not offered: {gpu.why}"
         for gpu in reading.gpus
         if not gpu.healthy
     }
 
 
-def _excessive(found: list[Excess]) -> dict[str, str]:
-    return {f"gpu_memory_{item.key[0]}.{item.key[1]}": f"job {item.key[0]}: {item}" for item in found}
+def _excessive(found: list[Excess]) -> dict[AlertName, str]:
+    return {GPU_EXCESS.about(f"{item.key[0]}.{item.key[1]}"): f"job {item.key[0]}: {item}" for item in found}
 
 
-def _left(left: list[Leftover]) -> dict[str, str]:
+def _left(left: list[Leftover]) -> dict[AlertName, str]:
     if not left:
         return {}
     more = f" and {len(left) - DETAILED} more" if len(left) > DETAILED else ""
-    return {"gpu_leftovers": "; ".join(map(str, left[:DETAILED])) + more}
+    return {GPU_LEFTOVERS.name: "; ".join(map(str, left[:DETAILED])) + more}

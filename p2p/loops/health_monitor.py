@@ -7,13 +7,13 @@ import shutil
 from pathlib import Path
 from typing import Any
 
+from coordination.alert_catalogue import DISK_LOW, FITS_NOWHERE, NODE_DEAD, QUEUE_DEPTH
 from coordination.alerts import AlertBook
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
-from coordination.health import NODE_DEAD
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.leases import Verdict
-from coordination.leader.work_alerts import PATIENCE_SECONDS, SLOW_PLACEMENT, SOURCE, work_alerts
+from coordination.leader.work_alerts import work_alerts
 from coordination.operations import Operations
 from p2p.alerting.detectors.dead_nodes import DeadNodes
 from p2p.alerting.detectors.last_signs import LastSigns
@@ -66,8 +66,9 @@ class HealthMonitorLoop(Loop):
             status = await self._operations.queue_status()
             self.stuck_jobs = status["stalled"]
             if self._dispatcher.leads:  # still: otherwise the next leader clears these alerts
-                breaches = status["health"]["details"]["breaches"].items()
-                self._alerts.reconcile("queue", {name: why for name, why in breaches if NODE_DEAD not in name}, now_ms)
+                found = status["health"]["details"]["breaches"].items()
+                breaches = {name: why for name, why in found if NODE_DEAD.name not in name}
+                self._alerts.reconcile(QUEUE_DEPTH.source, breaches, now_ms)
             await self._look_at_jobs(status, now_ms)
         else:
             self.stuck_jobs = None
@@ -84,9 +85,7 @@ class HealthMonitorLoop(Loop):
             f"and p2pctl rm JOB deletes them. p2pctl clean {self._node} deletes the folders of finished jobs, and "
             f"du -shD {self._data_dir}/* shows the rest"
         )
-        self._alerts.reconcile(
-            "disk", {"disk_low": low} if self._dispatcher.disk_low else {}, now_ms, severity="critical"
-        )
+        self._alerts.reconcile(DISK_LOW.source, {DISK_LOW.name: low} if self._dispatcher.disk_low else {}, now_ms)
 
     async def _look_at_jobs(self, status: dict[str, Any], now_ms: int) -> None:
         """Raises the alerts about single jobs, and reports stalled ones."""
@@ -98,9 +97,7 @@ class HealthMonitorLoop(Loop):
             breaches = work_alerts(
                 waiting, stalled, workers=status["active_workers"], name=name, lacking=self._lacking(), slow=slow
             )
-            if SLOW_PLACEMENT in breaches:
-                self._alerts.raise_alert(SLOW_PLACEMENT, breaches[SLOW_PLACEMENT], now_ms, source=SOURCE)
-            self._alerts.reconcile(SOURCE, breaches, now_ms, severity="info", worse_after_seconds=PATIENCE_SECONDS)
+            self._alerts.reconcile(FITS_NOWHERE.source, breaches, now_ms)
         self._report(stalled, now_ms)
 
     async def _name_of(self, job: str) -> str:

@@ -1,8 +1,8 @@
-"""The path by which users' programs import the worker (`worker_pull`) and the leader's reaper (`reaper`)."""
+"""The documented import path of the worker (`worker_pull`) and the reaper (`job_reaper`)."""
 
 from __future__ import annotations
 
-from p2p.loops.reaper import JobReaperConfig, JobReaperLoop
+from p2p.loops.job_reaper import JobReaperConfig, JobReaperLoop
 from p2p.loops.worker_pull import WorkerPullLoop
 
 __all__ = ["JobReaperConfig", "JobReaperLoop", "WorkerPullLoop"]

@@ -20,6 +20,7 @@ from typing import ClassVar
 import aiohttp
 
 from config.settings import SpotNoticeSettings
+from coordination.alert_catalogue import SPOT_NOTICES
 from coordination.alerts import AlertBook
 from p2p.loops.base import Loop
 
@@ -154,13 +155,13 @@ class SpotNoticeLoop(Loop):
             self._failed(UnexpectedResponse(problem))
             self._failing_since = min(self._failing_since, time.monotonic())
             if time.monotonic() - self._failing_since >= ALERT_AFTER_SECONDS:
-                breaches["spot_notices"] = f"{problem}. This machine would be reclaimed without warning"
+                breaches[SPOT_NOTICES.name] = f"{problem}. This machine would be reclaimed without warning"
         else:
             self._failing_since = math.inf
             if seconds is not None:
                 self.stats["notices"] += 1
                 self._on_notice(max(seconds, LEAST_NOTICE_SECONDS), f"{self._cloud} spot notice")
-        self._alerts.reconcile("spot_notices", breaches, self._now_ms(), severity="warning")
+        self._alerts.reconcile(SPOT_NOTICES.source, breaches, self._now_ms())
 
     def _patience(self) -> float:
         """Longer after a failure, for a service that is still starting."""

@@ -7,6 +7,7 @@ import logging
 import time
 from collections.abc import Callable
 
+from coordination.alert_catalogue import TLS_EXPIRES, TLS_FILES
 from coordination.alerts import AlertBook
 from p2p.loops.base import Loop
 from p2p.tls import Tls, TlsError
@@ -36,10 +37,10 @@ class TlsWatchLoop(Loop):
         except TlsError as error:
             self._problem = f"{error}; this node goes on with the certificate it had"
             log.error("%s", self._problem)
-        breaches = {"tls_files": self._problem} if self._problem else {}
+        breaches = {TLS_FILES.name: self._problem} if self._problem else {}
         if self._tls.expires_at - time.time() < SOON_SECONDS:
-            breaches["tls_expires"] = f"the certificate of this node ends on {_date(self._tls.expires_at)}"
-        self._alerts.reconcile("tls", breaches, self._now_ms(), severity="critical")
+            breaches[TLS_EXPIRES.name] = f"the certificate of this node ends on {_date(self._tls.expires_at)}"
+        self._alerts.reconcile(TLS_FILES.source, breaches, self._now_ms())
 
 
 def _date(seconds: float) -> str:

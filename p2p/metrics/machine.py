@@ -7,7 +7,7 @@ from __future__ import annotations
 import shutil
 from collections import Counter
 
-from coordination.alerts import SEVERITIES
+from coordination.alert_catalogue import SEVERITIES
 from coordination.daemon_types import DaemonState
 from p2p.metrics.catalogue import NOTICES, TRACES
 from p2p.metrics.parts import Parts

@@ -10,7 +10,7 @@ from coordination.leader.queue_stats import BOUNDS_SECONDS
 from coordination.reads.reader import QueueReader
 from p2p.histograms import HistogramSnapshot
 from p2p.loops.health_monitor import HealthMonitorLoop
-from p2p.loops.reaper import JobReaperLoop
+from p2p.loops.job_reaper import JobReaperLoop
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.metrics.catalogue import FORESEEN_REASONS, LAPSES, OTHER
 from p2p.metrics.parts import Parts, reason_of

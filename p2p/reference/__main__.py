@@ -6,13 +6,14 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from p2p.reference import events, http_api, settings
+from p2p.reference import alerts, events, http_api, settings
 
 FOLDER = Path("docs/reference")
 PAGES: dict[str, Callable[[], str]] = {
     "http-api.md": http_api.page,
     "settings.md": settings.page,
     "events.md": events.page,
+    "alerts.md": alerts.page,
 }
 
 

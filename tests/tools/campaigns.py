@@ -47,7 +47,7 @@ CAMPAIGNS = {
                 "p2p/raft/driver.py",
                 "p2p/raft/log_writer.py",
                 "p2p/raft/state_applier.py",
-                "p2p/node.py",
+                "p2p/node/*",
             ),
             *(
                 "p2p/loops/*",
@@ -117,7 +117,7 @@ CAMPAIGNS = {
     ),
     "churn": Campaign(
         "in the lab, every machine is replaced three times over with a spot notice, and three times without",
-        ("p2p/cluster/autopilot.py", "p2p/loops/shutdown.py", "p2p/loops/file_copies.py", "tests/lab/test_churn.py"),
+        ("p2p/cluster/autopilot.py", "p2p/node/shutdown.py", "p2p/loops/file_copies.py", "tests/lab/test_churn.py"),
     ),
     "scale": Campaign(
         "arrays, graphs and queues of thousands of jobs; long runs of the property tests",

@@ -82,7 +82,7 @@ FAULTS: dict[str, Fault] = {
     # Leases
     "a leader that was frozen gives up everybody's jobs": Fault(
         "badc694",
-        "p2p/loops/reaper.py",
+        "p2p/loops/job_reaper.py",
         "if self._last_turn_ms is not None and now - self._last_turn_ms >= self._longest_gap_ms:",
         "if False:",
         "tests/unit/p2p/loops/test_reaper.py::test_a_leader_that_was_frozen_gives_up_nobodys_job",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
-from coordination.alerts import SEVERITIES, SHARED
+from coordination.alert_catalogue import SEVERITIES, SHARED
 from coordination.events import Event
 from coordination.events import EventType as E
 

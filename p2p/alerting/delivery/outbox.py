@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Iterable
 from enum import Enum
 
-from coordination.alerts import SHARED
+from coordination.alert_catalogue import SHARED
 from p2p.alerting.delivery.notice import CLUSTER, Notice
 
 LIMIT = 1_000

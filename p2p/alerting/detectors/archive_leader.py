@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from coordination.alert_catalogue import ARCHIVE_DIFFERS, AlertName
 from coordination.alerts import AlertBook
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 
-SOURCE, DIFFERS = "archive_setting", "archive_differs"
 RESPONSE_SECONDS = 2.0
 
 
@@ -20,7 +20,7 @@ class LeaderCheck:
     ) -> None:
         self._url, self._leadership, self._peers, self._alerts, self._now_ms = url, leadership, peers, alerts, now_ms
         self._checked: object = None
-        self._breaches: dict[str, str] = {}
+        self._breaches: dict[AlertName, str] = {}
 
     async def run(self, *, leads: bool) -> None:
         leader = self._leadership.leader
@@ -37,5 +37,5 @@ class LeaderCheck:
                 return
             theirs = f"archives to {url}" if url else "has no archive.url"
             message = f"nothing is written to {self._url}, because the leader {leader.node} {theirs}"
-            self._checked, self._breaches = leader, {} if url == self._url else {DIFFERS: message}
-        self._alerts.reconcile(SOURCE, self._breaches, self._now_ms())
+            self._checked, self._breaches = leader, {} if url == self._url else {ARCHIVE_DIFFERS.name: message}
+        self._alerts.reconcile(ARCHIVE_DIFFERS.source, self._breaches, self._now_ms())

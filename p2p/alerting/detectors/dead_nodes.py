@@ -15,17 +15,16 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from datetime import UTC, datetime
 from typing import Any, NamedTuple, Protocol
 
+from coordination.alert_catalogue import NODE_DEAD, AlertName
 from coordination.alerts import AlertBook
-from coordination.health import NODE_DEAD
 from coordination.leader.dispatcher import Dispatcher
 from p2p.alerting.detectors.last_signs import Gone
 from p2p.alerting.detectors.repair_lines import RepairLines
 from p2p.cluster.membership.member import Member, State
 from p2p.ids import NodeId
 
-SOURCE = "node"
 MAX_SEPARATE = 20  # dead nodes that have an alert of their own; the others share one
-SHARED_ALERT = f"{NODE_DEAD}*"
+SHARED_ALERT = NODE_DEAD.about("*")
 REMEMBERED_SECONDS = 86_400.0  # a death that gossip does not know, as after a restart of all nodes
 
 
@@ -99,10 +98,10 @@ class DeadNodes:
         }
         if self._repair is not None:
             self._repair.note(members.values())
-        standing = {row["alert"]: row for row in self._alerts.as_json() if row["source"] == SOURCE}
+        standing = {row["alert"]: row for row in self._alerts.as_json() if row["source"] == NODE_DEAD.source}
         dead = dict(self._dead(members))
         self._alerted = {death for death in self._alerted if death in dead}
-        self._alerted |= {death for death in dead if NODE_DEAD + death.node in standing}
+        self._alerted |= {death for death in dead if NODE_DEAD.about(death.node) in standing}
         if not self._dispatcher.leads:
             self._jobs, self._shared = {}, set()
             return
@@ -121,27 +120,29 @@ class DeadNodes:
         ]
         separate = max(MAX_SEPARATE - len(standing), 0) if SHARED_ALERT not in standing else 0
         for death in new[:separate]:
-            breaches[NODE_DEAD + death.node] = self._message(death, now_ms - round(dead[death] * 1000))
+            breaches[NODE_DEAD.about(death.node)] = self._message(death, now_ms - round(dead[death] * 1000))
         self._alerted.update(new[:separate])
         self._shared = set(new[separate:])
         if self._shared:
             names = ", ".join(sorted(death.node for death in self._shared)[:MAX_SEPARATE])
             more = ", …" if len(self._shared) > MAX_SEPARATE else ""
             breaches[SHARED_ALERT] = f"{len(self._shared)} more nodes are dead: {names}{more}"
-        self._alerts.reconcile(SOURCE, breaches, now_ms, severity="critical")
+        self._alerts.reconcile(NODE_DEAD.source, breaches, now_ms)
 
-    def _remaining(self, standing: dict[str, dict[str, Any]], dead: Collection[Death], now_ms: int) -> dict[str, str]:
+    def _remaining(
+        self, standing: dict[str, dict[str, Any]], dead: Collection[Death], now_ms: int
+    ) -> dict[AlertName, str]:
         """The standing alerts that remain, with their messages unchanged."""
         members = {member.node: member for member in self._cluster.members()}
         alive = members.keys() - {death.node for death in dead}
         deaths = {death.node: death for death in dead}
         found = {}
         for name, row in standing.items():
-            node = name.removeprefix(NODE_DEAD)
+            node = name.removeprefix(NODE_DEAD.name)
             forgotten = node not in deaths and now_ms / 1000 - row["since"] >= REMEMBERED_SECONDS
             expected = self._is_expected(deaths.get(node, Death(node, "")), members.get(NodeId(node)))
             if name != SHARED_ALERT and node not in alive and not forgotten and not expected:
-                found[name] = row["message"]
+                found[NODE_DEAD.about(node)] = row["message"]
         return found
 
     def _dead(self, members: dict[NodeId, Member]) -> Iterator[tuple[Death, float]]:
@@ -209,7 +210,7 @@ class DeadNodes:
             line = self._repair.wake(node) if how is Gone.FROZEN else self._repair.start(node)
         return (
             f"node {node} {says} since {since}.{losses} {fix}{f': {line}' if line else ''}; "
-            f"if nobody wants it back: p2pctl alerts clear {NODE_DEAD}{node}"
+            f"if nobody wants it back: p2pctl alerts clear {NODE_DEAD.about(node)}"
         )
 
 
@@ -220,4 +221,4 @@ def _in_words(models: Iterable[str]) -> str:
     return f"{len(found)} GPU{'s' if len(found) != 1 else ''}{f' ({named})' if named else ''}" if found else ""
 
 
-__all__ = ["SOURCE", "DeadNodes", "Members"]
+__all__ = ["DeadNodes", "Members"]

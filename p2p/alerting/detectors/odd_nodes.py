@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable
 
+from coordination.alert_catalogue import CLOCK_OFF, NODE_REFUSED, OTHER_CODE, AlertName
 from coordination.alerts import AlertBook
 from coordination.wording import span
 from p2p.alerting.detectors.repair_lines import RepairLines
@@ -17,9 +18,6 @@ from p2p.cluster.membership.member import Member, State
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 from p2p.cluster.refused_nodes import SET_CLOCK
 
-SOURCE = "members"
-OTHER_CODE, REFUSED, CLOCK_OFF = "other_code", "node_refused:", "clock_off:"
-PATIENCE_SECONDS = 600.0
 TELL_SECONDS = 2.0
 SHOWN = 5
 
@@ -35,23 +33,21 @@ class OddNodes:
         if not leads:
             await self._tell_leader(refused)
             return
-        breaches = {f"{REFUSED}{node}": f"node {node} cannot join: {why}" for node, why in refused.items()}
+        breaches = {NODE_REFUSED.about(node): f"node {node} cannot join: {why}" for node, why in refused.items()}
         breaches |= self._wrong_clocks()
-        self._alerts.reconcile(SOURCE, breaches, now_ms)
-        code = {OTHER_CODE: says} if (says := other_code(self._cluster.members(), self._repair.restart)) else {}
-        self._alerts.reconcile(OTHER_CODE, code, now_ms, severity="info", worse_after_seconds=PATIENCE_SECONDS)
+        self._alerts.reconcile(NODE_REFUSED.source, breaches, now_ms)
+        code = {OTHER_CODE.name: says} if (says := other_code(self._cluster.members(), self._repair.restart)) else {}
+        self._alerts.reconcile(OTHER_CODE.source, code, now_ms)
 
-    def _wrong_clocks(self) -> dict[str, str]:
+    def _wrong_clocks(self) -> dict[AlertName, str]:
         wrong = self._cluster.clocks.wrong(len(self._cluster.names()))
         if not wrong:
             return {}
         node, ahead = next(iter(wrong.items()))  # by name: which one it is must not waver
         more = f", and {len(wrong) - 1} more are wrong" if len(wrong) > 1 else ""
         which = "ahead of" if ahead > 0 else "behind"
-        return {
-            f"{CLOCK_OFF}{node}": f"the clock of {node} is {span(abs(ahead))} {which} the others'{more}. Set it: "
-            f"{self._repair.on_machine(node, SET_CLOCK)}"
-        }
+        fix = f"Set it: {self._repair.on_machine(node, SET_CLOCK)}"
+        return {CLOCK_OFF.about(node): f"the clock of {node} is {span(abs(ahead))} {which} the others'{more}. {fix}"}
 
     async def _tell_leader(self, refused: dict[str, str]) -> None:
         address = self._cluster.leadership.leader.address

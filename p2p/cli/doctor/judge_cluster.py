@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Mapping
 
+from coordination.alert_catalogue import NODE_REFUSED
 from p2p.cli.doctor.facts import Clock, ClusterFacts, Member, Outcome, SelfReport
 from p2p.cli.doctor.findings import (
     DAEMONS,
@@ -62,7 +63,7 @@ def _back_to_work() -> str:
 
 def alive(c: ClusterFacts) -> list[Finding]:
     found = []
-    refused = {a.name.partition(":")[2]: a.message for a in c.alerts if a.name.startswith("node_refused:")}
+    refused = {a.name.partition(":")[2]: a.message for a in c.alerts if a.name.startswith(NODE_REFUSED.name)}
     for m in c.members:
         if m.state in ("dead", "left") and m.node in refused:
             says, _, fix = refused[m.node].partition(". ")

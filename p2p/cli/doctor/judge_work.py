@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 
+from coordination.alert_catalogue import DISK_LOW, GPU_ERROR
 from p2p.cli.doctor.facts import ClusterFacts, LoopFacts, Member, SelfReport
 from p2p.cli.doctor.findings import (
     DAEMONS,
@@ -94,7 +95,7 @@ def disk(c: ClusterFacts) -> list[Finding]:
     fix = see(OPERATIONS, "A full disk")
     found, reported = [], set()
     for alert in c.alerts:
-        if alert.name == "disk_low":
+        if alert.name == DISK_LOW.name:
             reported.add(alert.node)
             says = alert.message if "nearly full" in alert.message else f"its disk is nearly full: {alert.message}"
             found.append(problem("disk", says, fix, alert.node))
@@ -198,7 +199,7 @@ def alerts(c: ClusterFacts) -> list[Finding] | None:
     reported_elsewhere = set(c.queue.breaches) if c.queue is not None else set()
     found = []
     for alert in c.alerts:
-        if alert.name in reported_elsewhere or alert.name in ("disk_low", "gpu_error"):
+        if alert.name in reported_elsewhere or alert.name in (DISK_LOW.name, GPU_ERROR.name):
             continue
         since = f", for {ago(alert.age)}" if alert.age is not None else ""
         says = f"alert {alert.name} stands{since}: {alert.message}"

@@ -2,7 +2,8 @@
 Python processes are kept with the attempt, as its end would take them along.
 
 The runner ends an attempt at its time limit, and knows nothing of Python; so the look comes a few seconds before, and
-delays nothing. For a job without a sign of life the leader asks before it gives the attempt up (`p2p.loops.reaper`).
+delays nothing. For a job without a sign of life the leader asks before it gives the attempt up
+(`p2p.loops.job_reaper`).
 """
 
 from __future__ import annotations

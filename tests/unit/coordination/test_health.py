@@ -106,7 +106,7 @@ def test_breach_that_lasts_is_one_alert_and_its_end_is_told_once(book: AlertBook
 
 
 def test_sources_do_not_clear_each_others_alerts(book: AlertBook) -> None:
-    book.reconcile("queue", {"a": "…"}, 1)
+    book.reconcile("queue", {"queue_depth": "…"}, 1)
     book.reconcile("disk", {}, 2)
     book.raise_alert("by hand", "…", 3)
     book.reconcile("queue", {}, 4)
@@ -155,10 +155,10 @@ def test_an_alert_that_grows_worse_is_told_once_and_one_that_wavers_no_more(book
 
 def test_a_condition_that_grows_worse_while_it_is_nearly_over_is_told(told: list[Event]) -> None:
     book, time = damped(told)
-    book.reconcile("disk", {"a": "low"}, 0)
+    book.reconcile("file_store", {"files_over_share": "low"}, 0)
     for time.now, severity in ((10.0, "critical"), (20.0, "warning"), (30.0, "critical")):
-        book.reconcile("disk", {"a": "…"}, 0, severity=severity)
-        book.reconcile("disk", {}, 0)
+        book.reconcile("file_store", {"files_over_share": "…"}, 0, severity=severity)
+        book.reconcile("file_store", {}, 0)
     assert [event.fields["severity"] for event in told] == ["warning", "critical"]
     assert [row["severity"] for row in book.standing()] == ["critical"]
 
@@ -201,11 +201,11 @@ def damped(told: list[Event]) -> tuple[AlertBook, Time]:
 
 def test_a_condition_must_be_over_for_a_while(told: list[Event]) -> None:
     book, time = damped(told)
-    book.reconcile("queue", {"a": "…"}, 0)
+    book.reconcile("queue", {"queue_depth": "…"}, 0)
     for time.now in (1, 60, 60.9):
         book.reconcile("queue", {}, 0)
         assert book.standing()
-    book.reconcile("queue", {"a": "…"}, 0)  # it was not over
+    book.reconcile("queue", {"queue_depth": "…"}, 0)  # it was not over
     for time.now in (70, 129.9):
         book.reconcile("queue", {}, 0)
         assert book.standing()
@@ -220,7 +220,7 @@ def test_a_flapping_condition_floods_nobody(told: list[Event], period: int) -> N
     book, time = damped(told)
     for second in range(0, 86_400, 10):
         time.now = float(second)
-        book.reconcile("queue", {"a": "…"} if second % period < period // 2 else {}, second * 1000)
+        book.reconcile("queue", {"queue_depth": "…"} if second % period < period // 2 else {}, second * 1000)
     assert 1 <= len(told) <= 24 * 2 * 4, "more than four an hour and their ends"
     assert E.ALERT_RAISED in {event.type for event in told}
 
@@ -272,16 +272,16 @@ def test_a_new_leader_tells_what_nobody_had_been_told_of(told: list[Event]) -> N
 
 
 def test_who_leads_no_more_says_nothing_of_what_stands_and_knows_it_still(book: AlertBook, told: list[Event]) -> None:
-    book.reconcile("queue", {"a": "…"}, 1)
+    book.reconcile("queue", {"queue_depth": "…"}, 1)
     book.reconcile("disk", {"disk_low": "…"}, 1)
-    for name in ("a", "disk_low"):
-        book.mark_notified(name, 0.001, "warning")
+    for name, severity in (("queue_depth", "warning"), ("disk_low", "critical")):
+        book.mark_notified(name, 0.001, severity)
     told.clear()
     book.on_leadership_lost()
     assert [alert["alert"] for alert in book.standing()] == ["disk_low"]
-    assert not book.clear_alert("a", 2)
+    assert not book.clear_alert("queue_depth", 2)
     book.on_leadership_gained(3)
-    assert [alert["alert"] for alert in book.standing()] == ["disk_low", "a"]
+    assert [alert["alert"] for alert in book.standing()] == ["disk_low", "queue_depth"]
     book.on_leadership_lost()
     book.replace_shadow([])  # the next leader has cleared it
     book.on_leadership_gained(4)
@@ -312,7 +312,7 @@ def test_the_next_life_of_a_node_goes_on(told: list[Event]) -> None:
     before.reconcile("disk", {"disk_low": "…"}, 1_000)
     before.reconcile("gpu", {"gpu_error": "…"}, 1_000)
     before.reconcile("queue", {"stuck_jobs": "…"}, 1_000)
-    before.mark_notified("disk_low", 1.0, "warning")
+    before.mark_notified("disk_low", 1.0, "critical")
     before.mark_notified("gpu_error", 5.0, "warning")  # of another time that it stood
     bus = EventBus()
     bus.subscribe(lambda batch: told.extend(event for _, event in batch))

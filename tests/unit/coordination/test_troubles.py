@@ -7,7 +7,7 @@ from typing import Any
 from coordination.alerts import AlertBook
 from coordination.events import EventBus
 from coordination.leader.leases import Lease, Verdict
-from coordination.leader.work_alerts import FITS_NOWHERE, NO_WORKER, SILENT, work_alerts
+from coordination.leader.work_alerts import work_alerts
 from coordination.troubles import lasting, worst_first
 
 
@@ -47,7 +47,7 @@ def test_an_alert_says_when_its_condition_is_over_before_it_is_cleared() -> None
 def test_what_lasts_grows_worse() -> None:
     book = AlertBook(EventBus())
     for at_ms, severity in ((0, "info"), (599_999, "info"), (600_000, "warning"), (10**9, "warning")):
-        book.reconcile("work", {"silent_jobs": "x"}, at_ms, severity="info", worse_after_seconds=600)
+        book.reconcile("work", {"silent_jobs": "x"}, at_ms)
         assert [row["severity"] for row in book.standing()] == [severity]
 
 
@@ -58,14 +58,14 @@ def test_single_jobs_are_told_with_what_to_press() -> None:
     )
     waits = {"why": why, "jobs": 2, "next": "j1"}
     assert work_alerts([waits], [], workers=3) == {
-        FITS_NOWHERE: "2 jobs fit on no node: j1 needs 2 TB of memory; the largest node has 16000 MB on n1. Add one "
+        "fits_nowhere": "2 jobs fit on no node: j1 needs 2 TB of memory; the largest node has 16000 MB on n1. Add one "
         "that it fits, or ask for less: p2pctl cancel j1"
     }
-    assert set(work_alerts([{**waits, "why": "no worker has asked for work yet"}], [], workers=0)) == {NO_WORKER}
+    assert set(work_alerts([{**waits, "why": "no worker has asked for work yet"}], [], workers=0)) == {"no_worker"}
     assert work_alerts([{**waits, "why": "waits for room"}], [], workers=3) == {}
     lease = Lease(
         job="j2", attempt=1, worker="n1", kind="k", timeout_ms=0, claimed_ms=0, started_ms=0, renewed_at=0, alive_at=0
     )
     assert work_alerts([], [Verdict(lease, "no_sign_of_life", "no output for 3 h")], workers=3) == {
-        SILENT: "job j2 on n1 does nothing: no output for 3 h. Look with p2pctl why j2; end it: p2pctl cancel j2"
+        "silent_jobs": "job j2 on n1 does nothing: no output for 3 h. Look with p2pctl why j2; end it: p2pctl cancel j2"
     }

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from coordination.leader.dispatcher import WorkerCapacity
-from coordination.leader.work_alerts import FITS_NOWHERE, work_alerts
+from coordination.leader.work_alerts import work_alerts
 from coordination.operations import Operations
 from coordination.queue import commands as c
 from coordination.scheduling.absent_nodes import ABSENT_MS
@@ -157,7 +157,7 @@ async def test_job_that_would_not_fit_the_absent_node_either_fits_nowhere(leader
     await frozen_beside_a_small_node(leader)
     leader.submit("job", requires='{"cpus":32.0,"node":"frozen"}')
     assert "even when idle: needs 32 cores" in why(leader, "job")
-    assert await alerts(leader) == {FITS_NOWHERE}
+    assert await alerts(leader) == {"fits_nowhere"}
 
 
 async def test_node_that_is_absent_for_an_hour_counts_as_gone(leader: LeaderWithWorkers) -> None:
@@ -165,7 +165,7 @@ async def test_node_that_is_absent_for_an_hour_counts_as_gone(leader: LeaderWith
     leader.submit("job", requires='{"node":"frozen"}')
     leader.clock.advance(ABSENT_MS)
     leader.hire("small")
-    assert await alerts(leader) == {FITS_NOWHERE}
+    assert await alerts(leader) == {"fits_nowhere"}
 
 
 @pytest.mark.parametrize("mark", ["cordoned", "draining"])

@@ -9,7 +9,7 @@ import pytest
 
 from coordination.leader.dispatcher import Beat
 from coordination.leader.leases import ActivityReport
-from p2p.loops.reaper import JobReaperLoop
+from p2p.loops.job_reaper import JobReaperLoop
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 from tests.unit.coordination.leader.test_new_leader import LEASE
 

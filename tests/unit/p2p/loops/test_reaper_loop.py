@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from coordination.leader.leases import Lease, LeaseTable, Verdict
-from p2p.loops import reaper as reaper_module
-from p2p.loops.reaper import JobReaperConfig, JobReaperLoop
+from p2p.loops import job_reaper as reaper_module
+from p2p.loops.job_reaper import JobReaperConfig, JobReaperLoop
 
 
 class FakeDesk:

@@ -50,7 +50,7 @@ def test_every_link_within_a_page_leads_somewhere(name: str) -> None:
     page = PAGES[name]()
     headings = {_slug(line.lstrip("# ")) for line in page.splitlines() if line.startswith("#")}
     links = re.findall(r"\]\(#([\w-]+)\)", page)
-    assert links or name == "settings.md"
+    assert links or name in ("settings.md", "alerts.md")
     assert set(links) <= headings
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from config.settings import QueueSettings
-from p2p.loops.queue_loops import IDLE_SECONDS, WAITING_SECONDS, QueueMaintenanceLoop
+from p2p.loops.queue_maintenance import IDLE_SECONDS, WAITING_SECONDS, QueueMaintenanceLoop
 
 
 class FakeDesk:

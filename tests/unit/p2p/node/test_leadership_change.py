@@ -10,7 +10,7 @@ import pytest
 
 from coordination.alerts import AlertBook
 from coordination.events import EventBus
-from p2p.loops.leadership_change import LeadershipChange
+from p2p.node.leadership_change import LeadershipChange
 from p2p.raft.driver import NotLeader
 
 

@@ -15,7 +15,7 @@ from typing import Protocol
 from config.settings import WorkerSettings
 from coordination.leader.departures import Remaining
 
-log = logging.getLogger("p2p.node")  # readers of a node's log know these lines by that name
+log = logging.getLogger("p2p.node")  # operators search the log for this name
 
 
 class Departure(Protocol):

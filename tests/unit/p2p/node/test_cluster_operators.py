@@ -18,7 +18,7 @@ from coordination.unified_queue_populator import get_queue_populator
 from coordination.work_queue import get_work_queue
 from p2p.cluster.leader_tracker import Leader
 from p2p.ids import NodeId, Term
-from p2p.node import Node
+from p2p.node.serving import backend_for
 from tests.unit.p2p.api.boxes import TOKEN, Box, Boxes, boxes
 
 TOKENED = {"Authorization": f"Bearer {TOKEN}"}
@@ -39,9 +39,10 @@ def inside(box: Box, *, alone: bool = False) -> live.LiveBackend:
         settings=build({"node_id": box.name, "host": "127.0.0.1", "data_dir": "d", "auth_token": TOKEN}),
         cluster=SimpleNamespace(is_sole_voter=lambda: alone),
         tls=None,
-        _loop=asyncio.get_running_loop(),
+        token=TOKEN,
     )
-    return live.LiveBackend(box.operations, elsewhere=lambda operation: Node._backend_for(node, operation))
+    loop = asyncio.get_running_loop()
+    return live.LiveBackend(box.operations, elsewhere=lambda operation: backend_for(node, loop, operation))
 
 
 @pytest.fixture
@@ -97,7 +98,7 @@ async def test_nobody_leads_and_nothing_is_done_or_made_up(led: Boxes, operation
 
 @pytest.mark.parametrize("operation", sorted(live.NODE_OPERATIONS))
 async def test_what_is_about_this_node_stays_here(led: Boxes, operation: str) -> None:
-    assert Node._backend_for(SimpleNamespace(), operation) is None  # type: ignore[arg-type]
+    assert backend_for(SimpleNamespace(), None, operation) is None  # type: ignore[arg-type]
 
 
 async def test_the_leader_itself_carries_it_out(led: Boxes, around: Any) -> None:

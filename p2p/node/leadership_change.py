@@ -12,18 +12,18 @@ import asyncio
 import logging
 from collections.abc import Callable
 
+from coordination.alert_catalogue import NODE_CORDONED
 from coordination.alerts import AlertBook
 from coordination.leader.dispatcher import Dispatcher
 from p2p.alerting.delivery.notifier import AlertNotifier
 from p2p.cluster.leader_tracker import LeaderTracker
-from p2p.loops.shutdown import Shutdown, ShutdownRequested
+from p2p.node.shutdown import Shutdown, ShutdownRequested
 from p2p.raft.driver import Driver, NotLeader, Stopped
 
-log = logging.getLogger("p2p.node")  # readers of a node's log know these lines by that name
+log = logging.getLogger("p2p.node")  # operators search the log for this name
 
 LOG_EVERY_SECONDS = 5.0
 LOOK_SECONDS = 0.2
-CORDON_ALERT = "node_cordoned:"  # and the node
 
 
 class LeadershipChange:
@@ -84,15 +84,11 @@ class LeadershipChange:
 
     def on_cordoned(self, node: str, why: str) -> None:
         """Raises the alert about a node; clears it if `why` is empty."""
-        name, now = f"{CORDON_ALERT}{node}", self._now_ms()
-        if why:
-            message = f"node {node} was cordoned: {why}; once that is mended: p2pctl uncordon {node}"
-            self._alerts.raise_alert(name, message, now, severity="critical", source="cordon")
-        else:
-            self._alerts.clear_alert(name, now)
+        message = f"node {node} was cordoned: {why}; once that is mended: p2pctl uncordon {node}" if why else ""
+        self._alerts.update(NODE_CORDONED.about(node), message, self._now_ms())
 
     def _clear_old_cordon_alerts(self) -> None:
         """Clears the last leader's alerts about nodes that are in service again."""
-        for name in self._alerts.names("cordon"):
-            if name.removeprefix(CORDON_ALERT) not in self._dispatcher.maintenance.cordoned:
+        for name in self._alerts.names(NODE_CORDONED.source):
+            if name.removeprefix(NODE_CORDONED.name) not in self._dispatcher.maintenance.cordoned:
                 self._alerts.clear_alert(name, self._now_ms())

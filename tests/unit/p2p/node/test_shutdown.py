@@ -9,7 +9,7 @@ import pytest
 
 from config.settings import WorkerSettings
 from coordination.leader.departures import Remaining
-from p2p.loops.shutdown import Shutdown
+from p2p.node.shutdown import Shutdown
 from tests.support.patience import HUNG
 
 SPOT = WorkerSettings(drain_on_sigterm=True, notice_seconds=HUNG)

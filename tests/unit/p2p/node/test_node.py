@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from config.settings import load
-from p2p.node import Node
+from p2p.node import Node, host
 from tests.support.patience import HUNG
 
 
@@ -40,7 +40,7 @@ async def test_a_node_alone_leads_by_the_time_it_is_ready(make_node: Callable[[]
 
     def ready(node: Node) -> None:
         led.append(node.dispatcher.leads)
-        node.request_stop()
+        node.shutdown.request()
 
     await run(make_node(), ready)
     assert led == [True]
@@ -48,8 +48,7 @@ async def test_a_node_alone_leads_by_the_time_it_is_ready(make_node: Callable[[]
 
 async def test_a_node_can_be_stopped_while_it_waits_for_another_to_end(make_node: Callable[[], Node]) -> None:
     before, node = make_node(), make_node()
-    before.settings.data_dir.mkdir()
-    assert before._take_lock()
-    node.request_stop()
+    await host.lock_data_dir(before)
+    node.shutdown.request()
     await run(node, lambda _: pytest.fail("it has started"))
     await before.stop()

@@ -1,0 +1,138 @@
+"""Every alert that a node can raise, declared once. docs/reference/alerts.md is generated from these entries.
+
+`coordination.alerts.AlertBook` takes an alert's severity and source from its entry, and `coordination.troubles` its
+rank. Released names and sources never change, because nodes of different versions exchange them.
+"""
+
+from __future__ import annotations
+
+from string import ascii_uppercase
+from typing import NamedTuple, NewType
+
+AlertName = NewType("AlertName", str)  # comes from an entry, so that mypy rejects an undeclared name
+INFO, WARNING, CRITICAL = SEVERITIES = ("info", "warning", "critical")
+UNRANKED = 16
+# The sources whose alerts belong to the current leader. All other alerts belong to the node that raised them.
+SHARED = frozenset(
+    {"queue", "cordon", "node", "members", "other_code", "work", "files", "archive", "retention", "pruning", "operator"}
+)
+
+
+class AlertType(NamedTuple):
+    """An entry of the catalogue."""
+
+    pattern: str  # the name; a suffix in capitals is a placeholder for the subject
+    source: str  # the check that raises it; `AlertBook.reconcile` updates all alerts of one source together
+    rank: int  # among alerts of equal severity; a cause has a lower rank than its effects
+    severity: str
+    escalates_after_seconds: float | None  # after this time the alert is one level more severe
+    meaning: str
+    remedy: str
+
+    @property
+    def name(self) -> AlertName:
+        """The name without its subject, such as ``disk_low`` or ``node_dead:``."""
+        return AlertName(self.pattern.rstrip(f"{ascii_uppercase}."))
+
+    def about(self, subject: str) -> AlertName:
+        return AlertName(self.name + subject)
+
+
+# fmt: off
+VOTES_LOST = AlertType("votes_lost", "cluster", 0, CRITICAL, None,
+    "A majority of the voters have lost their disks, so no leader can be elected.",
+    "[Recover the cluster](../runbooks/P2P_ORCHESTRATOR_OPERATIONS.md#a-majority-that-is-lost-for-good).")
+NO_LEADER = AlertType("no_leader", "leader", 1, CRITICAL, None,
+    "This voter has seen no leader for `alerts.no_leader_seconds` (30).", "Restart or reconnect the missing voters.")
+DIVERGED = AlertType("diverged", "cluster", 2, CRITICAL, None,
+    "The copies of the queue on two voters differ.", "Replace the voter whose copy is wrong.")
+CLONED_DISK = AlertType("cloned_disk", "cluster", 2, CRITICAL, None,
+    "Two running nodes have the same disk id.", "Stop the clone and start it with `--adopt`.")
+DISK_LOW = AlertType("disk_low", "disk", 3, CRITICAL, None,
+    "Free disk space is below `queue.min_free_disk_mb`.", "Free space with `p2pctl rm` or `p2pctl clean`.")
+NODE_REFUSED = AlertType("node_refused:NODE", "members", 4, WARNING, None,
+    "A node cannot join because its token, clock or protocol differs.", "Correct it on that node.")
+CLOCK_OFF = AlertType("clock_off:NODE", "members", 4, WARNING, None,
+    "A node's clock differs from that of most other nodes by more than 10 s.", "Set the clock.")
+NODE_DEAD = AlertType("node_dead:NODE", "node", 5, CRITICAL, None,
+    "A worker or voter is frozen, has exited or is unreachable. The message lists its GPUs and jobs. Nodes beyond the "
+    "first 20 share `node_dead:*`. A spot node counts only while it is a voter.", "Restart or remove the node.")
+NODE_CORDONED = AlertType("node_cordoned:NODE", "cordon", 6, CRITICAL, None,
+    "A node was cordoned temporarily, because several jobs in a row failed there and succeeded elsewhere.",
+    "Repair the node, then run `p2pctl uncordon`.")
+OTHER_CODE = AlertType("other_code", "other_code", 7, INFO, 600,
+    "Nodes with the same version run different code.", "Install the same code, or run `p2pctl fleet upgrade`.")
+NODE_LACKS = AlertType("node_lacks:NODE", "work", 8, INFO, 600,
+    "Jobs run elsewhere because a node lacks a program or module.", "Install it, or cordon the node.")
+DAEMON_FAILED = AlertType("daemon_failed:DAEMON", "daemon", 9, CRITICAL, None,
+    "A background loop crashed five times in a row.", "Fix the cause, then run `p2pctl daemons start`.")
+GPU_ERROR = AlertType("gpu_error", "gpu", 10, WARNING, None,
+    "The node cannot read its GPUs and offers none.", "See the [GPU runbook](../runbooks/CLUSTER_GPU_STUCK.md).")
+FITS_NOWHERE = AlertType("fits_nowhere", "work", 11, INFO, 600,
+    "Jobs fit on no known node. Jobs that wait for a [temporarily absent node](../placement.md#why-a-job-waits) do not "
+    "count.", "Add a suitable node, or resubmit with lower requirements.")
+SLOW_PLACEMENT = AlertType("slow_placement", "work", 12, WARNING, None,
+    "The scheduler overlooked a job for 30 s, and [a fallback](../placement.md#whose-turn-it-is) started it. The alert "
+    "stays active for an hour.", "Report it as a bug.")
+SILENT_JOBS = AlertType("silent_jobs", "work", 13, INFO, 600,
+    "A job has been inactive for an hour, or for 10 minutes if it holds GPUs.", "Inspect it with `p2pctl why`.")
+STUCK_JOBS = AlertType("stuck_jobs", "queue", 13, WARNING, None,
+    "More than 10 running jobs are inactive.", "List them with `p2pctl stuck`.")
+FAILURE_RATE = AlertType("failure_rate", "queue", 14, WARNING, None,
+    "At least 10 jobs finished in the last hour, and more than half failed.", "List the errors with `p2pctl failures`.")
+TIME_SINCE_COMPLETION = AlertType("time_since_completion", "queue", 15, WARNING, None,
+    "Jobs are pending and none has completed for 30 minutes.", "Find the cause with `p2pctl doctor`.")
+QUEUE_DEPTH = AlertType("queue_depth", "queue", 15, WARNING, None,
+    "More than 1,000 jobs have been pending for over an hour.", "Add nodes.")
+NO_WORKER = AlertType("no_worker", "work", UNRANKED, INFO, 600,
+    "Jobs are pending and no node accepts work.", "Check `p2pctl nodes`, then start or uncordon a worker.")
+FILES_LOST = AlertType("files_lost", "files", UNRANKED, CRITICAL, None,
+    "Every copy of some outputs, snapshots, logs, inputs or named files is gone.",
+    "See [Lost files](../how-to/files.md#lost-files).")
+FILES_FEW_COPIES = AlertType("files_few_copies", "files", UNRANKED, WARNING, None,
+    "Named files or a job's files have had too few copies for five minutes. Critical if a named file has no copy.",
+    "Add nodes or free disk space.")
+FILES_OVER_SHARE = AlertType("files_over_share", "file_store", UNRANKED, WARNING, None,
+    "Files that are still needed have exceeded `files.disk_share` of the disk for five minutes.",
+    "Free space with `p2pctl rm` or `p2pctl files drop`.")
+OUTPUTS_EXPIRING = AlertType("outputs_expiring", "retention", UNRANKED, WARNING, None,
+    "Results that were never fetched [will be deleted](../how-to/files.md#what-is-deleted-and-when) after a day, or "
+    "are close to `queue.keep_finished`.", "Run `p2pctl fetch` or `p2pctl keep`.")
+OUTPUTS_DELETED = AlertType("outputs_deleted", "pruning", UNRANKED, WARNING, None,
+    "Results that were never fetched have been deleted. The alert clears a day after the last deletion.",
+    "Fetch results sooner, or raise `queue.keep_finished`.")
+ARCHIVE_FAILING = AlertType("archive_failing", "archive", UNRANKED, WARNING, 3600,
+    "Two consecutive writes to [the archive](../how-to/backup.md#continuous-archive) failed, or the store has not "
+    "responded for ten minutes.", "Restore the leader's access to `archive.url`.")
+ARCHIVE_INCOMPLETE = AlertType("archive_incomplete", "archive", UNRANKED, WARNING, 3600,
+    "Files cannot be archived because no node provides them.", "Restart the nodes that store them.")
+ARCHIVE_NOT_PRUNED = AlertType("archive_not_pruned", "archive", UNRANKED, WARNING, 3600,
+    "Old objects cannot be deleted from the archive.", "Check the permissions of the store.")
+ARCHIVE_DIFFERS = AlertType("archive_differs", "archive_setting", UNRANKED, WARNING, None,
+    "This node's archive is not written, because the leader has another `archive.url` or none.",
+    "Use the same `archive.url` on all nodes.")
+GPU_UNHEALTHY = AlertType("gpu_unhealthy_UUID", "gpu", UNRANKED, WARNING, None,
+    "A GPU is faulty and is not offered to jobs.", "Reset or replace the GPU, then restart the node.")
+GPU_EXCESS = AlertType("gpu_memory_JOB.ATTEMPT", "gpu", UNRANKED, WARNING, None,
+    "A job uses more GPU memory than it was granted.", "Request more, or set `work.gpu_memory_policy` to `kill`.")
+GPU_LEFTOVERS = AlertType("gpu_leftovers", "gpu", UNRANKED, WARNING, None,
+    "Processes of finished jobs still hold a GPU.", "The node kills them. If they survive, reset the GPU.")
+STOOD_STILL = AlertType("stood_still", "pause", UNRANKED, INFO, None,
+    "The node was frozen for at least 5 s and has resumed.", "Check the kernel log of the machine.")
+SPOT_NOTICES = AlertType("spot_notices", "spot_notices", UNRANKED, WARNING, None,
+    "The cloud's [metadata service](../how-to/spot.md) has given no usable response for three minutes.",
+    "Check `spot_notices.provider` and the node's access to the service.")
+TLS_EXPIRES = AlertType("tls_expires", "tls", UNRANKED, CRITICAL, None,
+    "The node's certificate expires within 14 days.", "[Renew the certificate](../how-to/tls.md).")
+TLS_FILES = AlertType("tls_files", "tls", UNRANKED, CRITICAL, None,
+    "The new certificate files are invalid, so the node keeps its old certificate.", "Correct the files.")
+# fmt: on
+CATALOGUE = tuple(value for value in tuple(globals().values()) if isinstance(value, AlertType))
+
+
+def entry_of(name: str) -> AlertType | None:
+    """Returns the entry that declares an alert, or None for an alert of an operator or of a later release."""
+    for entry in CATALOGUE:
+        if name == entry.pattern or (entry.name != entry.pattern and name.startswith(entry.name)):
+            return entry
+    return None

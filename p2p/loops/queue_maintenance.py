@@ -1,0 +1,40 @@
+"""Makes waiting jobs pending when they are due, and prunes finished jobs according to the retention policy."""
+
+from __future__ import annotations
+
+from config.settings import QueueSettings
+from coordination.leader.dispatcher import Dispatcher
+from p2p.loops.base import Loop
+
+PRUNE_SECONDS, TICK_SECONDS = 30.0, 0.9
+WAITING_SECONDS, IDLE_SECONDS = 0.2, 1.0  # the interval with and without waiting jobs
+SILENT_WORKER_MS = 24 * 3_600_000  # a pod has a new name after each start, so old names are deleted
+
+
+class QueueMaintenanceLoop(Loop):
+    name = "QueueMaintenanceLoop"
+
+    def __init__(self, dispatcher: Dispatcher, policy: QueueSettings) -> None:
+        super().__init__(IDLE_SECONDS)
+        self._dispatcher, self._policy = dispatcher, policy
+        self._pruned_at = self._ticked_at = 0
+        dispatcher.on_waiting = self._wake_soon
+
+    def _wake_soon(self) -> None:
+        if self.interval_seconds > WAITING_SECONDS:
+            self.poke()
+
+    async def turn(self) -> None:
+        self.interval_seconds = WAITING_SECONDS if self._dispatcher.anything_waits else IDLE_SECONDS
+        if not self._dispatcher.leads:
+            return
+        self.stats["jobs_woken"] += await self._dispatcher.wake_due()
+        now = self._dispatcher.mono_ms()
+        if now - self._ticked_at >= TICK_SECONDS * 1000:
+            self._ticked_at = now
+            await self._dispatcher.tick()
+        if now - self._pruned_at >= PRUNE_SECONDS * 1000:
+            self._pruned_at = now
+            self.stats["workers_forgotten"] += await self._dispatcher.clear_inactive_workers(SILENT_WORKER_MS)
+            await self._dispatcher.forget_machines(SILENT_WORKER_MS)
+            self.stats["jobs_pruned"] += await self._dispatcher.retention.prune(self._policy)

@@ -1,0 +1,79 @@
+"""Assembles a node. `Node.start` lists the steps in order, and `Node.stop` undoes them in reverse order.
+
+Each step is a function in this package that adds its parts to `parts.NodeParts` and registers how to stop them.
+`leadership_change` handles the gain and loss of leadership, and `shutdown` handles requests to stop. Jobs continue
+under the runner while the node is down, and the next start adopts them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import signal
+from collections.abc import Callable
+
+from coordination.events import Event, EventType
+from p2p.node import consensus, daemons, host, reporting, serving, worker
+from p2p.node.parts import NodeParts, StartError, log, version
+from p2p.node.shutdown import ShutdownRequested
+from p2p.startup import allocator
+
+__all__ = ["Node", "StartError", "version"]
+
+
+class Node(NodeParts):
+    """One node, from start to stop. Callers need only `run`; tests also use `start` and `stop`."""
+
+    async def start(self) -> None:
+        """Starts the node. Raises StartError with a message for the operator."""
+        await host.lock_data_dir(self)
+        listener = await host.bind_port(self)
+        await reporting.start_events_and_alerts(self)  # early, so that a node can report why it stops
+        await consensus.open_queue(self)  # peer client, journal, queue state and dispatcher
+        await host.open_files(self)
+        reporting.build_status(self)
+        daemons.build(self)
+        reporting.start_tracing(self)
+        reporting.start_metrics(self)
+        if self.settings.worker:
+            await worker.start_gpu_sampler(self)
+        await serving.serve_http(self, listener)
+        await consensus.join_cluster(self)  # a leader resigns before anything above is stopped
+        if self.settings.worker:
+            worker.build(self)
+        daemons.start(self)
+        serving.serve_in_process(self)
+        joined = {"node": self.settings.node_id, "version": version()}
+        self.bus.publish([Event(EventType.NODE_JOINED, self.clock.now_ms(), joined)])
+        gc.collect()
+        gc.freeze()
+        allocator.give_back()
+
+    async def stop(self) -> None:
+        """Undoes the steps of `start` in reverse order. Also works after a start that failed part way."""
+        while self.on_stop:
+            result = self.on_stop.pop()()
+            if asyncio.iscoroutine(result):
+                await result
+
+    async def run(self, *, ready: Callable[[Node], None] = lambda node: None) -> None:
+        """Starts the node, waits for a signal or ``/admin/shutdown``, and stops it."""
+        loop = asyncio.get_running_loop()
+        loop.add_signal_handler(signal.SIGINT, self.shutdown.on_sigint)
+        loop.add_signal_handler(signal.SIGTERM, self.shutdown.on_sigterm)
+        try:
+            await self.start()
+            ready(self)
+            await self.shutdown.wait()
+            await self.shutdown.drain(self.departure)
+            log.info("stopping; running jobs go on under the runner")
+            if self.rejection:
+                raise StartError(self.rejection)
+        except ShutdownRequested:
+            pass  # requested during the start
+        finally:
+            await self.stop()
+
+    async def stops_within(self, seconds: float) -> bool:
+        """Returns whether a request to stop arrives within this time."""
+        return await self.shutdown.comes_within(seconds)

@@ -1,0 +1,194 @@
+"""Builds the replicated queue: the peer client, cluster membership, the Raft driver, the reader and the dispatcher."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import secrets
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+
+from config.settings import Settings
+from coordination.errors import OutcomeUnknown, Refused
+from coordination.jobs.kinds import Kinds
+from coordination.leader.dispatcher import Dispatcher
+from coordination.leader.queue_stats import QueueStats
+from coordination.queue.commands import LEVEL
+from coordination.queue.state_machine import QueueState
+from coordination.reads.reader import QueueReader
+from coordination.scheduling.planner import PlanPolicy
+from p2p.cluster.cluster import Cluster, ClusterCallbacks
+from p2p.cluster.peer_client import PeerClient
+from p2p.cluster.releases import voters_below
+from p2p.ids import Index, NodeId
+from p2p.node.leadership_change import LeadershipChange
+from p2p.node.parts import NodeParts, StartError, log, version
+from p2p.raft.driver import Driver, NotLeader, Stopped, Unknown, boot_seconds, die
+from p2p.raft.election.rank import WAN, Timers
+from p2p.raft.recovery import mark_suspect, open_stores, state_path
+from p2p.raft.replica import Replica
+from p2p.raft.storage import Loaded
+from p2p.tls import Tls, TlsError
+
+HIDDEN_PRIORITY = -10_000  # a voter that accepts no connections leads only until another voter can
+
+
+async def open_queue(node: NodeParts) -> None:
+    """Opens the journal and the queue state, which is restored from a snapshot if it is corrupt."""
+    settings = node.settings
+    kinds = Kinds.load(settings.jobs_file)
+    node.tls = await asyncio.to_thread(_read_tls, settings)
+    node.peers = PeerClient(node.token, node.tls.client if node.tls else None, node=settings.node_id)
+    await node.peers.start()
+    node.on_stop.append(node.peers.stop)
+    node.journal, loaded, state = await asyncio.to_thread(
+        open_stores, settings.data_dir, NodeId(settings.node_id), adopt=settings.adopt
+    )
+    node.queue_stats = QueueStats(lambda: state.pending_total, node.clock.now_ms)
+    node.bus.subscribe(node.queue_stats.on_events, joined=True)
+    node.cluster = _make_cluster(node, loaded)
+    node.event_log.cluster = lambda: node.cluster.cluster
+    node.driver = node.cluster.driver = _make_driver(node, loaded, state)
+    node.on_stop.append(lambda: asyncio.to_thread(node.driver.stop))
+    await _start_reader(node)
+    node.dispatcher = _make_dispatcher(node, state, kinds)
+    node.leadership_change = LeadershipChange(
+        node.driver, node.dispatcher, node.leadership, node.alerts, node.notifier, node.clock.now_ms
+    )
+    node.dispatcher.maintenance.on_trouble = node.leadership_change.on_cordoned
+
+
+async def join_cluster(node: NodeParts) -> None:
+    """Joins or founds a cluster. A sole voter is elected immediately, so its dispatcher must already exist."""
+    await node.cluster.start(node.driver)
+    node.driver.start()
+    node.on_stop += [node.cluster.stop, node.cluster.resign]
+    if not node.settings.peers:
+        await node.leadership_change.wait_for_first(node.cluster.is_sole_voter, node.shutdown)
+
+
+def _read_tls(settings: Settings) -> Tls | None:
+    cert, key, ca = settings.tls_cert, settings.tls_key, settings.tls_ca
+    try:
+        return Tls(cert, key, ca) if cert and key and ca else None
+    except TlsError as error:
+        raise StartError(str(error)) from None
+
+
+def _make_cluster(node: NodeParts, loaded: Loaded) -> Cluster:
+    def on_rejected(why: str) -> None:
+        log.critical("stopping: %s", why)
+        node.rejection = why
+        node.shutdown.request()
+
+    return Cluster(
+        node.settings,
+        loaded.identity,
+        port=node.port,
+        peers=node.peers,
+        leadership=node.leadership,
+        bus=node.bus,
+        clock=node.clock,
+        version=version(),
+        callbacks=ClusterCallbacks(
+            on_leadership_gained=lambda: node.leadership_change.on_gained(),  # noqa: PLW0108 - it is created later
+            on_leadership_lost=lambda: node.leadership_change.on_lost(),  # noqa: PLW0108
+            meta=node.info.meta,
+            capabilities=node.info.capabilities,
+            alert=lambda name, message: node.alerts.update(name, message, node.clock.now_ms()),
+            refused=on_rejected,
+        ),
+        tls=node.tls.client if node.tls else None,
+    )
+
+
+def _make_driver(node: NodeParts, loaded: Loaded, state: QueueState) -> Driver:
+    def on_fatal(why: str) -> None:
+        if "corrupt" in why.lower() or "malformed" in why.lower():
+            mark_suspect(node.settings.data_dir)  # the next start restores the state from a snapshot
+        die(why)
+
+    policy = node.settings.cluster
+    timers = WAN if policy.profile == "wan" else Timers()
+    if policy.preempt:
+        timers = replace(timers, preempt_steady=policy.preempt_after_seconds)
+    else:
+        timers = replace(timers, preempt_steady=float("inf"), preempt_longest=float("inf"))
+    replica = Replica(
+        loaded.identity.voter,
+        loaded.hard_state,
+        loaded.start,
+        applied=Index(state.applied_index),
+        now=boot_seconds(),
+        draw=random.Random(secrets.randbits(64)).random,  # noqa: S311 - jitter, not secrets
+        timers=timers,
+        priority=node.settings.priority if node.cluster.address is not None else HIDDEN_PRIORITY,
+    )
+    return Driver(
+        replica,
+        node.journal,
+        state,
+        on_events=node.bus.publish,
+        send=node.cluster.send,
+        on_role=node.cluster.role_changed,
+        download=node.cluster.download,
+        state_path=state_path(node.settings.data_dir),
+        snapshots=node.cluster.snapshots,
+        snapshot_entries=policy.snapshot_entries,
+        keep_entries=policy.keep_entries,
+        on_fatal=on_fatal,
+    )
+
+
+async def _start_reader(node: NodeParts) -> None:
+    """Starts the thread that runs all read-only queries of the queue."""
+    thread = ThreadPoolExecutor(1, thread_name_prefix="reader")
+    reader = await asyncio.wrap_future(thread.submit(QueueReader, str(state_path(node.settings.data_dir))))
+    node.read = lambda question: thread.submit(reader.asked(question))
+
+    def stop() -> None:
+        thread.submit(reader.close).result()
+        thread.shutdown()
+
+    node.on_stop.append(lambda: asyncio.to_thread(stop))
+
+
+def _make_dispatcher(node: NodeParts, state: QueueState, kinds: Kinds) -> Dispatcher:
+    queue, placement = node.settings.queue, node.settings.placement
+    preempt_after_ms = round(placement.preempt_after_seconds * 1000)
+    dispatcher = Dispatcher(
+        journal=node.driver,
+        state=state,
+        read=node.read,
+        kinds=kinds,
+        clock=node.clock,
+        bus=node.bus,
+        lease_ms=round(queue.lease_seconds * 1000),
+        max_unfinished=queue.max_unfinished,
+        translate=_as_queue_error,
+        policy=PlanPolicy(preempt_gap=placement.preempt_gap, preempt_after_ms=preempt_after_ms),
+        group_weights=placement.group_weights,
+    )
+    dispatcher.address_of = lambda name: _host_of(node, name)
+    dispatcher.members = node.cluster.names
+    dispatcher.level = lambda: node.cluster.least_level(LEVEL)
+    dispatcher.voters_below = lambda level: voters_below(node.cluster, level)
+    return dispatcher
+
+
+def _host_of(node: NodeParts, name: str) -> str:
+    """Returns the host at which other machines reach the named node, or 127.0.0.1 if it is unknown."""
+    address = node.cluster.address if name == node.settings.node_id else None
+    if address is None and node.cluster.knows(name):
+        address = node.cluster.route_to(NodeId(name))[0]
+    return address.rpartition(":")[0].strip("[]") if address else "127.0.0.1"
+
+
+def _as_queue_error(error: Exception) -> Exception:
+    """Translates the journal's errors into those that callers of the queue handle."""
+    match error:
+        case NotLeader() | Stopped():
+            return Refused(503, f"{error}; nothing was done")
+        case Unknown():
+            return OutcomeUnknown(f"{error}; ask again by the idempotency key")
+    return error

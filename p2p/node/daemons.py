@@ -1,0 +1,166 @@
+"""Builds and starts the background loops (`p2p.loops`). `p2p.node.worker` adds those that only a worker needs."""
+
+from __future__ import annotations
+
+from coordination.alert_catalogue import DAEMON_FAILED, GPU_ERROR, VOTES_LOST
+from coordination.daemon_manager import Daemon
+from coordination.daemon_types import DaemonType
+from coordination.leader.file_expiry import FileExpiry
+from coordination.leader.recurring import Scheduler
+from coordination.operations import Operations
+from coordination.unified_queue_populator import Populator
+from p2p.alerting.detectors.archive_leader import LeaderCheck
+from p2p.alerting.detectors.dead_nodes import DeadNodes
+from p2p.alerting.detectors.last_signs import LastSigns
+from p2p.alerting.detectors.no_leader import no_leader_text
+from p2p.alerting.detectors.odd_nodes import OddNodes
+from p2p.alerting.detectors.repair_lines import RepairLines
+from p2p.filestore.archive import Archive
+from p2p.loops.alert_watch import AlertWatchLoop
+from p2p.loops.archive import ArchiveLoop
+from p2p.loops.departure import DepartureLoop
+from p2p.loops.file_alerts import FileAlertsLoop
+from p2p.loops.file_copies import FileCopiesLoop
+from p2p.loops.file_keeper import FileKeeperLoop
+from p2p.loops.file_report import FileReportLoop
+from p2p.loops.health_monitor import HealthMonitorLoop
+from p2p.loops.job_reaper import JobReaperConfig, JobReaperLoop
+from p2p.loops.node_history import NodeHistoryLoop
+from p2p.loops.queue_maintenance import QueueMaintenanceLoop
+from p2p.loops.queue_populator import QueuePopulatorLoop
+from p2p.loops.scheduler import SchedulerLoop
+from p2p.loops.spot_notices import SpotNoticeLoop
+from p2p.loops.tls_watch import TlsWatchLoop
+from p2p.node.parts import NodeParts, log
+from p2p.raft.recovery import state_path
+from p2p.worker import job_environment
+
+
+def build(node: NodeParts) -> None:
+    settings, info = node.settings, node.info
+    repair = RepairLines(lambda: node.cluster.address, node.cluster.capabilities_of)
+    _add_queue_loops(node)
+    _add_health_monitor(node, repair)
+    history = NodeHistoryLoop(node.history, settings.data_dir, running_jobs=info.running_jobs, gpus=info.gpu_reading)
+    node.add_daemon(DaemonType.NODE_HISTORY, history)
+    _add_alert_watch(node, repair)
+    _add_file_loops(node)
+    node.departure = DepartureLoop(settings.node_id, info, node.cluster, node.leader_client(), node.files)
+    node.add_daemon(DaemonType.DEPARTURE, node.departure)
+    if settings.spot_notices.provider is not None:
+        notices = SpotNoticeLoop(settings.spot_notices, node.shutdown.on_notice, node.alerts, node.clock.now_ms)
+        node.add_daemon(DaemonType.SPOT_NOTICES, notices)
+    if node.files.archive is not None:
+        _add_archive(node, node.files.archive)
+    if node.tls is not None:
+        node.add_daemon(DaemonType.TLS_WATCH, TlsWatchLoop(node.tls, node.alerts, node.clock.now_ms))
+
+
+def start(node: NodeParts) -> None:
+    def on_failed(daemon: Daemon, failed: bool) -> None:
+        why = f"daemon {daemon.type} died {daemon.quick_deaths} times in a row and is not started again"
+        message = f"{why}: {daemon.last_error}; then, on this node: p2pctl daemons start {daemon.type}"
+        node.alerts.update(DAEMON_FAILED.about(daemon.type), message if failed else "", node.clock.now_ms())
+
+    node.supervisor.on_failed = on_failed
+    node.supervisor.start_all()
+    # These alerts date from before the restart. Their conditions are checked again, but GPUs only on a worker.
+    for entry in (DAEMON_FAILED, VOTES_LOST, *(() if node.settings.worker else (GPU_ERROR,))):
+        for name in node.alerts.names(entry.source):
+            node.alerts.clear_alert(name, node.clock.now_ms())
+    node.on_stop.append(node.supervisor.stop_all)
+
+
+def _add_queue_loops(node: NodeParts) -> None:
+    """Also builds `Operations`, through which the API controls the populator, the scheduler and the daemons."""
+    settings, dispatcher = node.settings, node.dispatcher
+    stocks_kinds = job_environment.can_run(settings.jobs_file)
+    if settings.populator.enabled and not stocks_kinds:
+        log.info("the queue is not filled with games: OpenSpiel is not installed here (docs/jobs.md, Kinds)")
+    enabled = settings.populator.enabled and (stocks_kinds or bool(dispatcher.kinds.loops))
+    populator = Populator(dispatcher, enabled=enabled, totals=settings.populator.totals, stocks_kinds=stocks_kinds)
+    scheduler = Scheduler(dispatcher)
+    node.operations = Operations(
+        dispatcher,
+        populator,
+        node.supervisor,
+        node.alerts,
+        settings.health,
+        node.status.whole_status,
+        scheduler,
+        queue_stats=node.queue_stats,
+        leader_events=node.leader_events,
+        gpu_idle_seconds=settings.reaper.gpu_idle_seconds,
+        join_at=node.cluster.address,
+    )
+    node.status.queue_status = node.operations.queue_status
+    reaper = JobReaperConfig(**settings.reaper.model_dump(exclude={"gpu_idle_seconds"}))
+    node.add_daemon(DaemonType.QUEUE_POPULATOR, QueuePopulatorLoop(populator, settings.populator.interval_seconds))
+    node.add_daemon(DaemonType.JOB_REAPER, JobReaperLoop(dispatcher, reaper))
+    node.add_daemon(DaemonType.QUEUE_MAINTENANCE, QueueMaintenanceLoop(dispatcher, settings.queue))
+    node.add_daemon(DaemonType.SCHEDULER, SchedulerLoop(scheduler, dispatcher.kinds.schedules))
+
+
+def _add_health_monitor(node: NodeParts, repair: RepairLines) -> None:
+    settings, alerts = node.settings, node.alerts
+    health = HealthMonitorLoop(
+        node.operations,
+        node.dispatcher,
+        alerts,
+        node.bus,
+        DeadNodes(node.cluster, node.dispatcher, alerts, repair, missed_after_seconds=settings.queue.lease_seconds),
+        OddNodes(node.cluster, node.peers, alerts, repair),
+        LastSigns(node.peers),
+        data_dir=settings.data_dir,
+        min_free_disk_mb=settings.queue.min_free_disk_mb,
+        stuck_seconds=settings.reaper.stuck_job_threshold_seconds,
+        node=settings.node_id,
+        interval_seconds=settings.health.interval_seconds,
+    )
+    node.add_daemon(DaemonType.HEALTH_MONITOR, health)
+    node.bus.subscribe(health.on_events, joined=True)
+
+
+def _add_alert_watch(node: NodeParts, repair: RepairLines) -> None:
+    watch = AlertWatchLoop(
+        node.alerts,
+        node.leader_events,
+        node.bus,
+        node.leadership,
+        node.peers,
+        node=node.settings.node_id,
+        leads=lambda: node.dispatcher.leads,
+        votes=node.cluster.has_copy,
+        leaderless=node.status.leaderless,
+        now_ms=node.clock.now_ms,
+        data_dir=node.settings.data_dir,
+        no_leader_seconds=node.settings.alerts.no_leader_seconds,
+        no_leader_text=no_leader_text(node.cluster, repair),
+        told=node.notifier.stats,
+        long_pause=lambda: node.metrics.lag.long_pause(),  # noqa: PLW0108 - the metrics are created later
+    )
+    node.add_daemon(DaemonType.ALERT_WATCH, watch)
+
+
+def _add_file_loops(node: NodeParts) -> None:
+    settings, name, files, dispatcher = node.settings, node.settings.node_id, node.files, node.dispatcher
+    expiry = FileExpiry(dispatcher, settings.queue, settings.files.copies)
+    node.add_daemon(DaemonType.FILE_REPORT, FileReportLoop(files, node.leadership, name))
+    node.add_daemon(DaemonType.FILE_KEEPER, FileKeeperLoop(files, reserve_bytes=settings.queue.min_free_disk_mb << 20))
+    node.add_daemon(DaemonType.FILE_COPIES, FileCopiesLoop(files, dispatcher, node.cluster, name))
+    node.add_daemon(DaemonType.FILE_ALERTS, FileAlertsLoop(files, dispatcher, node.alerts, node=name, expiry=expiry))
+
+
+def _add_archive(node: NodeParts, archive: Archive) -> None:
+    loop = ArchiveLoop(
+        archive,
+        node.settings.archive,
+        node.files,
+        node.dispatcher,
+        node.alerts,
+        leader_check=LeaderCheck(archive.name, node.leadership, node.peers, node.alerts, node.clock.now_ms),
+        state=state_path(node.settings.data_dir),
+        cluster=lambda: node.cluster.cluster,
+        applied=lambda: node.driver.applied_index,
+    )
+    node.add_daemon(DaemonType.ARCHIVE, loop)

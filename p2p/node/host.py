@@ -1,0 +1,102 @@
+"""Acquires what a node needs from its machine: the data directory, the port and the file store."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+import socket
+import time
+from collections.abc import Callable
+from typing import TypeVar
+
+from p2p.filestore import job_storage
+from p2p.filestore.archive import Archive
+from p2p.filestore.bucket import open_bucket
+from p2p.filestore.node_files import NodeFiles
+from p2p.filestore.store import Store
+from p2p.node.parts import NodeParts, StartError, log
+from p2p.node.shutdown import ShutdownRequested
+from p2p.raft.storage import lock
+from p2p.raft.storage.room import is_full
+
+RETRY_SECONDS, LOG_EVERY_SECONDS = 0.2, 5.0
+T = TypeVar("T")
+
+
+async def lock_data_dir(node: NodeParts) -> None:
+    """Creates the data and log directories, and locks the former. It is private because it holds jobs' environments."""
+    for folder, mode in ((node.settings.data_dir, 0o700), (node.settings.log_dir, 0o777)):
+        try:
+            folder.mkdir(mode=mode, parents=True, exist_ok=True)
+        except OSError as error:
+            if is_full(error):
+                raise
+            raise StartError(f"the folder {folder} cannot be made: {error.strerror}") from None
+    held = await _wait_for(node, "the data directory", lambda: lock.take(node.settings.data_dir))
+    node.on_stop.append(lambda: lock.give_back(held))
+
+
+async def bind_port(node: NodeParts) -> socket.socket:
+    listener = await _wait_for(node, f"port {node.port}", lambda: _bind(node.settings.host, node.port))
+    node.port = listener.getsockname()[1]
+    return listener
+
+
+async def open_files(node: NodeParts) -> None:
+    settings, host = node.settings, node.settings.host_here
+    try:
+        await asyncio.to_thread(job_storage.prepare, settings.data_dir, settings.node_id, os.environ)
+    except OSError as error:
+        if is_full(error):
+            raise
+        raise StartError(f"cannot set up the job folders of {settings.data_dir}: {error}") from None
+    node.files = NodeFiles(
+        await asyncio.to_thread(Store, settings.data_dir / "files"),
+        node.cluster,
+        node.leader_client(),
+        settings.files,
+        node=settings.node_id,
+        here=f"[{host}]:{node.port}" if ":" in host else f"{host}:{node.port}",
+        token=node.token,
+        tls=node.tls.client if node.tls else None,
+    )
+    node.on_stop.append(node.files.stop)
+    if settings.archive.url is not None:
+        node.files.archive = Archive(open_bucket(settings.archive.url, must_exist=True))
+
+
+async def _wait_for(node: NodeParts, what: str, attempt: Callable[[], T | None]) -> T:
+    """Repeats `attempt` for a limited time until it succeeds. After a restart, the old process may still be exiting."""
+    seconds = node.settings.start_wait_seconds
+    deadline, logged_at = time.monotonic() + seconds, 0.0
+    while (result := attempt()) is None:
+        now, pid = time.monotonic(), lock.holder(node.settings.data_dir)
+        holder = f" (node process {pid})" if pid else ""
+        if now >= deadline:
+            raise StartError(
+                f"{what} is still in use after {seconds:g} s{holder}; stop the other node, or give this one another "
+                "--port and --data-dir"
+            )
+        if now - logged_at >= LOG_EVERY_SECONDS:
+            logged_at = now
+            log.warning("waiting for %s, which another process holds%s", what, holder)
+        await asyncio.sleep(RETRY_SECONDS)
+        if node.shutdown.requested:
+            raise ShutdownRequested
+    return result
+
+
+def _bind(host: str, port: int) -> socket.socket | None:
+    """Returns None if the port is in use."""
+    listener = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_STREAM)
+    try:
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        listener.bind((host, port))
+        listener.listen(1024)
+    except OSError as error:
+        listener.close()
+        if error.errno == errno.EADDRINUSE:
+            return None
+        raise StartError(f"cannot listen on {host}:{port}: {error.strerror or error}") from None
+    return listener

@@ -1,0 +1,106 @@
+"""The parts of a node, which the steps of `Node.start` create and connect."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable
+from importlib import metadata
+from typing import Any
+
+from config.settings import Settings
+from coordination.alerts import AlertBook
+from coordination.clock import SystemClock
+from coordination.daemon_manager import Supervisor
+from coordination.daemon_types import DaemonType
+from coordination.event_log import EventLog
+from coordination.events import EventBus
+from coordination.leader.dispatcher import Dispatcher
+from coordination.leader.leader_events import LeaderEvents
+from coordination.leader.queue_stats import QueueStats
+from coordination.operations import Operations
+from p2p.alerting.delivery.notifier import AlertNotifier
+from p2p.cluster.cluster import Cluster
+from p2p.cluster.leader_tracker import LeaderTracker
+from p2p.cluster.peer_client import PeerClient
+from p2p.filestore.node_files import NodeFiles
+from p2p.loops.base import Loop
+from p2p.loops.departure import DepartureLoop
+from p2p.metrics import Parts
+from p2p.metrics.parts import AskReader
+from p2p.node.leadership_change import LeadershipChange
+from p2p.node.shutdown import Shutdown
+from p2p.raft.driver import Driver
+from p2p.raft.storage.disk import DiskLog
+from p2p.status.node_info import NodeInfo
+from p2p.status.node_status import NodeStatus
+from p2p.tls import Tls
+from p2p.worker.agent.dispatcher_client import DispatcherClient
+from p2p.worker.gpu.record import GpuRecord
+from p2p.worker.usage_history import UsageHistory
+
+log = logging.getLogger("p2p.node")
+
+
+class StartError(Exception):
+    """This node cannot start. The message gives the reason and the remedy."""
+
+
+def version() -> str:
+    """Returns the installed version of this project."""
+    try:
+        return metadata.version("p2p-orchestrator")
+    except metadata.PackageNotFoundError:
+        return "0.0.0+source"
+
+
+class NodeParts:
+    """The attributes declared here exist once the module named beside them has run its step."""
+
+    event_log: EventLog  # reporting
+    notifier: AlertNotifier
+    status: NodeStatus
+    metrics: Parts
+    tls: Tls | None  # consensus
+    peers: PeerClient
+    journal: DiskLog
+    queue_stats: QueueStats
+    cluster: Cluster
+    driver: Driver
+    read: AskReader
+    dispatcher: Dispatcher
+    leadership_change: LeadershipChange
+    files: NodeFiles  # host
+    operations: Operations  # daemons
+    departure: DepartureLoop
+
+    def __init__(self, settings: Settings) -> None:
+        self.settings, self.port = settings, settings.port
+        self.token = settings.auth_token.get_secret_value() if settings.auth_token else None
+        self.on_stop: list[Callable[[], Any]] = []  # called in reverse order; each may return a coroutine
+        self.shutdown = Shutdown(settings.work)
+        self.rejection = ""  # why the cluster has rejected this node
+        self.clock = SystemClock()
+        self.bus = EventBus(first=time.time_ns() // 1_000)
+        self.alerts = AlertBook(self.bus, node=settings.node_id, calm_seconds=settings.alerts.calm_seconds)
+        self.leadership = LeaderTracker()
+        self.leader_events = LeaderEvents(settings.node_id, self.alerts)
+        self.loops: dict[str, Loop] = {}
+        self.supervisor = Supervisor(self.clock, self.bus)
+        self.info = NodeInfo(self.alerts, self.loops)
+        self.history = UsageHistory()
+        self.gpu_record = GpuRecord(settings.data_dir / "gpus.db")
+        self.traces: dict[str, int] | None = None  # the number of traces by outcome; None if tracing is off
+
+    @property
+    def url(self) -> str:
+        """The URL that jobs and users on this machine connect to."""
+        return self.settings.url_here(self.port)
+
+    def add_daemon(self, type: DaemonType, loop: Loop) -> None:
+        self.loops[loop.name] = loop
+        self.supervisor.add(type, loop.run)
+
+    def leader_client(self) -> DispatcherClient:
+        """Returns a client for the leader's dispatcher, whether that is local or remote."""
+        return DispatcherClient(self.settings.node_id, self.dispatcher, self.leadership, self.peers)

@@ -1,0 +1,114 @@
+"""Builds a node's reporting: the event log, alert notifications, status, traces and metrics."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Sequence
+from typing import Any
+
+from coordination.event_log import EventLog
+from p2p.alerting.delivery.notifier import AlertNotifier
+from p2p.histograms import Traffic
+from p2p.loops import alert_watch
+from p2p.metrics import Parts
+from p2p.node.parts import NodeParts, StartError, log, version
+from p2p.status.node_status import NodeStatus
+
+
+async def start_events_and_alerts(node: NodeParts) -> None:
+    settings = node.settings
+    node.event_log = EventLog(settings.log_dir)
+    node.on_stop.append(node.event_log.close)
+    node.bus.subscribe(node.event_log.on_events, joined=True)
+    node.notifier = AlertNotifier(
+        settings.alerts, settings.node_id, on_told=node.alerts.mark_notified, standing=node.alerts.standing
+    )
+    await node.notifier.start()
+    node.on_stop.append(lambda: _stop_alerts(node))
+    node.bus.subscribe(node.notifier.on_events, joined=True)
+    saved, received_ms = await asyncio.to_thread(alert_watch.load, settings.data_dir)
+    # A node that starts for the first time needs no earlier events.
+    node.leader_events.begin_at(node.clock.now_ms() if received_ms is None else received_ms)
+    node.bus.subscribe(node.leader_events.on_events, joined=True)
+    node.alerts.restore(saved, node.clock.now_ms())
+
+
+async def _stop_alerts(node: NodeParts) -> None:
+    await node.notifier.stop()
+    if isinstance(watch := node.loops.get(alert_watch.AlertWatchLoop.name), alert_watch.AlertWatchLoop):
+        await watch.save()
+
+
+def build_status(node: NodeParts) -> None:
+    node.status = NodeStatus(
+        node.settings,
+        version(),
+        node.info,
+        cluster=node.cluster,
+        driver=node.driver,
+        leadership=node.leadership,
+        peers=node.peers,
+        dispatcher=node.dispatcher,
+        alerts=node.alerts,
+        history=node.history,
+        loops=node.loops,
+        stopping=lambda: node.shutdown.requested,
+        traces=lambda: node.traces,
+    )
+
+
+def start_tracing(node: NodeParts) -> None:
+    """Starts the export of traces if it is configured. Raises StartError if the required package is missing."""
+    tracing = node.settings.tracing
+    if tracing.otlp_endpoint is None:
+        return
+    try:
+        from p2p.tracing import Tracer
+    except ImportError:
+        install = "pip install opentelemetry-sdk opentelemetry-exporter-otlp-proto-http"
+        if tracing.otlp_endpoint == os.environ.get("OTEL_EXPORTER_OTLP_ENDPOINT"):
+            # Machines often set this standard variable for every program.
+            log.warning("OTEL_EXPORTER_OTLP_ENDPOINT is set, and no traces are written: %s", install)
+            return
+        raise StartError(
+            f"tracing.otlp_endpoint: traces need a package that is not installed: {install}, or leave it out"
+        ) from None
+
+    def records(jobs: Sequence[str]) -> list[dict[str, Any]]:
+        return node.read(lambda reader: [record for job in jobs if (record := reader.job(job)) is not None]).result()
+
+    tracer = Tracer(tracing, node.settings.node_id, version(), leads=lambda: node.dispatcher.leads, records=records)
+    node.on_stop.append(lambda: asyncio.to_thread(tracer.stop))
+    node.bus.subscribe(tracer.on_events, joined=True)
+    tracer.start()
+    node.traces = tracer.ends
+
+
+def start_metrics(node: NodeParts) -> None:
+    node.metrics = Parts(
+        settings=node.settings,
+        version=version(),
+        read=node.read,
+        driver=node.driver,
+        store=node.journal,
+        cluster=node.cluster,
+        leadership=node.leadership,
+        peers=node.peers,
+        dispatcher=node.dispatcher,
+        files=node.files,
+        loops=node.loops,
+        supervisor=node.supervisor,
+        alerts=node.alerts,
+        queue_stats=node.queue_stats,
+        event_log=node.event_log,
+        traffic=Traffic(),
+        gpus=node.info.gpu_reading,
+        gpu_free=node.info.gpu_free,
+        not_ready=node.status.not_ready,
+        traces=lambda: node.traces,
+        notices=lambda: (node.notifier.stats, node.notifier.waiting()),
+    )
+    node.bus.subscribe(node.metrics.counts.on_events, joined=True)
+    node.metrics.lag.start()
+    node.on_stop.append(node.metrics.lag.stop)

@@ -1,0 +1,118 @@
+"""Connects a node's parts to its two interfaces: the HTTP API, and the operators' Python API inside this process."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import socket
+from typing import Any
+
+from coordination import live
+from coordination.errors import Refused
+from p2p.api import app as api
+from p2p.api.routes import stacks
+from p2p.api.server.context import Context
+from p2p.api.server.listener import listen
+from p2p.loops.archive import ArchiveLoop
+from p2p.loops.job_reaper import JobReaperLoop
+from p2p.loops.process_watch import JobView, ProcessWatchLoop
+from p2p.metrics import Exposition
+from p2p.node.parts import NodeParts
+from p2p.raft.driver import NotLeader
+from p2p.worker.allocations import attempt_folder
+
+
+async def serve_http(node: NodeParts, listener: socket.socket) -> None:
+    def watch() -> ProcessWatchLoop | None:
+        loop = node.loops.get(ProcessWatchLoop.name)  # a worker adds it after the API has started
+        return loop if isinstance(loop, ProcessWatchLoop) else None
+
+    async def processes(job: str, attempt: int) -> JobView | None:
+        return await loop.look((job, attempt)) if (loop := watch()) else None
+
+    async def pids(job: str, attempt: int) -> list[int]:
+        return await loop.pids((job, attempt)) if (loop := watch()) else []
+
+    async def take_stack(job: str, attempt: int, why: str) -> str | None:
+        return await loop.last_looks.take((job, attempt), why) if (loop := watch()) else None
+
+    metrics = Exposition(node.metrics)
+    node.on_stop += [metrics.stop, lambda: asyncio.to_thread(node.gpu_record.close)]
+    context = Context(
+        settings=node.settings,
+        operations=node.operations,
+        dispatcher=node.dispatcher,
+        bus=node.bus,
+        leadership=node.leadership,
+        peers=node.peers,
+        cluster=node.cluster,
+        files=node.files,
+        read_index=lambda: _read_index(node),
+        view=lambda: node.driver.view,
+        applied_index=lambda: node.driver.applied_index,
+        history=node.history,
+        alerts=node.alerts.standing,
+        leader_events=node.leader_events,
+        node_status=node.status.status,
+        nodes=node.status.nodes,
+        gpus=node.info.gpu_rows,
+        gpu_record=node.gpu_record,
+        metrics=metrics.page,
+        traffic=node.metrics.traffic,
+        attempt_folder=lambda job, attempt: attempt_folder(node.settings.data_dir / "jobs", job, attempt),
+        attempt_runs=node.status.attempt_runs,
+        attempt_processes=processes,
+        attempt_pids=pids,
+        take_stack=take_stack,
+        make_room=lambda: _clean(node),
+        shut_down=node.shutdown.request,
+        seconds_in_socket=node.metrics.lag.seconds_in_socket,
+    )
+    if isinstance(archive := node.loops.get(ArchiveLoop.name), ArchiveLoop):
+        context.archive_status = archive.status
+    reaper = node.loops[JobReaperLoop.name]
+    assert isinstance(reaper, JobReaperLoop)
+    reaper.last_look = lambda lease: stacks.take_last(context, lease.job, lease.attempt, lease.worker)
+    node.on_stop.append(await listen(api.build(context), listener, tls=node.tls.server if node.tls else None))
+
+
+async def _read_index(node: NodeParts) -> int:
+    """Waits until a read on this node is linearizable. Raises Refused (503)."""
+    try:
+        return await asyncio.wrap_future(node.driver.read_index())
+    except NotLeader as error:
+        raise Refused(503, f"{error}; ask again") from None
+
+
+async def _clean(node: NodeParts) -> dict[str, Any]:
+    """Deletes the directories of finished jobs, for ``/clean``."""
+    worker, folder = node.info.worker(), node.settings.data_dir
+    disk = await asyncio.to_thread(shutil.disk_usage, folder)
+    wanted = max(disk.total // 10, 2 * node.settings.queue.min_free_disk_mb << 20)
+    deleted = await worker.make_room(wanted) if worker is not None else 0
+    return {"folders": deleted, "free_mb": (await asyncio.to_thread(shutil.disk_usage, folder)).free >> 20}
+
+
+def serve_in_process(node: NodeParts) -> None:
+    loop = asyncio.get_running_loop()
+    live.set_live(live.LiveBackend(node.operations, elsewhere=lambda operation: backend_for(node, loop, operation)))
+    node.on_stop.append(lambda: live.set_live(None))
+
+
+def backend_for(node: NodeParts, loop: asyncio.AbstractEventLoop | None, operation: str) -> live.Backend | None:
+    """Returns the backend for an operation, or None if this node executes it. Thread-safe. Raises Refused (503)."""
+    if operation in live.NODE_OPERATIONS:
+        return None
+    if node.dispatcher.leads:
+        if operation not in live.READ_OPERATIONS and not node.cluster.is_sole_voter() and live.on_loop(loop):
+            raise Refused(
+                503,
+                "this call would block the event loop that replicates it to the other voters: make it from a thread "
+                "(asyncio.to_thread); nothing was done",
+            )
+        return None
+    leader = node.leadership.leader
+    if leader.node is None or leader.address is None or leader.node == node.settings.node_id:
+        raise Refused(503, "no leader is known; nothing was done")
+    url = f"{node.settings.scheme}://{leader.address}"
+    return live.HttpBackend(url, node.token, tls=node.tls.client if node.tls else None)

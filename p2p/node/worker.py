@@ -1,0 +1,97 @@
+"""Builds the parts of a node that run jobs (`p2p.worker`), and their background loops."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from contextlib import suppress
+
+from coordination.daemon_types import DaemonType
+from coordination.queue.commands import KEEPING
+from p2p.cluster.releases import voters_below
+from p2p.loops.gpu_recorder import GpuRecorderLoop
+from p2p.loops.gpu_watch import GpuWatchLoop
+from p2p.loops.process_watch import ProcessWatchLoop
+from p2p.loops.worker_pull import WorkerPullLoop
+from p2p.node.parts import NodeParts, log
+from p2p.worker import job_environment
+from p2p.worker.agent.job_files import JobFiles
+from p2p.worker.agent.job_logs import JobLogs
+from p2p.worker.agent.job_setup import JobSetup
+from p2p.worker.agent.job_snapshots import JobSnapshots
+from p2p.worker.agent.undeclared import UndeclaredFiles
+from p2p.worker.agent.work_folder import WorkFolders
+from p2p.worker.allocations import Allocations
+from p2p.worker.gpu.accounting import identify
+from p2p.worker.gpu.sampler import GpuSampler
+from p2p.worker.resources import detect
+
+
+async def start_gpu_sampler(node: NodeParts) -> None:
+    """Detects the machine's resources and reads the GPUs, once now and then every `work.gpu_sample_seconds`."""
+    work = node.settings.work
+    resources = await asyncio.to_thread(detect, node.settings.data_dir, node.settings.resources)
+    interval, deadline = work.gpu_sample_seconds, work.gpu_deadline_seconds
+    gpus = GpuSampler(resources.look, identify=identify, interval_seconds=interval, deadline_seconds=deadline)
+    await asyncio.to_thread(gpus.start)
+    node.on_stop.append(lambda: asyncio.to_thread(lambda: resources.close() if gpus.stop() else None))
+    node.info.resources, node.info.gpus = resources, gpus
+    if gpus.reading.error:
+        log.warning("no GPUs offered: %s", gpus.reading.error)
+
+
+def build(node: NodeParts) -> None:
+    settings, gpu_reading, leader = node.settings, node.info.gpu_reading, node.leader_client()
+    assert node.info.resources is not None
+    allocations = Allocations(
+        settings.node_id,
+        node.info.resources.offer(settings.node_id, gpu_reading()),
+        (settings.data_dir / "jobs").resolve(),
+        node.url,
+        settings.work.max_jobs,
+        gpus=gpu_reading,
+        commands=job_environment.make_commands(settings.data_dir / "bin", os.environ),
+    )
+    allocations.tls_ca = str(settings.tls_ca) if settings.tls_ca is not None else None
+    allocations.traces = settings.tracing.otlp_endpoint is not None
+    worker = WorkerPullLoop(
+        leader,
+        allocations,
+        (settings.data_dir / "runner").resolve(),
+        settings.work,
+        heartbeat_seconds=settings.queue.heartbeat_seconds,
+        lease_seconds=settings.queue.lease_seconds,
+        pause=node.leadership.change,
+        files=_make_job_files(node, allocations),
+        logs=JobLogs(node.files, allocations, leader.keep_logs, lambda: not voters_below(node.cluster, KEEPING)),
+    )
+    node.add_daemon(DaemonType.WORKER_PULL, worker)
+    node.add_daemon(DaemonType.GPU_RECORDER, GpuRecorderLoop(node.gpu_record, allocations, gpu_reading))
+    node.add_daemon(DaemonType.PROCESS_WATCH, ProcessWatchLoop(worker, gpu_reading))
+    _add_gpu_watch(node, worker)
+
+
+def _make_job_files(node: NodeParts, allocations: Allocations) -> JobFiles:
+    settings, files, name, work = node.settings, node.files, node.settings.node_id, node.settings.work
+    setup = JobSetup(files, (settings.data_dir / "setup").resolve(), lambda job: allocations.start_spec(job, work).env)
+    limit_bytes = settings.files.undeclared_outputs_mb << 20
+    undeclared = UndeclaredFiles(node=name, limit_bytes=limit_bytes, keep_hours=work.keep_folders_hours)
+    job_files = JobFiles(files, WorkFolders(files, setup, allocations), JobSnapshots(files, name), undeclared)
+    node.on_stop.append(job_files.stop)
+    return job_files
+
+
+def _add_gpu_watch(node: NodeParts, worker: WorkerPullLoop) -> None:
+    gpus, loop = node.info.gpus, asyncio.get_running_loop()
+    assert gpus is not None
+    policy, interval = node.settings.work.gpu_memory_policy, node.settings.work.gpu_sample_seconds
+    watch = GpuWatchLoop(
+        worker, node.info.gpu_reading, node.alerts, node.clock.now_ms, policy=policy, interval_seconds=interval
+    )
+    node.add_daemon(DaemonType.GPU_WATCH, watch)
+
+    def on_sample() -> None:
+        with suppress(RuntimeError):  # the event loop is closed once the node has stopped
+            loop.call_soon_threadsafe(watch.poke)
+
+    gpus.on_sample, worker.on_gpus_freed = on_sample, gpus.poke

@@ -1,0 +1,19 @@
+"""`p2p.loops` contains only loops, each in a module named after its daemon."""
+
+from __future__ import annotations
+
+import importlib
+import pkgutil
+
+from coordination.daemon_types import DaemonType
+from p2p import loops
+from p2p.loops.base import Loop
+
+
+def test_each_daemon_has_one_module_with_one_loop() -> None:
+    names = {module.name for module in pkgutil.iter_modules(loops.__path__)} - {"base", "job_loops"}
+    assert names == set(DaemonType)
+    for name in names:
+        module = importlib.import_module(f"p2p.loops.{name}")
+        defined = [value for value in vars(module).values() if getattr(value, "__module__", "") == module.__name__]
+        assert sum(isinstance(value, type) and issubclass(value, Loop) for value in defined) == 1, name
