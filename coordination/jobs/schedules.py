@@ -78,8 +78,9 @@ class Schedule(StrictModel):
     @model_validator(mode="after")
     def _job_has_no_time_of_its_own(self) -> Schedule:
         for name in ("not_before", "depends_on"):
-            if name in self.job.model_fields_set:
+            if getattr(self.job, name) not in (None, []):
                 raise ValueError(f"job: {name} cannot be given: when its runs begin is what the schedule says")
+            self.job.model_fields_set.discard(name)  # older nodes reject a stored schedule that has the default
         if self.overlap and self.job.unique_key is not None:
             raise ValueError("overlap: true and a unique_key of the job's own exclude each other")
         return self

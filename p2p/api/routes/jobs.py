@@ -225,7 +225,7 @@ def _filters(request: web.Request) -> dict[str, str]:
         "q": "it has printable characters only",
         "ended_after": "it is not given together with array, q or cursor",
         "jobs": f"it is given with ended_after only; these are at most {MOST_IDS} jobs, all of which exist",
-        "wait": "it is given with ended_after only",
+        "wait": "a value other than 0 requires ended_after",
     },
     links=(Link(to="listJobs", parameters={"cursor": "$response.body#/cursor"}),),
 )
@@ -236,7 +236,7 @@ async def listing(request: web.Request) -> web.Response:
     if ENDED_AFTER.of(request) is not None:
         return await _ended(request)
     for needs_it in (JOBS, WAIT):
-        if needs_it.name in request.query:
+        if needs_it.of(request) != needs_it.schema.get("default"):
             raise InvalidInput(needs_it.name, "goes with ended_after only")
     as_of = await context(request).read_point(request)
     text = CONTAINS.of(request)
