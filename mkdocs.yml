@@ -28,6 +28,8 @@ nav:
       - The life of a job: jobs.md
       - Where work goes: placement.md
       - Functions and sweeps from Python: how-to/python.md
+      - Hydra: how-to/hydra.md
+      - submitit: how-to/submitit.md
       - Dask, Ray and torchrun: how-to/engines.md
       - From your own programs: how-to/programs.md
       - TensorBoard, MLflow, W&B: how-to/experiments.md

@@ -97,8 +97,9 @@ def place(tmp_path: Path) -> Iterator[Environment]:
 
 def test_a_wheel_has_all_that_belongs_in_it_in_a_folder_of_its_own(ours: Path) -> None:
     files = [name for name in zipfile.ZipFile(ours).namelist() if ".dist-info/" not in name]
-    folder, found = "p2porchestrator/", {name.partition("/")[2] for name in files if "/" in name}
-    assert [name for name in files if not name.startswith(folder)] == ["p2p_orchestrator.pth"]
+    folder = "p2porchestrator/"
+    found = {name.removeprefix(folder) for name in files if name.startswith(folder)}
+    assert {name for name in files if not name.startswith(folder)} == {"p2p_orchestrator.pth", "hydra_plugins/p2p.py"}
     wanted = set(package.sources(ROOT)) - {"pyproject.toml", "README.md"}
     for_a_checkout = {name for name in wanted if name.startswith("scripts/") and not name.endswith(".py")}
     assert found == wanted - for_a_checkout - {"p2p/installed.py", "p2p/installed.pth"} | {"__init__.py"}

@@ -62,17 +62,19 @@ def test_engines_page(project):
 
 def test_python_page(lab, project):
     """The user has made the same environment on every machine, each in a home of another name."""
-    packages.download(*LIBRARIES)
-    install = f"pip install --python venv {' '.join(LIBRARIES)}"
+    libraries = (*LIBRARIES, "submitit", "hydra-core")
+    packages.download(*libraries)
+    install = f"pip install --python venv {' '.join(libraries)}"
     lab.laptop.run(f"uv {install}")
     missing = project.attempt("python -c 'import p2p; p2p.Client(max_attempts=1).submit(int).result()'").stderr
     assert "venv/bin/python: not found" in missing and "Client(python=" in missing
     uv = "p2p-fleet/current/bin/uv"
     lab.laptop.run(f"p2pctl fleet run -- '{uv} venv venv && {uv} {install} p2p-fleet/wheels/*.whl'")
     with Page("docs/how-to/python.md") as page:
-        *programs, hydra = page.take("python")
-        (multirun,) = page.take("bash")
-    for program, expected in zip(programs, SAID, strict=True):
+        programs = page.take("python") + Page("docs/how-to/submitit.md").take("python")
+    with Page("docs/how-to/hydra.md") as page:
+        (hydra,), (multirun,) = page.take("python"), page.take("bash")
+    for program, expected in zip(programs, (*SAID, "'loss': 1.0}]"), strict=True):
         project.write({"train.py": program})
         assert expected in project.run("python train.py")
     project.write({"train.py": hydra})

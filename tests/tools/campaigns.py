@@ -100,7 +100,11 @@ CAMPAIGNS = {
     ),
     "libraries": Campaign(
         "joblib, scikit-learn, Optuna, submitit and Hydra run on the cluster, with packages from PyPI",
-        ("p2p/client/*", "docs/how-to/python.md", "tests/cluster/test_python_page.py"),
+        (
+            *("p2p/client/*", "docs/how-to/python.md", "docs/how-to/hydra.md", "docs/how-to/submitit.md"),
+            *("tests/cluster/test_python_page.py", "tests/cluster/test_hydra.py", "tests/cluster/test_submitit.py"),
+            *("tests/support/hydra_suite.py", "tests/support/libraries.py"),
+        ),
     ),
     "engines": Campaign(
         "Dask and Ray run on the nodes of a gang, and nothing is left of them, with packages from PyPI",

@@ -24,6 +24,8 @@ from tests.support.patience import HUNG
 # Modules that are of use only where somebody has these packages; `test_python_page` has them.
 FOR_OTHERS = {
     "p2p.client.hydra_launcher": "hydra",
+    "p2p.client.integrations.hydra_launcher": "hydra",
+    "p2p.client.integrations.submitit_plugin": "submitit",
     "p2p.client.joblib_backend": "joblib",
     "p2p.client.submitit_plugin": "submitit",
 }

@@ -1,7 +1,7 @@
-"""Runs a call of submitit in a job. It travels by value, so it imports nothing of this project.
+"""Runs a submitit call in a job. This module is pickled by value, so it imports nothing from this project.
 
-A function that has a ``checkpoint`` is asked for it when the job is told to end, be it for a more urgent one, a drained
-node or the time limit. The next attempt calls what that has returned.
+On SIGTERM (preemption, a drain or the time limit), the function's ``checkpoint`` method is called, if it has one. The
+next attempt runs the submission that this method returned.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ FILE = "submitit.pickle"
 
 
 def run(function: Any, one_output: bool, /, *arguments: Any, **named: Any) -> Any:
-    """`one_output`: stderr goes where stdout goes."""
+    """With `one_output`, stderr is redirected to stdout."""
     if one_output:
         os.dup2(1, 2)
     saved = Path(os.environ["P2P_CHECKPOINT_DIR"], FILE)
     if saved.exists():
-        delayed = pickle.loads(saved.read_bytes())  # noqa: S301 - the attempt before wrote it
+        delayed = pickle.loads(saved.read_bytes())  # noqa: S301 - written by the previous attempt
         function, arguments, named = delayed.function, delayed.args, delayed.kwargs
     checkpoint = getattr(function, "__submitit_checkpoint__", None) or getattr(function, "checkpoint", None)
 
