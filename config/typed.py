@@ -120,7 +120,7 @@ def _read_again(problem: Any, where: Place) -> Any:
         return _KEEP
     if type_name == "bool":
         return _SWITCHES.get(given.lower(), _KEEP)
-    if type_name in ("int", "float"):
+    if type_name in ("int", "float") or (type_name == "value" and name.endswith("_seconds")):
         if _SWITCHES.get(given.lower()) is False and str(problem["type"]).endswith("_parsing"):
             return 0  # as the first release read it where the model is not strict: `min_free_disk_mb: off`
         return next(_numbers(given, name), _KEEP)

@@ -1,51 +1,41 @@
 """What a job needs of the software on a node, for clusters that run several releases during an upgrade. Pure.
 
-A *feature* is something that not every release can do. Each worker advertises its features with its capacity, `NEEDS`
-derives those of a job from its fields, and placement gives a job only to a worker that has them all.
+A *feature* is something that not every release can do. Each worker advertises its features with its capacity,
+`needed_by` derives those of a job from its fields, and placement gives a job only to a worker that has them all.
 
-docs/internals/queue.md ("A new field of a job") says how to add one.
+Most features are declared with their field in `JobSpec`. docs/internals/queue.md says how to add one.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Any
 
+from coordination.jobs.declaration import Feature, declarations
+from coordination.jobs.fields import DEFAULTS
+from coordination.jobs.job import JobSpec, Requires
 from coordination.jobs.names import shortened_list
 
-
-class Feature(NamedTuple):
-    """`description` completes "needs support for". `level` is the `commands.LEVEL` of the first build that has the
-    feature. `all_voters` is set if an older leader would not send the job's field to the worker: any voter may become
-    the leader, so such a job is rejected until all voters have that level. `runner_field` is a field of `StartSpec`
-    that the node's runner must know."""
-
-    description: str
-    level: int
-    all_voters: bool = False
-    runner_field: str | None = None
-
-
-# The names are stored in lanes and sent between nodes, so they never change.
-FEATURES = {
-    "files": Feature("working directories and inputs", 6, all_voters=True),
-    "outputs": Feature("$P2P_OUTPUT_DIR", 6),
-    "checkpoint_files": Feature("$P2P_CHECKPOINT_DIR", 6),
-    "stdin": Feature("standard input", 6, all_voters=True),
-    "gpu_indexes": Feature("cuda_devices: index", 6, all_voters=True),
-    "home_cwd": Feature("~ in cwd", 6),
-    "job_commands": Feature("p2p-call, p2p-engine and p2p-python", 6),
-    "home_program": Feature("~ in the path of the program", 7),
-    "snapshots": Feature("declared outputs and snapshots", 8, all_voters=True),
-    "links": Feature("links that lead out of a working directory", 8, all_voters=True),
-}
+_OF_FIELDS = [  # (parent, key, default, feature)
+    (parent, key, DEFAULTS[name] if model is JobSpec else model.model_fields[name].default, field.feature)
+    for parent, model in (("", JobSpec), ("requires", Requires))
+    for name, field in declarations(model).items()
+    for key in {name, field.stored_as or name}
+    if field.feature is not None
+]
+_OF_COMMANDS = [  # see `of_command`
+    Feature("outputs", "$P2P_OUTPUT_DIR", level=6, all_voters=False),
+    Feature("checkpoint_files", "$P2P_CHECKPOINT_DIR", level=6, all_voters=False),
+    Feature("job_commands", "p2p-call, p2p-engine and p2p-python", level=6, all_voters=False),
+    Feature("home_program", "~ in the path of the program", level=7, all_voters=False),
+]
+_OF_SAVED_FILES = {"checkpoints": "checkpoint_files", "snapshots": "snapshots"}  # by key: what earlier attempts saved
+FEATURES = {feature.name: feature for feature in (*(row[-1] for row in _OF_FIELDS), *_OF_COMMANDS)}
 
 # The first two releases advertise no features, so theirs are listed here.
 FIRST_RELEASE: frozenset[str] = frozenset()
 SECOND_RELEASE = frozenset({"files", "outputs", "checkpoint_files", "stdin", "gpu_indexes", "home_cwd", "job_commands"})
-
-Rule = Callable[[Any], Iterable[str]]  # from the value of a field to names of features
 
 _IN_COMMAND = {
     "P2P_OUTPUT_DIR": "outputs",
@@ -72,55 +62,14 @@ def of_command(command: Sequence[str]) -> set[str]:
     return needed
 
 
-def _needs(name: str, when: Callable[[Any], bool] = bool) -> Rule:
-    return lambda value: (name,) if when(value) else ()
-
-
-def _has_paths(outputs: Sequence[Any]) -> bool:
-    """Whether `outputs` is the submitted field. In a job's record, the same key lists the published trees."""
-    return any(isinstance(item, str) for item in outputs)
-
-
-# One entry for each field of `JobSpec`, and for those of `Requires` as ``requires.NAME``. A rule is called unless the
-# value is None. An entry of None means that a job with this field runs correctly on every release.
-NEEDS: dict[str, Rule | None] = {
-    "command": of_command,
-    "working_dir": _needs("files"),
-    "setup": _needs("files"),
-    "inputs": _needs("files"),
-    "links": _needs("links"),
-    "not_sent": None,  # only explains a failure; clients omit it while a voter does not know it
-    "stdin": _needs("stdin", lambda text: True),
-    "cuda_devices": _needs("gpu_indexes", lambda value: value == "index"),
-    "cwd": _needs("home_cwd", lambda path: path.startswith("~")),
-    "checkpoints": _needs("checkpoint_files"),  # not submitted: the files that an earlier attempt has saved
-    "outputs": _needs("snapshots", _has_paths),
-    "output_paths": _needs("snapshots"),  # not submitted: the name of `outputs` once the job is stored
-    "snapshots": _needs("snapshots"),  # not submitted: the snapshots that earlier attempts have taken
-    "folder": None,  # the first release creates a folder anyway
-    "signal": None,  # the first release always signals the whole process group
-    "user": None,  # only displayed
-    "lost_after_seconds": None,  # only the leader reads it
-    # Every release knows these.
-    **dict.fromkeys((
-        "kind", "params", "requires", "priority", "group", "timeout_seconds", "max_attempts", "retry_backoff_seconds",
-        "depends_on", "unique_key", "not_before", "nodes", "env", "grace_seconds", "fence", "preemptible",
-        "no_retry_exit_codes", "array", "name",
-        "requires.gpus", "requires.gpu_memory_mb", "requires.gpu_model", "requires.gpu_share", "requires.cpus",
-        "requires.min_compute_capability", "requires.memory_mb", "requires.disk_mb", "requires.labels", "requires.node",
-        "requires.not_labels", "requires.anti_affinity",
-    )),
-}  # fmt: skip
-_RULES = [(*field.rpartition(".")[::2], rule) for field, rule in NEEDS.items() if rule is not None]
-
-
 def needed_by(job: Mapping[str, Any]) -> frozenset[str]:
     """The features that a job needs. `job` holds its fields: as stored, as shown by the API, or as sent to a worker."""
-    needed: set[str] = set()
-    for parent, field, rule in _RULES:
-        value = (job.get(parent) or {} if parent else job).get(field)
-        if value is not None:
-            needed.update(rule(value))
+    needed = of_command(job["command"]) if job.get("command") else set()
+    needed.update(name for key, name in _OF_SAVED_FILES.items() if job.get(key))
+    for parent, key, default, feature in _OF_FIELDS:
+        value = (job.get(parent) or {} if parent else job).get(key)
+        if value is not None and (feature.when(value) if feature.when else value != default):
+            needed.add(feature.name)
     return frozenset(needed)
 
 

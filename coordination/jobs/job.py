@@ -1,11 +1,10 @@
-"""What a job is: its fields, limits and states. Decides nothing about when or where it runs.
+"""The fields, limits and states of a job.
 
-`JobSpec` is the body of ``POST /jobs`` and rejects everything it does not know: a misspelt field that is
-silently ignored costs its author a night. Sizes, times and lists are taken as flags take them (`config.units`). What
-people type into files is validated with ``strict=False``: there words stand for numbers, and numbers for words.
+`JobSpec` is the body of ``POST /jobs``, and the only place where a field is declared (see docs/internals/queue.md). It
+rejects unknown fields, so that a misspelling is never ignored. Sizes, times and lists have the same syntax as in flags
+(`config.units`). Files that people write are validated with ``strict=False``, which converts between text and numbers.
 
-Resolution against a kind is `coordination.jobs.kinds`; the life of a job once it is accepted is
-`coordination.queue.state_machine`.
+`coordination.jobs.kinds` supplies defaults, and `coordination.queue.state_machine` handles a job once it is accepted.
 """
 
 from __future__ import annotations
@@ -29,6 +28,7 @@ from config.submitter import MAX_CHARS as MAX_USER_CHARS
 from config.units import LATEST, listed, mib, moment, seconds
 from config.urls import check_http_url
 from coordination.jobs import output_paths
+from coordination.jobs.declaration import Feature, Route, job_field
 from coordination.jobs.file_names import split_version
 from coordination.jobs.indexes import parse
 
@@ -46,7 +46,6 @@ _LITERALS = re.compile(r"\\.|\[\^?\]?[^\]]*\]")
 _REPEATS = re.compile(r"[*+?{]")
 MAX_REPEATS = 4
 _EXIT_CODES = re.compile(r"([0-9]{1,3})(?:-([0-9]{1,3}))?")
-FILE_FIELDS = ("working_dir", "setup", "inputs", "links", "not_sent")  # what its worker needs to know of its files
 MAX_NOT_SENT_CHARS = 4_000
 WORD = r"^[A-Za-z0-9][A-Za-z0-9._:/-]*$"
 
@@ -332,119 +331,193 @@ class Requires(StrictModel):
         return tuple([tuple(value.items()) if type(value) is dict else value for value in self.__dict__.values()])
 
 
-class JobSpec(StrictModel):
-    """One job as its author writes it. ``None`` means: take the kind's default."""
+def _has_paths(outputs: list[Any]) -> bool:
+    """Whether `outputs` is the submitted field. In a job's record, the same key lists the published trees."""
+    return any(isinstance(item, str) for item in outputs)
 
-    kind: KindName = Field(
-        "command", description="a kind of jobs.yaml, or one of its aliases; command: any command line"
+
+_FILES = Feature("files", "working directories and inputs", level=6, when=bool)
+_VALID_TIME = "a time with a unit is valid, and not too long"
+
+
+class JobSpec(StrictModel):
+    """A job as its author writes it. ``None`` means the default of the job's kind."""
+
+    kind: KindName = job_field(
+        "a kind from jobs.yaml, or one of its aliases; `command` runs any command line",
+        "command",
+        route=Route.QUEUE,
+        checked="the kind exists",
     )
-    command: Annotated[list[Argument], BeforeValidator(_command), Field(min_length=1, max_length=1000)] | None = Field(
-        None, description="the arguments, the program first; from the kind if it is not given"
+    command: Annotated[list[Argument], BeforeValidator(_command), Field(min_length=1, max_length=1000)] | None = (
+        job_field("the program and its arguments; by default the kind's", checked="it is given if the kind has none")
     )
-    params: dict[ShortWord, Scalar] = Field(
-        default_factory=dict, max_length=100, description="fills `{name}` in the command"
+    params: dict[ShortWord, Scalar] = job_field(
+        "values for `{name}` in the command",
+        dict,
+        max_length=100,
+        route=Route.WORKER_ALWAYS,
+        checked="the command of the kind uses them; whole numbers have at most 64 bits",
     )
-    requires: Requires | None = Field(None, description="what it needs of a node")
-    priority: Annotated[Whole, Field(ge=0, le=100)] | None = Field(None, description="higher goes first")
-    group: ShortWord = Field("default", description="groups share what there is fairly")
-    timeout_seconds: Annotated[Seconds, Field(gt=0, le=30 * 86_400)] | None = Field(
-        None, description="running time of one attempt; seconds, or such as `2h30m`, `1-12:00:00`"
+    requires: Requires | None = job_field(
+        "what the job needs of a node",
+        route=Route.QUEUE,
+        kind_default=Requires(),
+        checked="gpu_share is for one GPU only; gpu_model is a valid pattern; not_labels does not forbid what labels "
+        "requires; sizes are valid",
     )
-    max_attempts: Annotated[Whole, Field(ge=1, le=100)] | None = Field(
-        None, description="after so many failed attempts it is failed for good"
+    priority: Annotated[Whole, Field(ge=0, le=100)] | None = job_field(
+        "jobs with a higher priority start first", route=Route.QUEUE, kind_default=50
     )
-    retry_backoff_seconds: Annotated[Seconds, Field(ge=0, le=600)] | None = Field(
-        None, description="before the second attempt; doubles with each, up to 600"
+    group: ShortWord = job_field("the cluster is shared fairly between groups", "default", route=Route.QUEUE)
+    timeout_seconds: Annotated[Seconds, Field(gt=0, le=30 * 86_400)] | None = job_field(
+        "time limit of one attempt, in seconds or as `2h30m` or `1-12:00:00`", route=Route.QUEUE, checked=_VALID_TIME
     )
-    depends_on: Annotated[list[Annotated[str, Field(min_length=1, max_length=64)]], BeforeValidator(listed)] = Field(
-        default_factory=list,
-        max_length=1000,
-        json_schema_extra={"x-or": [{"type": "string"}]},
-        description="jobs that must complete first; in a batch #0 is its first job",
+    max_attempts: Annotated[Whole, Field(ge=1, le=100)] | None = job_field(
+        "the job fails after this many failed attempts", route=Route.QUEUE, kind_default=3
     )
-    unique_key: Annotated[Text, Field(min_length=1, max_length=200)] | None = Field(
-        None, description="at most one unfinished job has it; the one that has it is answered"
+    retry_backoff_seconds: Annotated[Seconds, Field(ge=0, le=600)] | None = job_field(
+        "delay before the second attempt; it doubles with each retry, up to 600",
+        route=Route.QUEUE,
+        kind_default=10.0,
+        checked=_VALID_TIME,
     )
-    not_before: Annotated[Number, BeforeValidator(_unix_seconds), Field(ge=0, le=LATEST), _TIME] | None = Field(
-        None, description="unix seconds, an ISO 8601 time with its UTC offset, or such as `+2h`"
+    depends_on: Annotated[list[Annotated[str, Field(min_length=1, max_length=64)]], BeforeValidator(listed)] = (
+        job_field(
+            "jobs that must complete first; in a batch, #0 is the first job",
+            list,
+            max_length=1000,
+            json_schema_extra={"x-or": [{"type": "string"}]},
+            route=Route.QUEUE,
+            per_request=True,
+            checked="these jobs exist, and have not failed",
+        )
     )
-    nodes: Whole = Field(
-        1, ge=1, le=1000, description="more than 1: a gang, whose processes start together or not at all"
+    unique_key: Annotated[Text, Field(min_length=1, max_length=200)] | None = job_field(
+        "if an unfinished job has this key, its id is returned and no job is created", route=Route.QUEUE
     )
-    env: dict[str, Argument] = Field(
-        default_factory=dict,
+    not_before: Annotated[Number, BeforeValidator(_unix_seconds), Field(ge=0, le=LATEST), _TIME] | None = job_field(
+        "earliest start: unix seconds, an ISO 8601 time with its UTC offset, or a delay such as `+2h`",
+        route=Route.QUEUE,
+        per_request=True,
+        checked="the time is valid, and has an offset from UTC",
+    )
+    nodes: Whole = job_field(
+        "number of nodes; above 1 the job is a gang, whose processes all start together",
+        1,
+        ge=1,
+        le=1000,
+        route=Route.RECORD,
+    )
+    env: dict[str, Argument] = job_field(
+        "environment variables",
+        dict,
         max_length=200,
-        description="environment variables",
         json_schema_extra={"propertyNames": {"pattern": ENV_NAME.pattern}},
+        route=Route.WORKER_ALWAYS,
+        checked="it has no variable that the node sets itself",
     )
-    cwd: Annotated[Text, Field(min_length=1, max_length=4096)] | None = Field(
-        None,
-        description="an absolute path, or ~/… of its node's user; with `working_dir` a path inside that folder; by "
-        "default `working_dir`, or else the attempt's own folder",
+    cwd: Annotated[Text, Field(min_length=1, max_length=4096)] | None = job_field(
+        "where the job starts: an absolute path, ~/… in the home of the node's user, or with `working_dir` a path "
+        "inside that directory; by default `working_dir`, or else the attempt's own folder",
+        route=Route.WORKER_ALWAYS,
+        feature=Feature("home_cwd", "~ in cwd", level=6, when=lambda path: path.startswith("~"), all_voters=False),
+        checked="it begins with / or ~/; with `working_dir` it is a path inside that folder",
     )
-    grace_seconds: Annotated[Seconds, Field(ge=0, le=3600)] | None = Field(
-        None, description="between SIGTERM and SIGKILL to all of its processes"
+    grace_seconds: Annotated[Seconds, Field(ge=0, le=3600)] | None = job_field(
+        "time between SIGTERM and SIGKILL to all processes of the job",
+        route=Route.WORKER_ALWAYS,
+        kind_default=30.0,
+        checked=_VALID_TIME,
     )
-    lost_after_seconds: Annotated[Seconds, Field(gt=0, le=86_400)] | None = Field(
-        None,
-        description="a node is silent for so long, and at least a lease: then another attempt may begin; by default a "
-        "tenth of the time that this one has run, at most ten minutes",
+    lost_after_seconds: Annotated[Seconds, Field(gt=0, le=86_400)] | None = job_field(
+        "how long the job's node may be silent before another attempt starts; at least one lease; by default a tenth "
+        "of the attempt's run time, at most ten minutes",
+        route=Route.RECORD,
+        checked=_VALID_TIME,
     )
-    fence: Literal["attempt", "strict"] = Field(
+    fence: Literal["attempt", "strict"] = job_field(
+        "what a disconnected node does; strict: it kills the job before its lease expires; attempt: the job continues",
         "attempt",
-        description="of a node that is cut off; strict: ended before its lease could pass to another; attempt: runs on",
+        route=Route.WORKER_ALWAYS,
     )
-    signal: Literal["main", "group"] = Field(
+    # The first release always signals the whole process group, which is acceptable for both values.
+    signal: Literal["main", "group"] = job_field(
+        "which processes get SIGTERM; main: the main process first, and the others when it has exited or is idle "
+        "after a quarter of the grace period; group: all processes together",
         "main",
-        description="who gets SIGTERM first; main: the process that was started, the others when it has ended, or is "
-        "idle after a quarter of the grace; group: all of its processes at once",
+        route=Route.WORKER_ALWAYS,
     )
-    cuda_devices: Literal["uuid", "index"] = Field(
-        "uuid", description="what CUDA_VISIBLE_DEVICES names its GPUs by; index: for programs that read numbers"
+    cuda_devices: Literal["uuid", "index"] = job_field(
+        "how CUDA_VISIBLE_DEVICES names the job's GPUs; index is for programs that expect numbers",
+        "uuid",
+        route=Route.WORKER_ALWAYS,
+        feature=Feature("gpu_indexes", "cuda_devices: index", level=6),
     )
-    working_dir: Root | None = Field(None, description="the root of a tree of files: it runs in a copy of that folder")
-    setup: Annotated[Argument, Field(min_length=1)] | None = Field(
-        None, description="a shell line that prepares `working_dir`, run once a node before its first job there"
+    working_dir: Root | None = job_field("the root of an uploaded tree; the job runs in a copy of it", feature=_FILES)
+    setup: Annotated[Argument, Field(min_length=1)] | None = job_field(
+        "a shell command that prepares `working_dir`; it runs once on each node, before the first job",
+        feature=_FILES,
+        checked="there is a `working_dir`",
     )
-    links: dict[InputPath, LinkTarget] = Field(
-        default_factory=dict,
+    links: dict[InputPath, LinkTarget] = job_field(
+        "symbolic links to create in `working_dir`: absolute targets on the node, by path; `p2pctl` and `Client` set "
+        "it for links that lead out of the directory",
+        dict,
         max_length=100,
-        description="symbolic links to create in `working_dir`: absolute targets on the node, by path; `p2pctl` and "
-        "`Client` set it for links that lead out of the directory",
+        feature=Feature("links", "links that lead out of a working directory", level=8, when=bool),
+        checked="there is a `working_dir`; each path is inside it, overlaps no other link or input, and holds no "
+        "output",
     )
-    not_sent: Annotated[dict[Text, list[Text]], AfterValidator(_short)] = Field(
-        default_factory=dict,
+    # This needs no feature, because clients omit it while a voter does not know it.
+    not_sent: Annotated[dict[Text, list[Text]], AfterValidator(_short)] = job_field(
+        "the paths that were left out of `working_dir`, by the rule that ignores them; only used to explain a failure; "
+        "`p2pctl` and `Client` set it",
+        dict,
         max_length=100,
-        description="the paths that were left out of `working_dir`, by the rule that ignores them; only used to "
-        "explain a failure; `p2pctl` and `Client` set it",
+        checked="there is a `working_dir`; it has at most 4,000 characters",
     )
-    inputs: Annotated[dict[InputPath, InputName], BeforeValidator(_by_path)] = Field(
-        default_factory=dict,
+    inputs: Annotated[dict[InputPath, InputName], BeforeValidator(_by_path)] = job_field(
+        "files to place in the job's folder, by path: a name, `name@3` for that version, or a URL; a list puts each at "
+        "the path of its name",
+        dict,
         max_length=100,
         json_schema_extra={"x-or": [{"type": "array", "items": {"type": "string"}}, {"type": "string"}]},
-        description="files that it finds in its folder, by path: a name, `name@3` for that version, or a URL; a list "
-        "puts each at the path of its name",
+        feature=_FILES,
+        checked="there are files of these names",
     )
-    outputs: Annotated[list[OutputPath], BeforeValidator(_one_or_many)] = Field(
-        default_factory=list,
+    outputs: Annotated[list[OutputPath], BeforeValidator(_one_or_many)] = job_field(
+        "files and directories to keep, relative to where the job runs; they are replicated while it runs and restored "
+        "before a retry; the job's record lists them as `output_paths`",
+        list,
         max_length=output_paths.MAX_PATHS,
         json_schema_extra={"x-or": [{"type": "string"}, *_AS_WRITTEN["x-or"]]},
-        description="files and directories to keep, relative to where the job runs; they are replicated while it runs "
-        "and restored before a retry; the job's record lists them as `output_paths`",
+        stored_as="output_paths",
+        feature=Feature("snapshots", "declared outputs and snapshots", level=8, when=_has_paths),
+        checked="each is a relative path without `..`, `~`, patterns or variables, and is not inside an input; in an "
+        "array with an absolute `cwd`, each has `{array_index}`",
     )
-    stdin: Annotated[Text, Field(max_length=MAX_STDIN_CHARS)] | None = Field(
-        None, description="what its process reads from standard input; without it there is nothing to read"
+    stdin: Annotated[Text, Field(max_length=MAX_STDIN_CHARS)] | None = job_field(
+        "text for the job's standard input, which is otherwise empty",
+        route=Route.WORKER_ALWAYS,
+        feature=Feature("stdin", "standard input", level=6),
     )
-    folder: bool = Field(
+    # The first release always creates a folder, which does no harm.
+    folder: bool = job_field(
+        "false is for large numbers of short commands: the job gets no folder, its output is discarded, and without "
+        "`cwd` it starts in the home of the node's user",
         True,
-        description="false: for great numbers of short commands; no folder is made for it, what it prints is dropped, "
-        "and without `cwd` it begins in the home of its node's user",
+        checked="it is true with `working_dir`, `inputs`, `outputs` or `stdin`",
     )
-    preemptible: bool | None = Field(None, description="whether more urgent work may take its place")
-    no_retry_exit_codes: ExitCodes | None = Field(
-        None,
-        description='exit codes that fail it at once, whatever attempts are left; "64-78": a range. What begins '
-        "above 128 also means signals, 128 + N, and 143 the time limit",
+    preemptible: bool | None = job_field(
+        "whether more urgent jobs may preempt the job", route=Route.RECORD, kind_default=True
+    )
+    no_retry_exit_codes: ExitCodes | None = job_field(
+        'exit codes, or ranges such as "64-78", that fail the job without a retry; a code or range that starts above '
+        "128 also matches signals (128 + N), and 143 matches the time limit",
+        route=Route.QUEUE,
+        kind_default=[],
+        checked="each is a number from 1 to 255, or a range of them",
     )
     array: (
         Annotated[
@@ -454,16 +527,19 @@ class JobSpec(StrictModel):
             AfterValidator(_indexes),
         ]
         | None
-    ) = Field(
-        None,
-        description='makes a job of each index, such as "0-99" or "1,5,7-9%2": at most 2 of them at once; a number is '
-        "how many: 10 is 1-10",
+    ) = job_field(
+        'creates one job for each index, such as "0-99" or "1,5,7-9%2" (at most 2 run concurrently); the number 10 '
+        "means 1-10",
+        route=Route.QUEUE,
+        checked="it is a list of indexes, with at most 100,000 members and 512 MiB in all",
     )
-    name: Annotated[str, Field(min_length=1, max_length=200), AfterValidator(_shown)] | None = Field(
-        None, description="shown wherever the job is; decides nothing, and need not be unique"
+    name: Annotated[str, Field(min_length=1, max_length=200), AfterValidator(_shown)] | None = job_field(
+        "a name for display only; it need not be unique",
+        route=Route.WORKER_ALWAYS,
+        checked="it has printable characters only",
     )
-    user: Annotated[str, Field(min_length=1, max_length=MAX_USER_CHARS), AfterValidator(_shown)] | None = Field(
-        None, description="who submits it; by default whom the header P2P-User names; decides nothing"
+    user: Annotated[str, Field(min_length=1, max_length=MAX_USER_CHARS), AfterValidator(_shown)] | None = job_field(
+        "the submitter, for display only; by default the value of the P2P-User header", route=Route.WORKER_ALWAYS
     )
 
     @model_validator(mode="after")

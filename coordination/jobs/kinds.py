@@ -10,21 +10,20 @@ import os
 import re
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
-from pydantic import Field
+from pydantic import Field, create_model
 
 from config import typed, units
 from config.documents import Unreadable
 from coordination.errors import InvalidInput
+from coordination.jobs import fields
 from coordination.jobs.indexes import PLACEHOLDER
 from coordination.jobs.job import (
     MAX_SCHEDULES,
     Argument,
-    ExitCodes,
     JobSpec,
     Number,
-    Requires,
     Scalar,
     ShortWord,
     StrictModel,
@@ -49,26 +48,22 @@ class Populate(StrictModel):
     seed_param: ShortWord | None = Field(None, description="param that gets a new whole number in each job")
 
 
-class Kind(StrictModel):
+_defaults: dict[str, Any] = {
+    name: (fields.type_if_set(name), Field(default, description=JobSpec.model_fields[name].description))
+    for name, default in fields.KIND_DEFAULTS.items()
+}
+_JobDefaults: Any = create_model("JobDefaults", __base__=StrictModel, **_defaults)
+
+
+class Kind(_JobDefaults):  # type: ignore[misc]  # the base class is created at run time
     """One kind: the template of its command and the defaults of its jobs."""
 
     description: str = Field("", description="what it is for, for people")
     aliases: list[ShortWord] = Field(default_factory=list, description="other names it can be asked for by")
     command: list[Argument] | None = Field(None, description="the arguments; `{name}` is filled from the params")
     params: dict[ShortWord, Scalar] = Field(default_factory=dict, description="what a job does not give itself")
-    requires: Requires = Field(Requires(), description="what its jobs need of a node")
-    priority: Annotated[Whole, Field(ge=0, le=100)] = Field(50, description="higher goes first")
     timeout_seconds: Annotated[Number, Field(gt=0, le=MAX_TIMEOUT_SECONDS)] | None = Field(
         None, description="running time of one attempt; null: no limit"
-    )
-    max_attempts: Annotated[Whole, Field(ge=1, le=100)] = Field(
-        3, description="after so many failed attempts a job is failed for good"
-    )
-    retry_backoff_seconds: Annotated[Number, Field(ge=0, le=600)] = Field(
-        10.0, description="before the second attempt; doubles with each, up to 600"
-    )
-    grace_seconds: Annotated[Number, Field(ge=0, le=3600)] = Field(
-        30.0, description="between SIGTERM and SIGKILL to all of a job's processes"
     )
     env: dict[str, Argument] = Field(default_factory=dict, description="environment variables")
     prefer: Literal["gpus", "memory"] | None = Field(
@@ -76,11 +71,6 @@ class Kind(StrictModel):
     )
     floor: Annotated[Number, Field(ge=0, le=1)] | None = Field(
         None, description="part of all use below which this kind goes before the others of its group"
-    )
-    preemptible: bool = Field(True, description="whether more urgent work may take its place; it is asked to end first")
-    no_retry_exit_codes: ExitCodes = Field(
-        default_factory=list,
-        description="exit codes that fail a job at once, whatever attempts are left; a-b = a range",
     )
     populate: Populate | None = Field(None, description="how the queue is kept stocked with it; null: it is not")
 

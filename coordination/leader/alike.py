@@ -1,7 +1,7 @@
-"""Jobs that differ from the one before in their command and name only, as those of a sweep do. Such a job is
-made from that one, at a seventh of the price of a new one.
+"""A fast path for sweeps: a job that differs from the previous one only in its command and name is copied from it.
 
-Decides nothing: what is not certain to come out the same is left to `submission`.
+That takes a seventh of the time of full validation. All other fields are compared as bytes, so a new field needs no
+change here. Any job whose result might differ is left to `submission`.
 """
 
 from __future__ import annotations
@@ -12,26 +12,28 @@ from typing import Any, NamedTuple
 import orjson
 
 from coordination.jobs.features import of_command
+from coordination.jobs.fields import DEFAULTS, PER_REQUEST
 from coordination.jobs.job import MAX_JOB_BYTES, JobSpec
 from coordination.queue.commands import NewJob
 
-MAX_CHARS = 64 << 10  # of a command; a longer one may be too long
+MAX_CHARS = 64 << 10  # of a command; a longer one might exceed a limit
 MAX_ARGUMENTS, MAX_NAME_CHARS = 1_000, 200
-_OWN_BLANKED = {"command": None, "name": None}
+OWN = ("command", "name")  # the fields that may differ; a spec starts with them
+_OWN_BLANKED = dict.fromkeys(OWN)
 _SPEC = NewJob._fields.index("spec")
 
 
 class Pattern(NamedTuple):
-    """A job, what its author wrote but for the command and the name, and what follows these two in its spec."""
+    """A job to copy. `others` is its request without the command and name. `tail` follows those two in its spec."""
 
     job: NewJob
     others: bytes
     tail: bytes
-    lasts: bool  # beyond its request: it does not depend on the time, on the nodes that there are, or on other jobs
-    features: set[str]  # that its command needs; they are part of its lane
+    lasts: bool  # whether later requests may use it: it does not depend on the time, on nodes or on other jobs
+    features: set[str]  # the features that its command needs, which are part of its lane
 
     def with_own(self, body: dict[str, Any], new_id: Callable[[], str]) -> NewJob | None:
-        """The job of this body; None if it differs in more, or if its command or name must be looked at closely."""
+        """The job for this body, or None if other fields differ or the command or name needs full validation."""
         command, name = body.get("command"), body.get("name")
         if type(command) is not list or not 0 < len(command) <= MAX_ARGUMENTS or {*map(type, command)} != {str}:
             return None
@@ -48,7 +50,7 @@ class Pattern(NamedTuple):
 
 
 def pattern_of(body: Any, spec: JobSpec, job: NewJob) -> Pattern | None:
-    """None if the rest of the job depends on its command, or on its place in the batch."""
+    """Returns None if the rest of the job depends on its command or on its position in the batch."""
     if type(body) is not dict or spec.command is None or spec.params or spec.inputs or spec.array is not None:
         return None
     others = _others(body)
@@ -56,14 +58,15 @@ def pattern_of(body: Any, spec: JobSpec, job: NewJob) -> Pattern | None:
         return None
     own = {"command": spec.command} if spec.name is None else {"command": spec.command, "name": spec.name}
     head = orjson.dumps(own)[:-1]
-    lasts = spec.not_before is None and not spec.depends_on and (spec.requires is None or spec.requires.node is None)
+    pinned = spec.requires is not None and spec.requires.node is not None
+    lasts = not pinned and all(getattr(spec, name) == DEFAULTS[name] for name in PER_REQUEST)
     if not job.spec.startswith(head):
         return None
     return Pattern(job, others, job.spec[len(head) :], lasts, of_command(spec.command))
 
 
 def _others(body: dict[str, Any]) -> bytes | None:
-    """Other than ``==``, this tells 1 from 1.0 and from true."""
+    """Unlike ``==``, comparing these bytes distinguishes 1 from 1.0 and from true."""
     try:
         return orjson.dumps(body | _OWN_BLANKED)
     except TypeError:

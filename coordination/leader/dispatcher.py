@@ -24,9 +24,9 @@ from coordination.clock import Clock
 from coordination.errors import InvalidInput, OutcomeUnknown, Refused
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
+from coordination.jobs.fields import DEFAULTS, SENT
 from coordination.jobs.file_names import split_version
 from coordination.jobs.indexes import parse
-from coordination.jobs.job import FILE_FIELDS
 from coordination.jobs.kinds import Kinds
 from coordination.leader import older_voters
 from coordination.leader.another_try import decide_retries
@@ -997,13 +997,12 @@ def _check_trees(items: Iterable[c.Began | c.AttemptDone]) -> None:
 
 def _grace_ms(job: Mapping[str, Any]) -> int:
     """How long a job may take to end once it is asked to."""
-    return round(float(job.get("grace_seconds", 30.0)) * 1000)
+    return round(float(job.get("grace_seconds", DEFAULTS["grace_seconds"])) * 1000)
 
 
-_SENT_FIELDS = (
-    "token", "kind", "name", "group", "user", "command", "params", "env", "cwd", "requires", "gpus", "timeout_seconds",
-    "grace_seconds", "fence", "signal", "cuda_devices", "stdin", "checkpoint", "checkpoints", "array", "folder",
-    "output_paths", "snapshot", *FILE_FIELDS,
+_SENT_FIELDS = (  # the keys of a job's record that `Dispatcher.describe` returns
+    *SENT, "token", "kind", "group", "requires", "gpus", "timeout_seconds", "array", "checkpoint", "checkpoints",
+    "snapshot",
 )  # fmt: skip
 
 

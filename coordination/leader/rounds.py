@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 from config import json_text
 from coordination.jobs.features import FEATURES, needed_by
-from coordination.jobs.job import FILE_FIELDS
+from coordination.jobs.fields import ALWAYS_SENT, SENT
 from coordination.jobs.lane import Head, lane_key
 from coordination.leader.endings import Endings
 from coordination.leader.leases import Lease, LeaseTable, lost_after_ms
@@ -36,12 +36,6 @@ LEAST_HEADS, MOST_HEADS = 16, 1_000  # of a lane, read at a time: no fewer than 
 NEW = -1  # the lane of a job that is still to be submitted
 HUNG_UP = "its worker hung up before it was told"
 ENDS_SLACK_MS = 5_000  # what ending takes beyond the time limit and the grace
-# What a worker is sent of a job's spec, where that does not have it. Jobs share these values: nobody may change them.
-_SENT_DEFAULTS: dict[str, Any] = {
-    "name": None, "user": None, "params": {}, "env": {}, "cwd": None, "grace_seconds": 30.0, "fence": "attempt",
-    "signal": "main", "cuda_devices": "uuid", "stdin": None, "array": None,
-}  # fmt: skip
-_SENT_OF_SPEC = frozenset({"command", "folder", "output_paths", *_SENT_DEFAULTS, *FILE_FIELDS})
 
 
 class WorkerCapacity(NamedTuple):
@@ -478,11 +472,8 @@ class PlacementRounds:
         lease = self._leases.of(worker, claimed.id)
         if lease is not None and lease.attempt == claimed.attempt:
             lease.grace_ms = round(float(job["grace_seconds"]) * 1000)
-            if b'"lost_after_seconds"' in claimed.spec:  # few jobs set it, and their workers do not need it
-                lease.lost_after_ms = lost_after_ms(json.loads(claimed.spec))
-            lease.seq = claimed.seq
-            if claimed.timeout_ms and b'"own_limit"' in claimed.spec:
-                lease.own_limit = "own_limit" in json_text.read(claimed.spec)
+            spec = _parsed(claimed.spec)
+            lease.lost_after_ms, lease.own_limit, lease.seq = lost_after_ms(spec), "own_limit" in spec, claimed.seq
             limit = claimed.timeout_ms + lease.grace_ms + ENDS_SLACK_MS
             ends = now + limit if claimed.timeout_ms else NEVER
             preemptible = lane_key(claimed.requires).preemptible and not decision.owed
@@ -561,15 +552,18 @@ def _sent_requires(text: str) -> dict[str, Any]:
 
 
 @lru_cache(maxsize=1)
-def _sent_of_spec(spec: bytes) -> dict[str, Any]:
-    """Jobs in a row often have the same."""
-    return _SENT_DEFAULTS | {name: value for name, value in json_text.read(spec).items() if name in _SENT_OF_SPEC}
+def _parsed(spec: bytes) -> Any:
+    """Consecutive jobs often have the same spec. They share the result, so callers must not modify it."""
+    return json_text.read(spec)
 
 
 def for_worker(job: Claimed, gpus: Iterable[str]) -> dict[str, Any]:
     """A claimed job as it is sent to its worker."""
+    spec = _parsed(job.spec)
     sent = {
-        **_sent_of_spec(job.spec),
+        **ALWAYS_SENT,
+        **{key: spec[key] for key in SENT if key in spec},
+        "array": spec.get("array"),
         "id": job.id,
         "attempt": job.attempt,
         "token": job.token,

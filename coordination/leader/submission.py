@@ -16,7 +16,7 @@ from pydantic import ValidationError
 
 from config import json_text
 from coordination.errors import InvalidInput
-from coordination.jobs import links, output_paths
+from coordination.jobs import fields, links, output_paths
 from coordination.jobs.features import needed_by
 from coordination.jobs.ids import new_ids
 from coordination.jobs.indexes import MAX_ARRAY_BYTES, parse
@@ -25,17 +25,13 @@ from coordination.jobs.kinds import Kinds
 from coordination.jobs.lane import LaneKey, beside_files, lane_text, with_features
 from coordination.jobs.names import NameIndex
 from coordination.jobs.validation import first_problem, join
-from coordination.leader.alike import Pattern, pattern_of
+from coordination.leader.alike import OWN, Pattern, pattern_of
 from coordination.queue.commands import Needs, NewJob
 from coordination.reads.files import Version
 
 LISTED = 10  # so many dependencies or more are kept once, for all jobs that name the same ones
 LARGE_BYTES = 64 << 20  # inputs of this size are worth it to start where they are
 ID_BYTES = 24  # of an id among others in JSON
-_CARRIED = {  # fields that the queue only carries, and in which most jobs have these values
-    "lost_after_seconds": None, "fence": "attempt", "signal": "main", "cuda_devices": "uuid", "stdin": None,
-    "working_dir": None, "setup": None, "folder": True,
-}  # fmt: skip
 
 
 class Precedent(NamedTuple):
@@ -133,42 +129,26 @@ class Submission:
         kinds = self._kinds
         name = kinds.canonical(spec.kind)
         kind = kinds.by_name[name]
-        default_timeout = kinds.timeout_seconds(name)
-        timeout = spec.timeout_seconds if spec.timeout_seconds is not None else default_timeout
-        requires = spec.requires if spec.requires is not None else kind.requires
-        backoff = spec.retry_backoff_seconds
-        carried: dict[str, Any] = {"command": kinds.command(spec, name)}
-        if spec.name is not None:
-            carried["name"] = spec.name
-        if user := spec.user or self._user:
-            carried["user"] = user
-        if spec.params:
-            carried["params"] = spec.params
-        if env := {**self._env, **kind.env, **spec.env}:
-            carried["env"] = env
-        if spec.cwd is not None:
-            carried["cwd"] = spec.cwd
-        carried["grace_seconds"] = spec.grace_seconds if spec.grace_seconds is not None else kind.grace_seconds
-        carried |= {name: value for name, default in _CARRIED.items() if (value := getattr(spec, name)) != default}
-        if spec.inputs:
-            self._inputs[len(self._jobs)] = spec.inputs
+        timeout = spec.timeout_seconds if spec.timeout_seconds is not None else kinds.timeout_seconds(name)
+        values = vars(spec) | {key: getattr(kind, key) for key in fields.KIND_DEFAULTS if getattr(spec, key) is None}
+        requires = values["requires"]
+        values["command"] = kinds.command(spec, name)
+        values["user"] = spec.user or self._user or None
+        values["env"] = {**self._env, **kind.env, **spec.env}
         if spec.outputs:
-            carried["output_paths"] = self._output_paths(spec, name)
+            values["outputs"] = self._output_paths(spec, name)
         if spec.links:
-            carried["links"] = _checked_links(spec, carried.get("output_paths", ()))
-        if spec.not_sent:
-            carried["not_sent"] = spec.not_sent
+            _check_links(spec, values["outputs"])
+        carried = {key: values[key] for key in OWN if values[key] is not None} | fields.to_store(values)
+        carried["grace_seconds"] = values["grace_seconds"]  # released builds expect it even if it is the default
+        if carried.pop("inputs", None):  # `finish` adds them, with their versions
+            self._inputs[len(self._jobs)] = spec.inputs
         if spec.timeout_seconds is not None:
             carried["own_limit"] = True
-        preemptible = spec.preemptible if spec.preemptible is not None else kind.preemptible
-        if not preemptible:
-            carried["preemptible"] = False
-        if spec.nodes > 1:
-            carried["nodes"] = spec.nodes
         timeout_ms = max(round(timeout * 1000), 1) if timeout is not None else 0  # 0 means: none
         bound_ms = timeout_ms + round(carried["grace_seconds"] * 1000) if timeout_ms else 0
-        key = LaneKey(spec.group, name, bound_ms, preemptible)
-        features = needed_by({**vars(spec), "command": carried["command"], "requires": vars(requires)})
+        key = LaneKey(spec.group, name, bound_ms, values["preemptible"])
+        features = needed_by({**values, "requires": vars(requires)})
         same = (*key, spec.nodes, features, *requires.amounts())
         shape = self._lanes.get(same)
         if shape is None:
@@ -193,18 +173,16 @@ class Submission:
             id=self._new_id(),
             kind=name,
             group=spec.group,
-            priority=spec.priority if spec.priority is not None else kind.priority,
+            priority=values["priority"],
             requires=shape,
-            max_attempts=spec.max_attempts if spec.max_attempts is not None else kind.max_attempts,
-            backoff_ms=round((backoff if backoff is not None else kind.retry_backoff_seconds) * 1000),
+            max_attempts=values["max_attempts"],
+            backoff_ms=round(values["retry_backoff_seconds"] * 1000),
             timeout_ms=timeout_ms,
             not_before_ms=round(spec.not_before * 1000) if spec.not_before is not None else 0,
             unique_key=spec.unique_key,
             depends_on=self._named.setdefault(named := tuple(spec.depends_on), named),
             spec=encoded,
-            no_retry=exit_codes(
-                spec.no_retry_exit_codes if spec.no_retry_exit_codes is not None else kind.no_retry_exit_codes
-            ),
+            no_retry=exit_codes(values["no_retry_exit_codes"]),
             array=spec.array or "",
             files=(spec.working_dir,) if spec.working_dir is not None else (),
         )
@@ -274,12 +252,11 @@ class Submission:
         return int(digits)
 
 
-def _checked_links(spec: JobSpec, outputs: Collection[str]) -> dict[str, str]:
+def _check_links(spec: JobSpec, outputs: Collection[str]) -> None:
     try:
         links.check(spec.links, cwd=spec.cwd, inputs=spec.inputs, outputs=outputs)
     except ValueError as error:
         raise InvalidInput("links", str(error)) from None
-    return spec.links
 
 
 def _with_inputs(job: NewJob, inputs: Mapping[str, str], files: Mapping[str, Version]) -> NewJob:

@@ -21,10 +21,10 @@ from typing import Any, NamedTuple
 
 import msgpack
 
+from coordination.jobs.features import FEATURES
 from coordination.queue.rows import rows_as
 
 COMMANDS_VERSION = 1
-LEVEL = 9  # what this build reads; the first release reads 1
 BOUNDED = 3  # the level of `Submit.bounded` and `Submit.lists`
 IN_PARTS = 4  # that of `Submit.at_once`
 LAID = 5  # that of `Lay`, which earlier builds do not know
@@ -32,6 +32,8 @@ FILES = 6  # that of jobs with files, and of names for files
 UNCONFIRMED = 7  # that of `Lapse.may_have_started` and `Begin.claims`
 SNAPSHOTS = 8  # that of snapshots, and of jobs with declared outputs
 KEEPING = 9  # that of stored logs, pinned jobs and deleted outputs
+# The level of this build. The first release has 1. A new command field or a new feature takes the next number.
+LEVEL = max(KEEPING, *(feature.level for feature in FEATURES.values()))
 LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level that reads it
     "Submit": {"ask": 2, "bounded": BOUNDED, "lists": BOUNDED, "asked_ms": 3, "at_once": IN_PARTS},
     "Release": {"ask": 2, "asked_ms": 3, "skip_invalid": 5},

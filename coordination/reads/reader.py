@@ -20,6 +20,7 @@ import apsw
 import msgpack
 
 from coordination import job_warnings
+from coordination.jobs.fields import with_defaults
 from coordination.jobs.indexes import PLACEHOLDER, parse
 from coordination.jobs.lane import shown_hints, shown_requires
 from coordination.queue.arrays import STATES, standing
@@ -42,6 +43,10 @@ SEARCH_SECONDS = 0.05  # how long a text search may go through them: other quest
 T = TypeVar("T")
 # For each result that a task got from the queue: (term, index) of the newest entry in it.
 ENTRIES_READ: ContextVar[list[tuple[int, int]] | None] = ContextVar("seen", default=None)
+# The summary of an array shows these fields of its spec. The records of its members show all of them.
+_IN_ARRAY_RECORDS = (
+    "name", "user", "command", "params", "env", "working_dir", "setup", "links", "inputs", "output_paths",
+)  # fmt: skip
 _BEHIND_ALL = "\x7f"  # sorts behind all characters of ids
 _AS_STORED = re.compile(r"[!#-\[\]-~]+")  # characters that JSON does not escape
 # The first filter of a text search, in SQLite, where a look at a row costs a hundredth of making its record. It drops
@@ -623,43 +628,23 @@ def _record(row: tuple[Any, ...]) -> dict[str, Any]:
     return {
         "id": job_id,
         "number": seq,
-        "name": carried.get("name"),
-        "user": carried.get("user"),
         "kind": kind,
         "state": state,
         "priority": priority,
         "group": group,
-        "command": carried["command"],
-        "params": carried.get("params", {}),
+        **with_defaults(carried),
         "requires": required,
         "placement_hints": hints,
-        "nodes": carried.get("nodes", 1),
         "worker": worker,
         "attempt": attempt,
         "failed_attempts": failures,
         "max_attempts": max_attempts,
         "retry_backoff_seconds": backoff / 1000,
         "timeout_seconds": timeout / 1000 if timeout else None,
-        "grace_seconds": carried.get("grace_seconds"),
-        "lost_after_seconds": carried.get("lost_after_seconds"),
-        "fence": carried.get("fence", "attempt"),
-        "signal": carried.get("signal", "main"),
-        "cuda_devices": carried.get("cuda_devices", "uuid"),
-        "stdin": carried.get("stdin"),
-        "folder": carried.get("folder", True),
-        "preemptible": carried.get("preemptible", True),
         "array": carried.get("array"),
         "no_retry_exit_codes": no_retry.split(",") if no_retry else [],
         "token": token,
         "gpus": json.loads(gpus) if gpus else [],
-        "env": carried.get("env", {}),
-        "cwd": carried.get("cwd"),
-        "working_dir": carried.get("working_dir"),
-        "setup": carried.get("setup"),
-        "links": carried.get("links", {}),
-        "not_sent": carried.get("not_sent", {}),
-        "inputs": carried.get("inputs", {}),
-        "output_paths": carried.get("output_paths", []),
         "depends_on": carried.get("depends_on", []),
         "depends_on_list": carried.get("depends_on_list"),
         "unfinished_dependencies": blockers,
@@ -687,8 +672,6 @@ def _array_record(row: tuple[Any, ...]) -> dict[str, Any]:
     carried = json.loads(job.spec)
     return {
         "id": id,
-        "name": carried.get("name"),
-        "user": carried.get("user"),
         "kind": kind,
         "group": group,
         "state": standing(state, blockers, counts),
@@ -699,15 +682,8 @@ def _array_record(row: tuple[Any, ...]) -> dict[str, Any]:
         "to_come": to_come,
         "at_once": parse(indexes).at_once or None,
         "priority": job.priority,
-        "command": carried["command"],
-        "params": carried.get("params", {}),
+        **with_defaults(carried, _IN_ARRAY_RECORDS),
         "requires": shown_requires(job.requires),
-        "env": carried.get("env", {}),
-        "working_dir": carried.get("working_dir"),
-        "setup": carried.get("setup"),
-        "links": carried.get("links", {}),
-        "inputs": carried.get("inputs", {}),
-        "output_paths": carried.get("output_paths", []),
         "depends_on": carried.get("depends_on", []),
         "unfinished_dependencies": blockers,
         "unique_key": unique_key,

@@ -6,8 +6,9 @@ from typing import Annotated, Any, Literal, NotRequired
 
 from typing_extensions import TypedDict
 
+from coordination.jobs.fields import STORED_DEFAULTS
 from coordination.jobs.job import JobState
-from p2p.api.responses import AsOf, At, says
+from p2p.api.responses import AsOf, At, says, with_job_fields
 
 
 class Submitted(TypedDict):
@@ -157,6 +158,7 @@ class MissingTree(TypedDict):
     message: Annotated[str, says("such as: lost with node n2")]
 
 
+@with_job_fields(STORED_DEFAULTS, defaults=STORED_DEFAULTS)
 class JobRecord(TypedDict):
     """A job with all its details."""
 
@@ -172,7 +174,6 @@ class JobRecord(TypedDict):
     params: dict[str, Any]
     requires: Annotated[dict[str, Any], says("as submitted, defaults left out")]
     placement_hints: Annotated[dict[str, Any], says("added after failed attempts: nodes to avoid, GPU memory to have")]
-    nodes: int
     worker: Annotated[str | None, says("the node that has it; for a gang the node of rank 0")]
     attempt: Annotated[int, says("the number of its newest attempt; 0: it was never placed")]
     failed_attempts: int
@@ -181,12 +182,6 @@ class JobRecord(TypedDict):
     timeout_seconds: Annotated[float | None, says("null: no limit")]
     grace_seconds: float | None
     lost_after_seconds: Annotated[float | None, says("null: depends on how long it has run")]
-    fence: Literal["attempt", "strict"]
-    signal: Literal["main", "group"]
-    cuda_devices: Literal["uuid", "index"]
-    stdin: str | None
-    folder: bool
-    preemptible: bool
     array: ArrayPlace | None
     no_retry_exit_codes: list[str]
     token: Annotated[
@@ -194,7 +189,6 @@ class JobRecord(TypedDict):
     ]
     gpus: Annotated[list[str], says("uuids")]
     env: Annotated[dict[str, str], says("values of variables whose name sounds like a secret are shown as ***")]
-    cwd: str | None
     working_dir: Annotated[str | None, says("the root of the tree that it runs in a copy of")]
     links: Annotated[dict[str, str], says("symbolic links in its working directory: targets on the node, by path")]
     not_sent: Annotated[dict[str, list[str]], says("paths that were left out of its working directory, by rule")]

@@ -6,10 +6,12 @@ from typing import Annotated, Any, Literal, NotRequired
 
 from typing_extensions import TypedDict
 
-from p2p.api.responses import says
+from coordination.jobs.fields import ALWAYS_SENT, SENT
+from p2p.api.responses import says, with_job_fields
 from p2p.api.responses.jobs import ArrayPlace, Input, SavedTree
 
 
+@with_job_fields(SENT, defaults=ALWAYS_SENT)
 class ClaimedJob(TypedDict):
     """A job to run."""
 
@@ -17,21 +19,12 @@ class ClaimedJob(TypedDict):
     attempt: int
     token: int
     kind: str
-    name: str | None
-    user: str | None
     group: str
     command: list[str]
     params: dict[str, Any]
-    env: dict[str, str]
-    cwd: str | None
     requires: dict[str, Any]
     gpus: Annotated[list[str], says("uuids of those it may use")]
     timeout_seconds: float | None
-    grace_seconds: float
-    fence: Literal["attempt", "strict"]
-    signal: Literal["main", "group"]
-    cuda_devices: Literal["uuid", "index"]
-    stdin: str | None
     checkpoint: Any
     checkpoints: NotRequired[Annotated[list[SavedTree], says("what it has saved with weights, the newest first")]]
     array: ArrayPlace | None
@@ -39,7 +32,6 @@ class ClaimedJob(TypedDict):
     working_dir: NotRequired[Annotated[str, says("it runs in a copy of this tree")]]
     links: NotRequired[Annotated[dict[str, str], says("symbolic links to create in that copy: targets by path")]]
     not_sent: NotRequired[Annotated[dict[str, list[str]], says("paths that were left out of that tree, by rule")]]
-    setup: NotRequired[str]
     inputs: NotRequired[dict[str, Input]]
     output_paths: NotRequired[Annotated[list[str], says("files and directories to keep, relative to where it runs")]]
 

@@ -12,7 +12,8 @@ import pytest
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs import features
-from coordination.jobs.features import FEATURES, FIRST_RELEASE, NEEDS, SECOND_RELEASE, Feature
+from coordination.jobs.declaration import Feature, declarations
+from coordination.jobs.features import FEATURES, FIRST_RELEASE, SECOND_RELEASE
 from coordination.jobs.job import JobSpec, Requires
 from coordination.leader.dispatcher import WorkerCapacity
 from coordination.leader.work_alerts import work_alerts
@@ -36,6 +37,17 @@ EXAMPLES: dict[str, dict[str, Any]] = {  # a job that needs each feature
     "snapshots": {"outputs": "out"},
     "links": {"working_dir": ROOT, "links": {"data": "/mnt/data"}},
 }
+WITHOUT_FEATURE = {
+    "command",  # its features depend on the text
+    "not_sent", "folder", "signal", "user", "lost_after_seconds",  # an older worker runs the job correctly without them
+    # Every release knows these.
+    "kind", "params", "requires", "priority", "group", "timeout_seconds", "max_attempts", "retry_backoff_seconds",
+    "depends_on", "unique_key", "not_before", "nodes", "env", "grace_seconds", "fence", "preemptible",
+    "no_retry_exit_codes", "array", "name",
+    "requires.gpus", "requires.gpu_memory_mb", "requires.gpu_model", "requires.gpu_share", "requires.cpus",
+    "requires.min_compute_capability", "requires.memory_mb", "requires.disk_mb", "requires.labels", "requires.node",
+    "requires.not_labels", "requires.anti_affinity",
+}  # fmt: skip
 
 
 class Leader(LeaderWithWorkers):
@@ -67,11 +79,10 @@ async def leader(tmp_path: Path) -> AsyncIterator[Leader]:
         yield made
 
 
-def test_every_job_field_has_an_entry_in_needs() -> None:
+def test_every_field_has_a_feature_or_works_on_every_release() -> None:
     """If this fails, decide what a node must support for the new field: see docs/internals/queue.md."""
-    not_submitted = {"checkpoints", "output_paths", "snapshots"}
-    fields = {*JobSpec.model_fields, *(f"requires.{name}" for name in Requires.model_fields), *not_submitted}
-    assert fields == NEEDS.keys()
+    declared = declarations(JobSpec) | {f"requires.{name}": field for name, field in declarations(Requires).items()}
+    assert {name for name, field in declared.items() if field.feature is None} == WITHOUT_FEATURE
 
 
 def test_every_feature_has_an_example_and_a_level_that_tells_it_from_the_releases() -> None:
@@ -83,7 +94,7 @@ def test_every_feature_has_an_example_and_a_level_that_tells_it_from_the_release
 def test_a_feature_that_needs_the_runner_is_advertised_only_if_the_runner_has_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setitem(FEATURES, "nice", Feature("niceness", c.LEVEL, runner_field="nice"))
+    monkeypatch.setitem(FEATURES, "nice", Feature("nice", "niceness", c.LEVEL, runner_field="nice"))
     assert features.of_node({"argv", "nice"}) - features.of_node({"argv"}) == {"nice"}
 
 

@@ -1,0 +1,65 @@
+"""The vocabulary in which `coordination.jobs.job` declares the fields of a job.
+
+`job_field` is pydantic's ``Field`` plus a `Declaration`, which says how the cluster handles the value.
+`coordination.jobs.fields` reads the declarations.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import Any
+
+from pydantic import BaseModel, Field
+
+
+class Route(Enum):
+    """Where the value of a field goes. All but `QUEUE` are stored in the job's spec and shown in its record."""
+
+    QUEUE = auto()  # `Submission` converts it by hand, because the queue or placement decides by it
+    RECORD = auto()  # the worker does not receive it
+    WORKER = auto()  # the worker receives it unless it has its default
+    WORKER_ALWAYS = auto()  # the worker also receives the default
+
+
+@dataclass(frozen=True)
+class Feature:
+    """A capability that older releases lack. A job that needs it is placed only on nodes that advertise it."""
+
+    name: str  # stored in lanes and sent between nodes, so it never changes
+    description: str  # completes "needs support for"
+    level: int  # the `commands.LEVEL` of the first build that has the feature
+    when: Callable[[Any], bool] | None = None  # the values that need it; None means all but the field's default
+    all_voters: bool = True  # an older leader would drop the field, so the job is rejected while an older node votes
+    runner_field: str | None = None  # a field of `StartSpec` that the node's runner must know
+
+
+@dataclass(frozen=True)
+class Declaration:
+    """The keywords of `job_field`."""
+
+    route: Route = Route.WORKER
+    feature: Feature | None = None  # None means that every release runs a job with this field correctly
+    kind_default: Any = None  # if set, kinds have the field too, with this default, and a job's None takes the kind's
+    stored_as: str | None = None  # its name in the spec, if that differs
+    checked: str = ""  # for the API description: the checks that the JSON schema cannot express
+    per_request: bool = False  # the meaning depends on the time or the batch, so `alike` must not reuse it later
+
+
+def job_field(description: str, default: Any = None, **keywords: Any) -> Any:
+    """Declares a field. `keywords` are those of `Declaration` and of pydantic's ``Field``. A callable default is a
+    factory."""
+    own = {name: keywords.pop(name) for name in keywords.keys() & Declaration.__dataclass_fields__.keys()}
+    keywords["default_factory" if callable(default) else "default"] = default
+    info = Field(description=description, **keywords)
+    info.metadata.append(Declaration(**own))
+    return info
+
+
+def declarations(model: type[BaseModel]) -> dict[str, Declaration]:
+    """The declaration of each field of a model. A plain ``Field`` has the defaults of `Declaration`."""
+    return {
+        name: next((item for item in info.metadata if isinstance(item, Declaration)), Declaration())
+        for name, info in model.model_fields.items()
+    }

@@ -1,0 +1,50 @@
+"""The lists of job fields that the rest of the code uses, derived from the declarations in `JobSpec`.
+
+A job's *spec* is the JSON that the queue stores without interpreting it. It omits fields that have their default.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from copy import copy
+from types import NoneType, SimpleNamespace
+from typing import Any, get_args, get_type_hints
+
+from coordination.jobs.declaration import Route, declarations
+from coordination.jobs.job import JobSpec
+
+DECLARED = declarations(JobSpec)
+KIND_DEFAULTS = {name: field.kind_default for name, field in DECLARED.items() if field.kind_default is not None}
+DEFAULTS = {
+    name: info.get_default(call_default_factory=True) for name, info in JobSpec.model_fields.items()
+} | KIND_DEFAULTS
+PER_REQUEST = [name for name, field in DECLARED.items() if field.per_request]
+CHECKED = {name: field.checked for name, field in DECLARED.items() if field.checked}
+
+# These use the names that the fields have in a spec.
+_STORED = {field.stored_as or name: name for name, field in DECLARED.items() if field.route is not Route.QUEUE}
+STORED_DEFAULTS = {key: DEFAULTS[name] for key, name in _STORED.items()}
+SENT = [key for key, name in _STORED.items() if DECLARED[name].route is not Route.RECORD]
+ALWAYS_SENT = {key: DEFAULTS[name] for key, name in _STORED.items() if DECLARED[name].route is Route.WORKER_ALWAYS}
+
+
+def to_store(values: Mapping[str, Any]) -> dict[str, Any]:
+    """The part of a spec that holds these values, which are keyed by the names of `JobSpec`."""
+    return {key: values[name] for key, name in _STORED.items() if values[name] != DEFAULTS[name]}
+
+
+def with_defaults(spec: Mapping[str, Any], keys: Iterable[str] = STORED_DEFAULTS) -> dict[str, Any]:
+    """The stored fields of a spec, with defaults for those that it omits."""
+    return {key: spec[key] if key in spec else copy(STORED_DEFAULTS[key]) for key in keys}
+
+
+def type_if_set(name: str) -> Any:
+    """The annotation of a field of `JobSpec`, without ``| None``."""
+    annotation = JobSpec.model_fields[name].annotation
+    options = get_args(annotation)
+    return options[0] if options[1:] == (NoneType,) else annotation
+
+
+def stored_type(key: str) -> Any:
+    """The type of a value in a spec, without the validators and limits that apply to input."""
+    return get_type_hints(SimpleNamespace(__annotations__={key: type_if_set(_STORED[key])}))[key]
