@@ -1,25 +1,10 @@
-"""The node: who may write, in what order, and how the work gets done on this machine.
+"""A node of the cluster, its command line (`cli`) and its Python SDK (`client`).
 
-Folders, in the order in which a job passes through them:
+`main` runs a node, and `node` lists its parts in start order. A job enters through `api`, is replicated by `raft` and
+`cluster`, is claimed by a loop in `loops`, is prepared by `worker` and runs under `runner`. Jobs, the queue and
+scheduling are defined in `coordination`, which imports nothing from here. docs/architecture.md lists every package.
 
-- `cli`: ``p2pctl``, a person's orders, sent to any node.
-- `api`: the HTTP API; `forward` passes a request on to the leader.
-- `raft`: the journal. Who leads, which entries are committed, where they are stored.
-- `cluster`: the node among others. Who is alive, the links between nodes, how a cluster begins and who votes.
-- `loops`: background work, one file a loop: pull jobs, reap lost ones, keep the queue stocked.
-- `worker`: what this machine has, what is free, and what a job's process gets.
-- `files`: the format of a folder, and how it is sent and fetched. `filestore`: how nodes store and replicate folders.
-- `engines`: starts Dask, Ray and torchrun in jobs.
-- `runner`: the process beside the node that starts, watches and ends jobs. It outlives the node.
-- `status`, `metrics`, `alerting`: what a node reports to people, to Prometheus and to a receiver of alerts.
-- `client`: ``from p2p import Client``, the cluster from a Python program.
-- `deploy`: installs, starts and upgrades nodes over ssh. `startup`: before a node runs, and when it has died.
-
-`main` starts a node, `node` puts its parts together. What the work *is* lives in `coordination`, which imports nothing
-from here. docs/architecture.md has the whole map, with the file that decides each question.
-
-The runner imports this package too and must stay small, so nothing is imported on this page before somebody asks for
-it.
+The runner imports this package and must stay small, so the SDK's names below are imported lazily.
 """
 
 from typing import TYPE_CHECKING, Any

@@ -1,6 +1,5 @@
-"""The HTTP API: one file of handlers per topic. It decides what requests and responses look like; the work is done by
-`coordination.operations` and `coordination.leader.dispatcher`.
+"""The HTTP API. It parses requests and leaves the work to `coordination.operations` and the dispatcher.
 
-`app` puts the application together, `security` decides who may make a request, `bodies` reads request bodies, `errors`
-makes error responses, and `context` has what all handlers need.
+Start with `app`, which assembles the handlers in `routes`. `server` has the code they share and never imports them.
+`responses` has the response models for OpenAPI, and `dashboard` is the web UI.
 """

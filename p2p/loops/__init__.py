@@ -1,6 +1,5 @@
-"""The background loops of a node, on one base class (`base.Loop`); the daemon manager supervises them.
+"""A node's background loops: one subclass of `base.Loop` per module, named after its `DaemonType`.
 
-`worker_pull` runs the worker, `reaper` gives up lost attempts, and `queue_loops` keeps the queue stocked and pruned.
-The others watch, and raise alerts: `health_loops`, `alert_loops`, `gpu_loops`, `tls_loops`; `history_loops` keeps an
-hour of figures. A loop decides only when something is done. The rules for it are in `coordination` and `p2p.worker`.
+A loop decides when something happens. The rules are in `coordination`, `p2p.worker` and `p2p.filestore`.
+`p2p.node.daemons` builds and starts the loops. Start with `base`, then `worker_pull` and `job_reaper`.
 """

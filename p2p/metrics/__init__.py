@@ -1,14 +1,8 @@
-"""The node's metrics for Prometheus: ``GET /metrics``.
+"""The node's metrics for Prometheus (``GET /metrics``). No decision depends on them.
 
-::
-
-    threads that work ── plain ints (p2p.histograms) ──┐
-    the queue's events ── parts.EventCounts ───────────┤
-    parts of the node ─────────────────────────────────┴─> work, consensus, machine ──> renderer ──> exposition ──> text
-
-`catalogue` lists every metric with its meaning, and `renderer` accepts no other. docs/monitoring.md has that list as a
-table (`document`); config/monitoring/ has the alert rules and the dashboard made from it. No other part of the node
-reads these metrics, and no decision depends on them.
+Start with `catalogue`, which declares every metric. `work`, `consensus` and `machine` read the values from `parts`,
+`renderer` rejects undeclared metrics, and `exposition` serves the text. The table in docs/monitoring.md (`document`)
+and the alert rules and dashboard in config/monitoring/ are generated from the catalogue.
 """
 
 from __future__ import annotations

@@ -1,1 +1,5 @@
-"""Sends alerts to webhooks and to a command."""
+"""Sends alert notifications. Start with `notifier`, which passes each `notice` to one `channel` per receiver.
+
+A channel's `outbox` decides which notices are sent and in what order. The channel retries them, and `webhook` or
+`command` sends one. A receiver that hangs delays only its own channel.
+"""

@@ -1,1 +1,1 @@
-"""Detects problems of nodes, and words their alerts. Loops call these modules."""
+"""Detects problems of nodes and writes their alert messages. `p2p.loops.health_monitor` is the main caller."""

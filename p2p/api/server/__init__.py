@@ -1,2 +1,5 @@
-"""What the handlers share: listeners, access control, request bodies, errors, forwarding and the OpenAPI
-description."""
+"""The code that handlers share. Start with `context`, which gives them access to the node's parts.
+
+A request passes through `listener`, `security` and, if it is for the leader, `forward`. `operation` declares a
+handler's parameters for `bodies` and `openapi`, and `errors` builds error responses.
+"""

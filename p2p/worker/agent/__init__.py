@@ -1,1 +1,5 @@
-"""The parts of `WorkerPullLoop`: they prepare attempts, renew their leases, and deliver their files and results."""
+"""The parts of `p2p.loops.worker_pull`, which is the place to start reading.
+
+`job_files` prepares and stores an attempt's files, `heartbeats` renews its lease, and `attempt_results` delivers its
+result. They reach the leader through `dispatcher_client`.
+"""

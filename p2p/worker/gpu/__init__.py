@@ -1,1 +1,1 @@
-"""Reads this node's GPUs, judges their health, and records which job used them."""
+"""Reads this node's GPUs (`sampler`, `nvml`), judges their health (`devices`) and tracks their use (`accounting`)."""

@@ -1,1 +1,1 @@
-"""Inspects the processes of running jobs: what they do, what they wait for, their stacks and their ports."""
+"""Inspects running jobs' `processes`, `waits`, `python_stack` and `ports` for `p2p.loops.process_watch`."""

@@ -1,7 +1,4 @@
-"""The picture of a job's states in docs/architecture.md is drawn from the table the code obeys.
-
-``P2P_REGENERATE=1`` redraws it.
-"""
+"""The table of state transitions in docs/architecture.md matches the code. ``P2P_REGENERATE=1`` rewrites it."""
 
 from __future__ import annotations
 
@@ -16,15 +13,11 @@ BEGIN, END = "<!-- states:begin -->", "<!-- states:end -->"
 
 
 def drawn() -> str:
-    """A mermaid diagram, and the same as a table for those who read plain text."""
-    arrows = [(str(old) if old else "[*]", str(new), why) for (old, new), why in EDGES.items()]
-    diagram = ["```mermaid", "stateDiagram-v2", *(f"    {old} --> {new}: {why}" for old, new, why in arrows), "```"]
-    table = ["| from | to | when |", "|---|---|---|"]
-    table += [f"| {'(new)' if old == '[*]' else old} | {new} | {why} |" for old, new, why in arrows]
-    return "\n".join([*diagram, "", *table])
+    rows = (f"| {old or '(new)'} | {new} | {why} |" for (old, new), why in EDGES.items())
+    return "\n".join(["| from | to | when |", "|---|---|---|", *rows])
 
 
-def test_picture_in_the_docs_is_the_table_in_the_code() -> None:
+def test_documented_transitions_match_the_code() -> None:
     if not PAGE.exists():
         PAGE.write_text(f"# Architecture\n\n{BEGIN}\n{END}\n", encoding="utf-8")
     page = PAGE.read_text(encoding="utf-8")
