@@ -53,6 +53,7 @@ from p2p.raft.driver import Driver, View
 from p2p.raft.effects import RoleChanged, SnapshotMeta
 from p2p.raft.messages import Append, BadMessage, Message, decode, encode
 from p2p.raft.storage import Identity
+from p2p.tasks import cancel_all
 
 log = logging.getLogger(__name__)
 
@@ -190,9 +191,7 @@ class Cluster:
         self._own(self._run_turns(), "autopilot")
 
     async def stop(self) -> None:
-        for task in (*self._tasks,):
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_all(self._tasks)
         await self.gossip.stop()
         await self.tunnel.stop()
         await self.links.stop()

@@ -17,7 +17,6 @@ All objects are read once a week, slowly. One that is damaged is deleted, and fe
 from __future__ import annotations
 
 import errno
-import logging
 import shutil
 import threading
 import time
@@ -30,8 +29,6 @@ from coordination.errors import OutcomeUnknown, Refused
 from p2p.files.download import Pace
 from p2p.filestore.sizes import size_text
 from p2p.filestore.store import Held, Store
-
-log = logging.getLogger(__name__)
 
 YOUNG_SECONDS = 3600.0
 SETTLED_SECONDS = 60.0  # a leader has heard of all results so long after it began to answer

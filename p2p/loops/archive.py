@@ -7,7 +7,6 @@ A round keeps no state that the next one depends on, so a new leader or the end 
 from __future__ import annotations
 
 import asyncio
-import logging
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -30,8 +29,6 @@ from p2p.filestore.archive import Archive, BadObject, Manifest, NotOwner, in_thr
 from p2p.filestore.bucket import BucketError
 from p2p.filestore.node_files import NodeFiles
 from p2p.loops.base import Loop
-
-log = logging.getLogger(__name__)
 
 LOOK_SECONDS = 1.0
 IDLE_ROUNDS = 20  # while the queue is unchanged, the archive is checked once in this many intervals

@@ -19,7 +19,7 @@ from prometheus_client.gc_collector import GCCollector
 from prometheus_client.process_collector import ProcessCollector
 
 from coordination.reads.reader import QueueReader
-from p2p.metrics import consensus, files, machine, work
+from p2p.metrics import consensus, machine, work
 from p2p.metrics.parts import Parts
 from p2p.metrics.renderer import Renderer, prefers_openmetrics, text_of
 from p2p.tasks import cancel_all
@@ -40,7 +40,7 @@ ON_THE_LOOP: dict[str, Part] = {
     "gossip": consensus.add_gossip,
     "desk": work.add_dispatcher,
     "worker": work.add_worker,
-    "files": files.add_files,
+    "files": machine.add_files,
     "gpus": machine.add_gpus,
     "loops": machine.add_loops,
     "http": machine.add_http,

@@ -1,6 +1,4 @@
-"""Metrics about this node's process and machine: GPUs, disk, loops, daemons, and the requests that its HTTP API has
-served.
-"""
+"""Metrics about this node: its process, GPUs, disk, files, loops, daemons and HTTP requests."""
 
 from __future__ import annotations
 
@@ -9,6 +7,7 @@ from collections import Counter
 
 from coordination.alert_catalogue import SEVERITIES
 from coordination.daemon_types import DaemonState
+from p2p.loops.file_alerts import FileAlertsLoop
 from p2p.metrics.catalogue import NOTICES, TRACES
 from p2p.metrics.parts import Parts
 from p2p.metrics.renderer import Renderer
@@ -83,3 +82,14 @@ def add_disk(parts: Parts, page: Renderer) -> None:
     page.add("p2p_disk_size_bytes", disk.total)
     page.add("p2p_disk_low", parts.dispatcher.disk_low)
     page.add("p2p_file_store_limit_bytes", parts.settings.files.disk_share * disk.total)
+
+
+def add_files(parts: Parts, page: Renderer) -> None:
+    files = parts.files
+    page.add("p2p_file_trees", len(files.store.held()))
+    page.add("p2p_file_store_bytes", files.store.used_bytes)
+    page.add("p2p_file_fetches", len(files.left))
+    page.add("p2p_file_fetched_bytes_total", files.bytes_fetched)
+    watch = parts.loops.get(FileAlertsLoop.name)
+    if isinstance(watch, FileAlertsLoop) and watch.short is not None and parts.dispatcher.leads:
+        page.add("p2p_file_versions_short", watch.short)

@@ -111,7 +111,6 @@ class FollowerStatus(NamedTuple):
     match: Index
     state: str
     contact_age: float
-    steady_for: float
     round_seconds: float
     priority: int
     ready: bool
@@ -828,7 +827,6 @@ def _follower_status(p: Progress, now: float) -> FollowerStatus:
         p.match,
         p.state,
         now - p.contact,
-        now - p.steady_since,
         p.round_seconds,
         p.priority,
         p.ready,

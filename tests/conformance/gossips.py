@@ -127,7 +127,6 @@ class Cluster:
         gossip.on_conflict = lambda conflict: self._note(peer, ("conflict", conflict))
         gossip.on_refused = lambda refusal: self._note(peer, ("refused", refusal))
         gossip.on_joined = lambda joined: self._note(peer, ("joined", joined))
-        gossip.on_capabilities = lambda *told: self._note(peer, ("capabilities", *told))
         gossip.on_broken = lambda error: self._note(peer, ("broken", error))
         self.peers[name] = peer
         self.all.append(peer)

@@ -21,8 +21,7 @@ from p2p.raft.storage import (
     LogStore,
     StorageError,
     WrongStore,
-    chain,
-    checksum,
+    sums,
 )
 from tests.conformance.stores import (
     BENCHES,
@@ -38,6 +37,16 @@ from tests.conformance.stores import (
 )
 
 OLD, NEW = voters("n1@d1"), voters("n1@d1", "n2@d2", "n3@d3")
+
+
+def checksum(entry: Entry) -> int:
+    """CRC-32 of the entry with its index and term, and its kind if that is not COMMAND."""
+    return sums(b"", entry)[0]
+
+
+def chain(previous: bytes, entry: Entry) -> bytes:
+    """The running hash of the log up to this entry. Logs with equal hashes are equal."""
+    return sums(previous, entry)[1]
 
 
 @pytest.fixture(params=BENCHES)

@@ -218,10 +218,6 @@ def archive(c: ClusterFacts) -> list[Finding]:
     return [warning("archive", c.archive.description, "p2pctl alerts; without an alert, an upload is in progress")]
 
 
-def _alerting() -> str:
-    return see(STALLS, "Monitoring")
-
-
 def unanswered(c: ClusterFacts) -> list[Finding]:
     if not c.unanswered or not has_leader(c):
         return []  # some pages have no answer without a leader

@@ -179,11 +179,6 @@ def first_record(
     return Member.from_wire(record.to_wire())
 
 
-def merge(old: Member | None, new: Member) -> Member:
-    """The greater of two records of one node; the new one if there is no old one."""
-    return new if old is None or new.overrides(old) else old
-
-
 def checked_meta(meta: Meta) -> Meta:
     """A copy of `meta`, checked for its size and types; raises InvalidMeta."""
     copy = dict(meta)

@@ -105,8 +105,8 @@ class Gossip:
     Callbacks, all optional: `on_change(member, old)`: the member's state changed, or another process took its name
     (`old` None: a new member); `on_update(member, old)`: it announced other meta, address or anchors; `on_hint(hint)`;
     `on_conflict(conflict)`; `on_refused(refusal)`: a join of this node was refused; `on_joined(joined)`;
-    `on_turned_away(refusal)`: this node refused another; `on_capabilities(node, description)`; `on_broken(error)`: the
-    core contradicts itself and gossip has stopped.
+    `on_turned_away(refusal)`: this node refused another; `on_broken(error)`: the core contradicts itself and gossip
+    has stopped.
     """
 
     def __init__(
@@ -272,14 +272,6 @@ class Gossip:
 
     def capabilities_of(self, node: NodeId) -> dict[str, Any] | None:
         return self._capabilities.known.get(node)
-
-    @property
-    def on_capabilities(self) -> Callable[[NodeId, dict[str, Any]], None]:
-        return self._capabilities.on_fetched
-
-    @on_capabilities.setter
-    def on_capabilities(self, callback: Callable[[NodeId, dict[str, Any]], None]) -> None:
-        self._capabilities.on_fetched = callback
 
     # --- joining --------------------------------------------------------------------------------------------------
 

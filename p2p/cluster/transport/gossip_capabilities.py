@@ -40,7 +40,6 @@ class Capabilities:
 
     def __init__(self, poster: Poster, find: Find, draw: Draw) -> None:
         self.known: dict[NodeId, dict[str, Any]] = {}
-        self.on_fetched: Callable[[NodeId, dict[str, Any]], None] = lambda _node, _capabilities: None
         self._poster = poster
         self._find = find
         self._draw = draw
@@ -97,7 +96,6 @@ class Capabilities:
         if len(self.known) < MAX_MEMBERS or node in self.known:
             self.known[node] = description
             self._versions[node] = version
-        self.on_fetched(node, description)
         return description
 
     async def _ask(self, member: Member) -> dict[str, Any]:

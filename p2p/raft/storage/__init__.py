@@ -151,16 +151,6 @@ class LogStore(Protocol):
     def close(self) -> None: ...
 
 
-def checksum(entry: Entry) -> int:
-    """CRC-32 of the entry with its index and term, and its kind if that is not COMMAND."""
-    return sums(b"", entry)[0]
-
-
-def chain(previous: bytes, entry: Entry) -> bytes:
-    """The running hash of the log up to this entry. Logs with equal hashes are equal."""
-    return sums(previous, entry)[1]
-
-
 def sums(previous: bytes, entry: Entry) -> tuple[int, bytes]:
     """The checksum and the running hash of an entry. For a command they are the same as in format 1, which had only
     commands. No command can look like an entry of another kind, which has a slash before the first colon."""

@@ -19,7 +19,6 @@ from p2p.cluster.membership.member import (
     State,
     checked_meta,
     first_record,
-    merge,
 )
 from p2p.ids import DiskId, NodeId
 from tests.unit.p2p.cluster.membership.driving import record
@@ -37,6 +36,11 @@ records = st.builds(
     meta=st.dictionaries(st.text(max_size=4), scalars, max_size=3),
     by=st.sampled_from([None, NodeId("n2"), NodeId("n3")]),
 )
+
+
+def merge(old: Member | None, new: Member) -> Member:
+    """The greater of two records of one node; the new one if there is no old one."""
+    return new if old is None or new.overrides(old) else old
 
 
 @given(records, records)
