@@ -3,7 +3,7 @@
 An id has 21 characters, and a beginning is enough if only one job or array has it, as in Nomad and docker. The node is
 asked which ids begin so (``GET /job_ids``). Names of jobs are not searched, so that a name cannot be taken for an id. A
 full id needs no request. The array in ``ARRAY.INDEX`` may be shortened, the index may not: ``3f9a.1`` is member 1, not
-12. The numbers that `p2pctl sbatch` prints are taken as well (`p2p.cli.slurm.job_numbers`).
+12. The numbers that `p2pctl sbatch` prints are taken as well (`p2p.cli.job_numbers`).
 
 All ids of an order are completed before anything is done to the first job.
 """
@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from p2p.cli.client import Client, CliError, Failed, Usage
-from p2p.cli.slurm.job_numbers import id_of
+from p2p.cli.job_numbers import id_of
 
 ID_LENGTH = 21
 MOST_NAMED = 5

@@ -124,7 +124,7 @@ class NodeFiles:
         self._free_on: dict[str, tuple[int | None, float]] = {}  # the free space of other nodes, and when it was heard
         self.on_change: Callable[[], None] = lambda: None  # called when a tree has come
         self.archive: Archive | None = None
-        self.old = OldTrees(self)
+        self.old = OldTrees(self, lambda roots: self.leader.needed_files(roots))  # noqa: PLW0108 - late binding
 
     def _make_room(self, size: int) -> None:
         self.make_room(size)

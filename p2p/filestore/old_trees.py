@@ -1,34 +1,42 @@
-"""Deletes trees that nobody needs any more at once, on all nodes that have them, where waiting for each node's own
-policy would fill the disks: a training that saves 200 MB every ten seconds writes 70 GB an hour.
+"""Deletes unneeded trees from all nodes immediately. Runs on the event loop.
 
-Belongs to the event loop.
+Waiting for each node's retention policy could fill the disks: saving 200 MB every ten seconds writes 70 GB an hour.
 """
 
 from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import Any, Protocol, TypeVar
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.http.link import Address, Link, LinkBroken, LinkRefused
 from p2p.filestore.keeper import ASK_AT_ONCE
-
-if TYPE_CHECKING:
-    from p2p.filestore.node_files import NodeFiles
+from p2p.filestore.store import Store
 
 # A sweep reads the lists of all trees, so it comes after so many bytes, and takes at most this share of the time.
 SWEEP_BYTES, SWEEP_SHARE = 2 << 30, 0.02
+T = TypeVar("T")
+
+
+class Files(Protocol):
+    """The part of `NodeFiles` that this module uses."""
+
+    store: Store
+    on_change: Callable[[], None]
+
+    async def run(self, work: Callable[..., T], *arguments: Any) -> T: ...
+    async def holders(self, root: str) -> list[str]: ...
+    def addresses(self, nodes: Iterable[str]) -> list[Address]: ...
 
 
 class OldTrees:
-    """See the module's docstring."""
-
-    def __init__(self, files: NodeFiles) -> None:
-        self._files = files
+    def __init__(self, files: Files, needed: Callable[[Sequence[str]], Awaitable[set[str]]]) -> None:
+        """`needed` queries the leader for the trees that are still needed."""
+        self._files, self._needed = files, needed
         self._unswept = 0  # bytes of trees that were deleted since the last sweep
         self._sweep_at = -math.inf  # monotonic
         # Whether a job on this node is about to record a tree. Jobs that write the same files have the same trees.
@@ -38,7 +46,7 @@ class OldTrees:
         """Has these trees deleted here and wherever the leader, or the caller, knows them. Returns those that stay
         because something may need them. A node that cannot be reached deletes them by itself later."""
         try:
-            needed = await self._files.leader.needed_files(list(roots)) if roots else set()
+            needed = await self._needed(list(roots)) if roots else set()
         except (Refused, OutcomeUnknown):
             return set(roots)
         needed |= set(filter(self.is_in_use, roots))
@@ -55,10 +63,10 @@ class OldTrees:
         store = self._files.store
         held = next((held for held in store.held() if held.root == root), None)
         try:
-            if held is None or self.is_in_use(root) or await self._files.leader.needed_files([root]):
+            if held is None or self.is_in_use(root) or await self._needed([root]):
                 return False
         except (Refused, OutcomeUnknown):
-            return False  # nobody leads
+            return False  # there is no leader
         if self.is_in_use(root) or not await self._files.run(partial(store.drop, root, unused_since=held.used_at)):
             return False
         self._files.on_change()
@@ -78,7 +86,7 @@ class OldTrees:
         for at in range(0, len(here), ASK_AT_ONCE):
             some = here[at : at + ASK_AT_ONCE]
             try:
-                needed = await self._files.leader.needed_files([held.root for held in some])
+                needed = await self._needed([held.root for held in some])
             except (Refused, OutcomeUnknown):
                 complete = False
                 break

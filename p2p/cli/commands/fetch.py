@@ -17,13 +17,13 @@ from coordination.jobs import outcome
 from p2p.cli import transfers
 from p2p.cli.call import Answer, Call, JsonObject, order
 from p2p.cli.client import Client, CliError, Failed, Usage
+from p2p.cli.commands.fetch_report import FetchReport
 from p2p.cli.commands.logs import Interrupted, say
 from p2p.cli.complete import a_job
 from p2p.cli.failover import FailoverClient
 from p2p.cli.follow import BRIEF_SECONDS, PATIENCE_SECONDS, Contact, get_with_retries
 from p2p.cli.ids import full_id, is_whole
 from p2p.cli.output import terminal
-from p2p.cli.output.fetch_report import FetchReport
 from p2p.files.fetch_record import FinalResult, final_result, is_among, request_bodies
 from p2p.files.job_changes import Ask, JobChanges, record_of
 from p2p.files.landing import Landed

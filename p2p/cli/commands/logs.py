@@ -32,7 +32,7 @@ from p2p.cli.follow import (
 from p2p.cli.ids import full_id
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import terminal
-from p2p.cli.output.sinks import both, documents, matching, of_array_member, of_members
+from p2p.cli.sinks import both, documents, matching, of_array_member, of_members
 from p2p.cli.units import InvalidValue, seconds
 
 app = typer.Typer()

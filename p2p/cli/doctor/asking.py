@@ -22,8 +22,8 @@ from p2p.cli.client import connection_to
 from p2p.cli.doctor import reading
 from p2p.cli.doctor.facts import Clock, ClusterFacts, Member, Outcome, Visit
 from p2p.cli.output.plain import plain
+from p2p.cli.output.shapes import number, table
 from p2p.cli.parallel import at_once
-from p2p.cli.shapes import number, table
 
 CONNECT_SECONDS, ANSWER_SECONDS = 1.0, 1.5
 WHOLE_SECONDS = 4.0  # for all requests together

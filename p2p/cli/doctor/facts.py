@@ -1,6 +1,6 @@
 """The facts that the doctor's judges read, as plain values. `asking` and `machine` collect them.
 
-A value of an unexpected type in a response counts as missing (`p2p.cli.shapes`).
+A value of an unexpected type in a response counts as missing (`p2p.cli.output.shapes`).
 """
 
 from __future__ import annotations

@@ -7,7 +7,6 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from p2p.cli import shapes
 from p2p.cli.doctor.facts import (
     Alert,
     ArchiveFacts,
@@ -22,9 +21,9 @@ from p2p.cli.doctor.facts import (
     VoterFacts,
     VotersFacts,
 )
-from p2p.cli.output import archive_status
+from p2p.cli.output import archive_status, shapes
 from p2p.cli.output.plain import plain
-from p2p.cli.shapes import MAX_ITEMS, name, names, number, rows, table, whole
+from p2p.cli.output.shapes import MAX_ITEMS, name, names, number, rows, table, whole
 
 ELECTIONS_SECONDS = 600.0
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from p2p.cli.output.cluster import span
-from p2p.cli.shapes import number, table, whole
+from p2p.cli.output.shapes import number, table, whole
 
 MARKS = {"completed": "=", "running": ">", "pending": ".", "cancelled": "-", "failed": "x"}
 CELLS = 10

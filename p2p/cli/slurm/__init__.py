@@ -8,5 +8,5 @@ scripts.
 the files ``orders_*`` speak to a node. Slurm's variables are made where the job runs, by ``injob.sh``, which travels
 with the script. There ``srun.sh`` and ``scontrol.sh`` stand in for the programs of these names.
 
-Slurm's jobs have numbers, and scripts calculate with them: see `job_numbers`.
+Slurm's jobs have numbers, and scripts calculate with them: see `p2p.cli.job_numbers`.
 """

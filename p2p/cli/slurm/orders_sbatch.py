@@ -15,9 +15,9 @@ from config import documents
 from config.documents import Unreadable
 from p2p.cli.call import Answer, Call, order
 from p2p.cli.client import Client, Usage
+from p2p.cli.job_numbers import number_of
 from p2p.cli.output import terminal
 from p2p.cli.slurm import options, prologue, script
-from p2p.cli.slurm.job_numbers import number_of
 from p2p.cli.slurm.options import Given
 from p2p.cli.slurm.request import Options, request_of
 from p2p.cli.slurm.submit import Source, body_of, say, submit

@@ -10,8 +10,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from coordination.jobs.indexes import parse
+from p2p.cli.job_numbers import number_of
 from p2p.cli.output import jobs as show_jobs
-from p2p.cli.slurm.job_numbers import number_of
 
 JsonObject = dict[str, Any]
 JOBS = "%.22i %.9P %.12j %.8u %.2t %.10M %.6D %R"

@@ -23,9 +23,9 @@ from p2p.cli.client import Client, CliError, Failed, Unreachable
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import terminal
 from p2p.cli.output.plain import plain, plain_lines
+from p2p.cli.output.shapes import rows, table
 from p2p.cli.output.terminal import Table
 from p2p.cli.parallel import at_once
-from p2p.cli.shapes import rows, table
 from p2p.cli.top import picture
 from p2p.cli.top.picture import Picture, Sample
 

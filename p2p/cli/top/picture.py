@@ -9,11 +9,11 @@ from collections.abc import Sequence, Set
 from dataclasses import dataclass, field
 from typing import Any
 
-from p2p.cli import shapes
+from p2p.cli.output import shapes
 from p2p.cli.output.arrays import Members, members, name_of, time_left
 from p2p.cli.output.jobs import short_why
 from p2p.cli.output.plain import plain
-from p2p.cli.shapes import MAX_ITEMS, name, names, number, rows, table, whole
+from p2p.cli.output.shapes import MAX_ITEMS, name, names, number, rows, table, whole
 
 MINUTES = 60
 UNHEARD = "unheard"  # a voter that the asked node has not heard from since it started

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 import threading
 
-from p2p.cli.output import sinks
-from p2p.cli.output.sinks import Lines, of_members
+from p2p.cli import sinks
+from p2p.cli.sinks import Lines, of_members
 
 
 def test_lines_come_whole_with_whose_they_are() -> None:

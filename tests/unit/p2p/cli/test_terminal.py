@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from coordination.jobs import outcome
 from p2p.cli.output import terminal, widths
-from p2p.cli.output.sinks import TerminalFilter
 from p2p.cli.output.terminal import Table
+from p2p.cli.sinks import TerminalFilter
 
 CONTROLS = [chr(n) for n in (*range(0x20), *range(0x7F, 0xA0), 0x2028, 0x202E, 0x2066)]
 
