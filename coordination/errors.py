@@ -8,34 +8,34 @@ class CoordinationError(Exception):
 
 
 class InvalidInput(CoordinationError):
-    """The input cannot be accepted; nothing was changed. `field` names what is wrong: ``jobs[3].requires.gpus``."""
+    """The input was rejected, and nothing was changed. `field` names the invalid part: ``jobs[3].requires.gpus``."""
 
-    def __init__(self, field: str, detail: str) -> None:
+    def __init__(self, field: str, detail: str, *, status: int = 422) -> None:
         super().__init__(f"{field}: {detail}" if field else detail)
-        self.field = field
-        self.detail = detail
+        self.field, self.detail, self.status = field, detail, status
 
 
 class Refused(CoordinationError):
-    """The state machine refused a command; nothing was changed.
+    """The command was rejected, and nothing was changed.
 
-    `status` is the HTTP status it travels as: 404 unknown, 409 not in a state that allows it, 422 not acceptable,
-    429 the queue is full, 507 the disk is.
+    `status` is the HTTP status: 404 not found, 409 not allowed in the current state, 422 not acceptable, 429 queue
+    full, 503 no leader, 507 disk full.
     """
 
     def __init__(self, status: int, detail: str, *, field: str = "") -> None:
         super().__init__(detail)
-        self.status = status
-        self.detail = detail
-        self.field = field
+        self.status, self.detail, self.field = status, detail, field
 
 
 class NodeUnreachable(CoordinationError, ConnectionError):
-    """No node answered where the operators' API looked for one."""
+    """No node responded. If the request was a write, it was not sent."""
 
 
 class OutcomeUnknown(CoordinationError):
-    """The command may or may not have been committed; send it again with the same idempotency key to find out."""
+    """The command may or may not have been committed. If `idempotency_key` is set, sending the same command with that
+    key is safe: it takes effect at most once."""
+
+    idempotency_key: str | None = None
 
 
 def in_words(error: BaseException) -> str:

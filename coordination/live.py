@@ -7,20 +7,19 @@ of it. The node sets the live backend when it starts; every other process calls 
 from __future__ import annotations
 
 import asyncio
-import http.client
-import json
 import os
 import ssl
 import threading
 import urllib.parse
 from collections.abc import Callable, Coroutine
+from functools import lru_cache
 from typing import Any, Protocol
 
-from config.access import DEFAULT_PORT, read_token
+from config.access import read_token
 from coordination.answers import Answer
-from coordination.errors import CoordinationError, InvalidInput, NodeUnreachable, OutcomeUnknown, Refused
+from coordination.http.connection import Connection, Policy, new_key
 
-TIMEOUT_SECONDS = 60.0
+TIMEOUT_SECONDS, RESEND_SECONDS = 60.0, 30.0
 
 # operation -> (method, path); a name in braces is an argument that becomes part of the path
 ROUTES: dict[str, tuple[str, str]] = {
@@ -99,81 +98,31 @@ class LiveBackend:
 
 
 class HttpBackend:
-    """Calls a node's HTTP API. `url` like ``http://127.0.0.1:8770``; `token` is the cluster's. With https:// the
-    node must have a certificate of the cluster's CA: `tls`, or else the file that P2P_TLS_CA names."""
+    """Calls the HTTP API of the nodes at `url`; see `coordination.http.connection.Connection` for the arguments.
+    NODE_OPERATIONS go to the first URL only. An idempotent write whose outcome is unknown is resent for `resend`
+    seconds."""
 
-    def __init__(self, url: str, token: str | None, *, tls: ssl.SSLContext | None = None) -> None:
-        parts = urllib.parse.urlsplit(url)
-        if parts.scheme not in ("http", "https") or not parts.hostname:
-            raise InvalidInput("P2P_URL", f"must look like http://127.0.0.1:{DEFAULT_PORT}, not {url!r}")
-        self._tls = tls or client_tls() if parts.scheme == "https" else None
-        self.url, self._host = url.rstrip("/"), parts.hostname
-        self._port = parts.port or (443 if self._tls else 80)
-        self._token = token
+    def __init__(
+        self, url: str | None, token: str | None, *, tls: ssl.SSLContext | None = None, resend: float = 0.0
+    ) -> None:
+        policy = Policy(read=TIMEOUT_SECONDS, write=TIMEOUT_SECONDS, retry=0.0, resend=resend, keep_alive=False)
+        self._connection = Connection(url, token, policy, tls=tls)
+
+    @property
+    def url(self) -> str:
+        return self._connection.url
 
     def call(self, operation: str, **arguments: Any) -> Answer:
-        """Raises NodeUnreachable, InvalidInput, Refused or OutcomeUnknown, each with the node's own sentence."""
+        """Raises NodeUnreachable, InvalidInput, Refused or OutcomeUnknown."""
         method, path = ROUTES[operation]
+        key = arguments.pop("key", None) or new_key() if method == "POST" and path.startswith("/jobs") else None
         for name in ("id", "type", "name"):
             if f"{{{name}}}" in path:
                 path = path.replace(f"{{{name}}}", urllib.parse.quote(str(arguments.pop(name)), safe=""))
-        headers = {"Accept": "application/json"}
-        body = None
-        if method == "GET":
-            query = urllib.parse.urlencode({key: value for key, value in arguments.items() if value is not None})
-            path += f"?{query}" if query else ""
-        else:
-            body = json.dumps(arguments.pop("body", arguments))
-            headers["Content-Type"] = "application/json"
-        if self._token:
-            headers["Authorization"] = f"Bearer {self._token}"
-        status, answer = self._exchange(method, path, body, headers)
-        if status < 300:
-            return Answer(answer)
-        raise error_of(status, answer)
-
-    def _exchange(self, method: str, path: str, body: str | None, headers: dict[str, str]) -> tuple[int, Any]:
-        connection = (
-            http.client.HTTPSConnection(self._host, self._port, timeout=TIMEOUT_SECONDS, context=self._tls)
-            if self._tls is not None
-            else http.client.HTTPConnection(self._host, self._port, timeout=TIMEOUT_SECONDS)
-        )
-        try:
-            connection.request(method, path, body=body, headers=headers)
-            response = connection.getresponse()
-            raw = response.read()
-        except (OSError, http.client.HTTPException) as error:
-            raise NodeUnreachable(
-                f"no node answers at {self.url} ({error}). Start one with: nohup python scripts/p2p_orchestrator.py "
-                "> logs/p2p.log 2>&1 &   or set P2P_URL to where it listens"
-            ) from error
-        finally:
-            connection.close()
-        try:
-            return response.status, json.loads(raw)
-        except ValueError:
-            return response.status, {"detail": raw[:500].decode("utf-8", "replace")}
-
-
-def error_of(status: int, answer: dict[str, Any]) -> CoordinationError:
-    """The error that a node's answer with this status stands for."""
-    detail, field = str(answer.get("detail", answer)), str(answer.get("field") or "")
-    if status in (400, 422) and field:
-        return InvalidInput(field, detail)
-    return OutcomeUnknown(detail) if status == 504 else Refused(status, detail, field=field)
-
-
-def client_tls() -> ssl.SSLContext:
-    """The TLS settings of a program that calls a node. They trust the CA in the file that P2P_TLS_CA names, and accept
-    its certificates under any host name, for only nodes of this cluster have one. Without that file they trust the
-    system's CAs and check the host name. Raises InvalidInput."""
-    ca = os.environ.get("P2P_TLS_CA") or None
-    try:
-        context = ssl.create_default_context(cafile=ca)
-    except OSError as error:
-        raise InvalidInput("P2P_TLS_CA", f"{ca}: {error.strerror or 'there is no certificate in it'}") from None
-    context.check_hostname = ca is None
-    return context
+        if method == "GET" and (query := {name: value for name, value in arguments.items() if value is not None}):
+            path += f"?{urllib.parse.urlencode(query)}"
+        body = arguments.get("body", arguments)
+        return Answer(self._connection.request(method, path, body, key=key, pinned=operation in NODE_OPERATIONS))
 
 
 def on_loop(loop: asyncio.AbstractEventLoop | None) -> bool:
@@ -202,5 +151,10 @@ def backend() -> Backend:
     """The backend to use: the live objects inside a node, else the node at ``P2P_URL``."""
     if _live is not None:
         return _live
-    url = os.environ.get("P2P_URL") or f"http://127.0.0.1:{DEFAULT_PORT}"
-    return HttpBackend(url, read_token(os.environ, None))
+    return _http_backend(os.environ.get("P2P_URL"), read_token(os.environ, None), os.environ.get("P2P_TLS_CA"))
+
+
+@lru_cache(maxsize=1)
+def _http_backend(url: str | None, token: str | None, ca: str | None) -> HttpBackend:
+    """Cached for each set of settings, so that later calls skip a node that is down."""
+    return HttpBackend(url, token, resend=RESEND_SECONDS)

@@ -90,14 +90,16 @@ class WorkQueue:
         health: Answer = self.get_stats()["health"]
         return health
 
-    def add_job(self, **job: Any) -> str:
-        """Submits one job, with the fields of `coordination.jobs.job.JobSpec` as keywords; returns its id."""
-        return str(self._call("submit", body=job)["id"])
+    def add_job(self, *, idempotency_key: str | None = None, **job: Any) -> str:
+        """Submits one job, with the fields of `coordination.jobs.job.JobSpec` as keywords; returns its id.
 
-    def add_jobs(self, jobs: Iterable[dict[str, Any]]) -> list[str]:
+        After OutcomeUnknown, repeat the call with the error's `idempotency_key`: the job is created at most once."""
+        return str(self._call("submit", body=job, key=idempotency_key)["id"])
+
+    def add_jobs(self, jobs: Iterable[dict[str, Any]], *, idempotency_key: str | None = None) -> list[str]:
         """Submits many jobs at once, of which all are accepted or none; returns their ids. ``"#0"`` in `depends_on` is
         the first of them."""
-        return list(self._call("submit", body={"jobs": list(jobs)})["ids"])
+        return list(self._call("submit", body={"jobs": list(jobs)}, key=idempotency_key)["ids"])
 
     def list_jobs(self, limit: int | None = None, **filters: str) -> list[Answer]:
         """The jobs, the newest first; at most `limit`, or all. The filters are parameters of ``GET /jobs``: `state`,

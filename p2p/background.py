@@ -8,11 +8,8 @@ and prints a warning if the cluster cannot survive a failure. A node that alread
 
 from __future__ import annotations
 
-import contextlib
-import http.client
 import json
 import shutil
-import ssl
 import subprocess
 import sys
 import time
@@ -22,6 +19,7 @@ from typing import Any
 
 from config.access import SettingsError
 from config.settings import ROOT, Settings, load, log_file
+from coordination.http.endpoint import Endpoint, tls_context
 from p2p.startup.import_path import isolated_command
 from p2p.startup.other_data import new_cluster_warning
 
@@ -152,25 +150,9 @@ def _wait_for_voters(settings: Settings) -> str | None:
 
 
 def _ask(settings: Settings, path: str) -> tuple[int, dict[str, Any]] | None:
-    """The status and the body of the response; None if nothing answers."""
-    try:
-        with contextlib.closing(_connection(settings)) as connection:
-            connection.request("GET", path)
-            response = connection.getresponse()
-            body = json.loads(response.read())
-    except (OSError, http.client.HTTPException):
-        return None
-    except ValueError:
-        body = {}
-    return response.status, body if isinstance(body, dict) else {}
-
-
-def _connection(settings: Settings) -> http.client.HTTPConnection:
-    if settings.tls_ca is None:
-        return http.client.HTTPConnection(settings.host_here, settings.port, timeout=2)
-    context = ssl.create_default_context(cafile=settings.tls_ca)
-    context.check_hostname = False  # the node's certificate need not name the loopback address
-    return http.client.HTTPSConnection(settings.host_here, settings.port, timeout=2, context=context)
+    """The status and body of the node's response, or None if there is none."""
+    tls = tls_context(settings.tls_ca) if settings.tls_ca else None
+    return Endpoint(settings.host_here, settings.port, tls).probe(path, 2)
 
 
 def _tail(log: Path) -> str:

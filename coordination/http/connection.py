@@ -1,204 +1,379 @@
-"""HTTP to the cluster for programs: connections that are kept, and requests that are sent again while a node is away.
+"""Requests to a cluster through any of several nodes, with failover, retries and idempotency keys.
 
-Raises the errors of `coordination.errors`, each with the node's own sentence. Reads may be sent again, and so may
-orders of ``/jobs``: they carry a key by which the queue recognises them.
+A request goes to the node that responded last, and then to each of the others. Whether it may be sent again depends on
+what became of it:
+
+- It was not sent, or was rejected with 429, 503 or 507. Nothing was changed, so any request may be repeated.
+- The response was lost, or was a 504. Reads and idempotent writes are repeated; other writes raise OutcomeUnknown.
+
+After the second case, a later failure says nothing about the earlier attempt. Only the queue's own verdict replaces
+OutcomeUnknown.
 """
 
 from __future__ import annotations
 
 import http.client
 import json
+import logging
 import os
 import secrets
 import socket
+import ssl
 import threading
 import time
-import urllib.parse
 import weakref
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
-from typing import Any
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
+from dataclasses import dataclass
+from typing import Any, TypeVar
+from urllib.parse import SplitResult, urlsplit
 
 from config import submitter
-from config.access import DEFAULT_PORT, read_token
-from coordination.errors import InvalidInput, NodeUnreachable, Refused
+from config.access import read_token
+from coordination.errors import CoordinationError, InvalidInput, NodeUnreachable, OutcomeUnknown, Refused
+from coordination.http.endpoint import (
+    NETWORK_ERRORS,
+    Endpoint,
+    JsonObject,
+    abort,
+    bearer,
+    endpoints,
+    exchange,
+    json_body,
+    reason,
+    time_limit,
+)
 from coordination.http.link import Address
-from coordination.live import client_tls, error_of
 
-CONNECT_SECONDS, ANSWER_SECONDS = 5.0, 30.0
-PATIENCE_SECONDS = 60.0  # a node that starts anew, or an election, takes less
+log = logging.getLogger("p2p.client")
+
 PAUSE_SECONDS = 0.2
-NOT_NOW = (429, 503)  # nothing was done
+NOT_NOW = (429, 503)
+TRANSIENT = (429, 502, 503, 504)
+VERDICTS = (400, 404, 409, 422)  # for a key that the queue has seen, it repeats its first response instead
+# These act on the node that receives them, so they go to the first URL only. `/clean?node=` names its target.
+NODE_SPECIFIC = ("/daemons", "/admin/shutdown", "/admin/election")
+ADVICE = (
+    ". Start a node with: nohup python scripts/p2p_orchestrator.py > logs/p2p.log 2>&1 &   or set P2P_URL to the URL "
+    "of a running one"
+)
+
+T = TypeVar("T")
 
 
 class Interrupted(Exception):
-    """Another thread has broken off this request."""
+    """Another thread has interrupted this request."""
 
 
-class _Kept:
-    """A thread's connection to the node of this number. It is closed when the thread ends, or nobody needs it more."""
+class NotANode(Refused):
+    """The response came from a program that is not a node, such as a proxy."""
 
-    def __init__(self, at: int, connection: http.client.HTTPConnection) -> None:
-        self.at, self.connection = at, connection
-        weakref.finalize(self, connection.close)
+
+@dataclass(frozen=True, kw_only=True)
+class Policy:
+    """Timeouts and retries, in seconds. The defaults suit long-running programs."""
+
+    connect: float = 5.0
+    read: float = 30.0  # the longest silence while waiting for the response to a read
+    write: float = 30.0  # the same for a write
+    transfer: float | None = None  # the extra time for a response that arrives slowly; None is unlimited
+    retry: float = 60.0  # how long to retry a request that had no effect; an election or a restart takes less
+    resend: float = 60.0  # how long to resend an idempotent write whose outcome is unknown
+    deadline: float | None = None  # the time limit that the node is given
+    keep_alive: bool = True  # whether each thread reuses its socket
+    advice: str = ADVICE  # appended to the message of NodeUnreachable
 
 
 class Connection:
-    """To any of `urls`; the next one is asked when one does not answer. Each thread has a socket of its own."""
+    """A thread-safe connection to a cluster. See `endpoints` for `urls`. `on_failover` receives a message whenever a
+    different node takes over. Raises InvalidInput."""
 
-    def __init__(self, urls: Sequence[str], token: str | None) -> None:
-        self.urls = [_parsed(url) for url in urls]
-        self._tls = client_tls() if any(url.scheme == "https" for url in self.urls) else None
-        self.token = token
-        self._at = 0  # which of them is asked
-        self._has_answered = False
-        self._own = threading.local()
-        self._newest: http.client.HTTPConnection | None = None
-        self._interrupted = False
-
-    def another(self) -> Connection:
-        """The same way to the cluster, for a thread whose requests others may `interrupt`."""
-        other = Connection([url.geturl() for url in self.urls], self.token)
-        other._at, other._has_answered = self._at, True
-        return other
+    def __init__(
+        self,
+        urls: str | Sequence[str] | None,
+        token: str | None,
+        policy: Policy | None = None,
+        *,
+        tls: ssl.SSLContext | None = None,
+        on_failover: Callable[[str], None] = log.warning,
+    ) -> None:
+        if token is not None and not (token.isascii() and token.isprintable()):
+            raise InvalidInput("token", "must be one line of printable ASCII characters")
+        self.nodes, self.token, self.policy = endpoints(urls, tls), token, policy or Policy()
+        self.on_failover = on_failover
+        self._preferred = self._current = self.nodes[0]  # the node to try first, and the one that responded last
+        self._has_responded = self._interrupted = False
+        self._local = threading.local()
+        self._socket: socket.socket | None = None  # of the latest request
 
     @classmethod
-    def to(cls, url: str | Sequence[str] | None, token: str | None) -> Connection:
-        """As `p2pctl` finds its node: P2P_URL, or the one on this machine."""
-        urls = url or os.environ.get("P2P_URL") or f"http://127.0.0.1:{DEFAULT_PORT}"
-        return cls([urls] if isinstance(urls, str) else urls, token or read_token(os.environ, None))
+    def to(cls, urls: str | Sequence[str] | None, token: str | None, policy: Policy | None = None) -> Connection:
+        """Like the constructor, but the token defaults to the one in the environment."""
+        return cls(urls, token or read_token(os.environ, None), policy)
+
+    def another(self) -> Connection:
+        """A copy for a thread whose requests other threads may `interrupt`."""
+        other = Connection([node.url for node in self.nodes], self.token, self.policy, on_failover=self.on_failover)
+        other._preferred, other._current, other._has_responded = self._preferred, self._current, True
+        return other
 
     @property
     def url(self) -> str:
-        """Of the node that is asked."""
-        return self.urls[self._at].geturl()
+        """The URL of the node that responded last."""
+        return self._current.url
 
-    def get(self, path: str, *, wait: float = 0.0) -> dict[str, Any]:
-        """`wait`: the node may hold the answer back for so long."""
-        return self._until_answered("GET", path, None, {}, ANSWER_SECONDS + wait)
+    @property
+    def urls(self) -> list[SplitResult]:
+        return [urlsplit(node.url) for node in self.nodes]
 
-    def post(self, path: str, body: Any) -> dict[str, Any]:
-        headers = {"Idempotency-Key": (key := secrets.token_hex(12)), "X-P2P-Asked-As": key}
-        headers |= submitter.header_of(os.environ)
-        return self._until_answered("POST", path, json.dumps(body).encode(), headers, ANSWER_SECONDS)
+    def get(self, path: str, *, wait: float = 0.0) -> JsonObject:
+        """`wait` is the number of seconds for which the node may hold back its response."""
+        return self.request("GET", path, wait=wait)
+
+    def post(self, path: str, body: Any, *, key: str | None = None) -> JsonObject:
+        """Send an idempotent write: one under ``/jobs``, which the queue recognises by its key, or a name for files."""
+        return self.request("POST", path, body, key=key or new_key())
+
+    def delete(self, path: str) -> JsonObject:
+        return self.request("DELETE", path, {})
 
     def notify(self, path: str, body: Any) -> None:
-        """Sends an optional POST once, and ignores the response and any failure."""
-        with suppress(OSError, http.client.HTTPException):
-            self._exchange("POST", path, json.dumps(body).encode(), {}, ANSWER_SECONDS)
+        """Send an optional POST once, and ignore any failure."""
+        with suppress(CoordinationError):
+            self._send(self._preferred, "POST", path, json.dumps(body).encode(), self._headers(write=True))
 
-    def delete(self, path: str) -> dict[str, Any]:
-        return self._until_answered("DELETE", path, b"{}", {}, ANSWER_SECONDS)
+    def request(
+        self,
+        method: str,
+        path: str,
+        body: Any = None,
+        *,
+        key: str | None = None,
+        wait: float = 0.0,
+        pinned: bool = False,
+    ) -> JsonObject:
+        """Return the JSON response. A write with an idempotency `key` is resent while its outcome is unknown. A
+        `pinned` request goes to the first URL only. Raises InvalidInput, Refused, NodeUnreachable or OutcomeUnknown."""
+        write = method != "GET"
+        data, headers = json.dumps(body).encode() if write else None, self._headers(write=write)
+        if key is not None:
+            if not (key and key.isascii() and key.isprintable()):
+                raise InvalidInput("idempotency_key", "must consist of printable ASCII characters")
+            # Once the queue has rejected a request of this name, it also rejects copies that arrive late.
+            headers |= {"Idempotency-Key": key, "X-P2P-Asked-As": new_key()}
+        unknown: OutcomeUnknown | None = None
 
-    def _until_answered(
-        self, method: str, path: str, body: bytes | None, headers: dict[str, str], seconds: float
-    ) -> dict[str, Any]:
-        deadline = time.monotonic() + PATIENCE_SECONDS
+        def attempt(node: Endpoint) -> JsonObject:
+            nonlocal unknown
+            try:
+                return self._send(node, method, path, data, headers, wait)
+            except OutcomeUnknown as error:
+                if write:
+                    unknown, error.idempotency_key = error, key
+                raise
+
+        pinned = pinned or path.startswith(NODE_SPECIFIC) or path == "/clean"
+        started = time.monotonic()
         while True:
             try:
-                status, raw = self._exchange(method, path, body, headers, seconds)
-                self._has_answered = True
-                if status not in NOT_NOW or time.monotonic() > deadline:
-                    return _body_of(status, raw, self.url)
-            except (OSError, http.client.HTTPException) as error:
-                self._at = (self._at + 1) % len(self.urls)
-                patient = self._has_answered or self._at  # a wrong address is said at once
-                if not patient or time.monotonic() > deadline:
-                    raise NodeUnreachable(
-                        f"no node answers at {self.url} ({error or type(error).__name__}); set P2P_URL, or name one: "
-                        f"Client('http://HOST:{DEFAULT_PORT}')"
-                    ) from None
+                return self._on_any_node(attempt, pinned=pinned, repeatable=not write or key is not None)
+            except CoordinationError as error:
+                elapsed = time.monotonic() - started
+                if unknown is None:
+                    # If no node has ever responded, the URL is probably wrong, which is reported immediately.
+                    if not (self._has_responded and is_transient(error)) or elapsed >= self.policy.retry:
+                        raise
+                elif _is_verdict(error):
+                    raise
+                elif key is None or elapsed >= self.policy.resend:
+                    if key is not None and path == "/jobs":
+                        unknown.add_note(f"To repeat it without creating a duplicate, pass idempotency_key={key!r}.")
+                    raise unknown from None
             time.sleep(PAUSE_SECONDS)
 
-    def _exchange(
-        self, method: str, path: str, body: bytes | None, headers: dict[str, str], seconds: float
-    ) -> tuple[int, bytes]:
-        connection, used = self._kept()
-        try:
-            if not used:
-                connection.connect()
-            connection.sock.settimeout(seconds)
-            self._check_interrupted()
-            connection.request(method, path, body, {**self._headers(), **headers})
-            response = connection.getresponse()
-            return response.status, response.read()
-        except (OSError, http.client.HTTPException):
-            connection.close()
-            self._check_interrupted()
-            if used and method == "GET":  # the node had closed it meanwhile
-                return self._exchange(method, path, body, headers, seconds)
-            raise
+    @contextmanager
+    def stream(
+        self, path: str | Callable[[Endpoint], str], *, silence: float | None = None, pinned: bool = False
+    ) -> Iterator[http.client.HTTPResponse]:
+        """Open a long response at the first node that provides it. `path` may depend on the node. `silence` is the
+        longest time without a byte. Raises as `request` does, and NETWORK_ERRORS while the response is read."""
+        head_seconds = self.policy.read if self.policy.deadline else max(self.policy.read, silence or 0.0)
 
-    def _kept(self) -> tuple[http.client.HTTPConnection, bool]:
-        """This thread's connection, and whether it was used before."""
-        kept = getattr(self._own, "kept", None)
-        if kept is None or kept.at != self._at:
-            kept = self._own.kept = _Kept(self._at, self._new(CONNECT_SECONDS))
-        self._newest = kept.connection
-        return kept.connection, kept.connection.sock is not None
+        def attempt(node: Endpoint) -> tuple[ExitStack, http.client.HTTPResponse]:
+            with ExitStack() as stack:
+                connection = stack.enter_context(closing(self._connect(node)))
+                sock = connection.sock  # the connection drops it if the response is the last one
+                try:
+                    sock.settimeout(head_seconds)
+                    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+                    with time_limit(sock, head_seconds):
+                        connection.request("GET", path if isinstance(path, str) else path(node), None, self._headers())
+                        response = stack.enter_context(connection.getresponse())
+                        if response.status >= 300:
+                            _checked(node, response.status, json_body(response), write=False)
+                    sock.settimeout(silence)
+                except NETWORK_ERRORS as error:
+                    raise _no_response(node, error) from None
+                return stack.pop_all(), response
+
+        stack, response = self._on_any_node(attempt, pinned=pinned)
+        with stack:
+            yield response
+
+    def connect(self) -> http.client.HTTPConnection:
+        """Open a socket to the first node that accepts it. Raises NodeUnreachable."""
+        return self._on_any_node(self._connect)
+
+    def address(self) -> Address:
+        """The cluster as a source or destination of files."""
+
+        def avoid(connection: http.client.HTTPConnection) -> None:
+            self._avoid(Endpoint(connection.host, connection.port))
+
+        name = ", ".join(node.url for node in self.nodes)
+        return Address(name, self.connect, bearer(self.token), on_broken=avoid, alternatives=len(self.nodes) - 1)
 
     def interrupt(self) -> None:
-        """The request that is under way, or else the next one, raises Interrupted."""
+        """Make the request in progress, or else the next one, raise Interrupted."""
         self._interrupted = True
-        if self._newest is not None and (sock := self._newest.sock) is not None:
-            with suppress(OSError):
-                socket.socket.shutdown(sock, socket.SHUT_RDWR)  # TLS's own may not be called while somebody reads
+        abort(self._socket)
+
+    def _on_any_node(self, attempt: Callable[[Endpoint], T], *, pinned: bool = False, repeatable: bool = True) -> T:
+        """Try each node once, until one gives a result or an error that the others would give too."""
+        first = self.nodes.index(self._preferred)
+        errors: list[CoordinationError] = []
+        for node in self.nodes[:1] if pinned else self.nodes[first:] + self.nodes[:first]:
+            try:
+                result = attempt(node)
+            except CoordinationError as error:
+                if not is_transient(error):
+                    if not pinned:
+                        self._use(node)
+                    raise
+                self._avoid(node)
+                if isinstance(error, OutcomeUnknown) and not repeatable:
+                    raise
+                errors.append(error)
+            else:
+                if not pinned:
+                    self._use(node)
+                return result
+        for response in errors:
+            if not isinstance(response, NodeUnreachable):
+                raise response
+        note = "; this request concerns that node, so no other URL was tried" if len(errors) < len(self.nodes) else ""
+        raise NodeUnreachable("; ".join(map(str, errors)) + note + self.policy.advice)
+
+    def _use(self, node: Endpoint) -> None:
+        previous, self._current, self._preferred = self._current, node, node
+        if node != previous:
+            self.on_failover(f"the node at {previous.url} is unavailable; using {node.url}")
+
+    def _avoid(self, node: Endpoint) -> None:
+        if node == self._preferred:
+            self._preferred = self.nodes[(self.nodes.index(node) + 1) % len(self.nodes)]
+
+    def _send(
+        self, node: Endpoint, method: str, path: str, data: bytes | None, headers: Mapping[str, str], wait: float = 0.0
+    ) -> JsonObject:
+        """Send a request once."""
+        policy, write = self.policy, method != "GET"
+        silence = (policy.write if write else policy.read) + wait
+        connection = self._reuse(node) if policy.keep_alive else self._connect(node)
+        sock = self._socket = connection.sock
+        reusable = False
+        try:
+            self._check_interrupted()
+            sock.settimeout(silence)
+            with nullcontext() if policy.transfer is None else time_limit(sock, silence + policy.transfer):
+                status, body = exchange(connection, method, path, headers, data)
+            reusable = policy.keep_alive
+        except NETWORK_ERRORS as error:
+            self._check_interrupted()
+            if not write:
+                raise _no_response(node, error) from None
+            raise OutcomeUnknown(
+                f"the connection to the node at {node.url} was lost after the request was sent ({reason(error)}): "
+                "it may have been done"
+            ) from None
+        finally:
+            if not reusable:
+                connection.close()
+        self._has_responded = True
+        return _checked(node, status, body, write=write)
+
+    def _connect(self, node: Endpoint) -> http.client.HTTPConnection:
+        try:
+            return node.connect(self.policy.connect)
+        except OSError as error:
+            raise NodeUnreachable(f"no node answers at {node.url}: {reason(error)}") from None
+
+    def _reuse(self, node: Endpoint) -> http.client.HTTPConnection:
+        """This thread's open connection to the node. A forked process must not share its parent's socket."""
+        kept, owner = getattr(self._local, "kept", None), (node, os.getpid())
+        if kept is None or kept.owner != owner or not _is_idle(kept.connection.sock):
+            kept = self._local.kept = _Kept(owner, self._connect(node))
+        return kept.connection
 
     def _check_interrupted(self) -> None:
         if self._interrupted:
             self._interrupted = False
             raise Interrupted
 
-    def _new(self, seconds: float) -> http.client.HTTPConnection:
-        url = self.urls[self._at]
-        host, port = str(url.hostname), url.port or (443 if url.scheme == "https" else 80)
-        if url.scheme == "https":
-            return http.client.HTTPSConnection(host, port, timeout=seconds, context=self._tls)
-        return http.client.HTTPConnection(host, port, timeout=seconds)
+    def _headers(self, *, write: bool = False) -> dict[str, str]:
+        headers = bearer(self.token)
+        if self.policy.deadline is not None:
+            headers["X-P2P-Deadline-Ms"] = str(int(self.policy.deadline * 1000))
+        return headers | ({"Content-Type": "application/json", **submitter.header_of(os.environ)} if write else {})
 
-    def _headers(self) -> dict[str, str]:
-        headers = {"Accept": "application/json", "Content-Type": "application/json"}
-        return headers | ({"Authorization": f"Bearer {self.token}"} if self.token else {})
 
-    @contextmanager
-    def stream(self, path: str, *, silence: float) -> Iterator[http.client.HTTPResponse]:
-        """A long answer, to be read as it comes. While it is read: OSError and http.client.HTTPException."""
-        connection = self._new(silence)
+class _Kept:
+    """Closes a thread's connection when it is replaced or the thread exits."""
+
+    def __init__(self, owner: tuple[Endpoint, int], connection: http.client.HTTPConnection) -> None:
+        self.owner, self.connection = owner, connection
+        weakref.finalize(self, connection.close)
+
+
+def new_key() -> str:
+    """A random idempotency key."""
+    return secrets.token_hex(12)
+
+
+def is_transient(error: Exception) -> bool:
+    """Whether another node, or the same one later, may succeed."""
+    return isinstance(error, NodeUnreachable | OutcomeUnknown) or getattr(error, "status", 0) in TRANSIENT
+
+
+def _is_verdict(error: CoordinationError) -> bool:
+    return isinstance(error, InvalidInput) or (type(error) is Refused and error.status in VERDICTS)
+
+
+def _is_idle(sock: socket.socket | None) -> bool:
+    """Whether the node has left the socket open. A write to a closed one would needlessly have an unknown outcome."""
+    if sock is not None:
         try:
-            connection.request("GET", path, headers={**self._headers(), "Accept": "*/*"})
-            response = connection.getresponse()
-            if response.status >= 300:
-                _body_of(response.status, response.read(), self.url)
-            yield response
-        finally:
-            connection.close()
-
-    def address(self) -> Address:
-        """The node as files are sent to it."""
-        headers = {"Authorization": f"Bearer {self.token}"} if self.token else {}
-        return Address(self.url, lambda: self._new(CONNECT_SECONDS), headers)
+            sock.setblocking(False)
+            socket.socket.recv(sock, 1, socket.MSG_PEEK)
+        except OSError as error:
+            return isinstance(error, BlockingIOError)
+    return False
 
 
-def _parsed(url: str) -> urllib.parse.SplitResult:
-    """Raises InvalidInput."""
-    try:
-        parts = urllib.parse.urlsplit(url if "//" in url else f"http://{url}")
-        sound = parts.scheme in ("http", "https") and parts.hostname and parts.port != 0 and not parts.path.strip("/")
-    except ValueError:
-        sound = False
-    if not sound:
-        raise InvalidInput("url", f"{url!r} is no address of a node, which looks like http://127.0.0.1:{DEFAULT_PORT}")
-    return parts
+def _no_response(node: Endpoint, error: Exception) -> NodeUnreachable:
+    return NodeUnreachable(f"the node at {node.url} does not answer: {reason(error)}")
 
 
-def _body_of(status: int, raw: bytes, url: str) -> dict[str, Any]:
-    """The answer. Raises InvalidInput, Refused or OutcomeUnknown if it is an error."""
-    try:
-        body = json.loads(raw)
-    except ValueError:
-        body = None
-    if not isinstance(body, dict):
-        raise Refused(status, f"what answers at {url} is no node of this kind (HTTP {status})")
-    if status < 300:
+def _checked(node: Endpoint, status: int, body: JsonObject | None, *, write: bool) -> JsonObject:
+    """Return the body of a successful response, or raise the error that the response stands for."""
+    if body is not None and status < 300:
         return body
-    raise error_of(status, body)
+    detail = f"the server at {node.url} is not a node of this kind (HTTP {status})"
+    if write and (status == 502 or (status == 504 and body is None)):  # a proxy lost its connection to the node
+        raise OutcomeUnknown(f"{(body or {}).get('detail', detail)}: it may have been done")
+    if body is None:
+        raise NotANode(status, detail)
+    detail, field = str(body.get("detail") or f"HTTP {status}"), str(body.get("field") or "")
+    if status in (400, 422) and field:
+        raise InvalidInput(field, detail, status=status)
+    raise OutcomeUnknown(detail) if status == 504 else Refused(status, detail, field=field)

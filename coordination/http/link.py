@@ -1,36 +1,38 @@
-"""HTTP for bulk data: a connection that is used again, on the thread of whoever reads from it.
+"""HTTP for bulk data: a reusable connection that blocks the calling thread.
 
-The event loop of a node has heartbeats and votes to send, so files never pass through it on the way in: a thread reads
-them from its own socket, hashes and writes them, all of which lets other threads run.
+A node's event loop has heartbeats and votes to send, so incoming files never pass through it. A thread reads them from
+its own socket, hashes them and writes them, all of which releases the GIL.
 """
 
 from __future__ import annotations
 
 import http.client
-import json
 import socket
 import ssl
 import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from typing import Any
+
+from coordination.errors import InvalidInput
+from coordination.http.endpoint import NETWORK_ERRORS, Endpoint, abort, bearer, json_body
 
 SILENCE_SECONDS = 20.0
 CONNECT_SECONDS = 3.0
 AWAY_SECONDS, PAUSE_SECONDS = 30.0, 0.2  # see `Link.post_again`
 NOT_NOW = 503
 BYTES = "application/octet-stream"
-DIRECT = "X-P2P-Direct"  # the node that is asked passes the request on to nobody
+DIRECT = "X-P2P-Direct"  # the receiving node must not forward the request
 
 
 class LinkBroken(Exception):
-    """The node does not answer, or its answer broke off."""
+    """The node does not respond, or its response was cut short."""
 
 
 class LinkRefused(Exception):
-    """The node has refused the request: the status and its sentence."""
+    """The node rejected the request with this status and message."""
 
     def __init__(self, status: int, detail: str) -> None:
         super().__init__(detail)
@@ -39,25 +41,30 @@ class LinkRefused(Exception):
 
 @dataclass(frozen=True)
 class Address:
-    """A way to a node. `prefix` stands before each path, where another node passes the requests on."""
+    """How to reach a node. `connect` returns an open connection. `prefix` precedes each path if another node relays the
+    requests. A client may have `alternatives`, a number of other nodes: after it has passed a failed connection to
+    `on_broken`, `connect` prefers the next node."""
 
     node: str
     connect: Callable[[], http.client.HTTPConnection]
     headers: Mapping[str, str] = field(default_factory=dict)
     prefix: str = ""
+    alternatives: int = 0
+    on_broken: Callable[[http.client.HTTPConnection], None] = lambda connection: None
 
 
 def address(
     node: str, host_and_port: str, *, token: str | None, tls: ssl.SSLContext | None, prefix: str = ""
 ) -> Address:
-    """The way to a node from another one."""
+    """The address at which one node reaches another."""
 
     def connect() -> http.client.HTTPConnection:
-        if tls is None:
-            return http.client.HTTPConnection(host_and_port, timeout=CONNECT_SECONDS)
-        return http.client.HTTPSConnection(host_and_port, timeout=CONNECT_SECONDS, context=tls)
+        try:
+            return Endpoint.parse(f"{'https' if tls else 'http'}://{host_and_port}", tls).connect(CONNECT_SECONDS)
+        except InvalidInput as error:
+            raise OSError(error.detail) from None
 
-    return Address(node, connect, {DIRECT: "1"} | ({"Authorization": f"Bearer {token}"} if token else {}), prefix)
+    return Address(node, connect, {DIRECT: "1"} | bearer(token), prefix)
 
 
 class Link:
@@ -75,38 +82,39 @@ class Link:
             self._connection = self._socket = None
 
     def end(self) -> None:
-        """Breaks off what another thread does with this link, and all that it would do."""
+        """Make the current request, and all later ones, fail."""
         self._ended = True
-        if (sock := self._socket) is not None:
-            with suppress(OSError):
-                socket.socket.shutdown(sock, socket.SHUT_RDWR)  # TLS's own may not be called while somebody reads
+        abort(self._socket)
 
     @contextmanager
     def get(self, path: str) -> Iterator[http.client.HTTPResponse]:
-        """A 200 answer, to be read to its end. Raises LinkBroken, also for what fails while it is read, and
-        LinkRefused."""
-        with self._request("GET", path) as response:
+        """A 200 response, which must be read to its end. Raises LinkRefused, and LinkBroken, also while it is read."""
+        with ExitStack() as stack:
+            for tries_left in range(self.address.alternatives, -1, -1):
+                try:
+                    response = stack.enter_context(self._request("GET", path))
+                    break
+                except LinkBroken:
+                    if not tries_left:
+                        raise
             yield response
 
     def post(self, path: str, body: bytes | Iterable[bytes] = b"", length: int | None = None) -> dict[str, Any]:
-        """Sends bytes, in pieces if their `length` is given; the answer is a JSON object. Raises as `get` does."""
+        """Send bytes, or chunks of the given total `length`, and return the JSON response. Raises as `get` does."""
         size = len(body) if isinstance(body, bytes) else length
-        # An order without a body may go through a tunnel, whose other end takes no bytes.
+        # A request without a body may go through a tunnel, which does not accept binary content.
         headers = {"Content-Type": BYTES if body else "application/json", "Content-Length": str(size)}
         with self._request("POST", path, body, headers) as response:
-            try:
-                answer = json.loads(response.read())
-            except ValueError:
-                answer = None
-        if not isinstance(answer, dict):
-            raise LinkBroken(f"{self.address.node}: what answers is no node of this kind")
-        return answer
+            result = json_body(response)
+        if result is None:
+            raise LinkBroken(f"{self.address.node}: the server is not a node of this kind")
+        return result
 
     def post_again(
         self, path: str, body: bytes = b"", *, passing: Collection[int] = (NOT_NOW,), lasting: int | None = None
     ) -> dict[str, Any]:
-        """Posts until it is taken: again for `AWAY_SECONDS` while the node is away or refuses with one of these
-        statuses, and for as long as it refuses with the one that is `lasting`. Raises as `get` does."""
+        """Like `post`, but retries for `AWAY_SECONDS` while the node is unreachable or responds with a status in
+        `passing`, and without a limit while it responds with the status `lasting`."""
         until = time.monotonic() + AWAY_SECONDS
         while True:
             try:
@@ -131,19 +139,21 @@ class Link:
         try:
             connection = self._connected()
             all_headers = {"Accept": "*/*", **self.address.headers, **(headers or {})}
-            # A node that refuses a body says so before it has read it, and hangs up.
+            # A node that rejects a body responds before it has read it, and closes the connection.
             with suppress(BrokenPipeError, ConnectionResetError) if body else nullcontext():
                 connection.request(method, self.address.prefix + path, body, all_headers)
             response = connection.getresponse()
             if response.status != 200:
-                detail = _detail(response)
+                detail = str((json_body(response) or {}).get("detail") or f"HTTP {response.status}")
                 whole = True
                 raise LinkRefused(response.status, detail)
             yield response
             whole = response.isclosed() or not response.read(1)
             if not whole:
-                raise LinkBroken(f"{self.address.node}: there is more than was asked for")
-        except (OSError, http.client.HTTPException) as error:
+                raise LinkBroken(f"{self.address.node}: the response is longer than requested")
+        except NETWORK_ERRORS as error:
+            if self._connection is not None and not self._ended:
+                self.address.on_broken(self._connection)
             raise LinkBroken(f"{self.address.node}: {error or type(error).__name__}") from None
         finally:
             if not whole or response.will_close:
@@ -152,16 +162,15 @@ class Link:
     def _connected(self) -> http.client.HTTPConnection:
         if self._connection is None:
             connection = self.address.connect()
-            connection.connect()
             connection.sock.settimeout(SILENCE_SECONDS)
             self._connection, self._socket = connection, connection.sock
         if self._ended:
-            raise LinkBroken(f"{self.address.node}: it is not asked any more")
+            raise LinkBroken(f"{self.address.node}: the transfer was cancelled")
         return self._connection
 
 
 class Links:
-    """The links of one piece of work, which another thread can end together."""
+    """The links of one task, which another thread can cancel together."""
 
     def __init__(self) -> None:
         self._open: set[Link] = set()
@@ -174,7 +183,7 @@ class Links:
 
     @contextmanager
     def to(self, address: Address) -> Iterator[Link]:
-        """A link that is closed at the end."""
+        """A link that is closed when the block exits."""
         link = Link(address)
         with self._lock:
             self._open.add(link)
@@ -188,7 +197,7 @@ class Links:
             link.close()
 
     def wait(self, seconds: float) -> None:
-        """Sleeps, unless the work ends."""
+        """Sleep, unless the task is cancelled."""
         self._ended.wait(seconds)
 
     def end(self) -> None:
@@ -200,18 +209,10 @@ class Links:
 
 
 def read_into(response: http.client.HTTPResponse, buffer: memoryview) -> None:
-    """Fills the buffer. Raises IncompleteRead if the answer ends before."""
+    """Fill the buffer. Raises IncompleteRead if the response is too short."""
     at = 0
     while at < len(buffer):
         count = response.readinto(buffer[at:])
         if not count:
             raise http.client.IncompleteRead(b"", len(buffer) - at)
         at += count
-
-
-def _detail(response: http.client.HTTPResponse) -> str:
-    """The sentence of a refusal."""
-    raw = response.read()
-    with suppress(ValueError, AttributeError):
-        return str(json.loads(raw).get("detail") or response.reason)
-    return f"HTTP {response.status}"

@@ -3,7 +3,7 @@
 An order is a function that takes a `Call` and its own flags, and returns an `Answer`: the data that ``--json`` prints,
 the lines and tables for a person, and the exit code. The decorator `order` adds the shared flags (they may stand before
 or behind the order's name) and prints the answer. An order that prints as it goes (``logs``, ``events -f``, ``top``)
-returns None. Errors are `p2p.cli.client.CliError`s; `p2p.cli.main` prints them.
+returns None. Errors are `p2p.errors.CliError`s; `p2p.cli.main` prints them.
 """
 
 from __future__ import annotations
@@ -19,9 +19,10 @@ from typing import Annotated, Any, NamedTuple
 import typer
 
 from config.access import DEFAULT_PORT, SettingsError, read_token
-from p2p.cli.client import Client, Usage
+from p2p.cli.client import Client
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table
+from p2p.errors import Usage
 
 JsonObject = dict[str, Any]
 Shown = Sequence[str | Table]
@@ -46,10 +47,16 @@ class Call:
     as_json: bool = False
     last_client: Client | None = None
 
-    def client(self, kind: type[Client] = Client) -> Client:
-        """A client for the node's `address`. Raises Usage."""
-        self.last_client = kind(
-            self.address(), self.token(), self.timeout, busy=terminal.busy, say=terminal.err, quiet=self.as_json
+    def client(self, **options: Any) -> Client:
+        """A client for the nodes at `address`. Raises Usage."""
+        self.last_client = Client(
+            self.address(),
+            self.token(),
+            self.timeout,
+            busy=terminal.busy,
+            say=terminal.err,
+            quiet=self.as_json,
+            **options,
         )
         return self.last_client
 
@@ -83,7 +90,8 @@ Url = Annotated[
     typer.Option(
         "--url",
         metavar="URL",
-        help=f"The node to ask; any node will do. Without it P2P_URL, else http://127.0.0.1:{DEFAULT_PORT}.",
+        help="URL of any node, or several separated by commas for failover "
+        f"(default: P2P_URL, or http://127.0.0.1:{DEFAULT_PORT}).",
         rich_help_panel=PANEL,
     ),
 ]

@@ -6,9 +6,10 @@ from __future__ import annotations
 import time
 from typing import Any
 
-from p2p.cli.client import Client, CliError, Failed
+from coordination.removal import is_down, is_removed
+from p2p.cli.client import Client
 from p2p.cli.output.cluster import gone_for
-from p2p.cli.output.removal import is_down, is_removed
+from p2p.errors import CliError, Failed
 
 JsonObject = dict[str, Any]
 

@@ -24,8 +24,7 @@ def _completer(find: Callable[[Any, str], Iterable[tuple[str, str]]]) -> Callabl
         try:
             shared = ctx.find_root().params | ctx.params
             call = Call(url=shared.get("url"), token_file=shared.get("token_file"), timeout=DEADLINE_SECONDS)
-            client = call.client()
-            client.connect_seconds, client.slack_seconds = DEADLINE_SECONDS, 0.0
+            client = call.client(connect_seconds=DEADLINE_SECONDS, slack_seconds=0.0)
             found = [pair for pair in find(client, incomplete) if pair[0].startswith(incomplete)]
         except Exception:
             if os.environ.get("P2P_TRACEBACK"):

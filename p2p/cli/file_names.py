@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from coordination.jobs.file_names import split_version
-from p2p.cli.client import Usage
+from p2p.errors import Usage
 
 NEWEST = ("latest", "newest")
 _WINDOWS = re.compile(r"[A-Za-z]:[\\/]|.*\\")

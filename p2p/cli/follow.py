@@ -11,7 +11,6 @@ Changes nothing about the job: it runs on when nobody follows it any more.
 
 from __future__ import annotations
 
-import http.client
 import re
 import threading
 import time
@@ -20,25 +19,24 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
+from coordination.errors import CoordinationError, NodeUnreachable, Refused
+from coordination.http.connection import TRANSIENT
+from coordination.http.logs import LogStream
 from coordination.jobs import outcome
-from coordination.wording import clock
-from p2p.cli.client import Client, CliError, Failed, Unreachable
+from p2p.cli.client import Client, cli_error
 from p2p.cli.output import jobs as show_jobs
+from p2p.errors import CliError, Failed
 
 BRIEF_SECONDS = 10.0  # the patience of `Output.copy`: long enough for an election, or a restart
 PATIENCE_SECONDS = 120.0
-SILENCE_SECONDS = 30.0  # after so long without a byte it connects again: the other side may be gone
 LOOK_SECONDS, QUICK_LOOK_SECONDS = 2.0, 0.15
 SLOW_AFTER_SECONDS = 5.0
 WAIT_NOTICE_SECONDS = 4.0  # a job may wait for so long before the reason is shown
 AGAIN_SECONDS = 0.3
 LAST_WORDS_SECONDS = 15.0
-CHUNK_BYTES = 1 << 16
-NOT_NOW = (429, 502, 503, 504)
-RANGE_NOT_SATISFIABLE, NOT_FOUND = 416, 404
+NOT_FOUND = 404
 
 _NUMBER = re.compile(r"[0-9.]+")
-_SECONDS = re.compile(r"[0-9]{1,11}(\.[0-9]+)?")
 JsonObject = dict[str, Any]
 Sink = Callable[[bytes], None]
 Say = Callable[[str], None]
@@ -105,7 +103,7 @@ def get_with_retries(client: Client, path: str, contact: Contact, until: float |
         try:
             response = client.get(path)
         except Failed as error:
-            if error.status not in NOT_NOW or _is_past(until):
+            if error.status not in TRANSIENT or _is_past(until):
                 raise
             contact.answered()
             time.sleep(AGAIN_SECONDS)
@@ -178,7 +176,7 @@ class Output:
         self._error: Exception | None = None
         self._last_output = 0.0  # when output last came, in monotonic seconds
         self._writing: set[Source] = set()  # sources whose output is being written, which a slow reader may delay
-        self._notices: set[str] = set()  # about stored copies, each shown once
+        self._notices: set[str] = set()  # about missing output, each shown once
         self._first = 1  # the attempt to begin with: the newest one, not those before it
 
     def copy(self, patience: float | None = None) -> None:
@@ -288,58 +286,31 @@ class Output:
 
     def _copy_attempt(self, source: Source, attempt: int | None, *, follow: bool) -> int:
         """Copies the log of one attempt, however often the connection breaks. Returns the attempt's number."""
-        offset = self._part.offset
-        remaining, number, begun = self._part.limit, attempt or 0, False
-        if follow and number > self._first and self._part.attempt is None:
-            offset = None  # an offset in one attempt's log means nothing in the next one's
-        while True:
-            query = self._query(source, number or None, offset, remaining, follow=follow)
-            try:
-                with self._client.stream(query, silence=SILENCE_SECONDS) as answer:
-                    number = _number_in(answer, "X-P2P-Attempt")
-                    start = _number_in(answer, "X-P2P-Log-Offset")
-                    self._note_copy(answer, number)
-                    if begun and offset is not None and start > offset:
-                        self._say(f"{start - offset} bytes of its {source} are no longer kept")
-                    offset, begun = start, True
-                    expected_end = None if answer.length is None else start + answer.length
-                    while chunk := _read_some(answer):
-                        self._contact.answered()
-                        self._write(source, chunk)
-                        offset += len(chunk)
-                        remaining = None if remaining is None else remaining - len(chunk)
-                if expected_end is not None and offset < expected_end:
-                    raise http.client.IncompleteRead(b"", expected_end - offset)
-                return number
-            except TimeoutError:
-                continue  # nothing new for a while: connects again, to see whether the other side is still there
-            except Failed as error:
-                if error.status == RANGE_NOT_SATISFIABLE and begun:
-                    offset = 0  # the job has emptied its log
-                    time.sleep(AGAIN_SECONDS)
-                    continue
-                if error.status == NOT_FOUND and follow and number:
-                    self._say(error.sentence)
-                    return number
-                if error.status not in NOT_NOW:
-                    raise
-                self._contact.failed(error)
-            except Unreachable as error:
-                if not begun and not follow:
-                    raise
-                self._contact.failed(error)
-            except (OSError, http.client.HTTPException) as error:
-                why = str(error) or type(error).__name__
-                self._contact.failed(Unreachable(f"the node at {self._client.url} breaks off: {why}"))
+        part = self._part
+        # An offset into one attempt's log is meaningless in the next one's.
+        offset = None if follow and (attempt or 0) > self._first and part.attempt is None else part.offset
+        log = LogStream(
+            self._client.connection, self._id, self._warn_once, stream=source.stream, follow=1 if follow else None,
+            attempt=attempt or None, offset=offset, limit=part.limit, tail=part.tail if offset is None else None,
+            node=part.node, rank=part.rank if source.rank is None else source.rank,
+        )  # fmt: skip
 
-    def _note_copy(self, answer: http.client.HTTPResponse, attempt: int) -> None:
-        """Says up to when a log reaches, if it is a copy that was stored while the attempt ran."""
-        if not _SECONDS.fullmatch(at := answer.headers.get("X-P2P-Log-Copied-At", "")):
-            return
-        notice = (
-            f"the log of {self._id}, attempt {attempt}, is a copy from {clock(float(at))}; "
-            f"what was written on {answer.headers.get('X-P2P-Node')} after that is missing"
-        )
+        def on_failure(error: CoordinationError) -> None:
+            if isinstance(error, NodeUnreachable) and not log.started and not follow:
+                raise error
+            self._contact.failed(cli_error(error, "/jobs"))
+
+        try:
+            for chunk in filter(None, log.read(on_failure)):
+                self._contact.answered()
+                self._write(source, chunk)
+        except CoordinationError as error:
+            if not (isinstance(error, Refused) and error.status == NOT_FOUND and follow and log.attempt):
+                raise cli_error(error, "/jobs") from None
+            self._say(error.detail)
+        return log.attempt
+
+    def _warn_once(self, notice: str) -> None:
         with self._changed:
             is_new = notice not in self._notices
             self._notices.add(notice)
@@ -353,30 +324,6 @@ class Output:
         finally:
             self._last_output = time.monotonic()
             self._writing.discard(source)
-
-    def _query(
-        self, source: Source, attempt: int | None, offset: int | None, limit: int | None, *, follow: bool
-    ) -> str:
-        part = self._part
-        tail = part.tail if offset is None else None
-        fields = {
-            "stream": source.stream, "follow": "1" if follow else None, "attempt": attempt, "offset": offset,
-            "limit": limit, "tail": tail, "node": part.node,
-            "rank": part.rank if source.rank is None else source.rank,
-        }  # fmt: skip
-        text = urllib.parse.urlencode({name: value for name, value in fields.items() if value is not None})
-        return f"/jobs/{urllib.parse.quote(self._id, safe='')}/logs?{text}"
-
-
-def _read_some(answer: http.client.HTTPResponse) -> bytes:
-    return answer.read1(CHUNK_BYTES)
-
-
-def _number_in(answer: http.client.HTTPResponse, name: str) -> int:
-    text = answer.headers.get(name, "")
-    if not (text.isascii() and text.isdigit() and len(text) < 20):
-        raise Failed("what answers is no node of this kind: it sends no log", "correct --url or P2P_URL")
-    return int(text)
 
 
 def _reason(record: JsonObject, attempt: int) -> str:

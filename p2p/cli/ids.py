@@ -15,8 +15,9 @@ import urllib.parse
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from p2p.cli.client import Client, CliError, Failed, Usage
+from p2p.cli.client import Client
 from p2p.cli.job_numbers import id_of
+from p2p.errors import CliError, Failed, Usage
 
 ID_LENGTH = 21
 MOST_NAMED = 5

@@ -24,8 +24,9 @@ from typing import Any, NamedTuple
 
 from config import documents, json_text
 from config.documents import Document, Unreadable
-from p2p.cli.client import Client, CliError, Failed, Usage
+from p2p.cli.client import Client
 from p2p.cli.submission import folder_of
+from p2p.errors import CliError, Failed, Usage
 from p2p.files.tree import ROOT
 
 NOT_SENT = "0" * 64  # stands for the root of a folder until that is known

@@ -8,9 +8,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from p2p.cli.client import Client, Usage
+from p2p.cli.client import Client
 from p2p.cli.jobs_file import FileJob, problem_of
 from p2p.cli.working_folder import WorkingFolder
+from p2p.errors import Usage
 
 
 def send_folders(client: Client, jobs: Sequence[FileJob], path: Path, *, yes: bool) -> list[FileJob]:

@@ -18,8 +18,8 @@ import typer
 import typer.core
 import typer.main
 
-from p2p.cli.client import Usage
 from p2p.cli.param_types import make_light
+from p2p.errors import Usage
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

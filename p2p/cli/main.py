@@ -16,8 +16,8 @@ import typer
 
 from p2p.cli import interrupts
 from p2p.cli.call import Call
-from p2p.cli.client import CliError, Failed
 from p2p.cli.output import terminal
+from p2p.errors import CliError, Failed
 
 INTERRUPTED = 130
 UNPROCESSABLE = 422

@@ -15,8 +15,9 @@ from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from coordination.wording import size_of
-from p2p.cli.client import Client, CliError, Usage, ask_until
+from p2p.cli.client import Client, ask_until
 from p2p.cli.output.terminal import Bar
+from p2p.errors import CliError, Usage
 
 KIND, PROMOTED = "model", "promoted"
 MOST_AT_ONCE = 16

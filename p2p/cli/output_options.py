@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from coordination.jobs.output_paths import normalize
-from p2p.cli.client import Usage
+from p2p.errors import Usage
 
 
 class InvalidOutput(Usage):

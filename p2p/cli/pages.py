@@ -19,9 +19,10 @@ from collections.abc import Callable, Iterator
 from typing import Any, Protocol
 from urllib.parse import urlencode
 
-from p2p.cli.client import Client, CliError, Failed
+from p2p.cli.client import Client
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import terminal
+from p2p.errors import CliError, Failed
 
 PAGE = 1_000
 JOBS, FOR_PEOPLE = "/jobs", "/job_list"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import http.client
 import secrets
 import socket
 import threading
@@ -11,8 +10,10 @@ from contextlib import suppress
 from typing import NamedTuple
 from urllib.parse import quote
 
+from coordination.http.endpoint import NETWORK_ERRORS
 from coordination.http.link import NOT_NOW, Link, LinkBroken, LinkRefused
-from p2p.cli.client import Client, CliError
+from p2p.cli.client import Client
+from p2p.errors import CliError
 
 CHUNK_BYTES = 64 << 10
 PASSING = (502, NOT_NOW, 504)  # a node on the way is away, or the job reads nothing now
@@ -49,7 +50,7 @@ def carry(client: Client, ours: socket.socket, find: Callable[[], Target], say: 
             ours.shutdown(socket.SHUT_WR)
         except CliError as error:
             say(error.sentence)
-        except (OSError, http.client.HTTPException):
+        except NETWORK_ERRORS:
             pass  # one of the two has hung up
 
 

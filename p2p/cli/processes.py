@@ -10,9 +10,10 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 from coordination.wording import size_of, span
-from p2p.cli.client import Client, CliError
+from p2p.cli.client import Client
 from p2p.cli.output.terminal import Table, plain
 from p2p.cli.parallel import at_once
+from p2p.errors import CliError
 
 JsonObject = dict[str, Any]
 ASK_SECONDS = 8.0

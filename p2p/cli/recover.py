@@ -19,8 +19,8 @@ import apsw
 
 from coordination.queue import commands
 from coordination.wording import clock
-from p2p.cli.client import Failed, Usage
 from p2p.cli.output import cluster as show
+from p2p.errors import Failed, Usage
 from p2p.ids import Index, NodeId, node_of
 from p2p.raft.effects import Config
 from p2p.raft.journal import snapshot

@@ -17,8 +17,8 @@ from typing import IO, Any
 
 from config.documents import Unreadable, decode
 from p2p.cli import units
-from p2p.cli.client import Failed, Usage
 from p2p.cli.output import terminal
+from p2p.errors import Failed, Usage
 
 # flag -> (path of its field in the body, function that parses the value)
 Reading = Callable[[Any], Any]

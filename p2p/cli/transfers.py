@@ -18,10 +18,11 @@ from weakref import WeakSet
 
 from coordination.http.link import Address, LinkBroken, LinkRefused
 from coordination.leader.lost_files import reports_loss
-from p2p.cli.client import Client, CliError, Failed, Unreachable, Usage
+from p2p.cli.client import Client
 from p2p.cli.follow import BRIEF_SECONDS, Contact
 from p2p.cli.output import terminal
 from p2p.cli.output.byte_bar import Bytes, counting
+from p2p.errors import CliError, Failed, Unreachable, Usage
 from p2p.files.download import Unavailable
 from p2p.files.landing import Landed, Wanted, land
 from p2p.files.sender import Sender

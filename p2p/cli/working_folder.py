@@ -12,8 +12,9 @@ import typer
 
 from coordination.wording import size_of
 from p2p.cli import transfers
-from p2p.cli.client import Client, Usage
+from p2p.cli.client import Client
 from p2p.cli.output import terminal
+from p2p.errors import Usage
 from p2p.files.tree import BadTree
 from p2p.files.working_dir import WorkingDir
 

@@ -7,12 +7,11 @@ import asyncio
 import time
 from collections.abc import Collection
 
-from p2p.cli.client import Failed
-from p2p.cli.output import removal
-from p2p.cli.output.cluster import departures
+from coordination import removal
 from p2p.deploy.host import Host, Say
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.rolling import POLL_SECONDS
+from p2p.errors import Failed
 
 REASON = "fleet remove"  # of a drain that `up` cancels
 LONGEST_POLL_SECONDS = 10.0
@@ -59,7 +58,7 @@ async def _wait(via: Host, nodes: Collection[str], say: Say, seconds: float) -> 
             for node in nodes
         }
         unsafe = {node: departure for node, departure in found.items() if not departure["safe_to_stop"]}
-        lines, passed = departures(unsafe), time.monotonic() - began
+        lines, passed = removal.departures(unsafe), time.monotonic() - began
         if all(departure["blocked"] for departure in unsafe.values()) or passed > seconds:
             return lines
         for line in lines:

@@ -13,7 +13,6 @@ from typing import Any
 
 import yaml
 
-from p2p.cli.client import Failed
 from p2p.deploy import onhost_archive, service
 from p2p.deploy.certificates import Authority, names_of
 from p2p.deploy.inventory import HostPlan, Inventory
@@ -21,6 +20,7 @@ from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.probe import machine_of
 from p2p.deploy.remote import Conversation, Done, Remote
 from p2p.deploy.service import Machine
+from p2p.errors import Failed
 
 LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1", None: "127.0.0.1"}  # noqa: S104 - where a node listens, seen from inside
 ORDER_SECONDS = 60.0

@@ -16,10 +16,10 @@ from contextlib import AsyncExitStack
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
-from p2p.cli.client import CliError, Failed
 from p2p.deploy.host import Host, Say
 from p2p.deploy.inventory import HostPlan, Inventory
 from p2p.deploy.remote import Remote
+from p2p.errors import CliError, Failed
 
 S = TypeVar("S")
 T = TypeVar("T")

@@ -15,10 +15,8 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from coordination import removal
 from coordination.leader.departures import FOR_REMOVAL
-from p2p.cli.client import CliError, Failed
-from p2p.cli.output import cluster as show
-from p2p.cli.output import removal
 from p2p.deploy import hand_over
 from p2p.deploy import package as packages
 from p2p.deploy.certificates import authority_of
@@ -31,6 +29,7 @@ from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.package import Package
 from p2p.deploy.remote import Remote
 from p2p.deploy.rolling import POLL_SECONDS, Facts, Roll, settled_facts
+from p2p.errors import CliError, Failed
 from p2p.raft.quorum import majority
 
 INSTALL_SECONDS = 1_800.0
@@ -263,9 +262,10 @@ async def _wait_for_voters(fleet: Fleet, pool: HostPool) -> None:
             reported = alive
             fleet.say("", f"{alive} of {wanted} voters" if wanted else "waiting for more voters")
         if late:
+            warning = table.get("fault_tolerance", {}).get("warning")
             raise Failed(
                 f"all nodes are ready, but after {VOTERS_SECONDS:g} s {alive} of {wanted} voters are alive"
-                + "".join(f"; {warning}" for warning in show.fault_tolerance(table)),
+                + (f"; {warning}" if warning else ""),
                 "see p2pctl fleet status, and p2pctl voters list on one of them",
             )
         await asyncio.sleep(POLL_SECONDS)

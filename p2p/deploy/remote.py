@@ -22,9 +22,9 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self, cast
 
-from p2p.cli.client import CliError, Failed, Unreachable
 from p2p.deploy.inventory import HostPlan, Inventory
 from p2p.deploy.openssh import USERS_KNOWN, SshTarget, asyncssh
+from p2p.errors import CliError, Failed, Unreachable
 from p2p.tasks import cancel_all
 
 CONNECT_SECONDS = 15.0

@@ -27,10 +27,10 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from p2p.cli.client import CliError, Failed, Unreachable
 from p2p.deploy.host import Host
 from p2p.deploy.host_pool import HostPool
 from p2p.deploy.onhost.protocol import JsonObject
+from p2p.errors import CliError, Failed, Unreachable
 from p2p.raft.quorum import majority
 
 MAX_LAG = 256  # entries; while there are writes, a voter is always a few behind

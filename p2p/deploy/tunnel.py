@@ -14,13 +14,13 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from typing import Any
 
-from p2p.cli.client import CliError, Failed, Unreachable
 from p2p.deploy.host import LOOPBACK, Host
 from p2p.deploy.inventory import HostPlan
 from p2p.deploy.onhost.node_client import NO_RESPONSE
 from p2p.deploy.openssh import asyncssh
 from p2p.deploy.orders import Fleet
 from p2p.deploy.remote import CHUNK, Remote
+from p2p.errors import CliError, Failed, Unreachable
 from p2p.tasks import spawn
 
 POLL_SECONDS = 2.0  # between two checks of the node, and between two rounds of connection attempts

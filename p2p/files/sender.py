@@ -13,7 +13,7 @@ from heapq import nlargest
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
-from coordination.http.link import Address, Link
+from coordination.http.link import Address, Link, LinkBroken, LinkRefused
 from coordination.wording import files_of, size_of
 from p2p.files.choose import Chosen
 from p2p.files.remembered import RememberedFolder, usual_place
@@ -98,9 +98,15 @@ class Sender:
             return meter.add
 
         with self.meter("sending") as meter:
-            uploaded = upload(link, scanned, begin)
-            meter.say("copying to another node")
-            kept = await_copies(link, scanned.tree.root, copies=copies)
+            for tries_left in range(link.address.alternatives, -1, -1):
+                try:
+                    uploaded = upload(link, scanned, begin)
+                    meter.say("copying to another node")
+                    kept = await_copies(link, scanned.tree.root, copies=copies)
+                    break
+                except (LinkBroken, LinkRefused) as error:  # after a failover, the next node does not know the tree
+                    if not tries_left or (isinstance(error, LinkRefused) and error.status not in (404, 409)):
+                        raise
         if not kept["done"]:
             self.warn(f"only {', '.join(kept['nodes'])} has it now; other nodes get a copy when they can take one")
         return Sent(scanned.tree, uploaded, kept)

@@ -16,7 +16,7 @@ from typing import Any
 import psutil
 import pytest
 
-from p2p.cli.output.removal import is_removed
+from coordination.removal import is_removed
 from p2p.deploy import inventory, package
 from p2p.deploy.certificates import DAY, authority_of, names_of
 from tests.support.long_job import LongJob

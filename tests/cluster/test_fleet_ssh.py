@@ -14,10 +14,10 @@ from pathlib import Path
 import psutil
 import pytest
 
-from p2p.cli.client import CliError, Failed, Unreachable
 from p2p.deploy import inventory
 from p2p.deploy.host import Host
 from p2p.deploy.remote import Remote
+from p2p.errors import CliError, Failed, Unreachable
 from tests.support.nodes import free_port, wait_until
 from tests.support.processes import wait_ended
 from tests.support.programs import needs

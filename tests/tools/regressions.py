@@ -285,8 +285,8 @@ FAULTS: dict[str, Fault] = {
     # The command line
     "an order whose answer is cut short is called refused": Fault(
         "a74d2c4",
-        "p2p/cli/client.py",
-        "if response.length and len(raw) < MAX_ANSWER_BYTES:",
+        "coordination/http/endpoint.py",
+        "if response.length and len(raw) < MAX_RESPONSE_BYTES:",
         "if False:",
         "tests/cluster/test_cli_hostile.py::test_an_order_whose_answer_is_cut_short_may_have_been_done",
     ),
@@ -406,18 +406,18 @@ FAULTS: dict[str, Fault] = {
     ),
     "the doctor ends with a traceback when a node closes its events": Fault(
         "9bdf662",
-        "p2p/cli/doctor/asking.py",
-        "stream.settimeout(0.3)",
-        "connection.sock.settimeout(0.3)",
+        "coordination/http/connection.py",
+        "sock.settimeout(silence)\n                except",
+        "connection.sock.settimeout(silence)\n                except",
         "tests/unit/p2p/cli/test_doctor_facts.py::"
         "test_every_member_is_asked_for_itself_and_one_that_hangs_hides_no_other",
     ),
     # Outages, and what others promise
     "p2pctl gives each try of an order another name": Fault(
         "f207d4d",
-        "p2p/cli/client.py",
-        'headers["X-P2P-Asked-As"] = key',
-        "pass",
+        "coordination/http/connection.py",
+        ', "X-P2P-Asked-As": new_key()}',
+        "}",
         "tests/unit/p2p/api/test_forward.py::test_p2pctl_calls_an_order_by_one_name_however_often_it_asks",
     ),
     "a node that has nobody to ask forgets what it refused": Fault(

@@ -20,10 +20,11 @@ from p2p.backup.prune import prune
 from p2p.backup.save import NodeSource, Saver, named_trees
 from p2p.cli import cluster_requests as orders
 from p2p.cli.call import Answer, Call, JsonObject, order
-from p2p.cli.client import Client, Failed, Usage
+from p2p.cli.client import Client
 from p2p.cli.output import cluster as show
 from p2p.cli.output.byte_bar import counting
 from p2p.cli.output.terminal import plain
+from p2p.errors import Failed, Usage
 from p2p.files.download import Unavailable
 from p2p.filestore.archive import Archive, BadObject, Manifest
 from p2p.filestore.bucket import BucketError, open_bucket

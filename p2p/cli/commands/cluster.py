@@ -10,9 +10,9 @@ import typer
 
 from p2p.cli import cluster_requests as orders
 from p2p.cli.call import Answer, Call, JsonObject, order
-from p2p.cli.client import CliError
 from p2p.cli.output import archive_status
 from p2p.cli.output import cluster as show
+from p2p.errors import CliError
 
 app = typer.Typer()
 

@@ -16,14 +16,15 @@ import typer
 from coordination.jobs import outcome
 from p2p.cli import transfers
 from p2p.cli.call import Answer, Call, JsonObject, order
-from p2p.cli.client import Client, CliError, Failed, Usage
+from p2p.cli.client import Client
 from p2p.cli.commands.fetch_report import FetchReport
 from p2p.cli.commands.logs import Interrupted, say
 from p2p.cli.complete import a_job
-from p2p.cli.failover import FailoverClient
+from p2p.cli.failover import add_other_nodes
 from p2p.cli.follow import BRIEF_SECONDS, PATIENCE_SECONDS, Contact, get_with_retries
 from p2p.cli.ids import full_id, is_whole
 from p2p.cli.output import terminal
+from p2p.errors import CliError, Failed, Usage
 from p2p.files.fetch_record import FinalResult, final_result, is_among, request_bodies
 from p2p.files.job_changes import Ask, JobChanges, record_of
 from p2p.files.landing import Landed
@@ -99,7 +100,7 @@ def fetch(
     """
     if completed and failed:
         raise Usage("--completed and --failed exclude each other")
-    client = call.client(FailoverClient if watch else Client)
+    client = call.client()
     contact = Contact(say)
     ask: Ask = (lambda path: get_with_retries(client, path, contact)) if watch else client.read
     ids, folder = _sorted_out(words, lambda text: full_id(client, text, ask=ask))
@@ -107,8 +108,8 @@ def fetch(
     report = FetchReport(choice, selection, as_json=call.as_json)
     fetching = _Fetching(client, ask, report, choice, selection, overwrite=overwrite, watch=watch)
     try:
-        if isinstance(client, FailoverClient):
-            client.find_other_nodes()
+        if watch:
+            add_other_nodes(client)
         fetching.run(places(ids, folder))
     except KeyboardInterrupt:
         raise Interrupted("interrupted; what has come stays", "run the same command again to resume") from None

@@ -10,9 +10,9 @@ from coordination.job_warnings import drops_results
 from coordination.jobs import outcome
 from coordination.wording import files_of, size_of
 from p2p.cli.call import Answer, JsonObject
-from p2p.cli.client import CliError, Failed
 from p2p.cli.commands.logs import say
 from p2p.cli.output import terminal
+from p2p.errors import CliError, Failed
 from p2p.files.landing import Landed
 from p2p.files.results import Choice, Left, Nothing, Part, conflicts, differing, named, why_nothing
 from p2p.files.selection import Selection

@@ -12,13 +12,14 @@ import typer
 from coordination.wording import files_of, size_of
 from p2p.cli import transfers
 from p2p.cli.call import Answer, Call, JsonObject, listing, order
-from p2p.cli.client import Client, Usage
+from p2p.cli.client import Client
 from p2p.cli.commands.logs import say
 from p2p.cli.commands.space import WHEN_FREED, freed_lines, usage
 from p2p.cli.complete import a_file
 from p2p.cli.file_names import new_name, read_name
 from p2p.cli.output.cluster import age
 from p2p.cli.output.terminal import Table, plain
+from p2p.errors import Usage
 from p2p.files.landing import Wanted
 from p2p.files.results import differing
 

@@ -21,10 +21,10 @@ from typing import Annotated, Any
 
 import typer
 
+from coordination import removal
 from p2p.cli.call import Answer, Call, order
-from p2p.cli.client import Usage
 from p2p.cli.output import cluster as show
-from p2p.cli.output import removal, terminal
+from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table
 from p2p.deploy import orders, package
 from p2p.deploy.host_pool import DEFAULT_PARALLEL
@@ -32,6 +32,7 @@ from p2p.deploy.inventory import DEFAULT_FILE, Inventory, load
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.orders import Fleet
 from p2p.deploy.tunnel import Tunnel
+from p2p.errors import Usage
 
 app = typer.Typer(help="Installs, starts, upgrades and stops nodes on many hosts, by ssh.")
 

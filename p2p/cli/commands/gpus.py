@@ -9,9 +9,9 @@ from typing import Annotated, Literal
 import typer
 
 from p2p.cli.call import Answer, Call, order
-from p2p.cli.client import Usage
 from p2p.cli.output import gpu_timeline as draw_gpus
 from p2p.cli.output import gpus as show_gpus
+from p2p.errors import Usage
 
 app = typer.Typer()
 

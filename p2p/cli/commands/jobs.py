@@ -11,7 +11,7 @@ import typer
 from coordination.jobs import outcome
 from p2p.cli import pages, processes
 from p2p.cli.call import Answer, Call, JsonObject, order
-from p2p.cli.client import Client, CliError, Failed, Usage
+from p2p.cli.client import Client
 from p2p.cli.complete import a_group, a_job, a_kind, a_node, a_state
 from p2p.cli.ids import full_id, full_ids
 from p2p.cli.log_lines import last_lines
@@ -20,6 +20,7 @@ from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import terminal
 from p2p.cli.output.cluster import gone_for
 from p2p.cli.output.terminal import Table
+from p2p.errors import CliError, Failed, Usage
 
 app = typer.Typer()
 FAILED_SHOWN = 20  # attempts, below the jobs of a node

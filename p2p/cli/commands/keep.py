@@ -7,10 +7,10 @@ from typing import Annotated
 import typer
 
 from p2p.cli.call import Answer, Call, order
-from p2p.cli.client import Failed
 from p2p.cli.commands.jobs import Ids
 from p2p.cli.ids import full_ids
 from p2p.cli.output.terminal import plain
+from p2p.errors import Failed
 from p2p.files.results import deletion, record_batches
 
 app = typer.Typer()

@@ -9,8 +9,8 @@ from typing import Annotated
 import typer
 
 from p2p.cli.call import Answer, Call, order
-from p2p.cli.client import Usage
 from p2p.cli.output import terminal
+from p2p.errors import Usage
 
 app = typer.Typer()
 

@@ -11,13 +11,13 @@ from urllib.parse import quote
 
 import typer
 
+from coordination.http.connection import TRANSIENT
 from coordination.jobs import outcome
 from p2p.cli import log_lines, processes
 from p2p.cli.call import Answer, Call, JsonObject, order
-from p2p.cli.client import Client, CliError, Failed, Usage
+from p2p.cli.client import Client
 from p2p.cli.commands.jobs import Id, Ids
 from p2p.cli.follow import (
-    NOT_NOW,
     Closed,
     Contact,
     Output,
@@ -34,6 +34,7 @@ from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import terminal
 from p2p.cli.sinks import both, documents, matching, of_array_member, of_members
 from p2p.cli.units import InvalidValue, seconds
+from p2p.errors import CliError, Failed, Usage
 
 app = typer.Typer()
 STREAMS = ("stdout", "stderr", "both")
@@ -150,7 +151,7 @@ def _record(client: Client, id: str, *, follow: bool) -> JsonObject:
     try:
         return job_record(client, id, Contact(say)) if follow else client.get(f"/jobs/{quote(id, safe='')}")
     except Failed as error:
-        if error.status not in NOT_NOW:
+        if error.status not in TRANSIENT:
             raise
         return {}
 

@@ -6,19 +6,19 @@ by the same flags, or by the folder, that it was started with.
 
 from __future__ import annotations
 
-import http.client
 import os
 import signal
 import subprocess
 from collections.abc import Sequence
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 
 from config.access import SettingsError
 from config.settings import Settings, load, log_file, parser
+from coordination.http.endpoint import Endpoint
 from p2p.cli.call import Answer, Call, order
-from p2p.cli.client import CliError, Usage
+from p2p.errors import CliError, Usage
 from p2p.startup.import_path import isolated_command
 from p2p.syscalls import ProcessHandle
 
@@ -128,11 +128,7 @@ def _pid(settings: Settings) -> int:
     raise NotHere(f"no node runs with its data in {settings.data_dir}", hint)
 
 
-def _health(settings: Settings) -> Any:
-    """The HTTP status of its ``/health``; None without a response."""
-    try:
-        connection = http.client.HTTPConnection(settings.host_here, settings.port, timeout=5)
-        connection.request("GET", "/health")
-        return connection.getresponse().status
-    except (OSError, http.client.HTTPException):
-        return None
+def _health(settings: Settings) -> int | None:
+    """The HTTP status of the node's ``/health``, or None if it does not respond."""
+    response = Endpoint(settings.host_here, settings.port).probe("/health", 5)
+    return response[0] if response else None

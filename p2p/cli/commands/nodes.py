@@ -8,15 +8,17 @@ from urllib.parse import quote
 
 import typer
 
+from coordination import removal
 from coordination.wording import count, size_of
 from p2p.cli.call import Answer, Call, JsonObject, order
-from p2p.cli.client import Client, CliError, Failed, Usage
+from p2p.cli.client import Client
 from p2p.cli.commands.logs import say, time_of
 from p2p.cli.complete import a_node
 from p2p.cli.follow import Contact
 from p2p.cli.output import queue as show_queue
-from p2p.cli.output import removal, terminal
+from p2p.cli.output import terminal
 from p2p.cli.output.terminal import plain
+from p2p.errors import CliError, Failed, Usage
 
 app = typer.Typer()
 LOOK_SECONDS = 0.5

@@ -12,11 +12,12 @@ from urllib.parse import quote
 import typer
 
 from p2p.cli.call import Call, JsonObject, order
-from p2p.cli.client import Client, CliError, Failed, Usage
+from p2p.cli.client import Client
 from p2p.cli.commands.jobs import Id
 from p2p.cli.ids import full_id
 from p2p.cli.output import terminal
 from p2p.cli.port_forward import Target, serve
+from p2p.errors import CliError, Failed, Usage
 
 app = typer.Typer()
 HERE = "127.0.0.1"

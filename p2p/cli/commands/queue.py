@@ -10,13 +10,13 @@ from urllib.parse import urlencode
 import typer
 
 from p2p.cli.call import Answer, Call, JsonObject, order
-from p2p.cli.client import Failed, Usage
 from p2p.cli.complete import a_group, a_kind, a_node
 from p2p.cli.ids import full_id
 from p2p.cli.output import failures as show_failures
 from p2p.cli.output import queue as show_queue
 from p2p.cli.output import terminal
 from p2p.cli.output.cluster import count
+from p2p.errors import Failed, Usage
 
 app = typer.Typer()
 HOUR = 3_600.0

@@ -11,9 +11,10 @@ import typer
 
 from p2p.cli import submission
 from p2p.cli.call import Answer, Call, listing, order
-from p2p.cli.client import Client, Usage
+from p2p.cli.client import Client
 from p2p.cli.complete import a_kind, a_schedule
 from p2p.cli.output import queue as show_queue
+from p2p.errors import Usage
 
 app = typer.Typer(help="Lists, puts and drops recurring jobs.")
 Name = Annotated[str, typer.Argument(metavar="NAME", help="The schedule's name.", autocompletion=a_schedule)]

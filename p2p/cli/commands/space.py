@@ -9,10 +9,11 @@ import typer
 
 from coordination.wording import size_of
 from p2p.cli.call import Answer, Call, JsonObject, order
-from p2p.cli.client import Client, Failed
+from p2p.cli.client import Client
 from p2p.cli.complete import a_job
 from p2p.cli.ids import full_ids
 from p2p.cli.output.terminal import Table
+from p2p.errors import Failed
 from p2p.files.results import named
 
 app = typer.Typer()

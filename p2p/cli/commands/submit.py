@@ -9,13 +9,15 @@ from typing import Annotated, Any
 
 import typer
 
+from coordination.http.connection import new_key
 from p2p.cli import submission
 from p2p.cli.call import Answer, Call, order
-from p2p.cli.client import Client, CliError, Failed, Usage
+from p2p.cli.client import Client
 from p2p.cli.complete import a_file, a_group, a_job, a_kind, a_node
 from p2p.cli.ids import dependency
 from p2p.cli.output import terminal
 from p2p.cli.units import listed
+from p2p.errors import CliError, Failed, Unknown, Usage
 
 app = typer.Typer()
 NEEDS, LIFE, PLACE = "What it needs of a node", "Its life", "Where and with what it runs"
@@ -139,6 +141,9 @@ def submit(
     unique_key: Annotated[
         str | None, _flag("unique-key", "TEXT", "At most one unfinished job has it; another gets that one's id.", LIFE)
     ] = None,
+    idempotency_key: Annotated[
+        str | None, _flag("idempotency-key", "KEY", "Key of an earlier submission to repeat without a duplicate.", LIFE)
+    ] = None,
     preemptible: Annotated[
         bool | None,
         _switch("--preemptible/--not-preemptible", "Whether more urgent work may take its place.", LIFE),
@@ -232,7 +237,7 @@ def submit(
     started = submission.under_engine(command or [], cluster=cluster, torchrun=torchrun, per_node=nproc_per_node)
     client, has_array = call.client(), array is not None
     if file is not None:
-        _refuse_beside_file(flags, command, no_cwd)
+        _refuse_beside_file({**flags, "idempotency-key": idempotency_key}, command, no_cwd)
         ids, response, has_array = _submit_file(client, file, yes=yes)
     else:
         if (not command and kind is None) or (command and not command[0]):
@@ -246,7 +251,7 @@ def submit(
                 terminal.err(terminal.plain(f"p2pctl: {note}"))
         else:
             body = with_folder(client, flags, started, working_dir, no_cwd=no_cwd, yes=yes)
-        ids, response = _submit_one(client, body)
+        ids, response = _submit_one(client, body, idempotency_key or new_key())
     if not wait:
         return Answer(response, ids)
     return _wait(call, client, ids, response, seconds, has_array=has_array)
@@ -280,9 +285,12 @@ def _full_ids(client: Client, depends_on: list[str] | None) -> list[str] | None:
         raise
 
 
-def _submit_one(client: Client, body: dict[str, Any]) -> tuple[list[str], Any]:
+def _submit_one(client: Client, body: dict[str, Any], key: str) -> tuple[list[str], Any]:
     try:
-        response = client.post_once("/jobs", body)
+        response = client.post_once("/jobs", body, key=key)
+    except Unknown as error:
+        error.hint = f"to repeat it without creating a duplicate, add --idempotency-key {key}"
+        raise
     except Failed as error:
         raise submission.in_flags(error) from None
     return [response["id"]], response

@@ -21,7 +21,6 @@ from urllib.parse import urlsplit
 
 from config.access import DEFAULT_PORT, SettingsError, read_token
 from coordination.troubles import place
-from p2p.cli.client import Usage
 from p2p.cli.doctor import judge_cluster, judge_machine, judge_work
 from p2p.cli.doctor.asking import Progress, ask_cluster, is_this_machine
 from p2p.cli.doctor.facts import ClusterFacts, Visit
@@ -29,6 +28,7 @@ from p2p.cli.doctor.findings import Finding, Level
 from p2p.cli.doctor.machine import MachineFacts, inspect_machine, token_source
 from p2p.cli.output.plain import plain
 from p2p.cli.parallel import at_once
+from p2p.errors import Usage
 
 JsonObject = dict[str, Any]
 MACHINE_SECONDS = 5.0

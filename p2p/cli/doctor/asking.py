@@ -6,19 +6,19 @@ silent. At most `MAX_VISITS` members are visited, first the voters and those in 
 
 from __future__ import annotations
 
-import http.client
-import json
 import socket
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
-from urllib.parse import urlsplit
 
 import psutil
 
-from p2p.cli.client import connection_to
+from coordination.errors import CoordinationError, InvalidInput
+from coordination.http.connection import Connection, Policy
+from coordination.http.endpoint import NETWORK_ERRORS, Endpoint, bearer, exchange
+from coordination.http.events import Event, EventStream
 from p2p.cli.doctor import reading
 from p2p.cli.doctor.facts import Clock, ClusterFacts, Member, Outcome, Visit
 from p2p.cli.output.plain import plain
@@ -29,7 +29,6 @@ CONNECT_SECONDS, ANSWER_SECONDS = 1.0, 1.5
 WHOLE_SECONDS = 4.0  # for all requests together
 TWO_LOOKS_SECONDS = 1.0  # at least so long between the two reads of the term
 MAX_VISITS = 250
-MAX_BYTES = 32 << 20
 PENDING_LOOKED_AT = 50
 NOT_OURS = (404, 405, 503)  # an older node without the page, or no leader: neither counts as a missing answer
 Progress = Callable[[str], None]
@@ -60,53 +59,33 @@ class Asker:
     deadline: float
     scheme: str = "http"
 
-    def get(self, address: str, path: str, *, headers: dict[str, str] | None = None) -> Reply:
+    def get(self, address: str, path: str) -> Reply:
         """Returns network errors as the reply's `outcome`; never raises them. `address` is HOST:PORT."""
         left = self.deadline - time.monotonic()
         if left <= 0:
             return Reply(Outcome.SILENT, "there was no time left to ask")
-        host, port = _split(address)
-        if host is None:
-            return Reply(Outcome.NO_ROUTE, f"{plain(address, 80)!r} is no address")
-        connection = connection_to(self.scheme, host, port, min(CONNECT_SECONDS, left))
         try:
-            connection.connect()
-        except (OSError, UnicodeError) as error:
+            connection = Endpoint.parse(f"{self.scheme}://{address}").connect(min(CONNECT_SECONDS, left))
+        except InvalidInput as error:
+            return Reply(Outcome.NO_ROUTE, plain(error.detail))
+        except OSError as error:
             return Reply(*_connection_failure(error))
         try:
             connection.sock.settimeout(max(0.05, min(ANSWER_SECONDS, self.deadline - time.monotonic())))
-            return self._exchange(connection, path, headers or {})
+            began = time.time()
+            status, body = exchange(connection, "GET", path, bearer(self.token))
         except TimeoutError:
             return Reply(Outcome.HANGS, "it takes connections and does not answer")
-        except (OSError, http.client.HTTPException, ValueError, RecursionError) as error:
+        except (*NETWORK_ERRORS, ValueError) as error:
             return Reply(Outcome.NOT_A_NODE, plain(error) or type(error).__name__)
         finally:
             connection.close()
-
-    def _exchange(self, connection: http.client.HTTPConnection, path: str, headers: dict[str, str]) -> Reply:
-        sent = {"Accept": "application/json", **headers}
-        if self.token:
-            sent["Authorization"] = f"Bearer {self.token}"
-        began = time.time()
-        connection.request("GET", path, headers=sent)
-        response = connection.getresponse()
-        ended = time.time()
-        raw = response.read(MAX_BYTES)
-        body = json.loads(raw) if raw else None
-        if not isinstance(body, dict):
-            return Reply(Outcome.NOT_A_NODE, f"HTTP {response.status}, and no answer of a node")
-        return Reply(Outcome.ANSWERED, "", response.status, body, began, ended)
+        if body is None:
+            return Reply(Outcome.NOT_A_NODE, f"HTTP {status}, and no answer of a node")
+        return Reply(Outcome.ANSWERED, "", status, body, began, time.time())
 
 
-def _split(address: str) -> tuple[str | None, int]:
-    try:
-        parts = urlsplit(f"//{address}")
-        return parts.hostname, parts.port or 80
-    except ValueError:
-        return None, 0
-
-
-def _connection_failure(error: OSError | UnicodeError) -> tuple[Outcome, str]:
+def _connection_failure(error: OSError) -> tuple[Outcome, str]:
     if isinstance(error, TimeoutError):
         return Outcome.SILENT, f"no connection within {CONNECT_SECONDS:g} s"
     why = plain(getattr(error, "strerror", None) or error)
@@ -217,38 +196,26 @@ def _clock(status: Reply, hello: Reply) -> Clock | None:
 def elections(asker: Asker, address: str) -> int | None:
     """The number of terms that had a leader in the last ten minutes, by the events that the node remembers; None if
     unknown."""
-    left = asker.deadline - time.monotonic()
-    host, port = _split(address)
-    if left <= 0 or host is None:
+    seconds = min(ANSWER_SECONDS, asker.deadline - time.monotonic())
+    if seconds <= 0:
         return None
-    headers = {"Last-Event-ID": "0"} | ({"Authorization": f"Bearer {asker.token}"} if asker.token else {})
-    connection = connection_to(asker.scheme, host, port, min(ANSWER_SECONDS, left))
-    lines: list[str] = []
+    events: list[Event] = []
     try:
-        connection.request("GET", "/events", headers=headers)
-        stream = connection.sock  # the connection drops it if this is its last response
-        response = connection.getresponse()
-        if response.status != 200:
-            return None
-        stream.settimeout(0.3)  # remembered events arrive at once; after them the stream waits for new ones
-        until = time.monotonic() + ANSWER_SECONDS
-        while time.monotonic() < until and (line := response.readline(65_536)):
-            lines.append(line.decode(errors="replace"))
-    except (OSError, http.client.HTTPException, ValueError):
-        pass  # no more events, or a broken connection: the lines so far are used
-    finally:
-        connection.close()
-    return reading.elections(lines, time.time())
+        connection = Connection(f"{asker.scheme}://{address}", asker.token, Policy(connect=seconds, read=seconds))
+        for event in EventStream(connection).history(silence=0.3, total=ANSWER_SECONDS):
+            events.append(event)
+    except CoordinationError:
+        return None
+    except NETWORK_ERRORS:
+        pass  # the events so far are used
+    return reading.elections((event.body for event in events), time.time())
 
 
 def is_this_machine(address: str) -> bool:
     """Whether the address belongs to this machine."""
-    host, _ = _split(address)
-    if host is None:
-        return False
     try:
-        found = {str(info[4][0]) for info in socket.getaddrinfo(host, None)}
-    except OSError:
+        found = {str(info[4][0]) for info in socket.getaddrinfo(Endpoint.parse(address).host, None)}
+    except (OSError, InvalidInput):
         return False
     ours = {a.address.partition("%")[0] for nic in psutil.net_if_addrs().values() for a in nic}
     return any(ip in ours or ip == "::1" or ip.startswith("127.") for ip in found)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import time
 from collections.abc import Iterable, Mapping
 from typing import Any
@@ -195,19 +194,7 @@ def _alerts(page: dict[str, Any] | None, queue: dict[str, Any]) -> tuple[Alert, 
     )
 
 
-def elections(lines: Iterable[str], now: float) -> int:
-    """The number of terms with a leader in the last ten minutes, from the lines of an event stream."""
-    terms, event = set(), ""
-    for line in lines:
-        key, _, value = line.strip().partition(": ")
-        if key == "event":
-            event = value
-        elif key == "data" and event == "LEADER_ELECTED":
-            try:
-                body = table(json.loads(value))
-            except ValueError:
-                continue
-            at = number(body.get("at")) or now
-            if now - at <= ELECTIONS_SECONDS:
-                terms.add(whole(body.get("term")))
-    return len(terms)
+def elections(events: Iterable[dict[str, Any]], now: float) -> int:
+    """The number of terms that had a leader in the last ten minutes."""
+    recent = (event for event in events if now - (number(event.get("at")) or now) <= ELECTIONS_SECONDS)
+    return len({whole(event.get("term")) for event in recent if event["event"] == "LEADER_ELECTED"})

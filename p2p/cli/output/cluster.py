@@ -6,11 +6,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from coordination.removal import departures, removed_lines
 from coordination.troubles import lasting
 from coordination.wording import clock
 from coordination.wording import count as count
 from coordination.wording import span as span
-from p2p.cli.output.removal import removed_lines
 from p2p.cli.output.terminal import Table, plain
 
 JsonObject = dict[str, Any]
@@ -107,19 +107,6 @@ def status(data: JsonObject) -> list[str | Table]:
     shown += departures({n["node"]: n.get("departure") for n in data["nodes"]})
     shown += fault_tolerance(data)
     return [*shown, *(_queue(data["queue"]) if data["queue"] else ["queue: nothing is known of it here"])]
-
-
-def departures(by_node: dict[str, JsonObject | None]) -> list[str]:
-    """A line for each leaving node."""
-    return [
-        plain(
-            f"{node} is safe to stop"
-            if departure["safe_to_stop"]
-            else f"{node} is not safe to stop: {'; '.join(departure['remaining'])}"
-        )
-        for node, departure in sorted(by_node.items())
-        if departure
-    ]
 
 
 def _troubles(alerts: Sequence[JsonObject]) -> list[str]:

@@ -7,10 +7,10 @@ import re
 import time
 from typing import Any
 
+from coordination.removal import departures, is_removed, removed_lines
 from coordination.troubles import worst_first
 from coordination.wording import clock, count, last_line, span
-from p2p.cli.output.cluster import age, copy_age, departures, gone_for
-from p2p.cli.output.removal import is_removed, removed_lines
+from p2p.cli.output.cluster import age, copy_age, gone_for
 from p2p.cli.output.terminal import Table, plain
 
 JsonObject = dict[str, Any]

@@ -11,8 +11,8 @@ import difflib
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
-from p2p.cli.client import Usage
 from p2p.cli.slurm.script import Line
+from p2p.errors import Usage
 
 # Long name -> short one. `TAKEN` have a value, `SWITCHES` have none, and of `EITHER` it may be left out.
 TAKEN = {

@@ -14,7 +14,7 @@ import typer
 from config import documents
 from config.documents import Unreadable
 from p2p.cli.call import Answer, Call, order
-from p2p.cli.client import Client, Usage
+from p2p.cli.client import Client
 from p2p.cli.job_numbers import number_of
 from p2p.cli.output import terminal
 from p2p.cli.slurm import options, prologue, script
@@ -22,6 +22,7 @@ from p2p.cli.slurm.options import Given
 from p2p.cli.slurm.request import Options, request_of
 from p2p.cli.slurm.submit import Source, body_of, say, submit
 from p2p.cli.submission import MAX_STDIN_BYTES
+from p2p.errors import Usage
 
 app = typer.Typer()
 AS_WRITTEN = {"ignore_unknown_options": True, "allow_interspersed_args": False, "help_option_names": ["--help"]}

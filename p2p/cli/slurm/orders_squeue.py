@@ -14,10 +14,11 @@ import typer
 from config import submitter
 from p2p.cli import pages
 from p2p.cli.call import Answer, Call, JsonObject, order
-from p2p.cli.client import Client, Failed, Usage
+from p2p.cli.client import Client
 from p2p.cli.complete import a_group, a_job
 from p2p.cli.ids import full_id
 from p2p.cli.slurm import queue_rows
+from p2p.errors import Failed, Usage
 
 app = typer.Typer()
 WITH_H = {"help_option_names": ["--help"]}  # in these orders -h is --noheader

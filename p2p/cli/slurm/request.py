@@ -14,9 +14,9 @@ from datetime import datetime
 from typing import Any, TypeVar
 
 from config.units import InvalidValue, mib
-from p2p.cli.client import Usage
 from p2p.cli.slurm import values
 from p2p.cli.slurm.options import Given
+from p2p.errors import Usage
 
 Value = TypeVar("Value")
 ANY_CODE = ["1-128", "129-255"]  # Slurm starts a job anew when its node has died, never because it has failed

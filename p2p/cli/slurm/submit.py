@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from config import submitter
 from p2p.cli import submission
-from p2p.cli.client import Client, CliError, Failed, Usage
+from p2p.cli.client import Client
 from p2p.cli.ids import full_id
 from p2p.cli.output import terminal
 from p2p.cli.output_options import InvalidOutput
@@ -21,6 +21,7 @@ from p2p.cli.slurm import file_names, prologue, values
 from p2p.cli.slurm.exports import exported
 from p2p.cli.slurm.request import Options, Request
 from p2p.cli.slurm.script import Script
+from p2p.errors import CliError, Failed, Usage
 
 MOST_NAMED = 1_000  # unfinished jobs of one name that --dependency=singleton waits for
 OPTIONS_OF_FIELDS = {

@@ -10,7 +10,6 @@ If the asked node does not answer, the addresses of other members are tried, as 
 from __future__ import annotations
 
 import contextlib
-import http.client
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -19,7 +18,8 @@ from functools import partial
 from typing import Any
 from urllib.parse import quote
 
-from p2p.cli.client import Client, CliError, Failed, Unreachable
+from coordination.http.endpoint import NETWORK_ERRORS
+from p2p.cli.client import Client
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import terminal
 from p2p.cli.output.plain import plain, plain_lines
@@ -28,6 +28,7 @@ from p2p.cli.output.terminal import Table
 from p2p.cli.parallel import at_once
 from p2p.cli.top import picture
 from p2p.cli.top.picture import Picture, Sample
+from p2p.errors import CliError, Failed, Unknown, Unreachable
 
 CONNECT_SECONDS, ANSWER_SECONDS = 1.0, 3.0
 PACE = 10.0  # the pause after a refresh is at least so many times its duration
@@ -76,8 +77,8 @@ class Fetcher:
     def __init__(self, url: str, token: str | None, *, interval: float) -> None:
         self._token, self._interval = token, interval
         self.changed: Callable[[], None] = lambda: None
-        asked = Client(url, token)
-        self._addresses, self._scheme = [asked.url], asked.scheme
+        given = Client(url, token).connection.nodes
+        self._addresses, self._scheme = [node.url for node in given], given[0].scheme
         self._lock = threading.Lock()
         self._state = State(address=self._addresses[0])
         self._wake, self._wake_samples = threading.Event(), threading.Event()
@@ -157,12 +158,11 @@ class Fetcher:
                 response = self._client(self.state.address).post(f"/jobs/{quote(job, safe='')}/cancel", {})
                 self._set(message=f"{job} is {plain(response.get('state'), 20) or 'cancelled'}")
             except CliError as error:
-                self._set(message=f"{job} was not cancelled: {plain(error.sentence)}")
+                outcome = "may have been cancelled" if isinstance(error, Unknown) else "was not cancelled"
+                self._set(message=f"{job} {outcome}: {plain(error.sentence)}")
 
     def _client(self, address: str) -> Client:
-        client = Client(address, self._token, ANSWER_SECONDS)
-        client.connect_seconds, client.slack_seconds = CONNECT_SECONDS, 0.5
-        return client
+        return Client(address, self._token, ANSWER_SECONDS, connect_seconds=CONNECT_SECONDS, slack_seconds=0.5)
 
     def refresh(self) -> None:
         """Asks the node that answered last, then others. Raises nothing."""
@@ -298,7 +298,7 @@ class Fetcher:
                 text = answer.read(LOG_BYTES).decode(errors="replace")
         except CliError as error:
             return [f"({plain(error.sentence)})"]
-        except (OSError, http.client.HTTPException):
+        except NETWORK_ERRORS:
             return ["(it broke off)"]
         return plain_lines(text, LOG_LINES) or ["(nothing)"]
 

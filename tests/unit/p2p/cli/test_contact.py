@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import http.client
-from contextlib import AbstractContextManager
-
 import pytest
 
 from p2p.cli import follow
-from p2p.cli.client import Client, Failed, Unreachable
+from p2p.cli.client import Client
 from p2p.cli.commands import logs as orders_output
 from p2p.cli.commands import nodes as orders_nodes
+from p2p.errors import Failed, Unreachable
 from tests.support.nodes import free_port
+from tests.support.scripted_node import reply, scripted
 
 
 def test_a_node_that_stays_away_is_given_up_after_a_while_and_that_is_said_before(
@@ -102,22 +101,13 @@ def test_whoever_waits_for_a_job_that_does_not_begin_is_told_why_once(
     assert not [line for line in lines[2:] if "pending" in line or "waiting" in line]
 
 
-class Dead(Client):
-    """The job's node is gone; the one that is asked is there."""
-
-    def __init__(self) -> None:
-        super().__init__("http://127.0.0.1:1", None)
-
-    def stream(self, path: str, *, silence: float | None = None) -> AbstractContextManager[http.client.HTTPResponse]:
-        raise Failed("node n1 cannot be asked now", status=503)
-
-
 def test_who_asks_for_what_there_is_now_is_told_soon_that_it_cannot_be_had(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(follow, "BRIEF_SECONDS", 0.5)
     found: dict[follow.Source, list[bytes]] = {follow.Source("stdout"): [], follow.Source("stderr"): []}
     sinks = {source: got.append for source, got in found.items()}
-    with pytest.raises(Failed, match="node n1 cannot be asked now"):
-        follow.Output(Dead(), "x", sinks, lambda text: None, follow.Part()).copy()
+    unavailable = reply(503, detail="node n1 cannot be asked now")
+    with scripted(unavailable) as node, pytest.raises(Failed, match="node n1 cannot be asked now"):
+        follow.Output(Client(node.url, None), "x", sinks, lambda text: None, follow.Part()).copy()
 
 
 def test_a_drain_is_not_waited_for_at_a_node_that_is_gone(monkeypatch: pytest.MonkeyPatch) -> None:

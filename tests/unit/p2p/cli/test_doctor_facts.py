@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 
+from coordination.http.events import parse
 from p2p.cli.doctor import machine, reading
 from p2p.cli.doctor.asking import Asker, ask_cluster, is_this_machine
 from p2p.cli.doctor.facts import ClusterFacts, Outcome, Visit
@@ -68,7 +69,7 @@ def test_leaders_of_the_last_ten_minutes_are_counted_by_term() -> None:
         *event("LEADER_LOST", 10_000, 8),
         "event: LEADER_ELECTED", "data: [", ": ping",
     ]  # fmt: skip
-    assert reading.elections(lines, 10_010) == 2
+    assert reading.elections((one.body for one in parse(lines)), 10_010) == 2
 
 
 # -- calls ------------------------------------------------------------------------------------------------------------

@@ -10,9 +10,9 @@ from contextlib import contextmanager
 
 import pytest
 
+from coordination.http.events import lines
 from p2p.cli.client import Client
 from p2p.cli.commands import events as orders_events
-from p2p.cli.commands.events import lines
 from p2p.cli.main import main
 from p2p.cli.output import event_lines
 

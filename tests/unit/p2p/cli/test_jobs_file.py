@@ -9,9 +9,10 @@ from typing import Any
 import pytest
 
 from p2p.cli import jobs_file
-from p2p.cli.client import Client, Usage
+from p2p.cli.client import Client
 from p2p.cli.jobs_folders import send_folders
 from p2p.cli.working_folder import WorkingFolder
+from p2p.errors import Usage
 
 NOBODY = Client("http://nobody", None)  # is asked nothing
 

@@ -8,8 +8,9 @@ from typing import Any
 import pytest
 
 from p2p.cli import jobs_file
-from p2p.cli.client import Client, Failed, Usage
+from p2p.cli.client import Client
 from p2p.cli.working_folder import WorkingFolder
+from p2p.errors import Failed, Usage
 from tests.support.cli import DONE, USAGE
 from tests.support.inside import p2pctl
 

@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from p2p.cli.client import Client, Failed
+from p2p.cli.client import Client
+from p2p.errors import Failed
 from tests.support.cli import DONE, REFUSED, USAGE
 from tests.support.inside import p2pctl
 

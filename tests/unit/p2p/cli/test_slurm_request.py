@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from p2p.cli.client import Usage
 from p2p.cli.slurm.exports import exported
 from p2p.cli.slurm.options import parse
 from p2p.cli.slurm.request import Request, request_of
+from p2p.errors import Usage
 
 NOW = datetime(2026, 1, 31, 12, tzinfo=UTC)
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from p2p.cli.client import Usage
 from p2p.cli.submission import job_of, under_engine
+from p2p.errors import Usage
 
 
 @pytest.mark.parametrize("line", ["python train.py", "echo a && echo b"])

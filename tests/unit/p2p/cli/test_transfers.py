@@ -14,7 +14,8 @@ import pytest
 
 from coordination.http import link
 from p2p.cli import transfers
-from p2p.cli.client import Client, CliError, Unreachable
+from p2p.cli.client import Client
+from p2p.errors import CliError, Unreachable
 from p2p.files import staging
 from p2p.files.landing import Landed, Wanted
 from p2p.files.scan import scan

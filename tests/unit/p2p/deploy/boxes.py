@@ -24,13 +24,13 @@ import pytest
 import yaml
 
 from coordination.leader.departures import FOR_REMOVAL, Remaining
-from p2p.cli.client import Unreachable
 from p2p.cli.main import main
 from p2p.deploy import host_pool, onhost_archive, orders, package, rolling
 from p2p.deploy.onhost import inspection, installation, lifecycle, node_client, processes, program, protocol
 from p2p.deploy.onhost import service_managers as managers
 from p2p.deploy.onhost.local_host import LocalHost
 from p2p.deploy.remote import Done
+from p2p.errors import Unreachable
 from tests.support.nodes import ROOT
 
 NO_PROCESS = 1 << 23  # more than any process has here, so that a signal that slips out meets nobody

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from p2p.cli.client import Failed
 from p2p.deploy.host_pool import HostPool, spread
+from p2p.errors import Failed
 
 
 class Drowsy:

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from p2p.cli.client import Failed
 from p2p.deploy import orders
 from p2p.deploy.host_pool import HostPool
 from p2p.deploy.rolling import Facts
+from p2p.errors import Failed
 
 
 class Draining:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import Any
 
-from p2p.cli.output.terminal import plain
+from coordination.wording import plain
 
 JsonObject = dict[str, Any]
 DONE = "; removed"  # suffix of the reason of a drain whose node has been declared gone
@@ -56,3 +56,16 @@ def loss_lines(lost: list[JsonObject] | None) -> list[str]:
         return ["warning: the leader cannot say whether files were lost; check later: p2pctl files missing"]
     lines = [plain(f"lost: {one['kind']} {one['id']}") for one in lost[:SHOWN]] or ["no files were lost"]
     return lines + [f"and {len(lost) - SHOWN} more: p2pctl files missing"] * (len(lost) > SHOWN)
+
+
+def departures(by_node: dict[str, JsonObject | None]) -> list[str]:
+    """A line for each leaving node."""
+    return [
+        plain(
+            f"{node} is safe to stop"
+            if departure["safe_to_stop"]
+            else f"{node} is not safe to stop: {'; '.join(departure['remaining'])}"
+        )
+        for node, departure in sorted(by_node.items())
+        if departure
+    ]

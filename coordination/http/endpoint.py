@@ -1,0 +1,166 @@
+"""The HTTP endpoint of one node: its URL, its TLS settings, and a single request without retries."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import os
+import socket
+import ssl
+import threading
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass, field
+from typing import Any
+from urllib.parse import urlsplit
+
+from config.access import DEFAULT_PORT
+from coordination.errors import InvalidInput
+
+MAX_RESPONSE_BYTES = 256 << 20
+NETWORK_ERRORS = (OSError, http.client.HTTPException)
+
+JsonObject = dict[str, Any]
+
+
+@dataclass(frozen=True)
+class Endpoint:
+    """Where a node listens. `tls` is None for plain HTTP."""
+
+    host: str
+    port: int
+    tls: ssl.SSLContext | None = field(default=None, compare=False)
+
+    @classmethod
+    def parse(cls, url: str, tls: ssl.SSLContext | None = None) -> Endpoint:
+        """Parse ``[http[s]://]HOST[:PORT]``. An https URL uses `tls`, or else `tls_context`. Raises InvalidInput."""
+        with suppress(ValueError):
+            parts = urlsplit(url if "//" in url else f"http://{url}")
+            extra = parts.path.strip("/") or parts.username or parts.query
+            if parts.hostname and parts.port != 0 and not extra and not any(char <= " " for char in url):
+                if parts.scheme == "http":
+                    return cls(parts.hostname, parts.port or 80)
+                if parts.scheme == "https":
+                    return cls(parts.hostname, parts.port or 443, tls or tls_context(os.environ.get("P2P_TLS_CA")))
+        raise InvalidInput("url", f"{url!r} is no address of a node, which looks like http://127.0.0.1:{DEFAULT_PORT}")
+
+    @property
+    def scheme(self) -> str:
+        return "http" if self.tls is None else "https"
+
+    @property
+    def address(self) -> str:
+        """``HOST:PORT``."""
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+    @property
+    def url(self) -> str:
+        return f"{self.scheme}://{self.address}"
+
+    def connect(self, seconds: float) -> http.client.HTTPConnection:
+        """Open a connection, waiting for at most `seconds`. Raises OSError."""
+        connection = (
+            http.client.HTTPConnection(self.host, self.port, timeout=seconds)
+            if self.tls is None
+            else http.client.HTTPSConnection(self.host, self.port, timeout=seconds, context=self.tls)
+        )
+        try:
+            connection.connect()
+        except UnicodeError as error:  # the host name cannot be encoded
+            raise OSError(str(error)) from None
+        return connection
+
+    def probe(self, path: str, seconds: float) -> tuple[int, JsonObject] | None:
+        """Return the status and body of a GET without a token, or None if nothing responds."""
+        try:
+            with closing(self.connect(seconds)) as connection:
+                status, body = exchange(connection, "GET", path, {})
+        except NETWORK_ERRORS:
+            return None
+        return status, body or {}
+
+
+def endpoints(urls: str | Sequence[str] | None, tls: ssl.SSLContext | None = None) -> list[Endpoint]:
+    """Parse a sequence of URLs, or a string with commas between them. The default is ``P2P_URL``, and then the node on
+    this machine. Raises InvalidInput."""
+    urls = urls or os.environ.get("P2P_URL") or f"http://127.0.0.1:{DEFAULT_PORT}"
+    return [Endpoint.parse(url.strip(), tls) for url in (urls.split(",") if isinstance(urls, str) else urls)]
+
+
+def tls_context(ca: str | os.PathLike[str] | None) -> ssl.SSLContext:
+    """Trust the CA in the file `ca` under any host name, because only the cluster's nodes have its certificates.
+    Without a file, trust the system's CAs and check the host name. Raises InvalidInput."""
+    try:
+        context = ssl.create_default_context(cafile=ca or None)
+    except OSError as error:
+        raise InvalidInput("P2P_TLS_CA", f"{ca}: {error.strerror or 'there is no certificate in it'}") from None
+    context.check_hostname = not ca
+    return context
+
+
+def bearer(token: str | None) -> dict[str, str]:
+    """The header that carries the cluster's token, if there is one."""
+    return {"Authorization": f"Bearer {token}"} if token else {}
+
+
+def exchange(
+    connection: http.client.HTTPConnection,
+    method: str,
+    path: str,
+    headers: Mapping[str, str],
+    body: bytes | None = None,
+) -> tuple[int, JsonObject | None]:
+    """Send one request and return the response's status and `json_body`. Raises NETWORK_ERRORS."""
+    connection.request(method, path, body, {"Accept": "application/json", **headers})
+    with connection.getresponse() as response:
+        return response.status, json_body(response)
+
+
+def json_body(response: http.client.HTTPResponse) -> JsonObject | None:
+    """Read a JSON object, or return None for any other content. Raises IncompleteRead if the body is truncated."""
+    raw = response.read(MAX_RESPONSE_BYTES)
+    if response.length and len(raw) < MAX_RESPONSE_BYTES:
+        raise http.client.IncompleteRead(raw, response.length)
+    try:
+        body = json.loads(raw)
+    except (ValueError, RecursionError):
+        return None
+    return body if isinstance(body, dict) else None
+
+
+def abort(sock: socket.socket | None) -> None:
+    """Make the reads and writes of another thread on this socket fail."""
+    if sock is not None:
+        with suppress(OSError):
+            socket.socket.shutdown(sock, socket.SHUT_RDWR)  # the TLS method is unsafe during a read
+
+
+@contextmanager
+def time_limit(sock: socket.socket, seconds: float) -> Iterator[None]:
+    """Raise TimeoutError if the block takes longer than `seconds`. A socket's own timeout applies to each read, so a
+    server that sends an occasional byte never exceeds it."""
+    expired = threading.Event()
+
+    def expire() -> None:
+        expired.set()
+        abort(sock)
+
+    timer = threading.Timer(seconds, expire)
+    timer.daemon = True
+    timer.start()
+    try:
+        yield
+    except NETWORK_ERRORS:
+        if not expired.is_set():
+            raise
+    finally:
+        timer.cancel()
+    if expired.is_set():
+        raise TimeoutError
+
+
+def reason(error: Exception) -> str:
+    """Describe a network error."""
+    if isinstance(error, TimeoutError):
+        return "no answer in time"
+    return getattr(error, "strerror", None) or str(error) or type(error).__name__

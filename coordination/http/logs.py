@@ -1,0 +1,84 @@
+"""Reads the log of one attempt of a job. After a lost connection it resumes at the next byte, through any node, so no
+output is repeated and none is missed that the cluster still has."""
+
+from __future__ import annotations
+
+import http.client
+import re
+import time
+from collections.abc import Callable, Iterator
+from typing import Any
+from urllib.parse import quote, urlencode
+
+from coordination.errors import CoordinationError, NodeUnreachable, Refused
+from coordination.http.connection import PAUSE_SECONDS, Connection, NotANode, is_transient
+from coordination.http.endpoint import NETWORK_ERRORS, reason
+
+SILENCE_SECONDS = 30.0  # after this long without a byte, reconnect to check that the node is still there
+CHUNK_BYTES = 1 << 16
+RANGE_NOT_SATISFIABLE = 416
+
+
+class LogStream:
+    """`query` has the parameters of ``GET /jobs/ID/logs``; None values are omitted. `warn` receives a message if part
+    of the log is missing. `started` becomes true when a node first responds with the log."""
+
+    def __init__(self, connection: Connection, job: str, warn: Callable[[str], None], **query: Any) -> None:
+        self._connection, self._job, self._warn, self._query = connection, job, warn, query
+        self.started = False
+
+    @property
+    def attempt(self) -> int:
+        """The attempt that is being read, or 0 if that is not known yet."""
+        return int(self._query.get("attempt") or 0)
+
+    def read(self, on_failure: Callable[[CoordinationError], None]) -> Iterator[bytes]:
+        """Yield the log in chunks, and an empty chunk whenever it has been idle. After a transient error, `on_failure`
+        either waits before the next try or raises. Other errors are raised as by `Connection.request`."""
+        while True:
+            try:
+                yield from self._read_once()
+                return
+            except CoordinationError as error:
+                if isinstance(error, Refused) and error.status == RANGE_NOT_SATISFIABLE and self.started:
+                    self._query["offset"] = 0  # the job has truncated its log
+                    time.sleep(PAUSE_SECONDS)
+                elif is_transient(error):
+                    on_failure(error)
+                else:
+                    raise
+            except TimeoutError:
+                yield b""
+            except NETWORK_ERRORS as error:
+                on_failure(NodeUnreachable(f"the connection to {self._connection.url} was lost: {reason(error)}"))
+
+    def _read_once(self) -> Iterator[bytes]:
+        query = self._query
+        text = urlencode({name: value for name, value in query.items() if value is not None})
+        path = f"/jobs/{quote(self._job, safe='')}/logs?{text}"
+        with self._connection.stream(path, silence=SILENCE_SECONDS) as response:
+            attempt, start = _number(response, "X-P2P-Attempt"), _number(response, "X-P2P-Log-Offset")
+            if re.fullmatch(r"[0-9]{1,11}(\.[0-9]+)?", copied_at := response.headers.get("X-P2P-Log-Copied-At", "")):
+                at = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(float(copied_at)))
+                self._warn(
+                    f"the log of {self._job}, attempt {attempt}, is a copy from {at}; "
+                    f"what was written on {response.headers.get('X-P2P-Node')} after that is missing"
+                )
+            if self.started and start > query["offset"]:
+                self._warn(f"{start - query['offset']} bytes of the {query['stream']} of {self._job} were discarded")
+            query.update(attempt=attempt or None, offset=start, tail=None)
+            self.started = True
+            while chunk := response.read1(CHUNK_BYTES):
+                query["offset"] += len(chunk)
+                if query.get("limit") is not None:
+                    query["limit"] -= len(chunk)
+                yield chunk
+            if response.length:
+                raise http.client.IncompleteRead(b"", response.length)
+
+
+def _number(response: http.client.HTTPResponse, header: str) -> int:
+    text = response.headers.get(header, "")
+    if not (text.isascii() and text.isdigit() and len(text) < 20):
+        raise NotANode(response.status, "the server is not a node of this kind: its response is not a log")
+    return int(text)
