@@ -1,70 +1,40 @@
-"""The fields of a job as keywords of Python: those of ``POST /jobs``, and what it needs of its node without the
-``requires`` around it."""
+"""The fields of a job as Python keywords: those of `JobSpec`, and those of `Requires` without the nesting."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Any
-
-from typing_extensions import TypedDict
+from collections.abc import Iterable, Mapping
+from functools import cache
+from typing import TYPE_CHECKING, Any
 
 from coordination.errors import InvalidInput
 
+if TYPE_CHECKING:
+    from p2p.client.keyword_types import Fields as Fields
+else:
+    Fields = dict
 
-class Needs(TypedDict, total=False):
-    """See `coordination.jobs.job.Requires`."""
-
-    cpus: float
-    memory_mb: int | str
-    disk_mb: int | str
-    gpus: int
-    gpu_memory_mb: int | str
-    gpu_model: str
-    gpu_share: float
-    min_compute_capability: str
-    labels: dict[str, str]
-    not_labels: dict[str, str]
-    node: str
-    anti_affinity: str
+# The client sets these fields itself.
+NOT_KEYWORDS = {"kind", "command", "params", "requires", "array", "cwd", "stdin", "working_dir", "links", "not_sent"}
 
 
-class Fields(Needs, total=False):
-    """See `coordination.jobs.job.JobSpec`."""
+@cache
+def keywords() -> dict[str, bool]:
+    """Maps each keyword to whether it belongs in ``requires``."""
+    from coordination.jobs.job import JobSpec, Requires  # pydantic is slow to import
 
-    name: str
-    group: str
-    user: str
-    priority: int
-    timeout_seconds: float | str
-    max_attempts: int
-    retry_backoff_seconds: float | str
-    no_retry_exit_codes: Sequence[int | str]
-    depends_on: Sequence[str]
-    not_before: float | str
-    unique_key: str
-    env: Mapping[str, str]
-    inputs: Mapping[str, str]
-    outputs: Sequence[str | os.PathLike[str]] | str | os.PathLike[str]
-    setup: str
-    folder: bool
-    grace_seconds: float | str
-    lost_after_seconds: float | str
-    fence: str
-    signal: str
-    preemptible: bool
-    cuda_devices: str
-    nodes: int
+    own = [name for name in JobSpec.model_fields if name not in NOT_KEYWORDS]
+    return dict.fromkeys(Requires.model_fields, True) | dict.fromkeys(own, False)
 
 
 def body_of(fields: Mapping[str, Any]) -> dict[str, Any]:
-    """The job with these fields. Raises InvalidInput for a name that there is not."""
+    """The request body for a job with these keywords. Raises InvalidInput for an unknown keyword."""
     body: dict[str, Any] = {}
     requires: dict[str, Any] = {}
     for name, value in fields.items():
-        if name not in Fields.__annotations__ and name not in Needs.__annotations__:
-            raise InvalidInput(name, f"there is no such field; there are: {', '.join(sorted(Fields.__annotations__))}")
-        (requires if name in Needs.__annotations__ else body)[name] = value
+        if name not in keywords():
+            raise InvalidInput(name, f"there is no such field; there are: {', '.join(sorted(keywords()))}")
+        (requires if keywords()[name] else body)[name] = value
     if "outputs" in body:
         body["outputs"] = _paths(body["outputs"])
     return {**body, **({"requires": requires} if requires else {})}

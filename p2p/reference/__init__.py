@@ -4,4 +4,6 @@ http-api.md   from the declarations of the handlers (`p2p.api.server.operation`)
 settings.md   from the models of cluster.yaml and jobs.yaml, and the flags
 events.md     from `coordination.events`
 alerts.md     from `coordination.alert_catalogue`
+
+It also writes the type stub for the keywords of the Python client (`keywords`).
 """

@@ -1,4 +1,4 @@
-"""Writes the pages. With ``--check`` it only prints which are out of date, and ends with 1 if there is one."""
+"""Writes the generated files. With ``--check`` it only lists those that are out of date, and exits with 1 if any is."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from p2p.reference import alerts, events, http_api, settings
+from p2p.reference import alerts, events, http_api, keywords, settings
 
 FOLDER = Path("docs/reference")
 PAGES: dict[str, Callable[[], str]] = {
@@ -18,18 +18,14 @@ PAGES: dict[str, Callable[[], str]] = {
 
 
 def main(arguments: list[str]) -> int:
-    stale = [name for name, page in PAGES.items() if _written(name) != page()]
-    for name in stale:
+    files = {FOLDER / name: page() for name, page in PAGES.items()} | {keywords.FILE: keywords.stub()}
+    stale = [file for file, text in files.items() if not file.exists() or file.read_text(encoding="utf-8") != text]
+    for file in stale:
         if "--check" in arguments:
-            print(f"{FOLDER / name} is out of date; run: python -m p2p.reference")  # noqa: T201
+            print(f"{file} is out of date; run: python -m p2p.reference")  # noqa: T201
         else:
-            (FOLDER / name).write_text(PAGES[name](), encoding="utf-8")
+            file.write_text(files[file], encoding="utf-8")
     return 1 if stale and "--check" in arguments else 0
-
-
-def _written(name: str) -> str:
-    file = FOLDER / name
-    return file.read_text(encoding="utf-8") if file.exists() else ""
 
 
 if __name__ == "__main__":

@@ -9,6 +9,7 @@ from pydantic import Field
 
 from config import submitter
 from coordination.errors import InvalidInput, Refused
+from coordination.jobs.fields import CHECKED
 from coordination.jobs.job import MAX_BATCH_JOBS, JobSpec, JobState, StrictModel, Text
 from coordination.operations import check_text
 from coordination.reads import trace
@@ -81,35 +82,6 @@ PLACE = string("cursor", "the `cursor` of the page before, to read the next one"
 FILTERS = {"state": STATE, "kind": KIND, "grp": GROUP, "worker": WORKER}  # by column
 
 
-# What is checked of a job beyond its schema, by field.
-CHECKED_OF_A_JOB = {
-    "(body)": "a job has at most a mebibyte",
-    "kind": "the kind exists",
-    "name": "it has printable characters only",
-    "command": "it is given if the kind has none of its own",
-    "params": "the command of the kind uses them; whole numbers have at most 64 bits",
-    "requires": "gpu_share is for one GPU only; gpu_model is a valid pattern; not_labels does not forbid what labels "
-    "requires; sizes are valid",
-    "timeout_seconds": "a time with a unit is valid, and not too long",
-    "retry_backoff_seconds": "likewise",
-    "grace_seconds": "likewise",
-    "lost_after_seconds": "likewise",
-    "depends_on": "these jobs exist, and have not failed",
-    "not_before": "the time is valid, and has an offset from UTC",
-    "env": "it has no variable that the node sets itself",
-    "cwd": "it begins with / or ~/; with `working_dir` it is a path inside that folder",
-    "setup": "there is a `working_dir`",
-    "links": "there is a `working_dir`; each path is inside it, overlaps no other link or input, and holds no output",
-    "not_sent": "there is a `working_dir`; it has at most 4,000 characters",
-    "inputs": "there are files of these names",
-    "outputs": "each is a relative path without `..`, `~`, patterns or variables, and is not inside an input; in an "
-    "array with an absolute `cwd`, each has `{array_index}`",
-    "folder": "it is true with `working_dir`, `inputs`, `outputs` or `stdin`",
-    "no_retry_exit_codes": "each is a number from 1 to 255, or a range of them",
-    "array": "it is a list of indexes, with at most 100,000 members and 512 MiB in all",
-}
-
-
 class Reason(StrictModel):
     """The reason of an order, for the job's history."""
 
@@ -141,7 +113,7 @@ class Batch(StrictModel):
         ),
         Link(to="getJob", parameters={"id": "$response.body#/ids/0"}),
     ),
-    beyond=CHECKED_OF_A_JOB,
+    beyond={"(body)": "a job has at most a mebibyte", **CHECKED},
 )
 async def submit(request: web.Request) -> web.Response:
     """Submits a job, or many at once. The body of many is ``{"jobs": […]}``. Answers 201 with the id or ids, or 200 if

@@ -21,7 +21,7 @@ from submitit.helpers import TorchDistributedEnvironment
 from coordination.errors import InvalidInput
 from p2p.client.calls import PackedCall, RemoteTraceback
 from p2p.client.client import Client, name_of
-from p2p.client.fields import Fields, body_of
+from p2p.client.fields import body_of, keywords
 from p2p.client.futures import Call, JobFailed
 from p2p.client.integrations import submitit_call
 
@@ -108,7 +108,7 @@ class P2PExecutor(Executor):  # type: ignore[misc]
 
     @classmethod
     def _valid_parameters(cls) -> set[str]:
-        return set(Fields.__annotations__)
+        return set(keywords())
 
     def _convert_parameters(self, params: dict[str, Any]) -> dict[str, Any]:
         self._one_output = params.get("stderr_to_stdout", self._one_output)

@@ -8,15 +8,17 @@ import pytest
 
 from coordination.errors import InvalidInput
 from coordination.jobs.job import JobSpec, Requires
-from p2p.client.fields import Fields, Needs, body_of
-
-# The client fills these.
-OURS = {"links", "not_sent", "command", "requires", "working_dir", "cwd", "stdin", "array", "kind", "params"}
+from p2p.client.fields import body_of
+from p2p.reference import keywords
 
 
-def test_there_is_a_keyword_for_each_field() -> None:
-    assert set(Needs.__annotations__) == set(Requires.model_fields)
-    assert set(Fields.__annotations__) - set(Needs.__annotations__) == set(JobSpec.model_fields) - OURS
+def test_the_type_stub_of_the_keywords_is_up_to_date() -> None:
+    assert keywords.FILE.read_text(encoding="utf-8") == keywords.stub(), "run: python -m p2p.reference"
+
+
+def test_no_job_field_has_the_name_of_a_requirement() -> None:
+    """Both are keywords of the same methods."""
+    assert not JobSpec.model_fields.keys() & Requires.model_fields.keys()
 
 
 def test_what_a_job_needs_goes_where_jobs_have_it() -> None:

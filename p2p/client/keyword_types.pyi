@@ -1,0 +1,41 @@
+# Generated from `JobSpec` by `python -m p2p.reference`. Do not edit.
+from collections.abc import Mapping, Sequence
+from os import PathLike
+from typing import TypedDict
+
+class Fields(TypedDict, total=False):
+    gpus: int
+    gpu_memory_mb: int | str
+    gpu_model: str
+    gpu_share: float
+    min_compute_capability: str | float
+    cpus: float
+    memory_mb: int | str
+    disk_mb: int | str
+    labels: Mapping[str, str | float | bool]
+    node: str
+    not_labels: Mapping[str, str | float | bool]
+    anti_affinity: str
+    priority: int
+    group: str
+    timeout_seconds: float | str
+    max_attempts: int
+    retry_backoff_seconds: float | str
+    depends_on: Sequence[str] | str
+    unique_key: str
+    not_before: float | str
+    nodes: int
+    env: Mapping[str, str | float | bool]
+    grace_seconds: float | str
+    lost_after_seconds: float | str
+    fence: str
+    signal: str
+    cuda_devices: str
+    setup: str | float | bool
+    inputs: Mapping[str, str] | Sequence[str] | str
+    outputs: Sequence[str | PathLike[str]] | str | PathLike[str]
+    folder: bool
+    preemptible: bool
+    no_retry_exit_codes: Sequence[int | str] | str | int
+    name: str
+    user: str
