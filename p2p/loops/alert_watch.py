@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
+from config.settings import Settings
 from coordination.alert_catalogue import NO_LEADER, STOOD_STILL
 from coordination.alerts import AlertBook
 from coordination.events import Event, EventBus
@@ -52,25 +53,22 @@ class AlertWatchLoop(Loop):
         leadership: LeaderTracker,
         peers: PeerClient,
         *,
-        node: str,
+        settings: Settings,
         leads: Callable[[], bool],
         votes: Callable[[], bool],
         leaderless: Callable[[], bool],
         now_ms: Callable[[], int],
-        data_dir: Path,
-        no_leader_seconds: float,
         no_leader_text: Callable[[], str],
         told: Counter[str],
-        long_pause: Callable[[], tuple[float, float]] = lambda: (0.0, float("inf")),
-        interval_seconds: float = INTERVAL_SECONDS,
+        long_pause: Callable[[], tuple[float, float]],
     ) -> None:
-        super().__init__(interval_seconds)
-        self._alerts, self._leader_events, self._bus, self._node = alerts, leader_events, bus, node
+        super().__init__(INTERVAL_SECONDS)
+        self._alerts, self._leader_events, self._bus, self._node = alerts, leader_events, bus, settings.node_id
         self._leadership, self._peers = leadership, peers
         self._position = HeardUpTo()  # in the leader's events; valid for one process of one leader
         self._leads, self._votes, self._leaderless, self._now_ms = leads, votes, leaderless, now_ms
-        self._file = data_dir / FILE
-        self._no_leader_seconds, self._no_leader_text = no_leader_seconds, no_leader_text
+        self._file = settings.data_dir / FILE
+        self._no_leader_seconds, self._no_leader_text = settings.alerts.no_leader_seconds, no_leader_text
         self._leaderless_since: float | None = None
         self._saved = (alerts.changes, leader_events.newest_ms)
         self.stats = told

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-from pathlib import Path
 from typing import Any
 
+from config.settings import Settings
 from coordination.alert_catalogue import DISK_LOW, FITS_NOWHERE, NODE_DEAD, QUEUE_DEPTH
 from coordination.alerts import AlertBook
 from coordination.events import Event, EventBus
@@ -39,19 +39,15 @@ class HealthMonitorLoop(Loop):
         dead: DeadNodes,
         odd: OddNodes,
         signs: LastSigns,
-        *,
-        data_dir: Path,
-        min_free_disk_mb: int,
-        stuck_seconds: float,
-        node: str,
-        interval_seconds: float,
+        settings: Settings,
     ) -> None:
-        super().__init__(interval_seconds)
+        super().__init__(settings.health.interval_seconds)
         self._operations, self._dispatcher, self._alerts, self._bus = operations, dispatcher, alerts, bus
-        self._node, self._dead_nodes, self._odd_nodes, self._signs = node, dead, odd, signs
+        self._node, self._dead_nodes, self._odd_nodes, self._signs = settings.node_id, dead, odd, signs
         self._soon: asyncio.TimerHandle | None = None  # a turn that is due before its time
         self.stuck_jobs: int | None = None  # as of the newest turn; None: another node leads
-        self._data_dir, self._min_free_disk_mb, self._stuck_seconds = data_dir, min_free_disk_mb, stuck_seconds
+        self._data_dir, self._min_free_disk_mb = settings.data_dir, settings.queue.min_free_disk_mb
+        self._stuck_seconds = settings.reaper.stuck_job_threshold_seconds
 
     def on_events(self, events: list[tuple[int, Event]]) -> None:
         """A listener to the bus: when a node has come or gone, the next turn is a second later. Events about nodes are

@@ -15,17 +15,17 @@ STATES = tuple(str(state) for state in State)
 
 
 def add_leadership(parts: Parts, page: Renderer) -> None:
-    view, leader = parts.driver.view, parts.leadership.leader
-    page.add("p2p_is_leader", parts.dispatcher.leads)
+    view, leader = parts.node.driver.view, parts.node.leadership.leader
+    page.add("p2p_is_leader", parts.node.dispatcher.leads)
     page.add("p2p_has_leader", leader.node is not None)
     page.add("p2p_is_voter", parts.votes())
     page.add("p2p_journal_term", max(view.term, leader.term))
-    page.add("p2p_leader_changes_total", parts.leadership.changes)
+    page.add("p2p_leader_changes_total", parts.node.leadership.changes)
 
 
 def add_journal(parts: Parts, page: Renderer) -> None:
     """Figures that every node has, and those that only a node with a copy has."""
-    driver, view, figures = parts.driver, parts.driver.view, parts.driver.figures()
+    driver, view, figures = parts.node.driver, parts.node.driver.view, parts.node.driver.figures()
     for what in ("started", "won", "lost"):
         page.add(f"p2p_elections_{what}_total", figures.elections[what])
     page.add("p2p_leaderships_lost_total", figures.elections["deposed"])
@@ -36,7 +36,7 @@ def add_journal(parts: Parts, page: Renderer) -> None:
     page.add("p2p_journal_refused_proposals_total", figures.refused_proposals)
     page.add("p2p_journal_messages_dropped_total", figures.messages_dropped)
     page.add("p2p_journal_unfit", bool(view.unfit))
-    if not parts.cluster.has_copy():
+    if not parts.node.cluster.has_copy():
         return
     applied = driver.applied_index
     page.add("p2p_journal_last_index", view.last_index)
@@ -50,7 +50,7 @@ def add_journal(parts: Parts, page: Renderer) -> None:
     page.add("p2p_learners", len(view.config.learners))
     page.add("p2p_quorum", majority(len(view.config.voters)))
     behind = [view.last_index - f.match for f in view.followers if f.voter in view.config.voters]
-    if parts.dispatcher.leads:
+    if parts.node.dispatcher.leads:
         page.add("p2p_journal_follower_lag_entries", max(behind, default=0))
     states = Counter(_state_of(parts, voter) for voter in view.config.voters)
     page.add_all("p2p_voters", ((state, states[state]) for state in (*STATES, "unknown")))
@@ -59,20 +59,20 @@ def add_journal(parts: Parts, page: Renderer) -> None:
 def _state_of(parts: Parts, voter: str) -> str:
     """The state that gossip gives a voter. A voter is one disk of a node, so a node that came back with another disk is
     no longer that voter."""
-    if voter == parts.cluster.me:
+    if voter == parts.node.cluster.me:
         return str(State.ALIVE)
-    member = parts.cluster.gossip.member(node_of(voter))  # type: ignore[arg-type]
+    member = parts.node.cluster.gossip.member(node_of(voter))  # type: ignore[arg-type]
     known = member is not None and member.disk == disk_of(voter)  # type: ignore[arg-type]
     return str(member.state) if known and member is not None else "unknown"
 
 
 def add_snapshots(parts: Parts, page: Renderer) -> None:
     """Reads files, so it must not run on the event loop."""
-    folder = parts.settings.data_dir
+    folder = parts.node.settings.data_dir
     for store, name in (("journal", "raft.db"), ("queue", "state.db")):
         sizes = [path.stat().st_size for path in (folder / name, folder / f"{name}-wal") if path.exists()]
         page.add("p2p_journal_store_bytes", sum(sizes), store)
-    made = snapshot.listed(parts.cluster.snapshots)
+    made = snapshot.listed(parts.node.cluster.snapshots)
     if made:
         about = made[0].path.stat()
         page.add("p2p_journal_snapshot_timestamp_seconds", about.st_mtime)
@@ -80,7 +80,7 @@ def add_snapshots(parts: Parts, page: Renderer) -> None:
 
 
 def add_links(parts: Parts, page: Renderer) -> None:
-    links = parts.cluster.links
+    links = parts.node.cluster.links
     totals, standing = links.totals(), links.peers()
     by_channel = Counter(link["channel"] for link in standing)
     page.add_all("p2p_links", ((channel, by_channel[channel]) for channel in ("control", "log", "tunnel")))
@@ -90,13 +90,13 @@ def add_links(parts: Parts, page: Renderer) -> None:
     failures = {"dial": totals["dial_failures"], "broken": totals["broken"], "refused": totals["refused"]}
     page.add_all("p2p_link_failures_total", failures.items())
     page.add("p2p_clock_skew_seconds", max((abs(link["clock_ahead_ms"]) / 1000 for link in standing), default=0.0))
-    page.add("p2p_peer_requests_total", parts.peers.requests)
-    page.add_all("p2p_peer_request_failures_total", parts.peers.failures.items())
+    page.add("p2p_peer_requests_total", parts.node.peers.requests)
+    page.add_all("p2p_peer_request_failures_total", parts.node.peers.failures.items())
 
 
 def add_gossip(parts: Parts, page: Renderer) -> None:
-    gossip = parts.cluster.gossip
-    states = Counter(str(member.state) for member in parts.cluster.members())
+    gossip = parts.node.cluster.gossip
+    states = Counter(str(member.state) for member in parts.node.cluster.members())
     page.add_all("p2p_members", ((state, states[state]) for state in STATES))
     health, stats, trips = gossip.told()
     page.add("p2p_gossip_health_score", health)

@@ -16,16 +16,16 @@ MIB = 1 << 20
 
 
 def add_node(parts: Parts, page: Renderer) -> None:
-    settings = parts.settings
-    page.add("p2p_node_info", 1, settings.node_id, parts.cluster.cluster, parts.version)
-    page.add("p2p_ready", parts.not_ready() is None)
-    standing = Counter(str(alert["severity"]) for alert in parts.alerts.standing())
+    settings = parts.node.settings
+    page.add("p2p_node_info", 1, settings.node_id, parts.node.cluster.cluster, parts.node.version)
+    page.add("p2p_ready", parts.node.not_ready() is None)
+    standing = Counter(str(alert["severity"]) for alert in parts.node.alerts.standing())
     page.add_all("p2p_alerts", ((severity, standing[severity]) for severity in SEVERITIES))
     notices, waiting = parts.notices()
     page.add_all("p2p_alert_notices_total", ((outcome, notices.get(f"alerts_{outcome}", 0)) for outcome in NOTICES))
     page.add("p2p_alert_notices_waiting", waiting)
     page.add("p2p_event_log_dropped_total", parts.event_log.dropped)
-    traces = parts.traces() or {}
+    traces = parts.node.traces or {}
     page.add_all("p2p_traces_total", ((outcome, traces.get(outcome, 0)) for outcome in TRACES))
     page.add_histogram("p2p_event_loop_lag_seconds", parts.lag.lags.look())
     page.add("p2p_event_loop_lag_max_seconds", parts.lag.worst_seconds())
@@ -33,11 +33,11 @@ def add_node(parts: Parts, page: Renderer) -> None:
 
 def add_gpus(parts: Parts, page: Renderer) -> None:
     """The newest GPU reading; nothing on a node without GPUs. Figures that NVML does not report are left out."""
-    reading = parts.gpus()
+    reading = parts.node.node_info.gpu_reading()
     if not reading.sampled or not (reading.gpus or reading.error):
         return
     page.add("p2p_gpu_reading_up", reading.error is None)
-    free = parts.gpu_free(reading)
+    free = parts.node.node_info.gpu_free(reading)
     for index, gpu in enumerate(reading.gpus):
         labels = (str(index), gpu.uuid, gpu.model)
         page.add("p2p_gpu_healthy", gpu.healthy, *labels)
@@ -54,7 +54,7 @@ def add_gpus(parts: Parts, page: Renderer) -> None:
 
 
 def add_loops(parts: Parts, page: Renderer) -> None:
-    for name, loop in parts.loops.items():
+    for name, loop in parts.node.loops.items():
         page.add("p2p_loop_turns_total", loop.runs, name)
         page.add("p2p_loop_errors_total", loop.errors, name)
         if loop.last_run_time is not None:
@@ -77,11 +77,11 @@ def add_http(parts: Parts, page: Renderer) -> None:
 
 def add_disk(parts: Parts, page: Renderer) -> None:
     """Calls the file system, so it must not run on the event loop."""
-    disk = shutil.disk_usage(parts.settings.data_dir)
+    disk = shutil.disk_usage(parts.node.settings.data_dir)
     page.add("p2p_disk_free_bytes", disk.free)
     page.add("p2p_disk_size_bytes", disk.total)
-    page.add("p2p_disk_low", parts.dispatcher.disk_low)
-    page.add("p2p_file_store_limit_bytes", parts.settings.files.disk_share * disk.total)
+    page.add("p2p_disk_low", parts.node.dispatcher.disk_low)
+    page.add("p2p_file_store_limit_bytes", parts.node.settings.files.disk_share * disk.total)
 
 
 def add_files(parts: Parts, page: Renderer) -> None:
@@ -90,6 +90,6 @@ def add_files(parts: Parts, page: Renderer) -> None:
     page.add("p2p_file_store_bytes", files.store.used_bytes)
     page.add("p2p_file_fetches", len(files.left))
     page.add("p2p_file_fetched_bytes_total", files.bytes_fetched)
-    watch = parts.loops.get(FileAlertsLoop.name)
-    if isinstance(watch, FileAlertsLoop) and watch.short is not None and parts.dispatcher.leads:
+    watch = parts.node.loops.get(FileAlertsLoop.name)
+    if isinstance(watch, FileAlertsLoop) and watch.short is not None and parts.node.dispatcher.leads:
         page.add("p2p_file_versions_short", watch.short)

@@ -7,27 +7,19 @@ from concurrent.futures import Future
 from dataclasses import dataclass, field
 from typing import Protocol, TypeVar
 
-from config.settings import Settings
-from coordination.alerts import AlertBook
 from coordination.daemon_manager import Supervisor
 from coordination.event_log import EventLog
 from coordination.events import Event
 from coordination.events import EventType as E
-from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.queue_stats import QueueStats
 from coordination.reads.reader import QueueReader
-from p2p.cluster.cluster import Cluster
-from p2p.cluster.leader_tracker import LeaderTracker
-from p2p.cluster.peer_client import PeerClient
 from p2p.filestore.node_files import NodeFiles
 from p2p.histograms import Traffic
-from p2p.loops.base import Loop
 from p2p.metrics.catalogue import MAX_KINDS, OTHER, REASONS
 from p2p.metrics.lag import LoopLag
 from p2p.metrics.renderer import KnownLabels
-from p2p.raft.driver import Driver
 from p2p.raft.storage.disk import DiskLog
-from p2p.worker.gpu.devices import Reading
+from p2p.status.node_status import NodeStatus
 
 T = TypeVar("T")
 
@@ -69,36 +61,24 @@ class AskReader(Protocol):
 
 @dataclass(slots=True, kw_only=True)
 class Parts:
-    """The parts of the node, for reading only. `gpus` and `gpu_free` describe this node's GPUs."""
+    """The parts of the node, for reading only. `node` provides those that ``/status`` also reads."""
 
-    settings: Settings
-    version: str
+    node: NodeStatus
     read: AskReader
-    driver: Driver
     store: DiskLog
-    cluster: Cluster
-    leadership: LeaderTracker
-    peers: PeerClient
-    dispatcher: Dispatcher
     files: NodeFiles
-    loops: Mapping[str, Loop]
     supervisor: Supervisor
-    alerts: AlertBook
     queue_stats: QueueStats
     event_log: EventLog
-    traffic: Traffic
-    gpus: Callable[[], Reading]
-    gpu_free: Callable[[Reading], dict[str, int]]
-    not_ready: Callable[[], str | None]
-    traces: Callable[[], dict[str, int] | None]  # outcomes of traces; None: tracing is off
     notices: Callable[[], tuple[Mapping[str, int], int]]  # about alerts: their outcomes, and how many wait
     kinds: KnownLabels = field(default_factory=lambda: KnownLabels(MAX_KINDS))
     counts: EventCounts = field(init=False)
+    traffic: Traffic = field(default_factory=Traffic)
     lag: LoopLag = field(default_factory=LoopLag)
 
     def votes(self) -> bool:
         """Whether this node is a voter. Only then is its copy of the queue complete."""
-        return self.cluster.me in self.driver.view.config.voters
+        return self.node.cluster.me in self.node.driver.view.config.voters
 
     def __post_init__(self) -> None:
         self.counts = EventCounts(self.kinds)

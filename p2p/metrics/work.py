@@ -44,7 +44,7 @@ def add_queue(parts: Parts, reader: QueueReader, page: Renderer) -> None:
 
 def add_attempts(parts: Parts, page: Renderer) -> None:
     """What the queue's events have counted since this process started."""
-    page.add("p2p_array_members_to_come", parts.dispatcher.array_backlog)
+    page.add("p2p_array_members_to_come", parts.node.dispatcher.array_backlog)
     names = {
         "claimed": "p2p_claims_granted_total",
         "started": "p2p_attempts_started_total",
@@ -70,10 +70,10 @@ def add_attempts(parts: Parts, page: Renderer) -> None:
 
 def add_dispatcher(parts: Parts, page: Renderer) -> None:
     """What only the leader knows, and what this node has counted while it led."""
-    dispatcher = parts.dispatcher
+    dispatcher = parts.node.dispatcher
     page.add_all("p2p_claims_answered_total", dispatcher.claims.items())
     page.add("p2p_claimed_jobs_total", dispatcher.jobs_handed_out)
-    reaper = parts.loops.get(JobReaperLoop.name)
+    reaper = parts.node.loops.get(JobReaperLoop.name)
     reaped = reaper.stats if reaper is not None else {}
     page.add("p2p_leases_lost_total", reaped.get("lease_lapsed", 0))
     page.add_all("p2p_attempts_reaped_total", ((why, reaped.get(why, 0)) for why in LAPSES))
@@ -87,14 +87,14 @@ def add_dispatcher(parts: Parts, page: Renderer) -> None:
     page.add("p2p_workers", len(leases.seen_at) - active, "silent")
     for mark in ("cordoned", "draining"):
         page.add("p2p_marked_nodes", sum(given == mark for given in dispatcher.rounds.unschedulable.values()), mark)
-    health = parts.loops.get(HealthMonitorLoop.name)
+    health = parts.node.loops.get(HealthMonitorLoop.name)
     if isinstance(health, HealthMonitorLoop) and health.stuck_jobs is not None:
         page.add("p2p_stuck_jobs", health.stuck_jobs)
 
 
 def add_worker(parts: Parts, page: Renderer) -> None:
     """Nothing if this node runs no jobs."""
-    worker = parts.loops.get(WorkerPullLoop.name)
+    worker = parts.node.loops.get(WorkerPullLoop.name)
     if not isinstance(worker, WorkerPullLoop):
         return
     stats = worker.stats

@@ -111,11 +111,7 @@ def _add_health_monitor(node: NodeParts, repair: RepairLines) -> None:
         DeadNodes(node.cluster, node.dispatcher, alerts, repair, missed_after_seconds=settings.queue.lease_seconds),
         OddNodes(node.cluster, node.peers, alerts, repair),
         LastSigns(node.peers),
-        data_dir=settings.data_dir,
-        min_free_disk_mb=settings.queue.min_free_disk_mb,
-        stuck_seconds=settings.reaper.stuck_job_threshold_seconds,
-        node=settings.node_id,
-        interval_seconds=settings.health.interval_seconds,
+        settings,
     )
     node.add_daemon(DaemonType.HEALTH_MONITOR, health)
     node.bus.subscribe(health.on_events, joined=True)
@@ -128,13 +124,11 @@ def _add_alert_watch(node: NodeParts, repair: RepairLines) -> None:
         node.bus,
         node.leadership,
         node.peers,
-        node=node.settings.node_id,
+        settings=node.settings,
         leads=lambda: node.dispatcher.leads,
         votes=node.cluster.has_copy,
         leaderless=node.status.leaderless,
         now_ms=node.clock.now_ms,
-        data_dir=node.settings.data_dir,
-        no_leader_seconds=node.settings.alerts.no_leader_seconds,
         no_leader_text=no_leader_text(node.cluster, repair),
         told=node.notifier.stats,
         long_pause=lambda: node.metrics.lag.long_pause(),  # noqa: PLW0108 - the metrics are created later

@@ -90,7 +90,6 @@ class NodeParts:
         self.info = NodeInfo(self.alerts, self.loops)
         self.history = UsageHistory()
         self.gpu_record = GpuRecord(settings.data_dir / "gpus.db")
-        self.traces: dict[str, int] | None = None  # the number of traces by outcome; None if tracing is off
 
     @property
     def url(self) -> str:

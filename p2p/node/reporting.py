@@ -9,7 +9,6 @@ from typing import Any
 
 from coordination.event_log import EventLog
 from p2p.alerting.delivery.notifier import AlertNotifier
-from p2p.histograms import Traffic
 from p2p.loops import alert_watch
 from p2p.metrics import Parts
 from p2p.node.parts import NodeParts, StartError, log, version
@@ -54,7 +53,6 @@ def build_status(node: NodeParts) -> None:
         history=node.history,
         loops=node.loops,
         stopping=lambda: node.shutdown.requested,
-        traces=lambda: node.traces,
     )
 
 
@@ -82,31 +80,18 @@ def start_tracing(node: NodeParts) -> None:
     node.on_stop.append(lambda: asyncio.to_thread(tracer.stop))
     node.bus.subscribe(tracer.on_events, joined=True)
     tracer.start()
-    node.traces = tracer.ends
+    node.status.traces = tracer.ends
 
 
 def start_metrics(node: NodeParts) -> None:
     node.metrics = Parts(
-        settings=node.settings,
-        version=version(),
+        node=node.status,
         read=node.read,
-        driver=node.driver,
         store=node.journal,
-        cluster=node.cluster,
-        leadership=node.leadership,
-        peers=node.peers,
-        dispatcher=node.dispatcher,
         files=node.files,
-        loops=node.loops,
         supervisor=node.supervisor,
-        alerts=node.alerts,
         queue_stats=node.queue_stats,
         event_log=node.event_log,
-        traffic=Traffic(),
-        gpus=node.info.gpu_reading,
-        gpu_free=node.info.gpu_free,
-        not_ready=node.status.not_ready,
-        traces=lambda: node.traces,
         notices=lambda: (node.notifier.stats, node.notifier.waiting()),
     )
     node.bus.subscribe(node.metrics.counts.on_events, joined=True)

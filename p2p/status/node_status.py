@@ -68,13 +68,12 @@ class NodeStatus:
         history: UsageHistory,
         loops: Mapping[str, Loop],
         stopping: Callable[[], bool],
-        traces: Callable[[], dict[str, int] | None],
     ) -> None:
-        """`traces` counts the outcomes of traces; it returns None if tracing is off."""
         self.settings, self.version, self.node_info = settings, version, node_info
         self.cluster, self.driver, self.leadership, self.peers = cluster, driver, leadership, peers
         self.dispatcher, self.alerts, self.history, self.loops = dispatcher, alerts, history, loops
-        self._stopping, self._traces = stopping, traces
+        self._stopping = stopping
+        self.traces: dict[str, int] | None = None  # the number of traces by outcome; None if tracing is off
         self.queue_status: Callable[[], Awaitable[dict[str, Any]]]
         self._host = _host_facts()
         self._started_at = time.monotonic()
@@ -133,7 +132,7 @@ class NodeStatus:
         members, newest = self.cluster.members(), self.history.newest
         config = self._config()
         voters = sorted(node_of(voter) for voter in config.voters)
-        me, traces = self.settings.node_id, self._traces()
+        me, traces = self.settings.node_id, self.traces
         # The dispatcher closes only a moment after leadership is lost, so the term is compared too.
         leads = self.dispatcher.leads and view.role == "leader" and view.term >= leader.term
         return {

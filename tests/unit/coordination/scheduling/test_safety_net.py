@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from config.settings import build
 from coordination.alerts import AlertBook
 from coordination.operations import Operations
 from coordination.scheduling.candidates import Candidates
@@ -85,8 +86,10 @@ async def test_slow_placement_raises_an_alert_for_an_hour(tmp_path: Path) -> Non
         dispatcher, book = leader.dispatcher, AlertBook(leader.bus)
         unused: Any = None
         operations = Operations(dispatcher, *[unused] * 6, queue_stats=unused)
-        settings: Any = {"data_dir": tmp_path, "min_free_disk_mb": 0, "stuck_seconds": 9_999, "interval_seconds": 1}
-        health = HealthMonitorLoop(operations, dispatcher, book, leader.bus, *[unused] * 3, node="n", **settings)
+        settings = build(
+            {"node_id": "n", "host": "127.0.0.1", "data_dir": "d", "reaper": {"stuck_job_threshold_seconds": 9_999}}
+        )
+        health = HealthMonitorLoop(operations, dispatcher, book, leader.bus, *[unused] * 3, settings)
 
         async def alerts() -> list[dict[str, Any]]:
             await health._look_at_jobs({"pending": 0, "active_workers": 1}, leader.clock.now)
