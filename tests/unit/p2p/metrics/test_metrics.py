@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import importlib
-import pkgutil
 import re
 import socket
 import subprocess
@@ -13,13 +11,12 @@ from concurrent.futures import Future
 from typing import Any
 
 import pytest
-from aiohttp import web
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as parse_open
 from prometheus_client.parser import text_string_to_metric_families as parse
 
-import p2p.api
 from coordination.events import Event
 from coordination.events import EventType as E
+from p2p.api.app import routes
 from p2p.api.server import traffic as api_traffic
 from p2p.histograms import HistogramSnapshot
 from p2p.metrics import exposition
@@ -314,11 +311,5 @@ async def test_what_came_while_the_loop_stood_still_is_known_to_be_old(monkeypat
 
 
 def test_what_is_held_open_is_a_route_that_there_is() -> None:
-    parts = [importlib.import_module(f"p2p.api.{part.name}") for part in pkgutil.iter_modules(p2p.api.__path__)]
-    there = {
-        re.sub(r":[^{}]+}", "}", route.path)
-        for part in parts
-        for route in (part.routes if isinstance(getattr(part, "routes", None), web.RouteTableDef) else ())
-        if isinstance(route, web.RouteDef)
-    }
+    there = {re.sub(r":[^{}]+}", "}", route.path) for route in routes()}
     assert there >= api_traffic.HELD
