@@ -36,7 +36,7 @@ MAX_JOB_BYTES = 1 << 20
 MAX_STDIN_CHARS = 256 << 10
 MAX_BATCH_JOBS = 10_000
 MAX_SCHEDULES = 1_000
-MAX_ARGUMENT_BYTES = 131_071  # Linux MAX_ARG_STRLEN less its NUL: execve refuses longer ones
+MAX_ARGUMENT_BYTES = 131_071  # Linux MAX_ARG_STRLEN without its NUL; execve rejects longer arguments
 RESERVED_ENV = re.compile(r"^(P2P_|CUDA_VISIBLE_DEVICES$|RINGRIFT_CLUSTER_AUTH_TOKEN)")
 INPUT_MODE = "P2P_INPUT_MODE"  # the one reserved variable that a job may set
 ENV_NAME = re.compile(r"^[A-Za-z_][A-Za-z0-9_]*$")
@@ -76,7 +76,7 @@ def _plain(text: str) -> str:
 
 
 def _shown(text: str) -> str:
-    """Replaces no-break spaces, which text from web pages has, by spaces. Joiners within an emoji are allowed."""
+    """Replaces no-break spaces, which are common in pasted text, with spaces. Joiners within an emoji are allowed."""
     text = _NO_BREAK.sub(" ", text)
     if not text.replace("\u200d", "").isprintable():
         raise ValueError("must be printable: no line breaks, control characters or marks that turn text round")
@@ -101,7 +101,7 @@ def _not_bool(value: Any) -> Any:
 
 
 def _written(value: Any) -> Any:
-    """Accepts a number, true or false where a text is expected: as the text that it is written as."""
+    """Accepts a number or a boolean where a string is expected, and keeps the way it was written."""
     if value is None:
         raise ValueError('must be a string, and nothing is given; "", "~" and "null" are text in quotes only')
     if isinstance(value, bool):
@@ -135,7 +135,7 @@ def _command(value: Any) -> Any:
 
 
 def _regex(text: str) -> str:
-    """Accepts only patterns that are searched quickly. The thread that applies the journal would hang on (a+)+."""
+    """Accepts only patterns that match quickly. A pattern such as (a+)+ would block the apply thread."""
     if "(?" in text:
         raise ValueError("must not contain (?: groups, comments and flags of that kind are not needed here")
     try:
@@ -149,15 +149,15 @@ def _regex(text: str) -> str:
 
 
 def _unix_seconds(value: Any, info: ValidationInfo) -> Any:
-    """See `config.units.moment`. The validation's context may give the time (``now``, unix seconds), and say that the
-    author is at this machine (``local``)."""
+    """See `config.units.moment`. The validation context may hold the current time (``now``, in unix seconds), and
+    whether this machine's time zone applies (``local``)."""
     if isinstance(value, bool) or not isinstance(value, str | int | float):
         return _not_bool(value)
     context = info.context or {}
     return moment(value, context.get("now"), local=context.get("local", False))
 
 
-# What `_unix_seconds` takes; the bounds are those of the field.
+# The schema of the input of `_unix_seconds`, with the bounds of the field.
 _TIME = WithJsonSchema(
     {
         "anyOf": [
@@ -167,7 +167,7 @@ _TIME = WithJsonSchema(
         ]
     }
 )
-# ``x-or``: what is accepted besides what pydantic describes (`p2p.api.server.openapi` writes it out).
+# ``x-or`` lists accepted types that pydantic does not describe. `p2p.api.server.openapi` expands it.
 _AS_WRITTEN: dict[str, Any] = {"x-or": [{"type": "number"}, {"type": "boolean"}]}
 _WITH_UNIT: dict[str, Any] = {"x-or": [{"type": "string", "pattern": "^ *[+.]?[0-9]"}]}
 _NO_NUL: dict[str, Any] = {"pattern": "^[^\\x00]*$"}
@@ -180,14 +180,13 @@ Number = Annotated[float, BeforeValidator(_not_bool)]
 Seconds = Annotated[float, BeforeValidator(_seconds), Field(json_schema_extra=_WITH_UNIT)]
 Mib = Annotated[int, BeforeValidator(_mib), Field(json_schema_extra=_WITH_UNIT)]
 ShortWord = Annotated[str, Field(min_length=1, max_length=64, pattern=WORD)]
-# A node that describes its API says which kinds it knows where this is (`p2p.api.server.openapi`).
+# `p2p.api.server.openapi` replaces ``x-kind`` with the list of the kinds that the node knows.
 KindName = Annotated[ShortWord, Field(json_schema_extra={"x-kind": True})]
 Scalar = Annotated[Annotated[Text, Field(max_length=10_000)] | bool | int | float, AfterValidator(_fits_64_bits)]
 
 
 def exit_codes(codes: list[int | str]) -> str:
-    """The text in which the queue keeps exit codes: ``[2, "64-78"]`` becomes ``"2,64-78"``, in order. Raises
-    ValueError with a sentence."""
+    """Encodes exit codes for the queue, sorted: ``[2, "64-78"]`` becomes ``"2,64-78"``. Raises ValueError."""
     if not codes:
         return ""
     spans = []
@@ -215,7 +214,7 @@ def _exit_codes(value: list[int | str]) -> list[int | str]:
 
 
 def _path_inside(path: str) -> str:
-    """A path in a job's folder, as it would be written without detours."""
+    """Normalizes a relative path in a job's folder."""
     steps = [step for step in path.split("/") if step not in ("", ".")]
     if path.startswith("/") or ".." in steps or not steps:
         raise ValueError(f"{path[:80]!r} is no path inside the job's folder")
@@ -275,8 +274,8 @@ def _indexes(text: str) -> str:
 
 
 class StrictModel(BaseModel):
-    """Base of every body we accept: strict types, unknown fields refused, infinities refused, immutable. With
-    ``strict=False`` words stand for numbers, and numbers for words."""
+    """The base of all request bodies. It is immutable, has strict types, and rejects unknown fields and infinities.
+    With ``strict=False`` it converts between text and numbers."""
 
     model_config = ConfigDict(extra="forbid", strict=True, frozen=True, allow_inf_nan=False, coerce_numbers_to_str=True)
 
@@ -285,12 +284,12 @@ LabelValue = Annotated[str, Field(max_length=200, json_schema_extra=_AS_WRITTEN)
 
 
 class Requires(StrictModel):
-    """What a job needs of one node; absent means no demand. Equal requirements are one *shape* to placement."""
+    """The resources that a job needs on one node. Placement treats equal requirements as one *shape*."""
 
     gpus: Whole = Field(0, ge=0, le=64, description="whole GPUs; 0 = none")
     gpu_memory_mb: Mib = Field(0, ge=0, le=10_000_000, description="free VRAM on each GPU, MiB, or such as `16G`")
     gpu_model: Annotated[str, Field(min_length=1, max_length=200), AfterValidator(_regex)] | None = Field(
-        None, description="pattern searched in the GPU's model name; A|B = any of"
+        None, description="pattern to search for in the GPU's model name; A|B matches either"
     )
     gpu_share: Number = Field(1.0, gt=0, le=1, description="fraction of one GPU; below 1 only with gpus: 1")
     min_compute_capability: (
@@ -311,7 +310,7 @@ class Requires(StrictModel):
     not_labels: dict[ShortWord, LabelValue] = Field(
         default_factory=dict, max_length=32, description="labels the node must not carry with these values"
     )
-    anti_affinity: ShortWord | None = Field(None, description="at most one job in progress with this word on a node")
+    anti_affinity: ShortWord | None = Field(None, description="a node runs at most one job with this value at a time")
 
     @model_validator(mode="after")
     def _share_is_of_one_gpu(self) -> Requires:
@@ -323,11 +322,11 @@ class Requires(StrictModel):
         return self
 
     def demands(self) -> dict[str, Any]:
-        """These requirements, defaults left out."""
+        """These requirements without the defaults."""
         return self.model_dump(exclude_defaults=True)
 
     def amounts(self) -> tuple[Any, ...]:
-        """What equal requirements have in common, and no others: quicker to have than `demands`."""
+        """A hashable key for these requirements, which is faster to compute than `demands`."""
         return tuple([tuple(value.items()) if type(value) is dict else value for value in self.__dict__.values()])
 
 

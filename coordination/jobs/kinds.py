@@ -1,6 +1,6 @@
 """The kinds of jobs a cluster knows, from ``config/jobs.yaml``: templates, defaults, and how full to keep the queue.
 
-Decides what a `JobSpec` that names a kind becomes. What the populator adds is `coordination.leader.population`.
+A `JobSpec` takes its missing values from its kind. `coordination.leader.population` decides which jobs to add.
 """
 
 from __future__ import annotations

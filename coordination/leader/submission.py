@@ -1,7 +1,7 @@
-"""Turns the body of ``POST /jobs`` into the jobs of a Submit command. Pure but for the random ids; the time is given.
+"""Turns the body of ``POST /jobs`` into the jobs of a Submit command. Pure except for the random ids.
 
-Decides whether a submission is well formed. What only the queue can know (does a dependency exist, is a unique key
-taken) is decided by `state_machine` when the command is applied.
+This module checks that a submission is well formed. `state_machine` makes the checks that need the queue, such as
+whether a dependency exists or a unique key is taken, when it applies the command.
 """
 
 from __future__ import annotations
@@ -29,20 +29,20 @@ from coordination.leader.alike import OWN, Pattern, pattern_of
 from coordination.queue.commands import Needs, NewJob
 from coordination.reads.files import Version
 
-LISTED = 10  # so many dependencies or more are kept once, for all jobs that name the same ones
-LARGE_BYTES = 64 << 20  # inputs of this size are worth it to start where they are
-ID_BYTES = 24  # of an id among others in JSON
+LISTED = 10  # a list of at least this many dependencies is stored once for all jobs that share it
+LARGE_BYTES = 64 << 20  # from this size, a job prefers nodes that already have the input
+ID_BYTES = 24  # the size of one id in a JSON list
 
 
 class Precedent(NamedTuple):
-    """A job that those of a later request may be made from (`alike`), and all else that has gone into it."""
+    """A job that a later request may copy (see `alike`), and the other inputs from which it was built."""
 
     pattern: Pattern
     given: tuple[Kinds, Mapping[str, str], str | None]
 
 
 class Submission:
-    """The jobs of one request. Use: `add` each body, then `finish`."""
+    """The jobs of one request. Call `add` for each body, then `finish`."""
 
     def __init__(
         self,
@@ -54,8 +54,7 @@ class Submission:
         nodes: Iterable[str] = (),
         user: str | None = None,
     ) -> None:
-        """`env`: environment variables of jobs that do not set them. `nodes`: the names of the existing nodes. `user`:
-        who submits the jobs that do not say it."""
+        """`env` and `user` are defaults for jobs that do not set them. `nodes` has the names of the known nodes."""
         self._user = user
         self._nodes = nodes
         self._kinds = kinds
@@ -63,14 +62,14 @@ class Submission:
         self._now_ms = now_ms
         self._batch = batch
         self._jobs: list[NewJob] = []
-        self._named: dict[tuple[str, ...], tuple[str, ...]] = {}  # dependencies, kept once however many jobs name them
+        self._named: dict[tuple[str, ...], tuple[str, ...]] = {}  # one shared copy of each list of dependencies
         self._ids_ahead: list[str] = []
-        self._inputs: dict[int, dict[str, str]] = {}  # place of a job -> its inputs, by path
+        self._inputs: dict[int, dict[str, str]] = {}  # position of a job -> its inputs, by path
         self._pattern: Pattern | None = None  # the job before this one
         self._lanes: dict[tuple[Any, ...], str] = {}  # texts of lanes: most jobs of a batch have one in common
 
     def follow(self, precedent: Precedent | None) -> None:
-        """Takes the last job of an earlier request for the one before the first: a shell's loop submits one by one."""
+        """Lets the first job be copied from the previous request, because a shell loop submits jobs one at a time."""
         if precedent is not None and precedent.given == (self._kinds, self._env, self._user):
             self._pattern = precedent.pattern
 
@@ -82,8 +81,7 @@ class Submission:
         return Precedent(self._pattern, (self._kinds, self._env, self._user))
 
     def _new_id(self) -> str:
-        """Ids are drawn for as many jobs as have come so far: one system call for each took a quarter of the leader's
-        time for a job."""
+        """Generates ids in growing batches. One system call per id would be a quarter of the leader's time per job."""
         if not self._ids_ahead:
             self._ids_ahead = new_ids(self._now_ms, min(max(len(self._jobs), 1), 512))
         return self._ids_ahead.pop()
@@ -94,7 +92,7 @@ class Submission:
 
     @property
     def named_files(self) -> dict[str, str]:
-        """The names of files among the inputs, as they were written, each with a field that has it."""
+        """The file names among the inputs, as they were written. Each maps to a field that uses it."""
         found: dict[str, str] = {}
         for n, inputs in self._inputs.items():
             for path, name in inputs.items():
@@ -199,8 +197,8 @@ class Submission:
         self, *, lists: bool = False, files: Mapping[str, Version] = MappingProxyType({})
     ) -> tuple[tuple[NewJob, ...], tuple[Needs, ...]]:
         """The jobs in the order given, with the ids of their dependencies. With `lists`, `LISTED` or more dependencies
-        stand apart, once for all the jobs that name the same ones. `files`: the versions of `named_files`; what is not
-        among them is left out, which is enough for a check.
+        are returned separately, once for all jobs that share them. `files` has the versions of `named_files`. Inputs
+        that are missing there are omitted, which is enough for validation.
 
         Within a batch ``"#3"`` names the batch's job number 3, which must come before the one that names it: any
         acyclic graph can be written so, and no cyclic one can. Raises InvalidInput otherwise."""
@@ -227,8 +225,7 @@ class Submission:
         return tuple(jobs), tuple(needs)
 
     def _ids(self, n: int, named: tuple[str, ...]) -> tuple[str, ...]:
-        """The ids of job n's dependencies. Of jobs that name the same ones only the first has to be checked: the others
-        come later."""
+        """The ids of job n's dependencies. If several jobs share a list, checking the earliest job is enough."""
         if not any(dep.startswith("#") for dep in named):
             return named
         return tuple(self._by_id(n, at, dep) if dep.startswith("#") else dep for at, dep in enumerate(named))
@@ -260,7 +257,7 @@ def _check_links(spec: JobSpec, outputs: Collection[str]) -> None:
 
 
 def _with_inputs(job: NewJob, inputs: Mapping[str, str], files: Mapping[str, Version]) -> NewJob:
-    """The job with its inputs in the versions that there are now: an attempt next week finds the same files."""
+    """Pins the job's inputs to their current versions, so that every attempt finds the same files."""
     carried: dict[str, Any] = {}
     for path, name in inputs.items():
         if "://" in name:
