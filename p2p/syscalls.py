@@ -19,8 +19,6 @@ import time
 from collections.abc import Sequence
 from typing import Self
 
-# For opening a path where a job may have put a link, or a pipe that would block.
-READ_NO_FOLLOW = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 FIRST_POLL_SECONDS, LONGEST_POLL_SECONDS = 0.001, 0.1  # between two reads of /proc, for a process without a pidfd
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434  # the same on x86, Arm, POWER, RISC-V and s390
 _RWF_NOWAIT = 8  # <linux/fs.h>

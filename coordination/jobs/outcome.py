@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import signal
 from typing import Any
 
 from coordination import job_warnings
@@ -14,6 +13,9 @@ FINISHED = ("completed", "failed", "cancelled")
 MOST_SHOWN = 500  # characters of the line that explains a failure
 # The start of an error that continues with the end of the job's stderr (`p2p.runner.attempts.failure_sentence`).
 _HOW_IT_ENDED = re.compile(r"(?:rank \d+ on \S+: )?(?:exit code \d+|killed by [^\n]{1,200}?): ")
+# Linux's signals from 1 on. A client on another system has other numbers in its `signal` module.
+_SIGNALS = """HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT CHLD CONT STOP TSTP TTIN TTOU
+URG XCPU XFSZ VTALRM PROF WINCH IO PWR SYS""".split()  # noqa: SIM905
 
 JsonObject = dict[str, Any]
 
@@ -100,10 +102,7 @@ def code_name(code: int | None) -> str | None:
         return None
     if code >= 0:
         return f"exit code {code}"
-    try:
-        return f"signal {-code} ({signal.Signals(-code).name})"
-    except ValueError:
-        return f"signal {-code}"
+    return f"signal {-code} (SIG{_SIGNALS[-code - 1]})" if -code <= len(_SIGNALS) else f"signal {-code}"
 
 
 def counts(record: JsonObject) -> str:

@@ -20,8 +20,9 @@ import apsw
 from coordination.queue.state_machine import QueueState
 from p2p.backup.save import PARALLEL_TREES, STATE, named_trees
 from p2p.files.content import digests_of
-from p2p.files.durable import delete, sync_file_system
+from p2p.files.durable import delete
 from p2p.filestore.archive import Archive, BadObject, Manifest, in_parallel
+from p2p.filestore.flush import sync_file_system
 from p2p.filestore.store import Incoming, Store
 from p2p.ids import ClusterId, Index, NodeId, Term
 from p2p.raft.effects import Config

@@ -80,7 +80,9 @@ ORDERS: dict[str, Place] = {
     "release-stuck": Place(module=_QUEUE, panel=QUEUE, help="Puts stuck jobs back into the queue."),
     "purge-failed": Place(module=_QUEUE, panel=QUEUE, help="Forgets jobs that failed long ago."),
     "clear": Place(module=_QUEUE, panel=QUEUE, help="Cancels every job that has not started; asks first."),
-    "node": Place(module=_NODE, panel=NODES, help="Starts, shows and stops the node of this machine.", whole=True),
+    "node": Place(
+        module=_NODE, panel=NODES, help="Starts, shows and stops the node of this machine.", whole=True, needs="Linux"
+    ),
     "top": Place(module=_LIVE, panel=NODES, help="Watches nodes, GPUs and jobs live, like htop."),
     "status": Place(module=_STATUS, panel=NODES, help="Shows the nodes: role, state, lag."),
     "nodes": Place(module=_NODES, panel=NODES, help="Lists the nodes: what each has, and whether it takes work."),
@@ -102,10 +104,15 @@ ORDERS: dict[str, Place] = {
         panel=CLUSTER,
         help="Installs, starts, upgrades and stops nodes on many hosts, by ssh.",
         whole=True,
+        needs="Linux or macOS",
     ),
-    "recover": Place(module=_STATUS, panel=CLUSTER, help="Goes on alone after the majority was lost for good."),
+    "recover": Place(
+        module=_STATUS, panel=CLUSTER, help="Goes on alone after the majority was lost for good.", needs="Linux"
+    ),
     "backup": Place(module=_BACKUP, panel=CLUSTER, help="Back up the running cluster to a folder or an object store."),
-    "restore": Place(module=_BACKUP, panel=CLUSTER, help="Create the data directory of a new cluster from a backup."),
+    "restore": Place(
+        module=_BACKUP, panel=CLUSTER, help="Create the data directory of a new cluster from a backup.", needs="Linux"
+    ),
     "completion": Place(module=_SELF, panel=SELF, help="Prints your shell's completion script."),
 }
 

@@ -6,10 +6,11 @@ nobody can catch it: it is printed as "ignored", and the program goes on.
 
 from __future__ import annotations
 
-import signal
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+
+from p2p.portable import interrupt_after
 
 AGAIN_SECONDS = 0.01
 
@@ -21,8 +22,7 @@ def repeated() -> Iterator[None]:
 
     def hook(ignored: sys.UnraisableHookArgs) -> None:
         if issubclass(ignored.exc_type, KeyboardInterrupt):
-            signal.signal(signal.SIGALRM, signal.default_int_handler)
-            signal.setitimer(signal.ITIMER_REAL, AGAIN_SECONDS)
+            interrupt_after(AGAIN_SECONDS)
         else:
             others(ignored)
 

@@ -3,7 +3,7 @@ place in it where a job is to start, is not right."""
 
 from __future__ import annotations
 
-import os
+import posixpath
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -30,7 +30,7 @@ def send_folders(client: Client, jobs: Sequence[FileJob], path: Path, *, yes: bo
             found[folder] = found.get(folder) or WorkingFolder(folder)
         except Usage as error:
             raise refused(number, "working_dir", error) from None
-        place = os.path.normpath(job.body.get("cwd") or ".")
+        place = posixpath.normpath(job.body.get("cwd") or ".")
         if place != "." and not found[folder].has(place):
             raise refused(number, "cwd", Usage(f"of {place} in working_dir nothing travels"))
     for number, _, folder in travelling:

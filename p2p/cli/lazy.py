@@ -12,25 +12,31 @@ import importlib
 import sys
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Literal
 
 import typer
 import typer.core
 import typer.main
 
+from p2p import portable
 from p2p.cli.param_types import make_light
-from p2p.errors import Usage
+from p2p.errors import CliError, Usage
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Place:
     """Where an order is defined: in the ``app`` of `module`, under its own name. With `whole` that app is a group of
-    orders of its own (``p2pctl fleet up``)."""
+    orders of its own (``p2pctl fleet up``). `needs` names the operating systems that a command is limited to."""
 
     module: str
     panel: str
     help: str
     whole: bool = False
+    needs: Literal["", "Linux", "Linux or macOS"] = ""
+
+    @property
+    def is_available(self) -> bool:
+        return portable.LINUX or not self.needs or (self.needs != "Linux" and not portable.WINDOWS)
 
     def load(self, name: str) -> Any:
         """The command or group itself."""
@@ -64,7 +70,7 @@ class LazyGroup(typer.core.TyperGroup):
         place = self.places.get(cmd_name)
         if place is None:
             return None
-        if self._listing:
+        if self._listing or not place.is_available:
             return typer.core.TyperCommand(name=cmd_name, help=place.help, rich_help_panel=place.panel)
         return place.load(cmd_name)
 
@@ -92,6 +98,8 @@ class LazyGroup(typer.core.TyperGroup):
             near = difflib.get_close_matches(args[0], self.places, 1)
             guess = f"; did you mean {near[0]!r}?" if near else ""
             raise Usage(f"there is no order {args[0][:40]!r}{guess}", "see what there is: p2pctl --help")
+        if not ctx.resilient_parsing and args and (place := self.places.get(args[0])) and not place.is_available:
+            raise CliError(f"{args[0]} needs {place.needs}; run it on one of the cluster's machines")
         return super().resolve_command(ctx, args)
 
 

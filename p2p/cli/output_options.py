@@ -11,6 +11,7 @@ from pathlib import Path
 
 from coordination.jobs.output_paths import normalize
 from p2p.errors import Usage
+from p2p.portable import with_slashes
 
 
 class InvalidOutput(Usage):
@@ -27,7 +28,8 @@ def relative_to(start: Path | None, paths: Sequence[str]) -> list[str]:
     outputs = []
     for position, path in enumerate(paths):
         try:
-            outputs.append(normalize(_relative(start, path) if start is not None and path.startswith("/") else path))
+            local = _relative(start, path) if start is not None and Path(path).anchor else path
+            outputs.append(normalize(with_slashes(local)))
         except ValueError as error:
             raise InvalidOutput(position, str(error)) from None
     return outputs
@@ -36,7 +38,7 @@ def relative_to(start: Path | None, paths: Sequence[str]) -> list[str]:
 def absolute_path_warning(paths: Sequence[str], outputs: Sequence[str], command: Sequence[str]) -> str | None:
     """A warning if a job that runs in an uploaded copy passes the absolute path of an output to its program."""
     for path, output in zip(paths, outputs, strict=True):
-        if path.startswith("/") and any(path.rstrip("/") in word for word in command):
+        if Path(path).anchor and any(path.rstrip("/") in word for word in command):
             return (
                 f"the job runs in a copy of the working directory, so files written to {path} are not kept; "
                 f"use the relative path {output} in the command"

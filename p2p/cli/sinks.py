@@ -19,6 +19,7 @@ from typing import TextIO
 
 from p2p.cli.follow import Closed, Sink, Source
 from p2p.cli.output import terminal
+from p2p.portable import is_broken_pipe
 
 # Colours are kept; every other escape sequence (ECMA-48 §5.4, §5.6: CSI, and strings such as OSC up to their end) goes.
 _COLOUR = r"\x1b\[[0-9;:]*m"
@@ -139,12 +140,14 @@ def _writer(stream: TextIO, *, ignore_closed: bool) -> Sink:
         while data:
             try:
                 data = data[os.write(descriptor, data) :]
-            except BrokenPipeError:
+            except BlockingIOError:
+                _wait_until_writable(descriptor)
+            except OSError as error:
+                if not is_broken_pipe(error):
+                    raise
                 if not ignore_closed:
                     raise Closed from None
                 terminal.silence(stream)
-            except BlockingIOError:
-                _wait_until_writable(descriptor)
 
     return write
 

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import IO, Any
 
 from config.documents import Unreadable, decode
+from p2p import portable
 from p2p.cli import units
 from p2p.cli.output import terminal
 from p2p.errors import Failed, Usage
@@ -156,11 +157,13 @@ def _no_line_in_quotes(command: Sequence[str]) -> None:
 def folder_of(cwd: str | None, *, no_cwd: bool, has_command: bool) -> str | None:
     """Where a job's process starts: the current folder, as with HyperQueue and Slurm, because ``python train.py`` is
     not found elsewhere. None means the job's own folder on its node: with --no-cwd, and for a job whose command comes
-    from its kind."""
+    from its kind. No node has the folders of a client on macOS or Windows, so there `cwd` is a path on the node."""
     if no_cwd and cwd is not None:
         raise Usage("--no-cwd: goes with no --cwd")
     if no_cwd or (cwd is None and not has_command):
         return None
+    if not portable.LINUX:
+        return cwd
     try:
         if cwd is not None and (cwd == "~" or cwd.startswith("~/")):
             return cwd  # quoted in the shell: it means the home of the node's user
@@ -170,18 +173,19 @@ def folder_of(cwd: str | None, *, no_cwd: bool, has_command: bool) -> str | None
 
 
 def note_on_inputs(body: Mapping[str, Any]) -> str | None:
-    """A warning for a job that has inputs and no working directory, if it may miss files where it starts."""
-    inputs = body.get("inputs")
-    if not inputs:
+    """A warning for a job without a working directory, if it may miss files where it starts."""
+    inputs = body.get("inputs") or {}
+    if not inputs and (portable.LINUX or "cwd" in body):
         return None
     if "cwd" in body:
         return f"the job starts in {body['cwd']}; its inputs are not there, but in $P2P_INPUT_DIR"
     provided = {path.partition("/")[0] for path in inputs}
     for word in body.get("command", ()):
-        path = os.path.normpath(word)
+        path = portable.with_slashes(os.path.normpath(word))
         if not path.startswith("/") and path.partition("/")[0] not in provided and os.path.isfile(path):  # noqa: PTH113 - accepts any text
+            folder = "a folder with only its inputs" if inputs else "an empty folder"
             return (
-                f"the job starts in a folder with only its inputs, so {word} will not be there; "
+                f"the job starts in {folder}, so {word} will not be there; "
                 "add --working-dir . to upload the current directory"
             )
     return None

@@ -123,6 +123,8 @@ def fetch_all(
                 result = found.pop(number)
                 if not isinstance(result, Landed | CliError):
                     raise result
+                for warning in result.warnings if isinstance(result, Landed) else ():
+                    _report(f"warning: {one.into}: {warning}")
                 came(one, result)
                 if len(wanted) > 1:
                     bar.say(f"{number + 1:,} of {len(wanted):,}")

@@ -17,6 +17,7 @@ from p2p.cli.output import terminal
 from p2p.errors import Usage
 from p2p.files.tree import BadTree
 from p2p.files.working_dir import WorkingDir
+from p2p.portable import with_slashes
 
 
 def find(given: str, base: Path | None = None) -> Path:
@@ -42,14 +43,14 @@ def place_in(folder: Path, cwd: str | None, *, no_cwd: bool, has_command: bool) 
         raise Usage("--no-cwd: goes with no --cwd")
     if no_cwd or (cwd is None and not has_command):
         return None
-    if cwd is not None and not cwd.startswith(("/", "~")):
-        place = os.path.normpath(cwd)
+    if cwd is not None and not (Path(cwd).anchor or cwd.startswith("~")):
+        place = with_slashes(os.path.normpath(cwd))
         if place.partition("/")[0] != "..":
             return place if place != "." else None
         raise Usage(f"--cwd: {cwd} leads out of the folder that is sent")
     try:
         start = Path(cwd).expanduser() if cwd is not None else Path.cwd()
-        place = str(start.resolve().relative_to(folder.resolve()))
+        place = start.resolve().relative_to(folder.resolve()).as_posix()
     except (ValueError, RuntimeError):
         if cwd is None:
             return None

@@ -77,6 +77,8 @@ def _fetch_job(
             log.warning("%s: the files in %s are not a final result (%s)", left.job, folder, left.origin(time.time()))
         if landed.differing:
             log.warning("%s: local files differ and were left alone (see overwrite=): %s", left.job, differing(landed))
+        for warning in landed.warnings:
+            log.warning("%s: %s", left.job, warning)
         if landed.conflicts:
             log.warning("%s: %s", left.job, conflicts(landed))
         if (final := final_result(record, left, selection)) and not landed.differing and not landed.conflicts:

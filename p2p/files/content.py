@@ -7,10 +7,11 @@ can be checked as it arrives, from whichever node, and equal files are kept once
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
 
 from blake3 import blake3
+
+from p2p.portable import pread
 
 CHUNK_BYTES = 4 << 20
 DIGEST_BYTES = 32
@@ -46,8 +47,8 @@ def digests_of(chunks: bytes) -> Iterator[bytes]:
 
 def read_fully(handle: int, length: int, offset: int) -> bytes:
     """Up to `length` bytes of an open file; fewer only where it ends."""
-    data = os.pread(handle, length, offset)
-    while len(data) < length and (more := os.pread(handle, length - len(data), offset + len(data))):
+    data = pread(handle, length, offset)
+    while len(data) < length and (more := pread(handle, length - len(data), offset + len(data))):
         data += more
     return data
 

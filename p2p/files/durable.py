@@ -1,22 +1,21 @@
-"""What must be on the disk before something else is: files and their names. Blocks."""
+"""Writes large files without filling the page cache, and deletes folders with read-only content. Blocks."""
 
 from __future__ import annotations
 
 import ctypes
 import os
 import shutil
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from contextlib import suppress
 from functools import cache
 from itertools import chain
 from pathlib import Path
 
-from p2p import syscalls
+from p2p import portable
 
 WINDOW_BYTES = 8 << 20  # of a file that is being written may wait for the disk
 LEAST_BYTES = 1 << 20  # smaller writes are left to the kernel
 _WAIT_BEFORE, _WRITE, _WAIT_AFTER = 1, 2, 4  # flags of sync_file_range(2)
-FEW = 16  # so many files are synced one by one; more are synced with their whole file system, which costs one wait
 
 
 def write_behind(handle: int, offset: int, length: int) -> None:
@@ -35,48 +34,11 @@ def write_behind(handle: int, offset: int, length: int) -> None:
 
 @cache
 def _sync_file_range() -> Callable[[int, int, int, int], int] | None:
-    """sync_file_range(2), which Python has not. None where the C library has not either."""
-    try:
-        found = ctypes.CDLL(None).sync_file_range
-    except AttributeError:
-        return None
-    found.argtypes = (ctypes.c_int, ctypes.c_int64, ctypes.c_int64, ctypes.c_uint)
-    return found  # type: ignore[no-any-return]
-
-
-def sync_files(paths: Collection[Path], near: Path) -> None:
-    """Puts the content of these files on the disk; `near`: a folder of the same file system."""
-    if len(paths) > FEW:
-        sync_file_system(near)
-        return
-    for path in paths:
-        with path.open("rb") as file:
-            os.fsync(file.fileno())
-
-
-def sync_names(folders: Collection[Path], near: Path) -> None:
-    """Puts the names in these folders on the disk."""
-    if len(folders) > FEW:
-        sync_file_system(near)
-        return
-    for folder in folders:
-        handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            os.fsync(handle)
-        finally:
-            os.close(handle)
-
-
-def sync_file_system(folder: Path) -> None:
-    """Flushes everything on the file system that holds this folder."""
-    handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        syscalls.sync_file_system(handle)
-    except OSError as error:
-        error.filename = str(folder)
-        raise
-    finally:
-        os.close(handle)
+    """sync_file_range(2), which Python does not wrap. None if the C library lacks it."""
+    found = getattr(ctypes.CDLL(None), "sync_file_range", None) if portable.LINUX else None
+    if found is not None:
+        found.argtypes = (ctypes.c_int, ctypes.c_int64, ctypes.c_int64, ctypes.c_uint)
+    return found
 
 
 def open_up(folder: Path) -> None:

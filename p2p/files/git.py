@@ -42,7 +42,8 @@ def rules(folder: Path, paths: Sequence[str], top: Path) -> list[str | None]:
     if len(fields) != 4 * len(paths):
         raise GitFails("git check-ignore did not respond for every path")
     checkout, top = checkout_of(folder) or folder, top.resolve()
-    names = {file: file if file.startswith("/") else os.path.relpath(checkout / file, top) for file in {*fields[::4]}}
+    names = {file: file for file in fields[::4]}
+    names |= {file: Path(os.path.relpath(checkout / file, top)).as_posix() for file in names if not Path(file).anchor}
     return [
         f"{names[file]}:{line}:{pattern}" if file and not pattern.startswith("!") else None
         for file, line, pattern in zip(fields[::4], fields[1::4], fields[2::4], strict=True)

@@ -20,6 +20,7 @@ from p2p.files.content import digest_of, hash_file, object_id, read_fully
 from p2p.files.durable import write_behind
 from p2p.files.parts import Parts
 from p2p.files.tree import Tree
+from p2p.portable import BINARY, pwrite
 
 
 class BadPart(ValueError):
@@ -126,11 +127,11 @@ class Incoming:
             return  # somebody else has brought it
         self.written_at = self.touched_at
         try:
-            handle = os.open(self.folder / part.object, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            handle = os.open(self.folder / part.object, os.O_WRONLY | os.O_CREAT | BINARY, 0o600)
             try:
                 written = 0
                 while written < len(data):
-                    written += os.pwrite(handle, memoryview(data)[written:], part.offset + written)
+                    written += pwrite(handle, memoryview(data)[written:], part.offset + written)
                 write_behind(handle, part.offset, part.length)
             finally:
                 os.close(handle)

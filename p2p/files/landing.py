@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from coordination.http.link import Address
+from p2p.files import local_names
 from p2p.files.content import CHUNK_BYTES
 from p2p.files.download import fetch_tree
 from p2p.files.fetch_log import FetchLog, Written
@@ -60,6 +61,7 @@ class Landed(NamedTuple):
     files_by_rank: Mapping[int, int] = {}
     conflicts: tuple[Conflict, ...] = ()
     selected: bool = True  # false if the selection has excluded every file
+    warnings: tuple[str, ...] = ()  # about paths that this operating system cannot store
 
 
 def _no_progress(size: int) -> Callable[[int], None]:
@@ -88,9 +90,10 @@ class _Landing:
     def __init__(self, way: Address, wanted: Wanted, trees: Mapping[int, Tree], begin: Begin) -> None:
         self._way, self._wanted, self._trees, self._begin = way, wanted, trees, begin
         members = {rank: [*filter(self._is_selected, tree.entries)] for rank, tree in trees.items()}
-        self._layout: Layout = lay_out(members, rank_folders=wanted.rank_folders)
-        self._selected = bool(self._layout.placed) or wanted.selection.is_everything
         self._log = FetchLog(wanted.into, wanted.owner)
+        local, self._warnings = local_names.adapt(members, self._log.written)
+        self._layout: Layout = lay_out(local, rank_folders=wanted.rank_folders)
+        self._selected = any(members.values()) or wanted.selection.is_everything
         self._at = time.time() if wanted.made_at is None else wanted.made_at
 
     def _is_selected(self, entry: Entry) -> bool:
@@ -244,6 +247,7 @@ class _Landing:
             files_by_rank=Counter(placed.rank for placed in files),
             conflicts=tuple(self._layout.conflicts),
             selected=self._selected,
+            warnings=tuple(self._warnings),
         )
 
 

@@ -21,7 +21,7 @@ from coordination.job_warnings import MOST_NAMED, first_of
 from coordination.wording import size_of
 from p2p.files.choose import MADE_ANEW, MARKS, OF_ENVIRONMENT, OWN, Chosen
 from p2p.files.omitted import ENVIRONMENT, LFS, Collector, Ignored, Omitted, as_line
-from p2p.syscalls import READ_NO_FOLLOW
+from p2p.portable import READ_NO_FOLLOW
 
 LARGE_BYTES = 10_000_000
 MAX_FIELD_BYTES = 1_500  # every job of an array stores the field

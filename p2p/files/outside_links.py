@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
+from p2p import portable
 from p2p.files.scan import leads_out
 from p2p.files.tree import BadTree
 
@@ -21,7 +22,7 @@ def find(top: Path, links: Iterable[str]) -> dict[str, str]:
     """The absolute targets of those `links` that lead out of `top`, by path. A link that a job cannot carry is not
     returned, so the scan of the directory reports it. Raises BadTree if there are too many."""
     found = {}
-    for path in sorted(links):
+    for path in () if portable.WINDOWS else sorted(links):  # a Windows path means nothing on a node
         with suppress(OSError):  # it has just been replaced
             if leads_out(top, os.fsencode(path)):
                 target = _absolute_target(top / path)

@@ -12,7 +12,7 @@ from pathlib import Path
 from p2p.files.content import CHUNK_BYTES, digest_of, hash_file, read_fully
 from p2p.files.remembered import RememberedFolder
 from p2p.files.tree import MAX_PATH, BadTree, Entry, Tree, check_entry, shown, tree_of
-from p2p.syscalls import READ_NO_FOLLOW
+from p2p.portable import READ_NO_FOLLOW, permissions, pread, with_slashes
 
 TRIES = 3  # of a file that is written while it is read
 THREADS = min(4, os.cpu_count() or 1)
@@ -121,7 +121,7 @@ def scan(
         if stat.S_ISREG(mode):
             known = remembered.chunks_of(name, status) if remembered is not None else None
             if known is not None:
-                add(Entry(name, stat.S_IFREG | (mode & 0o777), status.st_size, known))
+                add(Entry(name, stat.S_IFREG | permissions(mode), status.st_size, known))
             elif status.st_size > CHUNK_BYTES:
                 large.append((path, name, status))
             else:
@@ -181,7 +181,7 @@ def _read(path: bytes, name: bytes, before: os.stat_result) -> tuple[Entry | Bad
             size, chunks = _hash(handle, before.st_size)
             after = os.fstat(handle)
             if size == before.st_size == after.st_size and before.st_mtime_ns == after.st_mtime_ns:
-                return Entry(name, stat.S_IFREG | (after.st_mode & 0o777), size, chunks), after
+                return Entry(name, stat.S_IFREG | permissions(after.st_mode), size, chunks), after
             before = after
         return BadTree(f"{shown(name)} is being written; try again when it is done"), before
     except _GONE:
@@ -196,7 +196,7 @@ def _read(path: bytes, name: bytes, before: os.stat_result) -> tuple[Entry | Bad
 def _hash(handle: int, size: int) -> tuple[int, bytes]:
     if size >= CHUNK_BYTES:
         return hash_file(handle)
-    data = os.pread(handle, size + 1, 0)  # a byte more: has it grown?
+    data = pread(handle, size + 1, 0)  # a byte more: has it grown?
     if len(data) < size:
         data = read_fully(handle, size + 1, 0)
     return len(data), digest_of(data) if data else b""
@@ -210,7 +210,7 @@ def _empty_folder(path: bytes, name: bytes, mode: int) -> Entry | BadTree | None
         return None
     except OSError as error:
         return _unreadable(name, error)
-    return Entry(name, stat.S_IFDIR | (mode & 0o777), 0, b"")
+    return Entry(name, stat.S_IFDIR | permissions(mode), 0, b"")
 
 
 def leads_out(folder: Path, name: bytes) -> bool:
@@ -221,7 +221,7 @@ def leads_out(folder: Path, name: bytes) -> bool:
 def _link(top: bytes, path: bytes, name: bytes) -> Entry | BadTree | None:
     """A link. One that names a place in the folder from outside, as ``ln -s $PWD/data`` makes it, is made relative."""
     try:
-        target = os.readlink(path)  # noqa: PTH115 - bytes
+        target = os.fsencode(with_slashes(os.fsdecode(os.readlink(path))))  # noqa: PTH115 - bytes
     except OSError:
         return None  # it has just been replaced
     entry = Entry(name, stat.S_IFLNK | 0o777, 0, target)

@@ -7,12 +7,11 @@ are in local files already are copied from there.
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 import shutil
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import cached_property
 from pathlib import Path
 
@@ -22,6 +21,7 @@ from p2p.files.download import Download
 from p2p.files.durable import delete
 from p2p.files.incoming import BadPart, Incoming
 from p2p.files.tree import Entry, Tree
+from p2p.portable import lock_folder
 
 Begin = Callable[[int], Callable[[int], None]]
 Chunks = Mapping[bytes, tuple[Path, int]]  # digest -> a local file that has this chunk, and the offset in it
@@ -30,15 +30,12 @@ Chunks = Mapping[bytes, tuple[Path, int]]  # digest -> a local file that has thi
 @contextmanager
 def locked(folder: Path) -> Iterator[None]:
     """Raises BlockingIOError if another process is fetching to the same place."""
-    handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
+    with ExitStack() as stack:
         try:
-            fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            stack.enter_context(lock_folder(folder))
         except BlockingIOError:
             raise BlockingIOError(errno.EWOULDBLOCK, "another fetch is writing to this folder", str(folder)) from None
         yield
-    finally:
-        os.close(handle)
 
 
 class Staging:

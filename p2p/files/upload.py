@@ -14,6 +14,7 @@ from p2p.files.content import digest_of, read_fully
 from p2p.files.parts import Parts, batches, ranges
 from p2p.files.scan import Scanned
 from p2p.files.tree import BadTree
+from p2p.portable import BINARY
 
 BATCH_BYTES = 64 << 20
 BATCH_SPANS = 300
@@ -101,7 +102,7 @@ def _read(files: Mapping[str, Path], parts: Parts, batch: list[int], done: Calla
                 if handle >= 0:
                     os.close(handle)
                 handle, path = -1, files[part.object]
-                handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+                handle = os.open(path, os.O_RDONLY | BINARY)
             data = read_fully(handle, part.length, part.offset)
             if digest_of(data) != part.digest:
                 raise Changed(f"{path} has changed while it was sent; try again")

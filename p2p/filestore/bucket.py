@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from config.urls import without_passwords
-from p2p.files.durable import sync_file_system
+from p2p import portable
 from p2p.filestore.remote_fetch import install_command, shown
 
 
@@ -111,7 +111,7 @@ class _Folder:
 
         with self._errors():
             walk = os.walk(self._path / folder, onerror=fail)
-            return [str(Path(place, name).relative_to(self._path)) for place, _, names in walk for name in names]
+            return [Path(place, name).relative_to(self._path).as_posix() for place, _, names in walk for name in names]
 
     def is_empty(self) -> bool:
         with self._errors():
@@ -123,6 +123,10 @@ class _Folder:
                 (self._path / key).unlink(missing_ok=True)
 
     def flush(self) -> None:
+        if portable.WINDOWS:
+            return  # it cannot flush a folder, and `put` has flushed each file
+        from p2p.filestore.flush import sync_file_system
+
         with self._errors():
             sync_file_system(self._path)
 

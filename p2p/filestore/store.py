@@ -29,9 +29,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 from p2p.files.content import CHUNK_BYTES, chunk_length, digest_of, digests_of, object_id, read_chunks, read_fully
-from p2p.files.durable import delete, sync_files, sync_names, write_behind
+from p2p.files.durable import delete, write_behind
 from p2p.files.incoming import BadPart, Incoming, Missing
 from p2p.files.tree import ROOT, BadTree, Entry, Tree, decode
+from p2p.filestore.flush import sync_files, sync_names
 from p2p.filestore.shared_folder import SharedFolders
 
 __all__ = ["BadPart", "Held", "Incoming", "Missing", "Store"]

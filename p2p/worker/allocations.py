@@ -24,10 +24,10 @@ from config.settings import WorkerSettings
 from coordination.jobs.validation import MAX_DEPTH, nested_deeper
 from coordination.reads import trace
 from coordination.scheduling.fit import Offer, Shape, take, with_defaults
+from p2p.portable import READ_NO_FOLLOW
 from p2p.raft.storage.room import is_full, take_room
 from p2p.runner.client import StartSpec
 from p2p.runner.environment import Environment
-from p2p.syscalls import READ_NO_FOLLOW
 from p2p.worker import experiment_trackers, job_environment, overlays
 from p2p.worker.gpu.accounting import CpuWork, GpuGrant, ownership
 from p2p.worker.gpu.devices import Gpu, Reading, free_mb, unattributed_mb

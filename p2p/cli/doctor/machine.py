@@ -8,9 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
-import fcntl
 import os
-import resource
 import shutil
 import subprocess
 import sys
@@ -22,7 +20,12 @@ import psutil
 
 from config.access import SettingsError, read_token
 from config.settings import Settings, load
+from p2p import portable
 from p2p.cli.output.plain import plain, plain_lines
+
+if portable.LINUX:  # other systems have no node to examine
+    import fcntl
+    import resource
 
 LOG_BYTES, LOG_LINES = 64 << 10, 40
 DRIVER_SECONDS = 3.0
@@ -122,10 +125,10 @@ def inspect_machine(
         "python": (sys.version_info[0], sys.version_info[1]),
         "settings_trouble": trouble,
         "token": token,
-        "open_files": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
-        "clock_synchronised": clock_synchronised(),
+        "open_files": resource.getrlimit(resource.RLIMIT_NOFILE)[0] if portable.LINUX else -1,
+        "clock_synchronised": clock_synchronised() if portable.LINUX else None,
     }
-    if not local:
+    if not (local and portable.LINUX):
         return MachineFacts(local=False, **common)  # type: ignore[arg-type]  # a mapping of several types
     data = _data_dirs(folder, settings)
     log = _newest_log(folder / (settings.log_dir if settings is not None else "logs"))

@@ -24,6 +24,7 @@ from typing import Any, TextIO
 from coordination.wording import plain as plain
 from p2p.cli.output.widths import beginning, told_apart
 from p2p.cli.output.widths import width as _width
+from p2p.portable import is_broken_pipe
 
 _BOLD, _DIM, _RED, _GREEN, _YELLOW, _CYAN = "1", "2", "31", "32", "33", "36"
 STYLES = {
@@ -102,7 +103,9 @@ def write(text: str, to: TextIO, *, end: str = "\n") -> bool:
     encoding = to.encoding or "utf-8"
     try:
         print(text.encode(encoding, "backslashreplace").decode(encoding), file=to, end=end, flush=True)
-    except BrokenPipeError:
+    except OSError as error:
+        if not is_broken_pipe(error):
+            raise
         silence(to)
         return False
     return True

@@ -58,7 +58,7 @@ def body_of(
     text = prologue.text_of(
         found.text,
         request.variables | {"SLURM_SUBMIT_HOST": socket.gethostname()},
-        _files(job, travels=travels is not None),
+        _files(job, travels=travels is not None or not (here or job.text("chdir"))),
         submitted_from=here if travels is None else None,
         submitted=source.path,
         warning=_warning(job),

@@ -10,13 +10,18 @@ cluster is, and a screen without changes is not drawn again.
 
 from __future__ import annotations
 
+import os
 import sys
 from dataclasses import asdict
 from typing import Any
 
+from rich.console import Console
+
+from p2p import portable
 from p2p.cli.output import terminal
+from p2p.cli.top import draw
 from p2p.cli.top.fetch import Fetcher
-from p2p.cli.top.screen import Screen, console_of, once
+from p2p.cli.top.view import View
 
 
 def run(url: str, token: str | None, *, interval: float, single: bool) -> int:
@@ -26,6 +31,11 @@ def run(url: str, token: str | None, *, interval: float, single: bool) -> int:
     console = console_of(sys.stdout)
     if single or not (terminal.is_terminal(sys.stdout) and terminal.is_terminal(sys.stdin)):
         return once(fetcher, console)
+    if portable.WINDOWS:
+        terminal.err("p2pctl: top cannot refresh on Windows; the web dashboard shows the cluster live")
+        return once(fetcher, console)
+    from p2p.cli.top.screen import Screen
+
     screen = Screen(fetcher, console)
     fetcher.changed = screen.changed
     return screen.run()
@@ -37,3 +47,21 @@ def snapshot(url: str, token: str | None) -> dict[str, Any]:
         found = Fetcher(url, token, interval=1.0).once().picture
     assert found is not None, "`once` raises without one"
     return {name: value for name, value in asdict(found).items() if name != "made"}  # monotonic time of this process
+
+
+def once(fetcher: Fetcher, console: Console) -> int:
+    """Prints one picture. Raises CliError."""
+    with terminal.busy(f"asking {fetcher.state.address}"):
+        state = fetcher.once()
+    style = draw.ASCII if console.options.ascii_only else draw.Style()
+    for line in draw.page(View(), state, console.width, style):
+        console.print(line, no_wrap=True, crop=True, end="\n")
+    return 0
+
+
+def console_of(stdout: Any) -> Console:
+    """A rich console; in a pipe without colours, and as wide as COLUMNS or 120."""
+    made: Console = terminal.console(stdout)
+    if not terminal.is_terminal(stdout):
+        made.width = int(os.environ.get("COLUMNS") or 120)
+    return made

@@ -21,7 +21,6 @@ from typing import Any
 from rich.console import Console, Group
 from rich.text import Text
 
-from p2p.cli.output import terminal
 from p2p.cli.top import draw
 from p2p.cli.top.fetch import Fetcher
 from p2p.cli.top.view import Order, View
@@ -213,21 +212,3 @@ class Screen:
         if (shown, width, height) != self._seen:
             self._seen = (shown, width, height)
             self._console.update_screen(Group(*lines))
-
-
-def once(fetcher: Fetcher, console: Console) -> int:
-    """Prints one picture. Raises CliError."""
-    with terminal.busy(f"asking {fetcher.state.address}"):
-        state = fetcher.once()
-    style = draw.ASCII if console.options.ascii_only else draw.Style()
-    for line in draw.page(View(), state, console.width, style):
-        console.print(line, no_wrap=True, crop=True, end="\n")
-    return 0
-
-
-def console_of(stdout: Any) -> Console:
-    """A rich console; in a pipe without colours, and as wide as COLUMNS or 120."""
-    made: Console = terminal.console(stdout)
-    if not terminal.is_terminal(stdout):
-        made.width = int(os.environ.get("COLUMNS") or 120)
-    return made

@@ -19,7 +19,7 @@ from typing import NamedTuple
 import msgpack
 
 from p2p.files.choose import MADE_ANEW, MARKS, OF_A_NODE
-from p2p.syscalls import READ_NO_FOLLOW
+from p2p.portable import READ_NO_FOLLOW
 from p2p.worker.allocations import LocalJob
 
 MANIFEST = "work.manifest"

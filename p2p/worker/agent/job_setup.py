@@ -21,7 +21,8 @@ from typing import NamedTuple
 
 from p2p.files import outside_links
 from p2p.files.content import digest_of
-from p2p.files.durable import delete, sync_file_system
+from p2p.files.durable import delete
+from p2p.filestore.flush import sync_file_system
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.shared_work import SharedWork
 from p2p.filestore.unpack import unpack

@@ -19,7 +19,8 @@ from p2p.files.durable import delete, write_behind
 from p2p.files.scan import scan
 from p2p.files.tree import BadTree, Entry, Tree, tree_of
 from p2p.filestore.store import Store
-from p2p.syscalls import READ_NO_FOLLOW, copy_range
+from p2p.portable import READ_NO_FOLLOW
+from p2p.syscalls import copy_range
 from p2p.worker.snapshots import manifest
 from p2p.worker.snapshots.growth import ends_with
 from p2p.worker.snapshots.manifest import Manifest

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from dataclasses import dataclass
 
-from p2p.syscalls import READ_NO_FOLLOW
+from p2p.portable import READ_NO_FOLLOW
 from p2p.worker.snapshots import names
 from p2p.worker.snapshots.places import Stamp
 from p2p.worker.snapshots.weights import is_weights

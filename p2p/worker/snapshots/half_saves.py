@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator
 from typing import NamedTuple
 
-from p2p.syscalls import READ_NO_FOLLOW
+from p2p.portable import READ_NO_FOLLOW
 from p2p.worker.snapshots import names
 from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import Listing, user_path

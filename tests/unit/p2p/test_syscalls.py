@@ -17,7 +17,7 @@ import pytest
 from coordination.shared_log import LogEnd, WrittenEvents
 from p2p import syscalls
 from p2p.api.server import file_body
-from p2p.files import durable
+from p2p.filestore import flush
 from p2p.filestore.copy_folder import copy_folder
 from p2p.runner import processes
 from p2p.syscalls import ProcessHandle, first_ready
@@ -147,14 +147,14 @@ def test_bytes_beyond_the_end_of_a_file_are_not_cached(tmp_path: Path):
 def test_all_file_systems_are_flushed_only_without_syncfs(tmp_path: Path, monkeypatch):
     flushed = []
     monkeypatch.setattr(os, "sync", lambda: flushed.append(True))
-    durable.sync_names([tmp_path] * (durable.FEW + 1), tmp_path)
+    flush.sync_names([tmp_path] * (flush.FEW + 1), tmp_path)
     assert bool(flushed) == (syscalls._libc is not LIBRARIES["working"])
 
 
 def test_failed_flush_is_reported(tmp_path: Path, monkeypatch):
     monkeypatch.setattr(syscalls, "_libc", failing_libc(errno.EIO))
     with pytest.raises(OSError, match=f"Input/output error: '{tmp_path}'"):
-        durable.sync_names([tmp_path] * (durable.FEW + 1), tmp_path)
+        flush.sync_names([tmp_path] * (flush.FEW + 1), tmp_path)
 
 
 def test_shared_log_works_when_its_record_cannot_be_created(tmp_path: Path):

@@ -1,0 +1,89 @@
+"""Adapts the paths of a tree to the file systems of macOS and Windows. Pure.
+
+A Linux job may write names that differ only in case, or that Windows forbids. Written as they are, such files would
+overwrite each other, and a name such as ``..\\x`` or ``C:x`` would lead out of the folder. So they are renamed:
+
+- A forbidden character is percent-encoded: ``12:30`` becomes ``12%3A30``.
+- A name that collides with an earlier one gets a number: ``a.txt`` beside ``A.txt`` becomes ``a~2.txt``.
+
+Symbolic links are skipped on Windows, where creating one needs a privilege.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import re
+import unicodedata
+from collections.abc import Iterable, Mapping
+from itertools import chain, count
+
+from coordination.job_warnings import first_of
+from p2p import portable
+from p2p.files.layout import parents
+from p2p.files.tree import Entry
+
+_NOT_UTF8 = "[\udc80-\udcff]"
+# Reserved characters, a trailing dot or space, and the first letter of a device's name.
+_NOT_ON_WINDOWS = (
+    r'[\x00-\x1f<>:"\\|?*]|[. ]\Z|\A(?=(?:CON|PRN|AUX|NUL|CONIN\$|CONOUT\$|(?:COM|LPT)[\d¹²³]) *(?:\.|\Z)).'
+)
+
+
+def adapt(members: Mapping[int, list[Entry]], fetched: Iterable[bytes]) -> tuple[Mapping[int, list[Entry]], list[str]]:
+    """The entries of each rank with their local paths, and warnings about what has changed. `fetched` has the local
+    paths of an earlier fetch, which keep their spelling."""
+    if portable.LINUX:
+        return members, []
+    names = _Names(fetched)
+    skipped = dict.fromkeys(entry for entry in chain(*members.values()) if entry.is_link and portable.WINDOWS)
+    adapted = {
+        rank: [entry._replace(path=names.local(entry.path)) for entry in entries if entry not in skipped]
+        for rank, entries in members.items()
+    }
+    warnings = []
+    if names.renamed:
+        warnings.append(f"names that this system cannot store were changed: {first_of(names.renamed)}")
+    if skipped:
+        named = first_of([f"{_text(link.path)!r} -> {_text(link.content)!r}" for link in skipped])
+        warnings.append(f"symbolic links are not created on Windows: {named}")
+    return adapted, warnings
+
+
+class _Names:
+    def __init__(self, fetched: Iterable[bytes]) -> None:
+        self.renamed: list[str] = []
+        self._forbidden = re.compile(f"{_NOT_UTF8}|{_NOT_ON_WINDOWS}" if portable.WINDOWS else _NOT_UTF8, re.IGNORECASE)
+        self._local = {b"": b""}
+        self._taken: set[str] = set()
+        self._fetched = {_folded(one): one for path in fetched for one in (path, *parents(path))}
+
+    def local(self, path: bytes) -> bytes:
+        if path not in self._local:
+            folder, _, name = path.rpartition(b"/")
+            self._local[path] = local = self._claim(self.local(folder), self._forbidden.sub(_escape, _text(name)))
+            if local.rpartition(b"/")[2] != name:
+                self.renamed.append(f"{_text(path)!r} as {_text(local)!r}")
+        return self._local[path]
+
+    def _claim(self, folder: bytes, name: str) -> bytes:
+        stem, suffix = posixpath.splitext(name)
+        paths = (posixpath.join(folder, (f"{stem}~{n}{suffix}" if n > 1 else name).encode()) for n in count(1))
+        path = next(filter(self._is_free, paths))
+        self._taken.add(_folded(path))
+        return path
+
+    def _is_free(self, path: bytes) -> bool:
+        key = _folded(path)
+        return key not in self._taken and self._fetched.get(key, path) == path
+
+
+def _text(path: bytes) -> str:
+    return path.decode(errors="surrogateescape")
+
+
+def _folded(path: bytes) -> str:
+    return unicodedata.normalize("NFD", _text(path).upper().casefold())
+
+
+def _escape(match: re.Match[str]) -> str:
+    return f"%{ord(match[0]) & 0xFF:02X}"
