@@ -1,6 +1,6 @@
 """``fetch``: downloads the files of jobs, once or until the jobs have finished.
 
-`results` decides which files those are and where they go, `travel` downloads them, and `fetch_report` prints.
+`results` decides which files those are and where they go, `transfers` downloads them, and `fetch_report` prints.
 """
 
 from __future__ import annotations
