@@ -24,6 +24,7 @@ nav:
       - Spot instances: how-to/spot.md
       - Inputs: how-to/inputs.md
       - Fetching results: how-to/fetch.md
+      - macOS and Windows: how-to/platforms.md
       - Scripts for Slurm: how-to/slurm.md
       - The life of a job: jobs.md
       - Where work goes: placement.md

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -54,7 +55,7 @@ def read_secrets(what: str, file: Path) -> dict[int, str]:
         raise SettingsError(f"{what} {error.at(file)}") from None
     except ValueError as error:
         raise SettingsError(f"{what} {file} {error}") from None
-    if mode & 0o077:
+    if mode & 0o077 and sys.platform != "win32":  # Windows has access lists, which the mode does not show
         raise SettingsError(f"{what} {file} can be read by others; run: chmod 600 {file}")
     written = {n: line.strip() for n, line in enumerate(text.splitlines(), 1) if line.strip()}
     lines = {n: line for n, line in written.items() if not line.startswith("#")}

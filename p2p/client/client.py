@@ -91,7 +91,8 @@ class Client:
             return self.send_call(PackedCall.of(what, arguments, {}), self.send_folder(fields), fields)
         if isinstance(what, str) or arguments:
             raise InvalidInput("command", 'is a list: ["python", "train.py"]; for a line of shell ["sh", "-c", "…"]')
-        body = {**body_of({**self._fields, **fields}), "command": [*map(str, what)]}
+        command = [word.as_posix() if isinstance(word, Path) else str(word) for word in what]
+        body = {**body_of({**self._fields, **fields}), "command": command}
         if body.get("folder", True):
             body |= self._in_folder(self.send_folder(fields))
         return self._followed(self.connection.post("/jobs", body)["id"], is_call=False)
@@ -177,7 +178,7 @@ class Client:
             return {}
         top, here = self.working_dir.resolve(), Path.cwd()
         inside = here != top and here.is_relative_to(top)
-        return {**folder, **({"cwd": str(here.relative_to(top))} if inside else {})}
+        return {**folder, **({"cwd": here.relative_to(top).as_posix()} if inside else {})}
 
     def places(self, wanted: Record) -> int:
         """How many jobs with these requirements could run at once by their cores, if nothing else ran."""
