@@ -72,7 +72,7 @@ FITS_NOWHERE = AlertType("fits_nowhere", "work", 11, INFO, 600,
     "Jobs fit on no known node. Jobs that wait for a [temporarily absent node](../placement.md#why-a-job-waits) do not "
     "count.", "Add a suitable node, or resubmit with lower requirements.")
 SLOW_PLACEMENT = AlertType("slow_placement", "work", 12, WARNING, None,
-    "The scheduler overlooked a job for 30 s, and [a fallback](../placement.md#whose-turn-it-is) started it. The alert "
+    "The scheduler overlooked a job for 30 s, and [a fallback](../placement.md#scheduling-order) started it. The alert "
     "stays active for an hour.", "Report it as a bug.")
 SILENT_JOBS = AlertType("silent_jobs", "work", 13, INFO, 600,
     "A job has been inactive for an hour, or for 10 minutes if it holds GPUs.", "Inspect it with `p2pctl why`.")
