@@ -1,101 +1,25 @@
-"""Turns the flags of ``p2pctl submit`` into the body of ``POST /jobs``, and the node's error about a field into one
-about the flag.
-
-Flags that were not given are left out of the body, so that the job's kind decides. The node checks the values; only
-what must be parsed here (units, pairs, times) is refused here.
-"""
+"""The parts of a job that ``p2pctl submit`` must work out or check: command, start directory, input and outputs."""
 
 from __future__ import annotations
 
-import operator
 import os
 import re
-import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import IO, Any
 
 from config.documents import Unreadable, decode
 from p2p import portable
-from p2p.cli import units
 from p2p.cli.output import terminal
-from p2p.errors import Failed, Usage
+from p2p.errors import Usage
 
-# flag -> (path of its field in the body, function that parses the value)
-Reading = Callable[[Any], Any]
-FIELDS: dict[str, tuple[str, Reading | None]] = {
-    "name": ("name", None),
-    "kind": ("kind", None),
-    "param": ("params", units.scalars),
-    "cpus": ("requires.cpus", None),
-    "memory": ("requires.memory_mb", units.mib),
-    "disk": ("requires.disk_mb", units.mib),
-    "gpus": ("requires.gpus", None),
-    "gpu-memory": ("requires.gpu_memory_mb", units.mib),
-    "gpu-model": ("requires.gpu_model", None),
-    "gpu-share": ("requires.gpu_share", None),
-    "min-compute-capability": ("requires.min_compute_capability", None),
-    "label": ("requires.labels", units.pairs),
-    "not-label": ("requires.not_labels", units.pairs),
-    "anti-affinity": ("requires.anti_affinity", None),
-    "node": ("requires.node", None),
-    "priority": ("priority", None),
-    "group": ("group", None),
-    "time-limit": ("timeout_seconds", units.seconds),
-    "grace": ("grace_seconds", units.seconds),
-    "lost-after": ("lost_after_seconds", units.seconds),
-    "max-attempts": ("max_attempts", None),
-    "retry-backoff": ("retry_backoff_seconds", units.seconds),
-    "no-retry-on": ("no_retry_exit_codes", units.listed),
-    "depends-on": ("depends_on", units.listed),
-    "unique-key": ("unique_key", None),
-    "not-before": ("not_before", lambda word: units.moment(word, time.time())),
-    "nodes": ("nodes", None),
-    "env": ("env", units.environment),
-    "cwd": ("cwd", None),
-    "fence": ("fence", None),
-    "signal": ("signal", None),
-    "preemptible": ("preemptible", None),
-    "array": ("array", None),
-    "stdin": ("stdin", None),
-    "working-dir": ("working_dir", None),
-    "setup": ("setup", None),
-    "input": ("inputs", units.inputs),
-    "output": ("outputs", None),
-    "cuda-devices": ("cuda_devices", None),
-    "no-folder": ("folder", operator.not_),
-}
 MAX_STDIN_BYTES = 256 << 10
 SHELLS = ("sh", "bash", "dash", "ksh", "zsh", "fish")
 CLUSTERS = ("dask", "ray")
 INTERPRETERS = re.compile(r"python[0-9.]*|perl|ruby|node|R|Rscript|julia")
 
 
-def job_of(flags: Mapping[str, Any], command: Sequence[str], *, uploaded: Path | None = None) -> dict[str, Any]:
-    """The body of one job. `uploaded` is its working directory, if it has one. Raises Usage naming the flag."""
-    body: dict[str, Any] = {}
-    for flag, (where, read) in FIELDS.items():
-        given = flags.get(flag)
-        if given is None or given == []:
-            continue
-        try:
-            value = read(given) if read is not None else given
-        except units.InvalidValue as error:
-            raise Usage(f"--{flag}: {error}") from None
-        into = body
-        *outer, last = where.split(".")
-        for name in outer:
-            into = into.setdefault(name, {})
-        into[last] = value
-    if command:
-        _no_line_in_quotes(command)
-        body["command"] = list(command)
-    if "outputs" in body:
-        body["outputs"] = _outputs(body["outputs"], body.get("cwd"), command, uploaded)
-    return body
-
-
-def _outputs(paths: Sequence[str], cwd: str | None, command: Sequence[str], uploaded: Path | None) -> list[str]:
+def declared_outputs(paths: Sequence[str], cwd: str | None, command: Sequence[str], uploaded: Path | None) -> list[str]:
     from p2p.cli import output_options
 
     if uploaded is None:
@@ -118,7 +42,7 @@ def under_engine(command: Sequence[str], *, cluster: str | None, torchrun: bool,
         return list(command)
     if not command:
         raise Usage(f"--{'torchrun' if torchrun else 'cluster'}: needs a command", "-- python train.py")
-    _no_line_in_quotes(command)
+    check_not_quoted(command)
     many = [] if per_node is None else ["--nproc-per-node", str(per_node)]
     return ["p2p-engine", cluster or "torchrun", *many, "--", *command]
 
@@ -143,7 +67,7 @@ def standard_input(command: Sequence[str], *, wanted: bool, source: IO[bytes]) -
     return None
 
 
-def _no_line_in_quotes(command: Sequence[str]) -> None:
+def check_not_quoted(command: Sequence[str]) -> None:
     """Raises Usage if the whole command is one quoted argument. No program has such a name, and the job would fail only
     after three attempts."""
     first, blank, _ = command[0].partition(" ")
@@ -189,14 +113,3 @@ def note_on_inputs(body: Mapping[str, Any]) -> str | None:
                 "add --working-dir . to upload the current directory"
             )
     return None
-
-
-def in_flags(error: Failed) -> Failed:
-    """The same error, with the flag in place of the field."""
-    field = error.field
-    for flag, (where, _) in FIELDS.items():
-        if field and (field == where or field.startswith((f"{where}.", f"{where}["))):
-            more = field[len(where) :].lstrip(".")
-            name = f"--{flag} {more}" if more and not more.startswith("[") else f"--{flag}"
-            return Failed(f"{name}: {error.sentence}", error.hint, status=error.status)
-    return error

@@ -292,8 +292,8 @@ FAULTS: dict[str, Fault] = {
     ),
     "a whole line in quotes costs three attempts": Fault(
         "aef0717",
-        "p2p/cli/submission.py",
-        "        _no_line_in_quotes(command)\n",
+        "p2p/cli/commands/submit.py",
+        "        submission.check_not_quoted(command)\n",
         "",
         "tests/unit/p2p/cli/test_submission.py::test_a_whole_line_in_quotes_is_refused_with_what_was_meant",
     ),

@@ -9,9 +9,9 @@ from urllib.parse import quote
 
 import typer
 
-from p2p.cli import submission
 from p2p.cli.call import Answer, Call, listing, order
 from p2p.cli.client import Client
+from p2p.cli.commands.submit import job_of
 from p2p.cli.complete import a_kind, a_schedule
 from p2p.cli.output import queue as show_queue
 from p2p.errors import Usage
@@ -80,7 +80,7 @@ def _job(client: Client, command: list[str], kind: str | None, file: Path | None
     if file is None:
         if not command and kind is None:
             raise Usage("there is no command to schedule", "give one behind --, or --kind, or --file")
-        return submission.job_of({"kind": kind}, command)
+        return job_of({"kind": kind}, command)
     from p2p.cli import jobs_file
 
     if command or kind:

@@ -1,16 +1,21 @@
-"""``submit``: has a flag for every field of a job, or takes a file of jobs. `submission` turns the flags into a
-request."""
+"""``p2pctl submit``: its flags, and the request that they make.
+
+A flag that is not given is left out of the request, so that the job's kind decides. The node validates the values.
+"""
 
 from __future__ import annotations
 
+import operator
 import sys
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
 from coordination.http.connection import new_key
-from p2p.cli import submission
+from p2p.cli import submission, units
 from p2p.cli.call import Answer, Call, order
 from p2p.cli.client import Client
 from p2p.cli.complete import a_file, a_group, a_job, a_kind, a_node
@@ -22,6 +27,38 @@ from p2p.errors import CliError, Failed, Unknown, Usage
 app = typer.Typer()
 NEEDS, LIFE, PLACE = "What it needs of a node", "Its life", "Where and with what it runs"
 SIZE = "16G, 500M; without a unit MiB"
+
+# A flag sets the job field of the same name, with these exceptions: flag -> (path of the field, parser of the value).
+FIELDS: dict[str, tuple[str, Callable[[Any], Any] | None]] = {
+    "param": ("params", units.scalars),
+    "cpus": ("requires.cpus", None),
+    "memory": ("requires.memory_mb", units.mib),
+    "disk": ("requires.disk_mb", units.mib),
+    "gpus": ("requires.gpus", None),
+    "gpu-memory": ("requires.gpu_memory_mb", units.mib),
+    "gpu-model": ("requires.gpu_model", None),
+    "gpu-share": ("requires.gpu_share", None),
+    "min-compute-capability": ("requires.min_compute_capability", None),
+    "label": ("requires.labels", units.pairs),
+    "not-label": ("requires.not_labels", units.pairs),
+    "anti-affinity": ("requires.anti_affinity", None),
+    "node": ("requires.node", None),
+    "time-limit": ("timeout_seconds", units.seconds),
+    "grace": ("grace_seconds", units.seconds),
+    "lost-after": ("lost_after_seconds", units.seconds),
+    "retry-backoff": ("retry_backoff_seconds", units.seconds),
+    "no-retry-on": ("no_retry_exit_codes", units.listed),
+    "depends-on": ("depends_on", units.listed),
+    "not-before": ("not_before", lambda word: units.moment(word, time.time())),
+    "env": ("env", units.environment),
+    "input": ("inputs", units.inputs),
+    "output": ("outputs", None),
+    "no-folder": ("folder", operator.not_),
+}
+NOT_FIELDS = {  # the parameters of `submit` that set no field
+    "call", "command", "wait", "within", "file", "yes", "no_cwd", "cluster", "torchrun", "nproc_per_node",
+    "idempotency_key",
+}  # fmt: skip
 
 
 def _flag(name: str, metavar: str, help: str, panel: str, complete: Any = None) -> Any:
@@ -226,8 +263,7 @@ def submit(
     without their output. Submitting is safe to repeat by itself: it carries a key, and is asked again when an answer
     is lost, for 30 seconds.
     """
-    flags = {key.replace("_", "-"): value for key, value in locals().items() if key not in ("call", "command")}
-    flags = {key: value for key, value in flags.items() if key in submission.FIELDS}
+    flags = {key.replace("_", "-"): value for key, value in locals().items() if key not in NOT_FIELDS}
     flags["stdin"], flags["no-folder"] = stdin or None, no_folder or None
     from p2p.cli.commands.logs import time_of
 
@@ -246,15 +282,55 @@ def submit(
         flags["depends-on"] = _full_ids(client, depends_on)
         if working_dir is None:
             flags["cwd"] = submission.folder_of(cwd, no_cwd=no_cwd, has_command=bool(command) and not input)
-            body = submission.job_of(flags, started)
+            body = job_of(flags, started)
             if not no_cwd and (note := submission.note_on_inputs(body)):
                 terminal.err(terminal.plain(f"p2pctl: {note}"))
         else:
             body = with_folder(client, flags, started, working_dir, no_cwd=no_cwd, yes=yes)
-        ids, response = _submit_one(client, body, idempotency_key or new_key())
+        ids, response = _submit_one(client, body, flags, idempotency_key or new_key())
     if not wait:
         return Answer(response, ids)
     return _wait(call, client, ids, response, seconds, has_array=has_array)
+
+
+def _field_of(flag: str) -> tuple[str, Callable[[Any], Any] | None]:
+    return FIELDS.get(flag, (flag.replace("-", "_"), None))
+
+
+def job_of(flags: Mapping[str, Any], command: Sequence[str], *, uploaded: Path | None = None) -> dict[str, Any]:
+    """The body of one job. `uploaded` is its working directory, if it has one. Raises Usage naming the flag."""
+    body: dict[str, Any] = {}
+    for flag, given in flags.items():
+        where, read = _field_of(flag)
+        if given is None or given == []:
+            continue
+        try:
+            value = read(given) if read is not None else given
+        except units.InvalidValue as error:
+            raise Usage(f"--{flag}: {error}") from None
+        into = body
+        *outer, last = where.split(".")
+        for name in outer:
+            into = into.setdefault(name, {})
+        into[last] = value
+    if command:
+        submission.check_not_quoted(command)
+        body["command"] = list(command)
+    if "outputs" in body:
+        body["outputs"] = submission.declared_outputs(body["outputs"], body.get("cwd"), command, uploaded)
+    return body
+
+
+def _in_flags(error: Failed, flags: Iterable[str]) -> Failed:
+    """The same error, naming the flag instead of the field."""
+    field = error.field
+    for flag in flags:
+        where, _ = _field_of(flag)
+        if field and (field == where or field.startswith((f"{where}.", f"{where}["))):
+            more = field[len(where) :].lstrip(".")
+            name = f"--{flag} {more}" if more and not more.startswith("[") else f"--{flag}"
+            return Failed(f"{name}: {error.sentence}", error.hint, status=error.status)
+    return error
 
 
 def with_folder(
@@ -266,7 +342,7 @@ def with_folder(
     try:
         folder = working_folder.find(given)
         place = working_folder.place_in(folder, flags["cwd"], no_cwd=no_cwd, has_command=bool(command))
-        body = submission.job_of({**flags, "cwd": place}, command, uploaded=folder)
+        body = job_of({**flags, "cwd": place}, command, uploaded=folder)
         working = working_folder.WorkingFolder(folder)
         if place is not None and not working.has(place):
             raise Usage(f"--cwd: of {place} nothing travels", "--no-cwd begins at the top of the folder")
@@ -285,14 +361,14 @@ def _full_ids(client: Client, depends_on: list[str] | None) -> list[str] | None:
         raise
 
 
-def _submit_one(client: Client, body: dict[str, Any], key: str) -> tuple[list[str], Any]:
+def _submit_one(client: Client, body: dict[str, Any], flags: Iterable[str], key: str) -> tuple[list[str], Any]:
     try:
         response = client.post_once("/jobs", body, key=key)
     except Unknown as error:
         error.hint = f"to repeat it without creating a duplicate, add --idempotency-key {key}"
         raise
     except Failed as error:
-        raise submission.in_flags(error) from None
+        raise _in_flags(error, flags) from None
     return [response["id"]], response
 
 

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from config import submitter
 from p2p.cli import submission
 from p2p.cli.client import Client
+from p2p.cli.commands.submit import job_of, with_folder
 from p2p.cli.ids import full_id
 from p2p.cli.output import terminal
 from p2p.cli.output_options import InvalidOutput
@@ -78,12 +79,10 @@ def body_of(
 def _placed(client: Client, job: Options, flags: dict[str, Any], command: list[str]) -> dict[str, Any]:
     """The body of the job, with the directory in which it starts."""
     if (upload := job.text("working-dir")) is not None:
-        from p2p.cli.commands.submit import with_folder
-
         flags["cwd"] = job.text("chdir")
         return with_folder(client, flags, command, upload, no_cwd=False, yes=job.text("yes") is not None)
     flags["cwd"] = submission.folder_of(job.text("chdir"), no_cwd=False, has_command=True)
-    return submission.job_of(flags, command)
+    return job_of(flags, command)
 
 
 def _files(job: Options, *, travels: bool) -> prologue.Files:

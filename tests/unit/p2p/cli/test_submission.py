@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from p2p.cli.submission import job_of, under_engine
+from p2p.cli.commands.submit import job_of
+from p2p.cli.submission import under_engine
 from p2p.errors import Usage
 
 
