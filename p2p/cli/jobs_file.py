@@ -67,16 +67,6 @@ def read(path: Path) -> list[FileJob]:
         raise Usage(f"--file: {path}: {error.strerror}") from None
 
 
-def ready(client: Client, jobs: list[FileJob], path: Path, *, yes: bool) -> list[FileJob]:
-    """The jobs as a node takes them, after the folders that they name have been sent. `yes`: however large they are.
-    Raises CliError."""
-    if all(job.folder is None for job in jobs):
-        return jobs
-    from p2p.cli.jobs_folders import send_folders
-
-    return send_folders(client, jobs, path, yes=yes)
-
-
 def submit(
     client: Client, jobs: Sequence[FileJob], path: Path, done: Callable[[int], None] = lambda n: None
 ) -> dict[str, Any]:

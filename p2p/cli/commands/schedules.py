@@ -81,14 +81,14 @@ def _job(client: Client, command: list[str], kind: str | None, file: Path | None
         if not command and kind is None:
             raise Usage("there is no command to schedule", "give one behind --, or --kind, or --file")
         return job_of({"kind": kind}, command)
-    from p2p.cli import jobs_file
+    from p2p.cli import jobs_file, jobs_folders
 
     if command or kind:
         raise Usage("--file: goes with neither a command nor --kind")
     found = jobs_file.read(file)
     if len(found) != 1:
         raise Usage(f"--file: a schedule has one job; there are {len(found)} in {file}")
-    return jobs_file.ready(client, found, file, yes=yes)[0].body
+    return jobs_folders.send_folders(client, found, file, yes=yes)[0].body
 
 
 @order(app, "drop")

@@ -374,9 +374,9 @@ def _submit_one(client: Client, body: dict[str, Any], flags: Iterable[str], key:
 
 def _submit_file(client: Client, file: Path, *, yes: bool) -> tuple[list[str], Any, bool]:
     """The ids, the response, and whether one of the jobs is an array."""
-    from p2p.cli import jobs_file
+    from p2p.cli import jobs_file, jobs_folders
 
-    jobs = jobs_file.ready(client, jobs_file.read(file), file, yes=yes)
+    jobs = jobs_folders.send_folders(client, jobs_file.read(file), file, yes=yes)
     with terminal.progress("submitting", total=len(jobs)) as bar:
         response = jobs_file.submit(client, jobs, file, bar.done)
     return response["ids"], response, any(job.body.get("array") for job in jobs)
