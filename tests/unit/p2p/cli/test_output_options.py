@@ -23,7 +23,7 @@ def posted(monkeypatch: pytest.MonkeyPatch) -> Posted:
     """The submitted jobs, and ``{"upload": True}`` for each uploaded directory."""
     bodies: Posted = []
 
-    def post(client: Client, path: str, body: dict[str, Any]) -> dict[str, Any]:
+    def post(client: Client, path: str, body: dict[str, Any], *, key: str | None = None) -> dict[str, Any]:
         bodies.append(body)
         return {"id": ID, "created": True}
 
