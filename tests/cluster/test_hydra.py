@@ -126,7 +126,7 @@ def test_original_directory_is_the_jobs_copy(multirun: Multirun, tmp_path: Path)
 
 
 def test_fields_reach_the_job_with_or_without_a_plus(multirun: Multirun, node: NodeProcess) -> None:
-    fields = ("gpus=1", "no_retry_exit_codes=[1,42]", "env.THREADS=4")
+    fields = ("gpus=1", "no_retry_exit_codes=[1,42]", "env.THREADS=4", "memory_mb=null")
     done = multirun(*(f"hydra.launcher.fields.{field}" for field in fields), "+hydra.launcher.fields.cpus=0.5")
     job = node.job(f"{array_of(done)}.0")
     assert (job["requires"]["gpus"], job["requires"]["cpus"], job["env"]["THREADS"]) == (1, 0.5, "4")

@@ -28,9 +28,12 @@ class Sweep:
     def __init__(
         self, context: Any, task: Any, config: Any, *, url: Any, working_dir: Any, shared_filesystem: bool, fields: Any
     ) -> None:
-        fields = {"name": config.hydra.job.name, **OmegaConf.to_container(fields, resolve=True)}
-        for name in fields.keys() & {"env", "labels", "not_labels"}:  # Hydra parses the 4 of THREADS=4 as a number
-            fields[name] = {key: str(value) for key, value in fields[name].items()}
+        given = {"name": config.hydra.job.name, **OmegaConf.to_container(fields, resolve=True)}
+        fields = {  # Hydra parses the 4 in env.THREADS=4 as a number, and null removes a configured field
+            name: {key: str(item) for key, item in value.items()} if isinstance(value, dict) else value
+            for name, value in given.items()
+            if value is not None
+        }
         self._client = Client(url, working_dir=working_dir, **fields)
         self._context, self._task, self._config, self._shared = context, task, config, shared_filesystem
         self._uploaded = working_dir is not None and Path.cwd().is_relative_to(Path(working_dir).expanduser().resolve())
