@@ -33,6 +33,7 @@ nav:
       - submitit: how-to/submitit.md
       - Dask, Ray and torchrun: how-to/engines.md
       - From your own programs: how-to/programs.md
+      - Client failover and retries: how-to/failover.md
       - TensorBoard, MLflow, W&B: how-to/experiments.md
       - A player that learns: how-to/training.md
       - The dashboard: how-to/dashboard.md

@@ -26,7 +26,6 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from typing import Any, TypeVar
-from urllib.parse import SplitResult, urlsplit
 
 from config import submitter
 from config.access import read_token
@@ -48,7 +47,6 @@ from coordination.http.link import Address
 log = logging.getLogger("p2p.client")
 
 PAUSE_SECONDS = 0.2
-NOT_NOW = (429, 503)
 TRANSIENT = (429, 502, 503, 504)
 VERDICTS = (400, 404, 409, 422)  # for a key that the queue has seen, it repeats its first response instead
 # These act on the node that receives them, so they go to the first URL only. `/clean?node=` names its target.
@@ -113,7 +111,7 @@ class Connection:
 
     def another(self) -> Connection:
         """A copy for a thread whose requests other threads may `interrupt`."""
-        other = Connection([node.url for node in self.nodes], self.token, self.policy, on_failover=self.on_failover)
+        other = Connection(self.urls, self.token, self.policy, on_failover=self.on_failover)
         other._preferred, other._current, other._has_responded = self._preferred, self._current, True
         return other
 
@@ -123,8 +121,8 @@ class Connection:
         return self._current.url
 
     @property
-    def urls(self) -> list[SplitResult]:
-        return [urlsplit(node.url) for node in self.nodes]
+    def urls(self) -> list[str]:
+        return [node.url for node in self.nodes]
 
     def get(self, path: str, *, wait: float = 0.0) -> JsonObject:
         """`wait` is the number of seconds for which the node may hold back its response."""
@@ -230,7 +228,7 @@ class Connection:
         def avoid(connection: http.client.HTTPConnection) -> None:
             self._avoid(Endpoint(connection.host, connection.port))
 
-        name = ", ".join(node.url for node in self.nodes)
+        name = ", ".join(self.urls)
         return Address(name, self.connect, bearer(self.token), on_broken=avoid, alternatives=len(self.nodes) - 1)
 
     def interrupt(self) -> None:

@@ -10,14 +10,15 @@ Whoever submits something may go away: ``client.job(id).result()`` has what came
 
 from __future__ import annotations
 
-import http.client
 import json
-import secrets
+import math
 import sys
 import time
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent import futures
+from functools import partial
+from hashlib import sha256
 from itertools import repeat
 from operator import length_hint
 from pathlib import Path
@@ -26,8 +27,10 @@ from urllib.parse import quote, urlencode
 
 from typing_extensions import Unpack
 
-from coordination.errors import InvalidInput, Refused
-from coordination.http.connection import NOT_NOW, Connection
+from coordination.errors import CoordinationError, InvalidInput, NodeUnreachable, Refused
+from coordination.http.connection import Connection, log, new_key
+from coordination.http.events import follow_events
+from coordination.http.logs import LogStream
 from p2p.client.calls import PackedCall, dumps, import_paths, packed
 from p2p.client.executor import Executor
 from p2p.client.fetching import fetch
@@ -44,18 +47,16 @@ Named = str | Job[Any] | Map[Any]  # a job, or its id
 Futures = futures.Future[T] | Map[T] | Iterable[futures.Future[T]]
 ROUNDS = 4  # a map has so many jobs for each core, or one for each that could run at once if these are more
 PLACES_SECONDS = 30.0
-SILENCE_SECONDS = 40.0
 CALLS = "FUNCTION_CALLS"  # the variable of an array's jobs that says how many there are of all
 AGAIN_SECONDS = 0.5
 LOST_NODE_SECONDS = 120.0  # how long a followed log may be unavailable, until its node returns or its attempt is over
-GONE = (OSError, http.client.HTTPException)
 
 
 class Client:
-    """`url`: of any node; by default ``P2P_URL``, or the node on this machine. `working_dir` goes along with each job;
-    None: nothing does. `python` runs functions: a path that is the same on all nodes, or a command such as
-    ``["uv", "run", "python"]``. `fields` are those of all its jobs. `progress`: whether a bar is shown while many calls
-    are waited for; by default in notebooks."""
+    """`url` is that of any node, or a list of URLs for failover. The default is ``P2P_URL``, or the node on this
+    machine. `working_dir` goes along with each job; None: nothing does. `python` runs functions: a path that is the
+    same on all nodes, or a command such as ``["uv", "run", "python"]``. `fields` are those of all its jobs. `progress`:
+    whether a bar is shown while many calls are waited for; by default in notebooks."""
 
     def __init__(
         self,
@@ -80,28 +81,39 @@ class Client:
     # -- submitting --------------------------------------------------------------------------------------------------
 
     @overload
-    def submit(self, what: Callable[..., T], /, *arguments: Any, **fields: Unpack[Fields]) -> Job[T]: ...
+    def submit(
+        self, what: Callable[..., T], /, *arguments: Any, idempotency_key: str | None = None, **fields: Unpack[Fields]
+    ) -> Job[T]: ...
     @overload
-    def submit(self, what: Sequence[str], /, **fields: Unpack[Fields]) -> Job[Any]: ...
-    def submit(self, what: Any, /, *arguments: Any, **fields: Unpack[Fields]) -> Job[Any]:
+    def submit(
+        self, what: Sequence[str], /, *, idempotency_key: str | None = None, **fields: Unpack[Fields]
+    ) -> Job[Any]: ...
+    def submit(
+        self, what: Any, /, *arguments: Any, idempotency_key: str | None = None, **fields: Unpack[Fields]
+    ) -> Job[Any]:
         """Submits a function with its arguments, or a command such as ``["python", "train.py"]``. For arguments with
         names use `functools.partial`: names here are those of the job's fields, as in ``gpus=1``. A command
-        with ``folder=False`` goes without the working folder."""
+        with ``folder=False`` goes without the working folder.
+
+        After OutcomeUnknown, repeat the call with the error's `idempotency_key`: the job is created at most once."""
         if callable(what):
-            return self.send_call(PackedCall.of(what, arguments, {}), self.send_folder(fields), fields)
+            return self.send_call(
+                PackedCall.of(what, arguments, {}), self.send_folder(fields), fields, key=idempotency_key
+            )
         if isinstance(what, str) or arguments:
             raise InvalidInput("command", 'is a list: ["python", "train.py"]; for a line of shell ["sh", "-c", "…"]')
         command = [word.as_posix() if isinstance(word, Path) else str(word) for word in what]
         body = {**body_of({**self._fields, **fields}), "command": command}
         if body.get("folder", True):
             body |= self._in_folder(self.send_folder(fields))
-        return self._followed(self.connection.post("/jobs", body)["id"], is_call=False)
+        return self._followed(self.connection.post("/jobs", body, key=idempotency_key)["id"], is_call=False)
 
     def map(
         self,
         function: Callable[..., T],
         *iterables: Iterable[Any],
         calls_per_job: int | None = None,
+        idempotency_key: str | None = None,
         **fields: Unpack[Fields],
     ) -> Map[T]:
         """Calls the function for each row of the iterables, as the built-in `map`, on all nodes at once. The results
@@ -112,7 +124,7 @@ class Client:
         calls = [PackedCall(function, list(row), {}) for row in rows]
         if not calls:
             return Map(self, "", [])
-        return self.send_calls(calls, self.send_folder(fields), fields, calls_per_job)
+        return self.send_calls(calls, self.send_folder(fields), fields, calls_per_job, key=idempotency_key)
 
     def executor(self, **fields: Unpack[Fields]) -> Executor:
         """A `concurrent.futures.Executor`, each of whose calls gets what the fields say: ``executor(cpus=0.5)``."""
@@ -131,12 +143,18 @@ class Client:
         self._last_sent = self.working_dir
         return sent
 
-    def send_call(self, call: PackedCall, folder: Record, fields: Fields) -> Job[Any]:
+    def send_call(self, call: PackedCall, folder: Record, fields: Fields, *, key: str | None = None) -> Job[Any]:
         """Submits a job of one call."""
-        return self._followed(self._send([[call]], folder, fields)["id"], is_call=True)
+        return self._followed(self._send([[call]], folder, fields, key or new_key())["id"], is_call=True)
 
     def send_calls(
-        self, calls: Sequence[PackedCall], folder: Record, fields: Fields, calls_per_job: int | None = None
+        self,
+        calls: Sequence[PackedCall],
+        folder: Record,
+        fields: Fields,
+        calls_per_job: int | None = None,
+        *,
+        key: str | None = None,
     ) -> Map[Any]:
         """Submits an array of jobs that share the calls evenly."""
         wanted = body_of({**self._fields, **fields}).get("requires", {})
@@ -146,13 +164,13 @@ class Client:
             places, cores = self.places(wanted), self.places({})
             jobs = len(calls) if wanted.get("gpus") else min(len(calls), max(places, ROUNDS * cores))
         members = _shared(calls, jobs)
-        id = self._send(members, folder, fields, array=True)["id"]
+        id = self._send(members, folder, fields, key or new_key(), array=True)["id"]
         mapped: Map[Any] = Map(self, id, [[Call() for _ in some] for some in members])
         self._watcher.add(id, mapped.ended)
         return mapped
 
     def _send(
-        self, members: Sequence[Sequence[PackedCall]], folder: Record, fields: Fields, *, array: bool = False
+        self, members: Sequence[Sequence[PackedCall]], folder: Record, fields: Fields, key: str, *, array: bool = False
     ) -> Record:
         paths = import_paths(self.working_dir) if self.working_dir is not None and folder else []
         travels = packed(members, paths)
@@ -163,14 +181,18 @@ class Client:
             body["array"] = f"0-{len(members) - 1}"
             body["env"] = {**body.get("env", {}), CALLS: str(sum(map(len, members)))}
         if not travels.files:
-            return self.connection.post("/jobs", body)
-        tree, name = send_files(self.connection, travels.files), f"calls/{secrets.token_hex(8)}"
+            return self.connection.post("/jobs", body, key=key)
+        # The name follows from the key, so that a repeated submit has the same body.
+        tree, name = send_files(self.connection, travels.files), f"calls/{sha256(key.encode()).hexdigest()[:16]}"
         named = {"name": name, "root": tree.root, "size": tree.size, "files": tree.files, "kind": "calls"}
         self.connection.post("/files", named)
         try:
-            return self.connection.post("/jobs", {**body, "inputs": {**body.get("inputs", {}), FOLDER: name}})
+            return self.connection.post("/jobs", {**body, "inputs": {**body.get("inputs", {}), FOLDER: name}}, key=key)
         finally:
-            self.connection.delete(f"/files/{name}")  # the jobs keep what they need
+            try:
+                self.connection.delete(f"/files/{name}")  # the jobs keep what they need
+            except CoordinationError as error:  # must not replace the outcome of the submit
+                log.warning("the temporary files %s may remain (see p2pctl files drop): %s", name, error)
 
     def _in_folder(self, folder: Record) -> Record:
         """Where a job starts: in the copy of the working folder, where this process is if that is in there."""
@@ -244,31 +266,29 @@ class Client:
         """The lines that a job has written, of its newest attempt. `follow`: also what it adds, until it has ended.
 
         Warns if the attempt's node is gone, and the stored copy may lack the end of the log."""
-        query: dict[str, Any] = {"stream": stream, "follow": int(follow)}
-        give_up_at = 0.0
-        while True:
-            path = f"/jobs/{quote(_id(job), safe='')}/logs?{urlencode(query)}"
-            try:
-                with self.connection.stream(path, silence=SILENCE_SECONDS) as response:
-                    query["attempt"] = response.headers["X-P2P-Attempt"]
-                    query["offset"] = int(response.headers["X-P2P-Log-Offset"])
-                    if copied_at := response.headers.get("X-P2P-Log-Copied-At"):
-                        at = time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(float(copied_at)))
-                        warnings.warn(
-                            f"the log of {_id(job)} is a copy from {at}; later lines are missing", stacklevel=2
-                        )
-                    while line := response.readline():
-                        query["offset"] += len(line)
-                        yield line.decode("utf-8", "replace")
-                    return
-            except GONE:  # it has been silent for a while, or its node has; the rest is asked for
-                if not follow:
-                    raise
-                give_up_at = time.monotonic() + LOST_NODE_SECONDS
-            except Refused as error:
-                if error.status not in NOT_NOW or time.monotonic() > give_up_at:
-                    raise
+        warn = partial(warnings.warn, stacklevel=4)
+        source = LogStream(self.connection, _id(job), warn, stream=stream, follow=int(follow))
+        failing_since = math.inf
+
+        def on_failure(error: CoordinationError) -> None:
+            nonlocal failing_since
+            if follow and isinstance(error, NodeUnreachable):
+                failing_since = time.monotonic()  # the job continues while no node is reachable
+            elif source.started:
+                failing_since = min(failing_since, time.monotonic())
+            if not 0 <= time.monotonic() - failing_since <= LOST_NODE_SECONDS:
+                raise error
             time.sleep(AGAIN_SECONDS)
+
+        rest = bytearray()
+        for chunk in source.read(on_failure):
+            failing_since = math.inf
+            rest += chunk
+            if b"\n" in chunk:
+                *lines, rest = rest.split(b"\n")
+                yield from (line.decode("utf-8", "replace") + "\n" for line in lines)
+        if rest:
+            yield rest.decode("utf-8", "replace")
 
     def reports(self, job: Named, after: float = 0.0) -> list[Record]:
         """What a job has reported of itself after this time: ``[{"at", "attempt", "numbers"}]``."""
@@ -285,23 +305,7 @@ class Client:
     def events(self, jobs: Iterable[Named] | None = None, *, group: str | None = None) -> Iterator[Record]:
         """What happens from now on, of all jobs and nodes, or only of these jobs."""
         wanted = {"jobs": ",".join(map(_id, jobs)) if jobs is not None else None, "group": group}
-        query = {name: value for name, value in wanted.items() if value is not None}
-        after: dict[str, str] = {}
-        while True:
-            try:
-                path = f"/events?{urlencode({**query, **after})}"
-                with self.connection.stream(path, silence=SILENCE_SECONDS) as response:
-                    for line in response:
-                        if line.startswith(b"id: "):
-                            after = {"after": line[4:].strip().decode()}
-                        elif line.startswith(b"data: "):
-                            yield json.loads(line[6:])
-            except GONE:
-                pass  # what was missed meanwhile comes first
-            except Refused as error:
-                if error.status not in NOT_NOW:
-                    raise
-            time.sleep(AGAIN_SECONDS)
+        return follow_events(self.connection, {name: value for name, value in wanted.items() if value is not None})
 
     def fetch(
         self,

@@ -15,20 +15,20 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
 
-from config.access import DEFAULT_PORT, SettingsError, read_token
+from config.access import SettingsError, read_token
+from coordination.http.endpoint import Endpoint
 from coordination.troubles import place
-from p2p.cli.doctor import judge_cluster, judge_machine, judge_work
+from p2p.cli.client import Client
+from p2p.cli.doctor import asking, judge_cluster, judge_machine, judge_work
 from p2p.cli.doctor.asking import Progress, ask_cluster, is_this_machine
 from p2p.cli.doctor.facts import ClusterFacts, Visit
-from p2p.cli.doctor.findings import Finding, Level
+from p2p.cli.doctor.findings import Finding, Level, warning
 from p2p.cli.doctor.machine import MachineFacts, inspect_machine, token_source
-from p2p.cli.output.plain import plain
 from p2p.cli.parallel import at_once
-from p2p.errors import Usage
 
 JsonObject = dict[str, Any]
 MACHINE_SECONDS = 5.0
@@ -44,19 +44,24 @@ def examine(
 ) -> JsonObject:
     """``{"asked", "well", "seconds", "findings": [{check, level, node, says, fix}]}``. Raises Usage for a bad URL."""
     begun = time.monotonic()
-    scheme, address = _address(url)
+    node, skipped = _first_live(url)
+    scheme, address, port = node.scheme, node.address, node.port
     folder = folder or Path.cwd()
     local = is_this_machine(address)
     token = _token(token_file, env, folder)
-    port = int(address.rpartition(":")[2])
     machine, cluster = at_once(
         [
             lambda: inspect_machine(port, local=local, token_file=token_file, env=env, folder=folder),
             lambda: ask_cluster(address, token, say, scheme=scheme),
         ],
-        begun + MACHINE_SECONDS,
+        time.monotonic() + MACHINE_SECONDS,
     )
     findings = judged(machine, cluster)
+    after_problems = sum(finding.level is Level.PROBLEM for finding in findings)
+    findings[after_problems:after_problems] = [
+        warning("url", f"no node responds at {one.url}", f"Examine it with: p2pctl doctor --url {one.url}")
+        for one in skipped
+    ]
     return {
         "asked": address,
         "well": not any(finding.level is Level.PROBLEM for finding in findings),
@@ -95,16 +100,15 @@ def exit_code(result: JsonObject) -> int:
     return 0 if result["well"] else 1
 
 
-def _address(url: str) -> tuple[str, str]:
-    """(http or https, HOST:PORT)."""
-    try:
-        parts = urlsplit(url if "//" in url else f"http://{url}")
-        host, port = parts.hostname, parts.port or (443 if parts.scheme == "https" else 80)
-    except ValueError:
-        host, port = None, 0
-    if not host or parts.scheme not in ("http", "https") or parts.path.strip("/") or parts.username:
-        raise Usage(f"--url: {plain(url)!r} is no address of a node", f"it looks like http://127.0.0.1:{DEFAULT_PORT}")
-    return parts.scheme, f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+def _first_live(url: str) -> tuple[Endpoint, list[Endpoint]]:
+    """The first of these nodes that responds, and those before it. If none responds, the first is examined."""
+    nodes = Client(url, None).connection.nodes
+    if len(nodes) > 1:
+        probes = [partial(node.probe, "/health", asking.ANSWER_SECONDS) for node in nodes]
+        for at, response in enumerate(at_once(probes, time.monotonic() + asking.ANSWER_SECONDS)):
+            if response is not None:
+                return nodes[at], nodes[:at]
+    return nodes[0], []
 
 
 def _token(token_file: Path | None, env: Mapping[str, str], folder: Path) -> str | None:
@@ -118,4 +122,4 @@ def _token(token_file: Path | None, env: Mapping[str, str], folder: Path) -> str
         return None
 
 
-__all__ = ["examine", "exit_code", "judged"]
+__all__ = ["examine", "exit_code", "judged", "DEFAULT_PORT", "plain", "Usage"]

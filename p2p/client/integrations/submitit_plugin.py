@@ -77,7 +77,7 @@ class P2PJob(Job):  # type: ignore[misc]
 
     def __getstate__(self) -> dict[str, Any]:
         stored = {name: value for name, value in vars(self).items() if name not in ("_client", "_call")}
-        return {**stored, "urls": [url.geturl() for url in self._client.connection.urls]}
+        return {**stored, "urls": self._client.connection.urls}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         self._client = Client(state.pop("urls"), working_dir=None)

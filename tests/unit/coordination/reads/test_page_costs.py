@@ -15,6 +15,7 @@ from coordination.alerts import AlertBook
 from coordination.clock import SystemClock
 from coordination.daemon_manager import Supervisor
 from coordination.errors import InvalidInput
+from coordination.http.connection import Connection
 from coordination.leader.dispatcher import WorkerCapacity
 from coordination.leader.queue_stats import QueueStats
 from coordination.leader.recurring import Scheduler
@@ -131,11 +132,11 @@ async def test_a_schedule_may_not_be_given_what_python_calls_self(operations: Op
 def test_every_name_in_a_path_is_filled_in(monkeypatch: pytest.MonkeyPatch) -> None:
     asked = []
 
-    def exchange(self: Any, method: str, path: str, body: Any, headers: Any) -> tuple[int, Any]:
+    def exchange(self: Any, method: str, path: str, body: Any, **options: Any) -> Any:
         asked.append((method, path))
-        return 200, {}
+        return {}
 
-    monkeypatch.setattr(HttpBackend, "_exchange", exchange)
+    monkeypatch.setattr(Connection, "request", exchange)
     for operation, (_, path) in ROUTES.items():
         names = re.findall(r"\{(\w+)\}", path)
         HttpBackend("http://localhost:1", None).call(operation, **dict.fromkeys(names, "a/b"))

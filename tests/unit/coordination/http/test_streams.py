@@ -1,0 +1,48 @@
+"""Event and log streams resume through another node without repeating or losing anything."""
+
+from __future__ import annotations
+
+import json
+from itertools import islice
+
+from p2p import Client
+from tests.support.inside import p2pctl
+from tests.support.scripted_node import CRASH, reply, scripted
+
+HEAD, REPLAYED = b"HTTP/1.1 200 OK\r\n\r\n", b": replayed\n\n"
+
+
+def events(first_number: int, *jobs: tuple[str, float]) -> bytes:
+    return b"".join(
+        f"id: {number}\nevent: WORK_QUEUED\ndata: {json.dumps({'at': at, 'job': job})}\n\n".encode()
+        for number, (job, at) in enumerate(jobs, first_number)
+    )
+
+
+def log(offset: int, data: bytes, length: int) -> bytes:
+    head = f"HTTP/1.1 200 OK\r\nX-P2P-Attempt: 2\r\nX-P2P-Log-Offset: {offset}\r\nContent-Length: {length}\r\n\r\n"
+    return head.encode() + data
+
+
+def test_events_resume_by_time_on_a_node_with_other_numbers() -> None:
+    history = HEAD + events(900, ("old", 1)) + REPLAYED
+    other = HEAD + events(5, ("old", 1), ("a", 2), ("b", 2)) + REPLAYED + events(8, ("c", 3))
+    with scripted(history, HEAD + events(901, ("a", 2)), CRASH) as a, scripted(other, HEAD + events(9, ("d", 3))) as b:
+        found = [event["job"] for event in islice(Client([a.url, b.url]).events(), 4)]
+    assert found == ["a", "b", "c", "d"]
+    assert [request.path for request in b.requests] == ["/events?after=0", "/events?after=8"]
+
+
+def test_p2pctl_follows_events_through_another_node() -> None:
+    other = HEAD + events(5, ("a", 2), ("b", 3)) + REPLAYED
+    with scripted(HEAD + events(900, ("a", 2)) + REPLAYED, CRASH) as a, scripted(other, reply(401, detail="stop")) as b:
+        said = p2pctl("events", "-f", "--json", P2P_URL=f"{a.url},{b.url}")
+    assert [json.loads(line).get("job") for line in said.out.splitlines()] == ["a", "b", None]
+    assert f"using {b.url}" in said.err
+
+
+def test_log_resumes_in_the_middle_of_a_character() -> None:
+    text = "one\nt€o\nthree".encode()
+    with scripted(log(0, text[:6], len(text)), CRASH) as a, scripted(log(6, text[6:], len(text) - 6)) as b:
+        assert list(Client([a.url, b.url]).logs("j1")) == ["one\n", "t€o\n", "three"]
+    assert "attempt=2&offset=6" in b.requests[0].path
