@@ -1,4 +1,4 @@
-# The documentation as a site: `scripts/docs` builds it, strictly, into build/site.
+# `scripts/docs` builds the documentation site into build/site. Warnings fail the build.
 site_name: P2P orchestrator
 docs_dir: docs
 site_dir: build/site
@@ -7,7 +7,7 @@ theme:
   name: mkdocs
   color_mode: auto
   user_color_mode_toggle: true
-  highlightjs: false        # the theme would fetch nothing for it, but code here is short
+  highlightjs: false        # the code samples are too short to need highlighting
 plugins: [search]
 extra_css: [site.css]
 markdown_extensions: [admonition, tables, fenced_code, {toc: {permalink: true}}]
@@ -15,39 +15,41 @@ validation: {omitted_files: warn, absolute_links: warn, unrecognized_links: warn
 nav:
   - Home: index.md
   - Tutorial: tutorial.md
-  - How to:
-      - Five boxes in ten minutes: how-to/fleet.md
-      - Mixed versions during an upgrade: how-to/upgrade.md
+  - Running jobs:
+      - Jobs: jobs.md
+      - Scheduling: placement.md
       - A sweep from your laptop: how-to/sweep.md
-      - Keep a training's work: how-to/outputs.md
+      - Slurm scripts: how-to/slurm.md
+      - Dask, Ray and torchrun: how-to/engines.md
+      - Experiment trackers: how-to/experiments.md
+      - Self-play training loops: how-to/training.md
       - Files: how-to/files.md
-      - Spot instances: how-to/spot.md
       - Inputs: how-to/inputs.md
+      - Outputs and checkpoints: how-to/outputs.md
       - Fetching results: how-to/fetch.md
-      - macOS and Windows: how-to/platforms.md
-      - Scripts for Slurm: how-to/slurm.md
-      - The life of a job: jobs.md
-      - Where work goes: placement.md
-      - Functions and sweeps from Python: how-to/python.md
+  - Clients:
+      - The Python client: how-to/python.md
       - Hydra: how-to/hydra.md
       - submitit: how-to/submitit.md
-      - Dask, Ray and torchrun: how-to/engines.md
-      - From your own programs: how-to/programs.md
+      - Using the API from your programs: how-to/programs.md
       - Client failover and retries: how-to/failover.md
-      - TensorBoard, MLflow, W&B: how-to/experiments.md
-      - A player that learns: how-to/training.md
+      - macOS and Windows: how-to/platforms.md
+  - Operating:
+      - Install a cluster over ssh: how-to/fleet.md
+      - Mixed versions during an upgrade: how-to/upgrade.md
+      - Spot instances: how-to/spot.md
+      - Backup and restore: how-to/backup.md
+      - TLS between nodes: how-to/tls.md
       - The dashboard: how-to/dashboard.md
       - Alerts: how-to/alerts.md
       - Prometheus and Grafana: monitoring.md
-      - Traces of jobs: how-to/traces.md
-      - Backup and restore: how-to/backup.md
-      - TLS between nodes: how-to/tls.md
+      - Tracing jobs: how-to/traces.md
   - Runbooks:
       - Work queue stalls: runbooks/WORK_QUEUE_STALLS.md
       - Leader failover: runbooks/P2P_LEADER_FAILOVER.md
-      - Daemons that fail: runbooks/DAEMON_FAILURE_RECOVERY.md
-      - GPUs that are stuck: runbooks/CLUSTER_GPU_STUCK.md
-      - Models that do not arrive: runbooks/MODEL_DISTRIBUTION_TROUBLESHOOTING.md
+      - Daemon failures: runbooks/DAEMON_FAILURE_RECOVERY.md
+      - Stuck GPUs: runbooks/CLUSTER_GPU_STUCK.md
+      - Model distribution: runbooks/MODEL_DISTRIBUTION_TROUBLESHOOTING.md
       - Operations: runbooks/P2P_ORCHESTRATOR_OPERATIONS.md
   - Reference:
       - p2pctl: reference/cli.md
@@ -57,8 +59,8 @@ nav:
       - Alerts: reference/alerts.md
       - Glossary: glossary.md
       - Benchmarks: benchmarks.md
-      - Compared with others: comparison.md
-  - Inside:
+      - Comparison with other tools: comparison.md
+  - Internals:
       - Architecture: architecture.md
       - Membership: internals/membership.md
       - Consensus: internals/consensus.md

@@ -96,7 +96,7 @@ FILES_OVER_SHARE = AlertType("files_over_share", "file_store", UNRANKED, WARNING
     "Files that are still needed have exceeded `files.disk_share` of the disk for five minutes.",
     "Free space with `p2pctl rm` or `p2pctl files drop`.")
 OUTPUTS_EXPIRING = AlertType("outputs_expiring", "retention", UNRANKED, WARNING, None,
-    "Results that were never fetched [will be deleted](../how-to/files.md#what-is-deleted-and-when) after a day, or "
+    "Results that were never fetched [will be deleted](../how-to/files.md#retention) after a day, or "
     "are close to `queue.keep_finished`.", "Run `p2pctl fetch` or `p2pctl keep`.")
 OUTPUTS_DELETED = AlertType("outputs_deleted", "pruning", UNRANKED, WARNING, None,
     "Results that were never fetched have been deleted. The alert clears a day after the last deletion.",
