@@ -1,9 +1,11 @@
-"""The cluster from Python: ``from p2p import Client``.
+"""The Python SDK: ``from p2p import Client``.
 
-- `client`: `Client`, what a program knows by heart. `aio`: the same for programs on an event loop.
-- `futures`: what it gives back, `Job` and `Map`, which are futures as `concurrent.futures` has them.
-- `executor`: a `concurrent.futures.Executor` over the cluster.
-- `calls`: what travels of function calls, and what comes back. `run_calls` runs them in the job.
-- `watcher`: waits for many jobs at once. `connection`: HTTP to a node. `folder`: the working folder.
-- `in_job`: `report`, for what runs in a job.
+- `client`: `Client`, the entry point. `aio`: the same for asyncio programs.
+- `futures`: `Job` and `Map`, the futures that it returns.
+- `executor`: a `concurrent.futures.Executor` that runs calls on the cluster.
+- `calls`: serializes function calls and their outcomes. `run_calls` runs the calls in the job.
+- `watcher`: waits for many jobs concurrently.
+- `folder`: uploads the working directory. `pinned_folder`: keeps a client on one version of it.
+- `integrations`: plugins for joblib, Hydra and submitit.
+- `in_job`: `report`, for code that runs in a job.
 """

@@ -1,4 +1,4 @@
-"""`AsyncClient`: `Client` for programs on an event loop. The same names, to be awaited."""
+"""`AsyncClient`: `Client` for asyncio programs. It has the same methods, as coroutines."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ T = TypeVar("T")
 
 
 class AsyncClient:
-    """Takes what `Client` takes. A `Job`, and each of a map's `calls`, may be awaited: ``await job`` is its result."""
+    """Takes the arguments of `Client`. A `Job` and each of a map's `calls` can be awaited for its result."""
 
     def __init__(self, *arguments: Any, **named: Any) -> None:
         self.client = Client(*arguments, **named)
@@ -29,20 +29,21 @@ class AsyncClient:
         return await asyncio.to_thread(self.client.job, id)
 
     async def wait(self, jobs: Futures[Any], timeout: float | None = None) -> None:
-        """As `Client.wait`, and holds no thread meanwhile."""
-        waited = [asyncio.wrap_future(future) for future in all_of(jobs)]
-        async with asyncio.timeout(timeout):
-            await asyncio.gather(*waited, return_exceptions=True)
+        """Like `Client.wait`, without occupying a thread. A timeout does not cancel the jobs."""
+        async for _ in self.as_completed(jobs, timeout):
+            pass
 
     async def as_completed(self, jobs: Futures[T], timeout: float | None = None) -> AsyncIterator[Future[T]]:
-        """As `Client.as_completed`, and holds no thread meanwhile."""
+        """Like `Client.as_completed`, without occupying a thread."""
         ended: asyncio.Queue[Future[T]] = asyncio.Queue()
         loop, waited = asyncio.get_running_loop(), all_of(jobs)
         for future in waited:
-            future.add_done_callback(lambda one: loop.call_soon_threadsafe(ended.put_nowait, one))
-        async with asyncio.timeout(timeout):
-            for _ in waited:
-                yield await ended.get()
+            future.add_done_callback(lambda one: loop.is_closed() or loop.call_soon_threadsafe(ended.put_nowait, one))
+        deadline = None if timeout is None else loop.time() + timeout
+        for _ in waited:
+            async with asyncio.timeout_at(deadline):
+                future = await ended.get()
+            yield future
 
     async def cancel(self, job: Named, reason: str = "operator") -> bool:
         return await asyncio.to_thread(self.client.cancel, job, reason)
@@ -55,7 +56,7 @@ class AsyncClient:
 
 
 async def _each(make: Callable[[], Iterator[T]]) -> AsyncIterator[T]:
-    """What an iterator gives that blocks: a thread waits for each."""
+    """Iterates over a blocking iterator on a thread."""
     values = make()
     end: Any = object()
     while (value := await asyncio.to_thread(next, values, end)) is not end:

@@ -1,7 +1,7 @@
-"""Function calls as they travel to a job (`run_calls` runs them there), and what came of them.
+"""Serializes function calls for a job, where `run_calls` runs them, and deserializes their outcomes.
 
-Small calls go along in the job itself. Larger ones go into a folder that all jobs of a map share, in which each
-function and each large argument is there once, however many calls have it.
+Small calls are part of the job itself. Larger ones go into a folder that all jobs of a map share, which contains each
+function and each large argument once, however many calls use it.
 """
 
 from __future__ import annotations
@@ -13,25 +13,32 @@ import pickle
 import sys
 import zlib
 from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures.process import BrokenProcessPool
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 import cloudpickle
 
 from p2p.client.run_calls import FORMAT
 from p2p.files.content import digest_of
 
-LARGE_BYTES = 64 << 10  # an argument of this size is a file of its own
-MOST_CHARS = 190_000  # of a job's standard input, and
-MOST_TOGETHER = 2_000_000  # of that of all members of an array
+T = TypeVar("T")
+LARGE_BYTES = 64 << 10  # an argument of this size gets its own file
+ROUNDS = 4  # short calls are spread over this many jobs per core
+MOST_CHARS = 190_000  # of a job's standard input
+MOST_TOGETHER = 2_000_000  # characters of standard input of all members of an array
 
 
 class Failed(Exception):
-    """A call raised something that cannot be brought here, or its job ended without an answer."""
+    """A call raised an exception that cannot be pickled, or its job finished without a result."""
+
+
+class CallBroken(Failed, BrokenProcessPool):
+    """A call's process crashed, or an executor could not unpickle a call or its result. Other calls are unaffected."""
 
 
 class RemoteTraceback(Exception):
-    """The cause of an exception that a call raised: where that was. Its text is the traceback."""
+    """The ``__cause__`` of an exception that a call raised. Its text is the traceback in the job."""
 
     def __init__(self, text: str) -> None:
         super().__init__(text)
@@ -41,47 +48,65 @@ class RemoteTraceback(Exception):
         return f"\n{self.text}"
 
 
-class PackedCall(NamedTuple):
-    """A call whose arguments are pickled already, for they may change after it. Each piece is an argument."""
+class Function(NamedTuple):
+    """A pickled function. Calls that have the same `Function` object share one instance of it within a job."""
 
-    function: Callable[..., Any]
+    name: str
+    pickled: bytes
+
+    @classmethod
+    def of(cls, function: Callable[..., Any]) -> Function:
+        return cls(name_of(function), dumps(function))
+
+
+class PackedCall(NamedTuple):
+    """A call that is already pickled, so that later changes to its arguments do not affect it."""
+
+    function: Function
     arguments: list[bytes]
     named: dict[str, bytes]
 
     @classmethod
     def of(cls, function: Callable[..., Any], arguments: Sequence[Any], named: Mapping[str, Any]) -> PackedCall:
-        return cls(function, [dumps(one) for one in arguments], {name: dumps(one) for name, one in named.items()})
+        return cls(Function.of(function), [*map(dumps, arguments)], {name: dumps(one) for name, one in named.items()})
+
+
+def name_of(function: Callable[..., Any]) -> str:
+    """The default name of a job that calls the function."""
+    while hasattr(function, "func"):  # functools.partial
+        function = function.func
+    name = str(getattr(function, "__name__", type(function).__name__))
+    return "".join(char if char.isprintable() else "?" for char in name)[:200] or "?"
 
 
 def dumps(value: Any) -> bytes:
-    """What is defined in a notebook or script travels by value."""
+    """Pickles a value. Definitions from a notebook or script are pickled by value."""
     pickled: bytes = cloudpickle.dumps(value)
     return pickled
 
 
 class Packed(NamedTuple):
-    """The standard input of the jobs. `files`: what they find in their folder, by name; empty if the input has all."""
+    """The standard input of the jobs, and the `files` of their folder by name (none if the input has everything)."""
 
     stdin: str
     files: dict[str, bytes]
 
 
+def split(calls: Sequence[T], jobs: int) -> list[Sequence[T]]:
+    """Divides the calls, in order, into `jobs` parts of nearly equal length."""
+    return [calls[n * len(calls) // jobs : (n + 1) * len(calls) // jobs] for n in range(jobs)]
+
+
 def packed(members: Sequence[Sequence[PackedCall]], paths: Sequence[str]) -> Packed:
-    """The calls of each member of an array, or of a single job. `paths`: folders in the working folder that modules are
-    imported from."""
-    numbers: dict[int, int] = {}
-    functions = [call.function for calls in members for call in calls]
-    pickled: list[bytes] = []
-    for function in functions:
-        if id(function) not in numbers:
-            numbers[id(function)] = len(pickled)
-            pickled.append(dumps(function))
+    """Packs the calls of each member of an array, or of a single job. `paths` are the result of `import_paths`."""
+    functions = {id(call.function): call.function.pickled for calls in members for call in calls}
+    numbers = {key: number for number, key in enumerate(functions)}
     rows = [[(numbers[id(call.function)], call.arguments, call.named) for call in calls] for calls in members]
     head = {
         "format": FORMAT,
         "python": sys.version_info[:2],
         "paths": list(paths),
-        "functions": pickled,
+        "functions": list(functions.values()),
         "members": rows,
     }
     if _size(head) < MOST_TOGETHER:
@@ -123,19 +148,16 @@ def _in_files(head: Mapping[str, Any]) -> Packed:
     return Packed(_text({**head, "functions": functions, "members": None}), files)
 
 
-def import_paths(folder: Path) -> list[str]:
-    """The places in this folder that modules are imported from here: a script has its own folder first."""
-    top = folder.resolve()
-    found = []
-    for place in sys.path:
-        path = Path(place or os.curdir).resolve()
-        if path != top and path.is_relative_to(top) and "site-packages" not in path.parts:
-            found.append(str(path.relative_to(top)))
-    return found
+def import_paths(top: Path, start: Path) -> list[str]:
+    """The entries of `sys.path` that are inside the working directory `top`, relative to `start`, where the job starts.
+    Both paths are resolved."""
+    paths = (Path(entry or os.curdir).resolve() for entry in sys.path)
+    inside = (path for path in paths if path.is_relative_to(top) and "site-packages" not in path.parts)
+    return [Path(os.path.relpath(path, start)).as_posix() for path in inside if path != start]
 
 
 def outcomes_of(result: Any, file: Callable[[str], bytes]) -> list[dict[str, Any]]:
-    """What came of each call of a job, from its `result`. `file` brings a file that the job has left."""
+    """The outcome of each call of a job, from the job's `result`. `file` downloads one of the job's output files."""
     if isinstance(result, dict):
         if set(result) == {"file"}:
             loaded: list[dict[str, Any]] = pickle.loads(file(result["file"]))  # noqa: S301 - our own job wrote it
@@ -144,14 +166,24 @@ def outcomes_of(result: Any, file: Callable[[str], bytes]) -> list[dict[str, Any
             return list(result["calls"])
         if "returned" in result or "pickled" in result:
             return [result]
-    raise Failed(f"its job has another result than that of calls: {json.dumps(result)[:200]}")
+    raise Failed(f"the result of the job is not the outcome of function calls: {json.dumps(result)[:200]}")
 
 
-def value_of(outcome: Mapping[str, Any]) -> Any:
-    """What a call has returned. Raises what it raised, with the traceback as its cause."""
+def value_of(outcome: Mapping[str, Any], *, as_pool: bool = False) -> Any:
+    """Returns the value of a call or raises its exception, with the traceback as the cause. With `as_pool`, a failure
+    to unpickle the call or its value raises `CallBroken`, which is what users of `ProcessPoolExecutor` expect."""
     pickled = outcome.get("pickled", b"")
     raw = zlib.decompress(base64.b64decode(pickled)) if isinstance(pickled, str) else pickled
+    if "crashed" in outcome:
+        raise CallBroken(outcome["raised"])
+    if as_pool and "not_loaded" in outcome:
+        raise CallBroken(f"cannot unpickle the call: {outcome['raised']}") from RemoteTraceback(outcome["traceback"])
+    try:
+        value: Any = pickle.loads(raw) if raw else outcome.get("returned")  # noqa: S301 - our own job wrote it
+    except BaseException as error:
+        if as_pool:
+            raise CallBroken(f"cannot unpickle the result: {error!r}") from error
+        raise
     if "raised" in outcome:
-        error = pickle.loads(raw) if raw else Failed(outcome["raised"])  # noqa: S301 - our own job wrote it
-        raise error from RemoteTraceback(outcome["traceback"])
-    return outcome["returned"] if "returned" in outcome else pickle.loads(raw)  # noqa: S301
+        raise (value if raw else Failed(outcome["raised"])) from RemoteTraceback(outcome["traceback"])
+    return value

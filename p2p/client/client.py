@@ -31,12 +31,13 @@ from coordination.errors import CoordinationError, InvalidInput, NodeUnreachable
 from coordination.http.connection import Connection, log, new_key
 from coordination.http.events import follow_events
 from coordination.http.logs import LogStream
-from p2p.client.calls import PackedCall, dumps, import_paths, packed
+from p2p.client.calls import ROUNDS, Function, PackedCall, dumps, import_paths, packed, split
 from p2p.client.executor import Executor
 from p2p.client.fetching import fetch
 from p2p.client.fields import Fields, body_of
-from p2p.client.folder import send_files, send_folder
-from p2p.client.futures import Call, Job, Map, Record
+from p2p.client.folder import send_files
+from p2p.client.futures import Job, Map, Record
+from p2p.client.pinned_folder import PinnedFolder
 from p2p.client.progress import shown
 from p2p.client.run_calls import FOLDER, RAISED
 from p2p.client.watcher import Watcher
@@ -45,7 +46,7 @@ from p2p.files.selection import Selection
 T = TypeVar("T")
 Named = str | Job[Any] | Map[Any]  # a job, or its id
 Futures = futures.Future[T] | Map[T] | Iterable[futures.Future[T]]
-ROUNDS = 4  # a map has so many jobs for each core, or one for each that could run at once if these are more
+STARTED_SECONDS = 0.25  # how long `running()` may reuse a response
 PLACES_SECONDS = 30.0
 CALLS = "FUNCTION_CALLS"  # the variable of an array's jobs that says how many there are of all
 AGAIN_SECONDS = 0.5
@@ -53,10 +54,13 @@ LOST_NODE_SECONDS = 120.0  # how long a followed log may be unavailable, until i
 
 
 class Client:
-    """`url` is that of any node, or a list of URLs for failover. The default is ``P2P_URL``, or the node on this
-    machine. `working_dir` goes along with each job; None: nothing does. `python` runs functions: a path that is the
-    same on all nodes, or a command such as ``["uv", "run", "python"]``. `fields` are those of all its jobs. `progress`:
-    whether a bar is shown while many calls are waited for; by default in notebooks."""
+    """Submits jobs and waits for their results.
+
+    `url` names a node, or several for failover (default: ``P2P_URL``, or this machine's node). Jobs run in a copy of
+    `working_dir`; with None nothing is uploaded. The copy is made at the first submission and used for all later ones,
+    unless `pin_working_dir` is False. `python` runs functions: a path that is the same on all nodes, or a command such
+    as ``["uv", "run", "python"]``. `progress` shows a bar while waiting for many calls (default: in notebooks).
+    `fields` apply to all jobs of this client."""
 
     def __init__(
         self,
@@ -66,14 +70,16 @@ class Client:
         working_dir: str | Path | None = ".",
         python: str | Sequence[str] | None = None,
         progress: bool | None = None,
+        pin_working_dir: bool = True,
         **fields: Unpack[Fields],
     ) -> None:
         self.connection = Connection.to(url, token)
         self.working_dir = None if working_dir is None else Path(working_dir).expanduser()
         self._python = [sys.executable] if python is None else [python] if isinstance(python, str) else list(python)
         self._progress, self._fields = progress, fields
-        self._last_sent: Path | None = None
-        self._watcher = Watcher(self.connection)
+        self._pins, self._folders = pin_working_dir, dict[Path, PinnedFolder]()
+        self._started: tuple[float, dict[str, bool]] = (0.0, {})
+        self.watcher = Watcher(self.connection)
         self._places: dict[str, tuple[float, int]] = {}
         body_of(fields)  # a wrong name is said now
         _tell_joblib()
@@ -121,31 +127,39 @@ class Client:
         if all(isinstance(one, repeat) and length_hint(one, -1) < 0 for one in iterables):
             raise InvalidInput("iterables", "none of them ever ends")
         rows = zip(*map(_pickled, iterables), strict=False)
-        calls = [PackedCall(function, list(row), {}) for row in rows]
+        pickled = Function.of(function)
+        calls = [PackedCall(pickled, list(row), {}) for row in rows]
         if not calls:
             return Map(self, "", [])
         return self.send_calls(calls, self.send_folder(fields), fields, calls_per_job, key=idempotency_key)
 
-    def executor(self, **fields: Unpack[Fields]) -> Executor:
-        """A `concurrent.futures.Executor`, each of whose calls gets what the fields say: ``executor(cpus=0.5)``."""
+    def executor(self, max_workers: int | None = None, **fields: Unpack[Fields]) -> Executor:
+        """A `concurrent.futures.Executor` whose jobs have these fields, as in ``executor(cpus=0.5)``. `max_workers`
+        limits how many calls run concurrently."""
         body_of(fields)
-        return Executor(self, fields)
+        return Executor(self, fields, max_workers)
 
-    # -- what the executor uses too ----------------------------------------------------------------------------------
+    def refresh_working_dir(self) -> None:
+        """Uploads the working directory as it is now. Later jobs of this client use that version."""
+        self._folder_fields(pinned=False)
+
+    # -- shared with the executor and the integrations ---------------------------------------------------------------
 
     def send_folder(self, fields: Fields | None = None) -> Record:
-        """Sends the working folder for jobs with these fields. Returns the fields that name it, if there is one."""
+        """Uploads the working directory if necessary. Returns the job fields that name it, if there is one."""
         if not body_of({**self._fields, **(fields or {})}).get("folder", True):
             raise InvalidInput("folder", "a function needs one, for its arguments and its result; a command does not")
+        return self._folder_fields(pinned=self._pins)
+
+    def _folder_fields(self, *, pinned: bool) -> Record:
         if self.working_dir is None:
             return {}
-        sent = send_folder(self.connection, self.working_dir, quiet=self._last_sent == self.working_dir)
-        self._last_sent = self.working_dir
-        return sent
+        top = self.working_dir.resolve()
+        return self._folders.setdefault(top, PinnedFolder(self.connection, top)).fields(pinned=pinned)
 
     def send_call(self, call: PackedCall, folder: Record, fields: Fields, *, key: str | None = None) -> Job[Any]:
         """Submits a job of one call."""
-        return self._followed(self._send([[call]], folder, fields, key or new_key())["id"], is_call=True)
+        return self._followed(self.send([[call]], folder, fields, key=key)["id"], is_call=True)
 
     def send_calls(
         self,
@@ -157,37 +171,43 @@ class Client:
         key: str | None = None,
     ) -> Map[Any]:
         """Submits an array of jobs that share the calls evenly."""
-        wanted = body_of({**self._fields, **fields}).get("requires", {})
+        wanted = self.requires(fields)
         if calls_per_job is not None:
             jobs = -(-len(calls) // max(calls_per_job, 1))
         else:
             places, cores = self.places(wanted), self.places({})
             jobs = len(calls) if wanted.get("gpus") else min(len(calls), max(places, ROUNDS * cores))
-        members = _shared(calls, jobs)
-        id = self._send(members, folder, fields, key or new_key(), array=True)["id"]
-        mapped: Map[Any] = Map(self, id, [[Call() for _ in some] for some in members])
-        self._watcher.add(id, mapped.ended)
-        return mapped
+        id = self.send(split(calls, jobs), folder, fields, key=key, array=True)["id"]
+        return self._followed_map(id, len(calls), jobs)
 
-    def _send(
-        self, members: Sequence[Sequence[PackedCall]], folder: Record, fields: Fields, key: str, *, array: bool = False
+    def send(
+        self,
+        members: Sequence[Sequence[PackedCall]],
+        folder: Record,
+        fields: Fields,
+        *,
+        key: str | None = None,
+        array: bool = False,
     ) -> Record:
-        paths = import_paths(self.working_dir) if self.working_dir is not None and folder else []
-        travels = packed(members, paths)
-        function = members[0][0].function
-        body = {"name": name_of(function), "no_retry_exit_codes": [RAISED], **body_of({**self._fields, **fields})}
-        body |= {**self._in_folder(folder), "command": ["p2p-call", *self._python], "stdin": travels.stdin}
+        """Submits one job, or an array with a job for each of `members`. Returns the response."""
+        key, start = key or new_key(), self._in_folder(folder)
+        top, cwd = (self.working_dir or Path()).resolve(), start.get("cwd", "")
+        pickled = packed(members, import_paths(top, top / cwd) if start else [])
+        body: Record = {"name": members[0][0].function.name, "no_retry_exit_codes": [RAISED]}
+        body |= body_of({**self._fields, **fields})
+        body |= {**start, "command": ["p2p-call", *self._python], "stdin": pickled.stdin}
         if array:
             body["array"] = f"0-{len(members) - 1}"
             body["env"] = {**body.get("env", {}), CALLS: str(sum(map(len, members)))}
-        if not travels.files:
+        if not pickled.files:
             return self.connection.post("/jobs", body, key=key)
         # The name follows from the key, so that a repeated submit has the same body.
-        tree, name = send_files(self.connection, travels.files), f"calls/{sha256(key.encode()).hexdigest()[:16]}"
+        tree, name = send_files(self.connection, pickled.files), f"calls/{sha256(key.encode()).hexdigest()[:16]}"
         named = {"name": name, "root": tree.root, "size": tree.size, "files": tree.files, "kind": "calls"}
         self.connection.post("/files", named)
         try:
-            return self.connection.post("/jobs", {**body, "inputs": {**body.get("inputs", {}), FOLDER: name}}, key=key)
+            inputs = {**body.get("inputs", {}), Path(cwd, FOLDER).as_posix(): name}
+            return self.connection.post("/jobs", {**body, "inputs": inputs}, key=key)
         finally:
             try:
                 self.connection.delete(f"/files/{name}")  # the jobs keep what they need
@@ -202,6 +222,19 @@ class Client:
         inside = here != top and here.is_relative_to(top)
         return {**folder, **({"cwd": here.relative_to(top).as_posix()} if inside else {})}
 
+    def requires(self, fields: Fields) -> Record:
+        """The `requires` of this client's jobs with these fields."""
+        return dict(body_of({**self._fields, **fields}).get("requires", {}))
+
+    def has_started(self, job: str, *, fresh: bool = False) -> bool:
+        """Whether a job has had an attempt. Unless `fresh`, a negative answer may be STARTED_SECONDS old."""
+        if time.monotonic() - self._started[0] > STARTED_SECONDS:
+            self._started = (time.monotonic(), {})
+        known = self._started[1]
+        if job not in known or (fresh and not known[job]):
+            known[job] = self.connection.get(f"/jobs/{quote(job, safe='')}")["attempt"] > 0
+        return known[job]
+
     def places(self, wanted: Record) -> int:
         """How many jobs with these requirements could run at once by their cores, if nothing else ran."""
         key = json.dumps(wanted, sort_keys=True)
@@ -214,8 +247,13 @@ class Client:
 
     def _followed(self, id: str, *, is_call: bool) -> Job[Any]:
         job: Job[Any] = Job(self, id, is_call=is_call)
-        self._watcher.add(id, job.ended)
+        self.watcher.add(id, job.ended)
         return job
+
+    def _followed_map(self, id: str, calls: int, jobs: int) -> Map[Any]:
+        mapped: Map[Any] = Map(self, id, [*map(len, split(range(calls), jobs))])
+        self.watcher.add(id, mapped.ended)
+        return mapped
 
     # -- what was submitted ------------------------------------------------------------------------------------------
 
@@ -224,11 +262,7 @@ class Client:
         record = self.connection.get(f"/jobs/{quote(id, safe='')}")
         if "counts" not in record:
             return self._followed(record["id"], is_call=record["command"][:1] == ["p2p-call"])
-        calls = int(record["env"].get(CALLS, record["count"]))
-        members: list[list[Call[Any]]] = [[Call() for _ in some] for some in _shared(range(calls), record["count"])]
-        mapped: Map[Any] = Map(self, record["id"], members)
-        self._watcher.add(record["id"], mapped.ended)
-        return mapped
+        return self._followed_map(record["id"], int(record["env"].get(CALLS, record["count"])), record["count"])
 
     def members(self, array: str) -> Iterator[Record]:
         """The jobs of an array, as far as they are there."""
@@ -290,11 +324,12 @@ class Client:
         if rest:
             yield rest.decode("utf-8", "replace")
 
-    def reports(self, job: Named, after: float = 0.0) -> list[Record]:
-        """What a job has reported of itself after this time: ``[{"at", "attempt", "numbers"}]``."""
+    def reports(self, job: Named, after: float | None = None) -> list[Record]:
+        """A job's reports, or only those after a time: ``[{"at", "attempt", "numbers"}]``."""
         found: list[Record] = []
         while True:
-            page = self.connection.get(f"/jobs/{quote(_id(job), safe='')}/reports?{urlencode({'after': after})}")
+            query = "" if after is None else f"?{urlencode({'after': after})}"
+            page = self.connection.get(f"/jobs/{quote(_id(job), safe='')}/reports{query}")
             found += page["reports"]
             if not page["more"]:
                 for warning in page.get("warnings", ()):
@@ -354,11 +389,6 @@ def all_of(jobs: Futures[T]) -> list[futures.Future[T]]:
     return list(jobs.calls) if isinstance(jobs, Map) else list(jobs)
 
 
-def _shared(calls: Sequence[T], jobs: int) -> list[Sequence[T]]:
-    """The calls in so many parts, in order, of nearly equal length."""
-    return [calls[n * len(calls) // jobs : (n + 1) * len(calls) // jobs] for n in range(jobs)]
-
-
 def _pickled(values: Iterable[Any]) -> Iterator[bytes]:
     """Each value as it travels. What `repeat` gives is always the same."""
     if isinstance(values, repeat):
@@ -368,13 +398,6 @@ def _pickled(values: Iterable[Any]) -> Iterator[bytes]:
             yield pickled
     else:
         yield from map(dumps, values)
-
-
-def name_of(function: Callable[..., Any]) -> str:
-    while hasattr(function, "func"):  # functools.partial
-        function = function.func
-    name = str(getattr(function, "__name__", type(function).__name__))
-    return "".join(char if char.isprintable() else "?" for char in name)[:200] or "?"
 
 
 _tell_joblib()

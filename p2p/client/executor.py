@@ -1,117 +1,257 @@
-"""A `concurrent.futures.Executor` whose calls run on the cluster.
+"""A `concurrent.futures.Executor` whose calls run on the cluster. It behaves like `ProcessPoolExecutor`.
 
-Calls that are submitted within a moment travel together, and share jobs if there are more than could run at once. So a
-thousand short ones take no thousand processes.
+Calls that are submitted in quick succession are sent together, and share jobs if there are many, so a thousand short
+calls do not start a thousand processes. A call is either *waiting* here or *sent* as part of a job. It counts as
+running, and cannot be cancelled, once its job has started.
+
+There are two locks. `_changed` guards the collections. `_requests` is held, and taken first, while jobs are submitted
+or cancelled, so that its holder never sees a call halfway between the two states. A future is never completed or
+cancelled while either lock is held, because its callbacks may use the executor.
 """
 
 from __future__ import annotations
 
-import atexit
-import math
 import threading
 import time
 from collections.abc import Callable
 from concurrent import futures
+from functools import partial
+from http import HTTPStatus
+from itertools import islice
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from p2p.client.calls import PackedCall
-from p2p.client.futures import Call
+from coordination.errors import Refused
+from p2p.client.calls import ROUNDS, Function, PackedCall, split
+from p2p.client.futures import Call, Record, settle, take_finished
 
 if TYPE_CHECKING:
     from p2p.client.client import Client
     from p2p.client.fields import Fields
 
 T = TypeVar("T")
-ROOT_SECONDS = 1_800.0  # the cluster keeps a folder for an hour that no job needs
-GATHER_SECONDS = 0.005  # nothing more within this time: what has come is sent
+Calls = dict[Call[Any], PackedCall]
+GATHER_SECONDS = 0.005  # waiting calls are sent when no further call arrives within this time
+MOST_GATHER_SECONDS = 1.0
+START_SECONDS = 2.0  # a node with free capacity starts a job within this time
+MOST_JOBS = 500  # per array: the later members of a larger one cannot be cancelled before the cluster creates them
+WITHDRAWN = "one of its calls was cancelled"
+
+
+class _PoolCall(Call[T]):
+    as_pool = True
+
+    def __init__(self, client: Client, withdraw: Callable[[Call[Any]], bool]) -> None:
+        super().__init__(client)
+        self._withdraw = withdraw
+
+    def cancel(self) -> bool:
+        """Cancels the call unless it is running or has finished. `Client.cancel` can stop its running `job`."""
+        return self._withdraw(self) and super().cancel()
 
 
 class Executor(futures.Executor):
-    """Made by `Client.executor`. The working folder is that of the first calls, for half an hour."""
+    """Created by `Client.executor`."""
 
-    def __init__(self, client: Client, fields: Fields) -> None:
-        self._client, self._fields = client, fields
-        self._waiting: list[tuple[PackedCall, Call[Any]]] = []
-        self._pending: set[Call[Any]] = set()
-        self._changed = threading.Condition()
-        self._closed = False
-        self._sender: threading.Thread | None = None
-        self._folder: dict[str, Any] = {}
-        self._sent_at = -math.inf
-        atexit.register(self.shutdown, wait=False)  # what was submitted is sent, though nobody waits for it
+    def __init__(self, client: Client, fields: Fields, max_workers: int | None = None) -> None:
+        if max_workers is not None and max_workers <= 0:
+            raise ValueError("max_workers must be greater than 0")
+        self._client, self._fields, self._limit = client, fields, max_workers
+        self._changed, self._requests = threading.Condition(), threading.Lock()
+        self._waiting: Calls = {}
+        self._sent: dict[str, Calls] = {}  # by job
+        self._unfinished: dict[Call[Any], None] = {}  # in the order of submission
+        self._functions: dict[int, tuple[Callable[..., Any], Function]] = {}  # of the waiting calls, by identity
+        self._closed = self._has_sender = self._is_cancelling = False
+        self._sent_at = 0.0
+
+    @property
+    def width(self) -> int:
+        """`max_workers`, or else how many calls an idle cluster could run concurrently."""
+        return self._limit or self._client.places(self._client.requires(self._fields))
+
+    _max_workers = width  # Dask reads this attribute of the standard executors
 
     def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Call[T]:
-        """See PEP 3148. The arguments are taken as they are now."""
-        packed, call = PackedCall.of(fn, args, kwargs), Call[T]()
+        """See PEP 3148. The call is pickled immediately. If that fails, its future has the exception."""
+        call = _PoolCall[T](self._client, self._withdraw)
+        try:
+            packed = PackedCall.of(fn, args, kwargs)
+        except Exception as error:
+            packed = None
+            call.fail(error)
+        call.add_done_callback(self._forget)
         with self._changed:
-            if self._closed:
-                raise RuntimeError("cannot schedule new futures after shutdown")
-            self._waiting.append((packed, call))
-            self._pending.add(call)
-            if self._sender is None:
-                self._sender = threading.Thread(target=self._run, name="p2p-executor", daemon=True)
-                self._sender.start()
-            self._changed.notify_all()
-        call.add_done_callback(self._done)
+            if self._closed or not threading.main_thread().is_alive():
+                raise RuntimeError(
+                    f"cannot schedule new futures after {'' if self._closed else 'interpreter '}shutdown"
+                )
+            if packed is not None:
+                _, known = self._functions.setdefault(id(fn), (fn, packed.function))
+                self._unfinished[call] = None
+                self._enqueue({call: packed._replace(function=known) if known == packed.function else packed})
         return call
 
-    def _done(self, call: Any) -> None:
-        with self._changed:
-            self._pending.discard(call)
-            self._changed.notify_all()
-
-    def _run(self) -> None:
-        while batch := self._next_batch():
-            try:
-                self._send(batch)
-            except Exception as error:
-                for _, call in batch:
-                    call.give_up(error)
-
-    def _next_batch(self) -> list[tuple[PackedCall, Call[Any]]]:
-        """What has been submitted, once there is a pause; empty at the end."""
-        with self._changed:
-            while not self._waiting and not self._closed:
-                self._changed.wait()
-            count = 0
-            while len(self._waiting) > count and not self._closed:
-                count = len(self._waiting)
-                self._changed.wait(GATHER_SECONDS)
-            batch, self._waiting = self._waiting, []
-            return batch
-
-    def _send(self, batch: list[tuple[PackedCall, Call[Any]]]) -> None:
-        if time.monotonic() - self._sent_at > ROOT_SECONDS:
-            self._folder, self._sent_at = self._client.send_folder(self._fields), time.monotonic()
-        wanted = [(packed, call) for packed, call in batch if not call.cancelled()]
-        if len(wanted) == 1:
-            ((packed, call),) = wanted
-            sent = self._client.send_call(packed, self._folder, self._fields)
-            call.job = sent.id
-            _follow(sent, call)
-        elif wanted:
-            mapped = self._client.send_calls([packed for packed, _ in wanted], self._folder, self._fields)
-            for sent_call, (_, call) in zip(mapped.calls, wanted, strict=True):
-                call.job = sent_call.job
-                _follow(sent_call, call)
-
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """See PEP 3148. Without `wait` the calls go on, and their futures get their results."""
+        """See PEP 3148. Without `wait`, the calls continue and their futures receive the results."""
         with self._changed:
             self._closed = True
-            calls = list(self._pending)
-            self._changed.notify_all()
-        if cancel_futures:
-            for call in calls:
-                call.cancel()
-        if self._sender not in (None, threading.current_thread()):
-            self._sender.join()  # until all has been sent
+            calls = list(self._unfinished)
+        if calls:
+            self._send()
+        if calls and cancel_futures:
+            self._cancel_pending(calls)
         if wait:
             futures.wait(calls)
-        atexit.unregister(self.shutdown)
 
+    def terminate_workers(self) -> None:
+        """Shuts down and cancels all calls, including running ones."""
+        with self._requests, self._changed:
+            self._closed = True
+            calls, jobs = list(self._unfinished), {job.partition(".")[0] for job in self._sent}
+            self._waiting, self._sent = {}, {}
+            self._changed.notify_all()
+        for call in calls:
+            Call.cancel(call)
+        for job in jobs:
+            self._client.cancel(job)
 
-def _follow(sent: Call[Any], call: Call[Any]) -> None:
-    """Each of the two gets what the other gets: a result, or a person who cancels it."""
-    sent.add_done_callback(lambda _: call.settle(sent.result))
-    call.add_done_callback(lambda _: call.cancelled() and sent.cancel())
+    def _forget(self, call: Any) -> None:
+        with self._changed:
+            self._unfinished.pop(call, None)
+
+    # -- sending -----------------------------------------------------------------------------------------------------
+
+    def _enqueue(self, calls: Calls) -> None:
+        """Requires `_changed`. The thread is not a daemon, so a program sends all of its calls before it exits."""
+        self._waiting |= calls
+        if self._waiting and not self._has_sender:
+            threading.Thread(target=self._run, name="p2p-executor", daemon=False).start()
+            self._has_sender = True
+
+    def _run(self) -> None:
+        while True:
+            with self._changed:
+                self._changed.wait_for(lambda: not self._waiting or self._free_workers())
+                count, deadline = 0, time.monotonic() + MOST_GATHER_SECONDS
+                while len(self._waiting) > count and time.monotonic() < deadline:
+                    count = len(self._waiting)
+                    self._changed.wait(GATHER_SECONDS)
+                if not self._waiting:
+                    self._functions.clear()
+                    self._has_sender = False
+                    return
+            self._send()
+
+    def _free_workers(self) -> int:
+        """How many jobs may be sent now."""
+        if self._is_cancelling:
+            return 0
+        return MOST_JOBS if self._limit is None else min(self._limit - len(self._sent), MOST_JOBS)
+
+    def _send(self) -> None:
+        """Sends one batch of waiting calls. If that fails, all waiting calls fail."""
+        batch: Calls = {}
+        try:
+            folder, most_jobs = self._client.send_folder(self._fields), self._most_jobs()
+            with self._requests:
+                with self._changed:
+                    count = len(self._waiting)
+                    jobs = min(count, most_jobs or count)
+                    sent_now = min(jobs, self._free_workers())
+                    batch = dict(islice(self._waiting.items(), count * sent_now // max(jobs, 1)))
+                    for call in batch:
+                        del self._waiting[call]
+                    self._changed.notify_all()
+                if batch:
+                    self._submit_jobs([dict(part) for part in split(list(batch.items()), sent_now)], folder)
+        except Exception as error:
+            for call in (*batch, *self._take_waiting()):
+                call.fail(error)
+
+    def _most_jobs(self) -> int | None:
+        """How many jobs the waiting calls are spread over. None means one job for each call."""
+        if self._client.requires(self._fields).get("gpus"):
+            return None
+        return ROUNDS * self._limit if self._limit else max(2 * self.width, ROUNDS * self._client.places({}))
+
+    def _submit_jobs(self, members: list[Calls], folder: Record) -> None:
+        is_array = len(members) > 1 or len(members[0]) > 1
+        id = self._client.send([list(calls.values()) for calls in members], folder, self._fields, array=is_array)["id"]
+        jobs = {f"{id}.{index}" if is_array else id: calls for index, calls in enumerate(members)}
+        for job, calls in jobs.items():
+            for call in calls:
+                call.job = job
+        with self._changed:
+            self._sent |= jobs
+            self._sent_at = time.monotonic()
+        self._client.watcher.add(id, partial(self._ended, set(jobs)))
+
+    def _ended(self, jobs: set[str], record: Record) -> bool:
+        for job, finished in take_finished(jobs, record, self._client):
+            if finished.get("reason") == WITHDRAWN:
+                with self._requests:  # `_withdraw` does this too, unless the response to its request was lost
+                    self._requeue(job)
+            settle(list(self._take_sent(job)), finished, self._client)
+        return not jobs
+
+    def _take_sent(self, job: str) -> Calls:
+        with self._changed:
+            self._changed.notify_all()
+            return self._sent.pop(job, {})
+
+    def _take_waiting(self) -> Calls:
+        with self._changed:
+            self._changed.notify_all()
+            calls, self._waiting = self._waiting, {}
+            return calls
+
+    # -- cancelling --------------------------------------------------------------------------------------------------
+
+    def _cancel_pending(self, calls: list[Call[Any]]) -> None:
+        self._is_cancelling = True
+        try:
+            # As in the standard executors, a call that finds a free worker runs even if shutdown follows directly.
+            while time.monotonic() < self._sent_at + START_SECONDS and not (calls[0].done() or calls[0].running()):
+                time.sleep(GATHER_SECONDS)
+            for call in calls:
+                call.cancel()
+        finally:
+            with self._changed:
+                self._is_cancelling = False
+                self._changed.notify_all()
+
+    def _withdraw(self, call: Call[Any]) -> bool:
+        """Ensures that a call will not run; returns False if it is too late. The other calls of its job are resent."""
+        if self._unqueue(call):
+            return True
+        with self._requests:
+            job = call.job
+            if job in self._sent and not self._client.has_started(job, fresh=True):
+                for cancelled in self._cancel_job(job):
+                    self._requeue(cancelled)
+            return self._unqueue(call)
+
+    def _cancel_job(self, job: str) -> list[str]:
+        """Returns the jobs that were cancelled."""
+        try:
+            return [job] if self._client.cancel(job, WITHDRAWN) else []
+        except Refused as error:
+            if error.status != HTTPStatus.NOT_FOUND:
+                raise
+        array = job.partition(".")[0]  # an array that waits for `depends_on` has no members yet
+        self._client.cancel(array, WITHDRAWN)
+        return [one for one in list(self._sent) if one.startswith(f"{array}.")]
+
+    def _unqueue(self, call: Call[Any]) -> bool:
+        with self._changed:
+            if self._waiting.pop(call, None) is not None:
+                self._unfinished.pop(call, None)
+                self._changed.notify_all()
+            return call not in self._unfinished
+
+    def _requeue(self, job: str) -> None:
+        with self._changed:
+            calls = self._take_sent(job)
+            for call in calls:
+                call.job = ""
+            self._enqueue(calls)

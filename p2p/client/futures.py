@@ -1,21 +1,25 @@
-"""What `Client` gives back: futures, as `concurrent.futures` has them, whose work is a job of the cluster.
+"""The futures that `Client` returns. They are futures of `concurrent.futures` whose work is a job on the cluster.
 
-`Job` is one job, a command or a function call. `Map` is an array of jobs that run many calls. Both outlive this
-process: `Client.job` makes them again from the id.
+`Job` is one job: a command or a function call. `Map` is an array of jobs that run many calls. Both outlive this
+process, and `Client.job` recreates them from the id.
+
+These classes add no lock to that of `Future`, which decides whether a result or a cancellation comes first and runs
+callbacks after releasing it.
 """
 
 from __future__ import annotations
 
 import asyncio
-import threading
 from collections.abc import Callable, Generator, Iterator, Sequence
-from concurrent.futures import Future
+from concurrent.futures import Future, InvalidStateError
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from urllib.parse import quote
 
 from coordination.job_warnings import explains_failure
-from p2p.client.calls import Failed, outcomes_of, value_of
+from coordination.reads.ended_jobs import STATES
+from p2p.client.calls import CallBroken, Failed, outcomes_of, value_of
 
 if TYPE_CHECKING:
     from p2p.client.client import Client
@@ -25,7 +29,7 @@ Record = dict[str, Any]
 
 
 class JobFailed(Failed):
-    """A job has failed or was cancelled. `record` has all that the cluster knows of it."""
+    """A job has failed or was cancelled. `record` is the job's record."""
 
     def __init__(self, record: Record) -> None:
         what = f"job {record.get('id')} {record['state']}" if record["state"] != "gone" else f"job {record.get('id')}"
@@ -33,67 +37,74 @@ class JobFailed(Failed):
         self.record = record
 
 
-class Call(Future[T]):
-    """One function call; `job` is the id of the job that runs it, "" until it is submitted."""
+class JobCrashed(JobFailed, CallBroken):
+    """The process of a job that runs function calls exited without a result."""
 
-    def __init__(self) -> None:
+
+class Call(Future[T]):
+    """One function call. `job` is the id of the job that runs it, or "" until it is submitted."""
+
+    as_pool = False  # see `value_of`
+
+    def __init__(self, client: Client, job: str = "") -> None:
         super().__init__()
-        self.job = ""
-        self._settling = threading.RLock()
+        self._client, self.job = client, job
+        self.add_done_callback(_notify_if_cancelled)
 
     def __await__(self) -> Generator[Any, None, T]:
         return asyncio.wrap_future(self).__await__()
 
-    def cancel(self) -> bool:
-        """Whoever waits for it is told at once, whatever becomes of its job."""
-        with self._settling:
-            was, is_cancelled = self.cancelled(), super().cancel()
-            if is_cancelled and not was:
-                self.set_running_or_notify_cancel()
-            return is_cancelled
+    def running(self) -> bool:
+        """Whether the call's job has started and the call has no outcome yet. Queries the cluster."""
+        job = self.job
+        return not self.done() and bool(job) and self._client.has_started(job) and not self.done()
 
     def settle(self, find: Callable[[], T]) -> None:
-        """Takes what `find` returns or raises, unless the call has ended or was cancelled."""
-        with self._settling:
-            if self.done():
-                return
-            self.set_running_or_notify_cancel()
+        """Stores what `find` returns or raises, unless the call is done."""
         try:
-            self.set_result(find())
+            value = find()
         except BaseException as error:
+            self.fail(error)
+        else:
+            with suppress(InvalidStateError):
+                self.set_result(value)
+
+    def fail(self, error: BaseException) -> None:
+        """Stores an exception, unless the call is done."""
+        with suppress(InvalidStateError):
             self.set_exception(error)
 
-    def give_up(self, error: BaseException) -> None:
-        def fail() -> T:
-            raise error
 
-        self.settle(fail)
+def _notify_if_cancelled(future: Future[Any]) -> None:
+    """`wait` and `as_completed` notice a cancellation only after this notification."""
+    if future.cancelled():
+        future.set_running_or_notify_cancel()
 
 
 class Job(Call[T]):
-    """A job. Its `result()` is what the function has returned, or what a command wrote to ``result.json``; it raises
-    what the function raised, or `JobFailed`."""
+    """A job. Its `result()` is the function's return value, or what a command wrote to ``result.json``. It raises the
+    function's exception or `JobFailed`."""
 
     def __init__(self, client: Client, id: str, *, is_call: bool) -> None:
-        super().__init__()
-        self._client, self.id, self.job, self._is_call = client, id, id, is_call
-        self._reported_at, self._cancels = 0.0, False
+        super().__init__(client, id)
+        self.id, self._is_call, self._cancels = id, is_call, False
+        self._reported_at: float | None = None
 
     def __repr__(self) -> str:
         return f"<Job {self.id}>"
 
     def record(self) -> Record:
-        """All that the cluster knows of it now."""
+        """The job's current record."""
         return self._client.connection.get(f"/jobs/{quote(self.id, safe='')}")
 
     def reports(self) -> list[Record]:
-        """What it has reported (`p2p.report`) since this was last asked: ``[{"at", "attempt", "numbers"}]``."""
+        """The job's reports (`p2p.report`) since the previous call: ``[{"at", "attempt", "numbers"}]``."""
         found = self._client.reports(self.id, self._reported_at)
         self._reported_at = found[-1]["at"] if found else self._reported_at
         return found
 
     def cancel(self) -> bool:
-        """Ends it on the cluster; False if it had ended."""
+        """Cancels the job, even if it is running. Returns False if it has finished."""
         self._cancels = True
         if self.cancelled() or self._client.cancel(self):
             super().cancel()
@@ -102,30 +113,33 @@ class Job(Call[T]):
         return False
 
     def ended(self, record: Record) -> bool:
-        """Takes the record of the job that has ended."""
+        """Receives the record of the finished job."""
         if self._cancels and record["state"] == "cancelled":
             super().cancel()
         elif self._is_call and record["array"] is None:
             settle([self], record, self._client)
-        elif self._is_call:  # one of a map: it may have several
+        elif self._is_call:  # a member of a map may have several calls
             self.settle(lambda: list(map(value_of, _outcomes(record, self._client))))  # type: ignore[arg-type, return-value]
         elif record["state"] == "completed":
             self.settle(lambda: record["result"])
         else:
-            self.give_up(JobFailed(record))
+            self.fail(JobFailed(record))
         return True
 
 
 class Map(Sequence[T], Generic[T]):
-    """The results of many calls of a function, in their order: iterating waits for each. `calls` are their futures."""
+    """The results of many calls of a function, in order. Iteration waits for each one. `calls` are their futures."""
 
-    def __init__(self, client: Client, id: str, members: Sequence[Sequence[Call[T]]]) -> None:
-        self._client, self.id, self._members = client, id, members
-        self.calls = [call for calls in members for call in calls]
-        for index, calls in enumerate(members):
-            for call in calls:
-                call.job = f"{id}.{index}"
-                call.add_done_callback(partial(self._cancelled, index))
+    def __init__(self, client: Client, id: str, sizes: Sequence[int]) -> None:
+        """`sizes` are the numbers of calls of the array's members."""
+        self._client, self.id = client, id
+        self._members = {
+            f"{id}.{n}": [Call[T](client, f"{id}.{n}") for _ in range(size)] for n, size in enumerate(sizes)
+        }
+        self._unfinished = set(self._members)
+        self.calls = [call for calls in self._members.values() for call in calls]
+        for call in self.calls:
+            call.add_done_callback(partial(self._cancel_unwanted, call.job))
 
     def __repr__(self) -> str:
         return f"<Map {self.id}: {len(self)} calls>"
@@ -141,58 +155,69 @@ class Map(Sequence[T], Generic[T]):
             yield call.result()
 
     def result(self, timeout: float | None = None) -> list[T]:
-        """All results. Raises what the first call raised that did, and TimeoutError."""
+        """All results. Raises the exception of the first failed call, or TimeoutError."""
         self._client.wait(self, timeout)
         return [call.result(0) for call in self.calls]
 
     def cancel(self) -> bool:
-        """Ends all that has not ended; False if everything had."""
+        """Cancels all unfinished jobs. Returns False if there are none."""
         return self._client.cancel(self)
 
-    def _cancelled(self, index: int, call: Future[T]) -> None:
-        """Ends a job of which nobody wants anything any more."""
-        if call.cancelled() and all(one.cancelled() for one in self._members[index]):
-            self._client.cancel(f"{self.id}.{index}")
+    def _cancel_unwanted(self, job: str, call: Future[T]) -> None:
+        """Cancels a job once all of its calls are cancelled."""
+        if call.cancelled() and all(one.cancelled() for one in self._members[job]):
+            self._client.cancel(job)
 
     def ended(self, record: Record) -> bool:
-        """Takes the record of a member that has ended, or of the whole array."""
-        if "counts" in record:  # all of it: what is in no record was never made
-            for member in self._client.members(self.id):
-                if member["finished_at"] is not None:
-                    self.ended(member)
-        if "counts" in record or record["state"] == "gone":
-            for call in self.calls:
-                call.give_up(JobFailed(record))
-            return True
-        settle(self._members[record["array"]["index"]], record, self._client)
-        return all(call.done() for call in self.calls)
+        """Receives the record of a finished member or of the whole array. Returns whether all members have finished."""
+        for job, finished in take_finished(self._unfinished, record, self._client):
+            settle(list(self._members[job]), finished, self._client)
+        return not self._unfinished
 
 
-def settle(calls: Sequence[Call[Any]], record: Record, client: Client) -> None:
-    """Gives each call of a job what came of it."""
-    if all(call.done() for call in calls):
-        return  # a job may be told of twice
+def take_finished(jobs: set[str], record: Record, client: Client) -> Iterator[tuple[str, Record]]:
+    """Removes and yields the `jobs` that have finished according to the record of a job or of their whole array."""
+    members = client.members(record["id"]) if "counts" in record else ()
+    for one in (*members, record):
+        if one["id"] in jobs and one["state"] in STATES:
+            jobs.remove(one["id"])
+            yield one["id"], one
+    while jobs and ("counts" in record or record["state"] == "gone"):  # these were never created, or were deleted
+        yield jobs.pop(), record
+
+
+def settle(calls: list[Call[Any]], record: Record, client: Client) -> None:
+    """Gives each call of a finished job its outcome. Empties the list as it goes, so that it keeps no result alive."""
     try:
-        for call, outcome in zip(calls, _outcomes(record, client), strict=True):
-            call.settle(partial(_value_of, outcome, record))
+        outcomes = [] if all(call.done() for call in calls) else _outcomes(record, client, len(calls))
     except Exception as error:
         for call in calls:
-            call.give_up(error)
+            call.fail(error)
+        return
+    calls.reverse()
+    for outcome in outcomes:
+        find = partial(_value_of, outcome, record, as_pool=calls[-1].as_pool)
+        calls.pop().settle(find)
 
 
-def _value_of(outcome: Record, record: Record) -> Any:
-    """What a call has returned. If it raised, the exception has a note for each file that its job was missing."""
+def _value_of(outcome: Record, record: Record, *, as_pool: bool) -> Any:
+    """The value of a call. If the call raised, the exception has a note for each file that its job was missing."""
     try:
-        return value_of(outcome)
+        return value_of(outcome, as_pool=as_pool)
     except Exception as error:
-        if "calls" not in record["result"] or isinstance(error, OSError | ImportError):  # else another call missed it
+        # In a shared job, other kinds of errors do not show that this is the call that missed the file.
+        if "calls" not in record["result"] or isinstance(error, OSError | ImportError | CallBroken):
             for hint in filter(explains_failure, record.get("warnings") or ()):
                 error.add_note(f"job {record['id']}: {hint}")
         raise
 
 
-def _outcomes(record: Record, client: Client) -> list[Record]:
-    """What came of each call of a job that has ended. Raises JobFailed."""
-    if record["result"] is None:
-        raise JobFailed(record)
-    return outcomes_of(record["result"], lambda name: client.file(record["id"], name))
+def _outcomes(record: Record, client: Client, count: int | None = None) -> list[Record]:
+    """The outcome of each call of a finished job, of which there must be `count`. Raises Failed."""
+    if record.get("result") is None:
+        has_run = record["state"] in ("completed", "failed") and record.get("attempt")
+        raise JobCrashed(record) if has_run else JobFailed(record)
+    outcomes = outcomes_of(record["result"], lambda name: client.file(record["id"], name))
+    if count not in (None, len(outcomes)):
+        raise Failed(f"job {record['id']} has {len(outcomes)} outcomes for {count} calls")
+    return outcomes

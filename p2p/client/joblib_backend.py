@@ -1,7 +1,7 @@
-"""The cluster as a backend of joblib, and so of scikit-learn: ``with parallel_config("p2p", n_jobs=-1):``.
+"""A backend for joblib, and thus for scikit-learn: ``with parallel_config("p2p", n_jobs=-1):``.
 
-joblib knows it once a program has imported both joblib and `Client`. What `parallel_config` gets beside `n_jobs` are
-the fields of the jobs, and perhaps a `client`.
+It is registered once a program has imported both joblib and `Client`. The arguments of `parallel_config` other than
+`n_jobs` are job fields and, optionally, a `client`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from p2p.client.executor import Executor
 
 
 class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
-    """See `joblib.parallel.ParallelBackendBase`. Short calls travel in batches, whose size joblib finds."""
+    """See `joblib.parallel.ParallelBackendBase`. joblib groups short calls into batches."""
 
     supports_retrieve_callback = True
 
@@ -28,13 +28,13 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
         self._pool: Executor | None = None
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
-        """-1: as many as could run at once if nothing else ran."""
+        """-1 means as many as an idle cluster could run concurrently."""
         if n_jobs == 0:
             raise ValueError("n_jobs == 0 in Parallel has no meaning")
         if n_jobs is None or n_jobs > 0:
             return n_jobs or 1
         self._client = self._client or Client()
-        return max(self._client.places(self._fields) + 1 + n_jobs, 1)
+        return max(self._client.executor(**self._fields).width + 1 + n_jobs, 1)
 
     def configure(self, n_jobs: int = 1, parallel: Any = None, **_: Any) -> int:
         self._client = self._client or Client()
@@ -43,17 +43,20 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
 
     def submit(self, func: Callable[[], Any], callback: Callable[[Any], Any] | None = None) -> Any:
         assert self._pool is not None
-        future = self._pool.submit(func)
+        future: Any = self._pool.submit(func)
+        future.get = future.result  # for joblib before 1.3
         if callback is not None:
             future.add_done_callback(callback)
         return future
+
+    apply_async = submit  # the method's name before joblib 1.5
 
     def retrieve_result_callback(self, out: Any) -> Any:
         return out.result()
 
     def abort_everything(self, ensure_ready: bool = True) -> None:
         if self._pool is not None:
-            self._pool.shutdown(wait=False, cancel_futures=True)
+            self._pool.terminate_workers()
         if ensure_ready:
             self.configure(parallel=self.parallel)
 
@@ -64,5 +67,5 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
 
 
 def register() -> None:
-    """Makes it known to joblib as "p2p"."""
+    """Registers the backend under the name "p2p"."""
     register_parallel_backend("p2p", Backend)

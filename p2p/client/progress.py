@@ -1,4 +1,4 @@
-"""A bar while many calls are waited for."""
+"""A progress bar for waiting on many calls."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ FEWEST = 2
 
 
 def shown(each: Iterable[Any], waited: Sequence[Future[Any]], wanted: bool | None) -> Iterator[Any]:
-    """Yields `each`, with a bar of how many of those that are `waited` for have ended. `wanted` None: in notebooks."""
+    """Yields `each` and shows how many of `waited` are done. If `wanted` is None, only notebooks show the bar."""
     if len(waited) < FEWEST or not (_in_notebook() if wanted is None else wanted):
         yield from each
         return

@@ -1,130 +1,233 @@
-"""Runs function calls in a job. The node's command ``p2p-call`` starts this file in the Python of whoever submitted
-them, so it imports nothing of this project, and runs with any Python from 3.8 on.
+"""Runs function calls in a job.
 
-Standard input has the calls (`p2p.client.calls` packs them), or says in which folder they are. What came of them goes
-into ``result.json``, in a form that people can read where it is plain JSON; what is large goes into the output folder.
-A call that raises does not keep the others from being run, but the job ends with 1 then. What has been returned is
-saved now and then, and another attempt goes on from there.
+The node's command ``p2p-call`` starts this file in the submitter's Python, so it imports nothing from this project and
+supports Python 3.8 and later.
+
+Standard input contains the calls (see `p2p.client.calls`) or names the files that do. Their outcomes are written to
+``result.json``, as readable JSON where possible, or to the output folder if they are large. A call that raises or
+crashes does not stop the others, but the job fails. Outcomes are saved periodically, so that a retry can resume.
 """
 
 from __future__ import annotations
 
 import base64
 import importlib.util
+import io
 import json
 import math
 import os
 import pickle
+import signal
 import sys
 import time
 import traceback
+import types
 import zlib
 from contextlib import suppress
 from typing import Any
 
-FOLDER = ".p2p-call"  # in the job's folder: calls that are too large for standard input
-FORMAT = 1  # of what `p2p.client.calls` packs
-LARGE = 64_000  # characters of a result.json, which every voter keeps; it may have a mebibyte
+FOLDER = ".p2p-call"  # in the job's working directory: calls that are too large for standard input
+MAIN = ".p2p-main"  # in the job's directory: the pickles from which a spawned process rebuilds `__main__`
+FORMAT = 1  # the version of what `p2p.client.calls` packs
+LARGE = 64_000  # characters of result.json, which every voter stores
 SAVE_SECONDS = 10.0
-RAISED, OTHER_PYTHON, NO_MODULE = 1, 3, 4  # exit codes; another node may have the right Python, or the module
+RAISED, OTHER_PYTHON, NO_MODULE = 1, 3, 4  # exit codes; another node may have the right Python or the module
+ENV = dict(os.environ)  # a call may change the environment
 
 
 def main() -> int:
     head = pickle.loads(zlib.decompress(base64.b64decode(sys.stdin.buffer.read())))
     if head["format"] > FORMAT:
-        print("these calls were made by a later release than that of this node: upgrade it", file=sys.stderr)
+        print("these calls were made by a newer release than this node runs: upgrade the node", file=sys.stderr)
         return OTHER_PYTHON
-    sys.path[0] = os.getcwd()
-    sys.path[1:1] = [os.path.join(os.getcwd(), path) for path in head["paths"]]
+    sys.path[:1] = [os.path.abspath(path) for path in (os.curdir, *head["paths"])]
     if tuple(head["python"]) != sys.version_info[:2]:
         ours, theirs = (".".join(map(str, version[:2])) for version in (sys.version_info, head["python"]))
         print(f"these calls were made by Python {theirs}, and {sys.executable} is {ours}", file=sys.stderr)
         return OTHER_PYTHON
-    cloudpickle = _cloudpickle()
-    calls = _Calls(head, int(os.environ.get("P2P_ARRAY_INDEX", "0")))
-    outcomes = _saved()
-    saved_at = time.monotonic()
-    for number in range(len(outcomes), len(calls)):
-        outcomes.append(_outcome(cloudpickle, calls, number))
-        if len(calls) > 1 and time.monotonic() - saved_at > SAVE_SECONDS:
-            _save(outcomes)
-            _write("progress.json", json.dumps({"done": len(outcomes), "total": len(calls)}))
-            saved_at = time.monotonic()
+    calls, outcomes = _Calls(head, int(ENV.get("P2P_ARRAY_INDEX", "0"))), _saved()
+    todo = [number for number in range(len(calls)) if number >= len(outcomes) or "crashed" in outcomes[number]]
+    if len(calls) == 1:
+        outcomes = [calls.outcome(0)]
+    else:
+        while todo:
+            todo = todo[_run_in_child(calls, todo, outcomes) :]
     _publish(outcomes)
+    with suppress(FileNotFoundError):
+        os.remove(_in_job_dir(MAIN))
+    return _exit_code(outcomes)
+
+
+def _exit_code(outcomes: list[dict[str, Any]]) -> int:
+    """After a crash, the job exits as the crashed process did, and its retry runs only the calls that crashed."""
     raised = [outcome for outcome in outcomes if "raised" in outcome]
+    for code in (outcome["crashed"] for outcome in raised if "crashed" in outcome):
+        _save(outcomes)
+        return _exit_like(code)
     if not raised:
         with suppress(FileNotFoundError):
-            os.remove(_saved_path())  # or it would be kept as the job's output
+            os.remove(_saved_path())  # otherwise it would be kept as the job's output
     return NO_MODULE if any(outcome["lacks_module"] for outcome in raised) else RAISED if raised else 0
 
 
+def _exit_like(code: int) -> int:
+    """Dies of the signal `-code`, or returns the exit code of a failure."""
+    if code < 0:
+        with suppress(OSError):  # SIGKILL has no handler to reset
+            signal.signal(-code, signal.SIG_DFL)
+        os.kill(os.getpid(), -code)
+    return code or RAISED
+
+
+def _run_in_child(calls: _Calls, todo: list[int], outcomes: list[dict[str, Any]]) -> int:
+    """Runs calls in a forked process until it crashes or all have run. Updates `outcomes` and returns how many ran."""
+    path, count = _in_job_dir(".p2p-outcomes"), 0
+    with open(path, "w+b") as journal:
+        os.remove(path)
+        if (pid := os.fork()) == 0:
+            saved_at = time.monotonic()
+            for number in todo:
+                outcomes[number : number + 1] = [calls.outcome(number)]
+                pickle.dump(outcomes[number], journal)
+                journal.flush()
+                if time.monotonic() - saved_at > SAVE_SECONDS:
+                    _save(outcomes)
+                    _write("progress.json", json.dumps({"done": len(outcomes), "total": len(calls)}))
+                    saved_at = time.monotonic()
+            sys.exit(0)
+        code, was_signalled = _wait(pid)
+        journal.seek(0)
+        with suppress(EOFError, pickle.UnpicklingError):
+            for number in todo:
+                outcomes[number : number + 1] = [pickle.load(journal)]
+                count += 1
+    if count == len(todo):
+        return count
+    if was_signalled:  # the job is being stopped, so the call is not at fault
+        _save(outcomes)
+        sys.exit(_exit_like(code))
+    text = f"the call's process {f'was killed by signal {-code}' if code < 0 else f'exited with code {code}'}"
+    print(text, file=sys.stderr, flush=True)
+    outcomes[todo[count] : todo[count] + 1] = [
+        {"raised": text, "traceback": text, "lacks_module": False, "crashed": code}
+    ]
+    return count + 1
+
+
+def _wait(pid: int) -> tuple[int, bool]:
+    """Waits for a child and forwards signals to it. Returns its exit code (negative for a signal), and whether this
+    process received a signal that asks it to stop."""
+    received = set()
+
+    def forward(number: int, _: Any) -> None:
+        received.add(number)
+        with suppress(ProcessLookupError):
+            os.kill(pid, number)
+
+    stops = {signal.SIGTERM, signal.SIGINT, signal.SIGHUP}
+    handlers = {number: signal.signal(number, forward) for number in (*stops, signal.SIGUSR1, signal.SIGUSR2)}
+    _, status = os.waitpid(pid, 0)
+    for number, handler in handlers.items():
+        signal.signal(number, handler)
+    return -os.WTERMSIG(status) if os.WIFSIGNALED(status) else os.WEXITSTATUS(status), bool(received & stops)
+
+
 def _cloudpickle() -> Any:
-    """That of this Python, or else the node's, which is a few files of plain Python."""
-    try:
+    """This Python's cloudpickle, or the node's if this one is missing or too old to read the functions of version 3."""
+    with suppress(ImportError):
         import cloudpickle
-    except ImportError:
-        file = os.environ["P2P_CLOUDPICKLE"]
-        spec = importlib.util.spec_from_file_location(
-            "cloudpickle", file, submodule_search_locations=[os.path.dirname(file)]
-        )
-        assert spec is not None
-        cloudpickle = sys.modules["cloudpickle"] = importlib.util.module_from_spec(spec)
-        assert spec.loader is not None
-        spec.loader.exec_module(cloudpickle)
-    return cloudpickle
+
+        if int(cloudpickle.__version__.partition(".")[0]) >= 3:
+            return cloudpickle
+    for name in [name for name in sys.modules if name.partition(".")[0] == "cloudpickle"]:
+        del sys.modules[name]
+    file = ENV["P2P_CLOUDPICKLE"]
+    spec = importlib.util.spec_from_file_location(
+        "cloudpickle", file, submodule_search_locations=[os.path.dirname(file)]
+    )
+    assert spec is not None
+    module = sys.modules["cloudpickle"] = importlib.util.module_from_spec(spec)
+    assert spec.loader is not None
+    spec.loader.exec_module(module)
+    return module
 
 
 class _Calls:
-    """The calls of this job. Each is (number of its function, pieces of its arguments, pieces of those with names). A
-    piece is a pickle, or the name of the file that has it."""
+    """The calls of this job. Each is (index of its function, positional arguments, keyword arguments). A function or
+    an argument is a *piece*: a pickle, or the name of the file that contains it."""
 
     def __init__(self, head: dict[str, Any], index: int) -> None:
+        self._cloudpickle, self._cwd = _cloudpickle(), os.getcwd()
         self._functions: list[bytes | str] = head["functions"]
-        self._loaded: dict[int, Any] = {}
-        self._calls: list[Any] = head["members"][index] if head["members"] else _from_file(f"member-{index}")
+        self._loaded: dict[int, tuple[Any, dict[str, Any]]] = {}
+        self._calls: list[Any] = head["members"][index] if head["members"] else _load(self._path(f"member-{index}"))[0]
+        self._main_pieces: list[bytes | str] = []
 
     def __len__(self) -> int:
         return len(self._calls)
 
-    def run(self, number: int) -> Any:
-        function, arguments, named = self._calls[number]
-        if function not in self._loaded:
-            self._loaded[function] = _piece(self._functions[function])
-        given = [_piece(one) for one in arguments]
-        return self._loaded[function](*given, **{name: _piece(one) for name, one in named.items()})
+    def outcome(self, number: int) -> dict[str, Any]:
+        is_loaded = False
+        try:
+            os.chdir(self._cwd)
+            function, arguments, named = self._load(number)
+            is_loaded = True
+            value = function(*arguments, **named)
+            return {"returned": value} if _is_plain(value) else {"pickled": self._cloudpickle.dumps(value)}
+        except BaseException as error:
+            return {**self._raised(error), **({} if is_loaded else {"not_loaded": True})}
 
+    def _path(self, piece: bytes | str) -> bytes | str:
+        return piece if isinstance(piece, bytes) else os.path.join(self._cwd, FOLDER, piece)
 
-def _from_file(name: str) -> Any:
-    with open(os.path.join(FOLDER, name), "rb") as file:
-        return pickle.load(file)
+    def _load(self, number: int) -> tuple[Any, list[Any], dict[str, Any]]:
+        """Unpickles a call, and makes ``__main__`` a module with the definitions that it brings from the submitter's
+        script. `pickle`, and thus a process pool inside the call, looks for them there."""
+        index, arguments, named = self._calls[number]
+        pieces = [self._path(piece) for piece in (*arguments, *named.values(), self._functions[index])]
+        if index not in self._loaded:
+            self._loaded[index] = _load(pieces[-1])
+        loaded = [*map(_load, pieces[:-1]), self._loaded[index]]
+        module = sys.modules["__main__"] = sys.modules["__mp_main__"] = types.ModuleType("__main__")
+        module.__file__ = __file__  # multiprocessing runs this file in the processes that it spawns
+        for _, definitions in loaded:
+            vars(module).update(definitions)
+        main_pieces = [piece for at, piece in enumerate(pieces) if loaded[at][1]]
+        if main_pieces != self._main_pieces:
+            self._main_pieces = main_pieces
+            with open(_in_job_dir(MAIN), "wb") as file:
+                pickle.dump(main_pieces, file)
+        *values, function = (value for value, _ in loaded)
+        return function, values[: len(arguments)], {name: values[at] for at, name in enumerate(named, len(arguments))}
 
-
-def _piece(piece: bytes | str) -> Any:
-    return pickle.loads(piece) if isinstance(piece, bytes) else _from_file(piece)
-
-
-def _outcome(cloudpickle: Any, calls: _Calls, number: int) -> dict[str, Any]:
-    try:
-        value = calls.run(number)
-        return {"returned": value} if _is_plain(value) else {"pickled": cloudpickle.dumps(value)}
-    except BaseException as error:
+    def _raised(self, error: BaseException) -> dict[str, Any]:
         where = error.__traceback__
         while where is not None and where.tb_frame.f_code.co_filename == __file__:
             where = where.tb_next
         text = "".join(traceback.format_exception(type(error), error, where))
-        print(text, file=sys.stderr, flush=True)
-        said = "".join(traceback.format_exception_only(type(error), error)).strip()
+        print(text, file=sys.__stderr__, flush=True)
+        summary = "".join(traceback.format_exception_only(type(error), error)).strip()
         try:
-            pickled = cloudpickle.dumps(error)
-            pickle.loads(pickled)  # some can be written, and not be read
+            pickled = self._cloudpickle.dumps(error)
+            pickle.loads(pickled)  # some exceptions can be pickled but not unpickled
         except Exception:
             pickled = b""
         lacks_module = isinstance(error, ModuleNotFoundError)
-        return {"raised": said, "traceback": text, "pickled": pickled, "lacks_module": lacks_module}
+        return {"raised": summary, "traceback": text, "pickled": pickled, "lacks_module": lacks_module}
+
+
+def _load(piece: bytes | str) -> tuple[Any, dict[str, Any]]:
+    """The value of a pickle or a file, and the functions and classes in it that were defined in ``__main__``."""
+    with io.BytesIO(piece) if isinstance(piece, bytes) else open(piece, "rb") as file:
+        unpickler = pickle.Unpickler(file)
+        value = unpickler.load()
+    memo: dict[int, Any] = unpickler.memo.copy()
+    found = (one for one in memo.values() if issubclass(type(one), (type, types.FunctionType)))
+    return value, {one.__qualname__: one for one in found if one.__module__ == "__main__"}
 
 
 def _is_plain(value: Any, depth: int = 0) -> bool:
-    """Whether JSON gives back the same value, of the same types."""
+    """Whether a round trip through JSON preserves the value and its types."""
     if value is None or type(value) in (bool, str):
         return True
     if type(value) is int:
@@ -139,30 +242,34 @@ def _is_plain(value: Any, depth: int = 0) -> bool:
 
 
 def _publish(outcomes: list[dict[str, Any]]) -> None:
-    shown = [_shown(outcome) for outcome in outcomes]
-    text = json.dumps(shown[0] if len(shown) == 1 else {"calls": shown})
+    encoded = [_as_json(outcome) for outcome in outcomes]
+    text = json.dumps(encoded[0] if len(encoded) == 1 else {"calls": encoded})
     if len(text) > LARGE:
-        with open(os.path.join(os.environ["P2P_OUTPUT_DIR"], "returned.pickle"), "wb") as file:
+        with open(os.path.join(ENV["P2P_OUTPUT_DIR"], "returned.pickle"), "wb") as file:
             pickle.dump(outcomes, file)
         text = json.dumps({"file": "returned.pickle"})
     _write("result.json", text)
 
 
-def _shown(outcome: dict[str, Any]) -> dict[str, Any]:
+def _as_json(outcome: dict[str, Any]) -> dict[str, Any]:
     if "pickled" not in outcome:
         return outcome
     return {**outcome, "pickled": base64.b64encode(zlib.compress(outcome["pickled"], 1)).decode()}
 
 
+def _in_job_dir(name: str) -> str:
+    return os.path.join(ENV["P2P_JOB_DIR"], name)
+
+
 def _write(name: str, text: str) -> None:
-    path = os.path.join(os.environ["P2P_JOB_DIR"], name)
+    path = _in_job_dir(name)
     with open(path + ".new", "w") as file:
         file.write(text)
     os.replace(path + ".new", path)
 
 
 def _saved_path() -> str:
-    return os.path.join(os.environ["P2P_CHECKPOINT_DIR"], "returned.pickle")
+    return os.path.join(ENV["P2P_CHECKPOINT_DIR"], "returned.pickle")
 
 
 def _save(outcomes: list[dict[str, Any]]) -> None:
@@ -181,5 +288,14 @@ def _saved() -> list[dict[str, Any]]:
         return []
 
 
+def _spawned_definitions() -> dict[str, Any]:
+    """The content of ``__main__`` for a process that the current call has spawned."""
+    _cloudpickle()
+    pieces = _load(_in_job_dir(MAIN))[0] if os.path.exists(_in_job_dir(MAIN)) else []
+    return {name: one for piece in pieces for name, one in _load(piece)[1].items()}
+
+
 if __name__ == "__main__":
     sys.exit(main())
+elif __name__ == "__mp_main__":
+    globals().update(_spawned_definitions())

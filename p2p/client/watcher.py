@@ -1,8 +1,8 @@
-"""Waits for many jobs at once, on a few threads, whatever becomes of nodes meanwhile.
+"""Waits for many jobs on a few threads, and survives the failure of nodes.
 
-A `_Lane` has up to MOST_IDS jobs or arrays. Its thread asks the cluster for those that have ended since it last did,
-and the answer is held back until there is one (``GET /jobs?ended_after=``). Who adds a job breaks that request off, so
-that the next one has the new job too.
+A `_Lane` watches up to MOST_IDS jobs or arrays. Its thread requests the jobs that have finished since its previous
+request, and the node delays the response until there is one (``GET /jobs?ended_after=``). Adding a job interrupts that
+request, so that the next one includes the new job.
 """
 
 from __future__ import annotations
@@ -24,16 +24,16 @@ MOST_IDS = 200
 WAIT_SECONDS = 20
 LOOK_SECONDS = 300.0
 AGAIN_SECONDS = 1.0
-GATHER_SECONDS = 0.02  # jobs that are submitted together are asked for together
+GATHER_SECONDS = 0.02  # jobs that are submitted together are requested together
 NOT_FOUND = 404
 
 Record = dict[str, Any]
-Ended = Callable[[Record], bool]  # is told of a job, a member or a whole array; returns whether that was the last of it
-GONE: Record = {"state": "gone", "error": "the cluster does not know it any more"}
+Ended = Callable[[Record], bool]  # receives a finished job, member or array; returns whether to stop watching
+GONE: Record = {"state": "gone", "error": "the cluster has deleted its record"}
 
 
 class Watcher:
-    """Its threads end when there is nothing left to wait for."""
+    """Its threads exit when there is nothing left to wait for."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -41,8 +41,7 @@ class Watcher:
         self._lock = threading.Lock()
 
     def add(self, id: str, ended: Ended) -> None:
-        """`ended` is called, on another thread, with the record of the job, or of each member of an array, once it has
-        ended."""
+        """Calls `ended` on another thread, with no lock held, when the job or a member of the array has finished."""
         with self._lock:
             self._lanes = [lane for lane in self._lanes if not lane.is_over]
             if not any(lane.takes(id, ended) for lane in self._lanes):
@@ -53,15 +52,15 @@ class _Lane:
     def __init__(self, connection: Connection, id: str, ended: Ended) -> None:
         self._connection, self._wanted = connection, {id: ended}
         self._lock = threading.Lock()
-        self._mark = ""  # up to where all have been told
-        self._new: list[str] = []  # may have ended before that
+        self._mark = ""  # the cursor up to which all jobs have been delivered
+        self._new: list[str] = []  # these may have finished before the cursor
         self._looked_at = time.monotonic()
         self.is_over = False
         threading.Thread(target=self._run, name="p2p-client", daemon=True).start()
 
     def takes(self, id: str, ended: Ended) -> bool:
         with self._lock:
-            if self.is_over or len(self._wanted) >= MOST_IDS:
+            if self.is_over or id in self._wanted or len(self._wanted) >= MOST_IDS:
                 return False
             self._wanted[id] = ended
             self._new.append(id)
@@ -78,42 +77,43 @@ class _Lane:
                     return
             try:
                 if new and self._mark:
-                    self._ask(new, "0", wait=0)
+                    self._poll(new, "0", wait=0)
                     new = []
-                self._mark = self._ask(ids, self._mark or "0")
+                self._mark = self._poll(ids, self._mark or "0")
                 continue
             except Interrupted:
                 time.sleep(GATHER_SECONDS)
-            except CoordinationError as error:  # it has been patient already; the jobs run on without us
-                log.warning("what came of jobs is not known now, and is asked for again: %s", error)
+            except CoordinationError as error:  # the connection has already retried; the jobs keep running
+                log.warning("cannot get the results of jobs, retrying: %s", error)
                 time.sleep(AGAIN_SECONDS)
             except Exception:
-                log.exception("what came of jobs")
+                log.exception("cannot get the results of jobs, retrying")
                 time.sleep(AGAIN_SECONDS)
             with self._lock:
                 self._new += new
 
-    def _ask(self, ids: list[str], mark: str, *, wait: int = WAIT_SECONDS) -> str:
-        """Tells of those that have ended after the mark; returns the next one."""
+    def _poll(self, ids: list[str], mark: str, *, wait: int = WAIT_SECONDS) -> str:
+        """Delivers the jobs that finished after the cursor `mark`. Returns the next cursor."""
         query = urlencode({"ended_after": mark, "jobs": ",".join(ids), "wait": wait, "limit": 1000})
         try:
             page = self._connection.get(f"/jobs?{query}", wait=wait)
         except Refused as error:
             if error.status != NOT_FOUND:
                 raise
-            self._look_at_each(ids)  # one of them has been forgotten
+            self._look_at_each(ids)  # one of them has been deleted
             return mark
         for record in page["jobs"]:
-            self._tell(record["id"] if record["id"] in ids else record["id"].partition(".")[0], record)
+            for id in {record["id"], record["id"].partition(".")[0]}.intersection(ids):
+                self._deliver(id, record)
         is_late = wait and not page["jobs"] and time.monotonic() - self._looked_at > LOOK_SECONDS
-        if is_late or any(record["state"] == "cancelled" for record in page["jobs"]):
-            self._look_at_each(ids)
+        cancelled = {record["id"].partition(".")[0] for record in page["jobs"] if record["state"] == "cancelled"}
+        self._look_at_each([id for id in ids if is_late or id in cancelled])
+        if is_late:
+            self._looked_at = time.monotonic()
         return str(page["cursor"])
 
     def _look_at_each(self, ids: list[str]) -> None:
-        """For what is in no list of ended jobs: an array whose other members were never made, and what the cluster has
-        forgotten."""
-        self._looked_at = time.monotonic()
+        """Finds what no list of finished jobs shows: deleted jobs, and arrays with members that were never created."""
         for id in ids:
             if id not in self._wanted:
                 continue
@@ -124,9 +124,9 @@ class _Lane:
                     raise
                 record = {**GONE, "id": id}
             if record["state"] in (*STATES, "gone"):
-                self._tell(id, record)
+                self._deliver(id, record)
 
-    def _tell(self, id: str, record: Record) -> None:
+    def _deliver(self, id: str, record: Record) -> None:
         with self._lock:
             ended = self._wanted.get(id)
         if ended is not None and ended(record):

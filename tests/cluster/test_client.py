@@ -121,6 +121,7 @@ def test_the_working_folder_goes_along_with_its_modules(
     with client.executor() as pool:
         assert list(pool.map(rates_of_ours.rate, [1, 2])) == [7, 14]
     (tmp_path / "factor").write_text("8")
+    client.refresh_working_dir()
     command = client.submit(["sh", "-c", 'cp factor "$P2P_JOB_DIR/result.json"'])
     assert command.result(NEVER) == 8, "as it is now"
 
@@ -211,7 +212,7 @@ def test_an_executor_is_one_of_the_standard_library(client: Client) -> None:
         assert seen.result(NEVER) == 1, "the arguments are those of the moment of the call"
     with pytest.raises(RuntimeError, match="after shutdown"):
         pool.submit(divided, 1)
-    pool = client.executor()
+    pool = client.executor(labels={"no": "node"})
     waits = pool.submit(signal.pause)
     pool.shutdown(cancel_futures=True)
     assert waits.cancelled()

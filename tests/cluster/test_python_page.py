@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 
 import pytest
@@ -17,6 +18,17 @@ SAID = (
     "the best of the grid: {'C': ",
     "the best rate: ",
 )
+OLD_LIBRARIES = """
+import contextlib, sys, time
+import joblib
+sys.path.insert(0, sys.argv[1])
+from p2p import Client
+
+with joblib.parallel_config("p2p", n_jobs=2):
+    print(joblib.Parallel()(joblib.delayed(lambda n: 1 / n)(n) for n in (1, 2)))
+    with contextlib.suppress(ValueError):
+        joblib.Parallel()(joblib.delayed(time.sleep)(seconds) for seconds in (-1, 10_000))
+"""
 
 
 @pytest.fixture(scope="module")
@@ -33,3 +45,14 @@ def test_each_block_is_a_program(tmp_path: Path, python: Path) -> None:
             folder.mkdir()
             (folder / "train.py").write_text(block)
             assert words in run(f"{python} train.py", folder, P2P_URL=node.url)
+
+
+@pytest.mark.campaign("libraries")
+def test_old_joblib_and_cloudpickle_work_and_an_error_stops_running_calls(tmp_path: Path) -> None:
+    python = python_with(tmp_path / "venv", "joblib==1.4.2", "cloudpickle==2.2.1")
+    (tmp_path / "work").mkdir()
+    (tmp_path / "work/main.py").write_text(OLD_LIBRARIES)
+    (own,) = Path(sys.prefix).glob("lib/python*/site-packages")  # the submitter has a current cloudpickle
+    with node_offering(tmp_path, {"cpus": 2}) as node:
+        assert run(f"{python} main.py {own}", tmp_path / "work", P2P_URL=node.url) == "[1.0, 0.5]\n"
+        assert node.request("GET", "/jobs?state=running")[1]["jobs"] == []

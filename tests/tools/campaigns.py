@@ -99,11 +99,12 @@ CAMPAIGNS = {
         ("p2p/worker/experiment_trackers.py", "docs/how-to/experiments.md", "tests/cluster/test_docs_pages.py"),
     ),
     "libraries": Campaign(
-        "joblib, scikit-learn, Optuna, submitit and Hydra run on the cluster, with packages from PyPI",
+        "joblib, scikit-learn, Optuna, submitit and Hydra from PyPI, and CPython's executor tests, run on the cluster",
         (
             *("p2p/client/*", "docs/how-to/python.md", "docs/how-to/hydra.md", "docs/how-to/submitit.md"),
             *("tests/cluster/test_python_page.py", "tests/cluster/test_hydra.py", "tests/cluster/test_submitit.py"),
             *("tests/support/hydra_suite.py", "tests/support/libraries.py"),
+            *("tests/cluster/test_cpython_executor.py", "tests/support/cpython_executor_suite.py"),
         ),
     ),
     "engines": Campaign(

@@ -19,8 +19,8 @@ from submitit.core.utils import DelayedSubmission, JobPaths, UncompletedJobError
 from submitit.helpers import TorchDistributedEnvironment
 
 from coordination.errors import InvalidInput
-from p2p.client.calls import PackedCall, RemoteTraceback
-from p2p.client.client import Client, name_of
+from p2p.client.calls import PackedCall, RemoteTraceback, name_of
+from p2p.client.client import Client
 from p2p.client.fields import body_of, keywords
 from p2p.client.futures import Call, JobFailed
 from p2p.client.integrations import submitit_call

@@ -6,6 +6,7 @@ import base64
 import json
 import os
 import pickle
+import signal
 import subprocess
 import sys
 import zlib
@@ -101,5 +102,38 @@ def test_a_python_without_cloudpickle_takes_the_nodes(tmp_path: Path) -> None:
 
 
 def test_another_result_is_none_of_calls() -> None:
-    with pytest.raises(Failed, match="another result"):
+    with pytest.raises(Failed, match="not the outcome of function calls"):
         outcomes_of({"loss": 1}, lambda name: b"")
+
+
+def test_cloudpickle_before_version_3_is_replaced_by_the_nodes(tmp_path: Path) -> None:
+    (tmp_path / "cloudpickle.py").write_text("__version__ = '2.2.1'")
+    calls = packed([[PackedCall.of(lambda: {1}, (), {})]], [])
+    code, stderr, (outcome,) = ran(tmp_path, calls, P2P_CLOUDPICKLE=str(cloudpickle.__file__))
+    assert code == 0, stderr
+    assert value_of(outcome) == {1}
+
+
+def test_chdir_in_a_call_does_not_affect_the_next_one(tmp_path: Path) -> None:
+    calls = [PackedCall.of(lambda _: (str(Path.cwd()), os.chdir("/"))[0], [os.urandom(200_000)], {}) for _ in range(2)]
+    assert [*map(value_of, ran(tmp_path, packed([calls], []))[2])] == [str(tmp_path)] * 2
+
+
+@pytest.mark.parametrize(("crash", "code"), [("os._exit(0)", 1), ("os._exit(7)", 7), ("os.kill(os.getpid(), 9)", -9)])
+def test_crash_fails_one_call_and_becomes_the_exit_status(tmp_path: Path, crash: str, code: int) -> None:
+    calls = [PackedCall.of(eval, [text, {"os": os}], {}) for text in ("1", crash, "3")]
+    status, _, (before, crashed, after) = ran(tmp_path, packed([calls], []))
+    assert (status, value_of(before), value_of(after)) == (code, 1, 3)
+    with pytest.raises(Failed, match="the call's process"):
+        value_of(crashed)
+
+
+def test_sigterm_reaches_the_running_call_and_stops_the_job(tmp_path: Path) -> None:
+    def stop_job() -> None:
+        os.kill(os.getppid(), signal.SIGTERM)
+        signal.pause()
+
+    calls = [PackedCall.of(int, ["1"], {}), PackedCall.of(stop_job, [], {}), PackedCall.of(os.mkdir, ["later"], {})]
+    status, _, outcomes = ran(tmp_path, packed([calls], []))
+    assert (status, outcomes, (tmp_path / "later").exists()) == (-signal.SIGTERM, [], False)
+    assert pickle.loads((tmp_path / "saved/returned.pickle").read_bytes()) == [{"returned": 1}]
