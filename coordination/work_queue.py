@@ -90,11 +90,12 @@ class WorkQueue:
         health: Answer = self.get_stats()["health"]
         return health
 
-    def add_job(self, *, idempotency_key: str | None = None, **job: Any) -> str:
+    def add_job(self, **job: Any) -> str:
         """Submits one job, with the fields of `coordination.jobs.job.JobSpec` as keywords; returns its id.
 
         After OutcomeUnknown, repeat the call with the error's `idempotency_key`: the job is created at most once."""
-        return str(self._call("submit", body=job, key=idempotency_key)["id"])
+        key = job.pop("idempotency_key", None)
+        return str(self._call("submit", body=job, key=key)["id"])
 
     def add_jobs(self, jobs: Iterable[dict[str, Any]], *, idempotency_key: str | None = None) -> list[str]:
         """Submits many jobs at once, of which all are accepted or none; returns their ids. ``"#0"`` in `depends_on` is

@@ -37,11 +37,12 @@ class Endpoint:
         with suppress(ValueError):
             parts = urlsplit(url if "//" in url else f"http://{url}")
             extra = parts.path.strip("/") or parts.username or parts.query
-            if parts.hostname and parts.port != 0 and not extra and not any(char <= " " for char in url):
+            if parts.hostname and not extra and not any(char <= " " for char in url):
                 if parts.scheme == "http":
-                    return cls(parts.hostname, parts.port or 80)
+                    return cls(parts.hostname, 80 if parts.port is None else parts.port)
                 if parts.scheme == "https":
-                    return cls(parts.hostname, parts.port or 443, tls or tls_context(os.environ.get("P2P_TLS_CA")))
+                    tls = tls or tls_context(os.environ.get("P2P_TLS_CA"))
+                    return cls(parts.hostname, 443 if parts.port is None else parts.port, tls)
         raise InvalidInput("url", f"{url!r} is no address of a node, which looks like http://127.0.0.1:{DEFAULT_PORT}")
 
     @property

@@ -19,6 +19,39 @@ SILENCE_SECONDS = 40.0  # a node sends something at least every 15 s
 CHUNK_BYTES, MAX_LINE_BYTES = 1 << 16, 1 << 20
 
 
+class Message(NamedTuple):
+    """One message of the stream. A comment has its whole line as `name`."""
+
+    name: str
+    data: str = ""
+    id: str = ""
+
+
+class Parser:
+    """Turns the bytes of a stream into messages. It does no I/O, so asynchronous readers use it too."""
+
+    def __init__(self) -> None:
+        self._rest = b""
+        self._fields: dict[str, str] = {}
+
+    def feed(self, chunk: bytes) -> Iterator[Message]:
+        """The messages that this chunk completes. Raises ValueError for a line that is longer than any event."""
+        *lines, self._rest = (self._rest + chunk).split(b"\n")
+        for line in lines:
+            text = line.decode("utf-8", "replace").rstrip("\r")
+            name, _, value = text.partition(":")
+            if name:
+                self._fields[name] = value.removeprefix(" ")
+            elif text:
+                yield Message(text)
+            else:
+                fields, self._fields = self._fields, {}
+                if "data" in fields:
+                    yield Message(fields.get("event", ""), fields["data"], fields.get("id", ""))
+        if len(self._rest) > MAX_LINE_BYTES:
+            raise ValueError(f"a line is longer than {MAX_LINE_BYTES} bytes")
+
+
 class Event(NamedTuple):
     """`number` is specific to the node that sent the event. `body` has the event's type under ``"event"``."""
 
@@ -48,7 +81,7 @@ class EventStream:
 
     def read(self, *, silence: float) -> Iterator[Event]:
         """The events after the current position, until the connection closes. Raises as `Connection.stream` does, and
-        TimeoutError after `silence` seconds without a complete line."""
+        TimeoutError after `silence` seconds without a complete message."""
         return self._events(silence, None, until=None)
 
     def _events(self, silence: float, total: float | None, until: str | None) -> Iterator[Event]:
@@ -62,7 +95,7 @@ class EventStream:
             if self._node not in (None, tried[-1]):
                 self._after, self._skip = 0, {kind: (at, set(seen)) for kind, (at, seen) in self._latest.items()}
             self._node = tried[-1]
-            for event in parse(lines(response, each=silence, total=total), until=until):
+            for event in events_in(messages(response, each=silence, total=total), until=until):
                 self._after = self._after if event.number is None else event.number
                 if self._is_new(event.body):
                     yield event
@@ -97,41 +130,33 @@ def follow_events(connection: Connection, query: Mapping[str, str]) -> Iterator[
         time.sleep(PAUSE_SECONDS)
 
 
-def lines(response: http.client.HTTPResponse, *, each: float, total: float | None = None) -> Iterator[str]:
-    """The lines of a stream as they arrive. Raises TimeoutError if one line takes longer than `each` seconds or all of
-    them longer than `total`, even if single bytes keep arriving."""
-    buffer, end = b"", None if total is None else time.monotonic() + total
+def messages(response: http.client.HTTPResponse, *, each: float, total: float | None = None) -> Iterator[Message]:
+    """The messages of a response as they arrive. Raises NETWORK_ERRORS, and TimeoutError if one message takes longer
+    than `each` seconds or all of them longer than `total`, even if single bytes keep arriving."""
+    parser, end = Parser(), None if total is None else time.monotonic() + total
     until = time.monotonic() + each
     while chunk := response.read1(CHUNK_BYTES):
-        *found, buffer = (buffer + chunk).split(b"\n")
-        for line in found:
-            yield line.decode("utf-8", "replace").rstrip("\r")
-        if found:
-            until = time.monotonic() + each
-        if len(buffer) > MAX_LINE_BYTES:
-            raise http.client.LineTooLong("event")
+        try:
+            for message in parser.feed(chunk):
+                yield message
+                until = time.monotonic() + each
+        except ValueError as error:
+            raise http.client.HTTPException(str(error)) from None
         if time.monotonic() > min(until, end or until):
             raise TimeoutError
 
 
-def parse(texts: Iterable[str], *, until: str | None = None) -> Iterator[Event]:
-    """The events in these lines, skipping malformed ones. Stops at the comment `until`, and raises HTTPException if the
-    lines run out first."""
-    fields: dict[str, str] = {}
-    for text in texts:
-        if text == until:
+def events_in(stream: Iterable[Message], *, until: str | None = None) -> Iterator[Event]:
+    """The events in these messages, skipping malformed ones. Stops at the comment `until`, and raises HTTPException if
+    the messages run out first."""
+    for name, data, number in stream:
+        if name == until:
             return
-        if text:
-            name, _, value = text.partition(":")
-            fields[name] = value.removeprefix(" ")
-            continue
-        number, kind, data = fields.get("id", ""), fields.get("event", ""), fields.get("data", "")
-        fields = {}
         try:
             body = json.loads(data)
         except ValueError:
             continue
         if isinstance(body, dict):
-            yield Event(int(number) if number.isascii() and number.isdigit() else None, {"event": kind, **body})
+            yield Event(int(number) if number.isascii() and number.isdigit() else None, {"event": name, **body})
     if until is not None:
         raise http.client.HTTPException("the stream closed too early")

@@ -15,6 +15,7 @@ from typing import Any
 import aiohttp
 import msgpack
 
+from coordination.http.endpoint import bearer
 from p2p.cluster.refused_nodes import ASKER, CLOCK
 from p2p.tls import describe_error
 
@@ -49,8 +50,7 @@ class PeerClient:
         self._tls = tls
         self.scheme = "https" if tls is not None else "http"
         # Answers are passed on unchanged to clients, which may not have said that they accept a compressed body.
-        self._headers = {"Accept-Encoding": "identity", ASKER: node}
-        self._headers |= {"Authorization": f"Bearer {token}"} if token else {}
+        self._headers = {"Accept-Encoding": "identity", ASKER: node, **bearer(token)}
         self._session: aiohttp.ClientSession | None = None
         self.requests = 0
         self.failures = dict.fromkeys(FAILURES, 0)

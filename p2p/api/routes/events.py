@@ -17,10 +17,11 @@ from aiohttp import web
 
 from coordination.errors import InvalidInput
 from coordination.events import Event, EventBus
+from coordination.http.events import REPLAYED
 from p2p.api.server.bodies import ids_in
 from p2p.api.server.context import Context, context
 from p2p.api.server.errors import Problem
-from p2p.api.server.event_relay import LOST, REPLAYED, EventRelay
+from p2p.api.server.event_relay import LOST, EventRelay
 from p2p.api.server.operation import DeclaredAnswer, Header, integer, operation, string
 from p2p.api.server.relay import DIRECT, relay
 from p2p.tasks import wait_for_event

@@ -23,6 +23,7 @@ from typing import Any
 import aiohttp
 
 from coordination.events import Event, EventBus, EventType
+from coordination.http.events import REPLAYED, Parser
 from coordination.leader.leader_events import key_of
 from p2p.api.server.context import Context
 from p2p.api.server.relay import DIRECT
@@ -38,11 +39,9 @@ LINGER_SECONDS = 60.0  # how long the connection stays open after the last liste
 SILENT_SECONDS = 40.0  # without a byte for so long a connection counts as broken; a feed sends something every 15 s
 CONNECT_SECONDS = 1.0
 MAX_ASKED = 3
-MAX_LINE = 1 << 20
 REMEMBERED = 2 * EventBus.TAIL  # of the events published here, so that none is published twice: more than any replay
 OVERLAP_MS = 1_000
 CATCH_UP_MS = 60_000  # the leader's own events have the time of its clock, and reach the other copies a little later
-REPLAYED = ": replayed"  # the comment in a feed behind the remembered events
 LOST = "LOST"
 _COPY_EVENTS = ("WORK_", "VOTER_")  # beside the leader's own events, those that only nodes with a copy of the queue see
 
@@ -221,19 +220,10 @@ class EventRelay:
         ) as response:
             if response.status != 200 or response.content_type != "text/event-stream":
                 raise ValueError(f"it answers {response.status}")
-            name, rest = "", b""
+            parser = Parser()
             async for chunk in response.content.iter_any():
-                *lines, rest = (rest + chunk).split(b"\n")
-                if len(rest) > MAX_LINE:
-                    raise ValueError("a line without end")
-                for line in lines:
-                    text = line.decode()
-                    if text.startswith("event: "):
-                        name = text[7:]
-                    elif text.startswith("data: "):
-                        yield name, text[6:]
-                    elif text.startswith(":"):
-                        yield text, ""
+                for message in parser.feed(chunk):
+                    yield message.name, message.data
 
 
 def _is_on_every_copy(event: Event) -> bool:

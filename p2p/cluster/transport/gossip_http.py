@@ -14,6 +14,7 @@ from typing import Any
 
 import aiohttp
 
+from coordination.http.endpoint import bearer
 from p2p.cluster.membership.config import MAX_MESSAGE_BYTES
 from p2p.cluster.refused_nodes import ASKER
 from p2p.tasks import cancel_all
@@ -40,8 +41,7 @@ class Poster:
     """The client. Every request carries the cluster's token, if there is one; it is never logged."""
 
     def __init__(self, *, node: str, token: str | None, tls: ssl.SSLContext | None) -> None:
-        self._headers = {"Content-Type": CONTENT_TYPE, ASKER: node}
-        self._headers |= {"Authorization": f"Bearer {token}"} if token else {}
+        self._headers = {"Content-Type": CONTENT_TYPE, ASKER: node, **bearer(token)}
         self._scheme = "https" if tls else "http"
         self._tls = tls
         self._session: aiohttp.ClientSession | None = None

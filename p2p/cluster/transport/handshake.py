@@ -20,6 +20,7 @@ import aiohttp
 from aiohttp import web
 from yarl import URL
 
+from coordination.http.endpoint import bearer
 from p2p.cluster.transport import MAX_FRAME_BYTES
 from p2p.cluster.transport.dialer import Timing, race
 from p2p.cluster.transport.greeting import answers_ping, close, receive_hello
@@ -68,7 +69,7 @@ class Handshake:
     ) -> None:
         self.cluster, self.voter, self._boot = cluster, voter, boot
         self.refused: Counter[str] = Counter()  # by `HelloRefused.kind`
-        self._headers = {"Authorization": f"Bearer {token}"} if token is not None else {}
+        self._headers = bearer(token)
         self._tls = tls
         self._timing = timing
         self._rivals, self._displace, self._on_clone = rivals, displace, on_clone

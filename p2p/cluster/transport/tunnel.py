@@ -21,6 +21,7 @@ import aiohttp
 import msgpack
 from yarl import URL
 
+from coordination.http.endpoint import bearer
 from p2p.cluster.transport.headers import Headers, of_answer, of_request
 from p2p.cluster.transport.hello import REFUSED
 from p2p.cluster.transport.link import Link
@@ -265,9 +266,7 @@ class Tunnel:
     ) -> None:
         """Sends a request that came through a tunnel to this node's own port, and its answer back."""
         assert self._session is not None
-        sent = [*of_request(headers)]
-        if self._token is not None:
-            sent.append(("Authorization", f"Bearer {self._token}"))
+        sent = [*of_request(headers), *bearer(self._token).items()]
         if length:
             sent.append(("Content-Length", str(length)))
         try:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+from contextlib import closing
 from itertools import islice
 
+from coordination.http.link import Link
 from p2p import Client
 from tests.support.inside import p2pctl
-from tests.support.scripted_node import CRASH, reply, scripted
+from tests.support.scripted_node import CRASH, HANG_UP, reply, scripted
 
 HEAD, REPLAYED = b"HTTP/1.1 200 OK\r\n\r\n", b": replayed\n\n"
 
@@ -46,3 +48,10 @@ def test_log_resumes_in_the_middle_of_a_character() -> None:
     with scripted(log(0, text[:6], len(text)), CRASH) as a, scripted(log(6, text[6:], len(text) - 6)) as b:
         assert list(Client([a.url, b.url]).logs("j1")) == ["one\n", "t€o\n", "three"]
     assert "attempt=2&offset=6" in b.requests[0].path
+
+
+def test_download_leaves_a_node_that_accepts_connections_but_does_not_respond() -> None:
+    with scripted(HANG_UP) as a, scripted(reply(tree="b")) as b:
+        link = Link(Client([a.url, b.url]).connection.address())
+        with closing(link), link.get("/trees/x") as response:
+            assert json.load(response) == {"tree": "b"}

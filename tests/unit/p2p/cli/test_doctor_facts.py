@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from coordination.http.events import parse
+from coordination.http.events import Parser, events_in
 from p2p.cli.doctor import machine, reading
 from p2p.cli.doctor.asking import Asker, ask_cluster, is_this_machine
 from p2p.cli.doctor.facts import ClusterFacts, Outcome, Visit
@@ -69,7 +69,10 @@ def test_leaders_of_the_last_ten_minutes_are_counted_by_term() -> None:
         *event("LEADER_LOST", 10_000, 8),
         "event: LEADER_ELECTED", "data: [", ": ping",
     ]  # fmt: skip
-    assert reading.elections((one.body for one in parse(lines)), 10_010) == 2
+    assert (
+        reading.elections((one.body for one in events_in(Parser().feed("\n".join([*lines, "", ""]).encode()))), 10_010)
+        == 2
+    )
 
 
 # -- calls ------------------------------------------------------------------------------------------------------------

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from coordination.http.events import lines
+from coordination.http.events import messages
 from p2p.cli.client import Client
 from p2p.cli.commands import events as orders_events
 from p2p.cli.main import main
@@ -121,8 +121,8 @@ def test_a_head_in_drops_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_line_longer_than_any_event_is_no_event() -> None:
     with stopping(HEAD + b"data: " + b"x" * (2 << 20)) as (url, _):
         client = Client(url, None)
-        with client.stream("/events", silence=5.0) as answer, pytest.raises(Exception, match="got more than"):
-            list(lines(answer, each=20.0))
+        with client.stream("/events", silence=5.0) as answer, pytest.raises(Exception, match="is longer than"):
+            list(messages(answer, each=20.0))
 
 
 def test_jobs_that_fail_push_no_dead_node_off_the_screen() -> None:
