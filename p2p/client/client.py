@@ -375,7 +375,7 @@ def _tell_joblib() -> None:
     if "joblib" in sys.modules:
         from p2p.client.integrations.joblib_backend import register
 
-        register()
+        register(Client)
 
 
 def _id(job: Named) -> str:

@@ -18,15 +18,13 @@ from concurrent import futures
 from functools import partial
 from http import HTTPStatus
 from itertools import islice
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from coordination.errors import Refused
 from p2p.client.calls import ROUNDS, Function, PackedCall, split
+from p2p.client.fields import Fields
 from p2p.client.futures import Call, Record, settle, take_finished
-
-if TYPE_CHECKING:
-    from p2p.client.client import Client
-    from p2p.client.fields import Fields
+from p2p.client.protocol import JobClient
 
 T = TypeVar("T")
 Calls = dict[Call[Any], PackedCall]
@@ -40,7 +38,7 @@ WITHDRAWN = "one of its calls was cancelled"
 class _PoolCall(Call[T]):
     as_pool = True
 
-    def __init__(self, client: Client, withdraw: Callable[[Call[Any]], bool]) -> None:
+    def __init__(self, client: JobClient, withdraw: Callable[[Call[Any]], bool]) -> None:
         super().__init__(client)
         self._withdraw = withdraw
 
@@ -52,7 +50,7 @@ class _PoolCall(Call[T]):
 class Executor(futures.Executor):
     """Created by `Client.executor`."""
 
-    def __init__(self, client: Client, fields: Fields, max_workers: int | None = None) -> None:
+    def __init__(self, client: JobClient, fields: Fields, max_workers: int | None = None) -> None:
         if max_workers is not None and max_workers <= 0:
             raise ValueError("max_workers must be greater than 0")
         self._client, self._fields, self._limit = client, fields, max_workers

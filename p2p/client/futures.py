@@ -14,15 +14,13 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar
 from urllib.parse import quote
 
 from coordination.job_warnings import explains_failure
 from coordination.reads.ended_jobs import STATES
 from p2p.client.calls import CallBroken, Failed, outcomes_of, value_of
-
-if TYPE_CHECKING:
-    from p2p.client.client import Client
+from p2p.client.protocol import JobClient
 
 T = TypeVar("T")
 Record = dict[str, Any]
@@ -46,7 +44,7 @@ class Call(Future[T]):
 
     as_pool = False  # see `value_of`
 
-    def __init__(self, client: Client, job: str = "") -> None:
+    def __init__(self, client: JobClient, job: str = "") -> None:
         super().__init__()
         self._client, self.job = client, job
         self.add_done_callback(_notify_if_cancelled)
@@ -85,7 +83,7 @@ class Job(Call[T]):
     """A job. Its `result()` is the function's return value, or what a command wrote to ``result.json``. It raises the
     function's exception or `JobFailed`."""
 
-    def __init__(self, client: Client, id: str, *, is_call: bool) -> None:
+    def __init__(self, client: JobClient, id: str, *, is_call: bool) -> None:
         super().__init__(client, id)
         self.id, self._is_call, self._cancels = id, is_call, False
         self._reported_at: float | None = None
@@ -130,7 +128,7 @@ class Job(Call[T]):
 class Map(Sequence[T], Generic[T]):
     """The results of many calls of a function, in order. Iteration waits for each one. `calls` are their futures."""
 
-    def __init__(self, client: Client, id: str, sizes: Sequence[int]) -> None:
+    def __init__(self, client: JobClient, id: str, sizes: Sequence[int]) -> None:
         """`sizes` are the numbers of calls of the array's members."""
         self._client, self.id = client, id
         self._members = {
@@ -175,7 +173,7 @@ class Map(Sequence[T], Generic[T]):
         return not self._unfinished
 
 
-def take_finished(jobs: set[str], record: Record, client: Client) -> Iterator[tuple[str, Record]]:
+def take_finished(jobs: set[str], record: Record, client: JobClient) -> Iterator[tuple[str, Record]]:
     """Removes and yields the `jobs` that have finished according to the record of a job or of their whole array."""
     members = client.members(record["id"]) if "counts" in record else ()
     for one in (*members, record):
@@ -186,7 +184,7 @@ def take_finished(jobs: set[str], record: Record, client: Client) -> Iterator[tu
         yield jobs.pop(), record
 
 
-def settle(calls: list[Call[Any]], record: Record, client: Client) -> None:
+def settle(calls: list[Call[Any]], record: Record, client: JobClient) -> None:
     """Gives each call of a finished job its outcome. Empties the list as it goes, so that it keeps no result alive."""
     try:
         outcomes = [] if all(call.done() for call in calls) else _outcomes(record, client, len(calls))
@@ -212,7 +210,7 @@ def _value_of(outcome: Record, record: Record, *, as_pool: bool) -> Any:
         raise
 
 
-def _outcomes(record: Record, client: Client, count: int | None = None) -> list[Record]:
+def _outcomes(record: Record, client: JobClient, count: int | None = None) -> list[Record]:
     """The outcome of each call of a finished job, of which there must be `count`. Raises Failed."""
     if record.get("result") is None:
         has_run = record["state"] in ("completed", "failed") and record.get("attempt")

@@ -7,12 +7,12 @@ It is registered once a program has imported both joblib and `Client`. The argum
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from joblib import register_parallel_backend
 from joblib._parallel_backends import AutoBatchingMixin, ParallelBackendBase
 
-from p2p.client.client import Client
 from p2p.client.executor import Executor
 
 
@@ -21,10 +21,12 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
 
     supports_retrieve_callback = True
 
-    def __init__(self, *, nesting_level: int | None = None, client: Client | None = None, **fields: Any) -> None:
+    def __init__(
+        self, connect: Callable[[], Any], *, nesting_level: int | None = None, client: Any = None, **fields: Any
+    ) -> None:
         fields.pop("inner_max_num_threads", None)
         super().__init__(nesting_level=nesting_level)
-        self._client, self._fields = client, fields
+        self._connect, self._client, self._fields = connect, client, fields
         self._pool: Executor | None = None
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
@@ -33,11 +35,11 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
             raise ValueError("n_jobs == 0 in Parallel has no meaning")
         if n_jobs is None or n_jobs > 0:
             return n_jobs or 1
-        self._client = self._client or Client()
+        self._client = self._client or self._connect()
         return max(self._client.executor(**self._fields).width + 1 + n_jobs, 1)
 
     def configure(self, n_jobs: int = 1, parallel: Any = None, **_: Any) -> int:
-        self._client = self._client or Client()
+        self._client = self._client or self._connect()
         self.parallel, self._pool = parallel, self._client.executor(**self._fields)
         return self.effective_n_jobs(n_jobs)
 
@@ -66,6 +68,6 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
         self.reset_batch_stats()
 
 
-def register() -> None:
-    """Registers the backend under the name "p2p"."""
-    register_parallel_backend("p2p", Backend)
+def register(connect: Callable[[], Any]) -> None:
+    """Registers the backend under the name "p2p". `connect` creates the default `Client`."""
+    register_parallel_backend("p2p", partial(Backend, connect))
