@@ -373,7 +373,7 @@ class Client:
 def _tell_joblib() -> None:
     """``parallel_config("p2p")`` works in a program that has imported joblib."""
     if "joblib" in sys.modules:
-        from p2p.client.integrations.joblib_backend import register
+        from p2p.client.joblib_backend import register
 
         register(Client)
 

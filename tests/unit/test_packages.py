@@ -26,7 +26,7 @@ FOR_OTHERS = {
     "p2p.client.hydra_launcher": "hydra",
     "p2p.client.integrations.hydra_launcher": "hydra",
     "p2p.client.integrations.submitit_plugin": "submitit",
-    "p2p.client.integrations.joblib_backend": "joblib",
+    "p2p.client.joblib_backend": "joblib",
     "p2p.client.submitit_plugin": "submitit",
 }
 
