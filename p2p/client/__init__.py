@@ -6,6 +6,6 @@
 - `calls`: serializes function calls and their outcomes. `run_calls` runs the calls in the job.
 - `watcher`: waits for many jobs concurrently.
 - `folder`: uploads the working directory. `pinned_folder`: keeps a client on one version of it.
-- `integrations`: plugins for joblib, Hydra and submitit.
+- `joblib_backend`: the joblib backend, which `Client` registers. `integrations`: plugins for Hydra and submitit.
 - `in_job`: `report`, for code that runs in a job.
 """
