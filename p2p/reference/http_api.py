@@ -18,7 +18,7 @@ HEAD = """# HTTP API
 
 This page is made from the code (`python -m p2p.reference`). Every node has the same description at `/openapi.json`
 (OpenAPI 3.1), and a test compares the answers of a running node with it. Longer examples are in
-[From your own programs](../how-to/programs.md).
+[Using the API from your programs](../how-to/programs.md).
 """
 CURL = """The commands below are for a node of your own on this machine. With a token add `-H @config/header` to each
 ([how to make that file](../how-to/programs.md#on-a-cluster-with-a-token)).

@@ -29,7 +29,7 @@ SAID = {
         '"count":20',
         "code64isnotretried",
         '"retried":',
-        "havingbegunthistimeat15",
+        "resumedfromstep15",
         '"dropped":"nightly"',
     ),
     "docs/placement.md": (
