@@ -71,31 +71,32 @@ nav:
       - Stored logs: internals/logs.md
       - Testing a change: testing.md
       - The lab: lab.md
-      - "0001. The journal is Raft's from the first day, with one voter": decisions/0001-the-journal-is-raft-from-the-first-day.md
-      - "0002. Jobs belong to the runner, another process": decisions/0002-the-runner-is-another-process.md
-      - "0003. A claim's entry names the jobs; it does not ask for them": decisions/0003-placement-decides-before-the-entry.md
-      - "0004. An attempt's folder is `jobs/<job>.<attempt>`, flat": decisions/0004-one-folder-an-attempt.md
-      - "0005. The driver has threads of its own": decisions/0005-threads-not-the-event-loop.md
-      - "0006. A clock that was wrong may be put right": decisions/0006-time-that-was-wrong.md
-      - "0007. A voter is a node on a disk": decisions/0007-a-voter-is-a-node-on-a-disk.md
-      - "0008. The journal and the state have a thread each, the replica has none": decisions/0008-the-replica-has-no-thread.md
-      - "0009. A cluster is founded by one voter and grows": decisions/0009-a-cluster-is-founded-by-one.md
-      - "0010. Voters speak over WebSockets that each side dials for itself": decisions/0010-each-side-dials-its-own-links.md
-      - "0011. A node that does not vote has an empty store": decisions/0011-a-worker-keeps-no-copy.md
-      - "0012. Any node takes any request, and a key makes asking again safe": decisions/0012-any-node-forwards-and-keys-make-it-safe.md
-      - "0013. p2p/cluster/cluster.py is the one shell round the cluster's cores": decisions/0013-one-shell-round-the-cluster.md
-      - "0014. A lost majority is left behind by making a new cluster": decisions/0014-recovery-makes-a-new-cluster.md
-      - "0015. Voters compare what the entries did, in windows of 1,024": decisions/0015-voters-compare-what-entries-did.md
-      - "0016. Placement decides in rounds, for everybody who waits": decisions/0016-placement-in-rounds.md
-      - "0017. A gang is one job with several members": decisions/0017-a-gang-is-one-job.md
-      - "0018. What is said of a node is journaled": decisions/0018-a-drain-is-the-leaders.md
-      - "0019. An array is made a window at a time, by the entries themselves": decisions/0019-an-array-is-made-a-window-at-a-time.md
-      - "0020. A failure gives a job another shape": decisions/0020-a-failure-gives-a-job-another-shape.md
-      - "0021. A job gets the memory it asked for, and no more": decisions/0021-a-job-gets-the-memory-it-asked-for.md
-      - "0022. A node is a certificate of the cluster's CA, under whatever address": decisions/0022-a-node-is-a-certificate-of-the-clusters-ca.md
-      - "0023. The leader tells the cluster's alerts, and every voter knows which": decisions/0023-who-tells-an-alert.md
-      - "0024. The process that was started is told to end first": decisions/0024-who-is-told-to-end-first.md
-      - "0025. In site-packages everything lies in one folder": decisions/0025-one-folder-in-site-packages.md
-      - "0026. Files are known by their digests, and travel beside the journal": decisions/0026-bytes-travel-beside-the-journal.md
-      - "0027. A single job is submitted and claimed in one write": decisions/0027-submit-and-claim-in-one-write.md
-      - "0028. Votes follow the machines": decisions/0028-votes-follow-the-machines.md
+  - Design decisions:
+      - "0001. Use Raft even with a single voter": decisions/0001-raft-for-every-cluster-size.md
+      - "0002. Run jobs under a separate runner process": decisions/0002-separate-runner-process.md
+      - "0003. Place jobs before journaling the claim": decisions/0003-place-jobs-before-journaling.md
+      - "0004. Give each attempt one flat folder": decisions/0004-one-folder-per-attempt.md
+      - "0005. Keep disk I/O off the event loop": decisions/0005-disk-io-on-threads.md
+      - "0006. Allow a wrong clock to be corrected": decisions/0006-clock-corrections.md
+      - "0007. Identify a voter by its node and disk": decisions/0007-voter-identity.md
+      - "0008. Give threads to the journal and the state, but not the replica": decisions/0008-no-replica-thread.md
+      - "0009. Found a cluster with one voter": decisions/0009-single-founder.md
+      - "0010. Connect voters with WebSockets that each side opens": decisions/0010-websocket-links.md
+      - "0011. Keep no copy of the queue on other workers": decisions/0011-no-queue-copy-on-workers.md
+      - "0012. Forward requests, and retry them with idempotency keys": decisions/0012-forwarding-and-idempotency-keys.md
+      - "0013. Connect the cluster protocols in one class": decisions/0013-one-cluster-class.md
+      - "0014. Recover from a lost quorum by creating a new cluster": decisions/0014-recovery-creates-a-new-cluster.md
+      - "0015. Detect diverging voters with windowed checksums": decisions/0015-divergence-check.md
+      - "0016. Place jobs in rounds, for all waiting workers": decisions/0016-placement-in-rounds.md
+      - "0017. Represent a gang as one job": decisions/0017-gang-as-one-job.md
+      - "0018. Journal cordons and drains": decisions/0018-journal-cordon-and-drain.md
+      - "0019. Create array members incrementally": decisions/0019-incremental-arrays.md
+      - "0020. Store retry hints as soft requirements": decisions/0020-retry-hints-as-requirements.md
+      - "0021. Enforce a job's memory request as a limit": decisions/0021-memory-limits.md
+      - "0022. Authenticate nodes by their CA, not their address": decisions/0022-tls-identity.md
+      - "0023. Send cluster alerts from the leader and copy them to voters": decisions/0023-alert-ownership.md
+      - "0024. Send SIGTERM to the main process first": decisions/0024-signal-main-process-first.md
+      - "0025. Install everything under one package": decisions/0025-single-installed-package.md
+      - "0026. Address files by digest and transfer them outside the journal": decisions/0026-files-outside-the-journal.md
+      - "0027. Submit and claim a single job in one write": decisions/0027-submit-and-claim-in-one-write.md
+      - "0028. Replace voters quickly, using a standby": decisions/0028-fast-voter-replacement.md
