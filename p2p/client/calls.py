@@ -7,7 +7,9 @@ function and each large argument once, however many calls use it.
 from __future__ import annotations
 
 import base64
+import io
 import json
+import marshal
 import os
 import pickle
 import sys
@@ -15,6 +17,7 @@ import zlib
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures.process import BrokenProcessPool
 from pathlib import Path
+from types import CodeType
 from typing import Any, NamedTuple, TypeVar
 
 import cloudpickle
@@ -79,10 +82,17 @@ def name_of(function: Callable[..., Any]) -> str:
     return "".join(char if char.isprintable() else "?" for char in name)[:200] or "?"
 
 
+class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
+    """Keeps the file names of code for tracebacks. cloudpickle 3.1.3 replaces them with ``<dynamic-code>``."""
+
+    def reducer_override(self, value: Any) -> Any:
+        return (marshal.loads, (marshal.dumps(value),)) if type(value) is CodeType else super().reducer_override(value)
+
+
 def dumps(value: Any) -> bytes:
     """Pickles a value. Definitions from a notebook or script are pickled by value."""
-    pickled: bytes = cloudpickle.dumps(value)
-    return pickled
+    _Pickler(file := io.BytesIO()).dump(value)
+    return file.getvalue()
 
 
 class Packed(NamedTuple):

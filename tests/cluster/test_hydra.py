@@ -111,7 +111,7 @@ def test_failed_run_fails_its_job_and_reports_the_traceback(
     array = array_of(done)
     assert [node.job(f"{array}.{number}")["state"] for number in range(3)] == ["failed", "failed", "completed"]
     for text in (done.stderr, node.request("GET", f"/jobs/{array}.0/logs?stream=stderr")[1]):
-        assert re.search(r", line \d+, in train\n", text), text
+        assert re.search(r'train\.py", line \d+, in train\n', text), text
         assert "ValueError: the loss is NaN" in text
     assert "Error executing job with overrides: ['x=fail']" in done.stderr
     assert f"#1 failed (job {array}.1)" in done.stdout

@@ -17,7 +17,7 @@ import cloudpickle
 import pytest
 
 from p2p.client import run_calls
-from p2p.client.calls import Failed, PackedCall, RemoteTraceback, outcomes_of, packed, value_of
+from p2p.client.calls import Failed, PackedCall, RemoteTraceback, dumps, outcomes_of, packed, value_of
 
 
 def ran(folder: Path, travels: Any, index: int = 0, **more: str) -> tuple[int, str, list[dict[str, Any]]]:
@@ -137,3 +137,7 @@ def test_sigterm_reaches_the_running_call_and_stops_the_job(tmp_path: Path) -> N
     status, _, outcomes = ran(tmp_path, packed([calls], []))
     assert (status, outcomes, (tmp_path / "later").exists()) == (-signal.SIGTERM, [], False)
     assert pickle.loads((tmp_path / "saved/returned.pickle").read_bytes()) == [{"returned": 1}]
+
+
+def test_function_pickled_by_value_keeps_its_file_name() -> None:
+    assert pickle.loads(dumps(lambda: None)).__code__.co_filename == __file__
