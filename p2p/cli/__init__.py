@@ -13,7 +13,7 @@ with them), `follow` and `sinks` (a job's output until its end), `outcome`
 (converts arguments without pydantic, for a fast start) and `recover` (works on the data of a stopped node).
 
 To add an order: write a function of a `Call` under `@order` in a module with an ``app``, and add a line to
-`app.ORDERS`.
+`app.COMMANDS`.
 
 Exit codes: 0 done; 1 refused or failed, nothing was changed; 2 the command line or a setting is wrong; 3 no node could
 be reached; 4 the outcome is unknown: it may have been done; 130 interrupted. ``wait`` and ``submit --wait`` end with

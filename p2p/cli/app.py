@@ -28,10 +28,10 @@ _STATUS, _VOTERS, _JOBS = "p2p.cli.commands.cluster", "p2p.cli.commands.voters",
 _OUTPUT, _SUBMIT, _QUEUE = "p2p.cli.commands.logs", "p2p.cli.commands.submit", "p2p.cli.commands.queue"
 _NODES, _EVENTS, _SELF = "p2p.cli.commands.nodes", "p2p.cli.commands.events", "p2p.cli.commands.completion"
 _ALERTS, _SCHEDULES, _DAEMONS = "p2p.cli.commands.alerts", "p2p.cli.commands.schedules", "p2p.cli.commands.daemons"
-_SBATCH, _SQUEUE = "p2p.cli.slurm.orders_sbatch", "p2p.cli.slurm.orders_squeue"
+_SBATCH, _SQUEUE = "p2p.cli.slurm.sbatch", "p2p.cli.slurm.squeue"
 _LIVE, _NODE, _FETCH = "p2p.cli.commands.live", "p2p.cli.commands.node", "p2p.cli.commands.fetch"
 _BACKUP = "p2p.cli.commands.backup"
-ORDERS: dict[str, Place] = {
+COMMANDS: dict[str, Place] = {
     "submit": Place(module=_SUBMIT, panel=JOBS, help="Submits a job, an array of jobs, or a file of jobs."),
     "jobs": Place(
         module=_JOBS, panel=JOBS, help="Lists jobs: what runs, then what waits, then what has ended, the newest first."
@@ -118,10 +118,10 @@ ORDERS: dict[str, Place] = {
 
 app = typer.Typer(
     name="p2pctl",
-    cls=group_of(ORDERS),
+    cls=group_of(COMMANDS),
     help="Orders to a cluster, through any of its nodes.",
     epilog=EPILOG,
-    subcommand_metavar="ORDER …",
+    subcommand_metavar="COMMAND …",
     add_completion=False,
     no_args_is_help=False,
     pretty_exceptions_enable=False,

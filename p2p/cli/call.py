@@ -126,7 +126,7 @@ SHARED: dict[str, tuple[Any, Any]] = {
 LOCAL = ("as_json",)  # of an order that asks no node
 
 
-def order(app: typer.Typer, name: str, *, remote: bool = True, **options: Any) -> Callable[[Callable[..., Any]], Any]:
+def command(app: typer.Typer, name: str, *, remote: bool = True, **options: Any) -> Callable[[Callable[..., Any]], Any]:
     """Adds a function to `app` as the order `name`. Its first parameter is the `Call`; its docstring is the help."""
 
     def add(function: Callable[..., Answer | None]) -> Callable[..., Answer | None]:

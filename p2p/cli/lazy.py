@@ -105,4 +105,4 @@ class LazyGroup(typer.core.TyperGroup):
 
 def group_of(places: Mapping[str, Place]) -> type[LazyGroup]:
     """A `LazyGroup` of these orders, in this order."""
-    return type("Orders", (LazyGroup,), {"places": places})
+    return type("Commands", (LazyGroup,), {"places": places})

@@ -1,7 +1,7 @@
-"""``python -m p2p.cli.reference``: generates docs/reference/cli.md from the orders themselves, so that the page cannot
+"""``python -m p2p.cli.reference``: generates docs/reference/cli.md from the commands themselves, so that the page cannot
 contradict them.
 
-Decides the page's layout. Names, flags and help come from the orders.
+Decides the page's layout. Names, flags and help come from the commands.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ from typing import Any
 
 HEAD = """# p2pctl
 
-A person's orders to a cluster, through any of its nodes. This page is made from the command line itself
-(`python -m p2p.cli.reference > docs/reference/cli.md`); `p2pctl ORDER --help` says the same.
+A person's commands to a cluster, through any of inner nodes. This page is made from the command line itself
+(`python -m p2p.cli.reference > docs/reference/cli.md`); `p2pctl COMMAND --help` says the same.
 """
 _TYPE = re.compile(r" <[a-z][^>]*>$")  # click's type of a parameter; the placeholder says it already
-SHARED = "They may stand before its name or behind it.\n"
+SHARED = "They may stand before inner name or behind it.\n"
 
 
 def page() -> str:
@@ -29,53 +29,58 @@ def page() -> str:
     top: Any = get_command(app)
     context = top.context_class(top, info_name="p2pctl")
     shared = {option.name for option in top.params}
-    orders = list(_walk(top, context))
-    lines = [HEAD, "| order | does |\n|---|---|", *(_in_short(order, its) for order, its in orders), ""]
-    lines += ["## Options of every order\n", SHARED, *_options(top, context, set())]
+    commands = list(_walk(top, context))
+    lines = [
+        HEAD,
+        "| command | description |\n|---|---|",
+        *(_summary_row(command, inner) for command, inner in commands),
+        "",
+    ]
+    lines += ["## Options of every command\n", SHARED, *_options(top, context, set())]
     lines += ["## Exit codes\n", _text(top.epilog)]
-    for order, its in orders:
-        lines += [f"## {its.command_path}\n", _text(order.help)]
-        if not _is_group(order):
-            lines += [f"```text\n{_usage(order, its)}\n```\n"]
-        lines += _options(order, its, shared)
+    for command, inner in commands:
+        lines += [f"## {inner.command_path}\n", _text(command.help)]
+        if not _is_group(command):
+            lines += [f"```text\n{_usage(command, inner)}\n```\n"]
+        lines += _options(command, inner, shared)
     return "\n".join(lines)
 
 
-def _in_short(order: Any, context: Any) -> str:
-    """The order's row in the table of all orders, with the first paragraph of its help."""
+def _summary_row(command: Any, context: Any) -> str:
+    """The command's row in the table of all commands, with the first paragraph of inner help."""
     anchor = context.command_path.replace(" ", "-")
-    return f"| [{context.command_path}](#{anchor}) | {_cell((order.help or '').partition(chr(10) * 2)[0])} |"
+    return f"| [{context.command_path}](#{anchor}) | {_cell((command.help or '').partition(chr(10) * 2)[0])} |"
 
 
-def _is_group(order: Any) -> bool:
-    """Whether the order has subcommands. The class does not tell: some versions of typer bring their own click."""
-    return hasattr(order, "list_commands")
+def _is_group(command: Any) -> bool:
+    """Whether the command has subcommands. The class does not tell: some versions of typer bring their own click."""
+    return hasattr(command, "list_commands")
 
 
 def _walk(group: Any, context: Any) -> Iterator[tuple[Any, Any]]:
     for name in group.list_commands(context):
-        order = group.get_command(context, name)
-        if order is None or order.hidden:
+        command = group.get_command(context, name)
+        if command is None or command.hidden:
             continue
-        its = order.context_class(order, info_name=name, parent=context)
-        yield order, its
-        if _is_group(order):
-            yield from _walk(order, its)
+        inner = command.context_class(command, info_name=name, parent=context)
+        yield command, inner
+        if _is_group(command):
+            yield from _walk(command, inner)
 
 
-def _usage(order: Any, context: Any) -> str:
-    return " ".join([context.command_path, *order.collect_usage_pieces(context)])
+def _usage(command: Any, context: Any) -> str:
+    return " ".join([context.command_path, *command.collect_usage_pieces(context)])
 
 
-def _options(order: Any, context: Any, but: set[str]) -> list[str]:
+def _options(command: Any, context: Any, but: set[str]) -> list[str]:
     rows = []
-    for option in order.get_params(context):
+    for option in command.get_params(context):
         if getattr(option, "hidden", False) or option.name in {"help", *but}:
             continue
         record = option.get_help_record(context)
         if record is not None:
             rows.append(f"| `{_cell(_TYPE.sub('', record[0]))}` | {_cell(record[1])} |")
-    return ["| option | meaning |\n|---|---|", *rows, ""] if rows else []
+    return ["| option | description |\n|---|---|", *rows, ""] if rows else []
 
 
 def _cell(text: str) -> str:

@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from p2p.cli.call import Answer, Call, listing, order
+from p2p.cli.call import Answer, Call, command, listing
 from p2p.cli.output import queue as show_queue
 
 app = typer.Typer(help="Lists, raises and clears alerts.")
@@ -20,7 +20,7 @@ def alerts(call: Call) -> Answer:
     return Answer(response, show_queue.alerts(response))
 
 
-@order(app, "raise")
+@command(app, "raise")
 def raise_alert(
     call: Call,
     name: Name,
@@ -34,7 +34,7 @@ def raise_alert(
     return Answer(response, ["raised" if response["raised"] else "it stands already"])
 
 
-@order(app, "clear")
+@command(app, "clear")
 def clear(call: Call, name: Name) -> Answer:
     """Clears an alert."""
     response = call.client().post("/alerts/clear", {"name": name})

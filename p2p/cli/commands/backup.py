@@ -18,8 +18,8 @@ from coordination.http.link import Links
 from coordination.wording import clock, size_of
 from p2p.backup.prune import prune
 from p2p.backup.save import NodeSource, Saver, named_trees
-from p2p.cli import cluster_requests as orders
-from p2p.cli.call import Answer, Call, JsonObject, order
+from p2p.cli import cluster_requests
+from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
 from p2p.cli.output import cluster as show
 from p2p.cli.output.byte_bar import counting
@@ -56,7 +56,7 @@ def _is_same(first: str | None, second: str) -> bool:
     return first == second
 
 
-@order(app, "backup")
+@command(app, "backup")
 def backup(
     call: Call,
     dest: Annotated[str, typer.Argument(metavar="DEST", help="A folder, or an fsspec URL such as s3://bucket/prefix.")],
@@ -77,7 +77,7 @@ def backup(
     anything could not be saved. A backup contains the environments of jobs, so keep it private.
     """
     archive, links = _open(dest), Links()
-    orders.leader(call.client())  # fails quickly if there is none
+    cluster_requests.leader(call.client())  # fails quickly if there is none
     call.timeout = call.timeout or COPY_SECONDS
     client = call.client()
     copy = client.post("/admin/backup", {})
@@ -148,7 +148,7 @@ def _listed(problems: dict[str, str], trees: dict[str, str]) -> list[JsonObject]
     return [{"root": root, "what": trees[root], "why": why} for root, why in problems.items()]
 
 
-@order(app, "restore", remote=False)
+@command(app, "restore", remote=False)
 def restore(
     call: Call,
     source: Annotated[str, typer.Argument(metavar="SOURCE", help="The folder or URL of a backup or an archive.")],

@@ -8,8 +8,8 @@ from typing import Annotated
 
 import typer
 
-from p2p.cli import cluster_requests as orders
-from p2p.cli.call import Answer, Call, JsonObject, order
+from p2p.cli import cluster_requests
+from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.output import archive_status
 from p2p.cli.output import cluster as show
 from p2p.errors import CliError
@@ -17,14 +17,14 @@ from p2p.errors import CliError
 app = typer.Typer()
 
 
-@order(app, "status")
+@command(app, "status")
 def status(call: Call) -> Answer:
     """Shows the nodes: role, state, lag.
 
     Needs no leader. LAG is how many journal entries a voter's copy lacks, JOBS how many run there.
     """
     client = call.client()
-    data = orders.status(client)
+    data = cluster_requests.status(client)
     archive: JsonObject = {}
     if data["leader"] is not None:
         with suppress(CliError):  # an earlier release has no archive
@@ -34,17 +34,17 @@ def status(call: Call) -> Answer:
     return Answer(data, show.status(data))
 
 
-@order(app, "leader")
+@command(app, "leader")
 def leader(call: Call) -> Answer:
     """Says who leads, in which term, since when.
 
     Exits with 1 if nobody does, 3 if the node that was asked does not answer.
     """
-    data = orders.leader(call.client())
+    data = cluster_requests.leader(call.client())
     return Answer(data, show.leader(data))
 
 
-@order(app, "transfer")
+@command(app, "transfer")
 def transfer(
     call: Call,
     to: Annotated[
@@ -52,11 +52,11 @@ def transfer(
     ] = None,
 ) -> Answer:
     """Hands the leadership over, and waits until it is done."""
-    data = orders.transfer(call.client(), to)
+    data = cluster_requests.transfer(call.client(), to)
     return Answer(data, show.transfer(data))
 
 
-@order(app, "recover", remote=False)
+@command(app, "recover", remote=False)
 def recover(
     call: Call,
     data_dir: Annotated[

@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from p2p.cli.call import Answer, Call, order
+from p2p.cli.call import Answer, Call, command
 from p2p.cli.output import terminal
 from p2p.errors import Usage
 
@@ -17,7 +17,7 @@ VARIABLE = "_P2PCTL_COMPLETE"
 ZSH_BEGINS = "(( $+functions[compdef] )) || { autoload -Uz compinit && compinit -D -i; }"
 
 
-@order(app, "completion", remote=False)
+@command(app, "completion", remote=False)
 def completion(
     call: Call,
     shell: Annotated[str, typer.Argument(metavar="SHELL", help="bash, zsh, fish, powershell or pwsh.")] = "bash",

@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 import typer
 
-from p2p.cli.call import Answer, Call, listing, order
+from p2p.cli.call import Answer, Call, command, listing
 from p2p.cli.complete import a_daemon
 from p2p.cli.output import queue as show_queue
 
@@ -22,24 +22,24 @@ def daemons(call: Call) -> Answer:
     return Answer(response, show_queue.daemons(response))
 
 
-@order(app, "restart")
+@command(app, "restart")
 def restart(call: Call, type: Type) -> Answer:
     """Restarts a background loop of the node that is asked."""
-    return _order(call, type, "restart")
+    return _control(call, type, "restart")
 
 
-@order(app, "start")
+@command(app, "start")
 def start(call: Call, type: Type) -> Answer:
     """Starts a background loop of the node that is asked."""
-    return _order(call, type, "start")
+    return _control(call, type, "start")
 
 
-@order(app, "stop")
+@command(app, "stop")
 def stop(call: Call, type: Type) -> Answer:
     """Stops a background loop of the node that is asked."""
-    return _order(call, type, "stop")
+    return _control(call, type, "stop")
 
 
-def _order(call: Call, type: str, verb: str) -> Answer:
+def _control(call: Call, type: str, verb: str) -> Answer:
     response = call.client().post(f"/daemons/{quote(type, safe='')}/{verb}", {})
     return Answer(response, [f"{response['daemon']} is {response['state']}"])

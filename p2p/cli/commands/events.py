@@ -15,7 +15,7 @@ from coordination.errors import CoordinationError
 from coordination.http.connection import is_transient
 from coordination.http.endpoint import NETWORK_ERRORS
 from coordination.http.events import Event, EventStream
-from p2p.cli.call import Call, order
+from p2p.cli.call import Call, command
 from p2p.cli.client import READ_SECONDS, Client, cli_error, cli_errors
 from p2p.cli.commands.logs import say
 from p2p.cli.follow import Contact
@@ -30,7 +30,7 @@ PING_SECONDS = 40.0  # a node sends something at least every 15 s
 AGAIN_SECONDS = 0.3
 
 
-@order(app, "events")
+@command(app, "events")
 def events(
     call: Call,
     follow: Annotated[bool, typer.Option("--follow", "-f", help="Goes on with what happens from now on.")] = False,

@@ -15,7 +15,7 @@ import typer
 
 from coordination.jobs import outcome
 from p2p.cli import transfers
-from p2p.cli.call import Answer, Call, JsonObject, order
+from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
 from p2p.cli.commands.fetch_report import FetchReport
 from p2p.cli.commands.logs import Interrupted, say
@@ -38,7 +38,7 @@ NOT_FOUND = 404
 MOST_COMPARED = 3  # jobs whose checkpoint files are looked for among their outputs
 
 
-@order(app, "fetch")
+@command(app, "fetch")
 def fetch(
     call: Call,
     words: Annotated[

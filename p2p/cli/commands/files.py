@@ -11,7 +11,7 @@ import typer
 
 from coordination.wording import files_of, size_of
 from p2p.cli import transfers
-from p2p.cli.call import Answer, Call, JsonObject, listing, order
+from p2p.cli.call import Answer, Call, JsonObject, command, listing
 from p2p.cli.client import Client
 from p2p.cli.commands.logs import say
 from p2p.cli.commands.space import WHEN_FREED, freed_lines, usage
@@ -41,7 +41,7 @@ def files(call: Call) -> Answer:
     return _list(call, "")
 
 
-@order(app, "list")
+@command(app, "list")
 def list_them(
     call: Call,
     prefix: Annotated[
@@ -93,7 +93,7 @@ def _nodes(version: JsonObject) -> str:
     return ", ".join(version["nodes"]) or version.get("missing", "no node")
 
 
-@order(app, "missing")
+@command(app, "missing")
 def missing(call: Call) -> Answer:
     """List outputs, logs, inputs and named files that are lost, or whose nodes are away.
 
@@ -110,10 +110,10 @@ def missing_answer(response: JsonObject) -> Answer:
     return Answer(response, tables or ["no files are missing"])
 
 
-order(app, "usage")(usage)
+command(app, "usage")(usage)
 
 
-@order(app, "show")
+@command(app, "show")
 def show(call: Call, name: Name) -> Answer:
     """Shows the versions of a name: size, tags, and which nodes have each."""
     response = _versions(call.client(), name)
@@ -142,7 +142,7 @@ def _versions(client: Client, text: str) -> JsonObject:
     return {**response, "versions": response["versions"][:1]} if wants_newest else response
 
 
-@order(app, "put")
+@command(app, "put")
 def put(
     call: Call,
     path: Annotated[Path, typer.Argument(metavar="PATH", help="A folder or a file of this machine.")],
@@ -170,7 +170,7 @@ def put(
     return Answer({**response, "root": tree.root, "sent": sent}, [f"{name}@{response['version']}: {what}, {news}"])
 
 
-@order(app, "get")
+@command(app, "get")
 def get(
     call: Call,
     name: Name,
@@ -197,7 +197,7 @@ def get(
     return Answer(data, lines, int(bool(landed.differing)))
 
 
-@order(app, "drop")
+@command(app, "drop")
 def drop(call: Call, name: Name) -> Answer:
     """Drop a name, or one version of it, and free its space unless a job or another name needs the content."""
     client = call.client()

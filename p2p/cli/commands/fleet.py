@@ -22,7 +22,7 @@ from typing import Annotated, Any
 import typer
 
 from coordination import removal
-from p2p.cli.call import Answer, Call, order
+from p2p.cli.call import Answer, Call, command
 from p2p.cli.output import cluster as show
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table
@@ -97,7 +97,7 @@ class Hosts:
             return asyncio.run(work(fleet))
 
 
-def command(*, without: tuple[str, ...] = (), **options: Any) -> Callable[[Callable[..., Answer | None]], Any]:
+def fleet_command(*, without: tuple[str, ...] = (), **options: Any) -> Callable[[Callable[..., Answer | None]], Any]:
     """Registers a function whose first parameter is `Hosts`, with the options of `Hosts` except those in `without`."""
     call, *shared = (p for p in inspect.signature(Hosts, eval_str=True).parameters.values() if p.name not in without)
 
@@ -108,7 +108,7 @@ def command(*, without: tuple[str, ...] = (), **options: Any) -> Callable[[Calla
 
         _, *own = inspect.signature(function, eval_str=True).parameters.values()
         run.__signature__ = inspect.Signature([call, *own, *shared])  # type: ignore[attr-defined]
-        return order(app, function.__name__, remote=False, **options)(run)
+        return command(app, function.__name__, remote=False, **options)(run)
 
     return add
 
@@ -122,7 +122,7 @@ def fleet() -> None:
     """
 
 
-@command()
+@fleet_command()
 def up(hosts: Hosts, package_: PackageName = None, wheelhouse: Wheelhouse = None, wait: Wait = WAIT_SECONDS) -> Answer:
     """Create a cluster: install the package, write the settings and token, and start the nodes. Safe to repeat.
 
@@ -137,7 +137,7 @@ def up(hosts: Hosts, package_: PackageName = None, wheelhouse: Wheelhouse = None
     return Answer(result, [*lines, _table(result), *show.fault_tolerance(result), *_next_steps(inventory)])
 
 
-@command()
+@fleet_command()
 def status(hosts: Hosts) -> Answer:
     """Show the hosts and their nodes, including unreachable hosts. Exits with 1 unless every node is ready."""
     result = hosts.run(orders.status)
@@ -148,7 +148,7 @@ def status(hosts: Hosts) -> Answer:
     return Answer(result, [_table(result), *reasons, leads, *show.fault_tolerance(result)], 0 if well else 1)
 
 
-@command()
+@fleet_command()
 def restart(hosts: Hosts, wait: Wait = WAIT_SECONDS, accept_pause: AcceptPause = False) -> Answer:
     """Restart the nodes one at a time, the leader last, with the inventory's settings. Jobs keep running.
 
@@ -158,7 +158,7 @@ def restart(hosts: Hosts, wait: Wait = WAIT_SECONDS, accept_pause: AcceptPause =
     return Answer(result, [f"restarted: {', '.join(result['done'])}", _table(result)])
 
 
-@command()
+@fleet_command()
 def upgrade(
     hosts: Hosts,
     package_: PackageName = None,
@@ -180,7 +180,7 @@ def upgrade(
     return Answer(result, [done, _table(result)])
 
 
-@command()
+@fleet_command()
 def down(
     hosts: Hosts,
     drain: Drain = False,
@@ -203,7 +203,7 @@ def down(
     return Answer(result, [f"stopped: {', '.join(result['stopped']) or 'none was running'}", *notes])
 
 
-@command(without=("limit", "skip"))
+@fleet_command(without=("limit", "skip"))
 def remove(
     hosts: Hosts,
     names: Annotated[str, typer.Argument(metavar="HOST,HOST", help="Hosts to remove.")],
@@ -234,7 +234,7 @@ def remove(
     return Answer(result, [out, *warnings, *losses, f"now take out of {known.path}: {where}", voters])
 
 
-@command(context_settings={"ignore_unknown_options": True})
+@fleet_command(context_settings={"ignore_unknown_options": True})
 def run(
     hosts: Hosts,
     command: Annotated[
@@ -260,7 +260,7 @@ def run(
     return Answer(result, [*bad, *result["failed"].values()], 1 if bad or result["failed"] else 0)
 
 
-@command()
+@fleet_command()
 def logs(
     hosts: Hosts,
     lines: Annotated[int, typer.Option("--lines", "-n", min=1, max=5_000, help="Number of lines per node.")] = 20,
@@ -273,7 +273,7 @@ def logs(
     return Answer(result, [*shown, *result["failed"].values()], 1 if result["failed"] else 0)
 
 
-@command()
+@fleet_command()
 def tunnel(
     hosts: Hosts,
     port: Annotated[int, typer.Option("--port", min=0, max=65_535, help="Local port; 0 picks a free one.")] = 8770,

@@ -8,7 +8,7 @@ from typing import Annotated, Literal
 
 import typer
 
-from p2p.cli.call import Answer, Call, order
+from p2p.cli.call import Answer, Call, command
 from p2p.cli.output import gpu_timeline as draw_gpus
 from p2p.cli.output import gpus as show_gpus
 from p2p.errors import Usage
@@ -16,7 +16,7 @@ from p2p.errors import Usage
 app = typer.Typer()
 
 
-@order(app, "gpus")
+@command(app, "gpus")
 def gpus(
     call: Call,
     by: Annotated[

@@ -10,7 +10,7 @@ import typer
 
 from coordination.jobs import outcome
 from p2p.cli import pages, processes
-from p2p.cli.call import Answer, Call, JsonObject, order
+from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
 from p2p.cli.complete import a_group, a_job, a_kind, a_node, a_state
 from p2p.cli.ids import full_id, full_ids
@@ -43,7 +43,7 @@ Ids = Annotated[
 ]
 
 
-@order(app, "jobs")
+@command(app, "jobs")
 def jobs(
     call: Call,
     state: Annotated[
@@ -116,7 +116,7 @@ def _failed_there(client: Client, node: str) -> list[str | Table]:
     return ["", *show_failures.of_node(node, found, time.time())] if found["attempts"] else []
 
 
-@order(app, "job")
+@command(app, "job")
 def job(call: Call, id: Id) -> Answer:
     """Shows one job or array: what it asked for, how it is, and its story.
 
@@ -127,7 +127,7 @@ def job(call: Call, id: Id) -> Answer:
     return Answer(record, show_jobs.job(record, time.time(), _node_trouble(client, record)))
 
 
-@order(app, "why")
+@command(app, "why")
 def why(call: Call, id: Id) -> Answer:
     """Says why a job is where it is: why it waits, where it runs, why it failed.
 
@@ -157,7 +157,7 @@ def why(call: Call, id: Id) -> Answer:
     return Answer(data, lines)
 
 
-@order(app, "stack")
+@command(app, "stack")
 def stack(
     call: Call,
     id: Id,
@@ -198,13 +198,13 @@ def _node_trouble(client: Client, record: JsonObject) -> str:
 Reason = Annotated[str, typer.Option("--reason", metavar="TEXT", help="Kept in the job's story.")]
 
 
-@order(app, "cancel")
+@command(app, "cancel")
 def cancel(call: Call, ids: Ids, reason: Reason = "operator") -> Answer:
     """Cancels jobs, whole arrays or single members; what runs gets SIGTERM, and SIGKILL after its grace."""
     return _for_each(call, ids, "cancel", {"reason": reason})
 
 
-@order(app, "retry")
+@command(app, "retry")
 def retry(call: Call, ids: Ids) -> Answer:
     """Runs failed or cancelled jobs again, with a full set of attempts. Also accepts a completed job whose outputs are
     lost.
@@ -215,7 +215,7 @@ def retry(call: Call, ids: Ids) -> Answer:
     return _for_each(call, ids, "retry", {})
 
 
-@order(app, "release")
+@command(app, "release")
 def release(call: Call, ids: Ids, reason: Reason = "operator") -> Answer:
     """Takes jobs away from their nodes and puts them back into the queue; no attempt is spent."""
     return _for_each(call, ids, "release", {"reason": reason})

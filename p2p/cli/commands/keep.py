@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from p2p.cli.call import Answer, Call, order
+from p2p.cli.call import Answer, Call, command
 from p2p.cli.commands.jobs import Ids
 from p2p.cli.ids import full_ids
 from p2p.cli.output.terminal import plain
@@ -16,7 +16,7 @@ from p2p.files.results import deletion, record_batches
 app = typer.Typer()
 
 
-@order(app, "keep")
+@command(app, "keep")
 def keep(
     call: Call, ids: Ids, undo: Annotated[bool, typer.Option("--undo", help="Remove the pins.")] = False
 ) -> Answer:

@@ -8,14 +8,14 @@ from typing import Annotated
 
 import typer
 
-from p2p.cli.call import Answer, Call, order
+from p2p.cli.call import Answer, Call, command
 from p2p.cli.output import terminal
 from p2p.errors import Usage
 
 app = typer.Typer()
 
 
-@order(app, "doctor")
+@command(app, "doctor")
 def doctor(call: Call) -> Answer:
     """Finds out what is wrong, and says how to mend it.
 
@@ -35,7 +35,7 @@ def doctor(call: Call) -> Answer:
     return Answer(result, show.lines(result), code)
 
 
-@order(app, "top")
+@command(app, "top")
 def top(
     call: Call,
     once: Annotated[bool, typer.Option("--once", help="Prints one picture and ends.")] = False,

@@ -14,7 +14,7 @@ import typer
 from coordination.http.connection import TRANSIENT
 from coordination.jobs import outcome
 from p2p.cli import log_lines, processes
-from p2p.cli.call import Answer, Call, JsonObject, order
+from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
 from p2p.cli.commands.jobs import Id, Ids
 from p2p.cli.follow import (
@@ -52,7 +52,7 @@ def say(text: str) -> None:
     terminal.err(f"p2pctl: {terminal.plain(text)}")
 
 
-@order(app, "logs")
+@command(app, "logs")
 def logs(
     call: Call,
     id: Id,
@@ -168,7 +168,7 @@ def _ranks(record: JsonObject, part: Part, *, follow: bool) -> list[int]:
     return list(range(count)) if follow else [one["rank"] for one in record.get("members", ())]
 
 
-@order(app, "wait")
+@command(app, "wait")
 def wait_for(
     call: Call,
     ids: Ids,

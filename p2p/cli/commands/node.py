@@ -17,7 +17,7 @@ import typer
 from config.access import SettingsError
 from config.settings import Settings, load, log_file, parser
 from coordination.http.endpoint import Endpoint
-from p2p.cli.call import Answer, Call, order
+from p2p.cli.call import Answer, Call, command
 from p2p.errors import CliError, Usage
 from p2p.startup.import_path import isolated_command
 from p2p.syscalls import ProcessHandle
@@ -37,7 +37,7 @@ class NotHere(CliError):
     """The node does not run on this machine."""
 
 
-@order(app, "start", remote=False, context_settings=PASSED_ON)
+@command(app, "start", remote=False, context_settings=PASSED_ON)
 def start(call: Call, flags: Flags = None) -> Answer:
     """Starts a node in the background, and says when it answers.
 
@@ -50,7 +50,7 @@ def start(call: Call, flags: Flags = None) -> Answer:
     return Answer({"code": done.returncode}, code=done.returncode)
 
 
-@order(app, "stop", remote=False, context_settings=PASSED_ON)
+@command(app, "stop", remote=False, context_settings=PASSED_ON)
 def stop(call: Call, flags: Flags = None) -> Answer:
     """Ends the node of this machine as it should end, and waits for that. Its jobs run on."""
     settings = _settings(flags)
@@ -70,7 +70,7 @@ def stop(call: Call, flags: Flags = None) -> Answer:
     return Answer({"pid": pid}, [f"node {settings.node_id} has ended"])
 
 
-@order(app, "status", remote=False, context_settings=PASSED_ON)
+@command(app, "status", remote=False, context_settings=PASSED_ON)
 def status(call: Call, flags: Flags = None) -> Answer:
     """Says whether the node of this machine runs, and where it listens and writes; ends with 1 if it does not."""
     settings = _settings(flags)
@@ -88,7 +88,7 @@ def status(call: Call, flags: Flags = None) -> Answer:
     return Answer(data, [*lines, f"log {data['log']}"], code=0 if health is not None else 1)
 
 
-@order(app, "logs", remote=False, context_settings=PASSED_ON)
+@command(app, "logs", remote=False, context_settings=PASSED_ON)
 def logs(
     call: Call,
     flags: Flags = None,

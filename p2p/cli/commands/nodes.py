@@ -10,7 +10,7 @@ import typer
 
 from coordination import removal
 from coordination.wording import count, size_of
-from p2p.cli.call import Answer, Call, JsonObject, order
+from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
 from p2p.cli.commands.logs import say, time_of
 from p2p.cli.complete import a_node
@@ -29,14 +29,14 @@ Node = Annotated[str, typer.Argument(metavar="NODE", help="The node's id.", auto
 Reason = Annotated[str, typer.Option("--reason", metavar="TEXT", help="Shown with the node, and in the log.")]
 
 
-@order(app, "nodes")
+@command(app, "nodes")
 def nodes(call: Call) -> Answer:
     """Lists the nodes: what each has, what runs there, whether it takes work, and how many alerts stand there."""
     response = call.client().get("/nodes")
     return Answer(response, show_queue.nodes(response))
 
 
-@order(app, "drain")
+@command(app, "drain")
 def drain(
     call: Call,
     node: Node,
@@ -168,13 +168,13 @@ def _until_drained(client: Client, node: str, response: JsonObject, until: float
     return response
 
 
-@order(app, "undrain")
+@command(app, "undrain")
 def undrain(call: Call, node: Node, reason: Reason = "operator") -> Answer:
     """Lets a drained node take work again. This also cancels a drain for removal."""
     return _mark(call, node, "undrain", reason)
 
 
-@order(app, "clean")
+@command(app, "clean")
 def clean(
     call: Call,
     node: Annotated[str | None, typer.Argument(metavar="NODE", help="Else the node that is asked.")] = None,
@@ -192,13 +192,13 @@ def clean(
     )
 
 
-@order(app, "cordon")
+@command(app, "cordon")
 def cordon(call: Call, node: Node, reason: Reason = "operator") -> Answer:
     """Gives a node no new work; what runs there goes on."""
     return _mark(call, node, "cordon", reason)
 
 
-@order(app, "uncordon")
+@command(app, "uncordon")
 def uncordon(call: Call, node: Node, reason: Reason = "operator") -> Answer:
     """Lets a cordoned node take work again."""
     return _mark(call, node, "uncordon", reason)

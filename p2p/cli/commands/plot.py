@@ -11,7 +11,7 @@ from urllib.parse import urlencode
 
 import typer
 
-from p2p.cli.call import Answer, Call, order
+from p2p.cli.call import Answer, Call, command
 from p2p.cli.commands.jobs import Ids
 from p2p.cli.ids import full_ids
 from p2p.cli.output import terminal
@@ -30,7 +30,7 @@ WIDEST = 110
 WORDS = {"time": "time", "index": "place in the list", "job": "the jobs in their order"}
 
 
-@order(app, "plot")
+@command(app, "plot")
 def plot(
     call: Call,
     ids: Ids,

@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 import typer
 
-from p2p.cli.call import Call, JsonObject, order
+from p2p.cli.call import Call, JsonObject, command
 from p2p.cli.client import Client
 from p2p.cli.commands.jobs import Id
 from p2p.cli.ids import full_id
@@ -30,7 +30,7 @@ class NotYet(CliError):
     """The job does not listen on this port, or not yet."""
 
 
-@order(app, "port-forward")
+@command(app, "port-forward")
 def port_forward(
     call: Call,
     id: Id,

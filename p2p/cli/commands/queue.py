@@ -9,7 +9,7 @@ from urllib.parse import urlencode
 
 import typer
 
-from p2p.cli.call import Answer, Call, JsonObject, order
+from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.complete import a_group, a_kind, a_node
 from p2p.cli.ids import full_id
 from p2p.cli.output import failures as show_failures
@@ -22,14 +22,14 @@ app = typer.Typer()
 HOUR = 3_600.0
 
 
-@order(app, "stats")
+@command(app, "stats")
 def stats(call: Call) -> Answer:
     """Shows the queue at a glance: how much waits, runs and has ended, by kind, and whether it is healthy."""
     response = call.client().get("/work_queue_status")
     return Answer(response, show_queue.stats(response))
 
 
-@order(app, "stuck")
+@command(app, "stuck")
 def stuck(
     call: Call,
     threshold: Annotated[
@@ -42,7 +42,7 @@ def stuck(
     return Answer(response, show_queue.stuck(response))
 
 
-@order(app, "failures")
+@command(app, "failures")
 def failures(
     call: Call,
     node: Annotated[
@@ -70,7 +70,7 @@ def failures(
     return Answer({**response, "nodes": attempts["nodes"]}, shown)
 
 
-@order(app, "retry-failed")
+@command(app, "retry-failed")
 def retry_failed(
     call: Call,
     kind: Annotated[
@@ -94,7 +94,7 @@ def retry_failed(
     return Answer(response, [f"{count(response['retried'], 'job')} to start over"])
 
 
-@order(app, "release-stuck")
+@command(app, "release-stuck")
 def release_stuck(
     call: Call,
     threshold: Annotated[
@@ -109,7 +109,7 @@ def release_stuck(
     )
 
 
-@order(app, "purge-failed")
+@command(app, "purge-failed")
 def purge_failed(
     call: Call,
     max_age: Annotated[
@@ -122,7 +122,7 @@ def purge_failed(
     return Answer(response, [f"{count(response['purged'], 'failed job')} forgotten{pinned}"])
 
 
-@order(app, "clear-inactive-workers")
+@command(app, "clear-inactive-workers")
 def clear_inactive_workers(
     call: Call,
     threshold: Annotated[float, typer.Option("--threshold", metavar="SECONDS", help="Silent for so long.")] = 300.0,
@@ -132,7 +132,7 @@ def clear_inactive_workers(
     return Answer(response, [f"{count(response['cleared'], 'silent worker')} forgotten"])
 
 
-@order(app, "clear")
+@command(app, "clear")
 def clear(
     call: Call,
     include_running: Annotated[
@@ -161,7 +161,7 @@ def confirm(question: str) -> None:
     typer.confirm(question, abort=True, err=True)
 
 
-@order(app, "populate")
+@command(app, "populate")
 def populate(
     call: Call, force: Annotated[bool, typer.Option("--force", help="Even if it is switched off, or not due.")] = False
 ) -> Answer:
@@ -170,7 +170,7 @@ def populate(
     return Answer(response, [f"{count(response['added'], 'job')} added"])
 
 
-@order(app, "populator")
+@command(app, "populator")
 def populator(call: Call) -> Answer:
     """Says how the populator is: what it last did, and why it adds nothing to a kind."""
     response = call.client().get("/populator")
@@ -181,7 +181,7 @@ def populator(call: Call) -> Answer:
     )
 
 
-@order(app, "workers")
+@command(app, "workers")
 def workers(call: Call) -> Answer:
     """Lists the nodes that have asked for work: how much they have, and have done."""
     response = call.client().get("/work_assignment_status")

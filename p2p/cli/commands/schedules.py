@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 import typer
 
-from p2p.cli.call import Answer, Call, listing, order
+from p2p.cli.call import Answer, Call, command, listing
 from p2p.cli.client import Client
 from p2p.cli.commands.submit import job_of
 from p2p.cli.complete import a_kind, a_schedule
@@ -26,7 +26,7 @@ def schedules(call: Call) -> Answer:
     return _list(call)
 
 
-@order(app, "list")
+@command(app, "list")
 def list_them(call: Call) -> Answer:
     """Lists the schedules: when each is due next, its last job, and why it made none."""
     return _list(call)
@@ -37,7 +37,7 @@ def _list(call: Call) -> Answer:
     return Answer(response, show_queue.schedules(response, time.time()))
 
 
-@order(app, "put")
+@command(app, "put")
 def put(
     call: Call,
     name: Name,
@@ -91,7 +91,7 @@ def _job(client: Client, command: list[str], kind: str | None, file: Path | None
     return jobs_folders.send_folders(client, found, file, yes=yes)[0].body
 
 
-@order(app, "drop")
+@command(app, "drop")
 def drop(call: Call, name: Name) -> Answer:
     """Drops a schedule; the jobs that it made stay."""
     response = call.client().delete(f"/schedules/{quote(name, safe='')}")

@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from coordination.wording import size_of
-from p2p.cli.call import Answer, Call, JsonObject, order
+from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
 from p2p.cli.complete import a_job
 from p2p.cli.ids import full_ids
@@ -21,7 +21,7 @@ PARTS = ("outputs", "snapshots", "logs", "inputs")
 WHEN_FREED = "after files.keep_unused_hours without use, or after an hour if a node needs it"
 
 
-@order(app, "rm")
+@command(app, "rm")
 def rm(
     call: Call,
     ids: Annotated[

@@ -16,7 +16,7 @@ import typer
 
 from coordination.http.connection import new_key
 from p2p.cli import submission, units
-from p2p.cli.call import Answer, Call, order
+from p2p.cli.call import Answer, Call, command
 from p2p.cli.client import Client
 from p2p.cli.complete import a_file, a_group, a_job, a_kind, a_node
 from p2p.cli.ids import dependency
@@ -69,7 +69,7 @@ def _switch(names: str, help: str, panel: str) -> Any:
     return typer.Option(names, help=help, rich_help_panel=panel)
 
 
-@order(app, "submit", context_settings={"allow_interspersed_args": False})
+@command(app, "submit", context_settings={"allow_interspersed_args": False})
 def submit(
     call: Call,
     command: Annotated[

@@ -6,8 +6,8 @@ from typing import Annotated
 
 import typer
 
-from p2p.cli import cluster_requests as orders
-from p2p.cli.call import Answer, Call, listing, order
+from p2p.cli import cluster_requests
+from p2p.cli.call import Answer, Call, command, listing
 from p2p.cli.complete import a_node
 from p2p.cli.output import cluster as show
 
@@ -24,26 +24,26 @@ def voters(call: Call) -> Answer:
     return _list(call)
 
 
-@order(app, "list")
+@command(app, "list")
 def list_them(call: Call) -> Answer:
     """Lists the voters and learners as the leader sees them."""
     return _list(call)
 
 
 def _list(call: Call) -> Answer:
-    data = orders.voters(call.client())
+    data = cluster_requests.voters(call.client())
     return Answer(data, show.voters(data))
 
 
-@order(app, "add")
+@command(app, "add")
 def add(call: Call, node: Node) -> Answer:
     """Makes a member a voter, and waits until it has caught up."""
-    data = orders.add_voter(call.client(), node)
+    data = cluster_requests.add_voter(call.client(), node)
     return Answer(data, show.voters(data))
 
 
-@order(app, "remove")
+@command(app, "remove")
 def remove(call: Call, node: Node) -> Answer:
     """Takes a node's vote away; it stays a member."""
-    data = orders.remove_voter(call.client(), node)
+    data = cluster_requests.remove_voter(call.client(), node)
     return Answer(data, show.voters(data))

@@ -22,7 +22,7 @@ _RESTORE = r"s/\({array_index\)\\}/\1}/g"
 NOWHERE = "/dev/null"
 _FOLDER = Path(__file__).parent
 _STAND_INS = ("srun", "scontrol")
-_ORDERS = ("sbatch", "scancel", "sinfo", "squeue")  # for scripts that submit more, or look after themselves
+_COMMANDS = ("sbatch", "scancel", "sinfo", "squeue")  # for scripts that submit more, or look after themselves
 _END = "END_OF_PROGRAM"
 
 
@@ -92,7 +92,7 @@ def _stand_ins() -> list[str]:
     made = [f"cat >\"$here/{name}\" <<'{_END}'\n{_program(name)}\n{_END}" for name in _STAND_INS]
     return [
         *made,
-        f"for name in {' '.join(_ORDERS)}; do",
+        f"for name in {' '.join(_COMMANDS)}; do",
         'printf \'#!/bin/sh\\nexec p2pctl %s "$@"\\n\' "$name" >"$here/$name"; done',
         "for name in module ml; do printf '#!/bin/sh\\n' >\"$here/$name\"; done",
         'chmod 700 "$here"/*',

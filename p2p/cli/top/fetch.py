@@ -152,8 +152,8 @@ class Fetcher:
 
     def _cancel_jobs(self) -> None:
         with self._lock:
-            orders, self._to_cancel = self._to_cancel, []
-        for job in orders:
+            jobs, self._to_cancel = self._to_cancel, []
+        for job in jobs:
             try:
                 response = self._client(self.state.address).post(f"/jobs/{quote(job, safe='')}/cancel", {})
                 self._set(message=f"{job} is {plain(response.get('state'), 20) or 'cancelled'}")

@@ -23,7 +23,7 @@ from rich.text import Text
 
 from p2p.cli.top import draw
 from p2p.cli.top.fetch import Fetcher
-from p2p.cli.top.view import Order, View
+from p2p.cli.top.view import Action, View
 
 TICK_SECONDS = 1.0  # the screen is drawn at least so often, for ages and the clock
 ESCAPE_SECONDS = 0.05  # a byte that comes later after an escape is a separate key
@@ -167,15 +167,15 @@ class Screen:
             if self._stop_asked:
                 self._stop()
 
-    def _execute(self, order: Order | None) -> bool:
-        """Carries the order out. Returns whether it was to quit."""
+    def _execute(self, action: Action | None) -> bool:
+        """Carries the action out. Returns whether it was to quit."""
         fetcher, view = self._fetcher, self._view
-        if order is not None and order.what == "quit":
+        if action is not None and action.what == "quit":
             return True
         fetcher.paused, fetcher.jobs_state, fetcher.looked_at = view.paused, view.jobs_state, view.looking
-        if order is not None and order.what == "cancel":
-            fetcher.cancel(order.id)
-        elif order is not None:
+        if action is not None and action.what == "cancel":
+            fetcher.cancel(action.id)
+        elif action is not None:
             fetcher.poke()
         return False
 

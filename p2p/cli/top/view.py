@@ -16,7 +16,7 @@ NODES, JOBS = "nodes", "jobs"
 ENDED = ("completed", "failed", "cancelled")
 
 
-class Order(NamedTuple):
+class Action(NamedTuple):
     """What the screen should do: quit, cancel (a job), or poke (refresh now)."""
 
     what: str
@@ -90,7 +90,7 @@ class View:
         self.at[pane] = max(0, min(self.at[pane], len(ids) - 1))
         return self.at[pane]
 
-    def press(self, key: str, picture: Picture | None) -> Order | None:
+    def press(self, key: str, picture: Picture | None) -> Action | None:
         """Applies a key. Returns the order that follows from it, if any."""
         if self.confirming:
             return self._answer(key)
@@ -100,20 +100,20 @@ class View:
         if key in ("q", "ctrl-c"):
             if self.looking is not None and key == "q":
                 return self._close()
-            return Order("quit")
+            return Action("quit")
         if self.looking is not None and key in ("esc", "enter", "backspace"):
             return self._close()
         return self._move(key, picture) or self._choose(key, picture)
 
-    def _answer(self, key: str) -> Order | None:
+    def _answer(self, key: str) -> Action | None:
         job, self.confirming = self.confirming, ""
-        return Order("cancel", job) if key in ("y", "Y") else None
+        return Action("cancel", job) if key in ("y", "Y") else None
 
-    def _close(self) -> Order:
+    def _close(self) -> Action:
         self.looking, self.scrolled = None, 0
-        return Order("poke")
+        return Action("poke")
 
-    def _move(self, key: str, picture: Picture | None) -> Order | None:
+    def _move(self, key: str, picture: Picture | None) -> Action | None:
         steps = {"up": -1, "k": -1, "down": 1, "j": 1, "pgup": -self.page, "pgdn": self.page}
         ends = {"home": -(1 << 30), "g": -(1 << 30), "end": 1 << 30, "G": 1 << 30}
         step = steps.get(key, ends.get(key))
@@ -128,7 +128,7 @@ class View:
             self.at[self.focus], self.chosen[self.focus] = at, ids[at]
         return None
 
-    def _choose(self, key: str, picture: Picture | None) -> Order | None:
+    def _choose(self, key: str, picture: Picture | None) -> Action | None:
         match key:
             case "tab":
                 self.focus = JOBS if self.focus == NODES else NODES
@@ -137,28 +137,28 @@ class View:
                 self.orders[self.focus] = known[(known.index(self.orders[self.focus]) + 1) % len(known)]
             case "p":
                 self.paused = not self.paused
-                return Order("poke")
+                return Action("poke")
             case "f":
                 self.jobs_state = STATES[(STATES.index(self.jobs_state) + 1) % len(STATES)]
                 self.focus = JOBS
-                return Order("poke")
+                return Action("poke")
             case "enter":
                 return self._look(picture)
             case "c":
                 self._ask(picture)
             case "r":
-                return Order("poke")
+                return Action("poke")
             case "?" | "h":
                 self.help = True
         return None
 
-    def _look(self, picture: Picture | None) -> Order | None:
+    def _look(self, picture: Picture | None) -> Action | None:
         ids = self.ids(self.focus, picture)
         if not ids:
             return None
         kind = "node" if self.focus == NODES else "job"
         self.looking, self.scrolled = (kind, ids[self.row(self.focus, picture)]), 0
-        return Order("poke")
+        return Action("poke")
 
     def _ask(self, picture: Picture | None) -> None:
         """Asks whether to cancel the chosen job, if it is visible and has not ended."""

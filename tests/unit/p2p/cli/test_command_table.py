@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from p2p.cli.app import ORDERS, app
+from p2p.cli.app import COMMANDS, app
 from p2p.cli.call import SHARED
 from p2p.cli.lazy import built
 from tests.support.nodes import ROOT
@@ -35,8 +35,8 @@ ALL = dict(commands(built(app)))
 
 
 def test_every_order_is_where_the_table_says() -> None:
-    assert set(ORDERS) == {path.split()[1] for path in ALL}
-    for name in ORDERS:
+    assert set(COMMANDS) == {path.split()[1] for path in ALL}
+    for name in COMMANDS:
         assert ALL[f"p2pctl {name}"].name == name
 
 

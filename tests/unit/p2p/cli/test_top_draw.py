@@ -13,7 +13,7 @@ from p2p.cli.top import draw, picture
 from p2p.cli.top.fetch import Detail, State
 from p2p.cli.top.picture import AlertRow, GpuRow, JobRow, NodeRow, Picture, Sample
 from p2p.cli.top.screen import keys
-from p2p.cli.top.view import JOBS, NODES, Order, View
+from p2p.cli.top.view import JOBS, NODES, Action, View
 
 NOW = 1_000.0
 
@@ -274,7 +274,7 @@ def test_a_thousand_nodes_and_a_page_of_jobs_are_drawn() -> None:
 # -- keys ------------------------------------------------------------------------------------------------------------
 
 
-def press(view: View, typed: list[str], found: Picture | None = None) -> list[Order]:
+def press(view: View, typed: list[str], found: Picture | None = None) -> list[Action]:
     orders = [view.press(key, found if found is not None else cluster()) for key in typed]
     return [order for order in orders if order is not None]
 
@@ -302,7 +302,7 @@ def test_the_cursor_stays_on_its_row_when_the_order_changes_and_near_it_when_the
 
 
 def test_a_job_is_cancelled_only_after_a_yes() -> None:
-    for answer, orders in (("y", [Order("cancel", "j0")]), ("n", []), ("enter", []), ("q", []), ("esc", [])):
+    for answer, orders in (("y", [Action("cancel", "j0")]), ("n", []), ("enter", []), ("q", []), ("esc", [])):
         view = View(focus=JOBS)
         press(view, ["c"])
         assert view.confirming == "j0"
@@ -320,16 +320,16 @@ def test_a_job_is_cancelled_only_after_a_yes() -> None:
 
 def test_what_is_looked_at_is_scrolled_within_its_lines_and_closed() -> None:
     view = View(focus=JOBS)
-    assert press(view, ["enter"]) == [Order("poke")]
+    assert press(view, ["enter"]) == [Action("poke")]
     detail = Detail(kind="job", id="j0", lines=tuple(f"line {n}" for n in range(100)))
     assert "line 0" in text(shown(cluster(), view, detail=detail))
     press(view, ["end"])
     assert "line 99" in text(shown(cluster(), view, detail=detail))
     other = Detail(kind="job", id="j5", lines=("of another job",))
     assert "asking …" in text(shown(cluster(), view, detail=other))
-    assert press(view, ["q"]) == [Order("poke")]
+    assert press(view, ["q"]) == [Action("poke")]
     assert view.looking is None
-    assert press(view, ["q"]) == [Order("quit")]
+    assert press(view, ["q"]) == [Action("quit")]
 
 
 ORDERS: dict[str, Callable[[View], str]] = {"s": lambda v: v.orders[NODES], "f": lambda v: v.jobs_state}

@@ -13,7 +13,7 @@ import typer
 
 from config import submitter
 from p2p.cli import pages
-from p2p.cli.call import Answer, Call, JsonObject, order
+from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
 from p2p.cli.complete import a_group, a_job
 from p2p.cli.ids import full_id
@@ -41,7 +41,7 @@ States = Annotated[
 NoHeader = Annotated[bool, typer.Option("--noheader", "-h", help="Without the line of headings.")]
 
 
-@order(app, "squeue", context_settings=WITH_H)
+@command(app, "squeue", context_settings=WITH_H)
 def squeue(
     call: Call,
     jobs: Annotated[str | None, _option("--jobs --job -j", "JOBS", "Only these jobs and arrays.", a_job)] = None,
@@ -70,7 +70,7 @@ def squeue(
     return Answer({"jobs": rows}, queue_rows.jobs(format, rows, time.time(), headed=not noheader))
 
 
-@order(app, "scancel", context_settings=WITH_H)
+@command(app, "scancel", context_settings=WITH_H)
 def scancel(
     call: Call,
     jobs: Annotated[
@@ -98,7 +98,7 @@ def scancel(
     return Answer({"cancelled": [id for id in ids if _cancel(client, id)]})
 
 
-@order(app, "sinfo", context_settings=WITH_H)
+@command(app, "sinfo", context_settings=WITH_H)
 def sinfo(
     call: Call,
     each: Annotated[bool, typer.Option("--Node", "-N", help="A row for each node.")] = False,

@@ -13,7 +13,7 @@ import typer
 
 from config import documents
 from config.documents import Unreadable
-from p2p.cli.call import Answer, Call, order
+from p2p.cli.call import Answer, Call, command
 from p2p.cli.client import Client
 from p2p.cli.job_numbers import number_of
 from p2p.cli.output import terminal
@@ -28,7 +28,7 @@ app = typer.Typer()
 AS_WRITTEN = {"ignore_unknown_options": True, "allow_interspersed_args": False, "help_option_names": ["--help"]}
 
 
-@order(app, "sbatch", context_settings=AS_WRITTEN)
+@command(app, "sbatch", context_settings=AS_WRITTEN)
 def sbatch(
     call: Call,
     words: Annotated[
@@ -61,7 +61,7 @@ def sbatch(
     return _answer(call, client, Options(given), response)
 
 
-@order(app, "srun", context_settings=AS_WRITTEN)
+@command(app, "srun", context_settings=AS_WRITTEN)
 def srun(
     call: Call,
     words: Annotated[
