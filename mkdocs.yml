@@ -45,6 +45,7 @@ nav:
       - Prometheus and Grafana: monitoring.md
       - Tracing jobs: how-to/traces.md
   - Runbooks:
+      - Using the runbooks: runbooks/index.md
       - Work queue stalls: runbooks/WORK_QUEUE_STALLS.md
       - Leader failover: runbooks/P2P_LEADER_FAILOVER.md
       - Daemon failures: runbooks/DAEMON_FAILURE_RECOVERY.md

@@ -41,7 +41,7 @@ class AlertType(NamedTuple):
 # fmt: off
 VOTES_LOST = AlertType("votes_lost", "cluster", 0, CRITICAL, None,
     "A majority of the voters have lost their disks, so no leader can be elected.",
-    "[Recover the cluster](../runbooks/P2P_ORCHESTRATOR_OPERATIONS.md#a-majority-that-is-lost-for-good).")
+    "[Recover the cluster](../runbooks/P2P_ORCHESTRATOR_OPERATIONS.md#permanent-loss-of-quorum).")
 NO_LEADER = AlertType("no_leader", "leader", 1, CRITICAL, None,
     "This voter has seen no leader for `alerts.no_leader_seconds` (30).", "Restart or reconnect the missing voters.")
 DIVERGED = AlertType("diverged", "cluster", 2, CRITICAL, None,

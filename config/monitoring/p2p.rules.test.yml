@@ -340,7 +340,7 @@ tests:
             exp_annotations:
               summary: 'bad-1 does not answer'
               description: 'Its jobs may go on under the runner; start it, and it takes them up again.'
-              runbook: 'docs/runbooks/DAEMON_FAILURE_RECOVERY.md#the-node-itself-is-gone'
+              runbook: 'docs/runbooks/DAEMON_FAILURE_RECOVERY.md#the-node-is-down'
 
   # P2PMemberDead: by the leader's word. Who has left is not dead.
   - interval: 1m

@@ -90,7 +90,7 @@ groups:
         annotations:
           summary: "The leader changed {{ $value | humanize }} times within an hour"
           description: "A starved box, a slow disk or an unsteady network ends terms; each change stops writes for a second."
-          runbook: docs/runbooks/P2P_LEADER_FAILOVER.md#a-leader-that-changes-too-often
+          runbook: docs/runbooks/P2P_LEADER_FAILOVER.md#frequent-leader-changes
 
       - alert: P2PQuorumLost
         expr: max by (cluster) (p2p_voters{state="alive"}) < max by (cluster) (p2p_quorum)
@@ -126,7 +126,7 @@ groups:
         annotations:
           summary: "One durable write in a hundred takes {{ $labels.instance }} over {{ $value | humanizeDuration }}"
           description: "The disk under its data directory is too slow for a journal: at one second its term ends."
-          runbook: docs/runbooks/P2P_LEADER_FAILOVER.md#a-leader-that-changes-too-often
+          runbook: docs/runbooks/P2P_LEADER_FAILOVER.md#frequent-leader-changes
 
       - alert: P2PCommitSlow
         expr: histogram_quantile(0.99, sum by (cluster, instance, le) (rate(p2p_journal_commit_seconds_bucket[5m]))) > 1
@@ -135,7 +135,7 @@ groups:
         annotations:
           summary: "One write in a hundred waits over {{ $value | humanizeDuration }} for its answer from {{ $labels.instance }}"
           description: "The disks of a majority, the network between them, or a leader that is short of CPU."
-          runbook: docs/runbooks/P2P_LEADER_FAILOVER.md#a-leader-that-changes-too-often
+          runbook: docs/runbooks/P2P_LEADER_FAILOVER.md#frequent-leader-changes
 
       - alert: P2PJournalOverloaded
         expr: increase(p2p_journal_refused_proposals_total[5m]) > 0 or p2p_journal_waiting_proposals > 10000
@@ -144,7 +144,7 @@ groups:
         annotations:
           summary: "The journal of {{ $labels.instance }} is asked for more than it can write"
           description: "Writes are refused with 429 or wait; submit in batches, or give it a faster disk."
-          runbook: docs/runbooks/P2P_LEADER_FAILOVER.md#a-leader-that-changes-too-often
+          runbook: docs/runbooks/P2P_LEADER_FAILOVER.md#frequent-leader-changes
 
   - name: p2p-nodes
     rules:
@@ -155,7 +155,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not answer"
           description: "Its jobs may go on under the runner; start it, and it takes them up again."
-          runbook: docs/runbooks/DAEMON_FAILURE_RECOVERY.md#the-node-itself-is-gone
+          runbook: docs/runbooks/DAEMON_FAILURE_RECOVERY.md#the-node-is-down
 
       - alert: P2PMemberDead
         expr: max by (cluster) (p2p_members{state="dead"} and on (cluster, instance) (p2p_is_leader == 1)) > 0
@@ -164,7 +164,7 @@ groups:
         annotations:
           summary: "{{ $value }} members are dead, as the leader sees it"
           description: "Nodes that Prometheus cannot reach are counted here too. One that is gone for good is removed."
-          runbook: docs/runbooks/P2P_ORCHESTRATOR_OPERATIONS.md#remove-a-node-for-good
+          runbook: docs/runbooks/P2P_ORCHESTRATOR_OPERATIONS.md#remove-a-node-permanently
 
       - alert: P2PGossipUnwell
         expr: p2p_gossip_health_score >= 4
@@ -243,7 +243,7 @@ groups:
         annotations:
           summary: "{{ $labels.daemon }} on {{ $labels.instance }} was restarted {{ $value | humanize }} times within an hour"
           description: "GET /daemons has its last error."
-          runbook: docs/runbooks/DAEMON_FAILURE_RECOVERY.md#a-daemon-that-dies-again-and-again
+          runbook: docs/runbooks/DAEMON_FAILURE_RECOVERY.md#a-daemon-crashes-repeatedly
 
       - alert: P2PRunnerDown
         expr: p2p_worker_runner_up == 0
@@ -270,7 +270,7 @@ groups:
         annotations:
           summary: "GPU {{ $labels.gpu }} of {{ $labels.instance }} ({{ $labels.model }}) is not offered to jobs"
           description: "GET /nodes says why of {{ $labels.uuid }}."
-          runbook: docs/runbooks/CLUSTER_GPU_STUCK.md#a-gpu-that-is-not-offered
+          runbook: docs/runbooks/CLUSTER_GPU_STUCK.md#an-unhealthy-gpu
 
       - alert: P2PNvmlSilent
         expr: p2p_gpu_reading_up == 0
@@ -279,7 +279,7 @@ groups:
         annotations:
           summary: "NVML does not answer on {{ $labels.instance }}"
           description: "None of its GPUs is offered until it does."
-          runbook: docs/runbooks/CLUSTER_GPU_STUCK.md#nvml-does-not-answer
+          runbook: docs/runbooks/CLUSTER_GPU_STUCK.md#nvml-does-not-respond
 
       - alert: P2PAlertStands
         expr: p2p_alerts{severity="critical"} > 0
@@ -297,7 +297,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot tell its alerts: {{ $value }} wait"
           description: "Its webhook or its command has failed for 15 minutes; what still stands is told once it answers."
-          runbook: docs/runbooks/P2P_ORCHESTRATOR_OPERATIONS.md#alerts-that-reach-nobody
+          runbook: docs/runbooks/P2P_ORCHESTRATOR_OPERATIONS.md#undelivered-alerts
 
       - alert: P2PVersionsDiffer
         expr: count by (cluster) (count by (cluster, version) (p2p_node_info)) > 1

@@ -16,9 +16,10 @@ from pathlib import Path
 import pytest
 
 from p2p.deploy import inventory
+from tests.runbook import pages
 from tests.support.documents import Page, activated, run
 from tests.support.long_job import LongJob
-from tests.support.nodes import ROOT, free_port
+from tests.support.nodes import ROOT, free_port, wait_until
 from tests.support.sshd import FleetOfHosts
 
 PAGE = "docs/how-to/fleet.md"
@@ -61,9 +62,6 @@ def test_the_page_is_true(fleet: FleetOfHosts, said: str, tmp_path: Path) -> Non
     ssh += f" -p {fleet.servers['h1'].port}"
     run(re.sub("for box in .*; do ssh ssh://ubuntu@.box", f"for box in 127.0.0.1; do {ssh} $box", login), reader)
     assert up.strip() == "p2pctl fleet up" and re.search(r"^h1 +ok +nohup +h1 +alive +leader +yes ", said, re.MULTILINE)
-    # As every runbook begins, on such a box.
-    box = fleet.servers["h1"].folder
-    assert f"{box}/" in run("source current/bin/activate; command -v p2pctl; ls logs/p2p.log data config/token", box)
     port = free_port()
     order = f"exec {tunnel.partition('#')[0]} --port {port}"
     with subprocess.Popen(
@@ -83,6 +81,19 @@ def test_the_page_is_true(fleet: FleetOfHosts, said: str, tmp_path: Path) -> Non
     before = fleet.pids()
     run(upload, reader)
     assert fleet.pids() == before
+
+
+def test_the_runbooks_work_on_a_fleet_host(fleet: FleetOfHosts) -> None:
+    """Runs the preamble and the blocks that depend on the kind of host."""
+    folder, before = fleet.servers["h1"].folder, fleet.pids()
+    url = f"http://127.0.0.1:{fleet.ports['h1']}"
+    restart = pages.Page(ROOT / "docs/runbooks/WORK_QUEUE_STALLS.md").sections["Restart a node"][0]
+    (models,) = pages.Page(ROOT / "docs/runbooks/MODEL_DISTRIBUTION_TROUBLESHOOTING.md").sections["List the models"]
+    checks = "command -v p2pctl; node_log; p2pctl purge-failed\n"  # the last one needs the token
+    output = run(pages.PREAMBLE + checks + models.text + restart.text, folder, P2P_URL=url)
+    assert output.startswith(f"{folder}/") and "leads term" in output
+    wait_until(lambda: fleet.pids()["h1"] not in (0, before["h1"]))
+    run(f"curl -fsS --retry 120 --retry-delay 1 --retry-all-errors {url}/ready", folder)
 
 
 def test_a_host_is_sent_all_that_a_node_needs_and_no_more(fleet: FleetOfHosts) -> None:

@@ -1,5 +1,6 @@
-"""The runbook as a test: every block of ``docs/runbooks/WORK_QUEUE_STALLS.md`` runs against a real node.
+"""Runs every block of the pages in ``docs/runbooks`` against real nodes.
 
-`blocks` reads the page, `deployment` is a box with a node on it, `repl` is the prompt that Python blocks are pasted
-into, `scenes` has for every section the trouble it is about and what must be true after each block.
+`blocks` parses a page, and `pages` runs one of its sections. `deployment` is a host with a node, `fleet` is a cluster
+of such hosts, and `repl` is the prompt that Python blocks are pasted into. For each section, the ``scenes`` modules set
+up its situation and check the result of each block.
 """

@@ -1,20 +1,15 @@
-"""A box as the runbook assumes it: a home, the project in ``~/p2p-orchestrator``, a node, ``python`` and ``ssh``.
+"""A host as the runbooks assume it: a home, a checkout in ``~/p2p-orchestrator``, a node, ``python`` and ``ssh``.
 
-Four things are not the real ones, each no further from it than it must be:
+Three things are simulated. Only the released commands use the first two.
 
-``pkill``  A real one would kill the nodes of every other test on this machine. A PID namespace would keep it in, but
-           needs root, or user namespaces that many machines and most containers forbid. So the real matcher (``pgrep``,
-           the same program under another name) says whom the command means, itself excepted, and of those only the
-           processes of this deployment are signalled: those in its home, or with it in their environment. That shell
-           which runs the block is one of them, so a pattern that matches its own shell kills it here as anywhere.
-``ssh``    CI has no sshd, and with one the real pkill would be found. The stand-in does with the command what sshd
-           does: joins the words, has the login shell run them with ``-c`` in the home, and is done when nobody holds
-           the output any more; so a command that forgets to redirect a daemon's output hangs, and one that kills its
-           own shell is a lost connection (255).
-``python`` Each box of a fleet has its own host name and address; here they share both. So a node that is started on one
-           is told what its box would have told it: its name, and a port of its own.
-the clock  The page's thresholds are minutes and days. The node's process is started with its clocks set back by what a
-           file says, and `pass_time` moves them on; what people read afterwards is the true time.
+``pkill``  The real one would kill the nodes of every other test on this machine, and a PID namespace needs privileges.
+           The substitute matches with the real ``pgrep``, but signals only processes that run in this home or have it
+           in their environment. That includes the shell of the block, so a pattern that matches its own shell kills it.
+``ssh``    A real sshd would find the real pkill. Like sshd, the substitute joins its arguments, runs them with ``-c``
+           in the home, and returns when the output is closed. A command that does not redirect a daemon's output
+           therefore hangs, and one that kills its own shell exits with 255.
+the clock  The thresholds in the runbooks are minutes and days. A node starts with its clocks set back by the seconds in
+           a file, and `pass_time` advances them.
 """
 
 from __future__ import annotations
@@ -28,7 +23,7 @@ import sys
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -39,6 +34,7 @@ from tests.runbook import interpreter
 from tests.runbook.blocks import PYTHON, SETTINGS, SHELL, Block
 from tests.support.nodes import NEVER, ROOT, free_port, wait_until
 from tests.support.patience import HUNG, patient
+from tests.support.processes import words_of
 
 BLOCK_SECONDS = NEVER
 NODE_ID = "box-1"
@@ -74,12 +70,7 @@ sys.exit(answer.returncode if answer.returncode > 1 else not hit)
 
 SSH = """#!/bin/bash
 while [[ $1 == -* ]]; do case $1 in -[opilF]) shift 2 ;; *) shift ;; esac; done
-host=$1; shift
-box="$RUNBOOK_FLEET/$host/environment"
-if [ -f "$box" ]; then  # another box: nothing of this shell goes along
-  for name in $(compgen -e); do unset "$name"; done
-  set -a; . "$box"; set +a
-fi
+shift
 cd "$HOME" || exit 255
 RUNBOOK_SSH=$$ "$BASH" -c "$*" 2>&1 | cat
 status=${PIPESTATUS[0]}
@@ -115,8 +106,8 @@ class Outcome:
 class Deployment:
     """See the module's docstring. `home` is a folder of its own; nothing is started yet."""
 
-    def __init__(self, home: Path, *, name: str = NODE_ID, flags: Sequence[str] = (), **settings: Any) -> None:
-        self.home, self.project, self.name, self.flags = home, home / "p2p-orchestrator", name, " ".join(flags)
+    def __init__(self, home: Path, *, name: str = NODE_ID, **settings: Any) -> None:
+        self.home, self.project, self.name = home, home / "p2p-orchestrator", name
         self.port = free_port()
         self.url = f"http://127.0.0.1:{self.port}"
         self.settings: dict[str, Any] = {**QUIET, "node_id": name, "port": self.port}
@@ -130,6 +121,7 @@ class Deployment:
             "RUNBOOK_HOME": str(home),
             "PATH": f"{home}/bin:{os.environ['PATH']}",
             "P2P_URL": self.url,
+            "NODE": name,
             "LANG": "C.UTF-8",
             "WATCH_SECONDS": f"{patient(1):.1f}",
         }
@@ -149,7 +141,7 @@ class Deployment:
         (project / "config/jobs.yaml").write_text(yaml.safe_dump(_cheap_kinds()))
         self.write_settings()
         for folder in (self.home / "bin", project / ".venv/bin"):
-            interpreter.install(folder, self.flags)
+            interpreter.install(folder)
         for path, text in (
             (self.home / "bin/pkill", PKILL.format(python=sys.executable, pgrep=pgrep)),
             (self.home / "bin/ssh", SSH),
@@ -170,6 +162,19 @@ class Deployment:
         clock = {"RUNBOOK_CLOCK": str(self.clock)}
         subprocess.run(["bash", "-c", command], cwd=self.project, env=self.environment | clock, check=True)
         wait_until(self.ready)
+
+    def kill(self, number: int = signal.SIGKILL) -> None:
+        """Terminates the node, and keeps ``p2pctl node start`` from restarting it."""
+        for pid in self.processes():
+            if b"p2p.startup.respawn" in words_of(pid):
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)
+        node = self.node_pid
+        os.kill(node, number)
+        wait_until(lambda: words_of(node) == b"")
+
+    def shell(self, command: str) -> None:
+        subprocess.run(["bash", "-e", "-c", command], cwd=self.project, env=self.environment, check=True)
 
     def pass_time(self, left: float = 0.0) -> None:
         """The time until `left` seconds before now passes at once for the node, which beats on meanwhile."""

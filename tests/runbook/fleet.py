@@ -1,17 +1,15 @@
-"""Boxes as the cluster's runbooks assume them: each a home with the project in it, all reached by ``ssh`` under their
-names, one cluster with a token. `Deployment` says what is not the real thing.
+"""Several hosts that form one cluster with a token. `deployment` describes what is simulated.
 
-A page's blocks run on box-1. One fleet serves a whole page: `heal` brings it back to three voters before each section.
+Blocks run on box-1 unless a scene names another host. One fleet serves a whole page, and `heal` restores its three
+voters before each section.
 """
 
 from __future__ import annotations
 
 import contextlib
 import os
-import shlex
 import shutil
 import signal
-import subprocess
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
@@ -28,7 +26,6 @@ from tests.support.processes import words_of
 
 CONTENT = {"peers": [], "auth_token_file": "config/token"}
 QUICK = {"young_steady_seconds": 0.3, "steady_seconds": 0.3}
-OWN = ("node_id", "host", "port")  # what the stand-in for python says instead of the file
 START = "nohup .venv/bin/python scripts/p2p_orchestrator.py >> logs/p2p.log 2>&1 &"
 VOTERS = ("box-1", "box-2", "box-3")
 
@@ -37,19 +34,12 @@ class Box(Deployment):
     """One of a fleet. Nothing of it is started yet."""
 
     def __init__(self, fleet: Path, name: str) -> None:
-        super().__init__(
-            fleet / name, name=name, flags=("--node-id", name, "--host", "127.0.0.1", "--port", "$P2P_PORT")
-        )
-        for key in OWN:
-            del self.settings[key]
+        super().__init__(fleet / name, name=name)
         self.settings |= {
             "cluster": dict(QUICK),
             "queue": {},
             "health": {},
         }  # not ten beats a second
-        self.environment |= {"RUNBOOK_FLEET": str(fleet), "P2P_PORT": str(self.port)}
-        lines = [f"{key}={shlex.quote(value)}" for key, value in self.environment.items()]
-        (self.home / "environment").write_text("\n".join(lines) + "\n")
         self.write_settings()
 
     @property
@@ -71,9 +61,8 @@ class Box(Deployment):
         file.write_text(self.token)
         file.chmod(0o600)
 
-    def launch(self, *flags: str) -> None:
-        command = START.replace(".py", " ".join([".py", *map(shlex.quote, flags)]), 1) if flags else START
-        subprocess.run(["bash", "-c", command], cwd=self.project, env=self.environment, check=True)
+    def launch(self) -> None:
+        self.shell(START)
 
     @property
     def running(self) -> bool:
@@ -81,14 +70,6 @@ class Box(Deployment):
             return b"p2p_orchestrator" in words_of(self.node_pid)
         except (OSError, ValueError):
             return False
-
-    def kill(self, number: int = signal.SIGKILL) -> None:
-        pid = self.node_pid
-        os.kill(pid, number)
-        wait_until(lambda: words_of(pid) == b"")
-
-    def shell(self, command: str) -> None:
-        subprocess.run(["bash", "-e", "-c", command], cwd=self.project, env=self.environment, check=True)
 
     def page(self, path: str) -> bytes:
         """Empty if it is refused."""
@@ -117,21 +98,15 @@ class Fleet:
         self.boxes = {name: Box(folder, name) for name in (*VOTERS, "box-4")}
         self.here = self.boxes["box-1"]
         self.use_token(TOKEN)
-        self.here.environment |= {
-            "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE": "config/token",
-            "CURL_HOME": str(self.here.home / ".p2p"),
-        }
+        self.here.environment["RINGRIFT_CLUSTER_AUTH_TOKEN_FILE"] = "config/token"
 
     def __getitem__(self, name: str) -> Box:
         return self.boxes[name]
 
     def use_token(self, token: str) -> None:
-        """For every request from now on, by the tests and by curl."""
+        """Sets the token for the requests of the tests."""
         for box in self.boxes.values():
             box.token = token
-        file = self.here.home / ".p2p/.curlrc"
-        file.parent.mkdir(exist_ok=True)
-        file.write_text(f'header = "Authorization: Bearer {token}"\n')
 
     def wipe(self, *names: str) -> None:
         """Stopped, and nothing left of their data."""
@@ -210,8 +185,8 @@ class Fleet:
     def signal(self, name: str, number: int) -> None:
         os.kill(self[name].node_pid, number)
 
-    def run(self, block: Block, on: str = "box-1") -> Outcome:
-        done = self[on].run(block)
+    def run(self, block: Block) -> Outcome:
+        done = self.here.run(block)
         if block.language == SETTINGS:
             self.settle(*VOTERS)
         return done

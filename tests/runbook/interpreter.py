@@ -56,15 +56,14 @@ esac
 case "$1 $2" in
   -I*|-c*|*json.tool) exec "{python}" -S "$@" ;;  # nothing that is installed
   *pytest) exec "{python}" "$@" ;;
-  *{node}*) script=$1; shift; exec "{folder}/fork" "$script" {flags} "$@" ;;
 esac
 exec "{folder}/fork" "$@"
 """
 
 
-def install(folder: Path, flags: str = "") -> None:
-    """Puts ``python`` and ``p2pctl`` into this folder. `flags` come first in the words of every node."""
-    python = PYTHON.format(python=sys.executable, folder=folder, node=NODE, flags=flags)
+def install(folder: Path) -> None:
+    """Puts ``python`` and ``p2pctl`` into this folder."""
+    python = PYTHON.format(python=sys.executable, folder=folder)
     order = f'#!/bin/sh\nexec "{folder}/fork" -m p2p "$@"\n'
     for name, text in (("fork", client()), ("python", python), ("p2pctl", order)):
         (folder / name).write_text(text)

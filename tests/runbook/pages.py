@@ -1,27 +1,36 @@
-"""A runbook page: its sections, how one is played, and what must hold of every page."""
+"""A runbook page: its sections, how a section is run, and the rules for every page."""
 
 from __future__ import annotations
 
+import enum
 import re
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Protocol, TypeVar
-
-import pytest
 
 from tests.runbook import blocks
 from tests.runbook.blocks import OUTPUT, SHELL, Block
 from tests.runbook.deployment import Outcome
+from tests.support.nodes import ROOT
 
-Steps = Generator[None, Outcome, None]
+PREAMBLE = blocks.read(ROOT / "docs/runbooks/index.md")[0].text
 
 
 class Place(Protocol):
-    """Where blocks are run: one box, or a fleet."""
+    """Where blocks are run: one host, or a fleet."""
 
     def run(self, block: Block) -> Outcome: ...
 
 
+class Source(enum.Enum):
+    RELEASED = "released_commands.md"
+
+
+RELEASED = Source.RELEASED
+# A scene yields once per block and is sent the block's outcome. It yields None for the next block of the page, a host
+# to run that block there, or RELEASED for the next released block.
+Steps = Generator[Place | Source | None, Outcome, None]
 P = TypeVar("P", bound=Place)
 
 
@@ -31,28 +40,32 @@ class Page:
         self.all = blocks.read(path)
         self.sections = blocks.sections([block for block in self.all if block.language != OUTPUT])
 
-    def play(self, section: str, scene: Callable[[P], Steps], place: P) -> None:
-        """Sets the scene and runs the section's blocks there (of a fleet: on box-1), in order."""
+    def play(self, section: str, scene: Callable[[P], Steps], place: P, released: Sequence[Block] = ()) -> None:
+        """Runs the scene, which must consume all blocks of the section and all `released` blocks. The page's shell
+        blocks run after the preamble."""
+        current = [
+            replace(block, text=PREAMBLE + block.text) if block.language == SHELL else block
+            for block in self.sections.get(section, ())
+        ]
+        old = list(released)
         steps = scene(place)
-        next(steps)
-        left = list(self.sections[section])
-        while left:
+        wanted = next(steps)
+        while True:
+            left = old if wanted is RELEASED else current
+            assert left, f"the scene of {section!r} expects more blocks than there are"
             block = left.pop(0)
-            done = place.run(block).check(block)
+            host = place if wanted is None or isinstance(wanted, Source) else wanted
+            outcome = host.run(block).check(block)
             try:
-                steps.send(done)
+                wanted = steps.send(outcome)
             except StopIteration:
                 break
-        else:
-            pytest.fail(f"the scene of {section!r} expects more blocks than the page has")
-        assert not left, f"the scene of {section!r} does not check the block on line {left[0].line}"
+        assert not current + old, f"the scene of {section!r} does not run the block on line {(current + old)[0].line}"
 
     def check(self) -> None:
-        """Few blocks that are only looked at; no block that would kill its own shell; links that lead somewhere."""
+        """Checks that the page uses p2pctl, assumes no checkout path, shows little output and has valid links."""
         assert len([block for block in self.all if block.language == OUTPUT]) <= 2
-        for block in self.all:
-            plain = block.text.replace("[p]2p_orchestrator", "")
-            assert block.language != SHELL or "p2p_orchestrator" not in plain, f"line {block.line}"
+        assert not re.findall(r"pkill|python -c|~/p2p-orchestrator", self.text)
         for target, anchor in re.findall(r"\]\(([\w./-]*)#([^)]+)\)", self.text):
             assert anchor in _anchors(self.path.parent / target if target else self.path), (target, anchor)
         for target in re.findall(r"\]\(([\w./-]+\.md)\)", self.text):

@@ -1,21 +1,23 @@
-"""For every section of the runbook: the trouble it is about, and what must be true after each of its blocks.
+"""The scenes of WORK_QUEUE_STALLS.md and released_commands.md.
 
-A scene is a generator. It sets the trouble up, yields once for each block of its section, in order, and is sent how
-that block went; the exit status has been checked by then.
+A scene is a generator that sets up the situation of a section, yields once per block, and checks the outcome that it
+is sent (see `pages.Steps`). The exit status has already been checked.
 """
 
 from __future__ import annotations
 
+import re
 import subprocess
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from tests.runbook.deployment import NODE_ID, TOKEN, Deployment, Outcome
-from tests.support.nodes import wait_until
+from tests.runbook.deployment import NODE_ID, TOKEN, Deployment
+from tests.runbook.pages import RELEASED, Page, Steps
+from tests.support.nodes import ROOT, wait_until
 
-Steps = Generator[None, Outcome, None]
 Scene = Callable[[Deployment], Steps]
 
 HOUR, DAY = 3_600, 86_400
@@ -155,7 +157,7 @@ class Restart:
 @scene("First")
 def before_you_begin(d: Deployment) -> Steps:
     d.start()
-    done = yield
+    done = yield RELEASED
     assert "all is well" in done.output or " warning" in done.output.splitlines()[-1]
 
 
@@ -168,7 +170,7 @@ def with_a_token(d: Deployment) -> Steps:
     d.start()
     assert d.request("POST", "/work_queue/purge_failed", {})[0] == 401
     d.token = TOKEN
-    done = yield
+    done = yield RELEASED
     assert '{"purged":0}' in done.output
     assert (d.home / ".p2p/.curlrc").stat().st_mode & 0o077 == 0
 
@@ -177,7 +179,7 @@ def with_a_token(d: Deployment) -> Steps:
 def stall_or_slow(d: Deployment) -> Steps:
     d.start()
     d.order("/jobs", jobs=[{"command": ["sleep", "0.1"], "max_attempts": 1}] * 60)
-    done = yield
+    done = yield RELEASED
     label, _, number = done.output.strip().rpartition(" ")
     assert label == "completed meanwhile:"
     assert int(number) > 0
@@ -188,16 +190,20 @@ def from_the_shell(d: Deployment) -> Steps:
     stick(d, 11)
     unsuitable(d, 3)
     wait_until(lambda: "stuck_jobs" in {alert["alert"] for alert in d.queue()["alerts"]})
-    done = yield
+    done = yield RELEASED
     lines = [" ".join(line.split()) for line in done.output.splitlines()]
     assert {"pending 3", "in_progress 12", "active_workers 1", "stalled 11"} <= set(lines), done.output
     assert "alert stuck_jobs 11 jobs without a sign of life, more than 10: p2pctl stuck" in lines, done.output
-    done = yield
+    done = yield RELEASED
     assert f"{NODE_ID} leader leader: {NODE_ID} alive: 1" in done.output
     assert set(loops(d)) <= set(done.output.split())
     assert "NOT RUNNING" not in done.output
-    done = yield
+    done = yield RELEASED
     assert '"assigned": 12' in done.output
+    done = yield
+    assert "3 pending" in done.output and "11 stalled" in done.output and "stuck_jobs" in done.output
+    assert re.search(rf"^{NODE_ID} +12 ", done.output, re.MULTILINE)
+    assert re.search(r"^job_reaper +running ", done.output, re.MULTILINE)
 
 
 @scene("From Python")
@@ -205,7 +211,7 @@ def from_python(d: Deployment) -> Steps:
     stuck = stick(d)
     failed = fail(d, 2)
     waiting = unsuitable(d, 1)
-    done = yield
+    done = yield RELEASED
     assert "pending: 1 in progress: 3" in done.output
     for job in (*stuck, *failed):
         assert job in done.output
@@ -234,7 +240,7 @@ def from_the_logs(d: Deployment) -> Steps:
     assert not any(word in line.lower() for line in ordinary for word in ("stall", "stuck", "timeout"))
     for job in stuck:
         d.order(f"/jobs/{job}/cancel")
-    done = yield
+    done = yield RELEASED
     assert "alive" in done.output
 
 
@@ -251,16 +257,22 @@ def no_worker_claims(d: Deployment) -> Steps:
     jobs = [d.submit("true") for _ in range(2)]
     wait_until(lambda: d.queue()["active_workers"] == 0)
     done = yield
+    assert all(re.search(rf"^{job} .* silent", done.output, re.MULTILINE) for job in jobs), done.output
+    assert re.search(r"^worker_pull +stopped ", done.output, re.MULTILINE)
+    done = yield RELEASED
     for job in jobs:
         assert f"{job} command - all 1 known workers have been silent" in done.output
     assert '"state": "stopped"' in done.output
-    done = yield
+    done = yield RELEASED
     assert "[]" in done.output
     assert "stopped" in done.output
-    yield
+    yield RELEASED
     for job in jobs:
         d.wait_for(job, "completed")
     assert "fits on no node" in d.job(impossible)["why_pending"]
+    d.order("/daemons/worker_pull/stop")
+    yield
+    d.wait_for(d.submit("true"), "completed")
 
 
 @scene("Pattern 2: jobs stuck in progress", reaper={"stuck_job_threshold_seconds": HOUR})
@@ -268,12 +280,18 @@ def stuck_in_progress(d: Deployment) -> Steps:
     jobs = stick(d)
     assert d.queue()["stalled"] == len(jobs), d.ask("/work_queue/stuck")
     wait_until(lambda: (d.project / "logs/coordination.log").read_text().count("WORK_STALLED") == len(jobs))
-    done = yield
+    done = yield RELEASED
     assert done.output.count("no output, progress, CPU or GPU use for") == len(jobs)
-    done = yield
+    done = yield RELEASED
     assert all(f"{job} {NODE_ID} no output" in done.output for job in jobs)
     assert done.output.splitlines()[-1] == str(len(jobs))
+    done = yield
+    assert all(job in done.output for job in jobs)
+    d.environment["JOB"] = jobs[0]
     yield
+    assert_released(d, jobs[:1], "stuck_timeout")
+    assert d.job(jobs[1])["attempt"] == 1
+    yield RELEASED
     assert_released(d, jobs, "stuck_timeout")
     assert d.queue()["stalled"] == 0
 
@@ -289,16 +307,23 @@ def every_job_fails(d: Deployment) -> Steps:
     for job in jobs:
         d.wait_for(job, "failed")
     assert "10 of 10 jobs failed in the last hour; all of them with: no space left" in d.queue()["health"]["message"]
-    done = yield
+    done = yield RELEASED
     assert "('command', 10)" in done.output
     assert f"('{NODE_ID}', 10)" in done.output
-    done = yield
+    done = yield RELEASED
     assert done.output.split()[0] == "10"
     assert done.output.splitlines()[-1] == "no space left"
+    d.environment["JOB"] = jobs[0]
+    done = yield
+    assert all(job in done.output for job in jobs)
+    assert done.output.splitlines()[-1] == "no space left"
     cause.touch()
-    yield
+    yield RELEASED
     for job in jobs:
         d.wait_for(job, "completed")
+    (another,) = fail(d, 1)
+    yield
+    wait_until(lambda: d.job(another)["attempt"] == 2)
 
 
 @scene("Pattern 4: the populator does not run", populator={"enabled": True, "interval_seconds": 0.2})
@@ -308,16 +333,21 @@ def populator_does_not_run(d: Deployment) -> Steps:
     d.order("/daemons/queue_populator/stop")
     d.order("/work_queue/clear", include_running=True)
     wait_until(lambda: not d.queue()["pending"] and not d.queue()["in_progress"])
-    done = yield
+    done = yield RELEASED
     assert done.output.startswith("False its daemon is not running (stopped)")
-    done = yield
+    done = yield RELEASED
     assert '"daemon": "stopped"' in done.output
+    done = yield
+    assert "stopped" in done.output
     assert d.queue()["pending"] == 0, "nothing filled the queue meanwhile"
     before = submitted(d)
-    yield
+    yield RELEASED
     wait_until(lambda: submitted(d) > before)
     assert d.ask("/populator")["is_healthy"]
     assert loops(d)["QueuePopulatorLoop"]["running"]
+    d.order("/daemons/queue_populator/stop")
+    yield
+    wait_until(lambda: loops(d)["QueuePopulatorLoop"]["running"])
 
 
 def submitted(d: Deployment) -> int:
@@ -329,27 +359,32 @@ def submitted(d: Deployment) -> int:
 
 @scene("Recovery 1: clear stuck jobs")
 def clear_stuck_jobs(d: Deployment) -> Steps:
-    jobs = stick(d, ago=6 * HOUR, left=3 * HOUR)
+    jobs = stick(d, ago=9 * HOUR, left=6 * HOUR)
     yield
+    assert_released(d, jobs, "stuck")
+    for job in jobs:
+        d.order(f"/jobs/{job}/cancel")
+    jobs = stick(d, left=3 * HOUR)
+    yield RELEASED
     assert_released(d, jobs, "stuck_timeout")
     for job in jobs:
         d.order(f"/jobs/{job}/cancel")
     jobs = stick(d)
-    done = yield
+    done = yield RELEASED
     assert f'"released":{len(jobs)}' in done.output
     assert_released(d, jobs, "stuck")
 
 
 @scene("Forget silent workers", queue={"lease_seconds": 1000})
 def forget_silent_workers(d: Deployment) -> Steps:
-    d.start(ago=1_200)
+    d.start(ago=1_800)
     mine = run_jobs(d, 1, *SILENT)[0]
-    for worker, left in (("ghost", 600), ("phantom", 0)):
+    for worker, left, source in (("shade", 1_200, None), ("ghost", 600, RELEASED), ("phantom", 0, RELEASED)):
         jobs = vanish(d, worker, 2)
         d.pass_time(left)
         wait_until(lambda: d.job(mine).get("last_sign_of_life_seconds") is not None and fresh(d))
         assert worker in d.ask("/work_assignment_status")
-        done = yield
+        done = yield source
         assert "1" in done.output.split() or '{"cleared":1}' in done.output, done.output
         assert set(d.ask("/work_assignment_status")) == {NODE_ID}
         for job in jobs:
@@ -370,24 +405,28 @@ def fresh(d: Deployment) -> bool:
 def restart_a_node(d: Deployment) -> Steps:
     d.start()
     restart = Restart(d)
-    done = yield
+    yield
+    restart.check()
+    yield
+    restart.check()
+    done = yield RELEASED
     assert "none was running" not in done.output
     restart.check()
-    done = yield
+    done = yield RELEASED
     restart.check()
     assert '{"ready":true}' in done.output
 
 
 @scene("Recovery 3: purge failed jobs")
 def purge_failed_jobs(d: Deployment) -> Steps:
-    d.start(ago=3 * DAY)
+    d.start(ago=4.5 * DAY)
     unfinished = unsuitable(d, 1)[0]
-    for left in (1.5 * DAY, 0.0):
+    for left, source in ((3 * DAY, None), (1.5 * DAY, RELEASED), (0.0, RELEASED)):
         old = fail(d, 2)
         d.pass_time(left)
         recent = fail(d, 1)
-        done = yield
-        assert "2 forgotten" in done.output or '{"purged":2}' in done.output, done.output
+        done = yield source
+        assert done.output.startswith("2 ") or '{"purged":2}' in done.output, done.output
         assert [d.request("GET", f"/jobs/{job}")[0] for job in old] == [404, 404]
         assert d.job(recent[0])["state"] == "failed"
         d.order("/work_queue/purge_failed", max_age_hours=0)
@@ -398,14 +437,18 @@ def purge_failed_jobs(d: Deployment) -> Steps:
 def repopulate(d: Deployment) -> Steps:
     d.start()
     wanted = 12  # config/jobs.yaml: 2 evaluations, 2 tournaments, 8 selfplay
-    done = yield
+    done = yield RELEASED
     assert done.output.split() == [str(wanted), "added"]
     assert submitted(d) == wanted
     d.order("/work_queue/clear", include_running=True)
     wait_until(lambda: not d.queue()["pending"] and not d.queue()["in_progress"])
-    done = yield
+    done = yield RELEASED
     assert f'{{"added":{wanted}}}' in done.output
     assert submitted(d) == 2 * wanted
+    d.order("/work_queue/clear", include_running=True)
+    wait_until(lambda: not d.queue()["pending"] and not d.queue()["in_progress"])
+    yield
+    assert submitted(d) == 3 * wanted
 
 
 @scene("Recovery 5: full reset")
@@ -413,14 +456,14 @@ def full_reset(d: Deployment) -> Steps:
     d.start()
     restart = Restart(d)
     junk = unsuitable(d, 5)
-    done = yield
+    done = yield RELEASED
     assert done.output.split() == ["5", "dropped"]
     assert (d.queue()["pending"], d.queue()["in_progress"]) == (0, 1)
     assert {d.job(job)["state"] for job in junk} == {"cancelled"}
-    yield
+    yield RELEASED
     restart.check()
     assert d.queue()["pending"] == 0
-    done = yield
+    done = yield RELEASED
     assert done.output.startswith("12 added")
     wait_until(lambda: d.queue()["completed_hour"] > 0)
 
@@ -442,18 +485,18 @@ def job_reaper(d: Deployment) -> Steps:
         wait_until(lambda job=job: d.job(job)["failed_attempts"] == 1)  # type: ignore[misc]
     for job in ghost:
         assert d.wait_for(job, "pending")["failed_attempts"] == 0, "it never ran"
-    done = yield
+    done = yield RELEASED
     assert "running: True" in done.output
     reaped = loops(d)["JobReaperLoop"]["stats"]
     assert (reaped["jobs_reaped"], reaped["lease_lapsed"], reaped["no_sign_of_life"]) == (4, 3, 1)
     assert "reaped: 4" in done.output
     d.order("/daemons/job_reaper/stop")
-    done = yield
+    done = yield RELEASED
     assert done.output.strip() == "True"
     done = yield
     assert "stuck_job_threshold_seconds=3600" in done.output
     assert not loops(d)["JobReaperLoop"]["running"]
-    yield
+    yield RELEASED
     wait_until(lambda: loops(d)["JobReaperLoop"]["running"])
     assert (d.job(healthy)["state"], d.job(healthy)["attempt"]) == ("running", 1), "old is not stuck"
 
@@ -462,7 +505,7 @@ def job_reaper(d: Deployment) -> Steps:
 def pull_loop(d: Deployment) -> Steps:
     d.start()
     run_jobs(d, 2, *SILENT, requires={"cpus": 0.1})
-    done = yield
+    done = yield RELEASED
     assert "running: True errors: 0" in done.output
     assert "pulled: 2 failures: 0" in done.output
 
@@ -472,7 +515,7 @@ def work_assignment(d: Deployment) -> Steps:
     d.start()
     vanish(d, "ghost", 2)
     fail(d, 1)
-    done = yield
+    done = yield RELEASED
     assert "ghost assigned 2 completed 0 failed 0 heard" in done.output
     assert f"{NODE_ID} assigned 0 completed 0 failed 1 heard" in done.output
 
@@ -487,11 +530,11 @@ def health_check(d: Deployment) -> Steps:
     d.queue()
     d.pass_time(10)
     assert "nothing completed for 6" in d.queue()["health"]["message"]
-    done = yield
+    done = yield RELEASED
     assert done.output.startswith("False - work is pending and nothing completed")
     assert "queue_depth 1" in done.output
     d.order("/work_queue/clear")
-    done = yield
+    done = yield RELEASED
     assert done.output.strip() == "healthy"
 
 
@@ -500,7 +543,7 @@ def timeouts(d: Deployment) -> Steps:
     d.start()
     restart = Restart(d)
     earlier = d.order("/jobs", kind="selfplay", requires={"labels": {"zone": "moon"}})["id"]
-    yield
+    yield RELEASED
     restart.check()
     later = d.order("/jobs", kind="selfplay", requires={"labels": {"zone": "moon"}})["id"]
     assert (d.job(earlier)["timeout_seconds"], d.job(later)["timeout_seconds"]) == (7200, 5400)
@@ -510,20 +553,24 @@ def timeouts(d: Deployment) -> Steps:
 def monitoring(d: Deployment) -> Steps:
     """The block writes the script and runs it; the crontab line beside it is then run as cron would."""
     d.start()
+    done = yield RELEASED
+    assert done.output == ""
     done = yield
     assert done.output == ""
     fail(d, 10)
-    page = (Path(__file__).parents[2] / "docs/runbooks/WORK_QUEUE_STALLS.md").read_text()
-    line = next(line for line in page.splitlines() if line.startswith("*/5 * * * * "))
+    (d.home / "p2p-fleet/config").mkdir(parents=True)
+    (d.home / "p2p-fleet/config/token").write_text(TOKEN)
+    (d.home / "p2p-fleet/config/token").chmod(0o600)
+    (d.home / "p2p-fleet/current").symlink_to(d.project / ".venv")
 
-    def cron() -> subprocess.CompletedProcess[str]:
-        command = line.removeprefix("*/5 * * * * ")
+    def cron(page: str = "docs/runbooks/WORK_QUEUE_STALLS.md") -> subprocess.CompletedProcess[str]:
+        (command,) = re.findall(r"^\*/5 \* \* \* \* (.*)$", (ROOT / page).read_text(), re.MULTILINE)
         environment = {"HOME": str(d.home), "PATH": "/usr/bin:/bin", "P2P_URL": d.url}
         return subprocess.run(
             ["sh", "-c", command], cwd=d.home, env=environment, capture_output=True, text=True, check=False
         )
 
-    first, second = cron(), cron()
+    first, second = cron(), cron("tests/runbook/released_commands.md")
     assert first.returncode == second.returncode == 1
     assert first.stderr.startswith("10 of 10 jobs failed")
     events = d.project / "logs/coordination.log"
@@ -537,6 +584,25 @@ def monitoring(d: Deployment) -> Steps:
     d.order("/admin/shutdown")
     wait_until(lambda: not d.ready())
     assert "no node answers" in cron().stderr
+
+
+@scene("Python API")
+def python_api(d: Deployment) -> Steps:
+    """Also runs the calls of the quick reference, and checks that its endpoints exist."""
+    (job,) = stick(d, 1)
+    done = yield
+    assert f"{job} command {NODE_ID} " in done.output
+    assert "jobs_pulled" in done.output
+    page = Page(ROOT / "docs/runbooks/WORK_QUEUE_STALLS.md")
+    table = page.text.partition("## Quick reference")[2]
+    rows = [row.split("|") for row in table.splitlines() if row.startswith("|")][2:]
+    calls = [call for row in rows for call in re.findall(r"`([^`]+)`", row[3])]
+    assert len(calls) >= 20
+    (imports,) = page.sections["Python API"]
+    block = replace(imports, text="\n".join([imports.text, f"job_id = {job!r}", *calls, ""]))
+    d.run(block).check(block)
+    endpoints = {(endpoint["method"], endpoint["path"]) for endpoint in d.ask("/")["pages"]}
+    assert set(re.findall(r"`(GET|POST) ([^`]+)`", table)) <= endpoints
 
 
 @scene("Retention")

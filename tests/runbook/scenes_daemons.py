@@ -15,7 +15,8 @@ from pathlib import Path
 from typing import Any
 
 from tests.runbook.deployment import NODE_ID, Deployment
-from tests.runbook.scenes import SILENT, Scene, Steps, run_jobs
+from tests.runbook.pages import Steps
+from tests.runbook.scenes import SILENT, Scene, run_jobs
 from tests.support.nodes import wait_until
 from tests.support.processes import words_of
 
@@ -49,29 +50,13 @@ def fail(d: Deployment) -> Path:
     return file
 
 
-@scene("First")
-def before_you_begin(d: Deployment) -> Steps:
-    done = yield
-    assert "every background loop runs" in done.output
-
-
-@scene("From the shell")
-def from_the_shell(d: Deployment) -> Steps:
+@scene("List the daemons")
+def list_the_daemons(d: Deployment) -> Steps:
     d.order("/daemons/scheduler/stop")
     done = yield
-    states = {line.split()[0]: line.split()[1] for line in done.output.splitlines() if "restarts:" in line}
+    states = dict(line.split()[:2] for line in done.output.splitlines()[1:])
     assert set(states) == set(d.ask("/daemons"))
     assert {name for name, state in states.items() if state != "running"} == {"scheduler"}
-    turns = {line.split()[0] for line in done.output.splitlines() if " turns: " in line}
-    assert turns == set(d.ask("/status")["loops"])
-
-
-@scene("From Python")
-def from_python(d: Deployment) -> Steps:
-    done = yield
-    for name in d.ask("/daemons"):
-        assert name in done.output
-    assert done.output.count("True ") == 2
 
 
 def restarts_logged(d: Deployment) -> int:
@@ -80,25 +65,16 @@ def restarts_logged(d: Deployment) -> int:
     return log.read_text().count("DAEMON_RESTARTED daemon=health_monitor") if log.exists() else 0
 
 
-@scene("From the logs")
-def from_the_logs(d: Deployment) -> Steps:
-    healed = sick(d)
-    wait_until(lambda: restarts_logged(d) > 0)
-    healed.unlink()
-    done = yield
-    assert "DAEMON_RESTARTED" in done.output
-    assert "OSError: [Errno 5] Input/output error" in done.output
-
-
 @scene("A daemon has failed")
 def a_daemon_has_failed(d: Deployment) -> Steps:
     cause = fail(d)
     done = yield
-    assert "health_monitor failed after 5 quick deaths: OSError" in done.output
+    assert re.search(r"^health_monitor +failed .* OSError", done.output, re.MULTILINE)
+    assert daemon(d, "health_monitor")["quick_deaths"] == 5
     assert "Input/output error" in done.output.partition("Traceback")[2]
     cause.unlink()
     done = yield
-    assert '"daemon":"health_monitor","state":"running"' in done.output
+    assert "health_monitor is running" in done.output
     events = (d.project / "logs/coordination.log").read_text()
     assert "ALERT_RAISED alert=daemon_failed:health_monitor severity=critical" in events
     log = d.project / "logs/coordination.log"
@@ -108,8 +84,8 @@ def a_daemon_has_failed(d: Deployment) -> Steps:
     assert daemon(d, "health_monitor")["state"] == "running"
 
 
-@scene("A daemon that dies again and again")
-def dies_again(d: Deployment) -> Steps:
+@scene("A daemon crashes repeatedly")
+def crashes_repeatedly(d: Deployment) -> Steps:
     cause = sick(d)
     wait_until(lambda: restarts_logged(d) >= 2)
     done = yield
@@ -117,27 +93,24 @@ def dies_again(d: Deployment) -> Steps:
     assert counted is not None and int(counted[1]) >= 2, done.output
     cause.unlink()
     done = yield
-    assert "'state': 'running'" in done.output.replace('"', "'")
+    assert "health_monitor is running" in done.output
     assert daemon(d, "health_monitor")["quick_deaths"] == 0
 
 
-@scene("Somebody stopped it")
-def somebody_stopped_it(d: Deployment) -> Steps:
-    for name in ("job_reaper", "worker_pull"):
-        d.order(f"/daemons/{name}/stop")
-    done = yield
-    assert done.output.count('"state":"running"') == 2
-    assert "not running: []" in done.output
-    job = d.submit("true")
-    d.wait_for(job, "completed")
+@scene("A daemon was stopped")
+def was_stopped(d: Deployment) -> Steps:
+    d.order("/daemons/worker_pull/stop")
+    yield
+    d.wait_for(d.submit("true"), "completed")
 
 
-@scene("It runs and gets nothing done")
-def nothing_done(d: Deployment) -> Steps:
+@scene("A daemon makes no progress")
+def no_progress(d: Deployment) -> Steps:
     done = yield
-    assert f"leader: {NODE_ID} not ready: None" in done.output
+    assert all(f'"{loop}"' in done.output for loop in d.ask("/status")["loops"]), done.output
+    assert '"last_error": null' in done.output
     done = yield
-    assert '"state":"running"' in done.output
+    assert "worker_pull is running" in done.output
     d.wait_for(d.submit("true"), "completed")
 
 
@@ -152,24 +125,23 @@ def runner_killed(d: Deployment) -> Steps:
     wait_until(lambda: d.job(other)["attempt"] == 2 and d.job(other)["state"] == "running")
     done = yield
     for job in jobs:
-        assert f"{job} {NODE_ID} the runner was killed" in done.output, done.output
+        assert re.search(rf"^{job} .* {NODE_ID} .* the runner was killed", done.output, re.MULTILINE), done.output
     assert "p2p.runner" in done.output
     done = yield
-    assert '"retried":2' in done.output
+    assert done.output.startswith("2 jobs")
     for job in jobs:
         d.wait_for(job, "running")
 
 
-@scene("The node itself is gone")
+@scene("The node is down")
 def node_gone(d: Deployment) -> Steps:
     job = run_jobs(d, 1, *SILENT)[0]
-    os.kill(d.node_pid, signal.SIGKILL)
-    wait_until(lambda: not d.ready())
+    d.kill()
     done = yield
     assert "p2p.runner" in done.output
     assert "no runner" not in done.output
-    done = yield
-    assert '"ready":true' in done.output
+    yield
+    wait_until(d.ready)
     record = d.job(job)
     assert (record["state"], record["attempt"]) == ("running", 1)
 
@@ -177,13 +149,14 @@ def node_gone(d: Deployment) -> Steps:
 @scene("The node hangs")
 def node_hangs(d: Deployment) -> Steps:
     job = run_jobs(d, 1, *SILENT)[0]
+    d.shell("p2pctl node stop; p2pctl node start")
     old = d.node_pid
     os.kill(old, signal.SIGSTOP)
     with socket.create_connection(("127.0.0.1", d.port), 5):
         pass  # the kernel still takes connections for it
     done = yield
     assert str(old) in done.output
-    done = yield
-    assert '"ready":true' in done.output
+    yield
+    wait_until(d.ready)
     assert d.node_pid != old
     assert (d.job(job)["state"], d.job(job)["attempt"]) == ("running", 1)

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import re
+import json
 import signal
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 
-from tests.runbook.deployment import Outcome
 from tests.runbook.fleet import VOTERS, Fleet
+from tests.runbook.pages import Steps
 from tests.support.nodes import wait_until
 
-Steps = Generator[None, Outcome, None]
 SCENES: dict[str, Callable[[Fleet], Steps]] = {}
 
 
@@ -23,14 +22,7 @@ def scene(section: str) -> Callable[[Callable[[Fleet], Steps]], Callable[[Fleet]
     return register
 
 
-@scene("First")
-def before_you_begin(f: Fleet) -> Steps:
-    done = yield
-    assert set(VOTERS) <= set(done.output.split())
-    assert f"{f.leader.name} leads term" in done.output
-
-
-@scene("Who leads")
+@scene("Find the leader")
 def who_leads(f: Fleet) -> Steps:
     done = yield
     lines = done.output.splitlines()
@@ -42,13 +34,12 @@ def who_leads(f: Fleet) -> Steps:
 def a_leader_dies(f: Fleet) -> Steps:
     f.lead("box-3")
     job = f.here.submit("true", requires={"cpus": 900})
+    f["box-3"].kill()
     done = yield
     assert f.leader.name != "box-3"
-    assert not f["box-3"].running
     assert f"{f.leader.name} leads term" in done.output
     assert f.here.job(job)["state"] == "pending"
-    yield
-    assert all(f[name].ready() for name in VOTERS)
+    f["box-3"].launch()
     f.wait_voters(*VOTERS)
 
 
@@ -58,9 +49,7 @@ def no_leader(f: Fleet) -> Steps:
         f[name].kill()
     wait_until(lambda: f.here.status().get("not_ready") == "no leader")
     done = yield
-    said = dict(line.split(": ", 1) for line in done.output.splitlines() if line.startswith("box-"))
-    assert '"reason": "no leader"' in said["box-1"]
-    assert "ready" not in said["box-2"] + said["box-3"]
+    assert json.loads(done.output)["reason"] == "no leader"
     f["box-2"].launch()
     wait_until(lambda: f["box-2"].ready() and f.here.ready())
     f.lead("box-2")
@@ -71,15 +60,14 @@ def no_leader(f: Fleet) -> Steps:
     assert f.here.status()["term"] > term
 
 
-@scene("A leader that changes too often")
+@scene("Frequent leader changes")
 def changes_too_often(f: Fleet) -> Steps:
     before = (f.here.project / "logs/coordination.log").read_text().count(" LEADER_ELECTED ")
     for name in ("box-2", "box-3", "box-2"):
         f.lead(name)
     done = yield
-    counted = sum(int(line.split()[0]) for line in done.output.splitlines())
+    counted = sum(int(words[0]) for words in map(str.split, done.output.splitlines()) if words[0].isdigit())
     assert counted >= before + 3
-    done = yield
     assert "leads term" in done.output
 
 
@@ -89,15 +77,12 @@ def frozen_leader(f: Fleet) -> Steps:
     frozen = f["box-3"]
     f.signal("box-3", signal.SIGSTOP)
     wait_until(lambda: f.here.status().get("leader_id") in ("box-1", "box-2"))
-    done = yield
-    assert done.output.startswith(("box-1 leads", "box-2 leads"))
-    yield
-    assert frozen.ready()
+    yield frozen
+    wait_until(lambda: frozen.status().get("leader_id") in ("box-1", "box-2") and frozen.ready())
     assert "no leader in term" in frozen.log()
-    assert frozen.status()["leader_id"] == f.leader.name != "box-3"
 
 
-@scene("Hand the leadership over")
+@scene("Transfer the leadership")
 def hand_over(f: Fleet) -> Steps:
     f.lead("box-1")
     done = yield
@@ -119,9 +104,9 @@ def priorities(f: Fleet) -> Steps:
     f.wait_voters(*VOTERS)
     wait_until(lambda: any(row.get("priority") == 10 for row in f["box-2"].ask("/admin/voters")["voters"]))
     done = yield
-    assert {"box-1 priority 10", "box-2 priority 0", "box-3 leads"} == {
-        line.strip() for line in done.output.splitlines()
-    }
+    voters = {row["node"]: row for row in json.loads(done.output)["voters"]}
+    assert (voters["box-1"]["priority"], voters["box-2"]["priority"], voters["box-3"]["leads"]) == (10, 0, True)
+    assert "ready" in voters["box-1"]
     box.settings["priority"] = 0
     box.write_settings()
     box.kill(signal.SIGTERM)
@@ -129,15 +114,14 @@ def priorities(f: Fleet) -> Steps:
 
 @scene("Partitions")
 def partitions(f: Fleet) -> Steps:
-    f.lead("box-1")
-    f.signal("box-3", signal.SIGSTOP)
+    """Runs the block on the minority side."""
+    for name in ("box-2", "box-3"):
+        f.signal(name, signal.SIGSTOP)
+    wait_until(lambda: f.here.status().get("not_ready") == "no leader")
     done = yield
-    f.signal("box-3", signal.SIGCONT)
-    first, second, third = done.output.splitlines()
-    assert third == (silent := "a node that does not answer")
-    # Where every core is wanted one of the others may be silent for two seconds as well, or lose its leader.
-    told = [re.fullmatch(r"(box-[12]) (leader|follower) term \d+ leader \S+ \| .+", line) for line in (first, second)]
-    assert any(told) and all(line == silent or match for line, match in zip((first, second), told, strict=True)), done
+    for name in ("box-2", "box-3"):
+        f.signal(name, signal.SIGCONT)
+    assert "no leader" in done.output
 
 
 @scene("Reading links and voters")
@@ -145,7 +129,7 @@ def links_and_voters(f: Fleet) -> Steps:
     f.lead("box-3")
     done = yield
     assert {line.split()[0] for line in done.output.splitlines()[1:4]} == set(VOTERS)
-    done = yield
-    assert "to box-3 control" in done.output
-    assert "from box-3 log" in done.output
-    assert "refused: nobody" in done.output
+    links = json.loads(done.output[done.output.index("{") :])
+    seen = {(link["voter"].partition("@")[0], link["channel"], link["dialed"]) for link in links["links"]}
+    assert {("box-3", "control", True), ("box-3", "log", False)} <= seen
+    assert not links["refused"]

@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -19,7 +20,9 @@ from typing import Any
 import yaml
 
 from tests.runbook.deployment import NODE_ID, Deployment
-from tests.runbook.scenes import Scene, Steps, leap, run_jobs
+from tests.runbook.fleet import START
+from tests.runbook.pages import Steps
+from tests.runbook.scenes import Scene, leap, run_jobs
 from tests.support.nodes import ROOT, wait_until
 from tests.support.patience import HUNG
 
@@ -120,55 +123,26 @@ def idle_job(d: Deployment, does: str = "exec sleep 600") -> str:
 # -- the sections -----------------------------------------------------------------------------------------------------
 
 
-@scene("First")
-def before_you_begin(d: Deployment) -> Steps:
-    begin(d)
-    done = yield
-    assert "every GPU is offered" in done.output
-
-
-@scene("From the shell")
-def from_the_shell(d: Deployment) -> Steps:
-    begin(d)
-    hold(d, 1, (os.getpid(), 5_000), use=40)
-    change(d, lambda body: body["devices"][0].update(xids=[79]))
-    wait_until(lambda: gpus(d)[1]["free_mb"] == 76_008 and not gpus(d)[0]["healthy"])
-    done = yield
-    lines = [line.strip() for line in done.output.splitlines()]
-    assert lines[0].startswith(f"{NODE_ID} alive free: ")
-    assert lines[1] == (
-        f"{FIRST} NVIDIA H100 80GB HBM3 81559 MB free_mb 0 utilization 0.0 temperature 44 processes 0 "
-        "Xid 79: it has fallen off the bus"
-    )
-    assert "free_mb 76008 utilization 40.0 temperature 45 processes 1 healthy" in lines[2]
-    assert lines[3].startswith(f"pid {os.getpid()} ")
-    assert lines[3].endswith(" 5000 MB job None")
-
-
-@scene("From Python")
-def from_python(d: Deployment) -> Steps:
+@scene("List the GPUs")
+def list_the_gpus(d: Deployment) -> Steps:
     job = idle_job(d)
-    done = yield
-    assert f"{FIRST} 81008 MB free, 0.0 % used, healthy" in done.output
-    assert f"{job} {NODE_ID} no output, progress, CPU or GPU use for" in done.output
-
-
-@scene("From the logs")
-def from_the_logs(d: Deployment) -> Steps:
-    idle_job(d)
-    change(d, lambda body: body["devices"][1].update(xids=[95]))
+    change(d, lambda body: body["devices"][1].update(xids=[79]))
     wait_until(lambda: "WORK_STALLED" in log(d) and "alert=gpu_unhealthy" in log(d))
     done = yield
+    assert re.search(rf"^{NODE_ID} .* {job} ", done.output, re.MULTILINE)
+    assert re.search(rf"^{NODE_ID} .* unhealthy +Xid 79", done.output, re.MULTILINE)
     assert f"ALERT_RAISED alert=gpu_unhealthy_{SECOND}" in done.output
     assert "its GPUs idle below 5 %" in done.output
+    assert re.search(r"temperature.: 44", json.dumps(d.ask("/status")["peers"][NODE_ID]["resources"]["gpus"]))
 
 
-@scene("A job holds a GPU and does nothing")
+@scene("A job holds an idle GPU")
 def a_job_does_nothing(d: Deployment) -> Steps:
     job = idle_job(d, "while :; do :; done")
     wait_until(lambda: d.queue()["stalled"] == 1)
+    d.environment["JOB"] = job
     done = yield
-    assert f"{job} {NODE_ID} its GPUs idle below 5 %, and no output, progress or work, for" in done.output
+    assert re.search(rf"^{job} .* its GPUs idle below 5 %", done.output, re.MULTILINE), done.output
     assert "started" in done.output
     assert "waiting for rank 3" in done.output
     yield
@@ -180,26 +154,25 @@ def a_job_does_nothing(d: Deployment) -> Steps:
     assert d.queue()["stalled"] == 0
 
 
-@scene("Memory held by nobody's job")
-def nobodys_memory(d: Deployment) -> Steps:
+@scene("Memory held by other programs")
+def foreign_memory(d: Deployment) -> Steps:
     begin(d)
     waits = d.submit("true", requires={"gpus": 2, "gpu_memory_mb": 70_000})
     d.wait_for(waits, "completed")
-    with process(d) as stranger:
-        hold(d, 1, (stranger.pid, 20_000), (2_000_000_001, 4_000))
+    with process(d) as other:
+        hold(d, 1, (other.pid, 14_000), (2_000_000_001, 10_000))
         wait_until(lambda: gpus(d)[1]["free_mb"] == 57_008)
         waits = d.submit("true", requires={"gpus": 2, "gpu_memory_mb": 70_000})
         done = yield
-        assert f"{stranger.pid} " in done.output
-        assert "time.sleep(600)" in done.output, "what it runs"
-        assert "2000000001: not to be seen here" in done.output
-        assert stranger.poll() is None
+        assert re.search(rf"not a job .* pid {other.pid} ", done.output), done.output
+        assert "pid 2000000001 " in done.output
+        assert other.poll() is None
         assert d.job(waits)["state"] == "pending"
     hold(d, 1)
     d.wait_for(waits, "completed")
 
 
-@scene("Left by a job that has ended")
+@scene("Processes left by a finished job")
 def left_behind(d: Deployment) -> Steps:
     begin(d)
     folder = (d.project / "data" / NODE_ID / "jobs").resolve() / "gone.1"
@@ -212,12 +185,11 @@ def left_behind(d: Deployment) -> Steps:
         assert "sending it SIGTERM" in done.output
         assert left.wait(HUNG) == -signal.SIGTERM
         hold(d, 0)
-        done = yield
-        assert done.output.splitlines()[-1] == "last: ALERT_CLEARED"
+        wait_until(lambda: "ALERT_CLEARED alert=gpu_leftovers" in log(d))
     wait_until(lambda: gpus(d)[0]["free_mb"] == 81_008)
 
 
-@scene("A GPU that is not offered")
+@scene("An unhealthy GPU")
 def not_offered(d: Deployment) -> Steps:
     begin(d)
     change(d, lambda body: body["devices"][0].update(xids=[109]))
@@ -225,35 +197,39 @@ def not_offered(d: Deployment) -> Steps:
     both = d.submit("true", requires={"gpus": 2})
     one = d.run_for(2, requires={"gpus": 1})
     done = yield
-    assert done.output.startswith(f"{FIRST} Xid 109: a context switch timed out holders: []")
-    before = d.node_pid
-    change(d, lambda body: body["devices"][0].update(xids=[]))  # what the reset would do
+    assert "Xid 109: a context switch timed out" in done.output
+    yield
+    assert (d.job(one)["state"], d.job(one)["attempt"]) == ("completed", 1), "the drain waited for the job"
+    change(d, lambda body: body["devices"][0].update(xids=[]))  # the effect of the reset
+    d.kill(signal.SIGTERM)
+    d.shell(START)
+
+    def draining() -> bool:
+        with contextlib.suppress(OSError):
+            return bool(d.request("GET", "/ready")[1].get("reason") == "draining")
+        return False
+
+    wait_until(draining)
+    assert d.job(both)["state"] == "pending", "the drain survives the restart"
     done = yield
-    assert "no GPU was named, none is reset" in done.output
-    assert '"status":"ok"' in done.output
-    assert d.node_pid != before
-    assert d.wait_for(one, "completed")["attempt"] == 1, "it was waited for"
-    done = yield
-    assert done.output.strip() == "['healthy', 'healthy']"
+    assert "unhealthy" not in done.output
     d.wait_for(both, "completed")
 
 
-@scene("NVML does not answer")
+@scene("NVML does not respond")
 def nvml_hangs(d: Deployment) -> Steps:
     begin(d)
     change(d, lambda body: body.update(hangs=True))
     wait_until(lambda: "alert=gpu_error" in log(d))
     d.wait_for(d.submit("true"), "completed")
     done = yield
-    assert "NVML has not answered for over 1 s" in done.output.splitlines()
-    assert "ALERT_RAISED alert=gpu_error" in done.output
+    assert "gpu_error" in done.output and "NVML has not answered for over 1 s" in done.output
     change(d, lambda body: body.update(hangs=False))
-    done = yield
-    assert done.output.strip() == "NVML: answers"
+    wait_until(lambda: "ALERT_CLEARED alert=gpu_error" in log(d))
     d.wait_for(d.submit("true", requires={"gpus": 2}), "completed")
 
 
-@scene("A job that takes more than it asked for")
+@scene("A job exceeds its GPU memory")
 def takes_more(d: Deployment) -> Steps:
     begin(d)
 
@@ -294,7 +270,6 @@ def jobs_wait(d: Deployment) -> Steps:
     begin(d)
     job = d.submit("true", requires={"gpus": 1, "gpu_memory_mb": 81_559})
     wait_until(lambda: "81008 MB" in d.job(job)["why_pending"])
+    d.environment["JOB"] = job
     done = yield
-    assert done.output.startswith(f"{job} {{")
-    assert '"gpu_memory_mb": 81559' in done.output
     assert "81008 MB" in done.output

@@ -5,15 +5,15 @@ from __future__ import annotations
 
 import re
 import shutil
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from typing import Any
 from urllib.parse import quote
 
 from tests.runbook.deployment import Outcome
 from tests.runbook.fleet import VOTERS, Fleet
+from tests.runbook.pages import Steps
 from tests.support.nodes import wait_until
 
-Steps = Generator[None, Outcome, None]
 SCENES: dict[str, Callable[[Fleet], Steps]] = {}
 
 
@@ -51,8 +51,8 @@ def all_have(done: Outcome) -> bool:
     return all(re.search(rf"^{box} +alive +(\d+) of \1 ", done.output, re.MULTILINE) for box in VOTERS)
 
 
-@scene("First")
-def before_you_begin(f: Fleet) -> Steps:
+@scene("List the models")
+def list_the_models(f: Fleet) -> Steps:
     made = put(f, "first")
     done = yield
     assert f"models/best@{made['version']}" in done.output
@@ -75,7 +75,7 @@ def a_node_lacks_it(f: Fleet) -> Steps:
     assert all_have(done), done.output
 
 
-@scene("A copy is damaged")
+@scene("A copy is corrupt")
 def damaged(f: Fleet) -> Steps:
     made = put(f, "sound", "--copies -1")
     wait_until(lambda: set(newest(f)["nodes"]) == set(VOTERS))
@@ -86,11 +86,11 @@ def damaged(f: Fleet) -> Steps:
     assert all_have(done), done.output
     assert re.search(r"^box-2 +alive +\S+ of \S+ +5 B ", done.output, re.MULTILINE), (made, done.output)
     assert file.read_text() == "sound"
-    done = yield
-    assert re.search(r"^box-2: .* are damaged on this disk", done.output, re.MULTILINE)
+    done = yield f["box-2"]
+    assert "damaged on this disk" in done.output
 
 
-@scene("No node has it")
+@scene("No node has the model")
 def nobody_has_it(f: Fleet) -> Steps:
     f.lead("box-1")
     assert put(f, "alone", "--copies 1", name="models/alone", via="box-3")["nodes"] == ["box-3"]
@@ -98,12 +98,14 @@ def nobody_has_it(f: Fleet) -> Steps:
     wait_until(lambda: newest(f, "models/alone")["nodes"] == [])
     done = yield
     assert re.search(r"^box-3 .*\bdead\b", done.output, re.MULTILINE)
+    f["box-3"].launch()
+    wait_until(lambda: newest(f, "models/alone")["nodes"])
     done = yield
     assert all_have(done), done.output
     f.here.shell("p2pctl files drop models/alone")
 
 
-@scene("There is no room")
+@scene("Not enough disk space")
 def no_room(f: Fleet) -> Steps:
     for text in ("older", "newer"):
         made = put(f, text)

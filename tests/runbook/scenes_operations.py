@@ -7,16 +7,20 @@ import re
 import shutil
 import signal
 import threading
-from collections.abc import Callable, Generator
+from collections.abc import Callable
+from dataclasses import dataclass, replace
 from pathlib import Path
 
+from tests.runbook.blocks import SHELL, Block
 from tests.runbook.deployment import Outcome
 from tests.runbook.fleet import VOTERS, Box, Fleet
-from tests.support.nodes import wait_until
+from tests.runbook.pages import Page, Steps
+from tests.support.nodes import ROOT, free_port, wait_until
 
-Steps = Generator[None, Outcome, None]
 SCENES: dict[str, Callable[[Fleet], Steps]] = {}
-UNHEALED = {"Start three boxes", "Two boxes only"}  # sections that begin with nothing
+PAGE = Page(ROOT / "docs/runbooks/P2P_ORCHESTRATOR_OPERATIONS.md")
+RESET = "Reset a node's journal"  # has no scene, because two other scenes run its block
+UNHEALED = {"Start a cluster", "Two-node clusters"}  # sections that begin with nothing
 
 
 def scene(section: str) -> Callable[[Callable[[Fleet], Steps]], Callable[[Fleet], Steps]]:
@@ -54,34 +58,21 @@ def assert_untouched(f: Fleet, job: str) -> None:
     wait_until(taken_up)
 
 
-@scene("First")
-def before_you_begin(f: Fleet) -> Steps:
-    (f.here.home / ".p2p/.curlrc").unlink()
-    done = yield
-    assert set(VOTERS) <= set(rows(done.output))
-    assert (f.here.home / ".p2p/.curlrc").stat().st_mode & 0o077 == 0
-    f.use_token(str(f.here.token))
-
-
-@scene("Start three boxes")
-def start_three_boxes(f: Fleet) -> Steps:
+@scene("Start a cluster")
+def start_a_cluster(f: Fleet) -> Steps:
     f.wipe(*f.boxes)
-    for box in f.boxes.values():
-        (box.project / "config/token").unlink(missing_ok=True)
+    file = f.here.project / "config/token"
+    file.unlink(missing_ok=True)
     yield
-    token = (f.here.project / "config/token").read_text().strip()
-    assert len(token) == 64
-    for name in VOTERS:
-        file = f[name].project / "config/token"
-        assert file.read_text().strip() == token
-        assert file.stat().st_mode & 0o077 == 0
-    f.use_token(token)
+    assert re.fullmatch("[0-9a-f]{64}", file.read_text())
+    assert file.stat().st_mode & 0o077 == 0
+    f.use_token(file.read_text())
     yield
-    f.settle(*VOTERS)
+    for name in ("box-2", "box-3"):
+        f[name].launch()
     yield
+    f.wait_voters(*VOTERS)
     assert len({f[name].status()["cluster_id"] for name in VOTERS}) == 1
-    done = yield
-    assert {row[1] for row in rows(done.output).values() if row[0] in VOTERS} == {"voter", "leader"}
 
 
 @scene("A healthy cluster")
@@ -91,24 +82,21 @@ def a_healthy_cluster(f: Fleet) -> Steps:
     assert table["NODE"] == ["NODE", "ROLE", "STATE", "LAG", "JOBS", "ALERTS", "ADDRESS", "VERSION"]
     assert sorted(table[name][1] for name in VOTERS) == ["follower", "follower", "leader"]
     assert {table[name][2] for name in VOTERS} == {"alive"}
-    done = yield
-    assert done.output.splitlines() == [f'{name}: {{"ready":true}}' for name in VOTERS]
-    done = yield
-    assert done.output.startswith("3 of 3 voters alive, ")
 
 
 @scene("Add a node")
 def add_a_node(f: Fleet) -> Steps:
     f.wipe("box-4")
-    done = yield
-    assert rows(done.output)["box-4"][1:3] in (["worker", "alive"], ["learner", "alive"])
+    f.settle("box-4")
+    yield f["box-4"]
+    wait_until(lambda: f.here.ask("/nodes")["nodes"].get("box-4", {}).get("state") == "alive")
     done = yield
     assert rows(done.output)["box-4"][1] == "voter"
     assert "4 voters survive no more failures than 3" in done.output
     f.here.order("/admin/voters/remove", node="box-4")
 
 
-@scene("Remove a node for good")
+@scene("Remove a node permanently")
 def remove_a_node(f: Fleet) -> Steps:
     f.settle("box-4")
     f["box-4"].launch()
@@ -116,14 +104,16 @@ def remove_a_node(f: Fleet) -> Steps:
     job = f.here.run_for(0.5, requires={"node": "box-4"})
     f.here.order("/admin/voters/add", node="box-4")
     wait_until(lambda: f.here.job(job)["state"] != "pending")
-    done = yield
-    assert done.output.endswith("box-4 is safe to stop\n")
+    done = yield f["box-4"]
+    assert "box-4 is safe to stop\n" in done.output
     assert f.here.job(job)["state"] == "completed" and f.here.job(job)["worker"] == "box-4"
-    wait_until(lambda: not f["box-4"].running)
+    assert not f["box-4"].running
     wait_until(lambda: f.here.ask("/nodes")["nodes"]["box-4"]["state"] == "left")
     assert "NODE_LEFT node=box-4" in (f.here.project / "logs/coordination.log").read_text()
     assert f.here.status()["voters"] == list(VOTERS)
+    f.here.environment["NODE"] = "box-4"
     yield
+    f.here.environment["NODE"] = f.here.name
     assert not f.here.ask("/nodes")["nodes"]["box-4"]["draining"]
     f.wipe("box-4")
 
@@ -153,12 +143,15 @@ def three_to_one_and_back(f: Fleet) -> Steps:
 
     done = yield
     assert all(f"{name} is safe to stop" in done.output for name in leaving)
-    wait_until(lambda: not any(f[name].running for name in leaving))
+    for name in leaving:
+        f[name].kill(signal.SIGTERM)
     f.wipe(*leaving)
     f.wait_voters("box-1")
     assert_nothing_is_lost()
     f.here.wait_for(f.here.submit("true"), "completed")
     yield
+    for name in leaving:
+        f[name].launch()
     f.wait_voters(*VOTERS)
     assert_nothing_is_lost()
     wait_until(lambda: len(f.here.ask("/files/of-box-2")["versions"][0]["nodes"]) >= 2)
@@ -167,32 +160,32 @@ def three_to_one_and_back(f: Fleet) -> Steps:
 
 @scene("Rolling restart and upgrade")
 def rolling_restart(f: Fleet) -> Steps:
-    jobs = [running_job(f, name) for name in VOTERS]
-    before = {name: f[name].node_pid for name in VOTERS}
-    yield
-    assert not {f[name].node_pid for name in VOTERS} & set(before.values())
+    leader = f.leader
+    job, before = running_job(f, leader.name), leader.node_pid
+    yield leader
+    assert leader.node_pid != before
     f.wait_voters(*VOTERS)
-    for job in jobs:
-        assert_untouched(f, job)
-        f.here.order(f"/jobs/{job}/cancel")
+    assert_untouched(f, job)
+    f.here.order(f"/jobs/{job}/cancel")
 
 
 @scene("Stop a node")
 def stop_a_node(f: Fleet) -> Steps:
     f.lead("box-3")
-    done = yield
+    yield f["box-3"]
     assert not f["box-3"].running
-    assert done.output.startswith(("box-1 leads term ", "box-2 leads term "))
+    assert f.leader.name != "box-3"
     wait_until(lambda: "NODE_LEFT node=box-3" in (f.here.project / "logs/coordination.log").read_text())
 
 
-@scene("A data directory in another place")
+@scene("Move a data directory")
 def another_place(f: Fleet) -> Steps:
     disk = f.here.ask("/admin/voters")["voters"][0]["disk"]
-    done = yield
-    assert "is a copy (a restored backup, or a cloned image)" in done.output
-    assert "start with --adopt" in done.output
     yield
+    copy = "cp -a data/box-1 data/copy; p2pctl node start --data-dir data/copy --port"
+    done = f.here.run(Block(SHELL, f"{copy} {free_port()}", "a copy without --adopt", 0))
+    assert done.status == 1 and "start with --adopt" in done.output, done.output
+    shutil.rmtree(f.here.project / "data/copy")
 
     def disks() -> set[str]:
         return {row["disk"] for row in f["box-2"].ask("/admin/voters")["voters"] if row["node"] == "box-1"}
@@ -207,10 +200,18 @@ def another_place(f: Fleet) -> Steps:
     f.wait_voters(*VOTERS)
 
 
-@scene("An emptied disk")
+@scene("A lost disk")
 def an_emptied_disk(f: Fleet) -> Steps:
     before = {row["node"]: row["disk"] for row in f.here.ask("/admin/voters")["voters"]}
     f.wipe("box-2")
+    f["box-2"].launch()
+
+    def replaced() -> bool:
+        status, body = f.here.request("GET", "/admin/voters")
+        return status == 200 and before["box-2"] not in {row["disk"] for row in body["voters"]}
+
+    wait_until(replaced)
+    f.wait_voters(*VOTERS)
     done = yield
     after = {row["node"]: row["disk"] for row in f.here.ask("/admin/voters")["voters"]}
     assert set(after) == set(VOTERS)
@@ -219,12 +220,13 @@ def an_emptied_disk(f: Fleet) -> Steps:
     assert set(VOTERS) <= set(rows(done.output))
 
 
-@scene("Nodes that nobody can dial")
-def nobody_can_dial(f: Fleet) -> Steps:
+@scene("Nodes behind NAT")
+def behind_nat(f: Fleet) -> Steps:
     f.wipe("box-4")
     f.settle("box-4")
-    done = yield
-    row = rows(done.output)["box-4"]
+    yield f["box-4"]
+    wait_until(lambda: f.here.ask("/nodes")["nodes"].get("box-4", {}).get("state") == "alive")
+    row = rows(f.run(Block(SHELL, "p2pctl status", "Nodes behind NAT", 0)).output)["box-4"]
     assert (row[1], row[2], row[6]) == ("worker", "alive", "-")
     job = f.here.submit("sh", "-c", "echo from behind the wall", requires={"node": "box-4"})
     f.here.wait_for(job, "completed")
@@ -232,7 +234,7 @@ def nobody_can_dial(f: Fleet) -> Steps:
     f.wipe("box-4")
 
 
-@scene("Two boxes only")
+@scene("Two-node clusters")
 def two_boxes(f: Fleet) -> Steps:
     f.wipe(*f.boxes)
     two = ("box-1", "box-2")
@@ -245,30 +247,40 @@ def two_boxes(f: Fleet) -> Steps:
     assert "1 voter of 3 wanted" in done.output
 
 
-@scene("The token")
-def the_token(f: Fleet) -> Steps:
+def change_the_token(f: Fleet) -> None:
+    """The steps of the section "The token", which has no blocks."""
     job = running_job(f, "box-2")
-    old = f.here.token
-    yield
-    new = (f.here.project / "config/token").read_text().strip()
-    assert new != old
-    assert f.here.request("POST", "/work_queue/purge_failed")[0] == 401
-    f.use_token(new)
-    f.wait_voters(*VOTERS)
+    for name in VOTERS:
+        f[name].kill(signal.SIGTERM)
+    old = str(f.here.token)
+    f.use_token(old[::-1])
+    f.heal()
     assert_untouched(f, job)
     f.here.order(f"/jobs/{job}/cancel")
+    f.use_token(old)
+    refused = f.here.request("POST", "/work_queue/purge_failed")[0]
+    f.use_token(old[::-1])
+    assert refused == 401
 
 
 @scene("Clocks")
 def clocks(f: Fleet) -> Steps:
     f.lead("box-2")
     done = yield
-    ahead = {line.split()[0]: abs(int(line.split()[1])) for line in done.output.splitlines()}
-    assert "box-2" in ahead
-    assert max(ahead.values()) < 1_000
+    assert '"voter": "box-2@' in done.output
+    assert max(abs(float(ms)) for ms in re.findall(r'"clock_ahead_ms": ([-\d.]+)', done.output)) < 1_000
 
 
-@scene("Two clusters that met")
+def reset_the_journal(box: Box) -> None:
+    """Follows the section that the recoveries refer to."""
+    if box.running:
+        box.kill(signal.SIGTERM)
+    (block,) = PAGE.sections[RESET]
+    box.run(block).check(block)
+    box.launch()
+
+
+@scene("A node in the wrong cluster")
 def two_clusters(f: Fleet) -> Steps:
     f.wipe("box-4")
     f.settle("box-4", peers=())
@@ -283,13 +295,13 @@ def two_clusters(f: Fleet) -> Steps:
     done = yield
     assert other in done.output
     assert f.here.status()["cluster_id"] in done.output
-    done = yield
-    assert rows(done.output)["box-4"][2] == "alive"
+    reset_the_journal(box)
+    wait_until(box.ready)
     assert box.status()["cluster_id"] == f.here.status()["cluster_id"]
     f.wipe("box-4")
 
 
-@scene("A majority that is lost for good")
+@scene("Permanent loss of quorum")
 def lost_majority(f: Fleet) -> Steps:
     jobs = {f.here.submit("true", requires={"cpus": 900}) for _ in range(5)}
     running = running_job(f, "box-3")
@@ -301,16 +313,19 @@ def lost_majority(f: Fleet) -> Steps:
     for database in f["box-3"].data.glob("raft.db*"):
         database.write_bytes(b"")
     wait_until(lambda: f.here.status().get("not_ready") == "no leader")
+    f.here.kill(signal.SIGTERM)
     done = yield
     assert "box-1 holds entries up to" in done.output
     assert "Lost: whatever box-2, box-3 acknowledged behind entry" in done.output
     assert "Nothing was changed" in done.output
     done = yield
     assert "box-1 is the only voter of the new cluster" in done.output
+    f.here.launch()
+    wait_until(f.here.ready)
     assert f.here.status()["cluster_id"] != cluster
     assert {j["id"] for j in f.here.ask("/jobs?state=pending")["jobs"]} >= jobs
-    done = yield
-    assert {rows(done.output)[name][2] for name in VOTERS} == {"alive"}
+    f["box-2"].launch()
+    reset_the_journal(f["box-3"])
     f.wait_voters(*VOTERS)
     assert_untouched(f, running)
     f.here.order(f"/jobs/{running}/cancel")
@@ -347,17 +362,26 @@ def a_jobs_log(f: Fleet) -> Steps:
     job = f.here.submit("sh", "-c", script, requires={"node": "box-2", "cpus": 0.1})
     f.here.wait_for(job, "running")
     wait_until(lambda: b"line 6" in f.here.page(f"/jobs/{job}/logs"))
-    done = yield
-    assert "line 1\n" not in done.output
-    assert "line 2\nline 3\nline 4\nline 5\nline 6\n" in done.output
-    headers = {line.partition(": ")[0].lower(): line.partition(": ")[2].strip() for line in done.output.splitlines()}
-    assert (headers["x-p2p-log-size"], headers["x-p2p-node"]) == ("42", "box-2")
-    # While it is followed, the node that has it is killed and comes back.
-    threading.Thread(target=_kill_and_start, args=(f["box-2"], f.here.project / "followed", go)).start()
-    done = yield
-    assert done.output.splitlines()[-1] == "47 followed"
-    assert (f.here.project / "followed").read_text() == "".join(f"line {n}\n" for n in range(1, 7)) + "last\n"
+    # The job's node is killed and restarted while the log is followed.
+    f.here.environment["JOB"] = job
+    followed = f.here.home / "followed"
+    restart = threading.Thread(target=_kill_and_start, args=(f["box-2"], followed, go))
+    restart.start()
+    yield _Redirected(f.here, followed)
+    restart.join()
+    assert followed.read_text() == "".join(f"line {n}\n" for n in range(2, 7)) + "last\n"
     assert f.here.wait_for(job, "completed")["attempt"] == 1
+
+
+@dataclass
+class _Redirected:
+    """A host that writes the standard output of a block to a file."""
+
+    box: Box
+    file: Path
+
+    def run(self, block: Block) -> Outcome:
+        return self.box.run(replace(block, text=f"exec > {self.file}\n{block.text}"))
 
 
 def _kill_and_start(box: Box, followed: Path, go: Path) -> None:
@@ -372,21 +396,19 @@ def _kill_and_start(box: Box, followed: Path, go: Path) -> None:
 def memory_limits(f: Fleet) -> Steps:
     f.lead("box-1")
     hog = "x = bytearray(200 << 20); __import__('time').sleep(600)"
-    for name in VOTERS:
-        requires = {"node": name, "cpus": 0.1, "memory_mb": 50}
-        job = f.here.submit("python", "-c", hog, requires=requires, max_attempts=1)
-        assert f.here.wait_for(job, "failed")["reason"] == "memory_limit"
+    requires = {"node": "box-1", "cpus": 0.1, "memory_mb": 50}
+    job = f.here.submit("python", "-c", hog, requires=requires, max_attempts=1)
+    assert f.here.wait_for(job, "failed")["reason"] == "memory_limit"
     done = yield
     assert "killed: used more than its memory limit of 50 MB" in done.output
     done = yield
-    for name in VOTERS:
-        assert re.search(rf"^{name}: .*memory limits are (held by cgroups below|watched, not held)", done.output, re.M)
+    assert re.search(r"memory limits are (held by cgroups below|watched, not held)", done.output)
     yield
     assert f.here.settings["work"]["memory_policy"] == "kill"
     f.quick()
 
 
-@scene("Settings that matter")
+@scene("Important settings")
 def settings_that_matter(f: Fleet) -> Steps:
     yield
     assert f.here.settings["cluster"]["voter_target"] == 3

@@ -38,6 +38,17 @@ def box(one: Deployment) -> Deployment:
     return one
 
 
+def test_the_commands_of_the_index_work(box: Deployment) -> None:
+    def scene(_: Deployment) -> pages.Steps:
+        done = yield
+        assert "leads term" in done.output and "every background loop runs" in done.output
+
+    index = pages.Page(ROOT / "docs/runbooks/index.md")
+    index.check()
+    assert list(index.sections) == ["Set up your shell", "Run the doctor"], "the first is the preamble of every block"
+    index.play("Run the doctor", scene, box)
+
+
 @pytest.mark.parametrize("section", PAGE.sections)
 def test_the_section_does_what_it_says(section: str, box: Deployment) -> None:
     PAGE.play(section, SCENES[section], box)
@@ -52,5 +63,5 @@ def test_the_page_is_sound() -> None:
 
 
 def test_the_page_tells_of_every_daemon_and_no_other() -> None:
-    table = PAGE.text.partition("| daemon | does |")[2].partition("\n\n")[0]
+    table = PAGE.text.partition("| Daemon | Purpose |")[2].partition("\n\n")[0]
     assert set(re.findall(r"^\| `(\w+)` \|", table, re.MULTILINE)) == {str(daemon) for daemon in DaemonType}

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 from pathlib import Path
 
@@ -11,7 +10,7 @@ import pytest
 from p2p.worker.gpu.devices import FATAL_XIDS
 from tests.runbook import pages
 from tests.runbook.deployment import Deployment
-from tests.runbook.scenes_gpu import SCENES, SETTINGS, begin
+from tests.runbook.scenes_gpu import SCENES, SETTINGS
 from tests.support.nodes import ROOT
 
 PAGE = pages.Page(ROOT / "docs/runbooks/CLUSTER_GPU_STUCK.md")
@@ -35,19 +34,6 @@ def test_the_page_is_sound() -> None:
 
 
 def test_the_page_knows_every_fatal_xid_and_no_other() -> None:
-    table = PAGE.text.partition("| why | it means |")[2].partition("\n\n")[0]
+    table = PAGE.text.partition("| Reason | Cause and remedy |")[2].partition("\n\n")[0]
     named = {int(number) for row in table.splitlines() for number in re.findall(r"(?<!\d)(\d{2,3})(?!\d)", row)}
     assert named == set(FATAL_XIDS)
-
-
-def test_the_quick_reference_names_what_there_is(tmp_path: Path) -> None:
-    deployment = Deployment(tmp_path / "home", **SETTINGS)
-    try:
-        begin(deployment)
-        paths = set(re.findall(r"`GET (/[\w/]+)`", PAGE.text.partition("## Quick reference")[2]))
-        assert paths >= {"/nodes", "/status", "/work_queue/stuck"}
-        assert paths <= {page["path"] for page in deployment.ask("/")["pages"]}
-        assert "GpuWatchLoop" in json.dumps(deployment.ask("/status")["loops"])
-        assert "gpu_watch" in deployment.ask("/daemons")
-    finally:
-        deployment.destroy()

@@ -1,18 +1,16 @@
-"""Runs docs/runbooks/P2P_ORCHESTRATOR_OPERATIONS.md: every block, in its section's situation, on three real nodes."""
+"""Runs every block of "docs/runbooks/P2P_ORCHESTRATOR_OPERATIONS.md" in its situation, on three real nodes."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.runbook import pages
 from tests.runbook.fleet import Fleet, shared_fleet
-from tests.runbook.scenes_operations import SCENES, UNHEALED
-from tests.support.nodes import ROOT
+from tests.runbook.scenes_operations import PAGE, RESET, SCENES, UNHEALED, change_the_token
 
 __all__ = ["shared_fleet"]
 
-PAGE = pages.Page(ROOT / "docs/runbooks/P2P_ORCHESTRATOR_OPERATIONS.md")
-ORDER = sorted(PAGE.sections, key=lambda section: section != "Start three boxes")  # which gives the others their fleet
+# The first section starts the fleet that the others use.
+ORDER = sorted((name for name in PAGE.sections if name != RESET), key=lambda name: name != "Start a cluster")
 
 
 @pytest.mark.parametrize("section", ORDER)
@@ -20,8 +18,12 @@ def test_the_section_does_what_it_says(section: str, shared_fleet: Fleet) -> Non
     PAGE.play(section, SCENES[section], shared_fleet if section in UNHEALED else shared_fleet.heal())
 
 
+def test_changing_the_token_keeps_jobs_running(shared_fleet: Fleet) -> None:
+    change_the_token(shared_fleet.heal())
+
+
 def test_every_scene_has_its_section() -> None:
-    assert set(SCENES) == set(PAGE.sections)
+    assert set(SCENES) == set(ORDER)
 
 
 def test_the_page_is_sound() -> None:

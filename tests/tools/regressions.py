@@ -302,7 +302,7 @@ FAULTS: dict[str, Fault] = {
         "8179c75",
         "p2p/cli/doctor/judge_cluster.py",
         "    if m.visit.outcome is Outcome.HANGS:\n        return see(DAEMONS",
-        '    if m.state == "suspect":\n        return see(DAEMONS, "The node itself is gone")\n'
+        '    if m.state == "suspect":\n        return see(DAEMONS, "The node is down")\n'
         "    if m.visit.outcome is Outcome.HANGS:\n        return see(DAEMONS",
         "tests/unit/p2p/cli/test_doctor_judges.py::test_what_to_do_about_an_address_is_told_by_what_was_met_there",
     ),

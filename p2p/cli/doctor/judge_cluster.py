@@ -28,7 +28,7 @@ YOUNG_SECONDS = 60.0  # a younger cluster may still get voters: the autopilot pr
 LAG_ENTRIES, SILENT_SECONDS = 1_000, 0.6
 MANY_ELECTIONS = 4
 THIS_MACHINE = "(this machine)"
-_WAITS_FOR = {"token": "The token", "clock": "Clocks", "cluster": "Two clusters that met"}
+_WAITS_FOR = {"token": "The token", "clock": "Clocks", "cluster": "A node in the wrong cluster"}
 
 
 def _reports_by_member(c: ClusterFacts) -> list[tuple[Member, SelfReport]]:
@@ -53,7 +53,7 @@ def ready(c: ClusterFacts) -> list[Finding] | None:
 
 
 def _waiting(why: str, node: str) -> Finding:
-    section = next((section for word, section in _WAITS_FOR.items() if word in why), "Start three boxes")
+    section = next((section for word, section in _WAITS_FOR.items() if word in why), "Start a cluster")
     return problem("ready", f"it is in no cluster yet and waits: {why}", see(OPERATIONS, section), node)
 
 
@@ -73,14 +73,14 @@ def alive(c: ClusterFacts) -> list[Finding]:
             says = f"it is dead: nobody has heard of it{since}"
             if m.visit is not None and m.visit.report is not None:
                 says += ", though it answers from here"
-            found.append(problem("alive", says, see(DAEMONS, "The node itself is gone"), m.node))
+            found.append(problem("alive", says, see(DAEMONS, "The node is down"), m.node))
         elif m.state == "suspect":
             fix = f"wait some seconds; if it goes on: {see(OPERATIONS, 'Reading the log')}"
             found.append(
                 warning("alive", "it did not answer the other nodes, and is suspected to be dead", fix, m.node)
             )
         elif m.state == "left" and m.role != "worker":
-            fix = f"start it again, or take its vote: {see(OPERATIONS, 'Remove a node for good')}"
+            fix = f"start it again, or take its vote: {see(OPERATIONS, 'Remove a node permanently')}"
             found.append(warning("alive", "it was stopped, and still has a vote", fix, m.node))
     return found
 
@@ -117,7 +117,7 @@ def _ports() -> str:
 
 
 def _hidden() -> str:
-    return see(OPERATIONS, "Nodes that nobody can dial")
+    return see(OPERATIONS, "Nodes behind NAT")
 
 
 def _why_unreachable(m: Member) -> str:
@@ -139,7 +139,7 @@ def _address_fix(m: Member) -> str:
         return see(DAEMONS, "The node hangs")
     if m.visit.outcome in (Outcome.SILENT, Outcome.NO_ROUTE):
         gone = m.state == "suspect"
-        return see(DAEMONS, "The node itself is gone") if gone else f"open the port between the machines: {_ports()}"
+        return see(DAEMONS, "The node is down") if gone else f"open the port between the machines: {_ports()}"
     # Also for a suspect: a node that advertises a closed port is suspected again and again.
     return f"start it if it has just gone; else correct `advertise`, or say `none` if nobody can dial it: {_hidden()}"
 
@@ -221,7 +221,7 @@ def cluster_id(c: ClusterFacts) -> list[Finding]:
     for m, report in _reports_by_member(c):
         if report.cluster and c.asked.cluster and report.cluster != c.asked.cluster:
             says = f"it belongs to another cluster ({report.cluster}, and {c.asked.node} to {c.asked.cluster})"
-            found.append(problem("cluster", says, see(OPERATIONS, "Two clusters that met"), m.node))
+            found.append(problem("cluster", says, see(OPERATIONS, "A node in the wrong cluster"), m.node))
     return found
 
 
@@ -242,14 +242,16 @@ def quorum(c: ClusterFacts) -> list[Finding] | None:
     found = []
     if down and len(up) == needed:
         says = f"one more voter lost stops the queue: {len(up)} of {len(voters)} are there; not there: {few(down)}"
-        found.append(warning("quorum", says, f"start it, or replace it: {see(OPERATIONS, 'Remove a node for good')}"))
+        found.append(
+            warning("quorum", says, f"start it, or replace it: {see(OPERATIONS, 'Remove a node permanently')}")
+        )
     if len(voters) % 2 == 0:
         says = f"{len(voters)} voters survive no more failures than {len(voters) - 1}"
         found.append(warning("quorum", says, "p2pctl voters add one more, or p2pctl voters remove one"))
     candidates = [m for m in c.members if m.state == "alive" and m.address]
     if len(voters) == 1 and len(candidates) >= 3 and c.asked.uptime > YOUNG_SECONDS:
         says = f"only {voters[0]} votes, of {len(candidates)} members: its loss stops the queue"
-        found.append(warning("quorum", says, f"p2pctl voters add NODE; {see(OPERATIONS, 'Two boxes only')}"))
+        found.append(warning("quorum", says, f"p2pctl voters add NODE; {see(OPERATIONS, 'Two-node clusters')}"))
     return found + _two_nodes(c, voters)
 
 
@@ -263,7 +265,7 @@ def _two_nodes(c: ClusterFacts, voters: list[str]) -> list[Finding]:
     else:
         (other,) = set(present) - set(voters)
         says = f"the cluster depends on {voters[0]}, its only voter: its loss stops the queue; that of {other} does not"
-    return [warning("quorum", says, f"add a third node; {see(OPERATIONS, 'Two boxes only')}")]
+    return [warning("quorum", says, f"add a third node; {see(OPERATIONS, 'Two-node clusters')}")]
 
 
 def _absence(c: ClusterFacts, voter: Member | None) -> str:
@@ -293,7 +295,7 @@ def voters(c: ClusterFacts) -> list[Finding] | None:
             found.append(problem("voters", says, fix, v.node))
         elif v.state == "another disk":
             says = f"this {kind}'s disk is gone: the node runs on another one, and nobody can cast that vote"
-            found.append(warning("voters", says, see(OPERATIONS, "An emptied disk"), v.node))
+            found.append(warning("voters", says, see(OPERATIONS, "A lost disk"), v.node))
         elif v.state in ("alive", "suspect") and not v.leads:
             found += _behind(v.node, kind, v.lag, v.contact_age, v.ready, fix)
     return found
@@ -339,7 +341,7 @@ def leader(c: ClusterFacts) -> list[Finding] | None:
 def leader_changes(c: ClusterFacts) -> list[Finding] | None:
     if c.elections is None and c.term_later is None:
         return None
-    fix = see(FAILOVER, "A leader that changes too often")
+    fix = see(FAILOVER, "Frequent leader changes")
     if c.term_later is not None and c.term_later > c.asked.term:
         says = f"the term went from {c.asked.term} to {c.term_later} while this looked: an election is going on"
         return [warning("leader_changes", says, fix)]

@@ -89,7 +89,7 @@ def _nothing_there(visit: Visit) -> Finding:
         Outcome.HANGS: "the port is open, and nothing is answered",
         Outcome.NOT_A_NODE: "what answers there is no node",
     }[visit.outcome]
-    fix = see(DAEMONS, "The node hangs" if visit.outcome is Outcome.HANGS else "The node itself is gone")
+    fix = see(DAEMONS, "The node hangs" if visit.outcome is Outcome.HANGS else "The node is down")
     if visit.outcome in (Outcome.SILENT, Outcome.NO_ROUTE):
         fix = f"open the port between here and there, or ask another node with --url: {see(OPERATIONS, 'Ports')}"
     return problem("port", f"no node answers: {meaning} ({visit.why})", fix)
@@ -129,7 +129,7 @@ def process(m: MachineFacts, visit: Visit | None) -> list[Finding]:
 
 def _gone(data: DataDir) -> Finding:
     says = f"its process ({data.pid}) has ended, and nobody has its data directory {data.path}"
-    return problem("process", says, see(DAEMONS, "The node itself is gone"), data.node)
+    return problem("process", says, see(DAEMONS, "The node is down"), data.node)
 
 
 def log_end(m: MachineFacts, visit: Visit | None) -> list[Finding]:
@@ -163,7 +163,7 @@ def gpu_driver(m: MachineFacts) -> list[Finding]:
     d = m.driver
     if d.nvml == "" or not (d.loaded or d.tool or d.on_bus):
         return []
-    fix = see(GPUS, "NVML does not answer")
+    fix = see(GPUS, "NVML does not respond")
     if d.loaded:
         says = f"the NVIDIA driver is loaded, and NVML cannot be used: {d.nvml}"
         return [problem("gpu_driver", says, f"in a container, start it with its GPUs; else {fix}")]

@@ -54,12 +54,12 @@ def daemons(c: ClusterFacts) -> list[Finding]:
                 fix = see(DAEMONS, "A daemon has failed")
                 found.append(problem("daemons", f"its daemon {name} has failed{why}", fix, report.node))
             elif daemon.state == "backoff":
-                fix = see(DAEMONS, "A daemon that dies again and again")
+                fix = see(DAEMONS, "A daemon crashes repeatedly")
                 found.append(
                     warning("daemons", f"its daemon {name} died and is started again soon{why}", fix, report.node)
                 )
             elif daemon.state == "stopped":
-                fix = f"p2pctl daemons start {name}, asked of that node; {see(DAEMONS, 'Somebody stopped it')}"
+                fix = f"p2pctl daemons start {name}, asked of that node; {see(DAEMONS, 'A daemon was stopped')}"
                 found.append(problem("daemons", f"its daemon {name} was stopped", fix, report.node))
         settled = has_leader(c) and (c.voters is None or (c.voters.leader_for or 0.0) > SETTLED_SECONDS)
         known_dead = any(daemon.state != "running" for daemon in report.daemons.values())
@@ -74,7 +74,7 @@ def _in_words(loop: str) -> str:
 
 
 def _loop(name: str, loop: LoopFacts, report: SelfReport, *, known_dead: bool, settled: bool) -> list[Finding]:
-    fix = see(DAEMONS, "It runs and gets nothing done")
+    fix = see(DAEMONS, "A daemon makes no progress")
     if not loop.running:
         if known_dead or report.uptime < STARTING_SECONDS:
             return []
@@ -145,15 +145,15 @@ def gpus(c: ClusterFacts) -> list[Finding]:
             continue
         if m.gpu_error:
             says = f"none of its GPUs is offered, for its driver does not work: {m.gpu_error}"
-            found.append(problem("gpus", says, see(GPUS, "NVML does not answer"), m.node))
+            found.append(problem("gpus", says, see(GPUS, "NVML does not respond"), m.node))
             continue
         unhealthy = [gpu for gpu in m.gpus if not gpu.healthy]
         for gpu in unhealthy[:MAX_LISTED]:
             says = f"its GPU {gpu.uuid} ({gpu.model}) is not offered: {gpu.why or 'it is not healthy'}"
-            found.append(problem("gpus", says, see(GPUS, "A GPU that is not offered"), m.node))
+            found.append(problem("gpus", says, see(GPUS, "An unhealthy GPU"), m.node))
         if len(unhealthy) > MAX_LISTED:
             says = f"{len(unhealthy) - MAX_LISTED} more of its GPUs are not offered"
-            found.append(problem("gpus", says, see(GPUS, "A GPU that is not offered"), m.node))
+            found.append(problem("gpus", says, see(GPUS, "An unhealthy GPU"), m.node))
     return found
 
 

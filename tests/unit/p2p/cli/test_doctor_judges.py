@@ -546,7 +546,7 @@ def test_from_a_laptop_that_reaches_nobody_else_that_is_one_warning() -> None:
     [
         ("alive", Outcome.REFUSED, "advertise"),
         ("suspect", Outcome.REFUSED, "advertise"),  # who advertises a closed port is suspected again and again
-        ("suspect", Outcome.SILENT, "The node itself is gone"),
+        ("suspect", Outcome.SILENT, "The node is down"),
         ("alive", Outcome.SILENT, "open the port"),
         ("suspect", Outcome.HANGS, "The node hangs"),
     ],
@@ -683,7 +683,7 @@ MACHINES: dict[str, tuple[MachineFacts, Visit | None, str, Level, str, str]] = {
         "gpu_driver",
         PROBLEM,
         "Driver/library version mismatch",
-        "NVML does not answer",
+        "NVML does not respond",
     ),
     "no driver": (
         machine(driver=Driver(on_bus=2, nvml="there is no NVIDIA driver on this machine")),

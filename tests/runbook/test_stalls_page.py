@@ -1,0 +1,37 @@
+"""Runs WORK_QUEUE_STALLS.md and its released commands, each block in its section's situation, on a real node."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.runbook import pages, scenes
+from tests.runbook.deployment import Deployment
+from tests.support.nodes import ROOT
+
+PAGE = pages.Page(ROOT / "docs/runbooks/WORK_QUEUE_STALLS.md")
+RELEASED = pages.Page(Path(__file__).with_name("released_commands.md")).sections
+SECTIONS = [*(RELEASED | PAGE.sections)]
+
+
+@pytest.mark.parametrize("section", SECTIONS)
+def test_the_section_does_what_it_says(section: str, tmp_path: Path) -> None:
+    deployment = Deployment(tmp_path / "home", **scenes.SETTINGS[section])
+    try:
+        PAGE.play(section, scenes.SCENES[section], deployment, RELEASED.get(section, ()))
+    finally:
+        deployment.destroy()
+
+
+def test_every_scene_has_its_section() -> None:
+    assert set(scenes.SCENES) == set(SECTIONS)
+
+
+def test_the_page_is_sound() -> None:
+    PAGE.check()
+
+
+def test_the_runbooks_have_one_nohup_recipe() -> None:
+    blocks = [block for path in PAGE.path.parent.glob("*.md") for block in pages.Page(path).all]
+    assert [block.section for block in blocks if "nohup" in block.text] == ["Restart a node"]
