@@ -1,2 +1,1 @@
-"""The settings of a node, and readers for the YAML and JSON that people write. `settings` reads cluster.yaml; the kinds
-of jobs are read by `coordination.jobs.kinds`."""
+"""Node settings, and parsers for hand-written YAML and JSON. Job kinds are loaded by `coordination.jobs.kinds`."""

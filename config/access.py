@@ -21,8 +21,7 @@ _VARIABLE = re.compile(r"\$(\w+|\{\w+\})")
 
 
 class SettingsError(Exception):
-    """A setting is wrong. The message names it and says what is wrong and what would be right. `where` is its path in
-    the file."""
+    """An invalid setting. The message names it and the valid form. `where` is its path in the file."""
 
     def __init__(self, sentence: str, where: tuple[int | str, ...] = ()) -> None:
         super().__init__(sentence)
@@ -30,8 +29,8 @@ class SettingsError(Exception):
 
 
 def read_token(env: Mapping[str, str], path: Path | str | None) -> str | None:
-    """The cluster's token: from the flag's file, RINGRIFT_CLUSTER_AUTH_TOKEN_FILE or RINGRIFT_CLUSTER_AUTH_TOKEN, the
-    first of them that is set."""
+    """Returns the cluster token from the first source that is set: `path`, RINGRIFT_CLUSTER_AUTH_TOKEN_FILE or
+    RINGRIFT_CLUSTER_AUTH_TOKEN."""
     path = path or env.get("RINGRIFT_CLUSTER_AUTH_TOKEN_FILE")
     if path is None:
         return env.get("RINGRIFT_CLUSTER_AUTH_TOKEN") or None
@@ -43,8 +42,8 @@ def read_token(env: Mapping[str, str], path: Path | str | None) -> str | None:
 
 
 def read_secrets(what: str, file: Path) -> dict[int, str]:
-    """Line number -> text, for a file that only its owner may read. Blank lines and comments are left out; at least one
-    line is left. Raises SettingsError."""
+    """Reads a private file into a mapping of line number to text, without blank lines and comments. Raises
+    SettingsError if the file is empty or readable by others."""
     try:
         file = with_home(file)
         text = documents.read(file)
@@ -62,16 +61,16 @@ def read_secrets(what: str, file: Path) -> dict[int, str]:
     if not lines and len(written) == 1 and len(next(iter(written.values())).split()) == 1:
         lines = written  # a secret may begin with #; a comment has more than one word
     if not lines:
-        raise SettingsError(f"{what} {file} is empty" + (", but for comments" if written else ""))
+        raise SettingsError(f"{what} {file} is empty" + (" except for comments" if written else ""))
     return lines
 
 
 def with_home(path: Path) -> Path:
-    """The path with ``~``, ``$HOME`` and other variables expanded, as a shell does it. Raises ValueError; its sentence
-    goes behind the path.
+    """Expands ``~``, ``$HOME`` and other variables as a shell does. Raises ValueError with a message to append to the
+    path.
 
-    Earlier versions took such a path literally, as a folder's name. If that folder still exists, this is an error, so
-    that its data is not left behind unnoticed.
+    Earlier releases used such a path literally. If that directory still exists, this is an error, so that its data is
+    not left behind unnoticed.
     """
     text = str(path)
     if "\0" in text:
@@ -86,7 +85,7 @@ def with_home(path: Path) -> Path:
         if not _is_there(full):
             old = Path.cwd() / path
             raise ValueError(
-                f"means {full} now; an earlier version took it for {old}, which is still there: mv '{old}' '{full}'"
+                f"now means {full}, but an earlier version used {old}, which still exists; run: mv '{old}' '{full}'"
             )
     elif unknown := _VARIABLE.search(str(full)):
         raise ValueError(f"has the variable {unknown[0]}, which is not set")

@@ -1,7 +1,7 @@
-"""Makes one module importable under two names. `app` and `scripts` install it for the operators' historical paths.
+"""Makes a module importable under two names. `app` and `scripts` use this for the documented legacy import paths.
 
 ``app.coordination…`` and ``scripts.p2p.loops…`` must be *the same objects* as ``coordination…`` and ``p2p.loops…``. A
-copy would have its own singletons, and a runbook that asked the copy whether the reaper runs would get a wrong answer.
+copy would have its own singletons, and would report the wrong state to a runbook.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from types import ModuleType
 
 
 class _SameModule(Loader):
-    """Loads an alias: imports the real module and returns that very object."""
+    """Loads an alias by returning the real module."""
 
     def __init__(self, real: str) -> None:
         self._real = real

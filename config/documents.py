@@ -1,10 +1,8 @@
-"""Reads files that people write by hand: text in any Unicode encoding, and YAML whose text stays text.
+"""Reads hand-written files: text in any Unicode encoding, and YAML without lossy type conversions.
 
 Standard YAML reads ``NO`` as false, ``010`` as 8, ``12:30`` as 750 and ``1.10`` as 1.1, and keeps the last of two equal
-keys. Here a word becomes a number, true or false only if Python or JSON would write the value in exactly that way, so
-that the text can always be recovered. Keys are text. `Unreadable` says what is wrong, and where.
-
-What the values of a file mean is decided by its model.
+keys. Here a scalar becomes a number or boolean only if Python or JSON would write the value in exactly that way, so the
+text can always be recovered. Keys are always strings. `config.typed` then converts values to the types of a model.
 """
 
 from __future__ import annotations
@@ -15,10 +13,10 @@ import re
 from pathlib import Path
 from typing import Any, BinaryIO
 
-MOST_REPEATED = 1_000_000  # values that anchors may add to those that are written out
+MOST_REPEATED = 1_000_000  # maximum number of values that aliases may add
 MOST_LEVELS = 64
-MOST_BYTES = 16 << 20  # of a file, unless its reader sets another limit
-_MARKS = (  # UTF-32 before UTF-16, whose mark is the beginning of UTF-32's
+MOST_BYTES = 16 << 20  # default limit on the size of a file
+_MARKS = (  # UTF-32 first, because its BOM starts with that of UTF-16
     (codecs.BOM_UTF8, "utf-8"),
     (codecs.BOM_UTF32_LE, "utf-32"),
     (codecs.BOM_UTF32_BE, "utf-32"),
@@ -34,14 +32,14 @@ _KNOWN_TAGS = tuple(f"{_OWN_TAG}{name}" for name in ("str", "int", "float", "boo
 
 
 class Unreadable(ValueError):
-    """An error in a file, as one sentence. `line` is counted from 1; 0: unknown."""
+    """An error in a file. `line` starts at 1, and is 0 if unknown."""
 
     def __init__(self, sentence: str, line: int = 0) -> None:
         super().__init__(sentence)
         self.sentence, self.line = sentence, line
 
     def at(self, path: Path | str) -> str:
-        """``FILE:LINE: sentence``."""
+        """Formats the error as ``FILE:LINE: message``."""
         return f"{path}:{self.line}: {self.sentence}" if self.line else f"{path}: {self.sentence}"
 
 
@@ -54,7 +52,7 @@ class Document:
         self.value: Any = _Builder().build(root, 0) if root is not None else None
 
     def line_of(self, *where: str | int) -> int:
-        """The line of the key or item at this path; if it is missing, of what would contain it."""
+        """Returns the line of the key or item at this path, or of its nearest existing parent."""
         return self._way(where)[0]
 
     def has(self, *where: str | int) -> bool:
@@ -62,12 +60,13 @@ class Document:
         return self._way(where)[1] is not None
 
     def is_tilde(self, *where: str | int) -> bool:
-        """Whether the value at this path is a bare ``~``, which is null in YAML and the home directory to people."""
+        """Whether the value at this path is a bare ``~``, which is null in YAML but usually means the home
+        directory."""
         node = self._way(where)[1]
         return node is not None and node.id == "scalar" and node.value == "~" and _is_plain(node)
 
     def _way(self, where: tuple[str | int, ...]) -> tuple[int, Any]:
-        """(line, node) at this path; if the path ends early, the line of its last known part, and None."""
+        """Returns (line, node) at this path, or the line of its nearest existing parent and None."""
         line, node = 1, self._root
         for step in where:
             found = _inside(node, step)
@@ -117,7 +116,7 @@ def decode(raw: bytes) -> str:
         raise Unreadable(f"is not {encoding.upper()} ({found}): save it as UTF-8", line) from None
     if "\0" in text:
         raise Unreadable(
-            "has zero bytes, as UTF-16 without its mark has: save it as UTF-8",
+            "contains zero bytes, like UTF-16 without a byte order mark: save it as UTF-8",
             text.count("\n", 0, text.index("\0")) + 1,
         )
     return text
@@ -125,7 +124,7 @@ def decode(raw: bytes) -> str:
 
 def parse(text: str) -> Document:
     """Parses a YAML text of one document. Raises Unreadable."""
-    import yaml  # it would take a third of the start of `p2pctl`, which seldom needs it
+    import yaml  # lazy: the import would take a third of the start time of `p2pctl`
 
     loader = getattr(yaml, "CBaseLoader", yaml.BaseLoader)(text)
     try:
@@ -134,7 +133,7 @@ def parse(text: str) -> Document:
         mark = error.problem_mark or error.context_mark
         line = mark.line + 1 if mark is not None else 0
         if "single document" in str(error.context):
-            raise Unreadable("begins a second document with ---; one is read", line) from None
+            raise Unreadable("starts a second document with ---; only one is allowed", line) from None
         problem = str(error.problem or error.context)
         raise Unreadable(f"is not YAML: {problem}{_hint(problem, text.splitlines()[:line][-2:])}", line) from None
     except yaml.YAMLError as error:
@@ -146,14 +145,14 @@ def parse(text: str) -> Document:
 
 
 def _hint(problem: str, rows: list[str]) -> str:
-    """What would be right, because PyYAML only says what it has found. `rows` ends with the line of the error."""
+    """Suggests a fix, which PyYAML's messages do not. `rows` ends with the line of the error."""
     row = rows[-1].lstrip(" ") if rows else ""
     if row.startswith("\t"):
         return "; YAML is indented with spaces, not tabs"
     if row.startswith("```"):
-        return "; the lines of ``` belong to the page that it was copied from"
+        return "; remove the ``` lines, which were copied from a Markdown page"
     if "\u00a0" in "".join(rows):
-        return "; here or in the line before is a no-break space, as web pages have them: write a plain one"
+        return "; this line or the previous one has a no-break space: replace it with a plain one"
     if "escape" in problem:
         return "; between \" and \" a backslash is written twice, between ' and ' once"
     if any(words in problem for words in _UNQUOTED):
@@ -206,7 +205,7 @@ class _Builder:
         if id(node) in self._open:
             raise Unreadable("has an anchor that contains itself", line)
         if node.tag not in _KNOWN_TAGS:
-            raise Unreadable(f"has the tag {node.tag.replace(_OWN_TAG, '!!')}, which means nothing here", line)
+            raise Unreadable(f"has the tag {node.tag.replace(_OWN_TAG, '!!')}, which is not supported", line)
         before = self._written_out
         self._written_out += 1
         if node.id == "scalar":
@@ -228,7 +227,7 @@ class _Builder:
         for key, value in node.value:
             line = key.start_mark.line + 1
             if key.id != "scalar":
-                raise Unreadable("has a key that is no word", line)
+                raise Unreadable("has a key that is not a scalar", line)
             built = self.build(value, depth + 1)
             if key.value == "<<" and _is_plain(key):
                 for one in reversed(built if isinstance(built, list) else [built]):

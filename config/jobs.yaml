@@ -1,14 +1,14 @@
-# The kinds of jobs this cluster knows, and how the populator keeps the queue stocked with them.
-# A job that names a kind takes its command and defaults; whatever the job gives itself wins. `{name}` in a command is
-# filled from the job's params. RINGRIFT_<KIND>_TIMEOUT (7200 or 2h) in the node's environment overrides its timeout.
-# A kind may also have `no_retry_exit_codes: [2, 64-78]` and `preemptible: false`. Jobs that recur stand in a section of
-# their own; docs/jobs.md has its fields:
+# The cluster's job kinds, and the jobs that the populator submits automatically.
+# A job that names a kind inherits its command and defaults, and can override them. `{name}` in a command is replaced by
+# the job's param. RINGRIFT_<KIND>_TIMEOUT (7200 or 2h) in the node's environment overrides a kind's timeout.
+# A kind may also have `no_retry_exit_codes: [2, 64-78]` and `preemptible: false`. Recurring jobs have their own
+# section, which docs/jobs.md describes:
 #
 #   schedules:
 #     nightly-evaluation: {cron: "30 3 * * *", timezone: Europe/Berlin, job: {kind: evaluation}}
 #
-# A training loop runs the same jobs again and again, each time from what their last one has left. Take away the marks, and
-# the cluster learns connect four until one of the two numbers is reached; docs/how-to/training.md tells more:
+# A training loop repeats the same jobs, and each iteration starts from the state of the previous one. Uncomment this one
+# to train a connect-four player until either `until` value is reached (docs/how-to/training.md):
 #
 # loops:
 #   connect-four:
@@ -27,14 +27,14 @@
 
 kinds:
   training:
-    description: train a model; give the command. High-memory nodes
+    description: train a model with the given command, preferably on a high-memory node
     priority: 100
     timeout_seconds: 86400
     max_attempts: 3
     requires: {cpus: 1, memory_mb: 2048}
     prefer: memory                # the nodes with the most memory first
     grace_seconds: 120            # time to write a checkpoint after SIGTERM
-    preemptible: false            # hours of work do not make way for something more urgent
+    preemptible: false            # preemption would lose hours of work
 
   evaluation:
     description: a gauntlet of the newest player against plain search
@@ -73,7 +73,7 @@ kinds:
     priority: 75
     timeout_seconds: 7200
     requires: {cpus: 1, memory_mb: 256}
-    prefer: gpus                  # GPU nodes where there are any
+    prefer: gpus                  # GPU nodes first, if there are any
     populate:
       pending: 8
       vary: {game: [connect_four, hex5]}

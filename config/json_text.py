@@ -1,8 +1,8 @@
-"""Reads JSON from programs and from people. Duplicate keys are errors, and numbers remember how they were written.
+"""Reads generated and hand-written JSON. Duplicate keys are errors, and numbers keep their original notation.
 
 Python's own parser keeps the last of two equal keys, accepts ``NaN``, and reads 1.10 as 1.1. Here a duplicate key
-raises `DuplicateKey`; the caller decides about the other two. People also write comments, trailing commas, and several
-values one after the other (JSON Lines): `bare` and `several` accept these.
+raises `DuplicateKey`, and the caller decides about the other two. `bare` and `several` also accept comments, trailing
+commas and JSON Lines.
 """
 
 from __future__ import annotations
@@ -36,30 +36,29 @@ class Written(float):
 
 
 def compact(value: Any) -> bytes:
-    """The same JSON as `json.dumps` writes, without blanks and in ASCII, in a fifth of the time. What is no number
-    (``NaN``) becomes ``null``."""
+    """Encodes compact ASCII JSON like `json.dumps`, but five times faster. ``NaN`` becomes ``null``."""
     try:
         text = orjson.dumps(value)
-    except TypeError:  # a whole number of more than 64 bits, half a surrogate pair, keys that are no strings
+    except TypeError:  # an integer beyond 64 bits, a lone surrogate, or a key that is not a string
         text = b"\xff"
     return text if text.isascii() else json.dumps(value, separators=(",", ":")).encode("ascii")
 
 
 def read(text: bytes | str) -> Any:
-    """What `compact` wrote, or an earlier release."""
+    """Decodes JSON that `compact` or an earlier release wrote."""
     try:
         return orjson.loads(text)
-    except ValueError:  # half a surrogate pair
+    except ValueError:  # a lone surrogate
         return json.loads(text)
 
 
 def no_constant(name: str) -> Any:
-    """A `parse_constant` that refuses ``NaN`` and ``Infinity``."""
+    """A `parse_constant` that rejects ``NaN`` and ``Infinity``."""
     raise ValueError(f"{name} is not JSON")
 
 
 def once(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    """An `object_pairs_hook` that makes an object of these pairs. Raises Twice."""
+    """An `object_pairs_hook` that raises `DuplicateKey` for a repeated key."""
     found = dict(pairs)
     if len(found) < len(pairs):
         seen: set[str] = set()
@@ -86,7 +85,7 @@ _TYPED = json.JSONDecoder(object_pairs_hook=once, parse_float=_text_or_number, p
 
 
 def several(text: str) -> list[tuple[int, Any]]:
-    """The values of a file that somebody typed, each with its line: JSON, or JSON Lines. Raises ValueError."""
+    """Parses hand-written JSON or JSON Lines into (line, value) pairs. Raises ValueError."""
     found: list[tuple[int, Any]] = []
     at, line, counted = _after_gap(text, 0), 1, 0
     while at < len(text):

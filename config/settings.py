@@ -1,7 +1,7 @@
-"""All settings of a node in one frozen object: from the file, then the environment, then flags; the later one wins.
+"""A node's settings, as one frozen object. Flags override the environment, which overrides the file.
 
-Another system of this kind grew to 400 environment variables. Here a setting is a flag or a line of ``cluster.yaml``,
-and only a few also have a variable. Unknown keys are errors that name the most similar known one.
+A setting is a flag or a key in ``cluster.yaml``. Only a few also have an environment variable, because those are hard
+to discover and to validate. An unknown key is an error that suggests the closest known one.
 """
 
 from __future__ import annotations
@@ -56,8 +56,8 @@ def _absolute(path: Path, *, follow_links: bool = False) -> Path:
     return Path(os.path.realpath(full)) if follow_links else full
 
 
-# Every path of a node is absolute from here on: links, jobs and the runner use them from other directories. A file may
-# be a link that is later pointed elsewhere, as when a certificate is renewed, so only folders are followed.
+# Paths are made absolute because links, jobs and the runner use them from other directories. Symlinks are resolved only
+# for directories: a link to a file may be repointed later, for example when a certificate is renewed.
 OwnPath = Annotated[Path, AfterValidator(_absolute)]
 OwnFolder = Annotated[Path, AfterValidator(lambda path: _absolute(path, follow_links=True))]
 
@@ -67,17 +67,19 @@ class Section(BaseModel):
 
 
 class QueueSettings(Section):
-    """What bounds the queue and how long it remembers."""
+    """Leases, size limits and retention of the job queue."""
 
-    lease_seconds: FiniteFloat = Field(30, gt=1, description="how long a silent worker keeps its jobs")
-    heartbeat_seconds: float = Field(5, gt=0.05, description="how often a worker renews its leases")
+    lease_seconds: FiniteFloat = Field(
+        30, gt=1, description="time without a heartbeat after which a job's lease expires"
+    )
+    heartbeat_seconds: float = Field(5, gt=0.05, description="interval at which a worker renews its leases")
 
     @model_validator(mode="before")
     @classmethod
     def _heartbeat_follows_lease(cls, values: Any) -> Any:
         """A shorter lease also makes heartbeats more frequent, unless they are set."""
         if isinstance(values, dict) and "lease_seconds" in values:
-            with contextlib.suppress(TypeError, ValueError):  # the field says what is wrong with it
+            with contextlib.suppress(TypeError, ValueError):  # field validation reports the error
                 return {"heartbeat_seconds": min(5.0, float(values["lease_seconds"]) / 6), **values}
         return values
 
@@ -86,67 +88,75 @@ class QueueSettings(Section):
         if self.heartbeat_seconds * 2 > self.lease_seconds:
             raise ValueError(
                 f"heartbeat_seconds ({self.heartbeat_seconds:g}) must be at most half of lease_seconds "
-                f"({self.lease_seconds:g}), or every job is given up between two heartbeats"
+                f"({self.lease_seconds:g}), or leases would expire between two heartbeats"
             )
         return self
 
-    max_unfinished: int = Field(2_000_000, ge=1, description="submits beyond this many unfinished jobs get 429")
+    max_unfinished: int = Field(2_000_000, ge=1, description="limit on unfinished jobs; further submissions get 429")
     keep_finished: int | None = Field(
-        None, ge=0, description="finished jobs remembered; unset: 200,000, and jobs with outputs stay beyond that"
+        None, ge=0, description="number of finished jobs to keep; null: 200,000, plus all jobs that have outputs"
     )
     keep_finished_hours: FiniteFloat | None = Field(
-        None, gt=0, description="finished jobs older than this are deleted; unset: 14 days, and jobs with outputs stay"
+        None, gt=0, description="how long finished jobs are kept; null: 14 days, except that jobs with outputs stay"
     )
-    min_free_disk_mb: int = Field(256, ge=0, description="below this much free disk submits get 507")
+    min_free_disk_mb: int = Field(256, ge=0, description="free disk space below which submissions get 507")
 
 
 class WorkerSettings(Section):
-    """What this node offers and keeps as a worker."""
+    """Limits and retention for the jobs that run on this node."""
 
-    max_jobs: int = Field(256, ge=1, le=10_000, description="jobs at once, whatever their requirements")
-    claim_wait_seconds: float = Field(20, gt=0, le=60, description="how long a claim is held open")
-    log_cap_mb: int = Field(16, ge=1, description="per stream of a job; the newest half is kept beyond it")
+    max_jobs: int = Field(256, ge=1, le=10_000, description="maximum number of concurrent jobs on this node")
+    claim_wait_seconds: float = Field(20, gt=0, le=60, description="how long a request for work waits for a job")
+    log_cap_mb: int = Field(16, ge=1, description="size limit of each job log; beyond it, the newest half is kept")
     drain_on_sigterm: bool = Field(
-        False, description="SIGTERM means that the machine is going away: jobs end or move on before the node stops"
+        False, description="treat SIGTERM as a machine shutdown: finish or requeue jobs before the node stops"
     )
-    notice_seconds: float = Field(30, gt=0, le=86_400, description="with drain_on_sigterm: how long it may take")
+    notice_seconds: float = Field(30, gt=0, le=86_400, description="time limit of the drain with `drain_on_sigterm`")
     memory_policy: Literal["off", "warn", "kill"] = Field(
-        "kill", description="for a job that uses more memory than its requires.memory_mb; placement gave that, no more"
+        "kill", description="action when a job exceeds its memory limit (see `memory_headroom`)"
     )
-    memory_headroom: float = Field(1.0, ge=1, le=100, description="times requires.memory_mb is the limit")
-    memory_cgroup: bool = Field(True, description="limits are held by cgroups where they may be made, else watched")
-    keep_folders: int = Field(10_000, ge=0, description="folders of ended attempts kept; the oldest go first")
-    keep_folders_hours: float = Field(24 * 7, gt=0, description="folders of ended attempts older than this go")
+    memory_headroom: float = Field(
+        1.0, ge=1, le=100, description="a job's memory limit divided by `requires.memory_mb`"
+    )
+    memory_cgroup: bool = Field(True, description="enforce memory limits with cgroups if possible, else by polling")
+    keep_folders: int = Field(10_000, ge=0, description="number of finished attempts' directories to keep")
+    keep_folders_hours: float = Field(24 * 7, gt=0, description="how long finished attempts' directories are kept")
     keep_folders_disk_share: float = Field(
-        0.2, gt=0, le=1, description="share of their disk that folders of ended attempts may take; the oldest go first"
+        0.2, gt=0, le=1, description="fraction of the disk for finished attempts' directories; the oldest go first"
     )
-    gpu_sample_seconds: float = Field(5, gt=0, le=60, description="how often the GPUs are looked at")
-    gpu_deadline_seconds: float = Field(10, gt=0, le=300, description="NVML silent for so long: no GPU is offered")
+    gpu_sample_seconds: float = Field(5, gt=0, le=60, description="interval between GPU readings")
+    gpu_deadline_seconds: float = Field(10, gt=0, le=300, description="NVML timeout, after which no GPU is offered")
     gpu_memory_policy: Literal["warn", "kill"] = Field(
-        "warn", description="for a job that uses more memory of a shared GPU than it asked for"
+        "warn", description="action when a job uses more memory on a shared GPU than it requested"
     )
 
 
 class ReaperSettings(Section):
-    """What counts as stuck, and how much is taken back at once (`p2p.loops.job_loops.JobReaperConfig`)."""
+    """Detection of stuck jobs. The reaper terminates their attempts so that they can be retried."""
 
-    interval_seconds: FiniteFloat = Field(5, gt=0, description="how often it looks")
-    stale_job_threshold_seconds: FiniteFloat = Field(1800, gt=0, description="claimed for this long and never started")
-    stuck_job_threshold_seconds: FiniteFloat = Field(3600, gt=0, description="in progress without a sign of life")
-    gpu_idle_seconds: FiniteFloat = Field(
-        600, gt=0, description="the same of a job with GPUs, before it is told as stalled"
+    interval_seconds: FiniteFloat = Field(5, gt=0, description="interval between checks for stuck jobs")
+    stale_job_threshold_seconds: FiniteFloat = Field(
+        1800, gt=0, description="time after which a claimed job that has not started is requeued"
     )
-    max_jobs_to_reap_per_cycle: int = Field(10, ge=1, description="at most so many at each look")
+    stuck_job_threshold_seconds: FiniteFloat = Field(
+        3600, gt=0, description="time without activity after which a running job is stuck"
+    )
+    gpu_idle_seconds: FiniteFloat = Field(
+        600, gt=0, description="how long a job may leave its GPUs idle before it is reported as stalled"
+    )
+    max_jobs_to_reap_per_cycle: int = Field(10, ge=1, description="maximum number of jobs reaped in one check")
 
 
 class PlacementSettings(Section):
-    """Whose turn it is (docs/jobs.md; kinds' floors and preferences are in ``config/jobs.yaml``)."""
+    """Fair sharing and preemption (docs/jobs.md). The `floor` and `prefer` of a kind are in ``config/jobs.yaml``."""
 
-    group_weights: dict[str, float] = Field(default_factory=dict, description="group -> its weight; 1 if not named")
+    group_weights: dict[str, float] = Field(default_factory=dict, description="fair-share weight by group (default 1)")
     preempt_gap: int = Field(
-        20, ge=1, le=101, description="work of so much lower priority is asked to make way; 101: none ever is"
+        20, ge=1, le=101, description="how much higher a job's priority must be to preempt another; 101: no preemption"
     )
-    preempt_after_seconds: FiniteFloat = Field(5, ge=0, description="once a job has waited for room this long")
+    preempt_after_seconds: FiniteFloat = Field(
+        5, ge=0, description="how long a job waits for capacity before it preempts others"
+    )
 
     @field_validator("group_weights")
     @classmethod
@@ -158,11 +168,11 @@ class PlacementSettings(Section):
 
 
 class PopulatorSettings(Section):
-    """When the queue is stocked; with what is ``config/jobs.yaml``."""
+    """Automatic job submission. ``config/jobs.yaml`` defines which jobs are submitted."""
 
-    enabled: bool = Field(True, description="false: the queue is stocked by hand only")
-    interval_seconds: float = Field(10, gt=0, description="how often it looks whether anything is missing")
-    totals: dict[str, int] = Field(default_factory=dict, description="as a kind's `populate.total` in jobs.yaml")
+    enabled: bool = Field(True, description="whether the populator submits jobs")
+    interval_seconds: float = Field(10, gt=0, description="interval between the populator's checks of the queue")
+    totals: dict[str, int] = Field(default_factory=dict, description="overrides of `populate.total`, by kind")
 
     @field_validator("totals")
     @classmethod
@@ -174,37 +184,42 @@ class PopulatorSettings(Section):
 
 
 class HealthSettings(Section):
-    """When the queue is unhealthy."""
+    """Thresholds for the alerts about the queue."""
 
-    interval_seconds: float = Field(10, gt=0, description="how often it is judged")
-    queue_depth: int = Field(1000, ge=1, description="pending jobs, for over an hour")
-    queue_depth_seconds: float = Field(3600, gt=0, description="how long it must have been so deep")
-    stuck_jobs: int = Field(10, ge=0, description="more than so many jobs that show no life")
-    failure_rate: float = Field(0.5, gt=0, le=1, description="of the last hour's finished jobs")
-    failure_rate_least: int = Field(10, ge=1, description="finished jobs before the rate means anything")
-    idle_seconds: float = Field(1800, gt=0, description="since the last completion, with work pending")
+    interval_seconds: float = Field(10, gt=0, description="interval between health checks")
+    queue_depth: int = Field(1000, ge=1, description="number of pending jobs above which the queue is too deep")
+    queue_depth_seconds: float = Field(3600, gt=0, description="how long the queue may stay above `queue_depth`")
+    stuck_jobs: int = Field(10, ge=0, description="number of stuck jobs above which an alert is raised")
+    failure_rate: float = Field(0.5, gt=0, le=1, description="highest acceptable failure rate over the last hour")
+    failure_rate_least: int = Field(10, ge=1, description="finished jobs needed before `failure_rate` applies")
+    idle_seconds: float = Field(1800, gt=0, description="longest time without a completion while jobs are pending")
 
 
 class AlertSettings(Section):
-    """Who is told of alerts, and how patiently (docs/how-to/alerts.md)."""
+    """Delivery of alert notifications (docs/how-to/alerts.md)."""
 
-    webhooks: tuple[SecretStr, ...] = Field((), description="URLs that alerts are posted to, as Slack takes them")
-    webhook_file: OwnPath | None = Field(None, description="a file of them, one a line, readable by its owner only")
-    command: tuple[str, ...] = Field((), description="run for each alert: its JSON on stdin, its fields in P2P_ALERT_*")
-    min_severity: Literal["info", "warning", "critical"] = Field("warning", description="lesser ones are told nobody")
-    timeout_seconds: float = Field(10, gt=0, le=300, description="of one attempt to tell, and of the command")
-    give_up_seconds: float = Field(600, ge=0, le=86_400, description="then it waits until its receiver answers")
-    repeat_seconds: float | None = Field(None, ge=60, description="tell what stands again after so long; null: never")
-    calm_seconds: float = Field(60, ge=0, description="how long a condition must be over before its alert is cleared")
-    no_leader_seconds: float = Field(
-        30, gt=0, description="a voter that has seen no leader for so long raises an alert"
+    webhooks: tuple[SecretStr, ...] = Field((), description="URLs that alerts are posted to, in Slack's format")
+    webhook_file: OwnPath | None = Field(None, description="file of webhook URLs, one per line, with mode 600")
+    command: tuple[str, ...] = Field(
+        (), description="command run for each alert, with JSON on stdin and P2P_ALERT_* set"
     )
+    min_severity: Literal["info", "warning", "critical"] = Field("warning", description="lowest severity that is sent")
+    timeout_seconds: float = Field(10, gt=0, le=300, description="timeout of one webhook request or command")
+    give_up_seconds: float = Field(
+        600,
+        ge=0,
+        le=86_400,
+        description="how long a notification is retried before it is held until its receiver responds",
+    )
+    repeat_seconds: float | None = Field(None, ge=60, description="interval for resending active alerts; null: never")
+    calm_seconds: float = Field(60, ge=0, description="how long a problem must be gone before its alert is cleared")
+    no_leader_seconds: float = Field(30, gt=0, description="time without a leader after which a voter raises an alert")
 
     @field_validator("webhooks")
     @classmethod
     def _urls(cls, value: tuple[SecretStr, ...]) -> tuple[SecretStr, ...]:
         if len(value) > MAX_WEBHOOKS:
-            raise ValueError(f"names at most {MAX_WEBHOOKS} URLs")
+            raise ValueError(f"must have at most {MAX_WEBHOOKS} URLs")
         for n, url in enumerate(value, 1):
             if not is_web_url(url.get_secret_value()):
                 raise ValueError(f"number {n} is not a URL like https://hooks.slack.com/services/…")
@@ -219,12 +234,13 @@ class AlertSettings(Section):
 
 
 class TracingSettings(Section):
-    """Traces of jobs for OpenTelemetry; they need the extra ``traces`` (docs/how-to/traces.md)."""
+    """OpenTelemetry traces of jobs. They need the ``traces`` extra (docs/how-to/traces.md)."""
 
     otlp_endpoint: str | None = Field(
-        None, description="http://collector:4318; OTEL_EXPORTER_OTLP_ENDPOINT; null or off: none"
+        None,
+        description="collector URL, such as http://collector:4318; default: OTEL_EXPORTER_OTLP_ENDPOINT; off: none",
     )
-    sample: float = Field(1.0, ge=0, le=1, description="the share of jobs that are traced")
+    sample: float = Field(1.0, ge=0, le=1, description="fraction of jobs that are traced")
 
     @field_validator("otlp_endpoint")
     @classmethod
@@ -237,21 +253,17 @@ class TracingSettings(Section):
 
 
 class FileSettings(Section):
-    """The files that jobs and people share (docs/how-to/files.md)."""
+    """The replicated file store (docs/how-to/files.md)."""
 
-    copies: int = Field(2, ge=1, le=100, description="how many nodes have what jobs leave, and files with a name")
+    copies: int = Field(2, ge=1, le=100, description="number of nodes that store each output and named file")
     replace_after_seconds: float = Field(
-        15, ge=0, description="the files of a node that has been away this long get new copies"
+        15, ge=0, description="how long a node may be absent before its files are replicated elsewhere"
     )
-    disk_share: float = Field(0.5, gt=0, le=1, description="share of its disk that files may take on this node")
-    keep_unused_hours: float = Field(
-        24, ge=0, description="files that nothing needs are deleted when unused for so long"
-    )
-    bandwidth_mb: float = Field(
-        0, ge=0, description="at most so many MB a second are fetched by this node; 0: no limit"
-    )
+    disk_share: float = Field(0.5, gt=0, le=1, description="fraction of this node's disk for the file store")
+    keep_unused_hours: float = Field(24, ge=0, description="how long unreferenced files are kept after their last use")
+    bandwidth_mb: float = Field(0, ge=0, description="limit on this node's file downloads, per second; 0: no limit")
     undeclared_outputs_mb: int = Field(
-        1024, ge=0, description="MiB of new and changed files that are kept of an attempt without other outputs"
+        1024, ge=0, description="size limit for the new and changed files kept from an attempt with no other outputs"
     )
 
 
@@ -273,13 +285,13 @@ class ArchiveSettings(Section):
 
 
 class SpotNoticeSettings(Section):
-    """Where this machine learns that its cloud is about to reclaim it (docs/how-to/spot.md)."""
+    """Detection of a cloud's notice that it is about to reclaim this machine (docs/how-to/spot.md)."""
 
     provider: Literal["aws", "gcp", "azure"] | None = Field(
-        None, description="the cloud whose metadata service is polled; null: none is"
+        None, description="cloud whose metadata service is polled; null: no polling"
     )
     endpoint: str | None = Field(
-        None, pattern=r"^https?://[^\s/?#@]+/?$", description="the URL of that service; null: the provider's usual one"
+        None, pattern=r"^https?://[^\s/?#@]+/?$", description="metadata service URL; null: the provider's default"
     )
 
     @model_validator(mode="after")
@@ -290,25 +302,34 @@ class SpotNoticeSettings(Section):
 
 
 class ClusterSettings(Section):
-    """How a cluster keeps itself (docs/runbooks/P2P_LEADER_FAILOVER.md)."""
+    """Voters, leadership and journal compaction (docs/runbooks/P2P_LEADER_FAILOVER.md)."""
 
-    voter_target: int = Field(3, ge=1, le=7, description="voters the autopilot keeps; 1, 3, 5 or 7 make sense")
+    voter_target: int = Field(3, ge=1, le=7, description="number of voters to maintain: 1, 3, 5 or 7")
     standbys: int = Field(
-        1, ge=0, le=4, description="spare nodes kept caught up to replace a voter, if voter_target is 3 or more"
+        1,
+        ge=0,
+        le=4,
+        description="number of spare nodes kept up to date to replace a voter, if `voter_target` is 3 or more",
     )
-    profile: Literal["lan", "wan"] = Field("lan", description="wan: members more than 60 ms apart")
-    preempt: bool = Field(True, description="a voter of higher priority gets the leadership back once it is steady")
-    preempt_after_seconds: float = Field(30, ge=1, description="how long it must have been well; doubles each time")
-    steady_seconds: float = Field(10, ge=0, description="how long a member must have been well to replace a voter")
+    profile: Literal["lan", "wan"] = Field("lan", description="network timing; wan for nodes more than 60 ms apart")
+    preempt: bool = Field(True, description="transfer leadership to a healthy voter of higher priority")
+    preempt_after_seconds: float = Field(
+        30, ge=1, description="how long a voter must be healthy before `preempt` makes it leader; doubles each time"
+    )
+    steady_seconds: float = Field(10, ge=0, description="how long a node must be healthy before it replaces a voter")
     young_steady_seconds: float = Field(
-        5, ge=0, description="the same, with fewer voters than voter_target; nodes started together do not wait"
+        5, ge=0, description="replaces `steady_seconds` below `voter_target` voters; nodes started together do not wait"
     )
     replace_dead_after_seconds: float | None = Field(
-        None, ge=5, description="an absent voter is replaced after this; null: 15 s, or 45 s after a clean stop"
+        None, ge=5, description="time after which an absent voter is replaced; null: 15 s, or 45 s after a clean stop"
     )
-    max_clock_skew_seconds: float = Field(30, gt=0, description="whose clock is further off is refused at join")
-    snapshot_entries: int = Field(50_000, ge=10, description="a snapshot is made after this many entries")
-    keep_entries: int = Field(10_000, ge=0, description="entries kept behind a snapshot; who lacks more is sent one")
+    max_clock_skew_seconds: float = Field(30, gt=0, description="largest clock offset with which a node may join")
+    snapshot_entries: int = Field(50_000, ge=10, description="number of journal entries between snapshots")
+    keep_entries: int = Field(
+        10_000,
+        ge=0,
+        description="journal entries kept after compaction; a follower that is further behind gets a snapshot",
+    )
 
     @field_validator("voter_target")
     @classmethod
@@ -319,28 +340,30 @@ class ClusterSettings(Section):
 
 
 class Settings(Section):
-    """One node. Made by `load`; nothing else reads the environment for settings."""
+    """The settings of one node, built by `load`. No other code reads settings from the environment."""
 
-    node_id: str = Field(description="stable identity; default: the hostname; one data directory holds one identity")
+    node_id: str = Field(description="stable name of the node, tied to its data directory; default: the hostname")
     host: str = Field(description="listen address; default: 127.0.0.1 without a token, 0.0.0.0 with one")
-    port: int = Field(DEFAULT_PORT, ge=0, le=65535, description="listen port; 0: any free one")
-    advertise: str | None = Field(None, description="what peers dial; 'none': this node dials, nobody dials it")
-    peers: tuple[str, ...] = Field((), description="addresses of live members to join through")
-    voter: bool | None = Field(None, description="true: asks to vote; false: never votes; null: the autopilot decides")
-    priority: int = Field(0, ge=-1_000, le=1_000, description="bully priority; the higher leads")
+    port: int = Field(DEFAULT_PORT, ge=0, le=65535, description="listen port; 0: any free port")
+    advertise: str | None = Field(None, description="HOST:PORT at which peers reach this node; none: outbound-only")
+    peers: tuple[str, ...] = Field((), description="addresses of cluster members to join through")
+    voter: bool | None = Field(None, description="true: request a vote; false: never vote; null: automatic")
+    priority: int = Field(0, ge=-1_000, le=1_000, description="election priority; the highest is preferred as leader")
     spot: bool = Field(False, description="a short-lived machine; other nodes are preferred for votes and files")
-    adopt: bool = Field(False, description="this start may use a copied data directory, under a new disk id")
-    data_dir: OwnFolder = Field(description="journal, queue and job folders; default: data/<node_id>")
-    log_dir: OwnFolder = Field(Path("logs"), validate_default=True, description="coordination.log and work_queue.log")
-    journal: str = Field("raft:", description="without effect, and may be left out: there is one kind of journal")
-    jobs_file: OwnPath | None = Field(None, description="the kinds of jobs; default: config/jobs.yaml")
-    resources: OwnPath | None = Field(None, description="YAML that overrides what is detected of this machine")
-    worker: bool = Field(True, description="false: coordinates only, runs no jobs")
+    adopt: bool = Field(False, description="allow starting from a copied data directory, under a new disk id")
+    data_dir: OwnFolder = Field(description="directory for the journal, queue and jobs; default: data/<node_id>")
+    log_dir: OwnFolder = Field(Path("logs"), validate_default=True, description="directory for the node's logs")
+    journal: str = Field("raft:", description="ignored; accepted for compatibility")
+    jobs_file: OwnPath | None = Field(None, description="file that defines job kinds; default: config/jobs.yaml")
+    resources: OwnPath | None = Field(None, description="YAML file that overrides the detected resources")
+    worker: bool = Field(True, description="whether this node runs jobs")
     auth_token: SecretStr | None = Field(None, repr=False)
     tls_cert: OwnPath | None = Field(None, description="this node's certificate, with the chain up to the CA (PEM)")
-    tls_key: OwnPath | None = Field(None, description="its private key (PEM), readable by its owner only")
-    tls_ca: OwnPath | None = Field(None, description="the CA of this cluster's nodes, and of nobody else (PEM)")
-    start_wait_seconds: float = Field(30, ge=0, description="how long a start waits for its predecessor to end")
+    tls_key: OwnPath | None = Field(None, description="private key of `tls_cert` (PEM), with mode 600")
+    tls_ca: OwnPath | None = Field(None, description="certificate of a CA that signs only this cluster's nodes (PEM)")
+    start_wait_seconds: float = Field(
+        30, ge=0, description="how long to wait at start for the previous process to exit"
+    )
     cluster: ClusterSettings = ClusterSettings()
     queue: QueueSettings = QueueSettings()
     work: WorkerSettings = WorkerSettings()
@@ -371,17 +394,17 @@ class Settings(Section):
     @field_validator("peers", mode="before")
     @classmethod
     def _many_peers(cls, value: Any) -> Any:
-        if value is None:  # neither must a list with all its lines commented out
-            raise ValueError("is empty; a node that is to begin a cluster of its own says []")
+        if value is None:  # a list with all its lines commented out must not found a new cluster
+            raise ValueError("is empty; to found a new cluster, write []")
         peers = tuple(part.strip() for part in value.split(",") if part.strip()) if isinstance(value, str) else value
         if isinstance(value, str) and not peers:  # an unset variable must not found a cluster of its own
-            raise ValueError("is empty; a node that is to begin a cluster of its own is started without it")
+            raise ValueError("is empty; to found a new cluster, omit it")
         if isinstance(peers, list | tuple):
             wrong = next((peer for peer in peers if not isinstance(peer, str) or not is_address(peer)), None)
             if wrong is not None:
                 raise ValueError(f"must be HOST:PORT,HOST:PORT,…; {wrong!r} is not HOST:PORT")
             if len(peers) > MAX_PEERS:
-                raise ValueError(f"names at most {MAX_PEERS} members; any live one is enough to join through")
+                raise ValueError(f"must have at most {MAX_PEERS} addresses; one live member is enough to join")
         return peers
 
     @field_validator("journal")
@@ -392,14 +415,14 @@ class Settings(Section):
         return value
 
     def without_effect(self) -> list[str]:
-        """A sentence for each setting that was given and changes nothing."""
+        """Returns a warning for each given setting that has no effect."""
         given = "journal" in self.model_fields_set
         return ["the setting 'journal' has no effect and may be left out"] if given else []
 
     @model_validator(mode="after")
     def _outbound_only_joins(self) -> Settings:
         if self.advertise == "none" and not self.peers:
-            raise ValueError("advertise: a node that nobody can dial needs --peers to dial")
+            raise ValueError("advertise: an outbound-only node needs --peers to connect to")
         return self
 
     @model_validator(mode="after")
@@ -416,7 +439,7 @@ class Settings(Section):
         return "127.0.0.1" if self.host in ("0.0.0.0", "::") else self.host  # noqa: S104 - compared, not listened on
 
     def url_here(self, port: int) -> str:
-        """The address that jobs and people on this machine use."""
+        """Returns the node's URL for jobs and users on this machine."""
         host = self.host_here
         return f"{self.scheme}://[{host}]:{port}" if ":" in host else f"{self.scheme}://{host}:{port}"
 
@@ -460,41 +483,42 @@ def is_web_url(text: str) -> bool:
 
 
 def parser() -> argparse.ArgumentParser:
-    """The flags of ``scripts/p2p_orchestrator.py``. A default of None means: the file or the built-in default."""
+    """The flags of ``scripts/p2p_orchestrator.py``. A value of None defers to the file or the built-in default."""
     flags = argparse.ArgumentParser(
         prog="p2p_orchestrator.py",
-        description="Start a node. With no flags: a one-node cluster on 127.0.0.1:8770 that does real work.",
+        description="Start a node. With no flags, start a one-node cluster on 127.0.0.1:8770.",
     )
-    flags.add_argument("--node-id", help="stable identity (P2P_NODE_ID; default: the hostname)")
+    flags.add_argument("--node-id", help="stable name of the node (default: P2P_NODE_ID or the hostname)")
     flags.add_argument("--host", help="listen address (default: 127.0.0.1 without a token, 0.0.0.0 with one)")
-    flags.add_argument("--port", type=int, help=f"listen port (default {DEFAULT_PORT}; 0 = any free one)")
+    flags.add_argument("--port", type=int, help=f"listen port (default: {DEFAULT_PORT}; 0: any free port)")
     flags.add_argument(
-        "--advertise", metavar="HOST:PORT", help="what peers dial; none = nobody can dial this node, it dials them"
+        "--advertise", metavar="HOST:PORT", help="address at which peers reach this node; none: outbound-only"
     )
-    flags.add_argument("--peers", metavar="H:P,H:P", help="any live members to join through")
-    flags.add_argument("--voter", action="store_true", dest="voter", default=None, help="ask to be a voter")
+    flags.add_argument("--peers", metavar="H:P,H:P", help="addresses of cluster members to join through")
+    flags.add_argument("--voter", action="store_true", dest="voter", default=None, help="request to be a voter")
     flags.add_argument("--no-voter", action="store_false", dest="voter", default=None, help="never be a voter")
-    flags.add_argument("--priority", type=int, help="bully priority; the higher leads (default 0)")
+    flags.add_argument("--priority", type=int, help="election priority; the highest leads (default: 0)")
     flags.add_argument("--spot", action="store_true", default=None, help="mark this machine as short-lived")
-    flags.add_argument("--adopt", action="store_true", default=None, help="use a copied data directory, as a new disk")
-    flags.add_argument("--data-dir", type=Path, help="journal, queue and job folders (default data/<node-id>)")
-    flags.add_argument("--log-dir", type=Path, help="coordination.log and work_queue.log (default logs)")
-    flags.add_argument("--config", type=Path, help="cluster.yaml (default config/cluster.yaml if there is one)")
-    flags.add_argument("--jobs-file", type=Path, help="the kinds of jobs (default config/jobs.yaml)")
-    flags.add_argument("--journal", help="without effect: there is one kind of journal")
-    flags.add_argument("--auth-token-file", type=Path, help="file with the cluster secret, readable by its owner only")
+    flags.add_argument("--adopt", action="store_true", default=None, help="start from a copied data directory")
+    flags.add_argument("--data-dir", type=Path, help="directory for all node state (default: data/<node-id>)")
+    flags.add_argument("--log-dir", type=Path, help="directory for the node's logs (default: logs)")
+    flags.add_argument("--config", type=Path, help="settings file (default: config/cluster.yaml, if it exists)")
+    flags.add_argument("--jobs-file", type=Path, help="file that defines job kinds (default: config/jobs.yaml)")
+    flags.add_argument("--journal", help="ignored; accepted for compatibility")
+    flags.add_argument("--auth-token-file", type=Path, help="file with the cluster token, with mode 600")
     flags.add_argument("--tls-cert", type=Path, help="this node's certificate, PEM (docs/how-to/tls.md)")
-    flags.add_argument("--tls-key", type=Path, help="its private key, PEM, readable by its owner only")
-    flags.add_argument("--tls-ca", type=Path, help="the CA of this cluster's nodes, PEM; all three or none")
-    flags.add_argument("--resources", type=Path, help="YAML that overrides what this node offers")
-    flags.add_argument("--no-worker", action="store_false", dest="worker", default=None, help="run no jobs here")
-    flags.add_argument("--no-populate", action="store_true", help="do not fill the queue by itself")
+    flags.add_argument("--tls-key", type=Path, help="private key of --tls-cert, PEM, with mode 600")
+    flags.add_argument("--tls-ca", type=Path, help="the cluster's CA certificate, PEM; TLS needs all three files")
+    flags.add_argument("--resources", type=Path, help="YAML file that overrides the detected resources")
+    flags.add_argument(
+        "--no-worker", action="store_false", dest="worker", default=None, help="run no jobs on this node"
+    )
+    flags.add_argument("--no-populate", action="store_true", help="do not submit jobs automatically")
     return flags
 
 
 def log_file(settings: Settings, flags: Sequence[str]) -> Path:
-    """The log of a node that is started in the background with these flags: p2p.log, which the runbooks name. Nodes
-    with a ``--node-id`` of their own have the id in the file's name."""
+    """Returns the log path of a node started in the background: p2p.log, or p2p-<id>.log with ``--node-id``."""
     named = any(flag.partition("=")[0] == "--node-id" for flag in flags)
     return settings.log_dir / (f"p2p-{settings.node_id}.log" if named else "p2p.log")
 
@@ -510,7 +534,7 @@ def load(arguments: Sequence[str], environment: Mapping[str, str] | None = None)
         from_flags.setdefault("node_id", env["P2P_NODE_ID"])
     values = {**(document.value or {}), **from_flags}
     if flags.no_populate and isinstance(section := values.get("populator") or {}, dict):
-        values["populator"] = {**section, "enabled": False}  # if it is no section `build` says so
+        values["populator"] = {**section, "enabled": False}  # `build` reports a malformed section
     try:
         _complete(values, env, flags.auth_token_file)
         return build(values)
@@ -551,11 +575,10 @@ def _add_collector(values: dict[str, Any], env: Mapping[str, str]) -> None:
 
 
 def _add_webhooks(values: dict[str, Any]) -> None:
-    """Adds the URLs of ``alerts.webhook_file``. Anybody with such a URL can write to the channel, so the file must be
-    as private as a token."""
+    """Adds the URLs of ``alerts.webhook_file``. A URL grants write access to a channel, so the file must be private."""
     section = values.get("alerts")
     if not isinstance(section, dict) or not isinstance(section.get("webhook_file"), str | int | float):
-        return  # `build` says what is wrong with it
+        return  # `build` reports the error
     what, file = "alerts.webhook_file", str(section["webhook_file"])
     try:
         urls = read_secrets(what, Path(file))
@@ -575,7 +598,7 @@ def build(values: dict[str, Any]) -> Settings:
 
 
 def plain(values: dict[str, Any]) -> dict[str, Any]:
-    """The settings as plain values for older releases, which know no units and no anchors: 120 for ``2m``. Raises
+    """Converts settings for older releases, which support neither units nor anchors: ``2m`` becomes 120. Raises
     SettingsError."""
     return _fitted(values)[1]
 

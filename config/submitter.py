@@ -1,7 +1,7 @@
-"""Who submits a job: the login name of the person, as `p2pctl` says it in a header and the leader reads it.
+"""The header in which a client reports the login name of a job's submitter.
 
-It is a header, because nodes of an earlier release refuse a job with a field that they do not know, but pass headers
-on. Nobody checks the name: it tells people whom to ask, and decides nothing.
+It is a header because nodes of earlier releases reject unknown job fields, but forward headers. The name is not
+authenticated, and is used for display only.
 """
 
 from __future__ import annotations
@@ -16,8 +16,7 @@ MAX_CHARS = 100
 
 
 def header_of(environ: Mapping[str, str]) -> dict[str, str]:
-    """The header that names who runs this process: P2P_USER, or else the login name. Empty if there is neither, as in a
-    container whose uid has no name."""
+    """Returns the header with P2P_USER or the login name. Empty if there is neither, as for a uid without a name."""
     try:
         name = environ.get(VARIABLE) or getpass.getuser()
     except (KeyError, OSError, ImportError):
@@ -27,7 +26,7 @@ def header_of(environ: Mapping[str, str]) -> dict[str, str]:
 
 
 def name_in(header: str | None) -> str | None:
-    """The name in a header, which may be percent-encoded UTF-8. What cannot be shown is replaced: a job is not refused
-    for the name of who submits it."""
+    """Decodes the name in a header (percent-encoded UTF-8). Unprintable characters are replaced, so that a name never
+    causes a job to be rejected."""
     text = unquote(header or "", errors="replace").strip()[:MAX_CHARS]
     return "".join(char if char.isprintable() else "\ufffd" for char in text) or None

@@ -1,16 +1,15 @@
-"""Fits the values of a file to a pydantic model: the type of a field decides whether a word is text, a number, true or
-false.
+"""Converts the values of a file to the field types of a pydantic model.
 
-`config.documents` keeps every word as it was written. The model validates first. A value that it refuses is parsed
-again for the field's type, and then the model validates again:
+`config.documents` keeps every scalar as it was written. The model validates first. A rejected value is parsed again for
+the field's type, and validation is repeated:
 
-- text: ``rack: 7`` is "7", ``v: 1.5`` is "1.5";
-- true and false: also ``yes``, ``no``, ``on`` and ``off``;
+- strings: ``rack: 7`` is "7", ``v: 1.5`` is "1.5";
+- booleans: also ``yes``, ``no``, ``on`` and ``off``;
 - numbers: ``2m`` if the field's name ends with ``_seconds``, ``16G`` with ``_mb``, ``14d`` with ``_hours``;
-- a mapping or a list whose lines are all commented out is an empty one;
-- keys that begin with ``x-`` are free for anchors where a model names its keys.
+- a mapping or a list whose lines are all commented out is empty;
+- unknown keys that start with ``x-`` are ignored, so that they can hold anchors.
 
-`InvalidField` says which field is wrong and what would be right. The model alone decides which values are valid.
+The model alone decides which values are valid. `InvalidField` names the wrong field and the valid form.
 """
 
 from __future__ import annotations
@@ -53,7 +52,7 @@ _TYPE_NAMES = {
 
 
 class InvalidField(ValueError):
-    """A value that its field does not accept: ``field: sentence``. `where` is the value's path from the top."""
+    """A rejected value, shown as ``field: message``. `where` is the value's path from the top."""
 
     def __init__(self, where: Place, sentence: str, *, field: Place | None = None) -> None:
         self.where, self.sentence, self.field = where, sentence, where if field is None else field
@@ -76,13 +75,12 @@ def read(path: Path, model: type[Model]) -> tuple[Model, Document]:
 
 
 def fit(model: type[Model], value: Any) -> Model:
-    """`value` as an instance of the model; None counts as an empty mapping. Raises Misfit."""
+    """Returns `value` as an instance of the model. None counts as an empty mapping. Raises InvalidField."""
     return fit_and_mend(model, value)[0]
 
 
 def fit_and_mend(model: type[Model], value: Any) -> tuple[Model, Any]:
-    """The model's instance, and the value in the form that the model accepts without this module: 120 for ``2m``.
-    Raises Misfit."""
+    """Like `fit`, but also returns the converted value, such as 120 for ``2m``."""
     value = {} if value is None else value
     mended: set[Place] = set()
     while True:
@@ -104,7 +102,7 @@ def fit_and_mend(model: type[Model], value: Any) -> tuple[Model, Any]:
         mended |= better.keys()
 
 
-# -- reading again -----------------------------------------------------------------------------------------------------
+# -- type conversion ---------------------------------------------------------------------------------------------------
 
 
 def _read_again(problem: Any, where: Place) -> Any:
@@ -122,7 +120,7 @@ def _read_again(problem: Any, where: Place) -> Any:
         return _SWITCHES.get(given.lower(), _KEEP)
     if type_name in ("int", "float") or (type_name == "value" and name.endswith("_seconds")):
         if _SWITCHES.get(given.lower()) is False and str(problem["type"]).endswith("_parsing"):
-            return 0  # as the first release read it where the model is not strict: `min_free_disk_mb: off`
+            return 0  # the first release accepted `min_free_disk_mb: off`
         return next(_numbers(given, name), _KEEP)
     if type_name == "literal" and f"'{given.lower()}'" in str(problem["ctx"]["expected"]):
         return given.lower()
@@ -190,7 +188,7 @@ def _put(value: Any, where: Place, again: Any) -> None:
         value[where[-1]] = again
 
 
-# -- saying what is wrong ----------------------------------------------------------------------------------------------
+# -- error messages ----------------------------------------------------------------------------------------------------
 
 
 def _misfit(model: type[BaseModel], problems: list[Any]) -> InvalidField:
@@ -203,7 +201,7 @@ def _misfit(model: type[BaseModel], problems: list[Any]) -> InvalidField:
         return inner.inside(where)
     sentence = _sentence(problem, str(where[-1]) if where else "")
     name, colon, rest = sentence.partition(": ")
-    if colon and name in fields_at(model, where):  # a check of the whole model names its field in its sentence
+    if colon and name in fields_at(model, where):  # a model validator names the field in its message
         return InvalidField((*where, name), rest)
     return InvalidField(where, sentence)
 
@@ -217,7 +215,7 @@ def _unknown(model: type[BaseModel], where: Place) -> str:
 
 
 def nearest(word: str, known: Iterable[str]) -> str:
-    """The end of an error about an unknown word: the similar known word, or all known words if they are few."""
+    """Returns the suffix for an unknown-word error: the closest known word, or all of them if they are few."""
     words = sorted(known)
     transposed = [other for other in words if sorted(other) == sorted(word)]
     if near := transposed or difflib.get_close_matches(word, words, 1, cutoff=0.5):
@@ -248,8 +246,8 @@ def _sentence(problem: Any, name: str) -> str:
 
 
 def _shown(given: Any, type_name: str) -> str:
-    """The value for an error message. Text is shown only where it cannot be a secret: a single URL in place of a list
-    of webhooks is one."""
+    """Describes a value for an error message. Text is quoted only where it cannot be a secret, such as a webhook
+    URL."""
     if isinstance(given, dict):
         return "a mapping; text with braces is written in quotes" if type_name == "string" else "a mapping"
     if isinstance(given, list | tuple):
@@ -270,14 +268,14 @@ def join(*steps: str | int) -> str:
     return text
 
 
-# -- finding the way through a model -----------------------------------------------------------------------------------
+# -- paths in a model --------------------------------------------------------------------------------------------------
 
 
 def steps_of(model: Any, location: tuple[int | str, ...]) -> Place:
-    """The part of a pydantic error's location that is a path in the input.
+    """Returns the part of a pydantic error's location that is a path in the input.
 
     Pydantic adds steps of its own: the members of a union, the names of validators, the [key] of a mapping. Only the
-    types distinguish them from a key that somebody has named "str".
+    types distinguish them from a user's key named "str".
     """
     return _walk(model, location)[0]
 

@@ -1,7 +1,7 @@
-"""Parses sizes, times and lists as people write them in flags, files and requests: ``16G``, ``2h 30m``, ``1-12:00:00``.
+"""Parses sizes, times and lists in flags, files and requests: ``16G``, ``2h 30m``, ``1-12:00:00``.
 
-Errors say what would be right; the caller adds the name of the flag or field. Clock times are read as in Slurm:
-``90:00`` is minutes and seconds, ``01:30:00`` hours, minutes and seconds, and days stand before a ``-``.
+Errors show the valid form, and the caller adds the name of the flag or field. Clock times are read as in Slurm:
+``90:00`` is minutes and seconds, ``01:30:00`` hours, minutes and seconds, and days come before a ``-``.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _SECONDS = {
 
 
 class InvalidValue(ValueError):
-    """The value cannot be parsed. The message says what would be right."""
+    """The value cannot be parsed. The message shows the valid form."""
 
 
 def mib(text: str) -> int:
@@ -67,8 +67,8 @@ def seconds(text: str) -> float:
 
 
 def moment(given: str | float, now: float | None, *, local: bool = True) -> float:
-    """Unix seconds of ``+2h`` (from `now`), of unix seconds, or of an ISO 8601 time. A time without an offset is in
-    this machine's time zone if the writer uses this machine (`local`), and is refused otherwise."""
+    """Converts ``+2h`` (from `now`), unix seconds or an ISO 8601 time to unix seconds. A time without an offset is read
+    in this machine's time zone if `local` is true, and is rejected otherwise."""
     word = str(int(given) if isinstance(given, float) and given.is_integer() else given).strip()
     form = "2026-01-31T08:00" if local else "2026-01-31T08:00:00+00:00"
     right = f"must be +2h, unix seconds or an ISO 8601 time such as {form}, not {word[:40]!r}"

@@ -1,13 +1,13 @@
-# Held by `promtool test rules`: every alert fires for what is bad and keeps still for what is good, a little to the
-# other side of its threshold, and before its time. `cluster="good"` never fires: each test asks for everything that
-# fires anywhere. Written by hand; one test for each alert (tests/unit/p2p/metrics/test_monitoring_files.py says if one is missing).
+# Tests for `promtool test rules`. Each alert must fire for a bad cluster, and stay silent just inside its threshold and
+# before its `for` time. Each test checks all firing alerts, so `cluster="good"` must never fire.
+# tests/unit/p2p/metrics/test_monitoring_files.py checks that every alert has a test.
 rule_files:
   - p2p.rules.yml
 
 evaluation_interval: 1m
 
 tests:
-  # P2PQueueDeep: over 1,000 for an hour. A follower that is behind is not believed; 1,000 is not over 1,000.
+  # P2PQueueDeep: over 1,000 for an hour. A lagging follower is ignored, and exactly 1,000 does not fire.
   - interval: 1m
     input_series:
       - {series: 'p2p_is_leader{cluster="bad", instance="bad-1"}', values: '1x200'}
@@ -36,10 +36,10 @@ tests:
           - exp_labels: {severity: warning, cluster: bad, state: pending}
             exp_annotations:
               summary: '1001 jobs have been waiting for over an hour'
-              description: 'More is submitted than the workers of bad get done, or they do not claim.'
+              description: 'The workers of bad cannot keep up with submissions, or are not claiming jobs.'
               runbook: 'docs/runbooks/WORK_QUEUE_STALLS.md#stall-or-slow-queue'
 
-  # P2PQueueDeep outlives a change of leaders: while nobody leads, the largest word counts. A queue that dips is not deep.
+  # P2PQueueDeep survives a leader change: without a leader, the largest value counts. A dip resets it.
   - interval: 1m
     input_series:
       - {series: 'p2p_is_leader{cluster="bad", instance="bad-1"}', values: '1x30 0x2 0x200'}
@@ -72,7 +72,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="P2PJobsStuck", cluster="bad"}', value: 1}
 
-  # P2PFailureRate: over half of at least 10 that ended. Half is not over half, and five of five are too few.
+  # P2PFailureRate: over half of at least 10 finished jobs. Neither exactly half nor five of five fires.
   - interval: 1m
     input_series:
       - {series: 'p2p_is_leader{cluster="bad", instance="bad-1"}', values: '1x200'}
@@ -95,11 +95,11 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, cluster: bad}
             exp_annotations:
-              summary: '66.67% of the jobs that ended in the last hour failed'
-              description: 'Look at the newest errors: one cause for all of them is usual.'
+              summary: '66.67% of the jobs that finished in the last hour failed'
+              description: 'Check the newest errors, which usually have a single cause.'
               runbook: 'docs/runbooks/WORK_QUEUE_STALLS.md#pattern-3-every-job-fails'
 
-  # P2PNothingCompletes: pending for 30 minutes without one completion. Work that has just come to an idle queue is given its 30 minutes, and an idle queue is no trouble.
+  # P2PNothingCompletes: pending for 30 minutes without one completion. Neither an idle queue nor newly submitted work fires.
   - interval: 1m
     input_series:
       - {series: 'p2p_is_leader{cluster="bad", instance="bad-1"}', values: '1x200'}
@@ -142,7 +142,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="P2PLeasesLost", cluster="bad"}', value: 1}
 
-  # P2PNoLeader: nobody for a minute. A new leader within the minute is no alert.
+  # P2PNoLeader: no leader for a minute. A new leader within the minute does not fire.
   - interval: 1m
     input_series:
       - {series: 'p2p_is_leader{cluster="bad", instance="bad-1"}', values: '1x5 0x20'}
@@ -161,8 +161,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="P2PNoLeader", cluster="bad"}', value: 1}
 
-  # P2PNoLeader: a leader that Prometheus alone cannot reach is one, if a voter that it can reach knows who leads. What a
-  # worker has heard of is no proof.
+  # P2PNoLeader: an unreachable leader counts if a reachable voter knows it, but not if only a worker does.
   - interval: 1m
     input_series:
       - {series: 'p2p_is_leader{cluster="good", instance="good-1"}', values: '1x5 _x20'}
@@ -217,7 +216,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="P2PQuorumLost", cluster="bad"}', value: 1}
 
-  # P2PVoterDown: one that is not alive for 5 minutes, as the leader sees it; what a node that is cut off sees does not count.
+  # P2PVoterDown: one that is not alive for 5 minutes, as the leader sees it. A partitioned node's view is ignored.
   - interval: 1m
     input_series:
       - {series: 'p2p_is_leader{cluster="bad", instance="bad-1"}', values: '1x200'}
@@ -254,7 +253,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="P2PFollowerBehind", cluster="bad"}', value: 1}
 
-  # P2PFsyncSlow: one in a hundred over a quarter of a second. One in two hundred is not.
+  # P2PFsyncSlow: p99 above 0.25 s. One slow write in two hundred does not fire.
   - interval: 1m
     input_series:
       - {series: 'p2p_is_leader{cluster="bad", instance="bad-1"}', values: '1x200'}
@@ -274,7 +273,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="P2PFsyncSlow", cluster="bad"}', value: 1}
 
-  # P2PCommitSlow: one in a hundred over a second.
+  # P2PCommitSlow: p99 above 1 s.
   - interval: 1m
     input_series:
       - {series: 'p2p_is_leader{cluster="bad", instance="bad-1"}', values: '1x200'}
@@ -294,7 +293,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="P2PCommitSlow", cluster="bad"}', value: 1}
 
-  # P2PJournalOverloaded: anything was refused, or 10,000 wait.
+  # P2PJournalOverloaded: any proposal was rejected, or over 10,000 are waiting.
   - interval: 1m
     input_series:
       - {series: 'p2p_is_leader{cluster="bad", instance="bad-1"}', values: '1x200'}
@@ -316,7 +315,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="P2PJournalOverloaded", cluster="bad"}', value: 1}
 
-  # P2PNodeDown: Prometheus has had no answer for two minutes. Other jobs' targets are not ours.
+  # P2PNodeDown: scrapes failed for two minutes. Targets of other scrape jobs are ignored.
   - interval: 1m
     input_series:
       - {series: 'p2p_is_leader{cluster="bad", instance="bad-1"}', values: '1x200'}
@@ -338,11 +337,11 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, cluster: bad, instance: bad-1, job: p2p}
             exp_annotations:
-              summary: 'bad-1 does not answer'
-              description: 'Its jobs may go on under the runner; start it, and it takes them up again.'
+              summary: 'bad-1 does not respond'
+              description: 'Its jobs may still be running under the runner. Start the node, and it adopts them.'
               runbook: 'docs/runbooks/DAEMON_FAILURE_RECOVERY.md#the-node-is-down'
 
-  # P2PMemberDead: by the leader's word. Who has left is not dead.
+  # P2PMemberDead: as the leader sees it. A node that has left is not dead.
   - interval: 1m
     input_series:
       - {series: 'p2p_is_leader{cluster="bad", instance="bad-1"}', values: '1x200'}
@@ -361,7 +360,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="P2PMemberDead", cluster="bad"}', value: 1}
 
-  # P2PGossipUnwell: half way to deaf.
+  # P2PGossipUnwell: a health score of 4 out of 8.
   - interval: 1m
     input_series:
       - {series: 'p2p_is_leader{cluster="bad", instance="bad-1"}', values: '1x200'}
@@ -377,7 +376,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="P2PGossipUnwell", cluster="bad"}', value: 1}
 
-  # P2PEventLoopLag: half a second, again and again. Once is not.
+  # P2PEventLoopLag: repeatedly above half a second. A single stall does not fire.
   - interval: 1m
     input_series:
       - {series: 'p2p_is_leader{cluster="bad", instance="bad-1"}', values: '1x200'}
@@ -409,7 +408,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="P2PClockSkew", cluster="bad"}', value: 1}
 
-  # P2PDiskFilling: under a twentieth.
+  # P2PDiskFilling: less than 5 % free.
   - interval: 1m
     input_series:
       - {series: 'p2p_is_leader{cluster="bad", instance="bad-1"}', values: '1x200'}
@@ -427,7 +426,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="P2PDiskFilling", cluster="bad"}', value: 1}
 
-  # P2PDiskFull: submits are refused, or the journal cannot be written.
+  # P2PDiskFull: submissions are rejected, or the journal cannot be written.
   - interval: 1m
     input_series:
       - {series: 'p2p_is_leader{cluster="bad", instance="bad-1"}', values: '1x200'}
@@ -452,7 +451,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="P2PDiskFull", cluster="bad"}', value: 1}
 
-  # P2PFilesFewCopies: for ten minutes. A copy that is made meanwhile is none.
+  # P2PFilesFewCopies: for ten minutes. It does not fire if a copy is made in time.
   - interval: 1m
     input_series:
       - {series: 'p2p_is_leader{cluster="bad", instance="bad-1"}', values: '1x200'}
@@ -468,7 +467,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="P2PFilesFewCopies", cluster="bad"}', value: 1}
 
-  # P2PFilesOverShare: for a quarter of an hour. What the next clean-up deletes is none.
+  # P2PFilesOverShare: for a quarter of an hour. It does not fire if a clean-up frees the space in time.
   - interval: 1m
     input_series:
       - {series: 'p2p_is_leader{cluster="bad", instance="bad-1"}', values: '1x200'}
@@ -486,7 +485,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="P2PFilesOverShare", cluster="bad"}', value: 1}
 
-  # P2PDaemonFailed: given up. One that was stopped by hand, or waits to be restarted, is not.
+  # P2PDaemonFailed: in the state failed. A daemon that was stopped manually or awaits a restart does not fire.
   - interval: 1m
     input_series:
       - {series: 'p2p_is_leader{cluster="bad", instance="bad-1"}', values: '1x200'}
@@ -535,7 +534,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="P2PRunnerDown", cluster="bad"}', value: 1}
 
-  # P2PResultsWait: never empty for a quarter of an hour. One that empties now and then is in use.
+  # P2PResultsWait: never empty for a quarter of an hour. An outbox that empties now and then does not fire.
   - interval: 1m
     input_series:
       - {series: 'p2p_is_leader{cluster="bad", instance="bad-1"}', values: '1x200'}
@@ -600,7 +599,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="P2PAlertStands", cluster="bad"}', value: 1}
 
-  # P2PAlertsReachNobody: something has waited all the while. A receiver that was away for a moment has been told.
+  # P2PAlertsReachNobody: notifications waited throughout. A brief receiver outage does not fire.
   - interval: 1m
     input_series:
       - {series: 'p2p_is_leader{cluster="bad", instance="bad-1"}', values: '1x200'}
@@ -616,7 +615,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="P2PAlertsReachNobody", cluster="bad"}', value: 1}
 
-  # P2PVersionsDiffer: for an hour. An upgrade in progress is none.
+  # P2PVersionsDiffer: for an hour. An upgrade in progress does not fire.
   - interval: 1m
     input_series:
       - {series: 'p2p_is_leader{cluster="bad", instance="bad-1"}', values: '1x200'}
@@ -635,7 +634,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="P2PVersionsDiffer", cluster="bad"}', value: 1}
 
-  # P2PMetricsIncomplete: a part is left out again and again.
+  # P2PMetricsIncomplete: a part of the metrics fails repeatedly.
   - interval: 1m
     input_series:
       - {series: 'p2p_is_leader{cluster="bad", instance="bad-1"}', values: '1x200'}

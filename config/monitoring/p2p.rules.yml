@@ -1,8 +1,8 @@
-# Alerts on a cluster, for Prometheus. `promtool check rules` and `promtool test rules` (p2p.rules.test.yml) hold them.
+# Prometheus alerts for a cluster, checked by `promtool check rules` and `promtool test rules p2p.rules.test.yml`.
 #
-# The voters all tell the same of the queue, so the leader's word is taken, or the largest while none is known to lead;
-# never the sum. `cluster` is the label that targets are given (targets/*.yml); with one cluster it may be missing.
-# The thresholds of the first group are those a node itself alerts on (health: in cluster.yaml); change them together.
+# Every voter reports the same queue, so the rules never sum over voters. They use the leader's value, or the largest if
+# there is no leader. The `cluster` label comes from targets/*.yml, and is optional for a single cluster.
+# The queue thresholds match the node's own alerts (health: in cluster.yaml), so change them together.
 groups:
   - name: p2p-sums
     rules:
@@ -26,7 +26,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} jobs have been waiting for over an hour"
-          description: "More is submitted than the workers of {{ $labels.cluster }} get done, or they do not claim."
+          description: "The workers of {{ $labels.cluster }} cannot keep up with submissions, or are not claiming jobs."
           runbook: docs/runbooks/WORK_QUEUE_STALLS.md#stall-or-slow-queue
 
       - alert: P2PJobsStuck
@@ -34,8 +34,8 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} jobs in progress show no sign of life"
-          description: "Their leases lapsed, their time is over, or they neither write nor compute."
+          summary: "{{ $value }} jobs in progress are stuck"
+          description: "Their leases expired, they exceeded their time limits, or they show no activity."
           runbook: docs/runbooks/WORK_QUEUE_STALLS.md#pattern-2-jobs-stuck-in-progress
 
       - alert: P2PFailureRate
@@ -46,8 +46,8 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the jobs that ended in the last hour failed"
-          description: "Look at the newest errors: one cause for all of them is usual."
+          summary: "{{ $value | humanizePercentage }} of the jobs that finished in the last hour failed"
+          description: "Check the newest errors, which usually have a single cause."
           runbook: docs/runbooks/WORK_QUEUE_STALLS.md#pattern-3-every-job-fails
 
       - alert: P2PNothingCompletes
@@ -59,29 +59,29 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Work has been pending for 30 minutes and nothing completed"
-          description: "{{ $value }} jobs at the least have been pending all the while."
+          description: "At least {{ $value }} jobs were pending throughout."
           runbook: docs/runbooks/WORK_QUEUE_STALLS.md#pattern-1-no-worker-claims
 
       - alert: P2PLeasesLost
         expr: sum by (cluster) (increase(p2p_leases_lost_total[15m])) > 5
         labels: {severity: warning}
         annotations:
-          summary: "Workers fell silent in the middle of {{ $value | humanize }} attempts within 15 minutes"
-          description: "Nodes die, freeze or are cut off; their jobs run again elsewhere."
+          summary: "The leases of {{ $value | humanize }} attempts expired within 15 minutes"
+          description: "Nodes are crashing, freezing or losing their connection. Their jobs are retried elsewhere."
           runbook: docs/runbooks/WORK_QUEUE_STALLS.md#recovery-2-reset-workers
 
   - name: p2p-leading
     rules:
       - alert: P2PNoLeader
-        # A leader that only Prometheus cannot reach leads all the same: a voter that it can reach knows of it.
+        # Do not fire if Prometheus cannot reach the leader, but a voter that it can reach knows one.
         expr: |
           max by (cluster) (p2p_is_leader) == 0
           unless on (cluster) max by (cluster) (p2p_has_leader and on (cluster, instance) (p2p_is_voter == 1)) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "Nobody leads"
-          description: "Nothing can be submitted, claimed or reported; running jobs go on and keep their results."
+          summary: "The cluster has no leader"
+          description: "No job can be submitted, claimed or finished. Running jobs continue and keep their results."
           runbook: docs/runbooks/P2P_LEADER_FAILOVER.md#no-leader
 
       - alert: P2PLeaderFlaps
@@ -89,7 +89,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The leader changed {{ $value | humanize }} times within an hour"
-          description: "A starved box, a slow disk or an unsteady network ends terms; each change stops writes for a second."
+          description: "Likely causes are CPU starvation, a slow disk or an unstable network. Each change pauses writes for a second."
           runbook: docs/runbooks/P2P_LEADER_FAILOVER.md#frequent-leader-changes
 
       - alert: P2PQuorumLost
@@ -98,7 +98,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} voters are alive, fewer than a majority"
-          description: "Start voters until a majority runs. If their disks are gone for good, no waiting helps."
+          description: "Start voters until a majority runs. If their disks are permanently lost, recover the cluster."
           runbook: docs/runbooks/P2P_LEADER_FAILOVER.md#no-leader
 
       - alert: P2PVoterDown
@@ -116,7 +116,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A voter is {{ $value }} entries behind {{ $labels.instance }}"
-          description: "It does not keep up, so it could not take over at once."
+          description: "It is not keeping up, so it could not take over as leader immediately."
           runbook: docs/runbooks/P2P_LEADER_FAILOVER.md#reading-links-and-voters
 
       - alert: P2PFsyncSlow
@@ -124,8 +124,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "One durable write in a hundred takes {{ $labels.instance }} over {{ $value | humanizeDuration }}"
-          description: "The disk under its data directory is too slow for a journal: at one second its term ends."
+          summary: "The p99 fsync latency of {{ $labels.instance }} is {{ $value | humanizeDuration }}"
+          description: "Its data disk is too slow for the journal. At one second, a leader loses its leadership."
           runbook: docs/runbooks/P2P_LEADER_FAILOVER.md#frequent-leader-changes
 
       - alert: P2PCommitSlow
@@ -133,8 +133,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "One write in a hundred waits over {{ $value | humanizeDuration }} for its answer from {{ $labels.instance }}"
-          description: "The disks of a majority, the network between them, or a leader that is short of CPU."
+          summary: "The p99 commit latency of {{ $labels.instance }} is {{ $value | humanizeDuration }}"
+          description: "Check the voters' disks, the network between them, and the leader's CPU."
           runbook: docs/runbooks/P2P_LEADER_FAILOVER.md#frequent-leader-changes
 
       - alert: P2PJournalOverloaded
@@ -142,8 +142,8 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "The journal of {{ $labels.instance }} is asked for more than it can write"
-          description: "Writes are refused with 429 or wait; submit in batches, or give it a faster disk."
+          summary: "The journal of {{ $labels.instance }} is overloaded"
+          description: "Writes are delayed or rejected with 429. Submit in batches, or use a faster disk."
           runbook: docs/runbooks/P2P_LEADER_FAILOVER.md#frequent-leader-changes
 
   - name: p2p-nodes
@@ -153,8 +153,8 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          description: "Its jobs may go on under the runner; start it, and it takes them up again."
+          summary: "{{ $labels.instance }} does not respond"
+          description: "Its jobs may still be running under the runner. Start the node, and it adopts them."
           runbook: docs/runbooks/DAEMON_FAILURE_RECOVERY.md#the-node-is-down
 
       - alert: P2PMemberDead
@@ -163,7 +163,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} members are dead, as the leader sees it"
-          description: "Nodes that Prometheus cannot reach are counted here too. One that is gone for good is removed."
+          description: "Nodes that Prometheus cannot reach are counted here too. Remove a node that is permanently gone."
           runbook: docs/runbooks/P2P_ORCHESTRATOR_OPERATIONS.md#remove-a-node-permanently
 
       - alert: P2PGossipUnwell
@@ -171,8 +171,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} hears others too late (health {{ $value }} of 8)"
-          description: "It is short of CPU, or its network loses packets; it no longer trusts its own word on others."
+          summary: "{{ $labels.instance }} receives gossip too late (health {{ $value }} of 8)"
+          description: "It is short of CPU, or its network loses packets. It is now slower to declare other nodes dead."
           runbook: docs/runbooks/P2P_LEADER_FAILOVER.md#partitions
 
       - alert: P2PEventLoopLag
@@ -180,8 +180,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} stands still for {{ $value | humanizeDuration }} at a time"
-          description: "Its process is starved of CPU or memory; at 0.6 s others take it for dead."
+          summary: "The event loop of {{ $labels.instance }} stalls for up to {{ $value | humanizeDuration }}"
+          description: "Its process is starved of CPU or memory. At 0.6 s, other nodes consider it dead."
           runbook: docs/runbooks/DAEMON_FAILURE_RECOVERY.md#the-node-hangs
 
       - alert: P2PClockSkew
@@ -190,7 +190,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Clocks are {{ $value | humanizeDuration }} apart, as {{ $labels.instance }} sees it"
-          description: "A node that is more than 30 s off is refused at its next join."
+          description: "A node that is more than 30 s off is rejected at its next join."
           runbook: docs/runbooks/P2P_ORCHESTRATOR_OPERATIONS.md#clocks
 
       - alert: P2PDiskFilling
@@ -207,8 +207,8 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has no room left"
-          description: "A leader refuses submits with 507; a voter whose journal cannot be written does not count."
+          summary: "{{ $labels.instance }} is out of disk space"
+          description: "A leader rejects submissions with 507. A voter that cannot write its journal does not count toward the majority."
           runbook: docs/runbooks/P2P_ORCHESTRATOR_OPERATIONS.md#a-full-disk
 
       - alert: P2PFilesFewCopies
@@ -216,8 +216,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} versions of files are on fewer nodes than asked"
-          description: "Should the nodes that have them die, these files are lost. The alert files_few_copies names them."
+          summary: "{{ $value }} file versions have too few replicas"
+          description: "These files are lost if their remaining nodes fail. The alert files_few_copies names them."
           runbook: docs/runbooks/P2P_ORCHESTRATOR_OPERATIONS.md#files-on-too-few-nodes
 
       - alert: P2PFilesOverShare
@@ -225,7 +225,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "Files take {{ $value | humanize1024 }}B on {{ $labels.instance }}, more than they may"
+          summary: "Files take {{ $value | humanize1024 }}B on {{ $labels.instance }}, more than the limit"
           description: "All of them are needed by names or jobs, so none can be deleted."
           runbook: docs/runbooks/P2P_ORCHESTRATOR_OPERATIONS.md#a-full-disk
 
@@ -233,8 +233,8 @@ groups:
         expr: p2p_daemon_state{state="failed"} == 1
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.daemon }} on {{ $labels.instance }} died five times in a row and was given up"
-          description: "GET /daemons has its last error; once that is mended, POST /daemons/{{ $labels.daemon }}/restart."
+          summary: "{{ $labels.daemon }} on {{ $labels.instance }} failed five times in a row and stays stopped"
+          description: "GET /daemons has its last error. After fixing it, POST /daemons/{{ $labels.daemon }}/restart."
           runbook: docs/runbooks/DAEMON_FAILURE_RECOVERY.md#a-daemon-has-failed
 
       - alert: P2PDaemonRestarts
@@ -250,8 +250,8 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "The runner of {{ $labels.instance }} does not answer"
-          description: "This node starts no job until it does; what ran there ends as runner_lost if it has died."
+          summary: "The runner of {{ $labels.instance }} does not respond"
+          description: "The node starts no jobs until it does. If the runner has died, its attempts fail as runner_lost."
           runbook: docs/runbooks/DAEMON_FAILURE_RECOVERY.md#the-runner-was-killed
 
       - alert: P2PResultsWait
@@ -259,8 +259,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value }} results that no leader takes"
-          description: "They are safe on its disk; it cannot reach a leader, or is refused by it."
+          summary: "{{ $labels.instance }} has {{ $value }} results that no leader has accepted"
+          description: "They are safe on its disk. The node cannot reach the leader, or the leader rejects it."
           runbook: docs/runbooks/WORK_QUEUE_STALLS.md#the-workers-pull-loop
 
       - alert: P2PGpuUnhealthy
@@ -269,7 +269,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "GPU {{ $labels.gpu }} of {{ $labels.instance }} ({{ $labels.model }}) is not offered to jobs"
-          description: "GET /nodes says why of {{ $labels.uuid }}."
+          description: "GET /nodes has the reason for {{ $labels.uuid }}."
           runbook: docs/runbooks/CLUSTER_GPU_STUCK.md#an-unhealthy-gpu
 
       - alert: P2PNvmlSilent
@@ -277,7 +277,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "NVML does not answer on {{ $labels.instance }}"
+          summary: "NVML does not respond on {{ $labels.instance }}"
           description: "None of its GPUs is offered until it does."
           runbook: docs/runbooks/CLUSTER_GPU_STUCK.md#nvml-does-not-respond
 
@@ -286,7 +286,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} itself raises {{ $value }} critical alerts"
+          summary: "{{ $labels.instance }} has {{ $value }} active critical alerts"
           description: "logs/coordination.log has them as ALERT_RAISED."
           runbook: docs/runbooks/WORK_QUEUE_STALLS.md#health
 
@@ -295,8 +295,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} cannot tell its alerts: {{ $value }} wait"
-          description: "Its webhook or its command has failed for 15 minutes; what still stands is told once it answers."
+          summary: "{{ $labels.instance }} cannot deliver {{ $value }} alert notifications"
+          description: "Its webhook or its command has failed for 15 minutes. Active alerts are sent once it recovers."
           runbook: docs/runbooks/P2P_ORCHESTRATOR_OPERATIONS.md#undelivered-alerts
 
       - alert: P2PVersionsDiffer
@@ -313,6 +313,6 @@ groups:
         for: 5m
         labels: {severity: info}
         annotations:
-          summary: "The metrics of {{ $labels.instance }} come without {{ $labels.part }}"
-          description: "What is left out cannot be alerted on. Its log says why."
+          summary: "The metrics of {{ $labels.instance }} lack {{ $labels.part }}"
+          description: "Alerts on the missing metrics cannot fire. The node's log has the cause."
           runbook: docs/runbooks/P2P_ORCHESTRATOR_OPERATIONS.md#reading-the-log

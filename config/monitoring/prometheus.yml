@@ -1,5 +1,5 @@
-# An example for Prometheus: every node of a cluster, the rules, and where alerts go. Checked by `promtool check config`.
-# Copy this folder to /etc/prometheus/p2p and name the nodes in targets/*.yml; see docs/monitoring.md.
+# An example Prometheus configuration for a cluster. `promtool check config` validates it.
+# Copy this folder to /etc/prometheus/p2p and list the nodes in targets/*.yml; see docs/monitoring.md.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
@@ -8,10 +8,10 @@ rule_files:
   - p2p.rules.yml
 
 scrape_configs:
-  - job_name: p2p            # the rules ask for up{job="p2p"}
+  - job_name: p2p            # the rules query up{job="p2p"}
     metrics_path: /metrics
-    # Behind a cluster token every page but /health wants it. A file: it is not in this one, nor in a process list.
-    # A node without a token listens on loopback only: then take these three lines out.
+    # With a cluster token, /metrics needs it. A separate file keeps it out of this one and out of process lists.
+    # A node without a token listens on loopback only; in that case remove these three lines.
     authorization:
       type: Bearer
       credentials_file: cluster.token

@@ -79,7 +79,7 @@ def _shown(text: str) -> str:
     """Replaces no-break spaces, which are common in pasted text, with spaces. Joiners within an emoji are allowed."""
     text = _NO_BREAK.sub(" ", text)
     if not text.replace("\u200d", "").isprintable():
-        raise ValueError("must be printable: no line breaks, control characters or marks that turn text round")
+        raise ValueError("must be printable: no line breaks, control characters or text direction marks")
     return text
 
 
@@ -217,7 +217,7 @@ def _path_inside(path: str) -> str:
     """Normalizes a relative path in a job's folder."""
     steps = [step for step in path.split("/") if step not in ("", ".")]
     if path.startswith("/") or ".." in steps or not steps:
-        raise ValueError(f"{path[:80]!r} is no path inside the job's folder")
+        raise ValueError(f"{path[:80]!r} is not a path inside the job's folder")
     return "/".join(steps)
 
 
@@ -286,12 +286,12 @@ LabelValue = Annotated[str, Field(max_length=200, json_schema_extra=_AS_WRITTEN)
 class Requires(StrictModel):
     """The resources that a job needs on one node. Placement treats equal requirements as one *shape*."""
 
-    gpus: Whole = Field(0, ge=0, le=64, description="whole GPUs; 0 = none")
-    gpu_memory_mb: Mib = Field(0, ge=0, le=10_000_000, description="free VRAM on each GPU, MiB, or such as `16G`")
+    gpus: Whole = Field(0, ge=0, le=64, description="number of GPUs")
+    gpu_memory_mb: Mib = Field(0, ge=0, le=10_000_000, description="free memory on each GPU, in MiB or such as `16G`")
     gpu_model: Annotated[str, Field(min_length=1, max_length=200), AfterValidator(_regex)] | None = Field(
         None, description="pattern to search for in the GPU's model name; A|B matches either"
     )
-    gpu_share: Number = Field(1.0, gt=0, le=1, description="fraction of one GPU; below 1 only with gpus: 1")
+    gpu_share: Number = Field(1.0, gt=0, le=1, description="fraction of one GPU; a value below 1 needs `gpus: 1`")
     min_compute_capability: (
         Annotated[
             str,
@@ -299,16 +299,16 @@ class Requires(StrictModel):
             BeforeValidator(_capability),
         ]
         | None
-    ) = Field(None, description='CUDA compute capability, "8.0"')
+    ) = Field(None, description='minimum CUDA compute capability, such as "8.0"')
     cpus: Number = Field(1.0, ge=0, le=10_000, description="CPU cores; fractions allowed")
-    memory_mb: Mib = Field(0, ge=0, le=100_000_000, description="RAM, MiB, or such as `16G`")
-    disk_mb: Mib = Field(0, ge=0, le=1_000_000_000, description="free disk under the data dir, MiB, or such as `16G`")
+    memory_mb: Mib = Field(0, ge=0, le=100_000_000, description="RAM, in MiB or such as `16G`")
+    disk_mb: Mib = Field(0, ge=0, le=1_000_000_000, description="free space on the data disk, in MiB or such as `16G`")
     labels: dict[ShortWord, LabelValue] = Field(
-        default_factory=dict, max_length=32, description="labels the node must carry"
+        default_factory=dict, max_length=32, description="labels that the node must have"
     )
-    node: ShortWord | None = Field(None, description="the id of the only node that may run it")
+    node: ShortWord | None = Field(None, description="id of the only node that may run the job")
     not_labels: dict[ShortWord, LabelValue] = Field(
-        default_factory=dict, max_length=32, description="labels the node must not carry with these values"
+        default_factory=dict, max_length=32, description="label values that the node must not have"
     )
     anti_affinity: ShortWord | None = Field(None, description="a node runs at most one job with this value at a time")
 
@@ -318,7 +318,7 @@ class Requires(StrictModel):
             raise ValueError("gpu_share: below 1 it needs gpus: 1")
         for name, value in self.not_labels.items():
             if self.labels.get(name) == value:
-                raise ValueError(f"not_labels: {name}={value} is asked for in labels as well: no node could have it")
+                raise ValueError(f"not_labels: {name}={value} is also required by labels, so no node can match")
         return self
 
     def demands(self) -> dict[str, Any]:
@@ -340,7 +340,7 @@ _VALID_TIME = "a time with a unit is valid, and not too long"
 
 
 class JobSpec(StrictModel):
-    """A job as its author writes it. ``None`` means the default of the job's kind."""
+    """A job as submitted. A field that is ``null`` takes the default of the job's kind."""
 
     kind: KindName = job_field(
         "a kind from jobs.yaml, or one of its aliases; `command` runs any command line",
@@ -359,7 +359,7 @@ class JobSpec(StrictModel):
         checked="the command of the kind uses them; whole numbers have at most 64 bits",
     )
     requires: Requires | None = job_field(
-        "what the job needs of a node",
+        "resources that the job needs on each node",
         route=Route.QUEUE,
         kind_default=Requires(),
         checked="gpu_share is for one GPU only; gpu_model is a valid pattern; not_labels does not forbid what labels "
@@ -368,7 +368,7 @@ class JobSpec(StrictModel):
     priority: Annotated[Whole, Field(ge=0, le=100)] | None = job_field(
         "jobs with a higher priority start first", route=Route.QUEUE, kind_default=50
     )
-    group: ShortWord = job_field("the cluster is shared fairly between groups", "default", route=Route.QUEUE)
+    group: ShortWord = job_field("fair-share group of the job", "default", route=Route.QUEUE)
     timeout_seconds: Annotated[Seconds, Field(gt=0, le=30 * 86_400)] | None = job_field(
         "time limit of one attempt, in seconds or as `2h30m` or `1-12:00:00`", route=Route.QUEUE, checked=_VALID_TIME
     )
@@ -436,7 +436,7 @@ class JobSpec(StrictModel):
         checked=_VALID_TIME,
     )
     fence: Literal["attempt", "strict"] = job_field(
-        "what a disconnected node does; strict: it kills the job before its lease expires; attempt: the job continues",
+        "behaviour of a disconnected node; strict: kill the job before its lease expires; attempt: keep it running",
         "attempt",
         route=Route.WORKER_ALWAYS,
     )
@@ -483,7 +483,7 @@ class JobSpec(StrictModel):
         max_length=100,
         json_schema_extra={"x-or": [{"type": "array", "items": {"type": "string"}}, {"type": "string"}]},
         feature=_FILES,
-        checked="there are files of these names",
+        checked="the named files exist",
     )
     outputs: Annotated[list[OutputPath], BeforeValidator(_one_or_many)] = job_field(
         "files and directories to keep, relative to where the job runs; they are replicated while it runs and restored "

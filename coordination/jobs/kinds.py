@@ -1,4 +1,4 @@
-"""The kinds of jobs a cluster knows, from ``config/jobs.yaml``: templates, defaults, and how full to keep the queue.
+"""Job kinds from ``config/jobs.yaml``: command templates, defaults and populator targets.
 
 A `JobSpec` takes its missing values from its kind. `coordination.leader.population` decides which jobs to add.
 """
@@ -32,20 +32,20 @@ from coordination.jobs.job import (
 from coordination.jobs.schedules import Schedule
 from coordination.jobs.training_loops import LoopName, TrainingLoop
 
-MAX_TIMEOUT_SECONDS = 3650 * 86_400  # ten years: long enough for "never", and milliseconds of it fit a database
+MAX_TIMEOUT_SECONDS = 3650 * 86_400  # ten years: effectively unlimited, yet fits a database in ms
 _PLACEHOLDER = re.compile(r"\{([A-Za-z_][A-Za-z0-9_]*)\}")
 
 
 class Populate(StrictModel):
-    """How the populator keeps one kind stocked."""
+    """Automatic submission of the jobs of one kind."""
 
-    pending: Whole = Field(..., ge=0, le=100_000, description="unfinished jobs of this kind to keep in the queue")
-    total: Whole | None = Field(None, ge=0, description="stop after this many were ever submitted; absent = for ever")
-    every_seconds: Number = Field(0.0, ge=0, description="at least this long between two fillings of this kind")
+    pending: Whole = Field(..., ge=0, le=100_000, description="number of unfinished jobs to keep in the queue")
+    total: Whole | None = Field(None, ge=0, description="total number of jobs to submit; null: no limit")
+    every_seconds: Number = Field(0.0, ge=0, description="minimum interval between two refills of this kind")
     vary: dict[ShortWord, Annotated[list[Scalar], Field(min_length=1)]] = Field(
-        default_factory=dict, description="params cycled through, job by job"
+        default_factory=dict, description="lists of param values, which successive jobs cycle through"
     )
-    seed_param: ShortWord | None = Field(None, description="param that gets a new whole number in each job")
+    seed_param: ShortWord | None = Field(None, description="param that gets a new integer in each job")
 
 
 _defaults: dict[str, Any] = {
@@ -56,34 +56,34 @@ _JobDefaults: Any = create_model("JobDefaults", __base__=StrictModel, **_default
 
 
 class Kind(_JobDefaults):  # type: ignore[misc]  # the base class is created at run time
-    """One kind: the template of its command and the defaults of its jobs."""
+    """A job kind: a command template and defaults for its jobs."""
 
-    description: str = Field("", description="what it is for, for people")
-    aliases: list[ShortWord] = Field(default_factory=list, description="other names it can be asked for by")
-    command: list[Argument] | None = Field(None, description="the arguments; `{name}` is filled from the params")
-    params: dict[ShortWord, Scalar] = Field(default_factory=dict, description="what a job does not give itself")
+    description: str = Field("", description="description of the kind, for display only")
+    aliases: list[ShortWord] = Field(default_factory=list, description="alternative names of the kind")
+    command: list[Argument] | None = Field(None, description="program and arguments; `{name}` is replaced by a param")
+    params: dict[ShortWord, Scalar] = Field(default_factory=dict, description="default values of the params")
     timeout_seconds: Annotated[Number, Field(gt=0, le=MAX_TIMEOUT_SECONDS)] | None = Field(
-        None, description="running time of one attempt; null: no limit"
+        None, description="time limit of one attempt; null: no limit"
     )
     env: dict[str, Argument] = Field(default_factory=dict, description="environment variables")
     prefer: Literal["gpus", "memory"] | None = Field(
-        None, description="nodes its jobs go to first: gpus = those with GPUs, memory = those with the most memory"
+        None, description="preferred nodes; gpus: those with GPUs; memory: those with the most memory"
     )
     floor: Annotated[Number, Field(ge=0, le=1)] | None = Field(
-        None, description="part of all use below which this kind goes before the others of its group"
+        None, description="fraction of total usage below which this kind has precedence within its group"
     )
-    populate: Populate | None = Field(None, description="how the queue is kept stocked with it; null: it is not")
+    populate: Populate | None = Field(None, description="automatic submission of this kind; null: off")
 
 
 class Catalogue(StrictModel):
-    """``config/jobs.yaml`` as a whole."""
+    """The contents of ``config/jobs.yaml``."""
 
-    kinds: dict[ShortWord, Kind] = Field(description="by name")
+    kinds: dict[ShortWord, Kind] = Field(description="job kinds, by name")
     schedules: dict[ShortWord, Schedule] = Field(
-        default_factory=dict, max_length=MAX_SCHEDULES, description="what recurs, by name"
+        default_factory=dict, max_length=MAX_SCHEDULES, description="recurring jobs, by name"
     )
     loops: dict[LoopName, TrainingLoop] = Field(
-        default_factory=dict, max_length=100, description="training loops that the populator keeps going, by name"
+        default_factory=dict, max_length=100, description="training loops that the populator runs, by name"
     )
 
 
@@ -108,7 +108,7 @@ class Kinds:
                 if alias in self._names:
                     raise InvalidInput(f"kinds.{name}.aliases", f"{alias!r} is already the name of a kind")
                 self._names[alias] = name
-        # Raises for a bad override: at the start, not at the first job.
+        # Validate the overrides at start, and not when the first job is submitted.
         self._timeouts = {name: self._timeout_seconds(name) for name in self.by_name}
 
     @classmethod
@@ -127,16 +127,16 @@ class Kinds:
         except InvalidInput as error:
             where = error.field.split(".")
             if not document.has(where[0]):
-                raise  # it is about the environment
+                raise  # the error is in an environment variable
             raise InvalidInput(f"{path}:{document.line_of(*where)}: {error.field}", error.detail) from None
 
     @property
     def names(self) -> list[str]:
-        """Every name a kind can be asked for by."""
+        """All names and aliases."""
         return sorted(self._names)
 
     def canonical(self, name: str) -> str:
-        """The kind's own name. Raises InvalidInput with the nearest known one."""
+        """Resolves an alias. Raises InvalidInput with the closest known name."""
         found = self._names.get(name)
         if found is None:
             near = difflib.get_close_matches(name, self._names, 1)
@@ -186,7 +186,7 @@ class Kinds:
                 raise InvalidInput(f"params.{key}", f"kind {name!r} has no such param{hint}")
         values = {**kind.params, **spec.params}
         if spec.array is not None:
-            values["array_index"] = PLACEHOLDER  # it stays one until a member is made
+            values["array_index"] = PLACEHOLDER  # filled in when the array member is created
         for key in sorted(placeholders):
             if key not in values:
                 raise InvalidInput(f"params.{key}", f"kind {name!r} needs it")
@@ -200,7 +200,7 @@ class Kinds:
 
 
 def _seconds(text: str) -> float:
-    """The text as seconds, 0 if it is no time."""
+    """Parses a duration. Returns 0 if it is invalid."""
     try:
         return units.seconds(text)
     except units.InvalidValue:

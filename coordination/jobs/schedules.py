@@ -1,12 +1,10 @@
-"""Recurring jobs: what a schedule is, and when it is due next. Pure but for the time zone database.
+"""Schedules of recurring jobs: their validation and next due time. Pure except for the time zone database.
 
-Decides whether a schedule is well formed and what time comes next. `coordination.leader.recurring` runs what is due, on
-the leader. `schedule_table` keeps each schedule's next due time, so that a new leader neither repeats a run nor forgets
-one.
+`coordination.leader.recurring` submits due jobs on the leader. `schedule_table` stores each schedule's next due time,
+so that a new leader neither repeats nor misses a run.
 
-Cron expressions are read by `cronsim` (written for and used by Healthchecks): five fields as Debian's cron has them,
-with its ways around the change of summer time: a fixed hour that a change skips runs at the change, one that comes
-twice runs once; ``*`` hours follow the clock.
+`cronsim` parses the five fields, and handles daylight saving time like Debian's cron: a fixed hour that is skipped runs
+at the change, a repeated one runs once, and ``*`` hours follow the clock.
 """
 
 from __future__ import annotations
@@ -47,9 +45,9 @@ def _timezone(name: str) -> str:
 
 
 def _cron(text: str) -> str:
-    text = MACROS.get(text.strip().lower(), text)  # written out for nodes and programs that know no other form
+    text = MACROS.get(text.strip().lower(), text)  # expanded for nodes and clients that support no macros
     if text.lstrip().startswith("@"):
-        raise ValueError(f"of the words with an @ there are {', '.join(MACROS)}")
+        raise ValueError(f"unknown macro; use one of {', '.join(MACROS)}")
     if len(text.split()) != 5:
         raise ValueError("must have five fields: minute, hour, day of month, month, day of week, such as '30 3 * * *'")
     try:
@@ -57,32 +55,32 @@ def _cron(text: str) -> str:
     except CronSimError as error:
         raise ValueError(f"is not a cron expression: {str(error)[:1].lower()}{str(error)[1:]}") from None
     except StopIteration:
-        raise ValueError("never comes true in fifty years") from None
+        raise ValueError("is never due within fifty years") from None
     return " ".join(text.split())
 
 
 class Schedule(StrictModel):
-    """A job that is submitted again and again, as its author writes it: in jobs.yaml or to ``/schedules``."""
+    """A recurring job, as written in jobs.yaml or sent to ``/schedules``."""
 
     cron: Annotated[str, Field(max_length=200), AfterValidator(_cron)] = Field(
         description="minute, hour, day of month, month, day of week; or @hourly, @daily, @weekly, @monthly, @yearly"
     )
     timezone: Annotated[str, Field(min_length=1, max_length=64), AfterValidator(_timezone)] = Field(
-        "UTC", description="by whose clock, such as Europe/Berlin"
+        "UTC", description="time zone of the cron expression, such as Europe/Berlin"
     )
-    job: JobSpec = Field(description="as for POST /jobs")
-    overlap: bool = Field(False, description="whether a run may begin while the one before is unfinished")
-    catch_up: bool = Field(True, description="runs that were missed while nobody led are made up for by one run")
-    enabled: bool = Field(True, description="whether it runs at all")
+    job: JobSpec = Field(description="the job to submit, as for POST /jobs")
+    overlap: bool = Field(False, description="whether a run may start while the previous one is unfinished")
+    catch_up: bool = Field(True, description="whether one run makes up for those missed while there was no leader")
+    enabled: bool = Field(True, description="whether the schedule submits jobs")
 
     @model_validator(mode="after")
     def _job_has_no_time_of_its_own(self) -> Schedule:
         for name in ("not_before", "depends_on"):
             if getattr(self.job, name) not in (None, []):
-                raise ValueError(f"job: {name} cannot be given: when its runs begin is what the schedule says")
+                raise ValueError(f"job: {name} cannot be given: the schedule determines when runs start")
             self.job.model_fields_set.discard(name)  # older nodes reject a stored schedule that has the default
         if self.overlap and self.job.unique_key is not None:
-            raise ValueError("overlap: true and a unique_key of the job's own exclude each other")
+            raise ValueError("overlap: true cannot be combined with a unique_key in the job")
         return self
 
     def due_after(self, now_ms: int) -> int:

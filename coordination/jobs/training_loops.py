@@ -26,16 +26,15 @@ NumberName = Annotated[str, Field(max_length=40, pattern=r"^[A-Za-z0-9][A-Za-z0-
 
 
 class TrainingLoop(StrictModel):
-    """Jobs that are run again and again. What the last of them leaves in `$P2P_OUTPUT_DIR` is the loop's state, the
-    files `loops/NAME`; the jobs of the next iteration find it in their folder, as `state`."""
+    """A set of jobs that is repeated. The last job's `$P2P_OUTPUT_DIR` becomes the loop's state, the named files
+    `loops/NAME`. The jobs of the next iteration receive it in their folder as `state`."""
 
     jobs: Annotated[list[JobSpec], Field(min_length=1, max_length=MAX_JOBS)] = Field(
-        description="one iteration, as a file of jobs has it; `{iteration}` is filled in"
+        description="the jobs of one iteration, as in a job file; `{iteration}` is replaced by its number"
     )
     until: Annotated[dict[NumberName, Number], Field(max_length=10)] = Field(
         default_factory=dict,
-        description="ends when one of these is reached: `iteration`, or a number in the result of the last job; "
-        "absent = never",
+        description="stop when `iteration`, or a metric in the last job's result, reaches its value; empty: never",
     )
 
     @model_validator(mode="after")

@@ -1,4 +1,4 @@
-"""Puts the API together: the routes of all files, and a middleware that checks access and makes the error responses."""
+"""Assembles the API from all routes and a middleware that checks access and builds error responses."""
 
 from __future__ import annotations
 
@@ -54,7 +54,6 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 def build(context: Context) -> web.Application:
-    """The application of one node."""
     settings = context.settings
     token = settings.auth_token.get_secret_value() if settings.auth_token else None
     forwarder = Forwarder(context)
@@ -64,7 +63,7 @@ def build(context: Context) -> web.Application:
     async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:
         try:
             if request.version < (1, 0):
-                raise Problem(400, "a request line ends with HTTP/1.1", field="(request)")
+                raise Problem(400, "the request line must end with HTTP/1.1", field="(request)")
             await _check_access(request)
             if ASKER in request.headers:
                 context.cluster.clocks.note(request.headers, context.cluster.knows)
@@ -72,12 +71,12 @@ def build(context: Context) -> web.Application:
                 check_content_type(request)
             return _announced(request, await _compressed(request, await forwarder.answer(request, handler)))
         except ConnectionResetError:
-            raise  # the client has hung up: nobody reads an answer
+            raise  # the client has disconnected
         except Exception as error:
             return _announced(request, problem_of(error).response())
 
     async def _check_access(request: web.Request) -> None:
-        """See `Gate.check`. A node with another token is remembered by its name."""
+        """Runs `Gate.check`, and records the name of a node that has the wrong token."""
         try:
             await gate.check(request)
         except Problem as problem:
@@ -105,9 +104,8 @@ def build(context: Context) -> web.Application:
 
 
 def _announced(request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
-    """Says so if the connection will end with this response: aiohttp closes it after a body that it cannot read, or
-    that nobody has read to its end, and the client's next request over it would be lost. What is left of a short body
-    it reads itself."""
+    """Adds ``Connection: close`` if aiohttp will close the connection, which would lose the client's next request. It
+    does so after a body that is unreadable, or long and not fully read."""
     body, length = request.content, request.content_length
     is_left = not body.is_eof() and (length is None or length > SKIPPED_BYTES)
     if not response.prepared and (is_left or body.exception() is not None):
@@ -116,8 +114,8 @@ def _announced(request: web.Request, response: web.StreamResponse) -> web.Stream
 
 
 async def _compressed(request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
-    """Compresses a large page for a browser: that of a thousand nodes is over a megabyte, most of it repetition. Not
-    for other nodes: they pass a response on as they receive it."""
+    """Compresses large JSON responses: the status of a thousand nodes exceeds a megabyte. Responses to other nodes are
+    not compressed, because they are relayed unchanged."""
     if not isinstance(response, web.Response) or response.content_type != JSON_TYPE or DIRECT in request.headers:
         return response
     body = response.body
@@ -129,7 +127,6 @@ async def _compressed(request: web.Request, response: web.StreamResponse) -> web
 
 
 def routes() -> list[web.RouteDef]:
-    """All routes of the API, file by file."""
     parts = (
         node, history, gpus, gpu_times, events, jobs, curves, reports, logs, processes, ports, stacks, outputs, files,
         retention,
@@ -140,21 +137,21 @@ def routes() -> list[web.RouteDef]:
 
 
 def _with_expect_handler(route: web.RouteDef) -> web.RouteDef:
-    """The route, with our answer to an ``Expect`` header: aiohttp handles that header before the middleware runs."""
+    """Adds our ``Expect`` handler to a route, because aiohttp handles that header before the middleware runs."""
     return web.RouteDef(route.method, route.path, route.handler, {**route.kwargs, "expect_handler": _answer_expect})
 
 
 def _is_not_allowed(request: web.Request) -> bool:
-    """Whether the path exists, but not with this method. Then that is the error to report, whatever the body is."""
+    """Whether the path exists but not with this method. That error takes precedence over a wrong content type."""
     return isinstance(request.match_info.http_exception, web.HTTPMethodNotAllowed)
 
 
 async def _answer_expect(request: web.Request) -> web.StreamResponse | None:
-    """Answers ``100-continue`` as it asks for; any other expectation is refused."""
+    """Accepts ``100-continue``, and rejects any other expectation."""
     expectation = request.headers["Expect"]
     if expectation.lower() != "100-continue":
-        return Problem(417, "the only expectation this node meets is 100-continue", field="Expect").response()
+        return Problem(417, "only 100-continue is supported", field="Expect").response()
     if request.version >= (1, 1):
         await request.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
-        request.writer.output_size = 0  # else aiohttp would think that the real response has begun
+        request.writer.output_size = 0  # otherwise aiohttp treats the real response as started
     return None

@@ -1,4 +1,4 @@
-"""Makes docs/reference/events.md from the table beside the names of the events."""
+"""Generates docs/reference/events.md from the event catalogue."""
 
 from __future__ import annotations
 
@@ -7,20 +7,20 @@ from p2p.reference.fields import table
 
 HEAD = """# Events
 
-This page is made from the code (`python -m p2p.reference`). An event is a line of `logs/coordination.log`, a message of
-`GET /events`, and, for alerts, what a webhook or a command is told. Names, once released, never change; fields are
-added.
+This page is generated from the code (`python -m p2p.reference`). Each event is a line in `logs/coordination.log` and a
+message of `GET /events`. Alert events are also sent to webhooks and to the alert command. Released names never change,
+but fields may be added.
 
-Every event has `event`, its name, and `at`, unix seconds. In the log those in bold are warnings, the others are
-information.
+Every event has the fields `event` (its name) and `at` (unix seconds). Events in bold are logged as warnings, and the
+others at the info level.
 """
 
 
 def page() -> str:
-    """The whole page, as Markdown."""
+    """Returns the page as Markdown."""
     lines = [
         HEAD,
-        *table(("event", "told when"), ([_name(type), event_doc.when] for type, event_doc in EVENTS.items())),
+        *table(("event", "emitted when"), ([_name(type), event_doc.when] for type, event_doc in EVENTS.items())),
     ]
     for type, event_doc in EVENTS.items():
         rows = ([f"`{field}`", meaning] for field, meaning in event_doc.fields.items())

@@ -1,4 +1,4 @@
-"""Shows the fields of a JSON Schema as a Markdown table."""
+"""Renders the fields of a JSON Schema as a Markdown table."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ UNITS = {"seconds": "s", "hours": "h", "mb": "MiB", "gb": "GiB", "percent": "%",
 
 
 def table(head: Iterable[str], rows: Iterable[Iterable[str]]) -> list[str]:
-    """A Markdown table, and the empty line behind it."""
+    """Returns the lines of a Markdown table, followed by an empty line."""
     names = list(head)
     lines = [_row(names), _row("---" for _ in names), *(_row(row) for row in rows)]
     return [*lines, ""]
@@ -35,12 +35,12 @@ def rows_of(schema: dict[str, Any], *, defaults: bool) -> Iterator[list[str]]:
         if defaults:
             row.append("**required**" if name in required else value_of(field.get("default", _empty(field))))
         elif name not in required:
-            meaning = f"*not always there.* {meaning}".strip()
+            meaning = f"*Optional.* {meaning}".strip()
         yield [*row, meaning]
 
 
 def _empty(field: dict[str, Any]) -> Any:
-    """The default of a field whose default is a new list or mapping each time; else None."""
+    """Returns the default of a list or mapping field, which the schema omits. None for other fields."""
     kinds = [each.get("type") for each in (field, *field.get("anyOf", ()))]
     return next(({"array": [], "object": {}}[kind] for kind in kinds if kind in ("array", "object")), None)
 
@@ -75,7 +75,7 @@ def type_of(schema: dict[str, Any], name: str = "") -> str:
 
 
 def link(reference: str) -> str:
-    """A Markdown link to the section of a shape."""
+    """Returns a Markdown link to the section of a schema."""
     name = reference.rpartition("/")[2]
     return f"[{name}](#{name.lower()})"
 

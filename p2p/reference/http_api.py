@@ -1,7 +1,4 @@
-"""Makes docs/reference/http-api.md from the same description as ``/openapi.json``.
-
-Readers look for a path first, so the page begins with a table of all paths. What holds for all of them follows once.
-"""
+"""Generates docs/reference/http-api.md from the same description as ``/openapi.json``."""
 
 from __future__ import annotations
 
@@ -16,12 +13,12 @@ from p2p.reference.fields import plain, rows_of, table, type_of
 
 HEAD = """# HTTP API
 
-This page is made from the code (`python -m p2p.reference`). Every node has the same description at `/openapi.json`
-(OpenAPI 3.1), and a test compares the answers of a running node with it. Longer examples are in
+This page is generated from the code (`python -m p2p.reference`). Every node serves the same description at
+`/openapi.json` (OpenAPI 3.1), and a test checks the responses of a running node against it. For longer examples, see
 [Using the API from your programs](../how-to/programs.md).
 """
-CURL = """The commands below are for a node of your own on this machine. With a token add `-H @config/header` to each
-([how to make that file](../how-to/programs.md#on-a-cluster-with-a-token)).
+CURL = """The examples assume a node on this machine. If the cluster has a token, add `-H @config/header` to each
+([how to create that file](../how-to/programs.md#on-a-cluster-with-a-token)).
 """
 FRESHNESS_PARAMETERS = ("consistency", "min_index")  # described once, under a heading of their own
 FRESHNESS_LINK = "[freshness](#freshness)"
@@ -29,7 +26,7 @@ Path = tuple[str, str, dict[str, Any]]  # method, path, operation (as OpenAPI ha
 
 
 def page() -> str:
-    """The whole page, as Markdown."""
+    """Returns the page as Markdown."""
     description = describe(routes(), version="", secured=True)
     paths = [
         (method.upper(), path, operation)
@@ -38,8 +35,8 @@ def page() -> str:
     ]
     shapes = description["components"]["schemas"]
     common = _common_errors(paths)
-    lines = [HEAD, "## All paths\n", *_overview(description["tags"], paths)]
-    lines += ["## What holds for all\n", INFO, f"**Who may ask**: {AUTH[True]} {AUTH[False]}\n", CURL]
+    lines = [HEAD, "## Endpoints\n", *_overview(description["tags"], paths)]
+    lines += ["## Conventions\n", INFO, f"**Authentication**: {AUTH[True]} {AUTH[False]}\n", CURL]
     lines += ["### Freshness\n", *_freshness(paths), "### Errors\n", *_problems(common)]
     for tag in description["tags"]:
         lines += [f"## {_title(tag)}\n", f"{tag['description']}\n"]
@@ -49,12 +46,12 @@ def page() -> str:
                 details = list(_details(operation, shapes, common[method in SAFE_METHODS]))
                 lines += [f"### {method} {path}\n", _purpose(operation)]
                 if details == before[1] and len(details) > 1:
-                    lines.append(f"Takes and answers the same as [{before[0]}](#{_slug(before[0])}).\n")
+                    lines.append(f"The parameters and responses are those of [{before[0]}](#{_slug(before[0])}).\n")
                 else:
                     lines += details
                     before = f"{method} {path}", details
                 lines.append(f"```console\n{_curl(method, path, operation)}\n```\n")
-    lines += ["## Shapes\n", "What bodies and answers are made of.\n"]
+    lines += ["## Schemas\n", "The objects in request and response bodies.\n"]
     for name, schema in sorted(shapes.items()):
         lines += _shape(name, schema, bodies=_bodies(description))
     return "\n".join(lines).rstrip() + "\n"
@@ -65,14 +62,14 @@ def _title(tag: dict[str, Any]) -> str:
 
 
 def _overview(tags: list[dict[str, Any]], paths: list[Path]) -> list[str]:
-    """The rows of the table of all paths, by tag."""
+    """Returns the table of all endpoints, by tag."""
     rows = []
     for tag in tags:
         rows.append([f"**[{_title(tag)}](#{_slug(_title(tag))})**", ""])
         for method, path, operation in paths:
             if operation["tags"] == [tag["name"]]:
                 rows.append([f"[{method} {path}](#{_slug(f'{method} {path}')})", operation["summary"]])
-    return table(("path", "what it does"), rows)
+    return table(("path", "purpose"), rows)
 
 
 def _slug(heading: str) -> str:
@@ -82,7 +79,7 @@ def _slug(heading: str) -> str:
 
 
 def _common_errors(paths: list[Path]) -> dict[bool, set[str]]:
-    """The errors that each read (True), or each write (False), may meet."""
+    """Returns the error statuses common to all reads (True) and to all writes (False)."""
     found: dict[bool, set[str]] = {}
     for method, path, operation in paths:
         if path not in OPEN_PATHS and not path.startswith(OPEN_FILES):  # these need no token
@@ -97,15 +94,17 @@ def _errors(operation: dict[str, Any]) -> list[str]:
 def _problems(common: dict[bool, set[str]]) -> list[str]:
     def where(status: str) -> str:
         kinds = [kind for safe, kind in ((True, "reads"), (False, "writes")) if status in common[safe]]
-        return " and ".join(kinds) if kinds else "where it is said"
+        return " and ".join(kinds) if kinds else "endpoints that list it"
 
     rows = ([str(status), meaning, where(str(status))] for status, meaning in PROBLEMS.items())
-    return table(("status", "means", "of"), rows)
+    return table(("status", "meaning", "returned by"), rows)
 
 
 def _freshness(paths: list[Path]) -> Iterator[str]:
     """The parameters and headers that most reads of the queue have."""
-    yield "Paths with *freshness* take these, and their answers say how new they are in `as_of` and in headers:\n"
+    yield (
+        "Endpoints marked *freshness* accept these parameters, and report the data's age in `as_of` and in headers:\n"
+    )
     found = {
         parameter["name"]: parameter
         for _, _, operation in paths
@@ -137,7 +136,7 @@ def _purpose(operation: dict[str, Any]) -> str:
 
 
 def _details(operation: dict[str, Any], shapes: dict[str, Any], common: set[str]) -> Iterator[str]:
-    """The parameters, the body, the answers, and the errors that not all operations have."""
+    """Yields the parameters, body and responses of an operation, and the errors specific to it."""
     own = [each for each in operation["parameters"] if each["name"] not in FRESHNESS_PARAMETERS]
     if own:
         yield from table(("parameter", "type", "default", "meaning"), map(_parameter, own))
@@ -150,7 +149,7 @@ def _details(operation: dict[str, Any], shapes: dict[str, Any], common: set[str]
     answers = [_answer(status, each) for status, each in operation["responses"].items() if "$ref" not in each]
     special = [f"[{status}](#errors)" for status in _errors(operation) if status not in common]
     yield "; ".join(answers) + (f"; or {', '.join(special)}" if special else "") + ".\n"
-    by = f"Answered by {operation['x-answered-by']}"
+    by = f"Served by {operation['x-answered-by']}"
     yield f"{by}; {FRESHNESS_LINK}: {', '.join(takes)}.\n" if takes else f"{by}.\n"
 
 
@@ -162,7 +161,7 @@ def _parameter(parameter: dict[str, Any]) -> list[str]:
 
 
 def _body(schema: dict[str, Any], shapes: dict[str, Any]) -> Iterator[str]:
-    """Describes a request's body: a single shape with all its fields, several shapes by their names."""
+    """Describes a request body: a single schema with all its fields, or several schemas by name."""
     name = schema.get("$ref", "").rpartition("/")[2]
     fields = shapes.get(name, {}).get("properties")
     if name and not fields:
@@ -170,7 +169,7 @@ def _body(schema: dict[str, Any], shapes: dict[str, Any]) -> Iterator[str]:
     elif name:
         yield from table(("field", "type", "default", "meaning"), rows_of(shapes[name], defaults=True))
     else:
-        yield f"The body: {type_of(schema)}.\n"
+        yield f"Request body: {type_of(schema)}.\n"
 
 
 def _answer(status: str, answer: dict[str, Any]) -> str:
@@ -178,7 +177,7 @@ def _answer(status: str, answer: dict[str, Any]) -> str:
     medias = answer.get("content", {})
     media = next(iter(medias), "")
     what = type_of(medias[media]["schema"]) if media == "application/json" else media and f"`{media}`"
-    about = "" if answer["description"] in ("done", "as it is now") else f": {answer['description']}"
+    about = "" if answer["description"] in ("done", "the current state") else f": {answer['description']}"
     fresh = _is_fresh(answer)
     headers = [f"`{name}`" for name in answer.get("headers", ()) if not (fresh and name.startswith("X-P2P-"))]
     return f"**{status}** {what}{about}" + (f" (with {', '.join(headers)})" if headers else "")
@@ -199,7 +198,7 @@ def _shape(name: str, schema: dict[str, Any], bodies: set[str]) -> Iterator[str]
 
 
 def _bodies(description: dict[str, Any]) -> set[str]:
-    """The names of the shapes that occur in request bodies: only these have defaults."""
+    """Returns the names of the schemas used in request bodies. Only these have defaults."""
     found: set[str] = set()
     waiting = [operation.get("requestBody") for path in description["paths"].values() for operation in path.values()]
     while waiting:

@@ -1,4 +1,4 @@
-"""Makes docs/reference/settings.md from the models that read cluster.yaml and jobs.yaml, and from the flags."""
+"""Generates docs/reference/settings.md from the models of cluster.yaml and jobs.yaml, and from the flags."""
 
 from __future__ import annotations
 
@@ -19,36 +19,36 @@ from p2p.reference.fields import table, type_of, value_of
 
 HEAD = """# Settings
 
-This page is made from the code (`python -m p2p.reference`). A setting is a line of `config/cluster.yaml` (or of the
-file that `--config` names), or a flag; flags win. Unknown keys are errors that name the nearest right one.
-`config/cluster.example.yaml` has every setting with its default.
+This page is generated from the code (`python -m p2p.reference`). Settings come from `config/cluster.yaml` (or the file
+given with `--config`) and from flags, which take precedence. An unknown key is an error that suggests the closest known
+one. `config/cluster.example.yaml` lists every setting with its default.
 """
 FILES = """## How files are read
 
-The same for `cluster.yaml`, `jobs.yaml`, the file of `--resources` and [`hosts.yaml`](../how-to/fleet.md):
+These rules apply to `cluster.yaml`, `jobs.yaml`, the `--resources` file and [`hosts.yaml`](../how-to/fleet.md):
 
-| you write | it is |
+| example | meaning |
 |---|---|
-| `country: NO`, `rack: 07`, `at: 12:30` | text, as written, where text is taken: in labels, names, commands, params |
-| `yes`, `no`, `on`, `off`, `true`, `false` | true or false, where that is taken |
+| `country: NO`, `rack: 07`, `at: 12:30` | literal text, in text fields such as labels, names, commands and params |
+| `yes`, `no`, `on`, `off`, `true`, `false` | true or false, in boolean fields |
 | `lease_seconds: 2m`, `keep_finished_hours: 14d` | a time: `90s`, `1h30m`, `2d`; a bare number has the name's unit |
 | `memory_mb: 16G` | a size, such as `500M` or `1.5T`, in powers of 1024; a bare number is MiB |
-| `work:`, and all its lines commented out | an empty section: its defaults |
-| `x-small: &small {cpus: 1}` | nothing by itself: keys that begin with `x-` are free for anchors |
-| `~/p2p`, `$HOME/p2p`, `$SCRATCH/p2p` | a path, as a shell has it |
+| `work:`, with all its lines commented out | an empty section, which has the defaults |
+| `x-small: &small {cpus: 1}` | ignored: keys that start with `x-` can hold anchors |
+| `~/p2p`, `$HOME/p2p`, `$SCRATCH/p2p` | a path, expanded as in a shell |
 
-Files are UTF-8, or UTF-16 or UTF-32 with a byte-order mark. Text that begins with `@`, `*`, `&` or `%`, or has a colon
-and a space in it, needs quotes. A mistake is named with its file and line, and a key that is given twice is one. In
-files with a token or with webhooks, blank lines and lines that begin with `#` are skipped.
+Files are UTF-8, or UTF-16 or UTF-32 with a byte-order mark. Text needs quotes if it starts with `@`, `*`, `&` or `%`,
+or contains a colon followed by a space. Errors, including duplicate keys, are reported with their file and line. In
+token and webhook files, blank lines and lines that start with `#` are skipped.
 """
-ENVIRONMENT = """The cluster's secret is in no file of settings: `--auth-token-file`, else the file that
-`RINGRIFT_CLUSTER_AUTH_TOKEN_FILE` names, else `RINGRIFT_CLUSTER_AUTH_TOKEN`, else the file that `auth_token_file` names
-in cluster.yaml. `P2P_NODE_ID` is `--node-id`. `RINGRIFT_<KIND>_TIMEOUT` (`7200` or `2h`) is a kind's `timeout_seconds`.
+ENVIRONMENT = """The cluster token is never written in a settings file. It is read from the first of these that is set:
+`--auth-token-file`, `RINGRIFT_CLUSTER_AUTH_TOKEN_FILE`, `RINGRIFT_CLUSTER_AUTH_TOKEN`, and `auth_token_file` in
+cluster.yaml. `P2P_NODE_ID` sets `node_id`. `RINGRIFT_<KIND>_TIMEOUT` (`7200` or `2h`) sets a kind's `timeout_seconds`.
 """
 KINDS = """## jobs.yaml
 
-The kinds of jobs that a cluster knows, what recurs, and training loops. A job that names a kind takes its command and
-its defaults; what the job gives itself wins.
+This file defines job kinds, schedules and training loops. A job that names a kind inherits its command and defaults,
+and can override them.
 """
 PLACES = {
     "Kind": "#kindsname",
@@ -67,7 +67,7 @@ BY_NAME = (
 
 
 def page() -> str:
-    """The whole page, as Markdown."""
+    """Returns the page as Markdown."""
     lines = [HEAD, FILES, "## The node\n", *_table(Settings), ENVIRONMENT, "### Flags\n", *_flags()]
     for name, field in Settings.model_fields.items():
         if _is_section(field):
@@ -91,13 +91,12 @@ def _table(model: Any) -> list[str]:
 
 
 def _rows(model: type[BaseModel]) -> Iterator[list[str]]:
-    """A row for each setting, but not for sections, which have tables of their own, nor for the token, which the text
-    explains."""
+    """Yields a row for each setting, except sections, which have their own tables, and the token."""
     schema = normalized(model.model_json_schema(mode="validation", ref_template="#/{model}"))
     for name, field in model.model_fields.items():
         if (_is_section(field) and model is Settings) or field.annotation == SecretStr | None:
             continue
-        needed = "" if model is Settings else "**required**"  # a node finds out what is not set
+        needed = "" if model is Settings else "**required**"  # a node computes these defaults at start
         default = needed if field.is_required() else value_of(_plain(field.get_default(call_default_factory=True)))
         yield [
             f"`{name}`",
@@ -114,7 +113,7 @@ def _plain(value: Any) -> Any:
 
 
 def _with_links_to_sections(text: str) -> str:
-    """Makes links to shapes lead to the sections that describe them."""
+    """Points schema links at the sections that describe them."""
     return re.sub(r"\[(\w+)\]\(#\w+\)", lambda found: f"[{found[1]}]({PLACES[found[1]]})", text)
 
 

@@ -342,7 +342,7 @@ HEADERS = [
     Bad("origin-broken", 403, "Origin", "other sites", method="GET", headers={"Origin": "http://[::1"}),
 ]
 
-UNKNOWN = "there is no such page"
+UNKNOWN = "there is no such endpoint"
 PATHS = [
     get("nowhere", None, UNKNOWN, "/nowhere", 404),
     get("job-below", None, UNKNOWN, f"/jobs/{NO_JOB}/x", 404),
@@ -405,7 +405,7 @@ PATHS = [
     get("nodes-unknown", "x", "no such parameter", "/nodes?x=1"),
     get("no-such-entry", "min_index", "there is no entry", "/jobs?min_index=1152921504606846976", 409),
     get("daemons-of-nobody", "node", "there is no node 'nobody'", "/daemons?node=nobody", 404),
-    get("cursor-and-write", "consistency", "there is: node", "/daemons?consistency=stale"),
+    get("cursor-and-write", "consistency", "known parameters: node", "/daemons?consistency=stale"),
     get("stuck-nan", "threshold_seconds", "number", "/work_queue/stuck?threshold_seconds=nan"),
     get("stuck-negative", "threshold_seconds", "number", "/work_queue/stuck?threshold_seconds=-1"),
     get("stuck-underscore", "threshold_seconds", "number", "/work_queue/stuck?threshold_seconds=1_0"),

@@ -214,7 +214,7 @@ def test_a_log_is_read_on_when_the_node_that_has_it_is_back(cluster: ClusterProc
             assert piece == numbered(reader.at, reader.at + len(piece))
     status, headers, told = through.exchange("GET", f"/jobs/{job}/logs?offset={reader.at}")
     assert (status, told["field"]) == (503, "node")
-    assert f"node {HIDDEN} cannot be asked now" in told["detail"] and int(headers["retry-after"]) >= 1
+    assert f"node {HIDDEN} is unreachable" in told["detail"] and int(headers["retry-after"]) >= 1
     before = reader.at
     at.start()
     for offset, piece in reader.all():

@@ -1,13 +1,11 @@
-"""``/dashboard``: the web page, served by every node from the package.
+"""``/dashboard``: the web UI, which every node serves.
 
-The page is plain files beside this module: no build step, nothing fetched from elsewhere. It holds no secret, so it is
-open without the token; its data comes from the API, as for any client, with the token that a person typed in.
+It consists of static files beside this module, with no build step or external resources; start with ``app.js``. The
+files hold no secret, so they need no token. The data comes from the API, with the token that the user enters.
 
-Decides what a browser may do with the page. Its policy allows scripts and styles of this node only, no inline ones, no
-frames, no forms, no requests to other hosts, and no function that takes markup (Trusted Types): a job named
-``<script>`` is shown by ``textContent``, and if that were forgotten somewhere, the browser would refuse
-(W3C, "Content Security Policy Level 3"; "Trusted Types", §2). What the page requests and shows is in the scripts: begin
-with ``app.js``.
+The Content Security Policy allows only this node's scripts and styles, and forbids inline code, frames, forms and
+requests to other hosts. Trusted Types disables every function that accepts markup, so a job named ``<script>`` cannot
+inject code even if a script fails to use ``textContent``.
 """
 
 from __future__ import annotations
@@ -48,21 +46,21 @@ HEADERS = {
     "X-Frame-Options": "DENY",
     "Referrer-Policy": "no-referrer",
     "Cross-Origin-Resource-Policy": "same-origin",
-    "Cache-Control": "no-cache",  # cached, but checked each time: no browser mixes old and new files
+    "Cache-Control": "no-cache",  # revalidated each time, so old and new files never mix
     "Vary": "Accept-Encoding",
 }
 
 
 def _file_answers(media: str) -> dict[int, DeclaredAnswer]:
     return {
-        200: DeclaredAnswer(media=media, about="compressed if the browser accepts that", headers=(ETAG,)),
+        200: DeclaredAnswer(media=media, about="the file, compressed if the client accepts gzip", headers=(ETAG,)),
         304: UNCHANGED,
     }
 
 
 @dataclass(frozen=True, slots=True)
 class Asset:
-    """One file of the page, as it is sent."""
+    """One static file, ready to send."""
 
     body: bytes
     packed: bytes
@@ -70,18 +68,18 @@ class Asset:
     type: str
 
 
-# Comments on lines of their own, and indentation: a tenth of the page, which no browser needs.
+# Whole-line comments and indentation, which make up a tenth of the files' size.
 _FOR_READERS = re.compile(rb"^ *//.*$|^ */\*(?s:.*?)\*/$|^ +", re.MULTILINE)
 
 
 def _for_browsers(source: bytes) -> bytes:
-    """The file without what is for its readers only. A browser tells of errors by line: each stays where it is."""
+    """Strips comments and indentation, but keeps the line numbers for the browser's error messages."""
     return _FOR_READERS.sub(lambda found: b"\n" * found[0].count(b"\n"), source)
 
 
 @cache
 def assets() -> dict[str, Asset]:
-    """Every file of the page by name. Reads the disk once, when the node starts."""
+    """Returns the static files by name. They are read once, when the node starts."""
     found = {}
     for file in resources.files(__name__).iterdir():
         kind = TYPES.get(f".{file.name.rpartition('.')[2]}")
@@ -95,7 +93,7 @@ def assets() -> dict[str, Asset]:
 @routes.get("/dashboard")
 @operation("dashboard", _file_answers(TYPES[".html"]), query=None, headers=(IF_NONE_MATCH,))
 async def page(request: web.Request) -> web.Response:
-    """The web page: the cluster, the queue, jobs and their logs, events, and buttons for operators."""
+    """Serves the dashboard, which shows the cluster, the queue, jobs, logs and events."""
     return _send(request, PAGE)
 
 
@@ -109,7 +107,7 @@ async def page(request: web.Request) -> web.Response:
     problems=(404,),
 )
 async def asset(request: web.Request) -> web.Response:
-    """A script, a style sheet or a picture of the web page."""
+    """Serves a script, style sheet or image of the dashboard."""
     return _send(request, request.match_info["asset"])
 
 

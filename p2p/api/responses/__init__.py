@@ -1,8 +1,8 @@
-"""The shapes of the API's answers, as types: one file per topic, like the handlers.
+"""The types of the API's responses, one module per topic.
 
-They are for the description only; a running node does not check its answers against them.
-`tests/cluster/test_api_answers.py` does that for every shape, field by field, with the answers of a real node. A field
-without a description is explained by its name, which ends with the unit.
+They only feed the OpenAPI description, and a running node does not validate against them.
+`tests/cluster/test_api_answers.py` checks every type against the responses of a real node. A field needs no description
+if its name, which ends with the unit, explains it.
 """
 
 from __future__ import annotations
@@ -47,22 +47,24 @@ At = Annotated[float, says("unix seconds")]
 
 
 class AsOf(TypedDict):
-    """How fresh an answer is."""
+    """The freshness of a response."""
 
     term: int
-    index: Annotated[int, says("the newest journal entry that the answer reflects")]
-    age_seconds: Annotated[float | None, says("how old the copy may be; null if the node has no copy")]
+    index: Annotated[int, says("index of the newest journal entry that the response reflects")]
+    age_seconds: Annotated[
+        float | None, says("upper bound on the age of the data; null if the node has no copy of the queue")
+    ]
     consistency: Literal["linearizable", "stale"]
 
 
 class Problem(TypedDict):
     """The body of every error (RFC 9457)."""
 
-    type: Annotated[str, says("urn:p2p:problem: and the title in lower case")]
+    type: Annotated[str, says("`urn:p2p:problem:` followed by the title in lower case")]
     title: str
     status: int
-    detail: Annotated[str, says("a sentence for the reader")]
-    field: Annotated[str | None, says("the part of the request that is wrong; (body): all of the body")]
-    idempotency_key: NotRequired[Annotated[str, says("for a write: the key with which to send it again")]]
-    ready: NotRequired[Annotated[bool, says("only of GET /ready")]]
-    reason: NotRequired[Annotated[str, says("only of GET /ready: why the node is not ready")]]
+    detail: Annotated[str, says("human-readable error message")]
+    field: Annotated[str | None, says("the invalid part of the request; `(body)` means the whole body")]
+    idempotency_key: NotRequired[Annotated[str, says("for a write, the key to use when retrying it")]]
+    ready: NotRequired[Annotated[bool, says("only from GET /ready")]]
+    reason: NotRequired[Annotated[str, says("only from GET /ready: why the node is not ready")]]

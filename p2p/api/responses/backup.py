@@ -24,7 +24,7 @@ class ArchiveStatus(TypedDict):
 
     url: Annotated[str | None, says("the leader's archive.url; null if it has none")]
     behind_seconds: Annotated[
-        float | None, says("seconds since the archive last had everything; null until the leader has found a backup")
+        float | None, says("time since the archive was last up to date; null until the leader has found a backup")
     ]
     missing: Annotated[int, says("trees that the newest backup lacks, because no node provided them")]
     error: Annotated[str | None, says("why the archive cannot be written")]

@@ -1,4 +1,4 @@
-"""The numbers that jobs report, as charts."""
+"""Responses with the metrics that jobs report."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ class DrawnJob(TypedDict):
 
 
 class DrawnLine(TypedDict):
-    jobs: Annotated[list[str], says("one: the line is that job's; several: each has a point")]
-    points: Annotated[list[list[float]], says("[x, y], by x")]
+    jobs: Annotated[list[str], says("the job that the line belongs to, or several jobs with one point each")]
+    points: Annotated[list[list[float]], says("[x, y] pairs, sorted by x")]
 
 
 class DrawnNumber(TypedDict):
-    """One number of all jobs that have reported it."""
+    """The chart of one metric, across all jobs that reported it."""
 
-    name: Annotated[str, says("its place in the JSON value, such as train.loss")]
+    name: Annotated[str, says("path of the metric in the JSON report, such as train.loss")]
     over: Annotated[
-        str, says("what x is: another number; or time: seconds since the job began; index; or job: in order")
+        str, says("the x axis: another metric, `time` (seconds since the job started), `index` or `job` (in order)")
     ]
     lines: list[DrawnLine]
 
@@ -39,29 +39,29 @@ class MissingAttempt(TypedDict):
 
 
 class Curves(TypedDict):
-    """What jobs have reported: a chart for each number."""
+    """One chart for each metric that the jobs reported."""
 
     jobs: list[DrawnJob]
-    charts: Annotated[list[DrawnNumber], says("those that say most first")]
-    missing: Annotated[list[MissingAttempt], says("attempts of which nothing is known now")]
-    warnings: Annotated[list[str], says("what was reported but is not drawn, such as numbers beyond the first 100")]
+    charts: Annotated[list[DrawnNumber], says("most informative first")]
+    missing: Annotated[list[MissingAttempt], says("attempts whose reports are unavailable")]
+    warnings: Annotated[list[str], says("reported data that is not drawn, such as metrics beyond the first 100")]
     as_of: AsOf
 
 
 class Report(TypedDict):
-    """The numbers that a job has reported at one time."""
+    """The metrics that a job reported at one time."""
 
     at: At
     attempt: int
-    numbers: Annotated[dict[str, float], says("by their place in the JSON value, such as train.loss")]
+    numbers: Annotated[dict[str, float], says("values by their path in the JSON report, such as train.loss")]
 
 
 class Reports(TypedDict):
-    """What a job has reported, the first first."""
+    """A job's progress reports, oldest first."""
 
     job: str
     state: JobState
     reports: list[Report]
-    more: Annotated[bool, says("there are more behind these")]
-    missing: Annotated[list[MissingAttempt], says("attempts of which nothing is known now")]
+    more: Annotated[bool, says("whether more reports follow")]
+    missing: Annotated[list[MissingAttempt], says("attempts whose reports are unavailable")]
     warnings: Annotated[list[str], says("attempts that are read from a stored copy which may lack their last reports")]

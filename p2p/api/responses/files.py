@@ -1,4 +1,4 @@
-"""Names of files, and what jobs have left."""
+"""Responses about named files and job outputs."""
 
 from __future__ import annotations
 
@@ -11,30 +11,30 @@ from p2p.api.responses.jobs import FileTree, LeftFiles, MissingTree
 
 
 class FileVersion(TypedDict):
-    """One version of a name."""
+    """One version of named files."""
 
     name: str
     version: int
-    root: Annotated[str, says("the digest of the list of its files")]
+    root: Annotated[str, says("digest of the file listing")]
     size: Annotated[int, says("bytes")]
     files: int
     kind: str
     tags: list[str]
-    copies: Annotated[int, says("on so many nodes; 0: as the settings say, -1: on every node")]
+    copies: Annotated[int, says("requested number of replicas; 0: the setting files.copies; -1: every node")]
     created_at: At
-    nodes: Annotated[list[str], says("that have it now")]
-    missing: NotRequired[Annotated[str, says("only if no live node has it: why, such as: lost with node n2")]]
+    nodes: Annotated[list[str], says("nodes that store this version")]
+    missing: NotRequired[Annotated[str, says("why no live node stores it, such as `lost with node n2`")]]
 
 
 class FileList(TypedDict):
-    """The newest version of each name, by name."""
+    """The newest version of each name, sorted by name."""
 
     files: list[FileVersion]
     as_of: AsOf
 
 
 class FileVersions(TypedDict):
-    """The versions of a name, the newest first."""
+    """The versions of a name, newest first."""
 
     name: str
     versions: list[FileVersion]
@@ -50,26 +50,26 @@ class MissingFileList(TypedDict):
 
 
 class PutAnswer(TypedDict):
-    """The version that a tree is now."""
+    """The version under which a tree was registered."""
 
     name: str
     version: int
-    created: Annotated[bool, says("false: the newest version was this tree already")]
+    created: Annotated[bool, says("false if the newest version already was this tree")]
 
 
 class DroppedFiles(TypedDict):
     name: str
-    dropped: Annotated[int, says("how many versions are forgotten")]
-    still_needed: Annotated[int, says("how many of them have content that a job or another name needs")]
-    freed_bytes: Annotated[int, says("on all nodes together")]
-    nodes: Annotated[dict[str, int], says("the bytes freed on each node that freed any")]
+    dropped: Annotated[int, says("number of versions deleted")]
+    still_needed: Annotated[int, says("number of deleted versions whose content a job or another name still needs")]
+    freed_bytes: Annotated[int, says("total over all nodes")]
+    nodes: Annotated[dict[str, int], says("bytes freed, by node")]
     later: Annotated[list[str], says("nodes that are down or busy, and delete their copies later")]
 
 
 class LeftFilesThere(LeftFiles):
-    """What an attempt has left, and where that is."""
+    """An attempt's outputs, and the nodes that store them."""
 
-    nodes: Annotated[list[str], says("that have it now; empty also if nobody leads")]
+    nodes: Annotated[list[str], says("nodes that store the outputs; empty if there is no leader")]
 
 
 class ListedSnapshot(FileTree):
@@ -83,31 +83,31 @@ class ListedSnapshot(FileTree):
 class FileOfJob(TypedDict):
     """A file, a link or an empty folder."""
 
-    path: Annotated[str, says("in the output folder")]
+    path: Annotated[str, says("path relative to the output folder")]
     kind: Literal["file", "link", "folder"]
     size: Annotated[int, says("bytes")]
-    permissions: Annotated[str, says("such as 644")]
-    target: Annotated[str | None, says("of a link")]
-    href: Annotated[str | None, says("of a file: the path by which this API gives it")]
+    permissions: Annotated[str, says("octal mode, such as 644")]
+    target: Annotated[str | None, says("target of a link")]
+    href: Annotated[str | None, says("URL path from which a file can be downloaded")]
 
 
 class JobFiles(TypedDict):
-    """What a job has left. The files are those of one attempt."""
+    """A job's outputs, with the file listing of one attempt."""
 
     job: str
-    left: Annotated[list[LeftFilesThere], says("the newest attempt first")]
-    attempt: Annotated[int | None, says("whose files these are; null: nothing was left")]
+    left: Annotated[list[LeftFilesThere], says("outputs of each attempt, newest first")]
+    attempt: Annotated[int | None, says("the attempt whose files are listed; null if there are no outputs")]
     rank: int | None
     snapshot: Annotated[ListedSnapshot | None, says("null unless the listed files come from a snapshot")]
-    files: Annotated[list[FileOfJob], says("by path")]
-    more: Annotated[bool, says("there are files behind these, see `after`")]
+    files: Annotated[list[FileOfJob], says("sorted by path")]
+    more: Annotated[bool, says("whether more files follow; see the parameter `after`")]
 
 
 class NodeFilesRoom(TypedDict):
-    """How much room files take on a node."""
+    """The disk usage of a node's file store."""
 
     node: str
-    trees: Annotated[int, says("folders and files that it has, whole")]
-    used_bytes: Annotated[int, says("of its disk; what several of them share is there once")]
-    limit_bytes: Annotated[int, says("that they may take: the setting files.disk_share")]
-    coming_bytes: Annotated[int, says("of what it is fetching now")]
+    trees: Annotated[int, says("number of complete trees stored")]
+    used_bytes: Annotated[int, says("disk space in use; shared content is counted once")]
+    limit_bytes: Annotated[int, says("limit from the setting files.disk_share")]
+    coming_bytes: Annotated[int, says("size of the downloads in progress")]

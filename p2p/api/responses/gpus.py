@@ -1,4 +1,4 @@
-"""Answers about who has the GPUs."""
+"""Responses about GPU allocation and usage."""
 
 from __future__ import annotations
 
@@ -10,50 +10,50 @@ from p2p.api.responses import At, says
 
 
 class HoldingJob(TypedDict):
-    """A job that was given a GPU."""
+    """A job to which a GPU is allocated."""
 
     id: str
     attempt: int
     name: str | None
     kind: str | None
     group: str | None
-    user: Annotated[str | None, says("who submitted it")]
-    share: Annotated[float, says("the part of the GPU that it was given; 1: all of it")]
-    since: Annotated[At | None, says("when it was given the GPU; null: not known")]
+    user: Annotated[str | None, says("the job's submitter")]
+    share: Annotated[float, says("allocated fraction of the GPU, up to 1")]
+    since: Annotated[At | None, says("when the GPU was allocated; null if unknown")]
 
 
 class Stranger(TypedDict):
-    """A process that holds memory of a GPU and belongs to no running job."""
+    """A foreign process, which holds GPU memory but belongs to no running job."""
 
     pid: int
-    name: Annotated[str | None, says("null: the node cannot see this process")]
+    name: Annotated[str | None, says("null if the process is not visible to the node")]
     memory_mb: int | None
 
 
 class HeldGpu(TypedDict):
-    """A GPU, and who has it."""
+    """A GPU, with the jobs and foreign processes that use it."""
 
     node: str
-    index: Annotated[int, says("its number on the node, as nvidia-smi has it")]
+    index: Annotated[int, says("index on the node, as in nvidia-smi")]
     uuid: str
     model: str
     memory_mb: int
     used_mb: int | None
-    utilization: Annotated[float | None, says("per cent")]
+    utilization: Annotated[float | None, says("percent")]
     state: Annotated[
         Literal["allocated", "free", "stranger", "unhealthy", "unknown"],
         says(
-            "stranger: no job has it, but other programs hold its memory; unhealthy: no job has it, nor would get it; "
-            "unknown: its node did not answer"
+            "stranger: unallocated, but foreign processes hold memory; unhealthy: unallocated and not "
+            "offered to jobs; unknown: its node did not respond"
         ),
     ]
-    why: Annotated[str | None, says("why it is not healthy")]
+    why: Annotated[str | None, says("why the GPU is unhealthy")]
     jobs: list[HoldingJob]
     strangers: list[Stranger]
 
 
 class GpuTotals(TypedDict):
-    """How many GPUs there are, by state."""
+    """The number of GPUs in each state."""
 
     all: int
     allocated: int
@@ -64,59 +64,57 @@ class GpuTotals(TypedDict):
 
 
 class Gpus(TypedDict):
-    gpus: Annotated[list[HeldGpu], says("by node and index")]
+    gpus: Annotated[list[HeldGpu], says("sorted by node and index")]
     totals: GpuTotals
-    unreachable: Annotated[list[str], says("nodes with GPUs that did not answer, or are dead")]
+    unreachable: Annotated[list[str], says("GPU nodes that are dead or did not respond")]
 
 
 class GpuBar(TypedDict):
-    """A job that had a GPU, or several short ones together, of which only what they have in common is told."""
+    """A job's use of a GPU. Short jobs may be merged, and then only their common fields are set."""
 
     job: Annotated[str | None, says("null: several")]
     attempt: int
-    jobs: Annotated[int, says("how many jobs these are")]
+    jobs: Annotated[int, says("number of jobs merged into this bar")]
     name: str | None
     kind: str | None
     group: str | None
     user: str | None
     began: At
-    ended: Annotated[float, says("unix seconds; of a job that still has it, when that was last written down")]
+    ended: Annotated[float, says("unix seconds; for a running job, the time of the last record")]
     hours: Annotated[float, says("GPU hours; half a GPU for an hour is 0.5")]
-    busy: Annotated[
-        float | None, says("how busy the GPU was meanwhile, in per cent of what was given; null: not known")
-    ]
+    busy: Annotated[float | None, says("mean utilization, in percent of the allocated share; null if unknown")]
 
 
 class GpuPast(TypedDict):
-    """Who had a GPU."""
+    """The allocation history of a GPU."""
 
     node: str
     index: int
     uuid: str
-    present: Annotated[list[list[float]], says("when its node watched it: pairs of unix seconds")]
-    bars: Annotated[list[GpuBar], says("in the order of time; in between it was idle")]
+    present: Annotated[list[list[float]], says("periods in which the node monitored the GPU, as pairs of unix seconds")]
+    bars: Annotated[list[GpuBar], says("in chronological order; the GPU was idle between them")]
 
 
 class GpuTimeline(TypedDict):
     since: At
     until: At
-    gpus: Annotated[list[GpuPast], says("by node and index")]
-    unreachable: Annotated[list[str], says("nodes with GPUs that did not answer, or are dead")]
+    gpus: Annotated[list[GpuPast], says("sorted by node and index")]
+    unreachable: Annotated[list[str], says("GPU nodes that are dead or did not respond")]
 
 
 class HoursOf(TypedDict):
     """The GPU hours of one group, kind or user."""
 
-    of: Annotated[str | None, says("whose; null: it is not known")]
+    of: Annotated[str | None, says("the group, kind or user; null if unknown")]
     allocated_hours: float
-    busy_hours: Annotated[float, says("how long the GPUs really worked, within `measured_hours`")]
-    measured_hours: Annotated[float, says("of the allocated hours those in which it is known how busy the GPUs were")]
+    busy_hours: Annotated[float, says("GPU hours of actual utilization, within `measured_hours`")]
+    measured_hours: Annotated[float, says("allocated hours for which the utilization is known")]
 
 
 class GpuHours(TypedDict):
     since: At
     until: At
     by: Literal["group", "kind", "user"]
-    present_hours: Annotated[float, says("how long the GPUs were there in all, with or without a job")]
+    present_hours: Annotated[float, says("total available GPU hours, allocated or not")]
     rows: Annotated[list[HoursOf], says("most allocated hours first")]
-    unreachable: Annotated[list[str], says("nodes with GPUs that did not answer, or are dead")]
+    unreachable: Annotated[list[str], says("GPU nodes that are dead or did not respond")]

@@ -12,25 +12,23 @@ from p2p.api.responses import AsOf, At, says, with_job_fields
 
 
 class Submitted(TypedDict):
-    """The answer to one submitted job."""
+    """The response to the submission of one job."""
 
     id: str
-    created: Annotated[bool, says("false: a job with this unique_key or Idempotency-Key existed already")]
-    count: NotRequired[Annotated[int, says("only of an array: how many members it has")]]
+    created: Annotated[bool, says("false if a job with this unique_key or Idempotency-Key already existed")]
+    count: NotRequired[Annotated[int, says("number of members, for an array")]]
 
 
 class SubmittedBatch(TypedDict):
-    """The answer to a batch of jobs, of which all were accepted."""
+    """The response to a batch of jobs, all of which were accepted."""
 
-    ids: Annotated[list[str], says("in the order of the jobs")]
+    ids: Annotated[list[str], says("in the order of submission")]
     created: list[bool]
-    counts: NotRequired[
-        Annotated[list[int | None], says("only if there are arrays among them: how many members each has")]
-    ]
+    counts: NotRequired[Annotated[list[int | None], says("number of members of each array, if the batch has arrays")]]
 
 
 class ArrayPlace(TypedDict):
-    """The place of a job in its array."""
+    """The position of a job in its array."""
 
     id: str
     index: int
@@ -44,8 +42,8 @@ class Transition(TypedDict):
     state: JobState
     attempt: int
     worker: str | None
-    reason: Annotated[str | None, says("a word for programs, or what a person gave as the reason")]
-    says: NotRequired[Annotated[str | None, says("the reason in words")]]
+    reason: Annotated[str | None, says("a machine-readable reason, or the one that a user gave")]
+    says: NotRequired[Annotated[str | None, says("human-readable form of `reason`")]]
 
 
 class Member(TypedDict):
@@ -54,25 +52,25 @@ class Member(TypedDict):
     rank: int
     worker: str
     gpus: list[str]
-    state: Annotated[str, says("claimed, running, or how it ended")]
+    state: Annotated[str, says("claimed, running, or its final state")]
     started_at: At | None
 
 
 class Input(TypedDict):
-    """Files that a job finds in its folder."""
+    """Input files that are placed in a job's folder."""
 
     name: NotRequired[str]
     version: NotRequired[int]
-    root: NotRequired[Annotated[str, says("the digest of the list of its files")]]
+    root: NotRequired[Annotated[str, says("digest of the file listing")]]
     url: NotRequired[str]
 
 
 class LeftFiles(TypedDict):
-    """What an attempt has left in its output folder."""
+    """The outputs of an attempt."""
 
     attempt: int
-    rank: Annotated[int, says("of a gang: the member's; otherwise 0")]
-    root: Annotated[str, says("the digest of the list of its files")]
+    rank: Annotated[int, says("rank of the gang member; otherwise 0")]
+    root: Annotated[str, says("digest of the file listing")]
     size: Annotated[int, says("bytes")]
     files: int
     ok: Annotated[bool, says("whether the attempt completed")]
@@ -81,21 +79,21 @@ class LeftFiles(TypedDict):
 class FileTree(TypedDict):
     """A tree of files."""
 
-    root: Annotated[str, says("the digest of the list of its files")]
+    root: Annotated[str, says("digest of the file listing")]
     size: Annotated[int, says("bytes")]
     files: int
 
 
 class SavedTree(FileTree):
-    """A checkpoint with weights."""
+    """A checkpoint that consists of files, such as model weights."""
 
     name: str
 
 
 class SavedFiles(SavedTree):
-    """A checkpoint with weights, which its next attempt finds."""
+    """A checkpoint that consists of files. It is restored for the next attempt."""
 
-    attempt: Annotated[int, says("the one that saved it")]
+    attempt: Annotated[int, says("the attempt that saved the checkpoint")]
     at: At
 
 
@@ -128,26 +126,24 @@ class JobSnapshot(TypedDict):
 
     attempt: int
     at: At
-    final: Annotated[bool, says("whether it was taken after the process had ended")]
+    final: Annotated[bool, says("whether it was taken after the process had exited")]
     size: Annotated[int, says("bytes")]
     files: int
     members: list[SnapshotMember]
 
 
 class HowFar(TypedDict):
-    """How far a job is by what it reports of itself."""
+    """A job's progress, derived from its own reports."""
 
     share: Annotated[float, says("0 to 1")]
-    says: Annotated[str, says("the same in words, such as `step 1635 of 4000`")]
-    seconds_left: Annotated[
-        float | None, says("how long it takes yet if it goes on as it did; null: that cannot be told")
-    ]
+    says: Annotated[str, says("human-readable progress, such as `step 1635 of 4000`")]
+    seconds_left: Annotated[float | None, says("estimated remaining time at the current rate; null if unknown")]
 
 
 class MissingTree(TypedDict):
     """Needed files that no live node has."""
 
-    kind: Annotated[Literal["outputs", "snapshot", "logs", "inputs", "name", "schedule"], says("what the files are")]
+    kind: Annotated[Literal["outputs", "snapshot", "logs", "inputs", "name", "schedule"], says("role of the files")]
     id: Annotated[str, says("the job, array or schedule that they belong to, or name@version")]
     root: str
     state: Annotated[
@@ -164,40 +160,44 @@ class JobRecord(TypedDict):
 
     id: str
     name: str | None
-    user: Annotated[str | None, says("who submitted it: a person, `populator`, `schedule NAME` or `loop NAME`")]
-    number: Annotated[int, says("its place in the order of submission")]
+    user: Annotated[str | None, says("the submitter: a login name, `populator`, `schedule NAME` or `loop NAME`")]
+    number: Annotated[int, says("sequence number, in order of submission")]
     kind: str
     state: JobState
     priority: int
     group: str
     command: list[str]
     params: dict[str, Any]
-    requires: Annotated[dict[str, Any], says("as submitted, defaults left out")]
-    placement_hints: Annotated[dict[str, Any], says("added after failed attempts: nodes to avoid, GPU memory to have")]
-    worker: Annotated[str | None, says("the node that has it; for a gang the node of rank 0")]
-    attempt: Annotated[int, says("the number of its newest attempt; 0: it was never placed")]
+    requires: Annotated[dict[str, Any], says("requirements as submitted, without defaults")]
+    placement_hints: Annotated[
+        dict[str, Any], says("soft requirements added after failures: nodes to avoid, more GPU memory")
+    ]
+    worker: Annotated[str | None, says("the assigned node; for a gang, the node of rank 0")]
+    attempt: Annotated[int, says("number of the newest attempt; 0 if the job was never placed")]
     failed_attempts: int
     max_attempts: int
     retry_backoff_seconds: float
     timeout_seconds: Annotated[float | None, says("null: no limit")]
     grace_seconds: float | None
-    lost_after_seconds: Annotated[float | None, says("null: depends on how long it has run")]
+    lost_after_seconds: Annotated[float | None, says("null: derived from the run time")]
     array: ArrayPlace | None
     no_retry_exit_codes: list[str]
-    token: Annotated[
-        int, says("grows with every claim in the cluster; a fencing token for stores that the job writes to")
-    ]
+    token: Annotated[int, says("fencing token for external storage; increases with every claim in the cluster")]
     gpus: Annotated[list[str], says("uuids")]
-    env: Annotated[dict[str, str], says("values of variables whose name sounds like a secret are shown as ***")]
-    working_dir: Annotated[str | None, says("the root of the tree that it runs in a copy of")]
+    env: Annotated[
+        dict[str, str], says("environment variables; values that look like secrets by their name are shown as ***")
+    ]
+    working_dir: Annotated[str | None, says("root of the uploaded tree; the job runs in a copy of it")]
     links: Annotated[dict[str, str], says("symbolic links in its working directory: targets on the node, by path")]
     not_sent: Annotated[dict[str, list[str]], says("paths that were left out of its working directory, by rule")]
-    setup: Annotated[str | None, says("a shell line that prepares this tree, once a node")]
-    inputs: Annotated[dict[str, Input], says("by path in its folder")]
+    setup: Annotated[str | None, says("shell command that prepares `working_dir`, once per node")]
+    inputs: Annotated[dict[str, Input], says("input files, by path in the job's folder")]
     output_paths: Annotated[list[str], says("the submitted `outputs`: paths relative to where the job runs")]
-    outputs: Annotated[list[LeftFiles], says("the newest attempt first")]
-    snapshot: Annotated[JobSnapshot | None, says("the newest; a completed job keeps one only for its checkpoints")]
-    checkpoints: Annotated[list[SavedFiles], says("what it has saved in $P2P_CHECKPOINT_DIR, the newest first")]
+    outputs: Annotated[list[LeftFiles], says("outputs of each attempt, newest first")]
+    snapshot: Annotated[
+        JobSnapshot | None, says("the newest snapshot; a completed job keeps one only for its checkpoints")
+    ]
+    checkpoints: Annotated[list[SavedFiles], says("checkpoints in $P2P_CHECKPOINT_DIR, newest first")]
     pinned: NotRequired[Annotated[bool, says("only if it or its array is pinned against automatic deletion")]]
     fetched_at: NotRequired[Annotated[At, says("only if its final result was fetched")]]
     files_expire_after_jobs: NotRequired[
@@ -213,38 +213,40 @@ class JobRecord(TypedDict):
     claimed_at: At | None
     started_at: At | None
     finished_at: At | None
-    reason: Annotated[str | None, says("why it is in its state, if a reason was given")]
-    error: Annotated[str | None, says("of the newest failed attempt; it also contains the text of the warnings")]
+    reason: Annotated[str | None, says("reason for the current state, if any")]
+    error: Annotated[str | None, says("error of the newest failed attempt, including the text of the warnings")]
     warnings: Annotated[
         list[str],
         says(
-            "results that were dropped or changed, such as an invalid result.json; "
-            "of a running job also its `progress.checkpoint_error`"
+            "results that were dropped or changed, such as an invalid result.json, and a running job's "
+            "`progress.checkpoint_error`"
         ),
     ]
     exit_code: int | None
-    result: Annotated[Any, says("what it wrote to result.json")]
-    checkpoint: Annotated[Any, says("what it wrote to checkpoint.json; given to the next attempt")]
-    why_pending: NotRequired[Annotated[str, says("only if it is waiting or pending: what it waits for, in words")]]
-    progress: NotRequired[Annotated[Any, says("only if it is in progress: what it wrote to progress.json")]]
-    how_far: NotRequired[Annotated[HowFar | None, says("only if it is in progress; null: its progress does not say")]]
-    last_sign_of_life_seconds: NotRequired[Annotated[float, says("only if it is in progress: how long ago that was")]]
-    members: NotRequired[Annotated[list[Member], says("only of a gang: the members of its newest attempt")]]
-    missing_files: NotRequired[Annotated[list[MissingTree], says("only if there are any; not in lists")]]
-    history: NotRequired[Annotated[list[Transition], says("oldest first; not in lists")]]
+    result: Annotated[Any, says("content of the job's result.json")]
+    checkpoint: Annotated[Any, says("content of the job's checkpoint.json, which the next attempt receives")]
+    why_pending: NotRequired[Annotated[str, says("why a waiting or pending job has not started")]]
+    progress: NotRequired[Annotated[Any, says("content of progress.json, while the job is in progress")]]
+    how_far: NotRequired[
+        Annotated[HowFar | None, says("estimate while the job is in progress; null if its reports allow none")]
+    ]
+    last_sign_of_life_seconds: NotRequired[Annotated[float, says("time since the last activity of a job in progress")]]
+    members: NotRequired[Annotated[list[Member], says("for a gang, the members of its newest attempt")]]
+    missing_files: NotRequired[Annotated[list[MissingTree], says("files that no live node has; omitted in lists")]]
+    history: NotRequired[Annotated[list[Transition], says("state changes, oldest first; omitted in lists")]]
     as_of: NotRequired[AsOf]
 
 
 class LeftByMembers(TypedDict):
-    """What the completed members of an array have left together."""
+    """The total outputs of an array's completed members."""
 
-    jobs: Annotated[int, says("how many of them have left something")]
+    jobs: Annotated[int, says("number of members with outputs")]
     files: int
     size: Annotated[int, says("bytes")]
 
 
 class StateCounts(TypedDict):
-    """How many jobs are in each state."""
+    """The number of jobs in each state."""
 
     waiting: int
     pending: int
@@ -260,25 +262,25 @@ class ArrayRow(TypedDict):
 
     id: str
     name: str | None
-    user: Annotated[str | None, says("who submitted it: a person, `populator`, `schedule NAME` or `loop NAME`")]
+    user: Annotated[str | None, says("the submitter: a login name, `populator`, `schedule NAME` or `loop NAME`")]
     kind: str
     group: str
     state: JobState
     array: Annotated[str, says("the indexes, as submitted")]
     count: int
     counts: StateCounts
-    made: Annotated[int, says("how many members have a record already")]
+    made: Annotated[int, says("number of members whose records exist")]
     to_come: int
-    at_once: Annotated[int | None, says("at most this many members in progress; null: no limit")]
+    at_once: Annotated[int | None, says("maximum number of concurrent members; null: no limit")]
     priority: int
     command: list[str]
     params: dict[str, Any]
     requires: dict[str, Any]
     env: dict[str, str]
-    working_dir: Annotated[str | None, says("the root of the tree that each runs in a copy of")]
+    working_dir: Annotated[str | None, says("root of the uploaded tree; each member runs in a copy of it")]
     links: Annotated[dict[str, str], says("symbolic links in each working directory: targets on the node, by path")]
-    setup: Annotated[str | None, says("a shell line that prepares this tree, once a node")]
-    inputs: Annotated[dict[str, Input], says("by path in the folder of each")]
+    setup: Annotated[str | None, says("shell command that prepares `working_dir`, once per node")]
+    inputs: Annotated[dict[str, Input], says("input files, by path in each member's folder")]
     output_paths: Annotated[list[str], says("the submitted `outputs`: paths relative to where each job runs")]
     depends_on: list[str]
     unfinished_dependencies: int
@@ -290,22 +292,22 @@ class ArrayRow(TypedDict):
     reason: str | None
     seconds_left: Annotated[
         float | None,
-        says("how long its other members take if they take as long as others took; null: that cannot be told"),
+        says("estimated remaining time, from the run times of other members; null if unknown"),
     ]
     why_pending: NotRequired[
-        Annotated[str, says("only in lists, if nothing of it runs: what its next member waits for")]
+        Annotated[str, says("in lists, if no member is running: why the next one has not started")]
     ]
     as_of: NotRequired[AsOf]
 
 
 class ArrayRecord(ArrayRow):
-    """An array as a whole; each of its members is a job of its own, `<id>.<index>`."""
+    """An array. Each member is a separate job with the id `<id>.<index>`."""
 
     left: LeftByMembers
-    pinned: NotRequired[Annotated[bool, says("only if it or its array is pinned against automatic deletion")]]
+    pinned: NotRequired[Annotated[bool, says("only if the array is pinned against automatic deletion")]]
     files_deleted: NotRequired[Annotated[FilesDeleted, says("only if its files were deleted")]]
     missing_files: NotRequired[Annotated[list[MissingTree], says("only if its inputs are missing")]]
-    warnings: Annotated[list[str], says("those of the first three completed and running members, and their number")]
+    warnings: Annotated[list[str], says("warnings of the first three completed and running members, and their number")]
 
 
 class MemberToCome(TypedDict):
@@ -325,26 +327,26 @@ class MemberToCome(TypedDict):
 
 
 class JobPage(TypedDict):
-    """Jobs, the newest first."""
+    """A page of jobs, newest first."""
 
     jobs: list[JobRecord]
     cursor: Annotated[
         str | None,
-        says("?cursor= for the next page; null: this is the last one. A page may be empty and not be the last"),
+        says("`cursor` for the next page, or null on the last; earlier pages may be empty"),
     ]
     as_of: AsOf
 
 
 class JobList(TypedDict):
-    """Jobs for people: an array is one row."""
+    """A list of jobs for display, in which an array is one row."""
 
     jobs: Annotated[
         list[JobRecord | ArrayRow],
-        says("what runs, then what waits, then what has ended, the newest first; only an array has `counts`"),
+        says("running, then waiting, then finished jobs, newest first; only arrays have `counts`"),
     ]
     cursor: Annotated[
         str | None,
-        says("?cursor= for the next page; null: this is the last one. A page may be empty and not be the last"),
+        says("`cursor` for the next page, or null on the last; earlier pages may be empty"),
     ]
     as_of: AsOf
 
@@ -359,15 +361,15 @@ class KnownId(TypedDict):
 
 
 class KnownIds(TypedDict):
-    """Jobs and arrays by the beginning of their id."""
+    """The jobs and arrays whose ids start with a prefix."""
 
-    ids: Annotated[list[KnownId], says("the newest first; an array stands for all its members")]
-    more: Annotated[bool, says("whether there are more such ids")]
+    ids: Annotated[list[KnownId], says("newest first; an array is listed without its members")]
+    more: Annotated[bool, says("whether more ids match")]
     as_of: AsOf
 
 
 class StuckJob(TypedDict):
-    """A job in progress without a sign of life, or beyond its lease or time limit."""
+    """A job in progress that shows no activity, or has exceeded its lease or time limit."""
 
     id: str
     name: str | None
@@ -378,7 +380,7 @@ class StuckJob(TypedDict):
     started_at: At | None
     seconds_in_progress: float
     cause: str
-    reason: Annotated[str, says("in words")]
+    reason: Annotated[str, says("human-readable form of `cause`")]
 
 
 class StuckJobs(TypedDict):
@@ -387,7 +389,7 @@ class StuckJobs(TypedDict):
 
 
 class Failure(TypedDict):
-    """A job that failed for good."""
+    """A job that failed permanently."""
 
     id: str
     name: str | None
@@ -400,36 +402,36 @@ class Failure(TypedDict):
 
 
 class NodeFailures(TypedDict):
-    """What has failed on one node."""
+    """The failed attempts on one node."""
 
     node: str
     attempts: int
-    jobs: Annotated[int, says("how many jobs these were attempts of")]
-    succeeded_elsewhere: Annotated[int, says("of these jobs, how many have completed on another node since")]
-    suspect: Annotated[bool, says("so many have that the node is rather at fault than the jobs")]
+    jobs: Annotated[int, says("number of distinct jobs among the attempts")]
+    succeeded_elsewhere: Annotated[int, says("number of these jobs that later completed on another node")]
+    suspect: Annotated[bool, says("whether so many succeeded elsewhere that the node is probably at fault")]
 
 
 class FailedAttempt(TypedDict):
-    """An attempt that has failed, and how its job is now."""
+    """A failed attempt, with the current state of its job."""
 
     job: str
     attempt: int
     node: str
     at: At
-    cause: Annotated[str, says("in words")]
+    cause: Annotated[str, says("human-readable cause")]
     state: JobState
-    worker: Annotated[str | None, says("the node that has the job now, or had it last")]
+    worker: Annotated[str | None, says("the job's current or last node")]
 
 
 class FailedAttempts(TypedDict):
-    """Failed attempts where they happened."""
+    """Failed attempts, by the node on which they ran."""
 
-    nodes: Annotated[list[NodeFailures], says("suspect ones first, then those with most failed attempts")]
-    attempts: Annotated[list[FailedAttempt], says("the newest first")]
-    whole: Annotated[bool, says("false: there are so many jobs that only the newest were looked at")]
+    nodes: Annotated[list[NodeFailures], says("suspect nodes first, then by number of failed attempts")]
+    attempts: Annotated[list[FailedAttempt], says("newest first")]
+    whole: Annotated[bool, says("false if only the newest jobs were examined")]
     as_of: AsOf
 
 
 class FailureList(TypedDict):
-    jobs: Annotated[list[Failure], says("the newest first")]
+    jobs: Annotated[list[Failure], says("newest first")]
     as_of: AsOf

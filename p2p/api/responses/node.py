@@ -1,4 +1,4 @@
-"""Answers about nodes, members and voters."""
+"""Responses about nodes, members and voters."""
 
 from __future__ import annotations
 
@@ -9,7 +9,9 @@ from typing_extensions import TypedDict
 from p2p.api.responses import AsOf, At, says
 from p2p.api.responses.queue import QueueFigures, QueueStatus
 
-Role = Annotated[Literal["leader", "follower", "worker"], says("follower: a voter that does not lead")]
+Role = Annotated[
+    Literal["leader", "follower", "worker"], says("follower: a voter that is not the leader; worker: not a voter")
+]
 
 
 class Page(TypedDict):
@@ -36,29 +38,29 @@ class ShuttingDown(TypedDict):
 
 
 class GpuHolder(TypedDict):
-    """A process that uses memory of a GPU."""
+    """A process that holds GPU memory."""
 
     pid: int
     name: str | None
     memory_mb: int | None
-    job: Annotated[str | None, says("the job that it belongs to; null: no running job")]
+    job: Annotated[str | None, says("the running job that owns the process, if any")]
 
 
 class GpuRecord(TypedDict):
-    """A GPU. Values that change all the time (from `free_mb` on) come only from the node that has it."""
+    """A GPU. The live readings, from `free_mb` on, are only returned by the GPU's own node."""
 
     uuid: str
     model: str
     memory_mb: int
     compute_capability: str
-    numa_node: Annotated[int, says("-1: not known")]
+    numa_node: Annotated[int, says("-1 if unknown")]
     links: list[Any]
-    parent: Annotated[str | None, says("only of a MIG instance: the GPU's uuid")]
+    parent: Annotated[str | None, says("for a MIG instance, the uuid of its GPU")]
     healthy: bool
-    why: Annotated[str | None, says("why it is not healthy")]
-    free_mb: NotRequired[Annotated[int, says("memory that a job could have now")]]
+    why: Annotated[str | None, says("why the GPU is unhealthy")]
+    free_mb: NotRequired[Annotated[int, says("memory available to a new job")]]
     used_mb: NotRequired[int | None]
-    utilization: NotRequired[Annotated[float | None, says("per cent")]]
+    utilization: NotRequired[Annotated[float | None, says("percent")]]
     temperature: NotRequired[Annotated[float | None, says("degrees Celsius")]]
     processes: NotRequired[int | None]
     holders: NotRequired[list[GpuHolder]]
@@ -75,31 +77,31 @@ class Resources(TypedDict):
     gpu_error: Annotated[str | None, says("why its GPUs cannot be read")]
     gpu_driver: str | None
     cuda: str | None
-    pid: NotRequired[Annotated[int, says("of the node's process")]]
-    start: NotRequired[Annotated[str, says("the shell line that starts the node again; empty if there is none")]]
+    pid: NotRequired[Annotated[int, says("process id of the node")]]
+    start: NotRequired[Annotated[str, says("shell command that restarts the node; empty if there is none")]]
 
 
 class NodeRecord(TypedDict):
-    """A member, as the node that was asked sees it."""
+    """A cluster member, as seen by the responding node."""
 
     state: Literal["alive", "suspect", "dead", "left"]
-    address: Annotated[str | None, says("null: it cannot be dialled")]
+    address: Annotated[str | None, says("null for an outbound-only node")]
     role: Role
     last_seen_age: Annotated[float | None, says("seconds")]
     resources: Annotated[Resources | None, says("null: not known yet")]
     gpu_free_gb: int | None
-    gpu_use: Annotated[float | None, says("mean use of its GPUs in per cent, rounded to tens")]
+    gpu_use: Annotated[float | None, says("mean GPU utilization in percent, rounded to tens")]
     running_jobs: int
     draining: bool
     leaving: Annotated[bool, says("whether the node has a spot notice or is drained for removal")]
     spot: Annotated[bool, says("whether the node is marked as a short-lived machine")]
     version: str | None
-    code: Annotated[str | None, says("a digest of the code that it runs; null: an earlier version does not tell")]
-    alerts: Annotated[int, says("how many alerts stand there")]
+    code: Annotated[str | None, says("digest of the node's code; null for older releases")]
+    alerts: Annotated[int, says("number of active alerts on the node")]
 
 
 class Departure(TypedDict):
-    """What a leaving node still has to hand over."""
+    """The work that a leaving node still has to hand over."""
 
     safe_to_stop: Annotated[bool, says("whether the machine can be destroyed without loss")]
     remaining: Annotated[list[str], says("the reasons why it is not safe to stop")]
@@ -107,28 +109,28 @@ class Departure(TypedDict):
     vote: Annotated[bool, says("whether the cluster still needs its vote")]
     jobs: int
     files: Annotated[int, says("files that lack copies on the nodes that stay")]
-    bytes: Annotated[int, says("their size")]
+    bytes: Annotated[int, says("total size of those files")]
 
 
 class MarkedNode(NodeRecord):
-    """A member with its marks (cordon, drain), if these can be read from the queue or a copy of it."""
+    """A member with its cordon and drain state, if the queue or a copy of it is readable."""
 
     cordoned: NotRequired[bool]
     drain_deadline: NotRequired[At | None]
     marked_at: NotRequired[At | None]
     mark_reason: NotRequired[str | None]
     jobs_left: NotRequired[int]
-    drained: NotRequired[Annotated[bool, says("it is draining and runs no jobs, so it can be restarted")]]
+    drained: NotRequired[Annotated[bool, says("whether the drain is complete, so the node can be restarted")]]
     departure: NotRequired[Annotated[Departure | None, says("null: the node is not leaving")]]
 
 
 class Nodes(TypedDict):
-    nodes: Annotated[dict[str, MarkedNode], says("by id")]
+    nodes: Annotated[dict[str, MarkedNode], says("members by id")]
     as_of: AsOf
 
 
 class Mark(TypedDict, total=False):
-    """The marks of a node (cordon, drain) after a change; the other fields only if it is a member."""
+    """A node's cordon and drain state after a change. The other fields are present only for a member."""
 
     node: str
     state: Literal["alive", "suspect", "dead", "left"]
@@ -184,10 +186,10 @@ class Host(TypedDict):
 
 
 class BriefStatus(TypedDict):
-    """One node, in brief."""
+    """A summary of one node's status."""
 
     node_id: str
-    cluster_id: Annotated[str | None, says("null: it belongs to none yet")]
+    cluster_id: Annotated[str | None, says("null until the node belongs to a cluster")]
     role: Role
     leader_id: str | None
     term: int
@@ -197,51 +199,49 @@ class BriefStatus(TypedDict):
     total_peers: int
     uptime_seconds: float
     version: str
-    time: Annotated[At, says("by its own clock")]
-    disk_free_mb: Annotated[int | None, says("under its data directory; null: not measured yet")]
+    time: Annotated[At, says("the node's clock, in unix seconds")]
+    disk_free_mb: Annotated[int | None, says("free space on the data disk; null until measured")]
     traces: Annotated[
         dict[str, int] | None,
-        says("traces of jobs: how many were sent, dropped, failed to be sent; null: tracing is off"),
+        says("numbers of job traces that were sent, dropped or failed; null if tracing is off"),
     ]
     host: Host
     journal: Journal
-    not_ready: Annotated[str | None, says("why GET /ready answers 503; null: it is ready")]
+    not_ready: Annotated[str | None, says("why GET /ready returns 503; null if the node is ready")]
     unreached_voters: Annotated[
         list[str] | None,
-        says(
-            "voters without a connection to this one, while there is no leader; null: there is one, or it is no voter"
-        ),
+        says("voters that this voter cannot reach; null if there is a leader or this node is not a voter"),
     ]
     as_of: AsOf
 
 
 class Status(BriefStatus):
-    """Everything about one node, and its queue."""
+    """The full status of one node, including the queue."""
 
-    peers: Annotated[dict[str, NodeRecord], says("members by id, with this node")]
+    peers: Annotated[dict[str, NodeRecord], says("members by id, including this node")]
     loops: dict[str, LoopRecord]
     work_queue: Annotated[
         QueueFigures | QueueStatus | None,
-        says("has as_of if it comes from another node; null: no node with a copy of the queue could be asked"),
+        says("includes as_of if it comes from another node; null if no copy of the queue is reachable"),
     ]
 
 
 class GpuHistory(TypedDict):
-    """The history of a GPU, sample by sample; null where it was missing."""
+    """The samples of one GPU. A value is null where the GPU was missing."""
 
     uuid: str
     model: str
     memory_mb: int
-    utilization: Annotated[list[float | None], says("per cent")]
+    utilization: Annotated[list[float | None], says("percent")]
     memory_used_mb: list[int | None]
 
 
 class NodeHistory(TypedDict):
-    """The history of a node, sample by sample."""
+    """A node's resource usage over time. Each list has one value per sample."""
 
     node: str
     interval_seconds: float
-    at: Annotated[list[float], says("unix seconds of each sample, the oldest first")]
+    at: Annotated[list[float], says("time of each sample in unix seconds, oldest first")]
     cpu_percent: list[float | None]
     memory_used_mb: list[int]
     memory_mb: int | None
@@ -251,15 +251,15 @@ class NodeHistory(TypedDict):
 
 
 class VoterRecord(TypedDict):
-    """A voter or learner. Fields after `leads` are what the leader knows of the others."""
+    """A voter or learner. The fields after `leads` are the leader's view of the other nodes."""
 
     node: str
     disk: str
-    state: Annotated[str, says("alive, suspect, dead, left; another disk: its node has lost its disk; unknown")]
+    state: Annotated[str, says("alive, suspect, dead, left, unknown, or `another disk` if the node lost its disk")]
     leads: bool
-    match_index: NotRequired[Annotated[int, says("the newest journal entry that it has")]]
+    match_index: NotRequired[Annotated[int, says("index of its newest journal entry")]]
     contact_age_seconds: NotRequired[float]
-    ready: NotRequired[Annotated[bool, says("whether it could lead")]]
+    ready: NotRequired[Annotated[bool, says("whether it could become leader")]]
     priority: NotRequired[int]
     lost_entries: NotRequired[bool]
     diverged: NotRequired[bool]
@@ -283,7 +283,7 @@ class Voters(TypedDict):
     voters: list[VoterRecord]
     learners: list[VoterRecord]
     voter_target: int
-    autopilot: Annotated[str, says("what the autopilot does now, or why it does nothing")]
+    autopilot: Annotated[str, says("the autopilot's current action, or why it is idle")]
     fault_tolerance: NotRequired[Annotated[FaultTolerance, says("absent if the leader runs an older release")]]
 
 
@@ -293,14 +293,14 @@ class Led(TypedDict):
 
 
 class Standing(TypedDict):
-    """There was no leader, and this voter stands for election."""
+    """There was no leader, so this voter started an election."""
 
     standing: str
 
 
 class Cleaned(TypedDict):
-    """What was deleted on a node."""
+    """The result of freeing disk space on a node."""
 
     node: str
-    folders: Annotated[int, says("of ended jobs that were deleted")]
-    free_mb: Annotated[int, says("of its disk now")]
+    folders: Annotated[int, says("number of finished jobs' directories that were deleted")]
+    free_mb: Annotated[int, says("free disk space afterwards")]

@@ -1,4 +1,4 @@
-"""What a running job does."""
+"""Responses about the processes of a running job."""
 
 from __future__ import annotations
 
@@ -10,32 +10,32 @@ from p2p.api.responses import says
 
 
 class JobProcess(TypedDict):
-    """One process of a job, as it was over a second."""
+    """One process of a job, sampled over one second."""
 
     pid: int
     parent: int
-    depth: Annotated[int, says("how many processes of the job it descends from")]
+    depth: Annotated[int, says("number of its ancestors within the job")]
     command: str
     state: Annotated[
-        Literal["works", "waits", "stopped", "ended"], says("ended: it is over, and its parent has not asked how")
+        Literal["works", "waits", "stopped", "ended"], says("ended: a zombie, which its parent has not reaped")
     ]
-    says: Annotated[str, says("what it does, in words")]
-    idle_seconds: Annotated[float, says("for how long it has done nothing, as far as that is known")]
+    says: Annotated[str, says("human-readable description of its activity")]
+    idle_seconds: Annotated[float, says("how long the process is known to have been idle")]
     threads: int
-    cpu_percent: Annotated[float, says("of one core")]
+    cpu_percent: Annotated[float, says("CPU use, in percent of one core")]
     memory_mb: float
-    read_bytes_per_second: Annotated[int | None, says("from disks; null if this node may not know")]
+    read_bytes_per_second: Annotated[int | None, says("disk reads; null if the node lacks permission to measure them")]
     written_bytes_per_second: int | None
-    gpu_memory_mb: Annotated[int | None, says("null: it holds none")]
+    gpu_memory_mb: Annotated[int | None, says("null if it holds no GPU memory")]
 
 
 class Stack(TypedDict):
-    """Where in their code the Python processes of an attempt were."""
+    """The stack traces of an attempt's Python processes."""
 
     job: str
     attempt: int
     node: str
-    text: Annotated[str, says("when and why it was read, then each process with its threads, the innermost call first")]
+    text: Annotated[str, says("time of and reason for the dump, then each process and thread, innermost call first")]
 
 
 class ListeningPort(TypedDict):
@@ -43,7 +43,7 @@ class ListeningPort(TypedDict):
 
     port: int
     pid: int
-    command: Annotated[str, says("the name of its program")]
+    command: Annotated[str, says("name of the program")]
 
 
 class JobPorts(TypedDict):
@@ -56,12 +56,14 @@ class JobPorts(TypedDict):
 
 
 class JobProcesses(TypedDict):
-    """What the processes of a job do on one node."""
+    """The processes of a job on one node."""
 
     job: str
     attempt: int
-    node: Annotated[str | None, says("null: it does not run now")]
-    says: Annotated[str, says("what they do together, in a sentence")]
-    gpu_percent: Annotated[float | None, says("use of its busiest GPU; null: it has none, or that is not measured")]
+    node: Annotated[str | None, says("null if the job is not running")]
+    says: Annotated[str, says("human-readable summary of their activity")]
+    gpu_percent: Annotated[
+        float | None, says("utilization of the job's busiest GPU; null without a GPU or a measurement")
+    ]
     processes: Annotated[list[JobProcess], says("parents before their children")]
-    left_out: Annotated[int, says("how many more there are")]
+    left_out: Annotated[int, says("number of processes that are not listed")]

@@ -1,4 +1,4 @@
-"""Answers about the queue as a whole, orders for it, the populator, daemons, alerts and schedules."""
+"""Responses about the queue, the populator, daemons, alerts and schedules."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class ActiveWorker(TypedDict):
 
     node: str
     last_heartbeat: At
-    assigned: Annotated[int, says("jobs it has now")]
+    assigned: Annotated[int, says("number of jobs in progress")]
     completed: int
     failed: int
 
@@ -25,7 +25,7 @@ class ActiveWorker(TypedDict):
 class QueueHealthDetails(TypedDict):
     queue_depth: int
     stuck_jobs: int
-    failure_rate: Annotated[float, says("failed jobs among those that ended within the hour, 0 to 1")]
+    failure_rate: Annotated[float, says("fraction of the last hour's finished jobs that failed")]
     time_since_completion: Annotated[float | None, says("seconds; null: no job was ever completed")]
     breaches: Annotated[dict[str, str], says("the limits that are exceeded, each with a message")]
 
@@ -37,15 +37,15 @@ class QueueHealth(TypedDict):
 
 
 class StandingAlert(TypedDict):
-    """An alert that stands on the node that answers."""
+    """An active alert on the responding node."""
 
     alert: str
     severity: Literal["info", "warning", "critical"]
     message: str
-    source: Annotated[str, says("who raised it: operator, or a part of the node, which clears it too")]
+    source: Annotated[str, says("`operator`, or the component that raised the alert and will clear it")]
     since: At
-    over: Annotated[bool, says("its condition is over, and it is cleared unless that comes back soon")]
-    rank: Annotated[int, says("its place among all alerts, the worst first: 0 is the worst")]
+    over: Annotated[bool, says("whether the problem is gone; the alert clears soon unless it recurs")]
+    rank: Annotated[int, says("sort key by importance; 0 is the most serious")]
 
 
 class QueueFigures(TypedDict):
@@ -53,28 +53,29 @@ class QueueFigures(TypedDict):
 
     pending: int
     in_progress: Annotated[int, says("claimed and running")]
-    waiting: Annotated[int, says("for dependencies, for their time, or for their backoff")]
+    waiting: Annotated[int, says("jobs that wait for dependencies, a start time or a retry delay")]
     array_members_to_come: Annotated[
-        int, says("members of arrays that have no record yet; not counted in any other number")
+        int, says("array members that have no record yet; not included in the other counts")
     ]
     completed_hour: int
     failed_hour: int
     active_workers: int
     workers: list[ActiveWorker]
-    stalled: Annotated[int, says("jobs in progress without a sign of life")]
-    oldest_item_age_seconds: Annotated[float, says("of the oldest pending job; 0: there is none")]
+    stalled: Annotated[int, says("jobs in progress that show no activity")]
+    oldest_item_age_seconds: Annotated[float, says("age of the oldest pending job; 0 if there is none")]
     by_kind: Annotated[dict[str, dict[str, int]], says("jobs by kind and state")]
     by_group: Annotated[dict[str, dict[str, int]], says("jobs by group and state")]
     by_state: StateCounts
     totals: Annotated[
-        dict[str, dict[str, int]], says("by kind: how many were ever submitted, completed, failed, cancelled, retried")
+        dict[str, dict[str, int]],
+        says("all-time counts of submitted, completed, failed, cancelled and retried jobs, by kind"),
     ]
     health: QueueHealth
     alerts: list[StandingAlert]
 
 
 class QueueStatus(QueueFigures):
-    """An overview of the queue, and how fresh it is."""
+    """An overview of the queue, with its freshness."""
 
     as_of: AsOf
 
@@ -90,7 +91,7 @@ class EndsByMinute(TypedDict):
 
 
 class Quantiles(TypedDict):
-    """Seconds, for each minute; null where there was nothing to measure."""
+    """Durations in seconds, for each minute. A value is null if there was nothing to measure."""
 
     median: list[float | None]
     p90: list[float | None]
@@ -99,13 +100,11 @@ class Quantiles(TypedDict):
 class QueueHistory(TypedDict):
     """The queue minute by minute."""
 
-    minutes: Annotated[
-        list[int], says("when each minute began, unix seconds, the oldest first; the last one is not over yet")
-    ]
+    minutes: Annotated[list[int], says("start of each minute in unix seconds, oldest first; the last is incomplete")]
     total: EndsByMinute
     kinds: Annotated[dict[str, EndsByMinute], says("by kind")]
-    pending: Annotated[list[int | None], says("at the end of each minute; null: not measured")]
-    wait_seconds: Annotated[Quantiles, says("from pending to started")]
+    pending: Annotated[list[int | None], says("pending jobs at the end of each minute; null if not measured")]
+    wait_seconds: Annotated[Quantiles, says("time from pending to started")]
     run_seconds: Quantiles
     as_of: AsOf
 
@@ -113,11 +112,11 @@ class QueueHistory(TypedDict):
 class FailureReason(TypedDict):
     """One reason why jobs failed. Errors that differ only in numbers are the same reason."""
 
-    error: Annotated[str, says("the last line of the newest of these errors")]
-    jobs: Annotated[int, says("how many jobs")]
-    kinds: Annotated[list[str], says("their kinds, the most frequent first; at most five")]
-    workers: Annotated[list[str], says("their workers, the most frequent first; at most five")]
-    worker_count: Annotated[int, says("on how many workers")]
+    error: Annotated[str, says("last line of the newest such error")]
+    jobs: Annotated[int, says("number of jobs")]
+    kinds: Annotated[list[str], says("up to five kinds of these jobs, most frequent first")]
+    workers: Annotated[list[str], says("up to five workers of these jobs, most frequent first")]
+    worker_count: Annotated[int, says("number of distinct workers")]
     first_at: At
     last_at: At
     newest: Annotated[str, says("the id of the newest of these jobs")]
@@ -126,23 +125,23 @@ class FailureReason(TypedDict):
 class PendingReason(TypedDict):
     """One reason why jobs are pending."""
 
-    why: Annotated[str, says("in words, as `why_pending` of a job")]
-    jobs: Annotated[int, says("how many jobs")]
-    next: Annotated[str, says("the id of the job that is next")]
-    since: Annotated[At, says("when that job was submitted")]
+    why: Annotated[str, says("the reason, as in a job's `why_pending`")]
+    jobs: Annotated[int, says("number of jobs")]
+    next: Annotated[str, says("id of the first of these jobs in the queue")]
+    since: Annotated[At, says("submission time of the job in `next`")]
 
 
 class Reasons(TypedDict):
-    """Why jobs failed, and why others are pending: each reason once."""
+    """Failed and pending jobs, grouped by reason."""
 
-    failed: Annotated[list[FailureReason], says("the most frequent first")]
-    failures_looked_at: Annotated[int, says("how many failures were read; if there are very many, only the newest are")]
-    pending: Annotated[list[PendingReason], says("the most frequent first; empty unless the leader answers")]
+    failed: Annotated[list[FailureReason], says("most frequent first")]
+    failures_looked_at: Annotated[int, says("number of failures examined; only the newest if there are very many")]
+    pending: Annotated[list[PendingReason], says("most frequent first; empty unless the leader responds")]
     as_of: AsOf
 
 
 class NodeAlert(TypedDict):
-    """An alert that stands on a node."""
+    """An active alert on a node."""
 
     node: str
     alert: str
@@ -150,58 +149,58 @@ class NodeAlert(TypedDict):
     message: str
     since: At
     source: str
-    over: Annotated[bool, says("its condition is over, and it is cleared unless that comes back soon")]
-    rank: Annotated[int, says("its place among all alerts, the worst first: 0 is the worst")]
+    over: Annotated[bool, says("whether the problem is gone; the alert clears soon unless it recurs")]
+    rank: Annotated[int, says("sort key by importance; 0 is the most serious")]
 
 
 class Alerts(TypedDict):
-    alerts: Annotated[list[NodeAlert], says("the oldest first")]
-    unreachable: Annotated[list[str], says("nodes that have alerts but could not be asked")]
+    alerts: Annotated[list[NodeAlert], says("oldest first")]
+    unreachable: Annotated[list[str], says("nodes that have alerts but did not respond")]
     as_of: AsOf
 
 
 class Assignment(TypedDict):
-    """The numbers of jobs of one worker."""
+    """The job counts of one worker."""
 
-    assigned: Annotated[int, says("jobs it has now")]
+    assigned: Annotated[int, says("number of jobs in progress")]
     completed: int
     failed: int
     last_heartbeat: At | None
 
 
 class Cleared(TypedDict):
-    cleared: Annotated[int, says("how many")]
+    cleared: Annotated[int, says("number of jobs cleared")]
 
 
 class Purged(TypedDict):
-    purged: Annotated[int, says("how many")]
-    pinned: NotRequired[Annotated[int, says("how many stay because they are pinned, if any")]]
+    purged: Annotated[int, says("number of jobs deleted")]
+    pinned: NotRequired[Annotated[int, says("number of jobs kept because they are pinned, if any")]]
 
 
 class Retried(TypedDict):
-    retried: Annotated[int, says("how many")]
+    retried: Annotated[int, says("number of jobs retried")]
 
 
 class Released(TypedDict):
-    released: Annotated[int, says("how many")]
+    released: Annotated[int, says("number of jobs released")]
     ids: list[str]
 
 
 class PopulatorTarget(TypedDict):
-    """How many jobs of one kind the populator keeps in the queue, and how many there are."""
+    """The populator's target for one kind, and the current counts."""
 
-    pending: Annotated[int, says("how many unfinished jobs there should be")]
-    unfinished: Annotated[int, says("how many there are now")]
-    total: Annotated[int | None, says("how many are ever made at most; null: no limit")]
-    submitted: Annotated[int, says("how many were ever submitted, by anybody")]
-    every_seconds: Annotated[float, says("the shortest time between two fillings")]
+    pending: Annotated[int, says("target number of unfinished jobs")]
+    unfinished: Annotated[int, says("current number of unfinished jobs")]
+    total: Annotated[int | None, says("limit on the total number of jobs; null: no limit")]
+    submitted: Annotated[int, says("total number of jobs submitted, by any user")]
+    every_seconds: Annotated[float, says("minimum interval between two refills")]
 
 
 class PopulatorDetails(TypedDict):
     last_populate_time: At | None
     items_added_hour: int
     enabled: bool
-    kinds: Annotated[dict[str, str], says("by kind: why jobs were added, or not")]
+    kinds: Annotated[dict[str, str], says("why jobs were or were not added, by kind")]
     targets: Annotated[dict[str, PopulatorTarget], says("by kind, for the kinds that the populator fills")]
     last_error: str | None
     daemon: DaemonState
@@ -214,7 +213,7 @@ class PopulatorHealth(TypedDict):
 
 
 class Added(TypedDict):
-    added: Annotated[int, says("how many jobs")]
+    added: Annotated[int, says("number of jobs added")]
 
 
 class DaemonRecord(TypedDict):
@@ -224,41 +223,41 @@ class DaemonRecord(TypedDict):
     since: At
     restarts: int
     quick_deaths: Annotated[
-        int, says("failures soon after a start, in a row; after too many it stays failed until somebody starts it")
+        int, says("consecutive failures soon after a start; after too many, a manual start is needed")
     ]
     last_error: str | None
 
 
 class DaemonDone(DaemonRecord):
-    """A background loop after an order."""
+    """A background loop after it was started, stopped or restarted."""
 
     daemon: str
 
 
 class AlertRaised(TypedDict):
     alert: str
-    raised: Annotated[bool, says("false: it stood already, with this severity or a higher one")]
+    raised: Annotated[bool, says("false if it was already active with at least this severity")]
 
 
 class AlertCleared(TypedDict):
     alert: str
-    cleared: Annotated[bool, says("false: it did not stand")]
+    cleared: Annotated[bool, says("false if it was not active")]
 
 
 class ScheduleRecord(TypedDict):
     """A recurring job."""
 
     name: str
-    origin: Annotated[Literal["file", "api"], says("file: it is from jobs.yaml, and can only be changed there")]
-    schedule: Annotated[dict[str, Any], says("as written, defaults left out")]
+    origin: Annotated[Literal["file", "api"], says("file: defined in jobs.yaml, and can only be changed there")]
+    schedule: Annotated[dict[str, Any], says("the definition as written, without defaults")]
     next_due_at: Annotated[At | None, says("null: never")]
     changed_at: At
     runs: int
-    skipped: Annotated[int, says("runs that were skipped because the one before was unfinished")]
+    skipped: Annotated[int, says("runs that were skipped because the previous one was unfinished")]
     last_due_at: At | None
     last_job: str | None
-    last_state: Annotated[JobState | None, says("of its last job; null: there was none, or it has been forgotten")]
-    note: Annotated[str | None, says("why the last run was skipped or refused")]
+    last_state: Annotated[JobState | None, says("state of `last_job`; null if there is none or it was deleted")]
+    note: Annotated[str | None, says("why the last run was skipped or rejected")]
     as_of: NotRequired[AsOf]
 
 

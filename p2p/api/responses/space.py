@@ -1,4 +1,4 @@
-"""What takes the space for files, and what deleting a job's files has freed."""
+"""Responses about file storage usage and the deletion of jobs' files."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class JobUsage(TypedDict):
     snapshots: Annotated[int, says("bytes of the latest snapshot, including checkpoints")]
     logs: Annotated[int, says("bytes of stored logs")]
     inputs: Annotated[int, says("bytes of its working directory and unnamed inputs, if they are among the large trees")]
-    size: Annotated[int, says("the sum of these")]
+    size: Annotated[int, says("total bytes")]
 
 
 class UserUsage(TypedDict):
@@ -46,7 +46,7 @@ class NameUsage(TypedDict):
     """Named files."""
 
     name: str
-    versions: Annotated[int, says("with different content")]
+    versions: Annotated[int, says("number of versions with distinct content")]
     size: Bytes
 
 
@@ -55,12 +55,12 @@ class NodeUsage(TypedDict):
 
     node: str
     used_bytes: Annotated[int, says("shared content is counted once")]
-    limit_bytes: Annotated[int, says("what the setting files.disk_share allows")]
-    disk_free_bytes: Annotated[int, says("free on its disk")]
+    limit_bytes: Annotated[int, says("limit from the setting files.disk_share")]
+    disk_free_bytes: Annotated[int, says("free space on the node's disk")]
 
 
 class FileUsage(TypedDict):
-    """Each list has the largest first. Shared content is counted for each owner."""
+    """File storage usage, largest first in each list. Shared content is counted for each owner."""
 
     jobs: list[JobUsage]
     users: list[UserUsage]
@@ -76,9 +76,9 @@ class FileUsage(TypedDict):
 class DeletedJobFiles(TypedDict):
     """The result of deleting the files of jobs."""
 
-    jobs: Annotated[int, says("how many jobs; each member of an array counts")]
+    jobs: Annotated[int, says("number of jobs, counting each array member")]
     skipped: Annotated[list[str], says("jobs that were retried, pinned or pruned during the request")]
-    freed_bytes: Annotated[int, says("on all nodes together")]
+    freed_bytes: Annotated[int, says("total over all nodes")]
     nodes: Annotated[dict[str, int], says("bytes freed, by node")]
     later: Annotated[
         list[str], says("nodes that did not respond or still use some of the files, and delete them later")

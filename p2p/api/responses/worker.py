@@ -1,4 +1,4 @@
-"""Answers to workers."""
+"""Responses to workers."""
 
 from __future__ import annotations
 
@@ -23,21 +23,21 @@ class ClaimedJob(TypedDict):
     command: list[str]
     params: dict[str, Any]
     requires: dict[str, Any]
-    gpus: Annotated[list[str], says("uuids of those it may use")]
+    gpus: Annotated[list[str], says("uuids of the GPUs that the job may use")]
     timeout_seconds: float | None
     checkpoint: Any
-    checkpoints: NotRequired[Annotated[list[SavedTree], says("what it has saved with weights, the newest first")]]
+    checkpoints: NotRequired[Annotated[list[SavedTree], says("saved checkpoint files, newest first")]]
     array: ArrayPlace | None
-    folder: NotRequired[Annotated[bool, says("false: it needs no folder and no logs")]]
-    working_dir: NotRequired[Annotated[str, says("it runs in a copy of this tree")]]
-    links: NotRequired[Annotated[dict[str, str], says("symbolic links to create in that copy: targets by path")]]
-    not_sent: NotRequired[Annotated[dict[str, list[str]], says("paths that were left out of that tree, by rule")]]
+    folder: NotRequired[Annotated[bool, says("false if the job needs no folder and no logs")]]
+    working_dir: NotRequired[Annotated[str, says("root of the uploaded tree; the job runs in a copy of it")]]
+    links: NotRequired[Annotated[dict[str, str], says("symbolic links to create in `working_dir`: targets by path")]]
+    not_sent: NotRequired[Annotated[dict[str, list[str]], says("paths that were left out of `working_dir`, by rule")]]
     inputs: NotRequired[dict[str, Input]]
     output_paths: NotRequired[Annotated[list[str], says("files and directories to keep, relative to where it runs")]]
 
 
 class Order(TypedDict):
-    """An attempt that the worker must end."""
+    """An attempt that the worker must terminate."""
 
     id: str
     attempt: int
@@ -50,13 +50,17 @@ class Claimed(TypedDict):
 
 
 class Heard(TypedDict):
-    """The answer to a heartbeat: the jobs that the worker must end."""
+    """The response to a heartbeat, which lists the jobs that the worker must terminate."""
 
     cancel: Annotated[list[str], says("jobs that were cancelled")]
     stale: Annotated[list[str], says("jobs whose attempt is no longer the newest")]
-    attempts: NotRequired[Annotated[list[Order], says("the same by attempt: a worker may still have two of one job")]]
+    attempts: NotRequired[
+        Annotated[list[Order], says("`cancel` and `stale` by attempt, as a worker may have two of one job")]
+    ]
     make_way: NotRequired[
-        Annotated[list[Order], says("attempts to end by SIGTERM, and to report as failed with the reason as `cause`")]
+        Annotated[
+            list[Order], says("preempted attempts: send SIGTERM, then report a failure with the reason as `cause`")
+        ]
     ]
 
 
@@ -68,7 +72,7 @@ class Finished(TypedDict):
 
 class FinishedOne(TypedDict):
     id: str
-    status: Annotated[int, says("the HTTP status that this item would have got alone")]
+    status: Annotated[int, says("the HTTP status that a separate request for this item would get")]
     detail: NotRequired[str]
 
 

@@ -1,4 +1,4 @@
-"""``/admin/*``: orders of operators about voters, the leadership and elections."""
+"""``/admin/*``: operator commands for voters, leadership and elections."""
 
 from __future__ import annotations
 
@@ -19,21 +19,21 @@ NodeName = Annotated[Text, Field(min_length=1, max_length=63)]
 
 
 class NodeBody(StrictModel):
-    """Which node."""
+    """The target node."""
 
     node: NodeName = Field(description="the node's id")
 
 
 class TransferBody(StrictModel):
-    """Which voter shall lead."""
+    """The target of a leadership transfer."""
 
-    to: NodeName | None = Field(None, description="a voter; by default the leader's best heir")
+    to: NodeName | None = Field(None, description="the voter to make leader; by default the first successor")
 
 
 @routes.get("/admin/voters")
 @operation("listVoters", fresh(Voters), query=(CONSISTENCY,))
 async def voters(request: web.Request) -> web.Response:
-    """The voters, as the leader sees them, each with its disk and how much of the journal it has."""
+    """Lists the voters as the leader sees them, with their disk ids and journal positions."""
     node_context = context(request)
     return answer(request, await node_context.cluster.voters(), as_of=node_context.as_of())
 
@@ -41,26 +41,26 @@ async def voters(request: web.Request) -> web.Response:
 @routes.post("/admin/voters/add")
 @operation("addVoter", Voters, body=NodeBody, example={"node": "gpu-07"}, problems=(404, 409))
 async def add(request: web.Request, body: NodeBody) -> web.Response:
-    """Makes a member a learner, which becomes a voter as soon as it has caught up."""
+    """Adds a member as a learner, which becomes a voter once it has caught up."""
     return answer(request, await context(request).cluster.add_voter(body.node))
 
 
 @routes.post("/admin/voters/remove")
 @operation("removeVoter", Voters, body=NodeBody, example={"node": "gpu-07"}, problems=(404, 409))
 async def remove(request: web.Request, body: NodeBody) -> web.Response:
-    """Takes a member's vote away; it stays a member. If it leads, the answer comes once another voter leads."""
+    """Removes a member's vote. It remains a member. For the leader, the response waits until another voter leads."""
     return answer(request, await context(request).cluster.remove_voter(body.node))
 
 
 @routes.post("/admin/leadership/transfer")
 @operation("transferLeadership", Led, body=TransferBody, example={"to": "gpu-07"}, problems=(409,))
 async def transfer(request: web.Request, body: TransferBody) -> web.Response:
-    """Hands the leadership over to another voter; answers when that one leads."""
+    """Transfers leadership to another voter, and responds once that voter leads."""
     return answer(request, await context(request).cluster.transfer(body.to))
 
 
 @routes.post("/admin/election/start")
 @operation("startElection", Led | Standing, body=Nothing, problems=(409,))
 async def election(request: web.Request, body: Nothing) -> web.Response:
-    """Makes the leader hand over to its best heir; without a leader, this voter stands for election at once."""
+    """Transfers leadership to the first successor. If there is no leader, this voter starts an election immediately."""
     return answer(request, await context(request).cluster.start_election())

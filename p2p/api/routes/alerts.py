@@ -1,8 +1,7 @@
-"""``/alerts``: the alerts that stand, on all nodes; raising and clearing them by hand.
+"""``/alerts``: lists the active alerts of all nodes, and raises and clears alerts manually.
 
-Each node keeps its own alerts, and gossip carries only their number. So the node that is asked requests them from all
-nodes that have some, at the same time and with a short timeout, and names those that it could not reach. A page that
-waited for a sick node would be of no use when there is one.
+Each node keeps its own alerts, and gossip carries only their number. The responding node queries all nodes that have
+alerts, concurrently and with a short timeout so that an unhealthy node cannot block the response.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from p2p.status.node_status import alerts_of
 
 routes = web.RouteTableDef()
 
-THIS_NODE_ONLY = flag("here", "1: only the alerts of the node that is asked")
+THIS_NODE_ONLY = flag("here", "1: only the alerts of this node")
 MAX_ASKED = 16
 PRINTED = dict.fromkeys(("name", "message"), "it has printable characters only")
 
@@ -32,22 +31,22 @@ class AlertBody(StrictModel):
     """An alert that an operator or a script raises."""
 
     name: Text = Field(
-        min_length=1, max_length=100, description="its name; only one alert of this name stands at a time"
+        min_length=1, max_length=100, description="name of the alert; at most one alert of a name is active"
     )
-    message: Text = Field("", max_length=2_000, description="what is wrong; by default the name")
-    severity: Literal["info", "warning", "critical"] = Field("warning", description="how bad it is")
+    message: Text = Field("", max_length=2_000, description="description of the problem; by default the name")
+    severity: Literal["info", "warning", "critical"] = Field("warning", description="severity of the alert")
 
 
 class AlertName(StrictModel):
-    """Which alert is over."""
+    """The alert to clear."""
 
-    name: Text = Field(min_length=1, max_length=100, description="what it is called")
+    name: Text = Field(min_length=1, max_length=100, description="name of the alert")
 
 
 @routes.get("/alerts")
 @operation("listAlerts", fresh(Alerts), query=(THIS_NODE_ONLY,))
 async def standing(request: web.Request) -> web.Response:
-    """The alerts that stand, on all nodes, the oldest first; with ?here=1 only those of this node."""
+    """Lists the active alerts of all nodes, oldest first."""
     node_context = context(request)
     alerts = _rows(node_context.settings.node_id, node_context.alerts())
     unreachable: list[str] = []
@@ -59,7 +58,7 @@ async def standing(request: web.Request) -> web.Response:
         alerts += [row for rows in found.values() for row in rows]
         unreachable = [*silent, *others[MAX_ASKED:]]
     alerts.sort(key=lambda row: (row["since"], row["node"], row["alert"]))
-    as_of = node_context.as_of("stale")  # alerts are in no journal, so no list of all of them is the newest
+    as_of = node_context.as_of("stale")  # alerts are not in the journal, so the list is never linearizable
     return answer(request, {"alerts": alerts, "unreachable": unreachable, "as_of": as_of}, as_of=as_of)
 
 
@@ -72,14 +71,14 @@ async def standing(request: web.Request) -> web.Response:
     example={"name": "backup", "message": "the backup failed"},
 )
 async def raise_alert(request: web.Request, body: AlertBody) -> web.Response:
-    """Raises an alert, unless it stands already with this severity or a higher one."""
+    """Raises an alert, unless it is already active with at least this severity."""
     return answer(request, await context(request).operations.raise_alert(body.name, body.message, body.severity))
 
 
 @routes.post("/alerts/clear")
 @operation("clearAlert", AlertCleared, body=AlertName, beyond=PRINTED, example={"name": "backup"})
 async def clear_alert(request: web.Request, body: AlertName) -> web.Response:
-    """Clears an alert that was raised by hand or by a script."""
+    """Clears an alert that a user or a script raised."""
     return answer(request, await context(request).operations.clear_alert(body.name))
 
 
@@ -102,7 +101,7 @@ def _rows(node: str, alerts: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]
             "message": str(alert["message"]),
             "since": float(alert["since"]),
             "source": str(alert["source"]),
-            "over": (over := alert.get("over") is True),  # a node of an earlier release does not say
+            "over": (over := alert.get("over") is True),  # earlier releases omit it
             "rank": rank(str(alert["alert"]), str(alert["severity"]), over=over),
         }
         for alert in alerts

@@ -35,7 +35,7 @@ async def backup(request: web.Request, body: Nothing) -> web.Response:
     except OSError as error:
         if not is_full(error):
             raise
-        raise Problem(507, f"the leader has no room for a copy of the queue: {error.strerror}") from None
+        raise Problem(507, f"the leader has no free space for a copy of the queue: {error.strerror}") from None
     root = copy.files.tree.root
     node.dispatcher.files.note_copy(root, node.settings.node_id)
     node.files.on_change()
@@ -46,7 +46,7 @@ async def backup(request: web.Request, body: Nothing) -> web.Response:
 @routes.get("/admin/archive")
 @operation("getArchive", ArchiveStatus)
 async def archive(request: web.Request) -> web.Response:
-    """How far the continuous backup at `archive.url` is behind, as the leader sees it."""
+    """Returns the state of the continuous backup at `archive.url`, as the leader sees it."""
     node = context(request)
     node.dispatcher.check_leads()
     off = {"url": None, "behind_seconds": None, "missing": 0, "error": None}

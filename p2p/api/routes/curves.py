@@ -1,7 +1,7 @@
-"""``/curves``: the numbers that jobs have reported, each as a chart with a line for each job.
+"""``/curves``: charts of the metrics that jobs reported, with one line per job.
 
-Brings together what `coordination.reads.curves` draws: the result from the journal, and what each attempt has reported
-from the node that had it, or from the stored copy. An attempt that has neither is missing, and the answer says so.
+Collects the input of `coordination.reads.curves`: each job's result from the journal, and each attempt's reports from
+its node or from the stored copy. Attempts with neither are listed as missing.
 """
 
 from __future__ import annotations
@@ -33,15 +33,15 @@ from p2p.worker.report_file import TOO_MANY, Window
 routes = web.RouteTableDef()
 
 MOST_JOBS = 100
-MOST_ATTEMPTS = 10  # of a job, the newest
-MOST_POINTS, LEAST_POINTS, ALL_POINTS = 500, 20, 100_000  # of a line, and of an answer
+MOST_ATTEMPTS = 10  # per job; the newest are used
+MOST_POINTS, LEAST_POINTS, ALL_POINTS = 500, 20, 100_000  # per line, and per response
 ASK_SECONDS = 1.0
 JOBS = replace(
-    string("jobs", "ids with commas between them; an array stands for its members", more={"minLength": 1}),
+    string("jobs", "comma-separated job ids; an array's id selects its members", more={"minLength": 1}),
     required=True,
 )
-NAME = string("name", "only this number, such as train.loss")
-OVER = string("over", "what to draw it over: time, or another number; by default the step that came with it")
+NAME = string("name", "only this metric, such as train.loss")
+OVER = string("over", "the x axis: `time` or another metric; by default the reported step")
 
 
 @routes.get("/curves")
@@ -50,11 +50,11 @@ OVER = string("over", "what to draw it over: time, or another number; by default
     fresh(Curves),
     query=(JOBS, NAME, OVER, *FRESHNESS),
     problems=(404,),
-    beyond={"jobs": f"these are at most {MOST_JOBS} jobs, all of which exist"},
+    beyond={"jobs": f"there are at most {MOST_JOBS} jobs, and all of them exist"},
 )
 async def curves(request: web.Request) -> web.Response:
-    """What jobs have reported in `progress.json` and `result.json`: a chart for each number, a line for each job. Where
-    every job has a single value, one line joins them."""
+    """Returns charts of the metrics in `progress.json` and `result.json`. There is one chart per metric and one line
+    per job. If every job has a single value, one line joins them."""
     node_context = context(request)
     name, over = NAME.of(request), OVER.of(request)
     as_of = await node_context.read_point(request)
@@ -85,7 +85,7 @@ async def _jobs(node_context: Context, text: str) -> list[dict[str, Any]]:
     """The records of the jobs, and of the members of the arrays. Raises InvalidInput and Refused (404)."""
     ids = ids_in(text)
     if not ids:
-        raise InvalidInput("jobs", "is needed: ids with commas between them")
+        raise InvalidInput("jobs", "is needed: job ids, separated by commas")
     found: list[dict[str, Any]] = []
     for id in ids:
         if len(found) >= MOST_JOBS:
@@ -98,7 +98,7 @@ async def _jobs(node_context: Context, text: str) -> list[dict[str, Any]]:
         if "counts" in record:
             page = await node_context.operations.jobs(filters={}, limit=MOST_JOBS + 1, before=None, array=id)
             members = sorted(page["jobs"], key=lambda job: job["number"])
-            # A list has no history, which says who had the earlier attempts.
+            # Lists omit the history, which names the nodes of earlier attempts.
             found += [job if job["attempt"] < 2 else await node_context.operations.job(job["id"]) for job in members]
         else:
             found.append(record)
@@ -108,7 +108,7 @@ async def _jobs(node_context: Context, text: str) -> list[dict[str, Any]]:
 
 
 def attempts_of(job: dict[str, Any]) -> list[tuple[int, str]]:
-    """(attempt, the node that had it) of the newest attempts, the oldest first."""
+    """Returns (attempt, node) for the newest attempts, oldest first."""
     newest: int = job["attempt"]
     numbers = range(max(newest - MOST_ATTEMPTS, 0) + 1, newest + 1)
     return [(number, node) for number in numbers if (node := attempt_worker(job, number, None)) is not None]
@@ -117,8 +117,8 @@ def attempts_of(job: dict[str, Any]) -> list[tuple[int, str]]:
 async def reported(
     node_context: Context, job: str, attempt: int, node: str, wanted: Window | None = None
 ) -> Reported | str:
-    """What an attempt has reported, or why that is not known. Without a window, the samples may be thinned to as many
-    as a chart needs. A node of an earlier release returns all samples in both cases."""
+    """Returns an attempt's reports, or why they are unavailable. Without a window, the samples may be thinned for a
+    chart. A node of an earlier release always returns all samples."""
     is_away = node != node_context.settings.node_id and stored_logs.is_away(node_context, node)
     problems = {}
     for source in (_from_copy, _from_node) if is_away else (_from_node, _from_copy):
@@ -161,11 +161,11 @@ async def _from_node(node_context: Context, job: str, attempt: int, node: str, w
     except PeerRefused:
         return "it is not kept any more"
     except (PeerUnreachable, Refused):
-        return "the node cannot be asked now"
+        return "the node is unreachable"
 
 
 async def reported_here(node_context: Context, job: str, attempt: int, wanted: Window | None) -> Reported | None:
-    """What an attempt on this node has reported; None if its folder is gone, or has less than the stored copy."""
+    """Returns the reports of a local attempt, or None if its folder is gone or has less than the stored copy."""
     is_over = node_context.attempt_runs(job, attempt) is False
     if is_over and await stored_logs.longer_copy(node_context, job, attempt, CURVES):
         return None
@@ -180,7 +180,7 @@ def _query(wanted: Window | None) -> str:
 
 
 def _began_at(job: dict[str, Any]) -> float:
-    """When its first attempt began; 0 if none has."""
+    """Returns the start time of the job's first attempt, or 0."""
     starts = [row["at"] for row in job.get("history", ()) if row["state"] in ("claimed", "running")]
     return float(min(starts, default=job["started_at"] or 0.0))
 
@@ -188,7 +188,7 @@ def _began_at(job: dict[str, Any]) -> float:
 def _charts(
     jobs: Sequence[dict[str, Any]], reported: dict[str, list[Reported]], name: str | None, over: str | None
 ) -> list[dict[str, Any]]:
-    """Takes a while for many jobs."""
+    """Builds the charts. Slow for many jobs."""
     drawn: dict[str, list[Curve]] = {}
     for job in jobs:
         attempts = reported[job["id"]]

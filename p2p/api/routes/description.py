@@ -1,7 +1,4 @@
-"""``/openapi.json``: the description of this API, for programs.
-
-`openapi` makes it, when it is first requested.
-"""
+"""``/openapi.json``: the OpenAPI description, which is built on the first request."""
 
 from __future__ import annotations
 
@@ -23,28 +20,25 @@ OPENAPI_ANSWER = DeclaredAnswer(shape=dict[str, Any], about="OpenAPI 3.1", heade
 
 
 class Description(NamedTuple):
-    """The description as it is sent."""
-
     body: bytes
     etag: str
 
 
 class Describer:
-    """Makes the description once, off the event loop."""
+    """Builds the description once, off the event loop."""
 
     def __init__(self, routes: Sequence[web.RouteDef]) -> None:
         self._routes = routes
         self._made: asyncio.Future[Description] | None = None
 
     async def description(self, node_context: Context) -> Description:
-        """The description; the first call makes it."""
         if self._made is None:
             version = node_context.node_status()["version"]
             self._made = asyncio.ensure_future(asyncio.to_thread(self._make, node_context, version))
-        return await asyncio.shield(self._made)  # a client that hangs up cancels it for nobody else
+        return await asyncio.shield(self._made)  # a disconnect must not cancel it for other clients
 
     def _make(self, node_context: Context, version: str) -> Description:
-        openapi = import_module("p2p.api.server.openapi")  # slow to import, so not before it is needed
+        openapi = import_module("p2p.api.server.openapi")  # lazy, because the import is slow
         described = openapi.describe(
             self._routes,
             version=version,
@@ -59,14 +53,13 @@ DESCRIBER: web.AppKey[Describer] = web.AppKey("describer", Describer)
 
 
 def prepare(app: web.Application, routes: Sequence[web.RouteDef]) -> None:
-    """Gives the app its `Describer`, with the routes to describe."""
     app[DESCRIBER] = Describer(routes)
 
 
 @routes.get("/openapi.json")
 @operation("openapi", {200: OPENAPI_ANSWER, 304: UNCHANGED}, headers=(IF_NONE_MATCH,))
 async def openapi(request: web.Request) -> web.Response:
-    """This description. It changes only with the node's version, so clients can use If-None-Match."""
+    """Returns the OpenAPI description. It changes only with the node's version, so clients can use If-None-Match."""
     described = await request.app[DESCRIBER].description(context(request))
     known = request.headers.get("If-None-Match", "")
     if described.etag in known or known.strip() == "*":

@@ -1,7 +1,7 @@
-"""One file of a tree as a download: with ranges, so that one that broke off goes on, and under its own name.
+"""Serves one file of a tree as a download, with range requests so that clients can resume.
 
-What is in these files comes from jobs, and a browser that asks this node trusts its answers. So every file is bytes to
-be saved: none is ever shown, or run, as a page of this node.
+The content comes from jobs, and a browser trusts this node's origin. Every file is therefore sent as an attachment, and
+is never rendered as a page.
 """
 
 from __future__ import annotations
@@ -30,27 +30,26 @@ from p2p.filestore.store import Missing, Store
 
 routes = web.RouteTableDef()
 
-_NOT_PLAIN = re.compile(r"[^ !#$&-\[\]-~]")  # nor quotes, backslashes and per cent, which clients read differently
+_NOT_PLAIN = re.compile(r"[^ !#$&-\[\]-~]")  # also quotes, backslashes and %, which clients treat differently
 
 
 class Span(NamedTuple):
-    """The bytes of a file from `begin` to `end`. `is_part`: they are what a Range header asked for."""
+    """The bytes of a file from `begin` to `end`. `is_part` is true for a range request."""
 
     begin: int
     end: int
     is_part: bool
 
 
-@routes.get(r"/trees/{root}/files/{path:[\s\S]+}")  # a name may have line ends
+@routes.get(r"/trees/{root}/files/{path:[\s\S]+}")  # a name may contain newlines
 async def one_file(request: web.Request) -> web.StreamResponse:
-    """One file of a tree."""
+    """Downloads one file of a tree."""
     check_query(request)
     return await download(request, root_of(request), path_in(request))
 
 
 def path_in(request: web.Request) -> bytes:
-    """The path of a file behind ``/…/…/files/``. On a disk it is bytes, which need not be UTF-8, so they are taken out
-    of the request as they came."""
+    """Returns the path after ``/…/…/files/``. It is taken from the raw URL, because file names need not be UTF-8."""
     raw = request.rel_url.raw_path.split("/", 4)[4]
     return unquote_to_bytes(raw.encode("utf-8", "surrogateescape"))
 
@@ -58,8 +57,7 @@ def path_in(request: web.Request) -> bytes:
 async def download(
     request: web.Request, root: str, path: bytes, *, added: Mapping[str, str] = NO_HEADERS
 ) -> web.StreamResponse:
-    """Answers with one file of a tree, from this node or another, and with the `added` headers. Raises Refused (404)
-    and Problem (404, 416)."""
+    """Responds with one file of a tree, from any node. Raises Refused (404) and Problem (404, 416)."""
     files = context(request).files
 
     async def from_archive(archive: Archive, tree: Tree) -> web.StreamResponse:
@@ -106,15 +104,15 @@ def find(tree: Tree, path: bytes) -> Entry:
     if entry is not None and entry.path == path and entry.is_file:
         return entry
     if entry is not None and entry.path == path and entry.is_link:
-        raise Refused(404, f"{shown(path)} is a link to {shown(entry.content)}; ask for that", field="path")
+        raise Refused(404, f"{shown(path)} is a link to {shown(entry.content)}; request that path", field="path")
     inside = _first_from(tree, path + b"/")
     if (entry is not None and entry.path == path) or (inside is not None and inside.path.startswith(path + b"/")):
-        raise Refused(404, f"{shown(path)} is a folder; ask for the files in it", field="path")
+        raise Refused(404, f"{shown(path)} is a folder; request the files in it", field="path")
     raise Refused(404, f"there is no file {shown(path)}", field="path")
 
 
 def _first_from(tree: Tree, path: bytes) -> Entry | None:
-    """The first entry that does not come before this path."""
+    """Returns the first entry that does not sort before this path."""
     at = bisect_left(tree.entries, path, key=lambda entry: entry.path)
     return tree.entries[at] if at < len(tree.entries) else None
 
@@ -125,7 +123,7 @@ def _check_content(store: Store, entry: Entry) -> None:
 
 
 def _span(request: web.Request, size: int, etag: str) -> Span:
-    """Which bytes are wanted. With If-Range, a part only of the very file that the client has begun with."""
+    """Returns the requested range. If an If-Range header does not match, that is the whole file."""
     wanted = range_of(request.headers.get("Range"))
     if wanted is None or request.headers.get("If-Range", etag) != etag:
         return Span(0, size, is_part=False)
@@ -138,6 +136,6 @@ def _span(request: web.Request, size: int, etag: str) -> Span:
 
 
 def disposition(path: bytes) -> str:
-    """Has a client save a file under its name, whatever that has in it (RFC 6266, appendix D)."""
+    """Returns a Content-Disposition value that is safe for any file name (RFC 6266, appendix D)."""
     name = path.rpartition(b"/")[2].decode("utf-8", "replace")
     return f"attachment; filename=\"{_NOT_PLAIN.sub('_', name)}\"; filename*=UTF-8''{quote(name, safe='')}"

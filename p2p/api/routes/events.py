@@ -1,8 +1,7 @@
-"""``/events``: everything that happens, as server-sent events, as complete through one node as through any other.
+"""``/events``: the cluster's events as a server-sent event stream, which is complete on every node.
 
-A node that has a copy of the queue sends the events of its own bus. One that has none also sends those of another node
-(`event_relay`). A slow listener loses the oldest events and is sent their number; so is one that comes back when the
-events that it missed are no longer remembered.
+A node with a copy of the queue sends the events of its own bus. A node without one adds those of another node
+(`event_relay`). A listener that is slow, or reconnects too late, loses the oldest events and is sent their count.
 """
 
 from __future__ import annotations
@@ -29,23 +28,23 @@ from p2p.tasks import wait_for_event
 routes = web.RouteTableDef()
 
 SSE_QUEUE = 1_000
-AFTER = integer("after", "begin with the remembered events after this number; 0: all of them", least=0, most=1 << 60)
+AFTER = integer("after", "first replay the buffered events after this number; 0: all of them", least=0, most=1 << 60)
 LAST_EVENT = Header(
     name="Last-Event-ID",
-    about="like ?after=, and used instead of it; a browser sends it when it connects again",
+    about="overrides `after`; browsers send it when they reconnect",
     schema={"type": "string", "pattern": "^[0-9]{1,17}$"},
 )
 STREAM = DeclaredAnswer(
     media="text/event-stream",
-    about="a message for each event: its number as id, its name as event, and a JSON object as data "
-    "(docs/reference/events.md). A listener that is too slow gets `LOST` with the number of events that it missed",
+    about="one message per event, with its number as id, its name as event, and a JSON object as data "
+    "(docs/reference/events.md). A listener that is too slow gets `LOST` with the number of missed events",
 )
-NO_SOURCE = "; no node that has a copy of the queue can be asked now"
-JOBS = string("jobs", "only events of these: ids with commas between them; an array stands for its members")
+NO_SOURCE = "; no node with a copy of the queue is reachable"
+JOBS = string("jobs", "only events of these comma-separated job ids; an array's id selects its members")
 GROUP = string("group", "only events of jobs of this group")
 SSE_PING_SECONDS = 15.0
 MAX_LISTENERS = 100
-MAX_NODES = 200  # how many nodes may read the events here for their own listeners
+MAX_NODES = 200  # limit on the nodes that relay this node's events
 
 
 class _Feed:
@@ -86,8 +85,8 @@ class _Feed:
 
 
 class _Listeners:
-    """The listeners of this node: `people` (any client), and `nodes`, which send the events on to theirs. `relayed` are
-    those of `people` that also get the events of another node."""
+    """The listeners of this node: clients (`people`), and `nodes` that relay the events to their own clients. `relayed`
+    is the subset of `people` that also gets the events of another node."""
 
     def __init__(self, node_context: Context) -> None:
         self.people: set[_Feed] = set()
@@ -112,8 +111,7 @@ _listeners = web.AppKey("listeners", _Listeners)
 @routes.get("/events", allow_head=False)
 @operation("events", STREAM, query=(AFTER, JOBS, GROUP), headers=(LAST_EVENT,), problems=(429,))
 async def events(request: web.Request) -> web.StreamResponse:
-    """All events, as server-sent events, or those of some jobs; ``?after=N`` (or Last-Event-ID) begins with those after
-    number N."""
+    """Streams events as server-sent events. They can be filtered by job or group."""
     node_context, listeners = context(request), request.app[_listeners]
     from_node = DIRECT in request.headers
     if GROUP.of(request) is not None and not node_context.has_copy() and not from_node:
@@ -136,7 +134,7 @@ async def events(request: web.Request) -> web.StreamResponse:
 
 
 async def _from_copy(request: web.Request) -> web.StreamResponse:
-    """The stream of a node that knows the groups of jobs."""
+    """Relays the stream from a node with a copy of the queue, which knows the groups of jobs."""
     copies = context(request).cluster.copies()
     if not copies:
         raise Problem(503, "this node has no copy of the queue, and knows no node that has one")
@@ -144,7 +142,7 @@ async def _from_copy(request: web.Request) -> web.StreamResponse:
 
 
 class _Wanted:
-    """Which events a listener has asked for."""
+    """A listener's event filter."""
 
     def __init__(self, request: web.Request) -> None:
         self._context, self._group = context(request), GROUP.of(request)
@@ -176,10 +174,10 @@ async def _relayed(listeners: _Listeners, feed: _Feed) -> AsyncIterator[EventBus
 
 
 def _after(request: web.Request) -> int | None:
-    """The number after which a listener wants the remembered events; None: it wants none. Raises InvalidInput."""
+    """Returns the event number to replay from, or None for no replay. Raises InvalidInput."""
     after = AFTER.of(request)
     last = request.headers.get("Last-Event-ID", "")
-    if last:  # an EventSource connects again to the same address, ?after= included
+    if last:  # an EventSource reconnects with its original ?after=
         if not (last.isascii() and last.isdigit() and len(last) < 18):
             raise InvalidInput("Last-Event-ID", "must be the number of an event")
         after = int(last)
@@ -189,8 +187,8 @@ def _after(request: web.Request) -> int | None:
 async def _stream(
     request: web.Request, feed: _Feed, bus: EventBus, after: int | None, *, relayed: bool
 ) -> web.StreamResponse:
-    """Sends events until the listener hangs up or the node stops. It also ends if the node's copy of the queue is taken
-    away, for then its own bus lacks events: the listener connects again, and gets the rest from another node."""
+    """Sends events until the listener disconnects or the node stops. The stream also closes if the node loses its copy
+    of the queue, because its bus is then incomplete. The listener reconnects and gets relayed events."""
     node_context, wanted = context(request), _Wanted(request)
     response = web.StreamResponse(headers={"Content-Type": "text/event-stream", "Cache-Control": "no-store"})
     await response.prepare(request)
@@ -230,7 +228,7 @@ def _sse(number: int, event: Event) -> bytes:
 
 
 def prepare(app: web.Application, node_context: Context) -> None:
-    """Gives the app its list of listeners, and ends their connections when the node stops."""
+    """Registers the listener list, and closes its connections when the node stops."""
     listeners = app[_listeners] = _Listeners(node_context)
     node_context.traffic.listeners = lambda: len(listeners.people) + len(listeners.nodes)
 

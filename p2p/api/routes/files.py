@@ -1,5 +1,4 @@
-"""``/files``: names for files, with versions. Only what a node has can be given a name: ``p2pctl files put`` brings
-it."""
+"""``/files``: named, versioned files. A tree must be uploaded before it is named, as ``p2pctl files put`` does."""
 
 from __future__ import annotations
 
@@ -30,36 +29,40 @@ from p2p.api.server.relay import elsewhere, relay
 
 routes = web.RouteTableDef()
 
-NAME = {"name": ("the name, such as models/best; name@3 is one of its versions", {"type": "string", "minLength": 1})}
-PREFIX = string("prefix", "only names that begin so")
-AFTER = string("after", "only names behind this one: the last of the page before")
-LIMIT = integer("limit", "at most so many", least=1, most=1_000, default=1_000)
+NAME = {
+    "name": ("a name such as models/best, or one version such as models/best@3", {"type": "string", "minLength": 1})
+}
+PREFIX = string("prefix", "only names with this prefix")
+AFTER = string("after", "the last name of the previous page")
+LIMIT = integer("limit", "maximum number of names", least=1, most=1_000, default=1_000)
 MOST_BYTES = 1 << 60
 _NAME = Field(json_schema_extra={"pattern": f"^{FILE_NAME.pattern}$"})
 EXAMPLE = {"name": "models/best", "root": "5f" * 32, "size": 48_000_000, "files": 3, "kind": "model"}
 
 
 class NewFiles(StrictModel):
-    """A name for a tree that a node has."""
+    """A name for an uploaded tree."""
 
     name: Annotated[str, Field(max_length=200), _NAME, AfterValidator(check_name)] = Field(
-        description="such as models/best"
+        description="the name, such as models/best"
     )
-    root: Root = Field(description="the digest of the list of its files")
-    size: Whole = Field(ge=0, le=MOST_BYTES, description="bytes of its files")
-    files: Whole = Field(ge=0, le=1_000_000, description="how many there are")
-    kind: ShortWord = Field("data", description="a word for what it is, such as model")
+    root: Root = Field(description="digest of the file listing")
+    size: Whole = Field(ge=0, le=MOST_BYTES, description="total size in bytes")
+    files: Whole = Field(ge=0, le=1_000_000, description="number of files")
+    kind: ShortWord = Field("data", description="category of the files, such as model")
     tags: Annotated[list[ShortWord], Field(max_length=20)] = Field(
-        default_factory=list, description="words to find it by"
+        default_factory=list, description="tags for finding the files"
     )
-    copies: Whole = Field(0, ge=-1, le=100, description="on so many nodes; 0: as the settings say, -1: on every node")
-    keep: Whole = Field(0, ge=0, le=1_000_000, description="only so many versions are kept; 0: all")
+    copies: Whole = Field(
+        0, ge=-1, le=100, description="number of replicas; 0: the setting files.copies; -1: every node"
+    )
+    keep: Whole = Field(0, ge=0, le=1_000_000, description="number of versions to keep; 0: all")
 
 
 @routes.get("/files")
 @operation("listFiles", fresh(FileList), query=(PREFIX, AFTER, LIMIT, *FRESHNESS))
 async def listing(request: web.Request) -> web.Response:
-    """Names, each with its newest version and the nodes that have it."""
+    """Lists names, each with its newest version and the nodes that store it."""
     node_context = context(request)
     as_of = await node_context.read_point(request)
     prefix, after, limit = PREFIX.of(request) or "", AFTER.of(request) or "", LIMIT.of(request)
@@ -72,7 +75,7 @@ async def listing(request: web.Request) -> web.Response:
 @routes.get("/files/{name:.+}")
 @operation("getFiles", fresh(FileVersions), query=FRESHNESS, path=NAME, problems=(404,))
 async def one(request: web.Request) -> web.Response:
-    """The versions of a name, the newest first."""
+    """Lists the versions of a name, newest first."""
     node_context = context(request)
     name, version = _named(request)
     as_of = await node_context.read_point(request)
@@ -96,7 +99,8 @@ async def _shown(node_context: Context, found: list[Version]) -> list[dict[str, 
 @routes.get("/missing-files")
 @operation("listMissingFiles", fresh(MissingFileList))
 async def missing(request: web.Request) -> web.Response:
-    """Outputs, snapshots, logs, inputs and named files that no live node has: lost, or on nodes that are away."""
+    """Lists the outputs, snapshots, logs, inputs and named files that no live node has. They are either lost or on
+    absent nodes."""
     node_context = context(request)
     dispatcher = node_context.dispatcher
     dispatcher.check_leads()
@@ -107,7 +111,7 @@ async def missing(request: web.Request) -> web.Response:
 
 
 def _named(request: web.Request) -> tuple[str, int]:
-    """Raises Refused (404)."""
+    """Returns the name and version in the path. Raises Refused (404)."""
     try:
         return split_version(request.match_info["name"])
     except ValueError as error:
@@ -117,33 +121,33 @@ def _named(request: web.Request) -> tuple[str, int]:
 @routes.post("/files")
 @operation("putFiles", fresh(PutAnswer), body=NewFiles, example=EXAMPLE, problems=(409,))
 async def put(request: web.Request, body: NewFiles) -> web.Response:
-    """Gives files that a node has a name. They become its newest version, unless they are that already."""
+    """Registers an uploaded tree as the newest version of a name, unless it already is."""
     node_context = context(request)
     dispatcher = node_context.dispatcher
     dispatcher.check_leads()
     _check_there(node_context, body.root)
     if dispatcher.level() < c.FILES:
-        raise Refused(503, "a voter of an earlier version knows no names of files; upgrade it first")
+        raise Refused(503, "a voter of an earlier version does not support named files; upgrade it first")
     fields = body.model_dump()
     made = await dispatcher.propose(c.PutFiles(dispatcher.now_ms(), **{**fields, "tags": tuple(body.tags)}))
     return answer(request, made, as_of=node_context.as_of())
 
 
 def _check_there(node_context: Context, root: str) -> None:
-    """Raises Refused (409) if no node has this tree, and 503 if one that may have it has not told this leader yet."""
+    """Raises Refused: 409 if no node has this tree, or 503 while a node has not reported its files to this leader."""
     known = node_context.dispatcher.files
     if not known.holders(root):
         silent = {node_context.settings.node_id, *node_context.files.others()} - known.counts().keys()
         if silent:
-            raise Refused(503, f"{min(silent)} has not said yet which files it has")
-        raise Refused(409, "no node has these files: p2pctl files put brings them, and gives the name", field="root")
+            raise Refused(503, f"{min(silent)} has not reported its files yet")
+        raise Refused(409, "no node has these files; upload and name them with p2pctl files put", field="root")
 
 
 @routes.delete("/files/{name:.+}")
 @operation("dropFiles", fresh(DroppedFiles), body=Nothing, path=NAME, problems=(404,))
 async def drop(request: web.Request, body: Nothing) -> web.Response:
-    """Forgets a name, or one version of it, and frees the space on all nodes. Content that a job or another name needs
-    stays."""
+    """Deletes a name, or one version of it, and frees the space on all nodes. Content that a job or another name needs
+    is kept."""
     node_context = context(request)
     name, version = _named(request)
     dispatcher = node_context.dispatcher
@@ -161,7 +165,7 @@ async def drop(request: web.Request, body: Nothing) -> web.Response:
 @routes.get("/nodes/{id}/files")
 @operation("nodeFiles", NodeFilesRoom, path=NODE, problems=(404, 502))
 async def room(request: web.Request) -> web.StreamResponse:
-    """How much room files take on a node, and how much they may take."""
+    """Returns the disk usage and limit of a node's file store."""
     node, files = request.match_info["id"], context(request).files
     if elsewhere(request, node, field="id") is not None:
         return await relay(request, node, f"/nodes/{quote(node, safe='')}/files")

@@ -1,5 +1,5 @@
-"""``/gpus/timeline`` and ``/gpus/hours``: who had the GPUs. Each node has written that down of its own
-(`p2p.worker.gpu.record`), so the node that is asked asks the others (`gather`)."""
+"""``/gpus/timeline`` and ``/gpus/hours``: GPU allocation history, gathered from the record that each node keeps of its
+own GPUs (`p2p.worker.gpu.record`)."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ from p2p.worker.gpu.record import KEPT_HOURS, Piece
 
 routes = web.RouteTableDef()
 
-HOURS = integer("hours", "how many hours back from now", least=1, most=KEPT_HOURS, default=24)
-DAYS = integer("days", "how many days back from now", least=1, most=KEPT_HOURS // 24, default=7)
-BY = string("by", "whose hours are added up", gpu_bars.BY, default="group")
+HOURS = integer("hours", "length of the period, in hours before now", least=1, most=KEPT_HOURS, default=24)
+DAYS = integer("days", "length of the period, in days before now", least=1, most=KEPT_HOURS // 24, default=7)
+BY = string("by", "field to sum the hours by", gpu_bars.BY, default="group")
 
 
 @routes.get("/gpus/timeline")
 @operation("gpuTimeline", GpuTimeline, query=(HOURS, THIS_NODE_ONLY))
 async def timeline(request: web.Request) -> web.Response:
-    """Which job had which GPU in the last ?hours= (24), and when the GPUs were idle."""
+    """Returns a timeline of each GPU's jobs and idle periods."""
     node_context, hours, until = context(request), HOURS.of(request), time.time()
     since = until - 3_600 * hours
     own = await _own(node_context, since, lambda pieces: gpu_bars.bars(pieces, _ms(since), _ms(until)))
@@ -45,7 +45,7 @@ async def timeline(request: web.Request) -> web.Response:
 @routes.get("/gpus/hours")
 @operation("gpuHours", GpuHours, query=(BY, DAYS, THIS_NODE_ONLY))
 async def hours(request: web.Request) -> web.Response:
-    """GPU hours of the last ?days= (7) by group, kind or user: how many were allocated, and how many were busy."""
+    """Returns allocated and busy GPU hours by group, kind or user."""
     node_context, by, days, until = context(request), BY.of(request), DAYS.of(request), time.time()
     since = until - 86_400 * days
     parts = [await _own(node_context, since, lambda pieces: gpu_bars.hours(pieces, by, _ms(since)))]
@@ -61,7 +61,7 @@ async def hours(request: web.Request) -> web.Response:
 
 
 async def _own(node_context: Context, since: float, read: Any) -> Any:
-    """What `read` makes of this node's own record."""
+    """Applies `read` to this node's GPU record, in a thread."""
     record = node_context.gpu_record
 
     def look() -> Any:

@@ -1,5 +1,4 @@
-"""``/gpus``: every GPU of the cluster, and who has it. Each node knows that of its own, so the node that is asked asks
-the others (`gather`). `p2p.status.gpu_table` makes the rows."""
+"""``/gpus``: the cluster's GPUs and their jobs, gathered from all nodes. `p2p.status.gpu_table` builds the rows."""
 
 from __future__ import annotations
 
@@ -16,13 +15,13 @@ from p2p.status.gpu_table import STATES, unknown_rows
 
 routes = web.RouteTableDef()
 
-THIS_NODE_ONLY = flag("here", "1: only the GPUs of the node that is asked")
+THIS_NODE_ONLY = flag("here", "1: only the GPUs of this node")
 
 
 @routes.get("/gpus")
 @operation("listGpus", Gpus, query=(THIS_NODE_ONLY,))
 async def gpus(request: web.Request) -> web.Response:
-    """Every GPU of the cluster, the job that has it, since when, and how busy it is."""
+    """Lists every GPU of the cluster, with its jobs and utilization."""
     node_context = context(request)
     rows = {node_context.settings.node_id: node_context.gpus()}
     unreachable: list[str] = []
@@ -42,8 +41,7 @@ def _rows(_: str, body: dict[str, Any]) -> list[dict[str, Any]]:
 
 
 def nodes_with_gpus(node_context: Context) -> tuple[dict[str, list[dict[str, Any]]], list[str]]:
-    """The other nodes that are present and have GPUs, with what is known of these; and those that had some and are
-    dead."""
+    """Returns the other live GPU nodes with their known GPUs, and the names of the dead GPU nodes."""
     present, dead = {}, []
     for node, member in node_context.nodes().items():
         known = (member.get("resources") or {}).get("gpus") or []

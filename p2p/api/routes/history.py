@@ -1,4 +1,4 @@
-"""``/nodes/{id}/history``: the past hour of a node. Only that node has it; any other node passes the request on."""
+"""``/nodes/{id}/history``: a node's resource usage in the last hour. Other nodes relay the request to it."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from p2p.worker.usage_history import MINUTES
 routes = web.RouteTableDef()
 
 NODE = {"id": ("the node's id", {"type": "string", "minLength": 1})}
-LAST_MINUTES = integer("minutes", "how many minutes back from now", least=1, most=MINUTES, default=MINUTES)
+LAST_MINUTES = integer("minutes", "length of the period, in minutes before now", least=1, most=MINUTES, default=MINUTES)
 
 
 @routes.get("/nodes/{id}/history")
 @operation("nodeHistory", NodeHistory, query=(LAST_MINUTES,), path=NODE, problems=(404, 502))
 async def node_history(request: web.Request) -> web.StreamResponse:
-    """One node in the last ?minutes= (60): CPU, memory, disk, running jobs and GPUs, a sample every ten seconds."""
+    """Returns a node's recent CPU, memory, disk, job and GPU figures, sampled every ten seconds."""
     minutes = LAST_MINUTES.of(request)
     node = request.match_info["id"]
     if elsewhere(request, node, field="id") is not None:

@@ -1,6 +1,6 @@
-"""``/file-usage`` shows what takes the space for files, and ``/delete-job-files`` frees it.
+"""``/file-usage`` reports file storage usage, and ``/delete-job-files`` frees space.
 
-The leader answers both. It asks each node for its part through ``/peer/usage`` and ``/trees/free``.
+The leader serves both, and calls ``/peer/usage`` and ``/trees/free`` on each node.
 """
 
 from __future__ import annotations
@@ -32,9 +32,11 @@ from p2p.worker.job_folders import delete_attempts
 
 routes = web.RouteTableDef()
 
-LIMIT = integer("limit", "at most so many rows in each list", least=1, most=1_000, default=20)
-USER = Header(name=submitter.HEADER, about="who asks, for the records of the jobs", schema={"type": "string"})
-LARGE_TREES = 200  # of each node, whose sizes are reported
+LIMIT = integer("limit", "maximum number of rows in each list", least=1, most=1_000, default=20)
+USER = Header(
+    name=submitter.HEADER, about="the requesting user, which the jobs' records will name", schema={"type": "string"}
+)
+LARGE_TREES = 200  # each node reports the sizes of this many trees
 JOBS_PER_ENTRY = 500
 IN_USE_SECONDS = 4.0
 FREE_SECONDS = 7.0  # a node that takes longer continues in the background
@@ -43,9 +45,11 @@ FREE_SECONDS = 7.0  # a node that takes longer continues in the background
 class JobsToClear(StrictModel):
     """Finished jobs whose files are to be deleted."""
 
-    ids: Annotated[list[JobId], Field(min_length=1, max_length=1_000)] = Field(description="jobs, arrays or members")
-    force: bool = Field(False, description="also if they are pinned")
-    inputs: bool = Field(False, description="also their working directories and inputs, which prevents a retry")
+    ids: Annotated[list[JobId], Field(min_length=1, max_length=1_000)] = Field(
+        description="ids of jobs, arrays or array members"
+    )
+    force: bool = Field(False, description="include pinned jobs")
+    inputs: bool = Field(False, description="also delete working directories and inputs, which prevents a retry")
 
 
 class _ToFree(StrictModel):
@@ -56,7 +60,7 @@ class _ToFree(StrictModel):
 @routes.get("/file-usage")
 @operation("fileUsage", fresh(FileUsage), query=(LIMIT, *FRESHNESS))
 async def usage(request: web.Request) -> web.Response:
-    """What takes the space for files: by job, user and name, and how much each node uses."""
+    """Returns file storage usage by job, user, name and node."""
     node_context, limit = context(request), LIMIT.of(request)
     as_of = await node_context.read_point(request)
     found, silent = await gather(node_context, _others(node_context), "/peer/usage", lambda _, body: dict(body))
@@ -69,7 +73,7 @@ async def usage(request: web.Request) -> web.Response:
 
 @routes.get("/peer/usage")
 async def usage_of_node(request: web.Request) -> web.Response:
-    """The space for files on this node, and the sizes of its largest trees."""
+    """Returns this node's file storage usage, and the sizes of its largest trees."""
     check_query(request)
     return answer(request, await _usage_here(context(request)))
 
@@ -130,7 +134,7 @@ async def delete(request: web.Request, body: JobsToClear) -> web.Response:
 
 
 async def free_trees(node_context: Context, roots: Collection[str]) -> dict[str, Any]:
-    """Deletes those of these trees that nothing needs, on all nodes. Returns `freed_bytes`, `nodes` and `later`."""
+    """Deletes the unneeded trees among `roots` on all nodes. Returns `freed_bytes`, `nodes` and `later`."""
     return _summary(await _free_everywhere(node_context, _ToFree(attempts={}, roots=sorted(roots))) if roots else {})
 
 
@@ -191,7 +195,7 @@ def _ask_to_free(way: Address, raw: bytes) -> dict[str, Any]:
 
 @routes.post("/trees/free")
 async def free(request: web.Request) -> web.Response:
-    """Deletes the folders of these attempts, and those of these trees that nothing needs: ``{"bytes", "complete"}``."""
+    """Deletes the given attempts' folders and unneeded trees. Responds with ``{"bytes", "complete"}``."""
     check_query(request)
     try:
         wanted = _ToFree.model_validate_json(await read_raw(request))
@@ -201,7 +205,7 @@ async def free(request: web.Request) -> web.Response:
 
 
 async def _free_here(node_context: Context, wanted: _ToFree) -> dict[str, Any]:
-    """Waits briefly for files that are still in use, as those of a job that has only just finished are."""
+    """Waits briefly for files that are still in use, such as those of a job that has just finished."""
     freed, until = 0, time.monotonic() + IN_USE_SECONDS
     while True:
         size, complete = await _free_unused(node_context, wanted)

@@ -46,51 +46,47 @@ from p2p.api.server.operation import FRESHNESS, KEY, KEY_RETURNED, WAIT, Header,
 routes = web.RouteTableDef()
 
 MAX_TEXT, MOST_IDS = 200, 300
-JOB = {"id": ("a job, an array, or a member of one: <array>.<index>", {"type": "string", "minLength": 1})}
+JOB = {"id": ("id of a job, an array, or an array member (<array>.<index>)", {"type": "string", "minLength": 1})}
 LOCATION = Header(
-    name="Location", about="the path of the job; none for a batch", schema={"type": "string"}, always=False
+    name="Location", about="URL path of the job; absent for a batch", schema={"type": "string"}, always=False
 )
 USER = Header(
     name=submitter.HEADER,
-    about=f"who submits it, for jobs without a `user`; percent-encoded UTF-8, of which {submitter.MAX_CHARS} "
-    "characters are kept",
+    about=f"the submitter, for jobs without a `user`; percent-encoded UTF-8, cut to {submitter.MAX_CHARS} characters",
     schema={"type": "string"},
 )
 STATE = string("state", "only jobs in this state", tuple(JobState))
-KIND = string("kind", "only jobs of this kind, or of the kind with this alias", more={"x-kind": True})
+KIND = string("kind", "only jobs of this kind, given by name or alias", more={"x-kind": True})
 GROUP = string("group", "only jobs of this group")
-WORKER = string("worker", "only jobs that this node has, or had last")
+WORKER = string("worker", "only jobs whose current or last node is this one")
 ARRAY = string("array", "only the members of this array")
 CONTAINS = string(
     "q",
-    "only jobs with this text, in upper or lower case, in their id, name, kind, group, worker, command or error",
+    "case-insensitive text to find in the id, name, kind, group, worker, command or error",
     more={"minLength": 1, "maxLength": MAX_TEXT},
 )
-LIMIT = integer(
-    "limit", "at most this many; a page may have fewer and yet not be the last", least=1, most=MAX_PAGE, default=100
-)
+LIMIT = integer("limit", "maximum number of jobs; any page may have fewer", least=1, most=MAX_PAGE, default=100)
 ENDED_AFTER = string(
     "ended_after",
-    "only jobs that have ended since, the first first: unix seconds, or the `cursor` of the page before",
+    "only jobs that finished later, oldest first: unix seconds, or the previous page's `cursor`",
     more={"pattern": MARK},
 )
-JOBS = string("jobs", "with ended_after: only these, ids with commas between them; an array stands for its members")
-PREFIX = string("prefix", "the beginning of the id; without it every id matches", more={"maxLength": MAX_TEXT})
-ID_LIMIT = integer("limit", "at most this many", least=1, most=100, default=10)
-CURSOR = integer("cursor", "the `cursor` of the page before, to read the next one", least=0, most=1 << 60)
-PLACE = string("cursor", "the `cursor` of the page before, to read the next one", more={"pattern": CURSOR_PATTERN})
+JOBS = string("jobs", "with ended_after: comma-separated job ids; an array's id selects its members")
+PREFIX = string("prefix", "id prefix; by default every id matches", more={"maxLength": MAX_TEXT})
+ID_LIMIT = integer("limit", "maximum number of ids", least=1, most=100, default=10)
+CURSOR = integer("cursor", "the `cursor` of the previous page", least=0, most=1 << 60)
+PLACE = string("cursor", "the `cursor` of the previous page", more={"pattern": CURSOR_PATTERN})
 FILTERS = {"state": STATE, "kind": KIND, "grp": GROUP, "worker": WORKER}  # by column
 
 
 class Reason(StrictModel):
-    """The reason of an order, for the job's history."""
+    """The reason for a cancellation, release or retry."""
 
-    reason: Text = Field("operator", min_length=1, max_length=500, description="is written into the job's history")
+    reason: Text = Field("operator", min_length=1, max_length=500, description="text for the job's history")
 
 
 class Batch(StrictModel):
-    """Many jobs, of which all are accepted or none. A job may depend on one before it in the batch: `#0` is the
-    first."""
+    """Several jobs, accepted or rejected together. A job may depend on an earlier one: `#0` is the first."""
 
     jobs: list[JobSpec] = Field(min_length=1, max_length=MAX_BATCH_JOBS, description="the jobs, in order")
 
@@ -99,8 +95,8 @@ class Batch(StrictModel):
 @operation(
     "submit",
     {
-        201: fresh(Submitted | SubmittedBatch, "accepted: a majority has it on disk", KEY_RETURNED, LOCATION),
-        200: fresh(Submitted | SubmittedBatch, "all of these jobs existed already", KEY_RETURNED, LOCATION),
+        201: fresh(Submitted | SubmittedBatch, "accepted, and stored by a majority of voters", KEY_RETURNED, LOCATION),
+        200: fresh(Submitted | SubmittedBatch, "all of these jobs already existed", KEY_RETURNED, LOCATION),
     },
     reads=JobSpec | Batch,
     example={"command": ["python", "train.py"], "requires": {"gpus": 1, "gpu_memory_mb": 16000}, "priority": 60},
@@ -113,11 +109,11 @@ class Batch(StrictModel):
         ),
         Link(to="getJob", parameters={"id": "$response.body#/ids/0"}),
     ),
-    beyond={"(body)": "a job has at most a mebibyte", **CHECKED},
+    beyond={"(body)": "each job is at most 1 MiB", **CHECKED},
 )
 async def submit(request: web.Request) -> web.Response:
-    """Submits a job, or many at once. The body of many is ``{"jobs": […]}``. Answers 201 with the id or ids, or 200 if
-    all of the jobs existed already."""
+    """Submits a job or a batch of jobs. The body of a batch is ``{"jobs": […]}``. Responds with 201 and the ids, or
+    with 200 if all of the jobs already existed."""
     operations = context(request).operations
     raw = await read_raw(request)
     key = idempotency_key(request)
@@ -131,7 +127,7 @@ async def submit(request: web.Request) -> web.Response:
         )
     except Exception as error:
         if isinstance(error, Refused) and batch and error.field.startswith("depends_on"):
-            error.field = f"jobs[0].{error.field}"  # to the queue a batch of one is a single job
+            error.field = f"jobs[0].{error.field}"  # the queue treats a batch of one as a single job
         raise problem_of(error, key) from error
     created = any(submitted["created"]) if batch else submitted["created"]
     location = {} if batch else {"Location": f"/jobs/{submitted['id']}"}
@@ -151,7 +147,7 @@ def _trace_of(request: web.Request) -> dict[str, str]:
 
 
 def _split(raw: bytes, *, packed: bool) -> tuple[bool, Any]:
-    """(whether the body is a batch, the job or the jobs). A large JSON batch becomes a stream of jobs."""
+    """Returns (is a batch, the job or jobs). A large JSON batch is parsed lazily."""
     if not packed and len(raw) > SMALL_BYTES:
         try:
             text = raw.decode("utf-8")
@@ -175,12 +171,12 @@ def _split(raw: bytes, *, packed: bool) -> tuple[bool, Any]:
     if not jobs:
         raise InvalidInput("jobs", "is empty")
     if len(jobs) > MAX_BATCH_JOBS:
-        raise InvalidInput("jobs", f"at most {MAX_BATCH_JOBS} jobs a batch; these are {len(jobs)}")
+        raise InvalidInput("jobs", f"a batch has at most {MAX_BATCH_JOBS} jobs; this one has {len(jobs)}")
     return True, jobs
 
 
 def _filters(request: web.Request) -> dict[str, str]:
-    """The wanted values by column."""
+    """Returns the filter values by column."""
     wanted = {column: value for column, query in FILTERS.items() if (value := query.of(request)) is not None}
     if "kind" in wanted:
         wanted["kind"] = context(request).dispatcher.kinds.canonical(wanted["kind"])
@@ -196,20 +192,20 @@ def _filters(request: web.Request) -> dict[str, str]:
     beyond={
         "q": "it has printable characters only",
         "ended_after": "it is not given together with array, q or cursor",
-        "jobs": f"it is given with ended_after only; these are at most {MOST_IDS} jobs, all of which exist",
+        "jobs": f"it requires ended_after; there are at most {MOST_IDS} jobs, and all of them exist",
         "wait": "a value other than 0 requires ended_after",
     },
     links=(Link(to="listJobs", parameters={"cursor": "$response.body#/cursor"}),),
 )
 async def listing(request: web.Request) -> web.Response:
-    """A page of jobs, newest first. `?q=` searches their texts; `?cursor=` reads the next page. With `?ended_after=`
-    those that have ended, as they end: `?wait=30` waits for the next one. Give the page's `cursor` as `ended_after` to
-    go on: no job is missed, and one may come twice."""
+    """Lists jobs, newest first. With `ended_after`, it lists finished jobs in the order in which they finished, and
+    `wait` long-polls for the next one. To continue, pass the response's `cursor` as `ended_after`. No job is missed,
+    but one may appear twice."""
     if ENDED_AFTER.of(request) is not None:
         return await _ended(request)
     for needs_it in (JOBS, WAIT):
         if needs_it.of(request) != needs_it.schema.get("default"):
-            raise InvalidInput(needs_it.name, "goes with ended_after only")
+            raise InvalidInput(needs_it.name, "requires ended_after")
     as_of = await context(request).read_point(request)
     text = CONTAINS.of(request)
     if text is not None:
@@ -227,7 +223,7 @@ async def listing(request: web.Request) -> web.Response:
 async def _ended(request: web.Request) -> web.Response:
     for other in (ARRAY, CONTAINS, CURSOR):
         if other.name in request.query:
-            raise InvalidInput("ended_after", f"goes with no {other.name}")
+            raise InvalidInput("ended_after", f"cannot be combined with {other.name}")
     node_context, limit, filters = context(request), LIMIT.of(request), _filters(request)
     ids = _ids(JOBS.of(request))
     try:
@@ -241,7 +237,7 @@ async def _ended(request: web.Request) -> web.Response:
         while True:
             page = await node_context.operations.ended(after, limit, filters=filters, ids=ids)
             before, after = after, mark_of(page["cursor"])
-            if page["jobs"] or after == before:  # an empty page may have passed many other jobs
+            if page["jobs"] or after == before:  # an empty page may still advance the cursor
                 return page, as_of
 
     page, as_of = await until(
@@ -251,12 +247,12 @@ async def _ended(request: web.Request) -> web.Response:
 
 
 def _ids(text: str | None) -> list[str] | None:
-    """Raises InvalidInput."""
+    """Parses comma-separated ids. Raises InvalidInput."""
     if text is None:
         return None
     ids = ids_in(text)
     if not 0 < len(ids) <= MOST_IDS:
-        raise InvalidInput("jobs", f"must be 1 to {MOST_IDS} ids with commas between them")
+        raise InvalidInput("jobs", f"must be 1 to {MOST_IDS} ids, separated by commas")
     return ids
 
 
@@ -268,9 +264,8 @@ def _ids(text: str | None) -> list[str] | None:
     links=(Link(to="listForPeople", parameters={"cursor": "$response.body#/cursor"}),),
 )
 async def people_list(request: web.Request) -> web.Response:
-    """The jobs as people read them: an array is one row; what runs comes first, then what waits, then what has
-    ended, the newest first. With `?state=` an array is there if a member of it is in that state. ``/jobs?array=``
-    lists the members."""
+    """Lists jobs for display, with each array as one row. Running jobs come first, then waiting ones, then finished
+    ones, newest first. An array matches `state` if any member is in that state. ``/jobs?array=`` lists the members."""
     as_of = await context(request).read_point(request)
     cursor = PLACE.of(request)
     try:
@@ -289,8 +284,7 @@ async def people_list(request: web.Request) -> web.Response:
     beyond={"prefix": "it has printable characters only"},
 )
 async def ids(request: web.Request) -> web.Response:
-    """The jobs and arrays whose id begins with `?prefix=`, the newest first. Answers ``{"ids", "more"}``; an array
-    stands for all its members. Every other path takes complete ids only."""
+    """Finds jobs and arrays by id prefix, newest first. All other endpoints accept only complete ids."""
     as_of = await context(request).read_point(request)
     prefix = PREFIX.of(request) or ""
     if prefix:
@@ -308,7 +302,8 @@ async def ids(request: web.Request) -> web.Response:
     problems=(404, 429),
 )
 async def record(request: web.Request) -> web.Response:
-    """One job with its history, and why it is pending. `?wait=30` answers when it has ended, or after 30 seconds."""
+    """Returns a job with its history, and why it is pending. `?wait=30` waits up to 30 seconds for the job to
+    finish."""
     node_context, id = context(request), request.match_info["id"]
 
     async def look() -> tuple[dict[str, Any], dict[str, Any]]:
@@ -325,7 +320,7 @@ async def record(request: web.Request) -> web.Response:
 @routes.post("/jobs/{id}/{verb:cancel|release|retry}")
 @operation(
     "{verb}Job",
-    fresh(JobRecord | ArrayRecord | MemberToCome, "the job as it is now", KEY_RETURNED),
+    fresh(JobRecord | ArrayRecord | MemberToCome, "the updated job", KEY_RETURNED),
     body=Reason,
     headers=(KEY,),
     path=JOB,
@@ -333,12 +328,12 @@ async def record(request: web.Request) -> web.Response:
     beyond={"reason": "it has printable characters only"},
     verbs={
         "cancel": "Cancels an unfinished job, or an array with all its members.",
-        "release": "Takes a job in progress from its worker and puts it back into the queue; no attempt is spent.",
-        "retry": "Starts a failed or cancelled job over, with all its attempts, or one that has lost its outputs.",
+        "release": "Returns a job in progress to the queue, without counting the attempt.",
+        "retry": "Restarts a job that failed, was cancelled or lost its outputs, with a full set of attempts.",
     },
 )
 async def change(request: web.Request, body: Reason) -> web.Response:
-    """Answers 200 with the job, 404 if there is none, and 409 if its state does not allow this."""
+    """Responds with the job, 404 if it does not exist, or 409 if its state does not allow the change."""
     operations = context(request).operations
     job_id, verb = request.match_info["id"], request.match_info["verb"]
     key = idempotency_key(request)

@@ -1,14 +1,11 @@
-"""``/jobs/{id}/logs``: the output of a job, live while it runs and also afterwards, through any node.
+"""``/jobs/{id}/logs``: a job's output, live or finished, through any node.
 
-An offset is the number of bytes that the attempt had ever written to the stream before; it stays valid when the log's
-cap drops old bytes (`p2p.runner.stream`). A client that was cut off adds the number of bytes that it has read to
-``X-P2P-Log-Offset`` and asks again with ``offset=`` this sum. It gets the rest: no byte twice, and none is missing that
-is still kept.
+An offset counts all bytes that the attempt has written to the stream, so it stays valid when the log's cap drops old
+bytes (`p2p.runner.stream`). To resume, a client adds the number of bytes it has read to ``X-P2P-Log-Offset`` and passes
+the sum as ``offset``. It then gets every byte that is still kept, exactly once.
 
-If the attempt's node cannot provide the log, the stored copy is sent (`stored_logs`).
-
-Decides which node is asked, and which bytes are sent. Does not decide what is kept (the runner), or how the answer of
-another node gets here (`relay`).
+This module chooses the node and the byte range. `relay` carries another node's response, and `stored_logs` provides the
+stored copy if that node cannot provide the log.
 """
 
 from __future__ import annotations
@@ -39,33 +36,31 @@ from p2p.runner.stream import KeptRange, Stream
 routes = web.RouteTableDef()
 
 FOLLOW_SECONDS = 0.2
-START_SECONDS = 10.0  # how long after the acknowledgement of its claim an attempt may have no folder yet
+START_SECONDS = 10.0  # time allowed for a claimed attempt to create its folder
 MAX_TAIL = 1_000_000
 MAX_OFFSET = 1 << 59
 JOB_ID = re.compile(r"[A-Za-z0-9_-]{1,56}(\.[0-9]{1,7})?")  # a member of an array is <array>.<index>
 COPIED_AT = "X-P2P-Log-Copied-At"
 _RANGE = re.compile(r"bytes=(\d{0,18})-(\d{0,18})")
-STREAM = string("stream", "which output", ("stdout", "stderr"), default="stdout")
-TAIL = integer("tail", "only this many lines at the end", least=0, most=MAX_TAIL)
+STREAM = string("stream", "output stream", ("stdout", "stderr"), default="stdout")
+TAIL = integer("tail", "number of lines to return from the end", least=0, most=MAX_TAIL)
 OFFSET = integer(
     "offset",
-    "from this byte on, counted from the attempt's first; the node then adds no remarks to the text",
+    "byte offset to start at; the node then inserts no notices into the text",
     least=0,
     most=MAX_OFFSET,
 )
-LIMIT = integer("limit", "at most this many bytes", least=0, most=MAX_OFFSET)
-FOLLOW = flag(
-    "follow", "1: also what the job adds, until the attempt is over; a clean end of the answer means that it is"
-)
-ATTEMPT = integer("attempt", "which attempt; by default the newest", least=1, most=1 << 31)
-RANK = integer("rank", "of a gang: the member of this rank", least=0, most=1 << 20)
-NODE = string("node", "of a gang: the member on this node")
+LIMIT = integer("limit", "maximum number of bytes", least=0, most=MAX_OFFSET)
+FOLLOW = flag("follow", "1: stream new output; the response ends cleanly only when the attempt has finished")
+ATTEMPT = integer("attempt", "attempt number; by default the newest", least=1, most=1 << 31)
+RANK = integer("rank", "rank of a gang member", least=0, most=1 << 20)
+NODE = string("node", "node of a gang member")
 RANGE = Header(
     name="Range",
-    about="a range of all bytes that were ever written (RFC 9110 §14); not together with follow, tail, offset or limit",
+    about="a range of byte offsets (RFC 9110 §14); excludes follow, tail, offset and limit",
     schema={"type": "string"},
 )
-JOB = {"id": ("a job, or a member of an array: <array>.<index>", {"type": "string", "minLength": 1})}
+JOB = {"id": ("id of a job, or of an array member (<array>.<index>)", {"type": "string", "minLength": 1})}
 
 
 def _counts(name: str, about: str) -> Header:
@@ -73,11 +68,11 @@ def _counts(name: str, about: str) -> Header:
 
 
 _LOG_HEADERS = (
-    _counts("X-P2P-Attempt", "the attempt that wrote it; 0: the job was never placed"),
-    Header(name="X-P2P-Node", about="the node on which it was written", schema={"type": "string"}),
+    _counts("X-P2P-Attempt", "the attempt that wrote the log; 0 if the job was never placed"),
+    Header(name="X-P2P-Node", about="the node on which the log was written", schema={"type": "string"}),
     _counts("X-P2P-Log-Offset", "the offset of the first byte of this text"),
-    _counts("X-P2P-Log-Start", "the first byte that is still kept"),
-    _counts("X-P2P-Log-Size", "how many bytes were ever written"),
+    _counts("X-P2P-Log-Start", "offset of the oldest byte that is still kept"),
+    _counts("X-P2P-Log-Size", "total number of bytes written"),
     Header(
         name=COPIED_AT,
         about="only for a stored copy that may lack the end of the log: when it was made, in unix seconds",
@@ -85,9 +80,9 @@ _LOG_HEADERS = (
         always=False,
     ),
     _counts("X-P2P-Term", "the journal's term"),
-    _counts("X-P2P-Index", "the newest journal entry there"),
+    _counts("X-P2P-Index", "index of the node's newest journal entry"),
 )
-_CONTENT_RANGE = Header(name="Content-Range", about="which bytes these are", schema={"type": "string"})
+_CONTENT_RANGE = Header(name="Content-Range", about="the byte range of this response", schema={"type": "string"})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -103,7 +98,7 @@ class LogRequest:
 
     @classmethod
     def of(cls, request: web.Request) -> LogRequest:
-        """Reads a request. Raises InvalidInput. An invalid Range header is ignored, as RFC 9110 §14.2 says."""
+        """Parses a request. Raises InvalidInput. An invalid Range header is ignored (RFC 9110 §14.2)."""
         wanted = cls(
             stream=STREAM.of(request),
             follow=FOLLOW.of(request),
@@ -113,15 +108,14 @@ class LogRequest:
             range=range_of(request.headers.get("Range")),
         )
         if wanted.tail is not None and wanted.offset is not None:
-            raise InvalidInput("tail", "goes with no offset: one counts lines from the end, the other is a place")
+            raise InvalidInput("tail", "cannot be combined with offset")
         if wanted.range is not None and (wanted.follow or {wanted.tail, wanted.offset, wanted.limit} != {None}):
-            raise InvalidInput("Range", "goes with none of follow, tail, offset and limit")
+            raise InvalidInput("Range", "cannot be combined with follow, tail, offset or limit")
         return wanted
 
     @property
     def counts(self) -> bool:
-        """Whether the client counts bytes, because it has named an offset or a range. Then the text has no remarks of
-        the node, and a gap breaks the connection off."""
+        """Whether the client tracks offsets. If so, no notices are inserted, and a gap aborts the connection."""
         return self.offset is not None or self.range is not None
 
 
@@ -134,7 +128,7 @@ class Part(NamedTuple):
 
 
 class _Log(NamedTuple):
-    """Whose log is requested. `live`: by the job's record the attempt is not over; it may not have started yet."""
+    """Identifies a log. `live` means that the attempt is unfinished according to the job's record."""
 
     job: str
     attempt: int
@@ -147,7 +141,7 @@ class _Log(NamedTuple):
     "getLogs",
     {
         200: DeclaredAnswer(media=TEXT, about="the log, as the job wrote it", headers=_LOG_HEADERS),
-        206: DeclaredAnswer(media=TEXT, about="the part that Range asked for", headers=(*_LOG_HEADERS, _CONTENT_RANGE)),
+        206: DeclaredAnswer(media=TEXT, about="the requested range", headers=(*_LOG_HEADERS, _CONTENT_RANGE)),
     },
     query=(STREAM, TAIL, OFFSET, LIMIT, FOLLOW, ATTEMPT, RANK, NODE),
     headers=(RANGE,),
@@ -160,22 +154,20 @@ class _Log(NamedTuple):
     },
 )
 async def logs(request: web.Request) -> web.StreamResponse:
-    """The output of a job as plain text, of its newest attempt unless ``?attempt=N`` names another. Also
-    ``?stream=stdout|stderr``, ``?tail=LINES`` or ``?offset=BYTES``, ``?limit=BYTES``, ``?follow=1``; for a gang
-    ``?rank=N`` or ``?node=NAME``; or a Range header. If the attempt's node is gone or has deleted its folder, the
-    stored copy is sent."""
+    """Returns a job's output as plain text. If the attempt's node is gone or has deleted its folder, the stored copy is
+    returned."""
     wanted = LogRequest.of(request)
     number, rank, node = ATTEMPT.of(request), RANK.of(request), NODE.of(request)
     node_context, job_id = context(request), id_in_path(request)
     if rank is not None and node is not None:
-        raise InvalidInput("rank", "goes with no node: give one of them")
+        raise InvalidInput("rank", "cannot be combined with node")
     if DIRECT in request.headers and number is not None:
         attempt, live = number, request.headers[DIRECT] == LIVE
     else:
         job = await find_job(node_context, job_id)
         if "counts" in job:
-            raise Refused(409, f"{job_id} is an array; ask for a member's log: /jobs/{job_id}.INDEX/logs", field="id")
-        if not job.get("folder", True):  # a leader of an earlier build does not say
+            raise Refused(409, f"{job_id} is an array; request a member's log: /jobs/{job_id}.INDEX/logs", field="id")
+        if not job.get("folder", True):  # an older leader omits the field
             raise Refused(404, f"job {job['id']} has no logs: it was submitted without a folder", field="id")
         if job.get("files_deleted", {}).get("logs"):
             why = deleted_files.describe(job["files_deleted"])
@@ -199,7 +191,7 @@ async def logs(request: web.Request) -> web.StreamResponse:
 
 
 async def _worker_of(node_context: Context, job: dict[str, Any], attempt: int, rank: int | None) -> str | None:
-    """As `attempt_worker`. The members of a gang's earlier attempts are known by their stored logs."""
+    """Like `attempt_worker`, but finds the gang members of earlier attempts through their stored logs."""
     try:
         return attempt_worker(job, attempt, rank)
     except Refused:
@@ -212,8 +204,8 @@ async def _worker_of(node_context: Context, job: dict[str, Any], attempt: int, r
 async def _send_remote(
     request: web.Request, wanted: LogRequest, log: _Log, *, is_named: bool
 ) -> web.StreamResponse | None:
-    """Sends the log of another node, or its stored copy. None: the attempt is live on a node that is not known here.
-    `is_named`: the client has named the node."""
+    """Sends the log of another node, or its stored copy. Returns None if the attempt is live on a node that is unknown
+    here, unless the client named that node (`is_named`)."""
     node_context = context(request)
     if stored_logs.is_away(node_context, log.node):
         if copy := await stored_logs.find(node_context, log.job, log.attempt, log.node):
@@ -262,24 +254,24 @@ async def _send_local(request: web.Request, wanted: LogRequest, log: _Log) -> we
 
 
 async def _send_copy(request: web.Request, wanted: LogRequest, log: _Log, copy: StoredLog) -> web.StreamResponse:
-    """Sends a stored copy. A client that follows an attempt which is not over gets no clean end, and so asks again."""
+    """Sends a stored copy. When following an unfinished attempt, it aborts at the end so that the client retries."""
     stream = (await stored_logs.open_copy(context(request), log.job, copy)).stream(wanted.stream)
     kept, goes_on = stream.look(), wanted.follow and log.live and not copy.final
     if wanted.offset is not None and wanted.offset >= kept.size and not copy.final:
         if goes_on:
-            raise Problem(503, f"node {log.node} cannot be asked now, and the stored copy has no more", field="node")
-        part = Part(wanted.offset, wanted.offset, kept)  # the client has read further while the node was there
+            raise Problem(503, f"node {log.node} is unreachable, and the stored copy has no more", field="node")
+        part = Part(wanted.offset, wanted.offset, kept)  # the client already read further from the node
     else:
         part = await stored_logs.reading(lambda: _part_of(wanted, stream))
     headers = {} if copy.final else {COPIED_AT: str(copy.at_ms / 1000)}
     try:
         response, _ = await _begin(request, wanted, log, stream, part, headers)
     except Unavailable as error:
-        raise ConnectionResetError(f"the stored copy broke off: {error}") from None
+        raise ConnectionResetError(f"reading the stored copy failed: {error}") from None
     if request.method == "HEAD":
         return response
     if goes_on and part.end - part.begin != wanted.limit:
-        raise ConnectionResetError("the attempt is not over, and its node cannot be asked")
+        raise ConnectionResetError("the attempt is unfinished, and its node is unreachable")
     await response.write_eof()
     return response
 
@@ -291,7 +283,7 @@ async def _begin(
     as_of = context(request).as_of()
     notice = b""
     if not wanted.counts and wanted.tail is None and part.begin > len(_gap_notice(part.begin)):
-        notice = _gap_notice(part.begin)  # it takes the place of the last dropped bytes, so that offsets stay right
+        notice = _gap_notice(part.begin)  # replaces the last dropped bytes, so offsets stay correct
     headers = {
         "Content-Type": "text/plain; charset=utf-8",
         "X-Content-Type-Options": "nosniff",
@@ -356,8 +348,8 @@ def _out_of_range(kept: KeptRange, field: str) -> Problem:
 
 
 def range_of(header: str | None) -> tuple[int | None, int | None] | None:
-    """(first, last) of a Range header; (None, n): the last n bytes. None if there is none, or if it is to be ignored:
-    one that is invalid, and several ranges at once (RFC 9110 §14.2)."""
+    """Parses a Range header into (first, last), or (None, n) for the last n bytes. Returns None if the header is
+    absent, invalid or has several ranges (RFC 9110 §14.2)."""
     match = _RANGE.fullmatch(header.strip()) if header else None
     if match is None or match[0] == "bytes=-":
         return None
@@ -370,7 +362,7 @@ def _gap_notice(dropped: int) -> bytes:
 
 
 def id_in_path(request: web.Request) -> str:
-    """The id of a job, which may become the name of a folder. Raises Refused (404) for what is none."""
+    """Returns the job id in the path, checked to be safe as a folder name. Raises Refused (404)."""
     job_id = request.match_info["id"]
     if not JOB_ID.fullmatch(job_id):
         raise Refused(404, f"there is no job {job_id[:80]!r}", field="id")
@@ -378,11 +370,10 @@ def id_in_path(request: web.Request) -> str:
 
 
 async def find_one(node_context: Context, job_id: str, what: str) -> dict[str, Any]:
-    """As `find_job`, for what only a single job has. Raises Refused (409) for an array, with the path ``…/what`` of its
-    members."""
+    """Like `find_job`, but raises Refused (409) for an array, with a hint at its members' ``…/what`` path."""
     job = await find_job(node_context, job_id)
     if "counts" in job:
-        raise Refused(409, f"{job_id} is an array; ask for a member: /jobs/{job_id}.INDEX/{what}", field="id")
+        raise Refused(409, f"{job_id} is an array; request a member: /jobs/{job_id}.INDEX/{what}", field="id")
     return job
 
 
@@ -396,26 +387,25 @@ async def find_job(node_context: Context, job_id: str) -> dict[str, Any]:
 
 
 def attempt_worker(job: dict[str, Any], attempt: int, rank: int | None) -> str | None:
-    """The node that has or had this attempt, or the gang's member of this rank; None if that is not known any more.
-    Raises Refused (404)."""
+    """Returns the node of an attempt or of its gang member `rank`, or None if unknown. Raises Refused (404)."""
     if rank is not None:
         members = job.get("members") or () if attempt == job["attempt"] else ()
         found = next((member.get("worker") for member in members if member.get("rank") == rank), None)
         if found is not None:
             return str(found)
         if rank > 0:
-            known = " that is still known; ask for it by its node" if attempt < job["attempt"] else ""
+            known = " that is still known; select it by node" if attempt < job["attempt"] else ""
             detail = f"attempt {attempt} of job {job['id']} has no member of rank {rank}{known}"
             raise Refused(404, detail, field="rank")
     if attempt == job["attempt"] and job["worker"] is not None:
         return str(job["worker"])
     rows = [row for row in job.get("history", ()) if row["attempt"] == attempt and row["worker"] is not None]
-    # The history of a gang has its first member in the claim, and the member that failed in the end.
+    # In a gang's history, the first row names rank 0, and the last row names the member that failed.
     return str(rows[0 if rank == 0 else -1]["worker"]) if rows else None
 
 
 async def _first_attempt(request: web.Request, job: dict[str, Any]) -> dict[str, Any]:
-    """Waits until a job has its first attempt: a client that follows it wants its output, not an empty answer."""
+    """Waits for a job's first attempt, so that a following client does not get an empty response."""
     node_context = context(request)
     while job["attempt"] == 0 and job["finished_at"] is None and listens(node_context, request):
         await asyncio.sleep(FOLLOW_SECONDS)
@@ -426,8 +416,8 @@ async def _first_attempt(request: web.Request, job: dict[str, Any]) -> dict[str,
 async def _follow(
     request: web.Request, sending: _Sending, folder: Path, followed: tuple[str, int], end: int | None, *, live: bool
 ) -> None:
-    """Sends what is added, until the attempt is over or `end` is reached. If the client hangs up or the node stops, the
-    connection breaks off: only a complete log ends cleanly."""
+    """Streams new output until the attempt finishes or `end` is reached. If the client disconnects or the node stops,
+    the connection is aborted, because a clean end means that the log is complete."""
     node_context = context(request)
     start_seconds = START_SECONDS if live else 0.0
     while end is None or sending.at < end:
@@ -439,7 +429,7 @@ async def _follow(
             return
         await asyncio.sleep(FOLLOW_SECONDS)
         if not listens(node_context, request):
-            raise ConnectionResetError("this node stops, or nobody listens any more")
+            raise ConnectionResetError("the node is stopping, or the client disconnected")
 
 
 class _Sending:
@@ -450,11 +440,10 @@ class _Sending:
         self.at = at
 
     async def up_to(self, end: int | None) -> None:
-        """Sends what the log has, at most up to `end`. If bytes were dropped before they could be sent, the text says
-        so. For a client that counts bytes the connection breaks off instead: it asks again, and learns where the rest
-        begins."""
+        """Sends the available bytes, up to `end`. A notice marks bytes that were dropped before they could be sent. If
+        the client tracks offsets, the connection is aborted instead, and its next request learns the new start."""
         size = (await asyncio.to_thread(self._stream.look)).size
-        if size < self.at:  # the job itself has emptied its file
+        if size < self.at:  # the job has truncated the file
             self._refuse_gap()
             self.at = 0
         async for offset, chunk in _read_chunks(self._stream.chunks(self.at, size if end is None else min(end, size))):
@@ -465,9 +454,9 @@ class _Sending:
             self.at = offset + len(chunk)
 
     def _refuse_gap(self) -> None:
-        """Breaks the connection off if the client counts bytes."""
+        """Aborts the connection if the client tracks offsets."""
         if self._counts:
-            raise ConnectionResetError("what comes next in the log is not there any more")
+            raise ConnectionResetError("the next bytes of the log were dropped")
 
 
 async def _read_chunks(blocking: Iterator[tuple[int, bytes]]) -> AsyncIterator[tuple[int, bytes]]:

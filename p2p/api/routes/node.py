@@ -1,4 +1,4 @@
-"""Pages about nodes: health, readiness, status, the list of all nodes, maintenance, metrics, shutdown."""
+"""Endpoints about nodes: health, readiness, status, the member list, maintenance, metrics and shutdown."""
 
 from __future__ import annotations
 
@@ -32,15 +32,15 @@ from p2p.cluster.releases import is_below
 routes = web.RouteTableDef()
 
 NODE = {"id": ("the node's id", {"type": "string", "minLength": 1})}
-BRIEF = flag("brief", "1: without the peers, the loops and the queue")
-METRICS = DeclaredAnswer(media=TEXT, about="Prometheus text, version 0.0.4; OpenMetrics if Accept asks for it")
+BRIEF = flag("brief", "1: omit the peers, the loops and the queue")
+METRICS = DeclaredAnswer(media=TEXT, about="Prometheus text format 0.0.4, or OpenMetrics if Accept requests it")
 RESTART_SECONDS = 30.0  # a node that has been down for longer is not just restarting
 
 
 @routes.get("/")
 @operation("index", Index, query=None)
 async def index(request: web.Request) -> web.Response:
-    """Every path of this API, with its method and purpose."""
+    """Lists every endpoint with its method and purpose."""
     pages = []
     for route in request.app.router.routes():
         if route.method != "HEAD" and route.resource is not None:
@@ -61,14 +61,14 @@ def _pages(route: web.AbstractRoute) -> list[tuple[str, str]]:
 @routes.get("/health")
 @operation("health", Health, query=None)
 async def health(request: web.Request) -> web.Response:
-    """Answers 200 as long as the node's process runs."""
+    """Responds with 200 while the node's process is running."""
     return answer(request, {"status": "ok"})
 
 
 @routes.get("/ready")
 @operation("ready", Ready, query=None)
 async def ready(request: web.Request) -> web.Response:
-    """Answers 200 when this node can take work, else 503 with the reason."""
+    """Responds with 200 if this node can accept work, or else with 503 and the reason."""
     status = context(request).node_status()
     if status["not_ready"] is not None:
         raise Problem(503, status["not_ready"], ready=False, reason=status["not_ready"])
@@ -78,15 +78,15 @@ async def ready(request: web.Request) -> web.Response:
 @routes.get("/status")
 @operation("status", fresh(Status | BriefStatus), query=(BRIEF, *FRESHNESS))
 async def status(request: web.Request) -> web.Response:
-    """Everything about this node and its queue; ``?brief=1`` leaves out the peers, the loops and the queue."""
+    """Returns the status of this node and of the queue."""
     node_context = context(request)
     as_of = await node_context.read_point(request, page=True)
-    if BRIEF.of(request):  # for clients that ask every other second: a thousand peers make a large page
+    if BRIEF.of(request):  # for clients that poll: a thousand peers make a large response
         return answer(request, {**node_context.node_status(brief=True), "as_of": as_of}, as_of=as_of)
     full_status = await node_context.operations.status()
     queue = full_status.get("work_queue")
     if queue is not None and "as_of" not in queue and as_of["consistency"] == "stale":
-        # No node with a newer copy could be asked.
+        # No node with a newer copy was reachable.
         queue["health"] = from_a_copy(queue["health"], as_of["age_seconds"])
     return answer(request, {**full_status, "as_of": as_of}, as_of=as_of)
 
@@ -94,7 +94,7 @@ async def status(request: web.Request) -> web.Response:
 @routes.get("/nodes")
 @operation("listNodes", fresh(Nodes), query=FRESHNESS)
 async def nodes(request: web.Request) -> web.Response:
-    """Every node by id: state, role, resources, running jobs."""
+    """Lists all nodes by id, with their state, role, resources and running jobs."""
     node_context = context(request)
     as_of = await node_context.read_point(request, page=True)
     members = node_context.nodes()
@@ -105,14 +105,16 @@ async def nodes(request: web.Request) -> web.Response:
 
 
 class MarkBody(StrictModel):
-    """The reason of a mark, and the deadline of a drain."""
+    """The options of a cordon or drain."""
 
-    reason: Annotated[Text, Field(min_length=1, max_length=300)] = Field("operator", description="shown with the node")
+    reason: Annotated[Text, Field(min_length=1, max_length=300)] = Field(
+        "operator", description="text shown with the node"
+    )
     deadline_seconds: Number | None = Field(
         None,
         ge=0,
         le=30 * 86_400,
-        description="drain only: jobs that still run then are stopped, and go to other nodes",
+        description="drain only: time after which running jobs are stopped and requeued",
     )
     remove: bool = Field(
         False, description="drain only: the node leaves permanently, and also hands over its vote and its files"
@@ -127,10 +129,10 @@ class MarkBody(StrictModel):
     path=NODE,
     problems=(404,),
     verbs={
-        "drain": "Places no new jobs on the node, for a restart or, with `remove`, for its removal.",
-        "undrain": "Takes a drain back.",
-        "cordon": "Places no new jobs on the node; the jobs that run there go on.",
-        "uncordon": "Takes a cordon back.",
+        "drain": "Stops placing jobs on the node, to prepare its restart or, with `remove`, its removal.",
+        "undrain": "Cancels a drain.",
+        "cordon": "Stops placing jobs on the node. Its running jobs continue.",
+        "uncordon": "Cancels a cordon.",
     },
     beyond={
         "deadline_seconds": "it is given for drain only",
@@ -139,7 +141,7 @@ class MarkBody(StrictModel):
     },
 )
 async def mark(request: web.Request, body: MarkBody) -> web.Response:
-    """Cordon: no new jobs are placed on the node. Drain: the same, in preparation for a restart or a removal."""
+    """Cordons or drains a node, or reverses that."""
     node_context, node_id, verb = context(request), request.match_info["id"], request.match_info["verb"]
     dispatcher = node_context.dispatcher
     if (
@@ -161,7 +163,7 @@ async def mark(request: web.Request, body: MarkBody) -> web.Response:
 @routes.get("/metrics")
 @operation("metrics", METRICS, query=None)
 async def metrics(request: web.Request) -> web.Response:
-    """The metrics of this node as Prometheus text, or as OpenMetrics if the Accept header prefers it."""
+    """Returns this node's metrics as Prometheus text, or as OpenMetrics if the Accept header prefers it."""
     body, kind = await context(request).metrics(request.headers.get("Accept", ""))
     return web.Response(body=body, headers={"Content-Type": kind, "Vary": "Accept"})
 
@@ -169,7 +171,7 @@ async def metrics(request: web.Request) -> web.Response:
 @routes.post("/admin/shutdown")
 @operation("shutdown", ShuttingDown, body=Nothing)
 async def shutdown(request: web.Request, body: Nothing) -> web.Response:
-    """Stops this node cleanly; its jobs go on under the runner."""
+    """Stops this node cleanly. Its jobs keep running under the runner."""
     context(request).shut_down()
     return answer(request, {"shutting_down": True})
 

@@ -1,8 +1,7 @@
-"""``/jobs/{id}/files``: what a job has left in its output folder, attempt by attempt, from whichever node has it.
+"""``/jobs/{id}/files``: the outputs of a job's attempts, from any node that stores them.
 
-Decides which files are meant if no attempt is named: the latest snapshot unless published outputs supersede it, or
-else the newest attempt that completed, or else the newest. Who may ask is decided by `security`: unlike logs, files
-need the token on the node's machine too.
+By default it serves the latest snapshot unless published outputs supersede it, or else the newest completed attempt, or
+else the newest attempt. Unlike logs, files need the token even on the node's own machine (`security`).
 """
 
 from __future__ import annotations
@@ -29,14 +28,14 @@ routes = web.RouteTableDef()
 
 ATTEMPT = integer(
     "attempt",
-    "which attempt; by default that of the latest snapshot, the newest that completed, or the newest",
+    "attempt number; by default that of the latest snapshot, the newest completed, or the newest",
     least=1,
     most=1 << 31,
 )
 SNAPSHOT = flag("snapshot", "1: the latest snapshot, even if its attempt has published outputs")
-RANK = integer("rank", "of a gang: the member of this rank", least=0, most=1 << 20)
-AFTER = integer("after", "only what comes behind so many: those of the pages before", least=0, most=1 << 30, default=0)
-LIMIT = integer("limit", "at most so many files", least=0, most=10_000, default=1_000)
+RANK = integer("rank", "rank of a gang member", least=0, most=1 << 20)
+AFTER = integer("after", "number of entries to skip", least=0, most=1 << 30, default=0)
+LIMIT = integer("limit", "maximum number of entries", least=0, most=10_000, default=1_000)
 PATH = {"path": ("the path of a file in the output folder", {"type": "string", "minLength": 1})}
 
 
@@ -44,11 +43,11 @@ def _text(name: str, about: str) -> Header:
     return Header(name=name, about=about, schema={"type": "string"})
 
 
-RANGE = _text("Range", "only these bytes (RFC 9110 §14)")
-IF_RANGE = _text("If-Range", "the ETag of what the client has begun with; if it is another file now, all of it comes")
+RANGE = _text("Range", "byte range to return (RFC 9110 §14)")
+IF_RANGE = _text("If-Range", "ETag of the partial download; if the file has changed, all of it is returned")
 SNAPSHOT_AT = "X-P2P-Snapshot-At"
 _FILE_HEADERS = (
-    _text("Content-Disposition", "its name"),
+    _text("Content-Disposition", "the file name"),
     _text("ETag", "changes when the content changes"),
     Header(
         name=SNAPSHOT_AT,
@@ -62,11 +61,12 @@ _FILE_HEADERS = (
 @routes.get("/jobs/{id}/files")
 @operation("listJobFiles", JobFiles, query=(ATTEMPT, RANK, SNAPSHOT, AFTER, LIMIT), path=JOB, problems=(404, 409))
 async def listing(request: web.Request) -> web.Response:
-    """What a job has left: which attempts left something, and the files of one of them.
+    """Lists the attempts that have outputs, and the files of one of them.
 
     If the newest attempt has published no outputs, because it is running or its node was lost, the files are those of
-    the latest snapshot, and `snapshot` says when it was taken. The same applies if the attempt failed without a final
-    snapshot, because it may have died during a save; `attempt` then selects the files as they were at its end."""
+    the latest snapshot, and `snapshot` gives its time. The same applies if the attempt failed without a final snapshot,
+    because it may have died during a save. `attempt` then selects the files as they were when it exited.
+    """
     node_context = context(request)
     job = await _job(request)
     left: list[dict[str, Any]] = job["outputs"]
@@ -89,15 +89,15 @@ async def listing(request: web.Request) -> web.Response:
     return answer(request, body)
 
 
-@routes.get(r"/jobs/{id}/files/{path:[\s\S]+}")  # a name may have line ends
+@routes.get(r"/jobs/{id}/files/{path:[\s\S]+}")  # a name may contain newlines
 @operation(
     "getJobFile",
     {
         200: DeclaredAnswer(media=BYTES, about="the file", headers=_FILE_HEADERS),
         206: DeclaredAnswer(
             media=BYTES,
-            about="the part that Range asked for",
-            headers=(*_FILE_HEADERS, _text("Content-Range", "which bytes these are")),
+            about="the requested range",
+            headers=(*_FILE_HEADERS, _text("Content-Range", "the byte range of this response")),
         ),
     },
     query=(ATTEMPT, RANK, SNAPSHOT),
@@ -106,7 +106,7 @@ async def listing(request: web.Request) -> web.Response:
     problems=(404, 409, 416),
 )
 async def one_file(request: web.Request) -> web.StreamResponse:
-    """One file that a job has left, or one file of its latest snapshot, chosen as in the list of its files."""
+    """Downloads one output file. The attempt or snapshot is chosen as for the file list."""
     job, path = await _job(request), path_in(request)
     chosen = _chosen(request, job)
     if chosen is None:
@@ -120,7 +120,7 @@ async def _job(request: web.Request) -> dict[str, Any]:
     id = id_in_path(request)
     job = await find_job(context(request), id)
     if "counts" in job:
-        raise Refused(409, f"{id} is an array; ask for a member's files: /jobs/{id}.INDEX/files", field="id")
+        raise Refused(409, f"{id} is an array; request a member's files: /jobs/{id}.INDEX/files", field="id")
     if "files_deleted" in job and not job["outputs"] and not job["snapshot"]:
         raise Refused(404, f"the files of job {id} were {deleted_files.describe(job['files_deleted'])}", field="id")
     return job
@@ -168,7 +168,7 @@ def _supersedes(published: dict[str, Any], snapshot: dict[str, Any]) -> bool:
 
 
 async def holders(node_context: Context, roots: Iterable[str]) -> dict[str, list[str]]:
-    """The nodes that have each of these trees now; empty if nobody leads, for only the leader knows."""
+    """Returns the nodes that store each tree. Only the leader knows them, so the result is empty without one."""
     wanted = list(dict.fromkeys(roots))
     try:
         return await node_context.files.leader.holders(wanted) if wanted else {}
@@ -177,7 +177,7 @@ async def holders(node_context: Context, roots: Iterable[str]) -> dict[str, list
 
 
 async def _tree(node_context: Context, root: str) -> Tree:
-    """The list of a tree, from this node or another. Raises Refused (404)."""
+    """Returns the listing of a tree, from any node. Raises Refused (404)."""
     try:
         return await node_context.files.listed_anywhere(root)
     except Unavailable as error:
@@ -185,7 +185,7 @@ async def _tree(node_context: Context, root: str) -> Tree:
 
 
 def _shown(job: str, chosen: dict[str, Any], entry: Entry) -> dict[str, Any]:
-    """An entry for people. `href` is for programs: a name that is no text cannot be put together again from `path`."""
+    """Formats an entry. Programs should use `href`, because `path` cannot represent names that are not UTF-8."""
     whose = urlencode(
         {"attempt": chosen["attempt"], "rank": chosen["rank"]} | ({"snapshot": 1} if "snapshot" in chosen else {})
     )

@@ -28,7 +28,7 @@ from p2p.worker.report_file import Window
 routes = web.RouteTableDef()
 
 MAX_CHUNK = 4 << 20
-MAX_WAIT_SECONDS = 2.0  # how long a follower's request for the leader's events is held; it has other work too
+MAX_WAIT_SECONDS = 2.0  # long-poll limit for the leader's events; the follower has other work too
 
 
 @routes.get("/peer/link", allow_head=False)
@@ -39,27 +39,27 @@ async def link(request: web.Request) -> web.StreamResponse:
 
 @routes.post("/peer/gossip")
 async def gossip(request: web.Request) -> web.Response:
-    """Takes a message of the membership protocol; the answer is another one."""
+    """Handles a membership message, and responds with another."""
     check_query(request)
     try:
         reply = await context(request).cluster.handle_gossip(await read_raw(request))
     except MalformedMessage as error:
         raise Problem(400, str(error), field="(body)") from None
-    except MembershipError as error:  # gossip does not run yet, or not any more, or is overloaded
+    except MembershipError as error:  # gossip is not running, or is overloaded
         raise Problem(503, str(error)) from None
     return web.Response(body=reply, content_type=PACKED)
 
 
 @routes.get("/peer/hello")
 async def hello(request: web.Request) -> web.Response:
-    """Who this node is: its id, disk and cluster, and the peers that it was configured with."""
+    """Returns this node's id, disk, cluster and configured peers."""
     check_query(request)
     return answer(request, context(request).cluster.hello(request.headers))
 
 
 @routes.post("/peer/refused")
 async def refused(request: web.Request) -> web.Response:
-    """Takes from another node whom it has refused to let in, and why: ``{"nodes": {node: why}}``."""
+    """Records the nodes that another node has rejected: ``{"nodes": {node: why}}``."""
     check_query(request)
     nodes = (await read_object(request)).get("nodes")
     for node, why in list(nodes.items())[:MOST] if isinstance(nodes, dict) else ():
@@ -69,16 +69,17 @@ async def refused(request: web.Request) -> web.Response:
 
 @routes.get("/peer/links")
 async def links(request: web.Request) -> web.Response:
-    """The connections between this voter and others: what was sent and dropped on them, and which were refused."""
+    """Returns statistics of this voter's links: messages sent and dropped, and connections rejected."""
     check_query(request)
     return answer(request, context(request).cluster.links_status())
 
 
 @routes.get("/peer/alerts")
 async def alerts(request: web.Request) -> web.Response:
-    """The alerts about the cluster, and the events that only the leader reports, for nodes with a copy of the queue.
-    With ?by= (the node that asks) and how far it has read (`LeaderEvents.more`), the request is held until there is
-    something new."""
+    """Returns the cluster's alerts and the leader-only events, for nodes with a copy of the queue.
+
+    With ?by= (the caller) and its read position (`LeaderEvents.more`), the request long-polls for changes.
+    """
     check_query(request, "by", "life", "number", "changes")
     node_context, query = context(request), request.query
     heard_up_to = HeardUpTo(
@@ -98,8 +99,8 @@ async def alerts(request: web.Request) -> web.Response:
 
 @routes.post("/peer/genesis")
 async def genesis(request: web.Request) -> web.Response:
-    """Whether this blank node sees the same members: ``{"members": [[node, disk]…]}``. Answers ``{"why": ""}`` if it
-    does, else with the reason."""
+    """Checks that this blank node sees the same members: ``{"members": [[node, disk]…]}``. Responds with ``{"why":
+    ""}`` if it does, or else with the reason."""
     check_query(request)
     body = await read_object(request)
     members = body.get("members")
@@ -112,7 +113,7 @@ async def genesis(request: web.Request) -> web.Response:
 
 @routes.get("/peer/capabilities")
 async def capabilities(request: web.Request) -> web.Response:
-    """The resources of this node, or what it knows of those of ?node=."""
+    """Returns the known resources of this node, or of ?node=."""
     check_query(request, "node")
     node_context = context(request)
     name = request.query.get("node", node_context.settings.node_id)
@@ -124,14 +125,14 @@ async def capabilities(request: web.Request) -> web.Response:
 
 @routes.get("/peer/progress/{job}/{attempt:[0-9]{1,9}}")
 async def progress(request: web.Request) -> web.Response:
-    """What an attempt on this node has reported over time, see `p2p.worker.progress_log`: the first ?limit= samples
-    ?after= a time, or with ?thinned=1 as many as a chart needs."""
+    """Returns the progress samples of a local attempt (`p2p.worker.progress_log`). These are the first ?limit= samples
+    ?after= a time, or with ?thinned=1 enough for a chart."""
     check_query(request, "after", "limit", "thinned")
     after, limit = query_number(request, "after", most=LATEST), query_int(request, "limit", least=1, most=1 << 30)
     wanted = None if "thinned" in request.query else Window.of(after, limit)
     job, attempt = request.match_info["job"], int(request.match_info["attempt"])
     if not JOB_ID.fullmatch(job):
-        raise Problem(404, f"there is no job {job[:80]!r}", field="job")  # it must not become the name of a folder
+        raise Problem(404, f"there is no job {job[:80]!r}", field="job")  # the id is used as a folder name
     found = await reported_here(context(request), job, attempt, wanted)
     if found is None:
         raise Problem(404, f"attempt {attempt} of job {job} is not kept any more", field="attempt")
@@ -140,7 +141,7 @@ async def progress(request: web.Request) -> web.Response:
 
 @routes.get("/peer/logs/{job}/{attempt:[0-9]{1,9}}")
 async def logs(request: web.Request) -> web.Response:
-    """The stored copies of an attempt's logs, as this node's copy of the queue records them."""
+    """Lists the stored copies of an attempt's logs, from this node's copy of the queue."""
     check_query(request)
     job, attempt = request.match_info["job"], int(request.match_info["attempt"])
     return answer(request, {"logs": await stored_logs.recorded_here(context(request), job, attempt)})
@@ -148,7 +149,7 @@ async def logs(request: web.Request) -> web.Response:
 
 @routes.get("/peer/processes/{job}/{attempt:[0-9]{1,9}}")
 async def processes(request: web.Request) -> web.Response:
-    """What an attempt on this node does now."""
+    """Returns the processes of a local attempt."""
     check_query(request)
     job, attempt = request.match_info["job"], int(request.match_info["attempt"])
     return answer(request, await look(context(request), job, attempt))
@@ -156,7 +157,7 @@ async def processes(request: web.Request) -> web.Response:
 
 @routes.get("/peer/ports/{job}/{attempt:[0-9]{1,9}}")
 async def ports(request: web.Request) -> web.Response:
-    """The ports on which an attempt on this node listens."""
+    """Returns the listening ports of a local attempt."""
     check_query(request)
     job, attempt = request.match_info["job"], int(request.match_info["attempt"])
     return answer(request, await ports_here(context(request), job, attempt))
@@ -164,7 +165,7 @@ async def ports(request: web.Request) -> web.Response:
 
 @routes.get("/peer/stack/{job}/{attempt:[0-9]{1,9}}")
 async def stack(request: web.Request) -> web.Response:
-    """Where in its code an attempt on this node is; ?take= says why that is to be read now. Otherwise what was kept."""
+    """Returns the saved stack traces of a local attempt, or takes new ones for the reason ?take=."""
     check_query(request, "take")
     job, attempt = request.match_info["job"], int(request.match_info["attempt"])
     return answer(request, await stack_here(context(request), job, attempt, request.query.get("take", "")))
@@ -185,7 +186,7 @@ async def wish(request: web.Request) -> web.Response:
 
 @routes.get("/peer/snapshot/{name}")
 async def chunk(request: web.Request) -> web.Response:
-    """A part of a snapshot: ?length= bytes from ?offset= on."""
+    """Returns ?length= bytes of a snapshot, starting at ?offset=."""
     check_query(request, "offset", "length")
     offset = query_int(request, "offset", least=0, most=1 << 50) or 0
     length = query_int(request, "length", least=1, most=MAX_CHUNK) or MAX_CHUNK
@@ -201,7 +202,7 @@ async def chunk(request: web.Request) -> web.Response:
 
 @routes.post("/peer/desk/{call}")
 async def dispatcher_call(request: web.Request) -> web.Response:
-    """Carries out a worker's call to the leader's dispatcher, see `p2p.worker.agent.dispatcher_client`."""
+    """Executes a worker's call to the leader's dispatcher (`p2p.worker.agent.dispatcher_client`)."""
     check_query(request)
     node_context, transport = context(request), request.transport
 
@@ -213,7 +214,9 @@ async def dispatcher_call(request: web.Request) -> web.Response:
     try:
         result = await dispatcher_client.serve(node_context.dispatcher, call, body, gone)
     except (KeyError, TypeError, ValueError, IndexError, AttributeError) as error:
-        raise Problem(400, f"is no {call[:40]!r} of this version: {type(error).__name__}", field="(body)") from None
+        raise Problem(
+            400, f"is not a valid {call[:40]!r} for this version: {type(error).__name__}", field="(body)"
+        ) from None
     if result is None:
         raise Problem(404, f"there is no call {call[:40]!r}", field="call")
     return answer(request, result)
@@ -221,7 +224,7 @@ async def dispatcher_call(request: web.Request) -> web.Response:
 
 @routes.route("*", "/peer/tunnel/{node}/{path:.*}")
 async def tunnel(request: web.Request) -> web.StreamResponse:
-    """Passes a request on to a node that cannot be dialled, through the tunnel that it holds to this one."""
-    rest = request.rel_url.raw_path.split("/", 4)[4]  # still quoted, else a slash in a name would be one of the path
+    """Relays a request to an outbound-only node through its tunnel."""
+    rest = request.rel_url.raw_path.split("/", 4)[4]  # still quoted, because a name may contain a slash
     body = await read_raw(request)
     return await relay(request, request.match_info["node"], f"/{rest}", via_tunnel=True, body=body)

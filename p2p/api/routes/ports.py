@@ -1,11 +1,10 @@
-"""``/jobs/{id}/ports``: web pages and whatever else a job serves on its node, reached through any node.
+"""``/jobs/{id}/ports``: access to the TCP ports of a running job, through any node.
 
-``/ports/NODE/JOB/ATTEMPT/PORT/CONNECTION`` is one TCP connection to a port of a job, for `p2p.cli.port_forward`. A GET
-opens it, and its answer is what comes from there. Each POST sends the bytes of its body, and ``?end=1`` says that there
-will be no more. ``?at=`` is how many went before, so the client may send a request again whose answer was lost. Both go
-wherever requests go, so also to nodes that cannot be dialled. The client makes up the name of the connection.
+``/ports/NODE/JOB/ATTEMPT/PORT/CONNECTION`` is one TCP connection for `p2p.cli.port_forward`, named by the client. A GET
+opens it and streams the job's bytes. Each POST sends its body, and ``?end=1`` sends EOF. ``?at=`` is the number of
+bytes sent before, which makes a POST safe to retry. Both are relayed like other requests, also to outbound-only nodes.
 
-Only ports on which a process of the job listens can be reached: nobody gets into a node's network this way.
+Only ports on which a process of the job listens can be reached, so this gives no access to the node's network.
 """
 
 from __future__ import annotations
@@ -34,16 +33,15 @@ routes = web.RouteTableDef()
 PATH = "/ports/{node}/{job}/{attempt}/{port}/{connection}"
 MOST_CONNECTIONS = 500
 CONNECT_SECONDS = 2.0
-ROOM_SECONDS = 3.0  # for the job to read what it was sent before
+ROOM_SECONDS = 3.0  # how long to wait for the job to read earlier data
 CHUNK_BYTES = 64 << 10
-_NAME = re.compile("[0-9a-zA-Z]{16,64}")  # of a connection; whoever knows it may write to it
+_NAME = re.compile("[0-9a-zA-Z]{16,64}")  # of a connection; knowing it grants write access
 
 
 @routes.get("/jobs/{id}/ports")
 @operation("getPorts", JobPorts, query=(RANK, NODE), path=JOB, problems=(404, 409, 503), beyond=ONE_OF_THEM)
 async def ports(request: web.Request) -> web.Response:
-    """The TCP ports on which a running job listens. `p2pctl port-forward` brings them to your machine. For a gang
-    ``?rank=N`` or ``?node=NAME``."""
+    """Lists the TCP ports on which a running job listens. `p2pctl port-forward` forwards them to your machine."""
     node_context, running = context(request), await running_attempt(request, "ports")
     if running.node is None:
         raise Refused(409, f"job {running.job} does not run now", field="id")
@@ -53,7 +51,7 @@ async def ports(request: web.Request) -> web.Response:
 
 
 async def ports_here(node_context: Context, job: str, attempt: int) -> dict[str, Any]:
-    """The ports of an attempt on this node. Raises Refused (503) if the kernel does not answer."""
+    """Returns the ports of a local attempt. Raises Refused (503) if they cannot be read in time."""
     found = await _ports(node_context, job, attempt)
     told = [{"port": one.port, "pid": one.pid, "command": one.command} for one in found]
     return {"job": job, "attempt": attempt, "node": node_context.settings.node_id, "ports": told}
@@ -66,21 +64,21 @@ async def _ports(node_context: Context, job: str, attempt: int) -> list[Port]:
 
 @routes.get(PATH, allow_head=False)
 async def connect(request: web.Request) -> web.StreamResponse:
-    """Opens a connection to a job's port; the answer is what comes from there."""
+    """Opens a connection to a job's port, and streams the bytes received from it."""
     refuse_others(request, ())
     if (node := elsewhere(request, request.match_info["node"])) is not None:
         return await relay(request, node, request.rel_url.raw_path)
     connections, name = context(request).port_connections, request.match_info["connection"]
     if not _NAME.fullmatch(name) or name in connections:
-        raise Refused(409, "a connection has a new name of 16 to 64 letters and digits", field="connection")
+        raise Refused(409, "a connection needs a new name of 16 to 64 letters and digits", field="connection")
     if len(connections) >= MOST_CONNECTIONS:
-        raise Problem(503, f"this node has {MOST_CONNECTIONS} connections to ports of jobs, and takes no more")
+        raise Problem(503, f"this node has reached its limit of {MOST_CONNECTIONS} connections to job ports")
     reader, writer = await _open(request)
     connections[name] = Connection(writer)
     try:
         response = web.StreamResponse(headers={"Content-Type": BYTES})
         await response.prepare(request)
-        await response.write(b"")  # the client waits for the head
+        await response.write(b"")  # flushes the headers, which the client waits for
         chunks = _chunks(reader)
         while (chunk := await next_chunk(request, chunks)) is not None:
             await response.write(chunk)
@@ -92,7 +90,7 @@ async def connect(request: web.Request) -> web.StreamResponse:
 
 
 async def _open(request: web.Request) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """Raises Refused (404) and Problem (502)."""
+    """Connects to the job's port. Raises Refused (404) and Problem (502)."""
     job, attempt, port = (request.match_info[name] for name in ("job", "attempt", "port"))
     sound = JOB_ID.fullmatch(job) and attempt.isdecimal() and port.isdecimal() and len(attempt + port) < 15
     found = await _ports(context(request), job, int(attempt)) if sound else []
@@ -104,7 +102,7 @@ async def _open(request: web.Request) -> tuple[asyncio.StreamReader, asyncio.Str
         except (OSError, TimeoutError) as failure:
             error = failure
     if error is not None:
-        raise Problem(502, f"port {port} of job {job} takes no connection: {error or 'no answer'}", field="port")
+        raise Problem(502, f"cannot connect to port {port} of job {job}: {error or 'timed out'}", field="port")
     raise Refused(404, f"job {job[:80]} does not listen on port {port[:8]} here", field="port")
 
 
@@ -115,7 +113,7 @@ async def _chunks(reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
 
 @routes.post(PATH)
 async def send(request: web.Request) -> web.StreamResponse:
-    """Sends bytes on a connection that is open: all of them, or (503) none."""
+    """Sends bytes on an open connection. After a 503, none were sent."""
     refuse_others(request, ("at", "end"))
     body = await read_raw(request)
     if (node := elsewhere(request, request.match_info["node"])) is not None:
@@ -128,14 +126,14 @@ async def send(request: web.Request) -> web.StreamResponse:
         async with asyncio.timeout(ROOM_SECONDS):
             await connection.writer.drain()
         if at > connection.received:
-            raise Refused(409, f"{connection.received} bytes have come, so these are not the next ones", field="at")
-        if at == connection.received:  # else they have come before
+            raise Refused(409, f"does not match the {connection.received} bytes received so far", field="at")
+        if at == connection.received:  # otherwise this is a retry
             connection.writer.write(body)
             connection.received += len(body)
         if query_text(request, "end", ("0", "1")) == "1" and connection.writer.can_write_eof():
             connection.writer.write_eof()
     except TimeoutError:
-        raise Problem(503, "the job reads nothing now; nothing was sent") from None
+        raise Problem(503, "the job is not reading; nothing was sent") from None
     except (OSError, RuntimeError) as error:
         raise Refused(404, f"this connection is closed: {error}", field="connection") from None
     return answer(request, {"sent": len(body)})

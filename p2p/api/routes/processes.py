@@ -1,5 +1,4 @@
-"""``/jobs/{id}/processes``: what the processes of a job do now, from the node that runs it. For somebody who wonders
-why nothing comes."""
+"""``/jobs/{id}/processes``: the current activity of a job's processes, for diagnosing a job that seems to hang."""
 
 from __future__ import annotations
 
@@ -24,7 +23,7 @@ routes = web.RouteTableDef()
 
 ONE_OF_THEM = {"rank": "it is not given together with node"}
 
-ASK_SECONDS = 6.0  # a look takes one; more if another is under way
+ASK_SECONDS = 6.0  # sampling takes one second, or more if another is in progress
 
 
 class Running(NamedTuple):
@@ -38,8 +37,8 @@ class Running(NamedTuple):
 @routes.get("/jobs/{id}/processes")
 @operation("getProcesses", JobProcesses, query=(RANK, NODE), path=JOB, problems=(404, 409, 503), beyond=ONE_OF_THEM)
 async def processes(request: web.Request) -> web.Response:
-    """What the processes of a running job do now, or wait for. There is a sentence about all of them, and for each its
-    use of CPU, memory and disks over a second. For a gang ``?rank=N`` or ``?node=NAME``."""
+    """Describes what a running job's processes are doing or waiting for. The response has a summary, and each process's
+    CPU, memory and disk use over one second."""
     node_context, running = context(request), await running_attempt(request, "processes")
     if running.node is None:
         return answer(request, _nothing(running))
@@ -49,10 +48,10 @@ async def processes(request: web.Request) -> web.Response:
 
 
 async def running_attempt(request: web.Request, what: str) -> Running:
-    """The attempt that is asked for. Raises Refused (404; 409 for an array)."""
+    """Returns the requested attempt. Raises Refused (404, or 409 for an array)."""
     job_id, rank, node = id_in_path(request), RANK.of(request), NODE.of(request)
     if rank is not None and node is not None:
-        raise InvalidInput("rank", "goes with no node: give one of them")
+        raise InvalidInput("rank", "cannot be combined with node")
     job = await find_one(context(request), job_id, what)
     if job["state"] != "running":
         return Running(job["id"], job["attempt"], None)
@@ -62,7 +61,7 @@ async def running_attempt(request: web.Request, what: str) -> Running:
 
 
 async def told_by(node_context: Context, running: Running, what: str, query: str = "") -> Any:
-    """The answer of the node that runs an attempt, or ran it. Raises Refused (404) and Problem (503)."""
+    """Queries the attempt's node. Raises Refused (404) and Problem (503)."""
     assert running.node is not None
     path = f"/peer/{what}/{quote(running.job, safe='')}/{running.attempt}{query}"
     try:
@@ -70,15 +69,15 @@ async def told_by(node_context: Context, running: Running, what: str, query: str
     except PeerRefused as error:
         if error.status == 404 and error.field is None:
             raise Refused(
-                404, f"{running.node} runs an earlier release, which does not tell that", field="id"
+                404, f"{running.node} runs an earlier release, which does not support this", field="id"
             ) from None
         raise Problem(error.status, error.detail, field="id") from None
     except PeerUnreachable as error:
-        raise Problem(503, f"{running.node}, which has it, cannot be asked now: {error}", field="id") from None
+        raise Problem(503, f"the job's node {running.node} is unreachable: {error}", field="id") from None
 
 
 async def look(node_context: Context, job: str, attempt: int) -> dict[str, Any]:
-    """What an attempt on this node does. Raises Refused (503)."""
+    """Returns the processes of a local attempt. Raises Refused (503)."""
     view = await node_context.attempt_processes(job, attempt)
     if view is None:
         return _nothing(Running(job, attempt, node_context.settings.node_id))
@@ -94,7 +93,7 @@ async def look(node_context: Context, job: str, attempt: int) -> dict[str, Any]:
 
 
 def _nothing(running: Running) -> dict[str, Any]:
-    """Of a job that may have ended a moment ago."""
+    """The response for a job without processes, which may just have finished."""
     says = "it has no process now"
     return {**running._asdict(), "says": says, "gpu_percent": None, "processes": [], "left_out": 0}
 

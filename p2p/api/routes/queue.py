@@ -1,4 +1,4 @@
-"""The state of the queue, and the runbook's orders for it; the populator and the daemons."""
+"""Endpoints for the queue's status and bulk operations, the populator and the daemons."""
 
 from __future__ import annotations
 
@@ -33,35 +33,33 @@ from p2p.api.server.relay import elsewhere, relay
 
 routes = web.RouteTableDef()
 
-OF_NODE = string("node", "the node whose loops are meant; by default the one that is asked")
-DAEMON = {"type": ("which loop", {"type": "string", "enum": [str(type) for type in DaemonType]})}
-LAST_MINUTES = integer("minutes", "how many minutes back from now", least=1, most=MINUTES, default=60)
+OF_NODE = string("node", "the target node; by default this node")
+DAEMON = {"type": ("name of the daemon", {"type": "string", "enum": [str(type) for type in DaemonType]})}
+LAST_MINUTES = integer("minutes", "length of the period, in minutes before now", least=1, most=MINUTES, default=60)
 PRINTED = dict.fromkeys(("kind", "group", "array", "error"), "it has printable characters only")
 THRESHOLD = number(
     "threshold_seconds", "only jobs in progress for at least this long; by default those that `stalled` counts"
 )
 DAY_HOURS = 24.0
-HOURS = number("hours", "only what failed within so many hours; by default within a day")
-FAILED_ON = string("node", "only attempts that failed there")
-LIMIT = integer("limit", "at most this many", least=1, most=1_000, default=20)
+HOURS = number("hours", "length of the period, in hours before now; by default 24")
+FAILED_ON = string("node", "only attempts that failed on this node")
+LIMIT = integer("limit", "maximum number of results", least=1, most=1_000, default=20)
 
 
 class ClearBody(StrictModel):
-    """What to cancel."""
+    """The jobs to cancel."""
 
-    include_running: bool = Field(
-        False, description="also jobs that are claimed or running; else only those that have not started"
-    )
+    include_running: bool = Field(False, description="also cancel claimed and running jobs")
 
 
 class PurgeBody(StrictModel):
-    """What to forget."""
+    """The failed jobs to delete."""
 
-    max_age_hours: Number = Field(24.0, ge=0, le=1e6, description="jobs that failed longer ago than this many hours")
+    max_age_hours: Number = Field(24.0, ge=0, le=1e6, description="minimum time since the failure")
 
 
 class RetryBody(StrictModel):
-    """Which failed jobs start over: those that match all fields that are given."""
+    """The failed jobs to retry. A job must match all of the given fields."""
 
     kind: KindName | None = Field(None, description="jobs of this kind")
     group: ShortWord | None = Field(None, description="jobs of this group")
@@ -73,28 +71,28 @@ class RetryBody(StrictModel):
         None, ge=0, le=1e6, description="jobs that failed within this many hours; null: at any time"
     )
     limit: Whole | None = Field(
-        None, ge=1, le=1_000_000, description="at most this many, the newest first; null: a million"
+        None, ge=1, le=1_000_000, description="maximum number of jobs, newest first; null: a million"
     )
 
 
 class InactiveBody(StrictModel):
-    """Which workers to forget."""
+    """The workers to remove."""
 
-    threshold_seconds: Number = Field(300.0, ge=0, le=1e9, description="workers without a heartbeat for this long")
+    threshold_seconds: Number = Field(300.0, ge=0, le=1e9, description="minimum time since the last heartbeat")
 
 
 class StuckBody(StrictModel):
-    """Which jobs to release."""
+    """The stuck jobs to release."""
 
     threshold_seconds: Number = Field(
-        DEFAULT_STUCK_SECONDS, ge=0, le=1e9, description="stuck jobs that are in progress for at least this long"
+        DEFAULT_STUCK_SECONDS, ge=0, le=1e9, description="minimum time that a stuck job has been in progress"
     )
 
 
 class PopulateBody(StrictModel):
-    """How to fill the queue."""
+    """The options of a populator run."""
 
-    force: bool = Field(False, description="even if the populator is switched off, or it is not time yet")
+    force: bool = Field(False, description="run even if the populator is disabled or not due")
 
 
 class Nothing(StrictModel):
@@ -104,7 +102,7 @@ class Nothing(StrictModel):
 @routes.get("/work_queue_status")
 @operation("queueStatus", fresh(QueueStatus), query=FRESHNESS)
 async def work_queue_status(request: web.Request) -> web.Response:
-    """An overview of the queue: numbers of jobs by state and kind, workers, health, alerts."""
+    """Returns an overview of the queue: job counts by state and kind, workers, health and alerts."""
     as_of = await context(request).read_point(request, page=True)
     status = await context(request).operations.queue_status()
     if as_of["consistency"] == "stale":
@@ -115,7 +113,7 @@ async def work_queue_status(request: web.Request) -> web.Response:
 @routes.get("/work_assignment_status")
 @operation("assignmentStatus", fresh(dict[str, Assignment]), query=FRESHNESS)
 async def work_assignment_status(request: web.Request) -> web.Response:
-    """How many jobs each worker has now, has completed and has failed. The keys at the top level are the workers."""
+    """Returns the numbers of assigned, completed and failed jobs, keyed by worker."""
     as_of = await context(request).read_point(request, page=True)
     return answer(request, await context(request).operations.assignment_status(), as_of=as_of)
 
@@ -123,7 +121,7 @@ async def work_assignment_status(request: web.Request) -> web.Response:
 @routes.get("/work_queue/history")
 @operation("queueHistory", fresh(QueueHistory), query=(LAST_MINUTES, *FRESHNESS))
 async def history(request: web.Request) -> web.Response:
-    """The queue in each of the last ?minutes= (60): jobs submitted and ended, depth, waiting and running times."""
+    """Returns per-minute figures: jobs submitted and finished, queue depth, waiting and running times."""
     as_of = await context(request).read_point(request, page=True)
     history_body = await context(request).operations.history(LAST_MINUTES.of(request))
     return answer(request, {**history_body, "as_of": as_of}, as_of=as_of)
@@ -132,7 +130,7 @@ async def history(request: web.Request) -> web.Response:
 @routes.get("/work_queue/stuck")
 @operation("stuckJobs", fresh(StuckJobs), query=(THRESHOLD, *FRESHNESS))
 async def stuck(request: web.Request) -> web.Response:
-    """Jobs in progress for at least ?threshold_seconds= that are stuck; without it those that ``stalled`` counts."""
+    """Lists stuck jobs."""
     as_of = await context(request).read_point(request)
     found = await context(request).operations.stuck(THRESHOLD.of(request))
     return answer(request, {**found, "as_of": as_of}, as_of=as_of)
@@ -141,7 +139,7 @@ async def stuck(request: web.Request) -> web.Response:
 @routes.get("/work_queue/failures")
 @operation("recentFailures", fresh(FailureList), query=(LIMIT, *FRESHNESS))
 async def failures(request: web.Request) -> web.Response:
-    """The newest ?limit= failed jobs with their errors."""
+    """Lists the most recently failed jobs with their errors."""
     as_of = await context(request).read_point(request)
     found = await context(request).operations.failures(LIMIT.of(request))
     return answer(request, {**found, "as_of": as_of}, as_of=as_of)
@@ -150,7 +148,7 @@ async def failures(request: web.Request) -> web.Response:
 @routes.get("/work_queue/failed_attempts")
 @operation("failedAttempts", fresh(FailedAttempts), query=(FAILED_ON, HOURS, LIMIT, *FRESHNESS))
 async def failed_attempts(request: web.Request) -> web.Response:
-    """Failed attempts by the node on which they failed, also those of jobs that succeeded later."""
+    """Lists failed attempts by node, including those of jobs that succeeded later."""
     as_of = await context(request).read_point(request)
     found = await context(request).operations.failed_attempts(
         FAILED_ON.of(request), HOURS.of(request) or DAY_HOURS, LIMIT.of(request)
@@ -161,7 +159,7 @@ async def failed_attempts(request: web.Request) -> web.Response:
 @routes.get("/work_queue/reasons")
 @operation("queueReasons", fresh(Reasons), query=(LAST_MINUTES, *FRESHNESS))
 async def reasons(request: web.Request) -> web.Response:
-    """Why jobs failed in the last ?minutes= (60), and why others are pending: each reason once, with a job count."""
+    """Groups recently failed jobs and pending jobs by reason."""
     as_of = await context(request).read_point(request, page=True)
     found = await context(request).operations.reasons(LAST_MINUTES.of(request))
     return answer(request, {**found, "as_of": as_of}, as_of=as_of)
@@ -170,21 +168,21 @@ async def reasons(request: web.Request) -> web.Response:
 @routes.post("/work_queue/clear")
 @operation("clearQueue", Cleared, body=ClearBody)
 async def clear(request: web.Request, body: ClearBody) -> web.Response:
-    """Cancels all jobs that have not started; with include_running all unfinished jobs."""
+    """Cancels all jobs that have not started, or with `include_running` all unfinished jobs."""
     return answer(request, await context(request).operations.clear(body.include_running))
 
 
 @routes.post("/work_queue/purge_failed")
 @operation("purgeFailed", Purged, body=PurgeBody)
 async def purge_failed(request: web.Request, body: PurgeBody) -> web.Response:
-    """Forgets jobs that failed more than max_age_hours ago."""
+    """Deletes jobs that failed more than `max_age_hours` ago."""
     return answer(request, await context(request).operations.purge_failed(body.max_age_hours))
 
 
 @routes.post("/work_queue/retry_failed")
 @operation("retryFailed", Retried, body=RetryBody, beyond={**PRINTED, "kind": "the kind exists"})
 async def retry_failed(request: web.Request, body: RetryBody) -> web.Response:
-    """Starts failed jobs over, the newest first; the body says which, and how many at most."""
+    """Retries the matching failed jobs, newest first."""
     retried = await context(request).operations.retry_failed(**body.model_dump(exclude_none=True))
     return answer(request, retried)
 
@@ -192,35 +190,35 @@ async def retry_failed(request: web.Request, body: RetryBody) -> web.Response:
 @routes.post("/work_queue/clear_inactive_workers")
 @operation("clearInactiveWorkers", Cleared, body=InactiveBody)
 async def clear_inactive_workers(request: web.Request, body: InactiveBody) -> web.Response:
-    """Forgets workers without a heartbeat for threshold_seconds; their jobs go back to the queue."""
+    """Removes workers that have sent no heartbeat for `threshold_seconds`, and requeues their jobs."""
     return answer(request, await context(request).operations.clear_inactive_workers(body.threshold_seconds))
 
 
 @routes.post("/work_queue/release_stuck")
 @operation("releaseStuck", Released, body=StuckBody)
 async def release_stuck(request: web.Request, body: StuckBody) -> web.Response:
-    """Puts stuck jobs back into the queue; no attempt is spent."""
+    """Returns stuck jobs to the queue, without counting the attempt."""
     return answer(request, await context(request).operations.release_stuck(body.threshold_seconds))
 
 
 @routes.get("/populator")
 @operation("populatorHealth", fresh(PopulatorHealth), query=(CONSISTENCY,))
 async def populator(request: web.Request) -> web.Response:
-    """Whether the populator fills the queue, and how many jobs of each kind there should be."""
+    """Returns the populator's health and its target for each kind."""
     return answer(request, await context(request).operations.populator(), as_of=context(request).as_of())
 
 
 @routes.post("/populator/populate")
 @operation("populate", Added, body=PopulateBody)
 async def populate(request: web.Request, body: PopulateBody) -> web.Response:
-    """Fills the queue now."""
+    """Runs the populator immediately."""
     return answer(request, await context(request).operations.populate(body.force))
 
 
 @routes.get("/daemons")
 @operation("listDaemons", fresh(dict[str, DaemonRecord]), query=(OF_NODE,), problems=(404, 502))
 async def daemons(request: web.Request) -> web.StreamResponse:
-    """The background loops of this node, or of ?node=, and their states."""
+    """Lists a node's daemons (background loops) with their states."""
     if (other := elsewhere(request, OF_NODE.of(request))) is not None:
         return await relay(request, other, f"/daemons?{urlencode({'node': other})}")
     return answer(request, await context(request).operations.daemons(), as_of=context(request).as_of())
@@ -235,9 +233,9 @@ async def daemons(request: web.Request) -> web.StreamResponse:
     path=DAEMON,
     problems=(404, 502),
     verbs={
-        "restart": "Stops a background loop of this node, or of ?node=, and starts it again.",
-        "start": "Starts a background loop of this node, or of ?node=.",
-        "stop": "Stops a background loop of this node, or of ?node=, until somebody starts it.",
+        "restart": "Restarts a daemon.",
+        "start": "Starts a daemon.",
+        "stop": "Stops a daemon until it is started again.",
     },
 )
 async def daemon(request: web.Request, body: Nothing) -> web.StreamResponse:

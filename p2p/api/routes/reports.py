@@ -1,5 +1,4 @@
-"""``/jobs/{id}/reports``: everything that a job has reported of itself, for programs that decide by it, as a sweep does
-that ends trials without hope. ``/curves`` draws the same."""
+"""``/jobs/{id}/reports``: a job's raw metrics, for programs such as sweeps that stop unpromising trials early."""
 
 from __future__ import annotations
 
@@ -20,14 +19,14 @@ from p2p.worker.report_file import Window
 
 routes = web.RouteTableDef()
 
-AFTER = number("after", "only what was reported after this time: the `at` of the newest that is known", most=LATEST)
-LIMIT = integer("limit", "at most so many", least=1, most=10_000, default=1_000)
+AFTER = number("after", "only reports after this time, such as the `at` of the last one received", most=LATEST)
+LIMIT = integer("limit", "maximum number of reports", least=1, most=10_000, default=1_000)
 
 
 @routes.get("/jobs/{id}/reports")
 @operation("getReports", Reports, query=(AFTER, LIMIT), path=JOB, problems=(404, 409))
 async def reports(request: web.Request) -> web.Response:
-    """All the numbers that a job has reported in `progress.json` or `reports.jsonl`, in order, of all its attempts."""
+    """Lists the metrics that a job's attempts reported in `progress.json` or `reports.jsonl`, oldest first."""
     node_context, id = context(request), id_in_path(request)
     job = await find_one(node_context, id, "reports")
     attempts = attempts_of(job)

@@ -22,15 +22,15 @@ NAME = {"name": ("the schedule's name", {"type": "string", "minLength": 1})}
 
 
 class NamedSchedule(Schedule):
-    """A job that is submitted again and again."""
+    """A recurring job with its name."""
 
-    name: ShortWord = Field(description="its name; a schedule that has this name already is replaced")
+    name: ShortWord = Field(description="name of the schedule; an existing one is replaced")
 
 
 @routes.get("/schedules")
 @operation("listSchedules", fresh(ScheduleList), query=FRESHNESS)
 async def listing(request: web.Request) -> web.Response:
-    """Every schedule by name, with its next and its last run."""
+    """Lists schedules by name, with their next and last runs."""
     as_of = await context(request).read_point(request)
     return answer(request, {**await context(request).operations.schedules(), "as_of": as_of}, as_of=as_of)
 
@@ -38,7 +38,7 @@ async def listing(request: web.Request) -> web.Response:
 @routes.get("/schedules/{name}")
 @operation("getSchedule", fresh(ScheduleRecord), query=FRESHNESS, path=NAME, problems=(404,))
 async def one(request: web.Request) -> web.Response:
-    """One schedule."""
+    """Returns one schedule."""
     as_of = await context(request).read_point(request)
     schedule = await context(request).operations.schedule(request.match_info["name"])
     return answer(request, {**schedule, "as_of": as_of}, as_of=as_of)
@@ -59,13 +59,13 @@ async def one(request: web.Request) -> web.Response:
     links=tuple(Link(to=to, parameters={"name": "$response.body#/name"}) for to in ("getSchedule", "dropSchedule")),
     beyond={
         "job": "as for POST /jobs; not_before and depends_on are not given",
-        "cron": "it is valid, and such a time exists",
+        "cron": "it is valid, and is due at some time",
         "timezone": "the time zone exists",
-        "overlap": "it is not true for a job with a unique_key of its own",
+        "overlap": "it is false if the job has a unique_key",
     },
 )
 async def put(request: web.Request) -> web.Response:
-    """Makes a schedule, or replaces the one of that name."""
+    """Creates or replaces a schedule."""
     body: dict[str, Any] = await read_object(request)
     if "name" not in body:
         raise InvalidInput("name", "is required")
@@ -82,13 +82,12 @@ async def put(request: web.Request) -> web.Response:
     path=NAME,
     problems=(404, 409),
     verbs={
-        "pause": "Pauses a schedule: it submits no more jobs until it is resumed; those that it has submitted go on.",
-        "resume": "Resumes a schedule: it submits jobs again, from its next time on.",
+        "pause": "Pauses a schedule until it is resumed. Jobs that it already submitted continue.",
+        "resume": "Resumes a schedule from its next due time.",
     },
 )
 async def switch(request: web.Request, body: Nothing) -> web.Response:
-    """Sets `enabled` and leaves the rest as it is. Answers 404 if there is no such schedule, and 409 if it is one of
-    jobs.yaml."""
+    """Changes only `enabled`. Responds with 404 for an unknown schedule, and 409 for one from jobs.yaml."""
     enabled = request.match_info["verb"] == "resume"
     schedule = await context(request).operations.switch_schedule(request.match_info["name"], enabled)
     return answer(request, schedule, as_of=context(request).as_of())
@@ -97,6 +96,6 @@ async def switch(request: web.Request, body: Nothing) -> web.Response:
 @routes.delete("/schedules/{name}")
 @operation("dropSchedule", Dropped, body=Nothing, path=NAME, problems=(404, 409))
 async def drop(request: web.Request, body: Nothing) -> web.Response:
-    """Removes a schedule; the jobs that it has submitted stay. Answers 404 if there is no such schedule, and 409 if it
-    is one of jobs.yaml."""
+    """Deletes a schedule, but not the jobs that it submitted. Responds with 404 for an unknown schedule, and 409 for
+    one from jobs.yaml."""
     return answer(request, await context(request).operations.drop_schedule(request.match_info["name"]))

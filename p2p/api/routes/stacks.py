@@ -1,6 +1,6 @@
-"""``/jobs/{id}/stack``: where in their code the Python processes of a job are, or were before it was ended.
+"""``/jobs/{id}/stack``: stack traces of a job's Python processes, current or saved before it was terminated.
 
-Decides which attempt and node is meant. What is read, and how much, is decided by `p2p.worker.inspection.python_stack`.
+This module chooses the attempt and node. `p2p.worker.inspection.python_stack` reads the stacks.
 """
 
 from __future__ import annotations
@@ -25,25 +25,25 @@ from p2p.worker.inspection import python_stack
 
 routes = web.RouteTableDef()
 
-MOST_ATTEMPTS = 5  # the newest, of which the newest with a stack is meant
+MOST_ATTEMPTS = 5  # number of recent attempts to search for a saved stack
 
 
 @routes.post("/jobs/{id}/stack")
 @operation("takeStack", Stack, body=Nothing, query=(RANK, NODE), path=JOB, problems=(404, 409, 503), beyond=ONE_OF_THEM)
 async def take(request: web.Request, body: Nothing) -> web.Response:
-    """Reads where in their code the Python processes of a running job are, and keeps it with the attempt. They run on
-    meanwhile."""
+    """Takes stack traces of a running job's Python processes, and saves them with the attempt. The processes keep
+    running."""
     running = await running_attempt(request, "stack")
     if running.node is None:
-        raise Refused(409, f"job {running.job} does not run now; what was kept is told by GET", field="id")
-    return answer(request, await _ask(context(request), running, "asked for by hand"))
+        raise Refused(409, f"job {running.job} does not run now; use GET for its saved stacks", field="id")
+    return answer(request, await _ask(context(request), running, "on request"))
 
 
 @routes.get("/jobs/{id}/stack")
 @operation("getStack", Stack, query=(ATTEMPT, RANK), path=JOB, problems=(404, 409, 503))
 async def kept(request: web.Request) -> web.Response:
-    """Where in their code the processes of a job were when that was last read. That is done before a job is ended for
-    its time limit, or for showing no sign of life. By default it is the newest attempt of which it is known."""
+    """Returns a job's saved stack traces. They are also taken before a job is terminated for its time limit or for
+    inactivity. The default is the newest attempt that has any."""
     node_context, job_id = context(request), id_in_path(request)
     job = await find_one(node_context, job_id, "stack")
     newest, named = job["attempt"], ATTEMPT.of(request)
@@ -77,10 +77,10 @@ async def _ask(node_context: Context, running: Running, why: str = "") -> Any:
 
 
 async def stack_here(node_context: Context, job: str, attempt: int, why: str = "") -> dict[str, Any]:
-    """The stacks of an attempt on this node: as they are now if there is a reason `why`, else those that were kept.
-    Raises Refused (404, 409, 503)."""
+    """Returns the stacks of a local attempt: new ones if a reason `why` is given, or else the saved ones. Raises
+    Refused (404, 409, 503)."""
     if not JOB_ID.fullmatch(job):
-        raise Refused(404, f"there is no job {job[:80]!r}", field="job")  # it must not become the name of a folder
+        raise Refused(404, f"there is no job {job[:80]!r}", field="job")  # the id is used as a folder name
     if why:
         text = await node_context.take_stack(job, attempt, why)
         if text is None:
@@ -93,6 +93,6 @@ async def stack_here(node_context: Context, job: str, attempt: int, why: str = "
 
 
 async def take_last(node_context: Context, job: str, attempt: int, node: str) -> None:
-    """Has the node of an attempt keep its stacks, before it is given up. Where that fails the attempt ends without."""
+    """Saves an attempt's stacks on its node before it is reaped. Failures are ignored."""
     with suppress(Refused, Problem):
-        await _ask(node_context, Running(job, attempt, node), "before it was given up: it showed no sign of life")
+        await _ask(node_context, Running(job, attempt, node), "before it was terminated for inactivity")

@@ -54,13 +54,13 @@ async def find(node_context: Context, job: str, attempt: int, node: str | None) 
 
 
 def is_away(node_context: Context, node: str) -> bool:
-    """Whether a node is dead, has left or is unknown, so that asking it would only take time."""
+    """Whether a node is dead, has left or is unknown, so that contacting it would only waste time."""
     member = node_context.cluster.gossip.member(NodeId(node))
     return member is None or not member.state.here
 
 
 async def longer_copy(node_context: Context, job: str, attempt: int, names: tuple[str, ...]) -> StoredLog | None:
-    """The copy of an attempt that has ended on this node, if a power cut has left less of these files in its folder."""
+    """Returns the stored copy of a finished local attempt, if a power cut left less of these files in its folder."""
     folder = node_context.attempt_folder(job, attempt)
     written = await asyncio.to_thread(written_in, str(folder))
     if any(file.mtime_ns / 1e9 >= node_context.started_at for file in written):

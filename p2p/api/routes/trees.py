@@ -1,9 +1,8 @@
-"""``/trees``: the bytes of files, by the digest of their list (`p2p.files`). Nodes and ``p2pctl`` speak to each other
-here. Every node answers for its own disk, and passes a request for what it does not have on to one that has it.
+"""``/trees``: uploads and downloads of trees by root (`p2p.files`), used by nodes and ``p2pctl``. A node serves its own
+store, and relays requests for other trees to a node that has them.
 
-Requests in here may be large, so bodies are read and written in pieces, and numbers are looked up by threads: a tree
-may have a million files. Only the list of a tree is held in memory. One request moves at most `MOST_BYTES`; whoever
-wants more asks again, and loses less if a connection breaks.
+A tree may have a million files, so bodies are streamed and part numbers are resolved in threads. Only the listing is
+held in memory. One request transfers at most `MOST_BYTES`, which limits the loss when a connection breaks.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ from p2p.raft.storage.room import is_full
 routes = web.RouteTableDef()
 
 MOST_BYTES = 256 << 20
-GROUP_BYTES = 1 << 20  # small parts are checked and written so much at a time
+GROUP_BYTES = 1 << 20  # small parts are verified and written in batches of this size
 KEEP_SECONDS = 8.0
 LOOK_SECONDS, REFUSED_SECONDS = 0.05, 2.0
 
@@ -44,7 +43,7 @@ def root_of(request: web.Request) -> str:
     """The root in the path. Raises Refused (404)."""
     root = request.match_info["root"]
     if not ROOT.fullmatch(root):
-        raise Refused(404, f"{root[:80]!r} is no root of a tree: 64 hexadecimal digits", field="root")
+        raise Refused(404, f"{root[:80]!r} is not the root of a tree (64 hexadecimal digits)", field="root")
     return root
 
 
@@ -57,12 +56,12 @@ def _roots_of(request: web.Request) -> list[str]:
     return roots
 
 
-# -- what comes ------------------------------------------------------------------------------------------------------
+# -- uploads -----------------------------------------------------------------------------------------------------------
 
 
 @routes.post("/trees")
 async def begin(request: web.Request) -> web.Response:
-    """Takes the list of a tree (`p2p.files.tree`); the answer says which parts this node lacks."""
+    """Accepts the listing of a tree (`p2p.files.tree`), and responds with the parts that this node lacks."""
     check_query(request)
     files = context(request).files
     with _body(request):
@@ -93,12 +92,12 @@ async def _read_list(request: web.Request) -> bytes:
 
 @routes.post("/trees/{root}/parts")
 async def take(request: web.Request) -> web.Response:
-    """Takes the bytes of ?parts=, one behind the other; the answer says which parts are still missing."""
+    """Accepts the concatenated bytes of ?parts=, and responds with the parts that are still missing."""
     check_query(request, "parts")
     files, root = context(request).files, root_of(request)
     arrival = files.store.arriving(root)
     if arrival is None:
-        if files.store.has(root):  # somebody else has brought the rest
+        if files.store.has(root):  # another upload has completed it
             return answer(request, {"root": root, "missing": ""})
         raise Refused(404, "this node does not expect these files: POST /trees first", field="root")
     with _parts():
@@ -109,12 +108,12 @@ async def take(request: web.Request) -> web.Response:
         for numbers, length in groups:
             await files.run(_write, arrival, numbers, await request.content.readexactly(length))
         if await request.content.readany():
-            raise Problem(400, f"there is more behind the {size} bytes of these parts", field="(body)")
+            raise Problem(400, f"is longer than the {size} bytes of these parts", field="(body)")
     return await _progress(request, arrival)
 
 
 def _grouped(parts: Parts, text: str) -> tuple[list[tuple[list[int], int]], int]:
-    """These parts in groups that are read and written together, each with its bytes, and the bytes of all."""
+    """Splits the parts into batches. Returns (part numbers, size) for each, and the total size."""
     groups: list[tuple[list[int], int]] = []
     numbers: list[int] = []
     size = total = 0
@@ -143,7 +142,7 @@ def _write(arrival: Incoming, numbers: list[int], data: bytes) -> None:
 
 
 async def _progress(request: web.Request, arrival: Incoming) -> web.Response:
-    """Says what is missing, and finishes a tree of which nothing is."""
+    """Responds with the missing parts, and finishes the tree if there are none."""
     files = context(request).files
     with _disk():
         missing = await files.run(_settle, arrival)
@@ -164,7 +163,7 @@ def _settle(arrival: Incoming) -> str:
 
 @contextmanager
 def _body(request: web.Request) -> Iterator[None]:
-    """Raises Problem (400) for a body that breaks off, or is not what it should be."""
+    """Raises Problem (400) for a truncated or invalid body."""
     try:
         yield
     except asyncio.IncompleteReadError:
@@ -177,7 +176,7 @@ def _body(request: web.Request) -> Iterator[None]:
 
 @contextmanager
 def _disk() -> Iterator[None]:
-    """Raises Problem (507) if there is no room."""
+    """Raises Problem (507) if the disk is full."""
     try:
         yield
     except OSError as error:
@@ -188,22 +187,24 @@ def _disk() -> Iterator[None]:
 
 @contextmanager
 def _parts() -> Iterator[None]:
-    """Raises Problem (400) for numbers that name no parts."""
+    """Raises Problem (400) for invalid part numbers."""
     try:
         yield
     except BadParts as error:
         raise Problem(400, str(error), field="parts") from None
 
 
-# -- orders ----------------------------------------------------------------------------------------------------------
+# -- replication -------------------------------------------------------------------------------------------------------
 
 
 @routes.post("/trees/{root}/keep")
 async def keep(request: web.Request) -> web.Response:
-    """Has other nodes take copies until ?copies= have it, or as many as the settings say, and the leader know of it:
-    ``{"nodes", "wanted", "done", "refused", "job_fields"}``. Answers within seconds, and is asked again until it is
-    done. `refused`: too few nodes take one now. `job_fields`: the optional fields of a job with this `working_dir` that
-    every voter accepts."""
+    """Replicates a tree to ?copies= nodes (by default `files.copies`), and reports it to the leader.
+
+    Responds within seconds with ``{"nodes", "wanted", "done", "refused", "job_fields"}``, and the client polls until
+    `done`. `refused` means that too few nodes accept a copy. `job_fields` lists the optional fields that every voter
+    accepts in a job with this `working_dir`.
+    """
     check_query(request, "copies")
     node_context, root = context(request), root_of(request)
     files, here = node_context.files, node_context.settings.node_id
@@ -220,15 +221,15 @@ async def keep(request: web.Request) -> web.Response:
                 if not done:
                     await asyncio.sleep(REFUSED_SECONDS if refused else LOOK_SECONDS)
     except TimeoutError:
-        pass  # it goes on
+        pass  # replication continues
     fields = [] if voters_below(node_context.cluster, SNAPSHOTS) else ["links", "not_sent"]
     return answer(request, {"nodes": nodes, "wanted": copies, "done": done, "refused": refused, "job_fields": fields})
 
 
 @routes.post("/trees/{root}/hold")
 async def hold(request: web.Request) -> web.StreamResponse:
-    """Has this node, or ?node=, take a copy, from ?source= or whoever has one: ``{"has", "left", "took", "why"}``.
-    Answers within seconds, and is asked again until it has it."""
+    """Makes this node, or ?node=, fetch a copy from ?source= or any holder. Responds within seconds with ``{"has",
+    "left", "took", "why"}``, and the client polls until `has`."""
     check_query(request, "source", "node")
     if (other := elsewhere(request, query_text(request, "node"))) is not None:
         return await relay(request, other, request.rel_url.raw_path_qs)
@@ -237,15 +238,14 @@ async def hold(request: web.Request) -> web.StreamResponse:
 
 @routes.post("/trees/hold")
 async def hold_bundle(request: web.Request) -> web.Response:
-    """Has this node take copies of the small trees among ?roots=: ``{"has", "done"}``. Responds within seconds, and is
-    called again until it is done."""
+    """Makes this node fetch the small trees among ?roots=. The client polls until ``{"has", "done"}`` is done."""
     return answer(request, await context(request).files.hold_bundle(_roots_of(request)))
 
 
 @routes.post("/trees/{root}/verify")
 async def verify(request: web.Request) -> web.StreamResponse:
-    """Has this node, or ?node=, read its copy, and fetch anew what is damaged: ``{"sound"}``. That is null while it
-    reads: then it is asked again."""
+    """Makes this node, or ?node=, verify its copy and fetch corrupt parts again. Responds with ``{"sound"}``, which is
+    null until the check has finished."""
     check_query(request, "node")
     if (other := elsewhere(request, query_text(request, "node"))) is not None:
         return await relay(request, other, request.rel_url.raw_path_qs)
@@ -256,19 +256,19 @@ async def verify(request: web.Request) -> web.StreamResponse:
         raise Refused(404, str(error), field="root") from None
 
 
-# -- what goes -------------------------------------------------------------------------------------------------------
+# -- downloads ---------------------------------------------------------------------------------------------------------
 
 
 @routes.get("/trees")
 async def bundle(request: web.Request) -> web.Response:
-    """The small trees among ?roots= that this node has, as a bundle (`p2p.filestore.bundles`)."""
+    """Returns this node's small trees among ?roots= as a bundle (`p2p.filestore.bundles`)."""
     files = context(request).files
     return web.Response(body=await files.run(bundles.pack, files.store, _roots_of(request)), content_type=BYTES)
 
 
 @routes.get("/trees/{root}")
 async def listing(request: web.Request) -> web.StreamResponse:
-    """The list of a tree, as it is stored."""
+    """Returns the listing of a tree in its stored format."""
     check_query(request)
     files, root = context(request).files, root_of(request)
     try:
@@ -284,7 +284,7 @@ async def listing(request: web.Request) -> web.StreamResponse:
 
 @routes.get("/trees/{root}/parts")
 async def parts(request: web.Request) -> web.StreamResponse:
-    """The bytes of ?parts=, one behind the other."""
+    """Returns the concatenated bytes of ?parts=."""
     check_query(request, "parts")
     files, root = context(request).files, root_of(request)
     try:
@@ -312,7 +312,7 @@ async def _archived_parts(request: web.Request, archive: Archive, tree: Tree) ->
 
 
 def _pieces(numbered: Parts, text: str) -> tuple[list[Piece], int]:
-    """The bytes of these parts in as few pieces as there are, and how many they are."""
+    """Merges adjacent parts into pieces. Returns the pieces and their total size."""
     pieces: list[Piece] = []
     size = 0
     for number in numbered.parse(text):
@@ -333,8 +333,8 @@ async def from_elsewhere(
     *,
     added: Mapping[str, str] = NO_HEADERS,
 ) -> web.StreamResponse:
-    """The answer to `path` of a node that has the tree, with the `added` headers. If there is no such node and the
-    archive has the tree, the response is that of `from_archive`. Raises Problem (404, 503)."""
+    """Relays `path` to a node that has the tree, adding the `added` headers. Falls back to `from_archive` if only the
+    archive has it. Raises Problem (404, 503)."""
     node_context = context(request)
     if DIRECT not in request.headers:
         for node in await node_context.files.holders(root):
@@ -342,7 +342,7 @@ async def from_elsewhere(
                 try:
                     return await relay(request, node, path, added=added)
                 except Problem:
-                    continue  # it does not answer, or has it no more; perhaps another does
+                    continue  # unreachable, or it has deleted the tree
         if (archive := node_context.files.archive) is not None:
             with archived.errors():
                 tree = await in_thread(archive.find, root)
@@ -355,6 +355,6 @@ async def from_elsewhere(
 
 @routes.post("/trees/{root}/drop")
 async def drop(request: web.Request) -> web.Response:
-    """Has this node delete its copy now, unless a name or a job needs it: ``{"dropped"}``."""
+    """Deletes this node's copy unless a name or a job needs it. Responds with ``{"dropped"}``."""
     check_query(request)
     return answer(request, {"dropped": await context(request).files.old.drop(root_of(request))})

@@ -1,5 +1,4 @@
-"""``/worker/*``: the protocol between a worker and the leader, for workers that are no node. A node's own worker calls
-the dispatcher directly."""
+"""``/worker/*``: the protocol for external workers. A node's own worker calls the dispatcher directly."""
 
 from __future__ import annotations
 
@@ -36,14 +35,16 @@ Attempt = Annotated[Whole, Field(ge=1, le=1 << 31)]
 class Gpu(StrictModel):
     """A GPU that a worker offers."""
 
-    uuid: Annotated[Text, Field(min_length=1, max_length=100)] = Field(description="its name for CUDA_VISIBLE_DEVICES")
+    uuid: Annotated[Text, Field(min_length=1, max_length=100)] = Field(description="GPU id for CUDA_VISIBLE_DEVICES")
     model: Annotated[Text, Field(max_length=200)] = Field(
-        "", description="its name, in which requires.gpu_model is searched"
+        "", description="model name, matched against requires.gpu_model"
     )
-    memory_mb: Whole = Field(0, ge=0, le=10_000_000, description="all of its memory")
-    memory_free_mb: Whole | None = Field(None, ge=0, le=10_000_000, description="how much of it is free; null: all")
+    memory_mb: Whole = Field(0, ge=0, le=10_000_000, description="total memory")
+    memory_free_mb: Whole | None = Field(None, ge=0, le=10_000_000, description="free memory; null: all of it")
     share_free: Number = Field(1.0, ge=0, le=1, description="the fraction that no job uses")
-    compute_capability: Annotated[str, Field(pattern=r"^\d{1,2}\.\d{1,2}$")] = Field("0.0", description='such as "8.0"')
+    compute_capability: Annotated[str, Field(pattern=r"^\d{1,2}\.\d{1,2}$")] = Field(
+        "0.0", description='CUDA compute capability, such as "8.0"'
+    )
 
 
 class RoomBody(StrictModel):
@@ -51,10 +52,10 @@ class RoomBody(StrictModel):
 
     cpus: Number = Field(0.0, ge=0, le=100_000, description="cores")
     memory_mb: Whole = Field(0, ge=0, le=1_000_000_000, description="memory")
-    disk_mb: Whole = Field(0, ge=0, le=1_000_000_000_000, description="space under its data directory")
-    gpus: list[Gpu] = Field(default_factory=list, max_length=64, description="its healthy GPUs")
+    disk_mb: Whole = Field(0, ge=0, le=1_000_000_000_000, description="space on the data disk")
+    gpus: list[Gpu] = Field(default_factory=list, max_length=64, description="the worker's healthy GPUs")
     labels: dict[ShortWord, Annotated[str, Field(max_length=200)]] = Field(
-        default_factory=dict, max_length=64, description="compared with requires.labels"
+        default_factory=dict, max_length=64, description="labels to match against requires.labels"
     )
 
     def offer(self, node: str) -> Offer:
@@ -78,31 +79,33 @@ class ClaimBody(StrictModel):
     """A worker's request for jobs."""
 
     worker: ShortWord = Field(description="the worker's name")
-    resources: RoomBody = Field(description="what is free now")
-    capacity: RoomBody | None = Field(None, description="what would be free with nothing running")
-    max_jobs: Whole = Field(1, ge=0, le=1_000, description="at most this many")
-    wait_seconds: Number = Field(0.0, ge=0, le=60, description="how long the answer may wait for a job")
+    resources: RoomBody = Field(description="currently free resources")
+    capacity: RoomBody | None = Field(None, description="total resources, when no job is running")
+    max_jobs: Whole = Field(1, ge=0, le=1_000, description="maximum number of jobs to claim")
+    wait_seconds: Number = Field(0.0, ge=0, le=60, description="how long to wait for a job")
     features: list[ShortWord] = Field(
         sorted(SECOND_RELEASE),
         max_length=256,
-        description="what it supports; it gets no job that needs another feature",
+        description="supported features; the worker gets no job that needs another",
     )
 
 
 class BeatBody(StrictModel):
     """A heartbeat of one attempt."""
 
-    id: JobId = Field(description="the job")
-    attempt: Attempt = Field(description="which attempt of it")
+    id: JobId = Field(description="the job's id")
+    attempt: Attempt = Field(description="attempt number")
     progress: Any = Field(None, description="any JSON value; shown with the job")
     checkpoint: Any = Field(
         None, description="any JSON value; given to the next attempt, unless this one ends with another checkpoint"
     )
-    started_at: Number | None = Field(None, ge=0, le=32_503_680_000, description="when its process began, unix seconds")
+    started_at: Number | None = Field(
+        None, ge=0, le=32_503_680_000, description="start time of the process, unix seconds"
+    )
     cpu_seconds: Number | None = Field(
         None,
         ge=0,
-        description="used so far; a job that uses none and writes nothing for long is stuck",
+        description="CPU time used so far; a job that long has no CPU use or output is stuck",
     )
     output_bytes: Whole | None = Field(None, ge=0, le=1 << 62, description="output written so far")
 
@@ -111,19 +114,21 @@ class HeartbeatBody(StrictModel):
     """A worker's heartbeat, which renews the leases of its jobs."""
 
     worker: ShortWord = Field(description="the worker's name")
-    jobs: list[BeatBody] = Field(max_length=MAX_ITEMS, description="all jobs that it has")
-    first: bool = Field(False, description="the worker has just started, and has these jobs and no others")
+    jobs: list[BeatBody] = Field(max_length=MAX_ITEMS, description="all of the worker's jobs")
+    first: bool = Field(False, description="whether the worker has just started, and has only these jobs")
 
 
 class CompleteBody(StrictModel):
     """An attempt that succeeded."""
 
-    id: JobId = Field(description="the job")
-    attempt: Attempt = Field(description="which attempt of it")
-    worker: ShortWord = Field(description="who ran it")
+    id: JobId = Field(description="the job's id")
+    attempt: Attempt = Field(description="attempt number")
+    worker: ShortWord = Field(description="the worker's name")
     result: Any = Field(None, description="any JSON value; kept with the job")
-    started_at: Number | None = Field(None, ge=0, le=32_503_680_000, description="when its process began, unix seconds")
-    exit_code: Whole = Field(0, ge=0, le=0, description="of its process")
+    started_at: Number | None = Field(
+        None, ge=0, le=32_503_680_000, description="start time of the process, unix seconds"
+    )
+    exit_code: Whole = Field(0, ge=0, le=0, description="exit code of the process")
 
     def done(self) -> AttemptDone:
         """Raises InvalidInput."""
@@ -134,18 +139,20 @@ class CompleteBody(StrictModel):
 class FailBody(StrictModel):
     """An attempt that failed."""
 
-    id: JobId = Field(description="the job")
-    attempt: Attempt = Field(description="which attempt of it")
-    worker: ShortWord = Field(description="who ran it")
-    error: Annotated[str, Field(min_length=1, max_length=20_000)] = Field(description="what went wrong, in words")
+    id: JobId = Field(description="the job's id")
+    attempt: Attempt = Field(description="attempt number")
+    worker: ShortWord = Field(description="the worker's name")
+    error: Annotated[str, Field(min_length=1, max_length=20_000)] = Field(description="human-readable error")
     exit_code: Annotated[Whole, Field(ge=-255, le=255)] | None = Field(
-        None, description="of its process; negative: the signal that ended it"
+        None, description="exit code of the process, or the negated number of the signal that killed it"
     )
-    retryable: bool = Field(True, description="whether another attempt makes sense")
-    started_at: Number | None = Field(None, ge=0, le=32_503_680_000, description="when its process began, unix seconds")
-    cause: Annotated[str, Field(pattern=r"^[a-z_]{1,40}$")] = Field("exit", description="what went wrong, in a word")
+    retryable: bool = Field(True, description="whether the job may be retried")
+    started_at: Number | None = Field(
+        None, ge=0, le=32_503_680_000, description="start time of the process, unix seconds"
+    )
+    cause: Annotated[str, Field(pattern=r"^[a-z_]{1,40}$")] = Field("exit", description="machine-readable cause")
     gpu_memory_mb: Whole = Field(
-        0, ge=0, le=10_000_000, description="memory of the smallest GPU it had; 0: it had none"
+        0, ge=0, le=10_000_000, description="memory of the attempt's smallest GPU; 0 if it had none"
     )
     checkpoint: Any = Field(None, description="any JSON value; given to the next attempt")
 
@@ -170,13 +177,17 @@ class FailBody(StrictModel):
 class Completions(StrictModel):
     """Several attempts that succeeded."""
 
-    items: list[CompleteBody] = Field(min_length=1, max_length=MAX_ITEMS, description="each gets a status of its own")
+    items: list[CompleteBody] = Field(
+        min_length=1, max_length=MAX_ITEMS, description="the reports; each gets its own status"
+    )
 
 
 class Failures(StrictModel):
     """Several attempts that failed."""
 
-    items: list[FailBody] = Field(min_length=1, max_length=MAX_ITEMS, description="each gets a status of its own")
+    items: list[FailBody] = Field(
+        min_length=1, max_length=MAX_ITEMS, description="the reports; each gets its own status"
+    )
 
 
 def _json_bytes(name: str, value: Any, limit: int) -> bytes | None:
@@ -206,8 +217,7 @@ def _ms(seconds: float | None) -> int:
     links=(Link(to="getJob", parameters={"id": "$response.body#/jobs/0/id"}),),
 )
 async def claim(request: web.Request, body: ClaimBody) -> web.Response:
-    """Requests jobs for a worker. The answer comes when there is a job, or one to cancel, or the wait is over:
-    ``{"jobs": […], "cancel": [{"id", "attempt", "reason"}]}``."""
+    """Claims jobs for a worker. Responds as soon as there is a job to run or cancel, or after `wait_seconds`."""
     dispatcher = context(request).dispatcher
     free = replace(body.resources.offer(body.worker), features=frozenset(body.features))
     total = body.capacity.offer(body.worker) if body.capacity else None
@@ -231,13 +241,13 @@ def _shown_notices(notices: list[Notice]) -> list[dict[str, Any]]:
     Heard,
     body=HeartbeatBody,
     example={"worker": "w1", "jobs": [{"id": "1m85kfb2b77y6kh4qe0b0", "attempt": 1, "cpu_seconds": 12.5}]},
-    beyond={"jobs": "a progress and a checkpoint have at most 64 KiB each"},
+    beyond={"jobs": "each progress and checkpoint is at most 64 KiB"},
 )
 async def heartbeat(request: web.Request, body: HeartbeatBody) -> web.Response:
-    """Renews the leases of a worker's jobs. The worker must kill the jobs in the answer, ``{"cancel": [ids], "stale":
-    [ids]}``. A claimed job in the heartbeat is running from now on. If the answer has ``make_way: [{"id", "attempt",
-    "reason"}]``, the worker ends these by SIGTERM, and reports them as failed with the reason as `cause`. The newest
-    checkpoint of each job is kept, about once a minute."""
+    """Renews the leases of a worker's jobs. A claimed job in the heartbeat becomes running. The worker must kill the
+    jobs that the response lists under `cancel` and `stale`. It must send SIGTERM to the preempted attempts under
+    `make_way`, and report them as failed with the reason as `cause`. Each job's newest checkpoint is stored about once
+    a minute."""
     dispatcher = context(request).dispatcher
     heartbeats = []
     checkpoints = []
@@ -266,7 +276,7 @@ async def heartbeat(request: web.Request, body: HeartbeatBody) -> web.Response:
     if ended := [Notice(*attempt) for attempt in cancelled] + [Notice(*attempt, "stale") for attempt in stale]:
         response["attempts"] = _shown_notices(ended)
     if orders := dispatcher.leases.orders(body.worker):
-        # A worker that is full need not claim, so it would not learn of these there.
+        # A full worker may not claim, so it must also learn of preemptions here.
         response["make_way"] = _shown_notices(orders)
     return answer(request, response)
 
@@ -278,11 +288,11 @@ async def heartbeat(request: web.Request, body: HeartbeatBody) -> web.Response:
     reads=CompleteBody | Completions,
     example={"worker": "w1", "id": "1m85kfb2b77y6kh4qe0b0", "attempt": 1, "result": {"loss": 0.1}},
     problems=(404, 409),
-    beyond={"result": "it has at most a mebibyte"},
+    beyond={"result": "it is at most 1 MiB"},
 )
 async def complete(request: web.Request) -> web.Response:
-    """Completes an attempt, or several at once. The body of several is ``{"items": […]}``. A stale attempt gets 409 and
-    changes nothing."""
+    """Completes one or more attempts. The body for several is ``{"items": […]}``. A stale attempt gets 409 and changes
+    nothing."""
     return await _finish(request, CompleteBody, Completions)
 
 
@@ -293,11 +303,11 @@ async def complete(request: web.Request) -> web.Response:
     reads=FailBody | Failures,
     example={"worker": "w1", "id": "1m85kfb2b77y6kh4qe0b0", "attempt": 1, "error": "exit code 3", "exit_code": 3},
     problems=(404, 409),
-    beyond={"checkpoint": "it has at most 64 KiB"},
+    beyond={"checkpoint": "it is at most 64 KiB"},
 )
 async def fail(request: web.Request) -> web.Response:
-    """Fails an attempt, or several at once. The body of several is ``{"items": […]}``. A stale attempt gets 409 and
-    changes nothing."""
+    """Fails one or more attempts. The body for several is ``{"items": […]}``. A stale attempt gets 409 and changes
+    nothing."""
     return await _finish(request, FailBody, Failures)
 
 

@@ -1,8 +1,7 @@
-"""Reads the body and the query parameters of a request. Bodies are JSON (people) or msgpack (programs); both have
-limits, and an error names the field that is wrong.
+"""Parses request bodies (JSON or msgpack) and query parameters. Errors name the invalid field.
 
-A batch of ten thousand jobs is parsed job by job, and other tasks run in between: parsing it in one go would delay
-every other response of the node by a tenth of a second.
+A large batch is parsed job by job, yielding to other tasks in between. Parsing ten thousand jobs in one call would
+delay every other response by a tenth of a second.
 """
 
 from __future__ import annotations
@@ -44,8 +43,8 @@ def is_msgpack(request: web.Request) -> bool:
 
 
 def check_content_type(request: web.Request) -> None:
-    """Refuses a write that is neither JSON nor msgpack, nor bytes where these are taken: a form on a page of another
-    site can send none of them."""
+    """Rejects a write that is not JSON, msgpack or (where accepted) raw bytes. A cross-site form can send none of
+    these."""
     if request.path.startswith(TAKE_BYTES) and request.content_type == BYTES:
         return
     if request.content_type != JSON_TYPE and not is_msgpack(request):
@@ -56,7 +55,7 @@ def check_content_type(request: web.Request) -> None:
         )
 
 
-# What a worker reports contains JSON that the job has written; it is not refused for its form.
+# A worker's report contains JSON that the job wrote, so it is parsed leniently.
 _REPORT_DECODER = json.JSONDecoder(parse_constant=json_text.no_constant)
 _DECODER = json.JSONDecoder(
     object_pairs_hook=json_text.once, parse_float=json_text.number, parse_constant=json_text.no_constant
@@ -78,8 +77,8 @@ def _bad_json(error: Exception) -> Problem:
 
 
 def decode(raw: bytes, *, packed: bool, report: bool = False) -> Any:
-    """Decodes a whole body; an empty one is ``{}``. A key that is there twice is an error, except in a worker's
-    `report`. Raises Problem (400)."""
+    """Decodes a body. An empty one is ``{}``. Duplicate keys are errors, except in a worker's `report`. Raises Problem
+    (400)."""
     if not raw:
         return {}
     if packed:
@@ -98,7 +97,7 @@ def decode(raw: bytes, *, packed: bool, report: bool = False) -> Any:
 
 
 def check_depth(value: Any) -> None:
-    """Raises Problem (400) for what is nested beyond MAX_DEPTH."""
+    """Raises Problem (400) for a value nested deeper than MAX_DEPTH."""
     if nested_deeper(value, MAX_DEPTH):
         raise Problem(400, f"is nested more than {MAX_DEPTH} levels deep", field="(body)")
 
@@ -142,8 +141,7 @@ def validate(model: type[Model], value: Mapping[str, Any]) -> Model:
 
 
 async def digest_of(raw: bytes) -> str:
-    """A hash of a request's body. With it an idempotency key that is used again with another body is recognised as a
-    mistake."""
+    """Hashes a request body, to detect an idempotency key that is reused with a different body."""
     if len(raw) > SMALL_BYTES:
         return (await asyncio.to_thread(hashlib.sha256, raw)).hexdigest()[:32]
     return hashlib.sha256(raw).hexdigest()[:32]
@@ -212,7 +210,7 @@ def query_int(request: web.Request, name: str, *, least: int, most: int) -> int 
 
 
 def ids_in(text: str) -> list[str]:
-    """The ids in a text that has commas between them, each once."""
+    """Splits comma-separated ids, and removes duplicates."""
     return list(dict.fromkeys(id for part in text.split(",") if (id := part.strip())))
 
 
@@ -227,13 +225,13 @@ def query_number(request: web.Request, name: str, *, most: float = 1e9) -> float
 
 
 def check_query(request: web.Request, *names: str) -> None:
-    """Refuses query parameters other than these and the two that all reads of replicated state have."""
+    """Rejects query parameters other than `names`, ``consistency`` and ``min_index``."""
     refuse_others(request, (*names, "consistency", "min_index"))
 
 
 def refuse_others(request: web.Request, names: tuple[str, ...]) -> None:
-    """Refuses query parameters other than these. Raises InvalidInput naming the first."""
+    """Raises InvalidInput for the first query parameter that is not in `names`."""
     for name in request.query:
         if name not in names:
-            known = f"there is: {', '.join(names)}" if names else "there is none here"
+            known = f"known parameters: {', '.join(names)}" if names else "this endpoint takes none"
             raise InvalidInput(name, f"there is no such parameter; {known}")

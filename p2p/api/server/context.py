@@ -1,4 +1,4 @@
-"""What every handler needs: the parts of the node, how fresh a read is, and functions that make responses."""
+"""The handlers' access to the node's components, the freshness of reads, and response building."""
 
 from __future__ import annotations
 
@@ -39,32 +39,32 @@ from p2p.worker.report_file import ReportFiles
 from p2p.worker.usage_history import UsageHistory
 
 MIN_INDEX_SECONDS = 2.0
-PAGE_SECONDS = 0.7  # how long a page for people waits for a majority to confirm that this node leads
+PAGE_SECONDS = 0.7  # how long a status read waits for a majority to confirm the leader
 MAX_KEY = 200
 
 
 @dataclass(slots=True, kw_only=True)
 class Context:
-    """The parts of a running node that the API speaks to."""
+    """The components of a running node that the API uses."""
 
     settings: Settings
     operations: Operations
     dispatcher: Dispatcher
     bus: EventBus
     history: UsageHistory
-    alerts: Callable[[], list[dict[str, Any]]]  # that stand on this node
+    alerts: Callable[[], list[dict[str, Any]]]  # this node's active alerts
     leader_events: LeaderEvents
     node_status: Callable[..., dict[str, Any]]  # (*, brief=False)
     nodes: Callable[[], dict[str, Any]]
-    metrics: Callable[[str], Awaitable[tuple[bytes, str]]]  # by the Accept header: (page, content type)
+    metrics: Callable[[str], Awaitable[tuple[bytes, str]]]  # Accept header -> (body, content type)
     attempt_folder: Callable[[str, int], Path]
-    attempt_runs: Callable[[str, int], bool | None]  # on this node, now; None: not known yet
-    attempt_processes: Callable[[str, int], Awaitable[JobView | None]]  # what it does here, if it runs here
-    attempt_pids: Callable[[str, int], Awaitable[list[int]]]  # of the living processes of an attempt here
-    take_stack: Callable[[str, int, str], Awaitable[str | None]]  # of an attempt here; why; None: it does not run here
-    make_room: Callable[[], Awaitable[dict[str, Any]]]  # on this node's disk
+    attempt_runs: Callable[[str, int], bool | None]  # whether it runs on this node; None: not known yet
+    attempt_processes: Callable[[str, int], Awaitable[JobView | None]]  # None unless it runs here
+    attempt_pids: Callable[[str, int], Awaitable[list[int]]]  # live processes of a local attempt
+    take_stack: Callable[[str, int, str], Awaitable[str | None]]  # (job, attempt, reason); None unless it runs here
+    make_room: Callable[[], Awaitable[dict[str, Any]]]  # frees disk space on this node
     shut_down: Callable[[], None]
-    seconds_in_socket: Callable[[], float]  # how long the request that is read now may have waited in the socket
+    seconds_in_socket: Callable[[], float]  # upper bound on the current request's wait in the socket
     leadership: LeaderTracker
     peers: PeerClient
     cluster: Cluster
@@ -74,7 +74,7 @@ class Context:
     applied_index: Callable[[], int]
     gpu_record: GpuRecord | None = None
     archive_status: Callable[[], dict[str, Any]] = dict  # empty without an archive
-    gpus: Callable[[], list[dict[str, Any]]] = list  # of this node, and who has them
+    gpus: Callable[[], list[dict[str, Any]]] = list  # this node's GPUs with their jobs
     started_at: float = field(default_factory=time.time)
     stopping: asyncio.Event = field(default_factory=asyncio.Event)
     traffic: Traffic = field(default_factory=Traffic)
@@ -82,7 +82,7 @@ class Context:
     port_connections: dict[str, Connection] = field(default_factory=dict)  # by name (`p2p.api.routes.ports`)
 
     def alone(self) -> bool:
-        """Whether this node leads a cluster of one voter, so that no other node needs to be asked."""
+        """Whether this node leads a cluster of one voter."""
         return self.dispatcher.leads and len(self.view().config.voters) == 1
 
     def has_copy(self) -> bool:
@@ -90,8 +90,8 @@ class Context:
         return self.cluster.has_copy()
 
     def as_of(self, consistency: str = "linearizable") -> dict[str, Any]:
-        """How fresh this node's answers are. The leader's copy has age 0; any other copy is as old as the last message
-        from the leader."""
+        """Returns the freshness of this node's copy. Its age is 0 on the leader, and elsewhere the time since the
+        leader's last message."""
         view = self.view()
         age = 0.0 if self.dispatcher.leads else self.cluster.copy_age()
         return {
@@ -102,8 +102,8 @@ class Context:
         }
 
     async def read_point(self, request: web.Request, *, page: bool = False) -> dict[str, Any]:
-        """Waits until a read is as fresh as ``?consistency=`` and ``?min_index=`` ask for; returns `as_of`. Raises
-        Problem 409 if there is no such entry, and 503 if this node has not applied it in time."""
+        """Waits until a read satisfies ``?consistency=`` and ``?min_index=``, and returns `as_of`. Raises Problem 409
+        if the entry does not exist, and 503 if this node has not applied it in time."""
         consistency, wanted = CONSISTENCY.of(request), MIN_INDEX.of(request)
         if wanted is not None:
             if self._is_beyond_journal(wanted) and await self._leads_for_sure() and self._is_beyond_journal(wanted):
@@ -124,7 +124,7 @@ class Context:
             except (Refused, TimeoutError):
                 if not page:
                     raise
-                consistency = "stale"  # a page for people is answered from the copy here, and says so
+                consistency = "stale"  # status endpoints fall back to the local copy
         return self.as_of(consistency)
 
     def _newest(self) -> int:
@@ -145,9 +145,8 @@ class Context:
         return True
 
     async def _newest_at_leader(self) -> int | None:
-        """The newest committed entry, as the leader reports it; no client can have been given a higher index. None if
-        the leader does not answer, or if no majority confirms it: a leader that was deposed, or elected a moment ago,
-        may lack entries that were acknowledged."""
+        """Returns the leader's commit index, which bounds any index that a client can have seen. None unless the leader
+        responds and a majority confirms it, because a deposed or just elected leader may lack acknowledged entries."""
         address = self.leadership.leader.address
         if address is None:
             return None
@@ -159,8 +158,8 @@ class Context:
             return None
 
 
-# The idempotency key that was made for the request of this task, if it came without one. It is no item of the request,
-# because newer versions of aiohttp warn of plain names there, and older ones know no others.
+# The idempotency key generated for this task's request, if it had none. It is not stored in the request, because newer
+# versions of aiohttp warn about string keys there and older ones support no others.
 MADE_KEY: ContextVar[str | None] = ContextVar("idempotency_key", default=None)
 CONTEXT: web.AppKey[Context] = web.AppKey("context", Context)
 
@@ -177,10 +176,10 @@ def answer(
     as_of: dict[str, Any] | None = None,
     headers: dict[str, str] | None = None,
 ) -> web.Response:
-    """Makes a response: msgpack if the request was msgpack, else JSON. `as_of` (how fresh it is) becomes headers."""
+    """Builds a response: msgpack if the request was msgpack, and otherwise JSON. `as_of` is added as headers."""
     all_headers = dict(headers or {})
     if as_of is not None:
-        if seen := ENTRIES_READ.get():  # what the body was read from, not what was there before
+        if seen := ENTRIES_READ.get():  # the entries that the body was actually read at
             as_of["term"], as_of["index"] = min(seen)
         all_headers["X-P2P-Term"] = str(as_of["term"])
         all_headers["X-P2P-Index"] = str(as_of["index"])
@@ -190,14 +189,13 @@ def answer(
     if is_msgpack(request):
         packed = msgpack.packb(body, default=_as_float, unicode_errors="replace")
         return web.Response(body=packed, status=status, content_type="application/msgpack", headers=all_headers)
-    # ASCII on the wire: a lone surrogate in somebody's text must not become an encoding error.
-    text = json_text.compact(body) + b"\n"  # with a line end, for people who call it in a shell
+    # The output is ASCII, so that a lone surrogate in a user's text cannot cause an encoding error.
+    text = json_text.compact(body) + b"\n"  # the newline is for shell users
     return web.Response(body=text, status=status, content_type="application/json", headers=all_headers)
 
 
 def _as_float(value: Any) -> Any:
-    """Converts a whole number of more than 64 bits, which a job's result may have and msgpack has not. It loses digits
-    in msgpack, but not in JSON."""
+    """Converts an integer beyond 64 bits, which msgpack cannot represent. JSON responses keep all its digits."""
     try:
         return float(value)
     except OverflowError:

@@ -1,7 +1,6 @@
-"""Makes every error response, as ``application/problem+json`` (RFC 9457).
+"""Builds error responses as ``application/problem+json`` (RFC 9457).
 
-No request, however malformed, gets a 500 or a traceback. An exception that is no error of ours is logged with its
-traceback and answered as 503: nothing is known to have been done, and the caller can act on that.
+No request gets a 500 or a traceback. An unexpected exception is logged with its traceback and becomes a 503.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ MAX_DETAIL = 2_000
 
 
 class Problem(Exception):
-    """An error response, to be raised. `field` names what is wrong in the request."""
+    """An error response as an exception. `field` names the invalid part of the request."""
 
     def __init__(
         self, status: int, detail: str, *, field: str | None = None, headers: dict[str, str] | None = None, **extra: Any
@@ -34,7 +33,6 @@ class Problem(Exception):
         self.headers, self.extra = headers or {}, extra
 
     def response(self) -> web.Response:
-        """``{"type", "title", "status", "detail", "field"}``."""
         title = http.HTTPStatus(self.status).phrase
         body = {
             "type": f"urn:p2p:problem:{title.lower().replace(' ', '-')}",
@@ -53,11 +51,11 @@ class Problem(Exception):
 
 
 class Defect(Problem):
-    """An error in our own code: the same request would only meet it again."""
+    """An error caused by a bug in the node, which a retry would only hit again."""
 
 
 def problem_of(error: Exception, key: str | None = None) -> Problem:
-    """The error response for an exception of the layers below."""
+    """Translates an exception of a lower layer into an error response."""
     extra: dict[str, Any] = {"idempotency_key": key} if key else {}
     match error:
         case Problem():
@@ -76,14 +74,14 @@ def problem_of(error: Exception, key: str | None = None) -> Problem:
             return Problem(422, str(error), **extra)
         case web.HTTPException():
             return _of_http(error)
-    log.exception("unexpected error while answering a request")
-    return Defect(503, "the node could not answer; its log has the cause", **extra)
+    log.exception("unexpected error while handling a request")
+    return Defect(503, "internal error; see the node's log for the cause", **extra)
 
 
 def _of_http(error: web.HTTPException) -> Problem:
     headers = {"Allow": error.headers["Allow"]} if "Allow" in error.headers else {}
     sentences = {
-        404: "there is no such page; GET / lists what there is",
+        404: "there is no such endpoint; GET / lists them",
         405: f"this method is not allowed here; allowed: {headers.get('Allow', '')}",
         413: "the request is larger than 16 MiB",
     }

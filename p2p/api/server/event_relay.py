@@ -1,13 +1,9 @@
-"""The events of the queue on a node that has no copy of it: read from a node that has one, and mixed with this node's
-own events.
+"""Relays the queue's events to a node without a copy of the queue, and merges them with that node's own events.
 
-There is one connection for all listeners of this node, and only while there are any: to the leader if it can be
-reached, else to another node with a copy for a while. When the leader changes, the connection breaks, or the other node
-turns silent, the next one is asked for all events that it remembers, and those that were published here already are
-left out. That works because every copy applies the same entries in the same order: its events are the same ones, though
-their numbers differ. Here they get numbers of this node.
-
-Decides which events are passed on, and from which node. Does not decide what an event is (`coordination.events`).
+All listeners share one upstream connection, preferably to the leader, and otherwise temporarily to another node with a
+copy. When the leader changes or the connection fails, the next source replays its buffered events and duplicates are
+dropped. This works because every copy applies the same entries in the same order, so only the event numbers differ.
+Relayed events are renumbered here.
 """
 
 from __future__ import annotations
@@ -33,17 +29,17 @@ from p2p.tasks import wait_for_event
 log = logging.getLogger(__name__)
 
 FIRST_SECONDS = 2.0  # how long the first listener waits for older events
-AGAIN_SECONDS = 0.5  # between two attempts, when no node can be reached
-REVIEW_SECONDS = 30.0  # a connection to another node than the leader ends after this, and the leader is tried again
+AGAIN_SECONDS = 0.5  # retry delay when no node is reachable
+REVIEW_SECONDS = 30.0  # how long to read from a follower before trying the leader again
 LINGER_SECONDS = 60.0  # how long the connection stays open after the last listener has gone
-SILENT_SECONDS = 40.0  # without a byte for so long a connection counts as broken; a feed sends something every 15 s
+SILENT_SECONDS = 40.0  # read timeout; a stream sends something every 15 s
 CONNECT_SECONDS = 1.0
 MAX_ASKED = 3
-REMEMBERED = 2 * EventBus.TAIL  # of the events published here, so that none is published twice: more than any replay
+REMEMBERED = 2 * EventBus.TAIL  # events kept for deduplication; more than any replay
 OVERLAP_MS = 1_000
-CATCH_UP_MS = 60_000  # the leader's own events have the time of its clock, and reach the other copies a little later
+CATCH_UP_MS = 60_000  # the leader's own events carry its clock's time, and reach other copies later
 LOST = "LOST"
-_COPY_EVENTS = ("WORK_", "VOTER_")  # beside the leader's own events, those that only nodes with a copy of the queue see
+_COPY_EVENTS = ("WORK_", "VOTER_")  # seen only by nodes with a copy, like the leader's own events
 
 
 class _KnownEvents:
@@ -67,8 +63,7 @@ class _KnownEvents:
 
 
 class EventRelay:
-    """Reads the events of the queue from another node. Belongs to the event loop. Listeners of this node subscribe to
-    `bus`."""
+    """Republishes another node's queue events on `bus`. Use it only on the event loop."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -77,17 +72,17 @@ class EventRelay:
         self.connected = False
         self._listeners = 0
         self._task: asyncio.Task[None] | None = None
-        self._ending_task: asyncio.Task[None] | None = None  # the last task, which may still be ending
+        self._ending_task: asyncio.Task[None] | None = None  # the previous task, which may still be cancelling
         self._linger_timer: asyncio.TimerHandle | None = None
         self._caught_up = asyncio.Event()  # the older events are published
         self._backlog: list[Event] | None = []  # collected until then, to be sorted by time
-        # Two of them, so that the events of a busy queue do not push out those of leaders.
+        # Separate sets, so that a busy queue's events do not evict the leader's.
         self._known, self._known_leader_events = _KnownEvents(), _KnownEvents()
         self._newest_ms = 0
         self._own_number = 0  # of the newest event of this node's own bus that was handled
 
     async def join(self) -> EventBus:
-        """Adds a listener. The first time it waits a little for the events that other nodes remember."""
+        """Adds a listener. The first call waits briefly for the replay of older events."""
         self._listeners += 1
         if self._linger_timer is not None:
             self._linger_timer.cancel()
@@ -99,7 +94,7 @@ class EventRelay:
         return self.bus
 
     def leave(self) -> None:
-        """Removes a listener. The connection stays for a while: the listener may come back for what it has missed."""
+        """Removes a listener. The connection lingers, because the listener may reconnect for the events it missed."""
         self._listeners -= 1
         if not self._listeners and self._task is not None:
             self._linger_timer = asyncio.get_running_loop().call_later(LINGER_SECONDS, self._disconnect)
@@ -115,7 +110,7 @@ class EventRelay:
         self._disconnect()
         await asyncio.gather(*filter(None, [self._ending_task]), return_exceptions=True)
 
-    # -- what is published -----------------------------------------------------------------------------------------
+    # -- publishing ----------------------------------------------------------------------------------------------------
 
     def _publish(self, events: list[Event]) -> None:
         if self._backlog is not None:
@@ -125,7 +120,7 @@ class EventRelay:
             self.bus.publish(events)
 
     def _publish_backlog(self) -> None:
-        """Publishes the older events in the order of their times. From now on events are published as they come."""
+        """Publishes the older events in time order. Later events are published as they arrive."""
         if self._backlog is not None:
             backlog, self._backlog = sorted(self._backlog, key=lambda event: event.at_ms), None
             self.bus.publish(backlog)
@@ -133,8 +128,8 @@ class EventRelay:
             self._caught_up.set()
 
     def _is_news(self, event: Event, after_ms: int) -> bool:
-        """Whether an event that several nodes publish was not published here yet; remembers it then. Events before
-        `after_ms` were published, or are from before anybody listened."""
+        """Records a replicated event, and returns whether it is new. Events before `after_ms` were already published,
+        or predate the first listener."""
         if "leader" in event.fields:
             return event.at_ms >= after_ms - CATCH_UP_MS and self._known_leader_events.is_new(event)
         if event.at_ms < after_ms or not self._known.is_new(event):
@@ -142,11 +137,11 @@ class EventRelay:
         self._newest_ms = max(self._newest_ms, event.at_ms)
         return True
 
-    # -- the events of this node and of another one ----------------------------------------------------------------
+    # -- local and remote sources --------------------------------------------------------------------------------------
 
     def _on_own_events(self, batch: list[tuple[int, Event]]) -> None:
-        """Publishes the events of this node's own bus. If it is given a copy of the queue meanwhile, these contain
-        events of jobs too, and while it catches up, old ones."""
+        """Publishes this node's own events. If the node gains a copy of the queue, they include job events, and also
+        old ones while it catches up."""
         events = [event for number, event in batch if number > self._own_number]
         self._own_number = max(self._own_number, batch[-1][0]) if batch else self._own_number
         after_ms = self._newest_ms - CATCH_UP_MS
@@ -175,7 +170,7 @@ class EventRelay:
                 await self._context.leadership.change(AGAIN_SECONDS)
 
     def _sources(self) -> list[tuple[str, bool]]:
-        """(address, whether it leads) of the nodes that can be asked, the leader first."""
+        """Returns (address, is leader) for the candidate sources, leader first."""
         leader, own_id = self._context.leadership.leader, self._context.settings.node_id
         sources = [(leader.address, True)] if leader.address is not None and leader.node != own_id else []
         others = [(address, False) for node, address in self._context.cluster.copies() if node != leader.node]
@@ -183,7 +178,8 @@ class EventRelay:
         return (sources + others)[:MAX_ASKED]
 
     async def _read(self, address: str, *, leads: bool) -> bool:
-        """Publishes the events of the node at `address` until the connection ends. Returns whether anything came."""
+        """Publishes the events of the node at `address` until the connection closes. Returns whether any data
+        arrived."""
         received = False
 
         async def read() -> None:
@@ -210,8 +206,8 @@ class EventRelay:
         return received
 
     async def _lines(self, address: str) -> AsyncIterator[tuple[str, str]]:
-        """The messages of a feed: (the event's name, its data), or (comment, ""). Raises what aiohttp raises, and
-        ValueError if the answer is no feed."""
+        """Yields (event name, data) or (comment, "") from a node's stream. Raises aiohttp's errors, and ValueError if
+        the response is not an event stream."""
         async with self._context.peers.session.get(
             self._context.peers.url(address, "/events?after=0"),
             headers={DIRECT: "1"},
@@ -219,7 +215,7 @@ class EventRelay:
             timeout=aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_SECONDS, sock_read=SILENT_SECONDS),
         ) as response:
             if response.status != 200 or response.content_type != "text/event-stream":
-                raise ValueError(f"it answers {response.status}")
+                raise ValueError(f"unexpected response {response.status}")
             parser = Parser()
             async for chunk in response.content.iter_any():
                 for message in parser.feed(chunk):

@@ -1,12 +1,11 @@
-"""Sends bytes of this node's files (`p2p.filestore.store`) as the body of an answer.
+"""Sends content from this node's file store (`p2p.filestore.store`) as a response body.
 
-Large pieces go from the page cache to the socket without passing through this process. What is not in that cache is
-read by a thread first: the event loop has heartbeats to send, and must not wait for a disk. Small pieces are read by a
-thread too, many at a time, and so is everything that is encrypted: asyncio's own way for that takes 16 kB at a time.
+Large pieces use sendfile. A thread first loads uncached data, because the event loop sends heartbeats and must not wait
+for a disk. Small pieces are read in batches by a thread, as is everything under TLS, where asyncio's fallback reads
+only 16 kB at a time.
 
-The length of the body has been announced when this begins. So whatever goes wrong breaks the connection off: an error
-that was written into the body would be taken for a part of the file. A client that takes nothing for `SILENT_SECONDS`
-is left: it would keep a file open for ever.
+Content-Length is already sent, so any error aborts the connection: an error message in the body would be taken for file
+content. A client that reads nothing for `SILENT_SECONDS` is disconnected, because it would keep a file open.
 """
 
 from __future__ import annotations
@@ -28,11 +27,11 @@ from p2p.filestore.node_files import NodeFiles
 
 log = logging.getLogger(__name__)
 
-SLICE_BYTES = 2 << 20  # sent at a time; a client that takes this long enough is alive
-SMALL_BYTES = 1 << 20  # smaller pieces are read together, up to so much
+SLICE_BYTES = 2 << 20  # sent per call; the timeout applies to each slice
+SMALL_BYTES = 1 << 20  # smaller pieces are read in batches of this size
 SMALL_PIECES = 200
 SILENT_SECONDS = 120.0
-READAHEAD_BYTES = 128 << 10  # what Linux reads at least when it reads anything: if its first byte is there, so is it
+READAHEAD_BYTES = 128 << 10  # Linux's minimum readahead, so one byte shows whether the block is cached
 
 
 class Piece(NamedTuple):
@@ -44,8 +43,8 @@ class Piece(NamedTuple):
 
 
 async def send(request: web.Request, response: web.StreamResponse, files: NodeFiles, pieces: Iterable[Piece]) -> None:
-    """Sends these pieces, one behind the other. `response` is prepared, and its length is theirs. Raises
-    ConnectionResetError if the client hangs up, or if a file is gone or shorter than it was."""
+    """Sends the pieces in order on a prepared `response`. Raises ConnectionResetError if the client disconnects, or if
+    a file is missing or truncated."""
     body = _Body(request, response, files)
     try:
         for is_small, group in groupby(pieces, lambda piece: piece.length < SMALL_BYTES):
@@ -58,7 +57,7 @@ async def send(request: web.Request, response: web.StreamResponse, files: NodeFi
         await response.write_eof()
     except ConnectionError:
         raise
-    except (OSError, RuntimeError) as error:  # of the disk, or of a transport that was closed meanwhile
+    except (OSError, RuntimeError) as error:  # a disk error, or a closed transport
         if request.transport is not None and not request.transport.is_closing():
             log.warning("%s could not be sent: %s", request.path, error)
         raise ConnectionResetError("the rest cannot be sent") from None
@@ -78,7 +77,7 @@ def _batches(pieces: Iterable[Piece]) -> Iterator[list[Piece]]:
 
 
 class _Body:
-    """One answer that is being sent."""
+    """A response body that is being sent."""
 
     def __init__(self, request: web.Request, response: web.StreamResponse, files: NodeFiles) -> None:
         self._request, self._response, self._files = request, response, files
@@ -106,7 +105,7 @@ class _Body:
     async def _send_slice(self, file: IO[bytes], offset: int, length: int) -> None:
         transport = self._request.transport
         if transport is None or transport.is_closing():
-            raise ConnectionResetError("nobody listens any more")
+            raise ConnectionResetError("the client disconnected")
         sent = await asyncio.get_running_loop().sendfile(transport, file, offset, length)
         if sent != length:
             raise ConnectionResetError("a file is shorter than it was")
@@ -119,7 +118,7 @@ class _Body:
         except TimeoutError:
             if self._request.transport is not None:
                 self._request.transport.abort()  # type: ignore[attr-defined]  # closing it would wait for the client
-            raise ConnectionResetError("the client takes nothing") from None
+            raise ConnectionResetError("the client stopped reading") from None
 
 
 def _open(path: Path) -> IO[bytes]:
@@ -137,12 +136,12 @@ def _read(path_of: Callable[[str], Path], pieces: list[Piece]) -> bytes:
 
 
 def _is_cached(handle: int, offset: int, length: int) -> bool:
-    """Whether these bytes can be had without waiting for the disk, as far as samples tell."""
+    """Whether these bytes are in the page cache, judging by samples."""
     return all(syscalls.is_cached(handle, at) for at in range(offset, offset + length, READAHEAD_BYTES))
 
 
 def _read_ahead(handle: int, offset: int, length: int) -> None:
-    """Has the kernel put these bytes into its cache. Blocks."""
+    """Loads these bytes into the page cache. Blocks."""
     end = offset + length
     while offset < end and (data := os.pread(handle, min(end - offset, SMALL_BYTES), offset)):
         offset += len(data)

@@ -1,13 +1,12 @@
-"""Forwards requests to the leader, with the caller's deadline and an idempotency key, so that any node can be asked.
+"""Forwards requests to the leader, with the caller's deadline and an idempotency key, so that clients can use any node.
 
-Decides where a request is answered. Writes and linearizable reads of the queue go to the leader. A read that says
-``?consistency=stale`` (or ``?min_index=N`` on a node that holds a copy) is answered here. Pages for people come from
-the leader or, if there is none, from the copy here, and say so. At most two hops: a node that is asked by a peer and
-does not lead passes the request on once, to the leader it knows, and no further.
+Writes and linearizable reads of the queue go to the leader. A read with ``?consistency=stale`` or ``?min_index=N`` is
+served locally if the node has a copy. Status endpoints ("pages") come from the leader, or else from the local copy,
+marked as stale. A request takes at most two hops.
 
-During an election a request is tried again until its deadline, but only if it was definitely not carried out, or if it
-has a key by which the queue recognises it: a job is never submitted twice. Once an attempt may have been carried out,
-the answer is 504, unless the queue itself says what became of the request.
+During an election a request is retried until its deadline, but only if it was certainly not executed or has a key by
+which the queue deduplicates it. Once an attempt may have been executed, the response is 504, unless the queue itself
+reports the outcome.
 """
 
 from __future__ import annotations
@@ -47,16 +46,16 @@ from p2p.tasks import cancel_all
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 HOPS, DEADLINE, FORWARDED_BY = "X-P2P-Hops", "X-P2P-Deadline-Ms", "X-P2P-Forwarded-By"
-ASKED_AS = "X-P2P-Asked-As"  # the name of the caller's request, the same for each attempt and on each way
-ASKED_AT = "X-P2P-Asked-At-Ms"  # when the request came to the first node, by the clock there
+ASKED_AS = "X-P2P-Asked-As"  # the request's id, which is the same on every attempt and route
+ASKED_AT = "X-P2P-Asked-At-Ms"  # arrival time at the first node, by that node's clock
 NOT_LEADER = "X-P2P-Not-Leader"
 MAX_HOPS = 2
 WRITE_SECONDS, READ_SECONDS, PAGE_SECONDS = 10.0, 2.0, 0.8
 LONGEST_SECONDS = 600.0
-# How much longer these may take: a claim is held open until there is work, a new voter has to catch up.
+# Extra time for slow endpoints: a claim is a long poll, and a new voter has to catch up.
 LONG_ANSWERS = {"/worker/claim": 60.0, "/admin/voters/add": 70.0, "/admin/voters/remove": 70.0}
-LONG_ANSWERS |= {"/file-usage": 10.0, "/delete-job-files": 30.0}  # these ask every node
-LATE_SECONDS = 1.0  # how much later than the deadline the leader's answer to a write may come
+LONG_ANSWERS |= {"/file-usage": 10.0, "/delete-job-files": 30.0}  # these query every node
+LATE_SECONDS = 1.0  # grace period after the deadline for the response to a write
 LOOK_SECONDS = 0.25
 CONNECT_SECONDS = 1.0
 MAX_ASKED = 3
@@ -79,13 +78,13 @@ _LOCAL_PREFIXES = (
     "/ready",
     "/status",
 )
-# Whoever has an attempt's log, its processes or its files is asked by the node that is asked.
+# The receiving node itself contacts the node that has an attempt's logs, processes or files.
 _OF_ATTEMPTS = re.compile(r"/jobs/.+/(logs|processes|ports|stack|reports|files(/.*)?)", re.DOTALL)
 _PAGES = frozenset(
     {"/work_queue_status", "/work_queue/history", "/work_queue/reasons", "/work_assignment_status", "/nodes"}
 )
-# Headers that are not forwarded: those of the connection, and those by which this node has checked the caller, for the
-# leader is asked by this node, with the cluster's token. `_OWN_PREFIX`: those that each node sets itself.
+# Not forwarded: hop-by-hop headers, and those that authenticated the caller, because this node calls the leader with
+# the cluster's token. Each node sets the `_OWN_PREFIX` headers itself.
 _NOT_PASSED_ON = HOP_BY_HOP | {
     "host", "content-length", "expect", "authorization", "origin", "sec-fetch-site", "accept-encoding",
     "content-encoding",
@@ -93,19 +92,19 @@ _NOT_PASSED_ON = HOP_BY_HOP | {
 _OWN_PREFIX = "x-p2p-"
 _NOT_PASSED_BACK = _NOT_PASSED_ON | {"date", "server"}
 _READ_METHODS = ("GET", "HEAD")
-_INCONCLUSIVE = (429, 503, 507)  # they say that this attempt was not carried out, but nothing of the one before it
+_INCONCLUSIVE = (429, 503, 507)  # this attempt was not executed, but an earlier one may have been
 
 
 class NotNow(Exception):
-    """The request was not answered, for a reason that passes: nobody leads, or the leader has just gone. It was
-    definitely not carried out, unless `ForwardedRequest.unknown` is true."""
+    """A transient failure, such as a missing leader. The request was certainly not executed, unless
+    `ForwardedRequest.unknown` is true."""
 
 
 @dataclass(slots=True, kw_only=True)
 class ForwardedRequest:
-    """A request and its attempts so far. By `key` the queue recognises a write that it has carried out, and by `name`
-    and `at_ms` one that it has refused, so both may be sent again. `unknown`: an attempt may have been carried out.
-    `longer`: how many seconds the answer may take beyond the deadline."""
+    """A request and the state of its attempts. The queue recognises an executed write by `key`, and a rejected one by
+    `name` and `at_ms`, so both may be resent. `unknown` is true if an attempt may have been executed. `longer` is the
+    time in seconds that the response may take beyond the deadline."""
 
     hops: int
     deadline: float
@@ -122,11 +121,11 @@ class ForwardedRequest:
 
 
 def where(path: str, method: str) -> str:
-    """Where a request is answered: LEADER, PAGE (the leader, or else the copy here) or LOCAL."""
+    """Returns where a request is served: LEADER, PAGE (the leader, or else the local copy) or LOCAL."""
     if path == "/" or path.startswith(_LOCAL_PREFIXES) or _OF_ATTEMPTS.fullmatch(path):
         return LOCAL
     if path == "/alerts" and method in _READ_METHODS:
-        return LOCAL  # the leader raises alerts by hand, but each node has its own list of those that stand
+        return LOCAL  # manual alerts go to the leader, but each node lists its own active ones
     if path.startswith("/nodes/") and path.endswith(("/history", "/files")):
         return LOCAL
     if path in _PAGES:
@@ -137,7 +136,7 @@ def where(path: str, method: str) -> str:
 def seconds_left(request: web.Request) -> float:
     """Seconds until the caller's deadline, or the usual time for this kind of request. Raises Problem (400)."""
     default = WRITE_SECONDS if request.method not in ("GET", "HEAD") else READ_SECONDS + WAIT.of(request)
-    given = _number(request, DEADLINE, 9, "must be the milliseconds that are left to answer")
+    given = _number(request, DEADLINE, 9, "must be the remaining time in milliseconds")
     return default if given is None else min(given / 1000, LONGEST_SECONDS)
 
 
@@ -152,19 +151,19 @@ def _number(request: web.Request, header: str, digits: int, problem: str) -> int
 
 
 class Forwarder:
-    """Wraps every handler of a node's API. Belongs to the event loop."""
+    """Wraps every handler of a node's API. Use it only on the event loop."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
 
     async def answer(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """The handler's answer or the leader's. Raises what the handler raises, and Problem."""
-        ENTRIES_READ.set([])  # one task answers all requests of a connection
+        """Returns the response of the local handler or of the leader. Raises the handler's errors, and Problem."""
+        ENTRIES_READ.set([])  # one task handles all requests of a connection
         REQUEST_NAME.set(RequestName())
         await check_request(self._context, request)
         kind = where(request.path, request.method)
         if kind == LOCAL or request.match_info.http_exception is not None:
-            return await handler(request)  # a wrong path or method is refused without the leader
+            return await handler(request)  # a wrong path or method is rejected locally
         context = self._context
         stale = request.query.get("consistency") == "stale" or "min_index" in request.query
         hops = self._hops(request)
@@ -190,12 +189,14 @@ class Forwarder:
     async def _until_answered(
         self, request: web.Request, handler: Handler, forwarded: ForwardedRequest
     ) -> web.StreamResponse:
-        """Answers here if this node leads, else by the leader. Tries again while that is safe and there is time."""
+        """Serves the request locally on the leader, or else forwards it. Retries until the deadline while that is
+        safe."""
         if self._context.alone():
             REQUEST_NAME.set(RequestName(forwarded.name, forwarded.at_ms))
             return await handler(request)
         extra: dict[str, Any] = {"idempotency_key": forwarded.key} if forwarded.key else {}
-        pause: Callable[[float], Awaitable[Any]] = self._context.leadership.change  # ends as soon as another node leads
+        # returns early when the leader changes
+        pause: Callable[[float], Awaitable[Any]] = self._context.leadership.change
         try:
             async for attempt in AsyncRetrying(
                 retry=retry_if_exception_type(NotNow),
@@ -211,7 +212,7 @@ class Forwarder:
                 raise Problem(504, f"{error}; it may have been done", **extra) from None
             raise Problem(503, f"{error}; nothing was done", headers={NOT_LEADER: "1"}, **extra) from None
         if forwarded.unknown and response.status in _INCONCLUSIVE:
-            raise Problem(504, "an earlier attempt gave no answer: it may have been done", **extra)
+            raise Problem(504, "an earlier attempt got no response: it may have been done", **extra)
         return response
 
     async def _try_once(
@@ -226,15 +227,14 @@ class Forwarder:
         if leader.node is None or leader.node == own_id:
             raise NotNow("there is no leader now")
         if forwarded.hops >= MAX_HOPS:
-            raise Problem(
-                503, "this node was asked as the leader, and does not lead; nothing was done", headers={NOT_LEADER: "1"}
-            )
+            raise Problem(503, "this node is not the leader; nothing was done", headers={NOT_LEADER: "1"})
         return await self._forward_to(request, leader, forwarded)
 
     async def _answer_as_leader(
         self, request: web.Request, handler: Handler, forwarded: ForwardedRequest
     ) -> web.StreamResponse:
-        """Answers while this node leads. Raises NotNow if that ends meanwhile and the next leader may be asked."""
+        """Runs the handler on the leader. Raises NotNow if leadership is lost and the request may go to the next
+        leader."""
         REQUEST_NAME.set(RequestName(forwarded.name, forwarded.at_ms))
         try:
             return await handler(request)
@@ -248,15 +248,15 @@ class Forwarder:
                 raise problem from error
             if problem.status == 504 and forwarded.key is None:
                 raise problem from error
-            # This node's replica may know already that another node leads or will lead; the dispatcher learns it later.
+            # The replica may already know of a leader change that the dispatcher learns of later.
             forwarded.unknown = forwarded.unknown or problem.status == 504
             raise NotNow(problem.detail.removesuffix("; nothing was done")) from None
 
     async def _forward_to(
         self, request: web.Request, leader: Leader, forwarded: ForwardedRequest
     ) -> web.StreamResponse:
-        """The complete answer of `leader`, which for a page may be any node with a copy. Raises NotNow if the request
-        may be sent again, and Problem 504 if nobody knows whether it was carried out."""
+        """Returns the complete response of `leader`, which for a page may be any node with a copy. Raises NotNow if the
+        request may be resent, and Problem 504 if its outcome is unknown."""
         is_read = request.method in _READ_METHODS
         remaining = forwarded.left()
         if leader.address is None or remaining <= 0:
@@ -271,8 +271,7 @@ class Forwarder:
         )
         if forwarded.key is not None:
             headers.setdefault("Idempotency-Key", forwarded.key)
-            # From here on the request may reach a leader a second time, for example out of the socket of one that was
-            # cut off.
+            # From now on the request may reach a leader twice, for example from the socket buffer of a partitioned one.
             headers[ASKED_AS] = forwarded.name = forwarded.name or secrets.token_hex(12)
             headers[ASKED_AT] = str(forwarded.at_ms)
 
@@ -295,21 +294,21 @@ class Forwarder:
 
         try:
             async with asyncio.timeout(remaining + forwarded.longer + (0.0 if is_read else LATE_SECONDS)):
-                # A leader that an order deposes still answers that order. And a request that must not be sent twice may
-                # still be answered by a leader that was deposed: it may say that nothing was done.
+                # A leader that an admin command deposes still responds to that command. For a request that cannot be
+                # resent, it is worth waiting for a deposed leader, which may report that nothing was done.
                 admin, repeatable = request.path.startswith("/admin/"), is_read or forwarded.key is not None
                 patience = remaining if admin else 0.0 if repeatable else LATE_SECONDS
                 leadership = self._context.leadership
                 response, body = await leadership.unless_deposed(exchange(), gone=client_gone, last_word=patience)
         except AskerGone:
-            raise ConnectionResetError("whoever asked has hung up") from None
+            raise ConnectionResetError("the client disconnected") from None
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, aiohttp.InvalidURL, ValueError) as error:
             raise NotNow(f"the leader {leader.node} cannot be reached: {tls.describe_error(error)}") from None
         except (Deposed, TimeoutError, aiohttp.ClientError, OSError):
             if not is_read and forwarded.key is None:
-                raise Problem(504, f"the leader {leader.node} gave no answer: it may have been done") from None
+                raise Problem(504, f"the leader {leader.node} did not respond: it may have been done") from None
             forwarded.unknown = forwarded.unknown or not is_read
-            raise NotNow(f"the leader {leader.node} gave no answer") from None
+            raise NotNow(f"the leader {leader.node} did not respond") from None
         if response.status == 503 and (response.headers.get(NOT_LEADER) or forwarded.key is not None):
             raise NotNow(f"{leader.node} does not lead any more, or is stopping")
         if response.status == 504 and forwarded.key is not None:
@@ -319,25 +318,25 @@ class Forwarder:
         return web.Response(body=body, status=response.status, headers=response_headers)
 
     async def _page(self, request: web.Request, handler: Handler, hops: int) -> web.StreamResponse:
-        """A page for people: the leader's if it answers soon, else from the copy here, so that there is always one."""
+        """Serves a status endpoint from the leader if it responds quickly, or else from the local copy."""
         context = self._context
         if context.dispatcher.leads or context.alone() or hops:
             return await handler(request)
         leader = context.leadership.leader
         leaders = [leader] if leader.node not in (None, context.settings.node_id) else []
         page = await self._first_page(request, leaders, hops, PAGE_SECONDS)
-        if page is None and not context.has_copy():  # a node without a copy shows the page of one that has it
+        if page is None and not context.has_copy():  # use another node's copy
             copies = [copy for copy in context.cluster.copies() if copy[0] != leader.node][:MAX_ASKED]
-            # There is nothing to show instead, so a slow answer is better than none.
+            # There is no local fallback, so a slow response is better than none.
             page = await self._first_page(request, [Leader(leader.term, *copy) for copy in copies], hops, WRITE_SECONDS)
-            if page is None and request.path != "/nodes":  # every member knows something of the nodes
+            if page is None and request.path != "/nodes":  # every member knows the nodes from gossip
                 raise Problem(503, "this node has no copy of the queue, and no node that has one can be reached")
         return page if page is not None else await handler(request)
 
     async def _first_page(
         self, request: web.Request, nodes: Sequence[Leader], hops: int, seconds: float
     ) -> web.StreamResponse | None:
-        """Requests a page from these nodes at the same time. Returns the first to come; None if none comes in time."""
+        """Requests a page from these nodes concurrently. Returns the first response, or None after the timeout."""
         deadline = time.monotonic() + seconds
         requests = [
             asyncio.ensure_future(self._forward_to(request, node, ForwardedRequest(hops=hops, deadline=deadline)))
@@ -366,8 +365,7 @@ class Forwarder:
 
 
 def _request_name(request: web.Request) -> str:
-    """The name of this request, from the caller if it may send it again, or from the node that was asked first; empty
-    if it has no name yet. Raises Problem (400)."""
+    """Returns the request id set by the caller or the first node, or an empty string. Raises Problem (400)."""
     name = request.headers.get(ASKED_AS, "")
     if name and not (len(name) <= 40 and name.isascii() and name.isalnum()):
         raise Problem(400, "must be a few letters and digits", field=ASKED_AS)
@@ -375,17 +373,16 @@ def _request_name(request: web.Request) -> str:
 
 
 def _is_keyed(path: str) -> bool:
-    """Whether the queue recognises this write by its key. On other writes a key has no effect: sent twice, such a write
-    is carried out twice."""
+    """Whether the queue deduplicates this write by its key. Other writes are executed twice if sent twice."""
     return path == "/jobs" or path.startswith("/jobs/")
 
 
 def _target(request: web.Request) -> str:
-    """The path and query as they came. A request line may also have a whole URL, or what looks like the end of one, but
-    only a path that begins with a slash can be put behind an address. Raises Problem (400)."""
+    """Returns the raw path and query. Raises Problem (400) unless it starts with a slash, because any other request
+    target could change the address that it is appended to."""
     raw = request.rel_url.raw_path_qs
     if not raw.startswith("/"):
-        raise Problem(400, "the target of a request begins with a slash", field="(request)")
+        raise Problem(400, "the request target must start with a slash", field="(request)")
     return quote(raw.encode("utf-8", "surrogateescape"), safe=string.punctuation)
 
 

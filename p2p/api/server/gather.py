@@ -1,8 +1,7 @@
-"""Asks many nodes the same at the same time, with little patience: for what each node keeps of its own, such as its
-alerts and who had its GPUs.
+"""Queries many nodes concurrently for node-local data, such as alerts and GPU records.
 
-A page that waited for a sick node would be of no use when there is one. So a node that does not answer soon is named
-instead. That includes a node of an earlier release, which does not know the page.
+The timeout is short, so that an unhealthy node cannot block the response. Nodes that fail are listed instead, including
+those whose release lacks the endpoint.
 """
 
 from __future__ import annotations
@@ -25,8 +24,7 @@ AT_ONCE = 100  # each takes a socket
 async def gather(
     node_context: Context, nodes: Sequence[str], path: str, read: Callable[[str, Any], T]
 ) -> tuple[dict[str, T], list[str]]:
-    """(what `read(node, answer)` made of each answer to ``GET path``, the nodes that gave none). An answer that `read`
-    cannot read is none."""
+    """Sends ``GET path`` to each node. Returns `read(node, body)` by node, and the nodes without a valid response."""
     room = asyncio.Semaphore(AT_ONCE)
 
     async def answer_of(node: str) -> list[T]:

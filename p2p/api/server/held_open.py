@@ -1,7 +1,7 @@
-"""Requests that are held open until a job ends: one listener on the node's events wakes those that wait for it.
+"""Long polls that wait for a job to finish. One subscriber to the node's events wakes all waiting requests.
 
-Whoever waits looks first, and then again each time that it is woken. It also looks now and then without an event, for
-an array may end without one: when all that is left of it is members that were never made.
+A request checks its condition first, and again on each wake-up. It also checks periodically, because an array finishes
+without an event if its remaining members were never created.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ from p2p.api.server.relay import listens
 
 ENDS = frozenset({EventType.WORK_COMPLETED, EventType.WORK_FAILED, EventType.WORK_CANCELLED})
 MOST_WAITING = 2_000
-GATHER_SECONDS = 0.01  # what ends together is answered together
+GATHER_SECONDS = 0.01  # batches jobs that finish together into one response
 LOOK_SECONDS = 2.0
 ANSWER_SECONDS = 0.5
 T = TypeVar("T")
 
 
 class HeldOpen:
-    """The requests that wait on this node. Belongs to the event loop; the events come on any thread."""
+    """The requests that wait on this node. Use it only on the event loop; events may arrive on any thread."""
 
     def __init__(self, bus: EventBus) -> None:
         self._waiting: dict[asyncio.Event, Collection[str] | None] = {}
@@ -49,7 +49,7 @@ class HeldOpen:
 
     @asynccontextmanager
     async def waiting(self, jobs: Collection[str] | None) -> AsyncIterator[asyncio.Event]:
-        """What is set whenever one of these jobs or arrays has ended; None: any job. Raises Problem (429)."""
+        """Yields an event that is set whenever one of `jobs` (None: any job) finishes. Raises Problem (429)."""
         if len(self._waiting) >= MOST_WAITING:
             raise Problem(429, f"{MOST_WAITING} requests wait for jobs on this node already")
         woken, self._loop = asyncio.Event(), asyncio.get_running_loop()
@@ -74,7 +74,7 @@ held_open = web.AppKey("held_open", HeldOpen)
 
 
 def seconds_of(request: web.Request) -> float:
-    """How long this request may be held open, so that its answer still comes before the caller's deadline."""
+    """Returns how long this request may wait and still get its response before the caller's deadline."""
     return max(min(WAIT.of(request), seconds_left(request) - ANSWER_SECONDS), 0.0)
 
 
@@ -86,8 +86,8 @@ async def until(
     seconds: float,
     jobs: Collection[str] | None = None,
 ) -> T:
-    """What `look` finds once that is over, or when the time is up. Raises what `look` raises, and Problem (503) if this
-    node led and does not any more: the next leader is asked then."""
+    """Calls `look` until `is_over` accepts the result or the time is up, and returns the last result. Raises Problem
+    (503) if this node loses the leadership, so that the request goes to the next leader."""
     if seconds <= 0:
         return await look()
     node_context = context(request)
@@ -111,7 +111,7 @@ async def until(
 
 
 def prepare(app: web.Application, node_context: Context) -> None:
-    """Gives the app its list of those that wait, and answers them when the node stops."""
+    """Registers the waiting list, and wakes its requests when the node stops."""
     waiting = app[held_open] = HeldOpen(node_context.bus)
 
     async def stop(app: web.Application) -> None:

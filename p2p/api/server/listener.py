@@ -1,7 +1,7 @@
-"""The HTTP server: aiohttp's, but the errors that it finds by itself are answered and logged as all others are.
+"""The aiohttp server, adapted so that protocol errors are reported and logged like all other errors.
 
-What never becomes a request (a bad request line, a chunk without a length) does not reach `app.guard`. aiohttp would
-answer it in plain text and log a traceback for each, so that anybody who can connect could fill the log.
+Malformed HTTP never reaches `app.guard`. By default aiohttp would respond in plain text and log a traceback each time,
+which would let any client fill the log.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ MAX_MESSAGE = 200
 async def listen(
     app: web.Application, listener: socket.socket, *, tls: ssl.SSLContext | None = None
 ) -> Callable[[], Awaitable[None]]:
-    """Serves `app` on a listening socket; the returned function stops that."""
+    """Serves `app` on a listening socket. Returns a function that stops the server."""
     runner = web.AppRunner(app, access_log=None, shutdown_timeout=SHUTDOWN_SECONDS)
     await runner.setup()
     server = runner.server
@@ -62,8 +62,8 @@ _refusals = RateLimitedLog(log, 10.0, time.monotonic)
 
 
 def _log_refusal(cause: str, sentence: str) -> None:
-    """Logs a refused connection, but of each cause only one in ten seconds: whoever can connect must not be able to
-    fill a log that nobody rotates, nor to keep another cause out of it."""
+    """Logs a rejected connection, at most once per cause in ten seconds. This keeps a client from filling the unrotated
+    log, or from hiding another cause."""
     _refusals.log(logging.INFO, cause, "%s", sentence)
 
 
@@ -82,23 +82,23 @@ class _Connection(web.RequestHandler):
         exc: BaseException | None = None,
         message: str | None = None,
     ) -> web.StreamResponse:
-        """Answers an error that aiohttp has found. What is not HTTP is the client's fault and one line in the log;
-        anything else is our fault and logged with its traceback."""
+        """Responds to an error that aiohttp found. Malformed HTTP is logged as one line, and anything else with its
+        traceback."""
         if isinstance(exc, ConnectionError) or request.writer.output_size > 0:
-            raise ConnectionError("the connection is gone, or its answer has begun")
+            raise ConnectionError("the connection is closed, or the response has started")
         if 400 <= status < 500:
             reason = " ".join((message or "this is not HTTP").split())[:MAX_MESSAGE]
             _log_refusal("request", f"refused a request from {request.remote}: {reason!a}")
             problem = Problem(status, reason, field="(request)")
         else:
-            log.error("unexpected error while answering a request", exc_info=exc)
-            problem = Problem(503, "the node could not answer; its log has the cause")
+            log.error("unexpected error while handling a request", exc_info=exc)
+            problem = Problem(503, "internal error; see the node's log for the cause")
         response = problem.response()
         response.force_close()
         return response
 
     def log_exception(self, *arguments: Any, **details: Any) -> None:
-        """Leaves out a body that breaks off or does not decode: it has been answered, and aiohttp only meets it again
-        when it skips the rest."""
+        """Ignores a truncated or undecodable body. It was already reported, and aiohttp raises again when draining
+        it."""
         if not isinstance(details.get("exc_info"), web.RequestPayloadError):
             super().log_exception(*arguments, **details)

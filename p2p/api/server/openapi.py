@@ -1,11 +1,10 @@
-"""Makes ``/openapi.json`` (OpenAPI 3.1) out of what the handlers declare (`operation`) and of the models themselves.
+"""Builds ``/openapi.json`` (OpenAPI 3.1) from the handlers' declarations (`operation`) and their models.
 
-Nothing about a single route is written here. What all routes of a kind have in common (who may ask, which errors a
-write may get, what happens without a leader) follows from the kind. `/peer/*` and `/trees` are left out: nodes and
-``p2pctl`` of one version speak to each other there, in forms that change with it. Other clients have ``/files``, and
-``/jobs/{id}/files`` for the bytes of files.
+Authentication, common errors and forwarding are derived from each route's method and path. `/peer/*` and `/trees` are
+omitted, because they are internal to nodes and ``p2pctl`` and change between versions. Other clients use ``/files`` and
+``/jobs/{id}/files``.
 
-Only imported when somebody requests the description: pydantic takes a moment to describe a hundred shapes.
+This module is imported on demand, because pydantic is slow to describe a hundred models.
 """
 
 from __future__ import annotations
@@ -44,55 +43,55 @@ INTERNAL = ("/peer/", "/ports/", "/trees")
 TOKEN = "bearer"  # noqa: S105 - the name of the scheme
 
 INFO = """\
-Any node can be asked; it forwards what only the leader can do. Paths with GET answer HEAD too, except /events.
+Any node accepts requests, and forwards those that need the leader. Every GET endpoint except /events supports HEAD.
 
-**Reads** of jobs and of the queue are as new as the newest acknowledged write, through any node.
-`?consistency=stale` answers from the copy of the node that is asked, `?min_index=N` from the first that has applied
-entry N. `as_of` and the headers `X-P2P-*` say how fresh an answer is.
+**Reads** of jobs and of the queue reflect every acknowledged write, on any node. `?consistency=stale` reads the
+receiving node's copy instead, and `?min_index=N` reads it once it has applied entry N. `as_of` and the `X-P2P-*`
+headers report how fresh a response is.
 
-**Writes** need `Content-Type: application/json` (or msgpack, and then the answer is msgpack too); an empty body is
-`{}`. 2xx: a majority has it on disk. 4xx, and 503 with `Retry-After`: nothing was done. 504: it may have been done;
-send it again with the same `Idempotency-Key`.
+**Writes** need `Content-Type: application/json`, or msgpack for a msgpack response. An empty body means `{}`. After
+2xx, a majority has the write on disk. After 4xx, or 503 with `Retry-After`, nothing was done. After 504 the outcome is
+unknown: retry with the same `Idempotency-Key`.
 
-**Errors** are `application/problem+json` (RFC 9457); `field` names what is wrong in the request.
+**Errors** are `application/problem+json` (RFC 9457), in which `field` names the invalid part of the request.
 
-**Limits**: a mebibyte a job, 16 MiB a request, 10,000 jobs a batch.
+**Limits**: 1 MiB per job, 16 MiB per request, 10,000 jobs per batch.
 """
 AUTH = {
-    True: "`Authorization: Bearer <the cluster's token>`. GETs from the machine itself are open, but for "
-    "the files of jobs, and so is /health.",
-    False: "Without a token a node listens on loopback only, and takes writes from the user it runs as, or root.",
+    True: "Send `Authorization: Bearer <the cluster's token>`. /health needs no token, and neither do GETs "
+    "from the node's own machine, except for job files.",
+    False: "Without a token, a node listens on loopback only, and accepts writes only from its own user or root.",
 }
 PROBLEMS = {
-    400: "the request cannot be read",
-    401: "the caller has no permission",
-    403: "the Host header does not name this node, or the request comes from a page of another site",
-    404: "what the request names does not exist",
-    409: "its state does not allow this; nothing was changed",
-    413: "larger than 16 MiB",
-    415: "a write that is neither JSON nor msgpack",
-    416: "these bytes do not exist, or are not kept any more",
+    400: "the request is malformed",
+    401: "the caller is not authorized",
+    403: "the Host header does not name this node, or the request is cross-site",
+    404: "the requested object does not exist",
+    409: "the object's state does not allow the request; nothing was changed",
+    413: "the request is larger than 16 MiB",
+    415: "the body is neither JSON nor msgpack",
+    416: "the requested bytes do not exist, or were dropped",
     417: "the Expect header is not 100-continue",
-    422: "a field or parameter is wrong; nothing was changed",
-    429: "too many requests at once, or the queue is full; try again later",
-    502: "the node that has it gave no answer that can be passed on",
-    503: "not possible now; nothing was done",
-    504: "it may have been done: send it again with the same Idempotency-Key",
+    422: "a field or parameter is invalid; nothing was changed",
+    429: "too many concurrent requests, or the queue is full; retry later",
+    502: "the node with the data gave no usable response",
+    503: "temporarily unavailable; nothing was done",
+    504: "the outcome is unknown; retry with the same Idempotency-Key",
     507: "the leader's disk is nearly full",
 }
 RETRY_AFTER = Header(name="Retry-After", about="seconds", schema={"type": "integer", "minimum": 0})
 PROBLEM_HEADERS = {
     401: (Header(name="WWW-Authenticate", about="the scheme", schema={"type": "string"}),),
     416: (
-        Header(name="Content-Range", about="how many bytes there are, or were ever written", schema={"type": "string"}),
+        Header(name="Content-Range", about="the total size in bytes", schema={"type": "string"}),
         Header(
             name="X-P2P-Log-Start",
-            about="of a log: the first byte that is kept",
+            about="for a log, the offset of the oldest byte kept",
             schema={"type": "integer"},
             always=False,
         ),
         Header(
-            name="X-P2P-Log-Size", about="of a log: the bytes ever written", schema={"type": "integer"}, always=False
+            name="X-P2P-Log-Size", about="for a log, the total bytes written", schema={"type": "integer"}, always=False
         ),
     ),
     429: (RETRY_AFTER,),
@@ -142,8 +141,8 @@ def declared(routes: Iterable[web.RouteDef]) -> Iterator[Declared]:
 def describe(
     routes: Iterable[web.RouteDef], *, version: str, secured: bool, kinds: Sequence[str] = ()
 ) -> dict[str, Any]:
-    """The description of a node's API. `secured`: the node has a token. `kinds`: the kinds of jobs that it knows, to be
-    listed where a kind is given."""
+    """Builds the description of a node's API. `secured` means that the node has a token, and `kinds` lists its job
+    kinds."""
     operations = list(declared(routes))
     shapes = _Shapes(operations)
     paths: dict[str, dict[str, Any]] = {}
@@ -157,7 +156,7 @@ def describe(
         "info": {
             "title": "P2P orchestrator",
             "version": version,
-            "description": f"{INFO}\n**Who may ask**: {AUTH[secured]}\n",
+            "description": f"{INFO}\n**Authentication**: {AUTH[secured]}\n",
         },
         "tags": [
             {"name": module.rpartition(".")[2], "description": _about(module)}
@@ -189,7 +188,7 @@ def _name_kinds(schema: Any, kinds: list[str]) -> None:
 
 
 class _Shapes:
-    """The schemas of all bodies and answers. They are made together, so that a shape that two of them share becomes one
+    """The schemas of all request and response bodies. They are generated together, so a shared model is one
     component."""
 
     def __init__(self, operations: list[Declared]) -> None:
@@ -216,7 +215,7 @@ class _Shapes:
         return self._found["serialization", str(shape)]
 
 
-# Where a validator of ours comes first, pydantic gives the bounds of a number by its own names.
+# For a field with a before-validator, pydantic emits its own names for the bounds.
 _BOUNDS = {"ge": "minimum", "gt": "exclusiveMinimum", "le": "maximum", "lt": "exclusiveMaximum"}
 
 
@@ -232,7 +231,7 @@ def normalized(schema: Any) -> Any:
             result[name] = {key: normalized(inner) for key, inner in value.items()}
         elif name != "title":
             result[str(_BOUNDS.get(name, name))] = value if name in ("default", "enum", "const") else normalized(value)
-    if "x-or" in result:  # `coordination.jobs.job`: what is accepted beside the field's own type
+    if "x-or" in result:  # additional accepted types (`coordination.jobs.job`)
         beside: dict[str, Any] = {name: result.pop(name) for name in ("description", "default") if name in result}
         result = {"anyOf": [*result.pop("x-or"), result][::-1], **beside}
     patterns = result.pop("patternProperties", {})
@@ -259,7 +258,7 @@ def _operation(declaration: Declared, shapes: _Shapes, *, secured: bool) -> dict
             *(_parameter("header", header.name, header.about, header.schema) for header in op.headers),
         ],
         "x-checked-beyond": _checked_beyond(op),
-        "x-answered-by": {LOCAL: "the node that is asked"}.get(place, "the leader"),
+        "x-answered-by": {LOCAL: "the receiving node"}.get(place, "the leader"),
     }
     medias = (JSON, MSGPACK_TYPES[0]) if declaration.writes else (JSON,)
     if op.body is not None:
@@ -277,8 +276,8 @@ def _operation(declaration: Declared, shapes: _Shapes, *, secured: bool) -> dict
 
 
 def _checked_beyond(op: Operation) -> dict[str, str]:
-    """What is checked beyond the schema, by field: a request that fits its schema may still get 422 for it."""
-    key_check = {KEY.name: "it was used for no other request"} if KEY in op.headers else {}
+    """Returns the checks that the schema cannot express, by field. Failing one also results in 422."""
+    key_check = {KEY.name: "it has not been used for a different request"} if KEY in op.headers else {}
     return {**op.beyond, **key_check}
 
 
@@ -289,7 +288,7 @@ def _parameter(place: str, name: str, about: str, schema: Any, required: bool = 
 
 def _answer(op: Operation, answer: DeclaredAnswer, medias: tuple[str, ...], shapes: _Shapes) -> dict[str, Any]:
     described: dict[str, Any] = {
-        "description": answer.about or "done" if len(medias) > 1 else answer.about or "as it is now"
+        "description": answer.about or "done" if len(medias) > 1 else answer.about or "the current state"
     }
     if answer.headers:
         described["headers"] = _headers(answer.headers)
@@ -308,7 +307,7 @@ def _answer(op: Operation, answer: DeclaredAnswer, medias: tuple[str, ...], shap
 
 
 def _link_name(link: Link) -> str:
-    """The name of a link. It contains the parameters, for several links may lead to the same operation."""
+    """Names a link. The name includes the parameters, because several links may lead to the same operation."""
     ways = (way.rpartition("#/")[2].replace("/", "_") for way in link.parameters.values())
     return f"{link.to}By_{'_and_'.join(ways)}"
 
@@ -329,8 +328,8 @@ def _problem(status: int, shapes: _Shapes) -> dict[str, Any]:
 
 
 def _problems(declaration: Declared, place: str) -> list[int]:
-    """The statuses of the errors that this operation may answer: those of every request, those of its kind, and those
-    that it declares."""
+    """Returns the error statuses of an operation: the universal ones, those implied by its kind, and those it
+    declares."""
     op = declaration.operation
     statuses = {400, 403, 417, 503, *op.problems}
     if declaration.path not in OPEN_PATHS:

@@ -1,13 +1,9 @@
-"""The decorator `@operation`, by which each handler declares its parameters, body and answers. It stands under the
-route.
+"""The `@operation` decorator, placed below the route, declares a handler's parameters, body and responses.
 
-Requests are read by this declaration, *and* ``/openapi.json`` is made of it, so the two cannot differ. A query
-parameter that is not declared is refused, one that is declared is checked before the handler runs, and the handler gets
-the body as the declared model. (A body that the handler reads itself, because it may be ten thousand jobs, is declared
-with `reads` instead.) The declared answers are not enforced, for that would slow every answer down; tests compare them
-with the answers of a running node.
-
-Decides nothing about how the description looks (`openapi`), and imports nothing that only the description needs.
+The same declaration validates requests and generates ``/openapi.json``, so the two cannot differ. Undeclared query
+parameters are rejected, declared ones are checked before the handler runs, and the handler receives the body as a
+model. A handler that parses a large body itself declares it with `reads`. Responses are not validated at run time, for
+speed, but tests check them against a running node.
 """
 
 from __future__ import annotations
@@ -97,21 +93,21 @@ def flag(name: str, about: str) -> Query[bool]:
 # The parameters of every read of replicated state (`context.read_point`).
 CONSISTENCY = string(
     "consistency",
-    "linearizable: as new as the newest acknowledged write; stale: from the copy of the node that is asked",
+    "linearizable: reflect every acknowledged write; stale: read the receiving node's copy",
     ("linearizable", "stale"),
     default="linearizable",
 )
 MIN_INDEX = integer(
     "min_index",
-    "answer from the first copy that has applied this entry; to read your own write, give its answer's X-P2P-Index",
+    "read a copy that has applied this entry; to read your own write, pass its X-P2P-Index",
     least=0,
     most=1 << 60,
 )
 FRESHNESS = (CONSISTENCY, MIN_INDEX)
-# Of reads that may be held open (`held_open`).
+# For long polls (`held_open`).
 WAIT = integer(
     "wait",
-    "answers at the latest after so many seconds, and sooner if what is asked for is there",
+    "maximum time in seconds to wait for a job to finish",
     least=0,
     most=300,
     default=0,
@@ -120,45 +116,45 @@ WAIT = integer(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Header:
-    """A header of a request (read by the handler) or of an answer."""
+    """A request or response header."""
 
     name: str
     about: str
     schema: Mapping[str, Any]
-    always: bool = True  # whether every such answer has it
+    always: bool = True  # whether every response has it
 
 
 AS_OF_HEADERS = (
     Header(name="X-P2P-Term", about="the journal's term", schema={"type": "integer", "minimum": 0}),
     Header(
         name="X-P2P-Index",
-        about="the newest journal entry that the answer reflects",
+        about="index of the newest journal entry that the response reflects",
         schema={"type": "integer", "minimum": 0},
     ),
     Header(
         name="X-P2P-Age-Seconds",
-        about="how old the copy may be, in seconds; absent if the node has no copy",
+        about="upper bound on the age of the data, in seconds; absent if the node has no copy",
         schema={"type": "number", "minimum": 0},
         always=False,
     ),
     Header(
         name="X-P2P-Consistency",
-        about="how the read was answered",
+        about="the consistency that the read achieved",
         schema={"type": "string", "enum": ["linearizable", "stale"]},
     ),
 )
 KEY_SCHEMA: Mapping[str, Any] = {"type": "string", "pattern": "^[!-~]([ -~]{0,198}[!-~])?$", "maxLength": 200}
 KEY = Header(
     name="Idempotency-Key",
-    about="a name for this write; if it is sent again with the same key, it is not done twice, but answered as before",
+    about="a unique name for this write; a repeat with the same key only returns the original response",
     schema=KEY_SCHEMA,
 )
-KEY_RETURNED = Header(name="Idempotency-Key", about="the key of the write, made if none was given", schema=KEY_SCHEMA)
+KEY_RETURNED = Header(name="Idempotency-Key", about="the write's key, generated if none was given", schema=KEY_SCHEMA)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeclaredAnswer:
-    """The answer to a request that succeeded. `shape`: a type that pydantic can describe; None if it is not JSON."""
+    """A success response. `shape` is a type that pydantic can describe, or None if the body is not JSON."""
 
     shape: Any = None
     about: str = ""
@@ -172,13 +168,13 @@ UNCHANGED = DeclaredAnswer(about="the client's copy is up to date", media="", he
 
 
 def fresh(shape: Any, about: str = "", *more: Header) -> DeclaredAnswer:
-    """An answer that comes from replicated state: it has the headers `X-P2P-*`, which say how fresh it is."""
+    """Declares a response read from replicated state, which has the `X-P2P-*` freshness headers."""
     return DeclaredAnswer(shape=shape, about=about, headers=(*AS_OF_HEADERS, *more))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Link:
-    """A link of OpenAPI from an answer to another operation: `parameters` says where in the answer their values are."""
+    """An OpenAPI link from a response to another operation. `parameters` locates their values in the response."""
 
     to: str
     parameters: Mapping[str, str]
@@ -186,26 +182,25 @@ class Link:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Operation:
-    """What a handler declares; see the module's docstring."""
+    """A handler's declaration."""
 
     id: str
     answers: Mapping[int, DeclaredAnswer]
-    query: tuple[Query[Any], ...] | None = ()  # None: any; some clients add one to get past a cache
+    query: tuple[Query[Any], ...] | None = ()  # None accepts any, such as cache busters
     headers: tuple[Header, ...] = ()
     path: Mapping[str, tuple[str, Mapping[str, Any]]] = field(default_factory=dict)
     body: Any = None
     problems: tuple[int, ...] = ()
     links: tuple[Link, ...] = ()
-    verbs: Mapping[str, str] = field(default_factory=dict)  # of a route with {verb}: what each does
-    example: Any = None  # of the body
-    beyond: Mapping[str, str] = field(default_factory=dict)  # by field: what is checked that its schema cannot say
+    verbs: Mapping[str, str] = field(default_factory=dict)  # the summary of each {verb} of the route
+    example: Any = None  # an example body
+    beyond: Mapping[str, str] = field(default_factory=dict)  # checks that the schema cannot express, by field
 
 
 _OPERATION = "operation"
 
 
 def operation_of(handler: Any) -> Operation | None:
-    """What a handler has declared."""
     return getattr(handler, _OPERATION, None)
 
 
@@ -223,8 +218,8 @@ def operation(id: str, answers: Any, *, reads: Any = None, **more: Any) -> Calla
 def operation(
     id: str, answers: Any, *, body: type[BaseModel] | None = None, reads: Any = None, **more: Any
 ) -> Callable[[Callable[..., Awaitable[web.StreamResponse]]], Handler]:
-    """Declares what a handler takes and answers. `answers`: a `DeclaredAnswer`, or several by status, or only the shape
-    of a 200. With `body`, a model, the handler gets the body as its second argument."""
+    """Declares a handler's inputs and responses. `answers` is a `DeclaredAnswer`, a mapping of them by status, or the
+    type of a 200 body. With `body`, the handler receives the parsed model as its second argument."""
     by_status = answers if isinstance(answers, dict) else {200: answers}
     responses = {
         status: answer if isinstance(answer, DeclaredAnswer) else DeclaredAnswer(shape=answer)

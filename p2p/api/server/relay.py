@@ -1,8 +1,6 @@
-"""Passes a request on to the one node that can answer it, and streams the answer back: the logs and the daemons of
-another node, for example.
+"""Relays a request to the one node that can serve it, such as the owner of a log, and streams the response back.
 
-A node that can be dialled is asked directly. One that cannot be dialled holds a tunnel to a few members, its anchors;
-one of them is asked to pass the request on through it. Decides nothing about the content of requests.
+A node with an address is contacted directly. An outbound-only node is reached through the tunnel to one of its anchors.
 """
 
 from __future__ import annotations
@@ -28,10 +26,10 @@ from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
 from p2p.cluster.transport.streams import NoTunnel, TunnelError
 from p2p.ids import NodeId
 
-DIRECT = "X-P2P-Direct"  # set by a node that has looked up where the answer is
-LIVE = "live"  # its value if the attempt in question is not over yet
-NO_TUNNEL = "X-P2P-No-Tunnel"  # in the answer of an anchor that has no tunnel to the node now
-NOT_HERE = "X-P2P-Not-Here"  # in the answer of a node that has not what it was thought to have: another may have it
+DIRECT = "X-P2P-Direct"  # set by a node that has already chosen the target
+LIVE = "live"  # its value if the attempt is unfinished
+NO_TUNNEL = "X-P2P-No-Tunnel"  # set by an anchor that has no tunnel to the target
+NOT_HERE = "X-P2P-Not-Here"  # set by a node that lacks the data, which another may have
 BEGIN_SECONDS = 5.0
 TUNNEL_SECONDS = 3.0
 AGAIN_SECONDS = 0.2
@@ -48,7 +46,7 @@ _HEADERS_PASSED_BACK = (
 
 
 def elsewhere(request: web.Request, node: str | None, *, field: str = "node") -> str | None:
-    """The node that is meant, or None if it is this one, as without a name. Raises Refused (404)."""
+    """Returns `node` if it is another node, and None if it is this one or None. Raises Refused (404)."""
     node_context = context(request)
     if node is None or node == node_context.settings.node_id:
         return None
@@ -67,10 +65,11 @@ async def relay(
     body: bytes = b"",
     added: Mapping[str, str] = NO_HEADERS,
 ) -> web.StreamResponse:
-    """Requests `path` (with its query) from `node` and streams the answer. `direct`: the value of the header `DIRECT`.
-    `via_tunnel`: only through the tunnel that the node holds to this one. `body`: of a command; most have none.
-    `added`: more headers for the response. Raises Problem (502, 503; 504 for a command that may have been carried out)
-    or Refused (404)."""
+    """Requests `path` (with its query) from `node`, and streams the response with the `added` headers.
+
+    `direct` is the value of the `DIRECT` header. `via_tunnel` allows only the node's tunnel to this node. Raises
+    Refused (404) or Problem (502, 503, or 504 for a write that may have been executed).
+    """
     node_context = context(request)
     query = request.rel_url.raw_query_string
     if via_tunnel:
@@ -82,20 +81,20 @@ async def relay(
         response, reason = await _try_all_routes(request, node, path, address, anchors, direct, body, added)
         if response is not None:
             return response
-        # A tunnel that broke, or that moves to other anchors, is usable again in a moment.
+        # A tunnel that broke, or is moving to other anchors, recovers quickly.
         has_tunnel = address is None and node_context.cluster.anchors_of(node)
         if not has_tunnel or time.monotonic() > deadline or not listens(node_context, request):
             if request.method in _READ_METHODS:
-                raise Problem(503, f"node {node[:80]} cannot be asked now: {reason}", field="node")
-            raise Problem(504, f"node {node[:80]} gave no answer ({reason}): it may have been done", field="node")
+                raise Problem(503, f"node {node[:80]} is unreachable: {reason}", field="node")
+            raise Problem(504, f"node {node[:80]} did not respond ({reason}): it may have been done", field="node")
         await asyncio.sleep(AGAIN_SECONDS)
 
 
 async def ask(node_context: Context, node: str, path: str, *, seconds: float) -> Any:
-    """The answer of `node` to ``GET path``, decoded; for small answers. Raises PeerUnreachable, PeerRefused or Refused
-    (404)."""
+    """Returns the decoded response of `node` to ``GET path``, which must be small. Raises PeerUnreachable, PeerRefused
+    or Refused (404)."""
     address, anchors = node_context.cluster.route_to(NodeId(node))
-    failure: Exception = PeerUnreachable(node, "it is not known how to reach it", sent=False)
+    failure: Exception = PeerUnreachable(node, "no route to it is known", sent=False)
     deadline = time.monotonic() + seconds
     if address is None and node_context.settings.node_id in node_context.cluster.anchors_of(node):
         try:
@@ -133,8 +132,8 @@ async def _try_all_routes(
     body: bytes,
     added: Mapping[str, str],
 ) -> tuple[web.StreamResponse | None, str]:
-    """(the answer, or None if the node could not be reached; why not). Tries each way to the node once."""
-    node_context, reason = context(request), "it is not known how to reach it"
+    """Tries each route to the node once. Returns the response, or None and the reason for the failure."""
+    node_context, reason = context(request), "no route to it is known"
     if address is None and node_context.settings.node_id in node_context.cluster.anchors_of(node):
         try:
             return await _through_tunnel(request, node, path, direct, body, added), ""
@@ -174,11 +173,10 @@ async def _send_request(request: web.Request, url: str, direct: str, body: bytes
 async def _pass_back(
     request: web.Request, status: int, headers: dict[str, str], chunks: AsyncIterator[bytes], added: Mapping[str, str]
 ) -> web.StreamResponse:
-    """Streams the answer until it ends, breaks off or the client hangs up. If it breaks off, so does the client's
-    connection: the response has begun, and half a log must not be taken for a complete one. Raises Problem (404) if the
-    node says that it is `NOT_HERE`."""
+    """Streams the response to the client. If it is interrupted, the client's connection is aborted too, so that a
+    partial log is not taken for a complete one. Raises Problem (404) for a `NOT_HERE` response."""
     if any(name.lower() == NOT_HERE.lower() for name in headers):
-        raise Problem(404, "the node that was asked has it no more", headers={NOT_HERE: "1"})
+        raise Problem(404, "the node does not have it any more", headers={NOT_HERE: "1"})
     response = _response(status, headers)
     response.headers.update(added)
     await response.prepare(request)
@@ -186,19 +184,19 @@ async def _pass_back(
         while (chunk := await next_chunk(request, chunks)) is not None:
             await response.write(chunk)
     except (aiohttp.ClientError, TunnelError, OSError) as error:
-        raise ConnectionResetError(f"the answer broke off: {error}") from None
+        raise ConnectionResetError(f"the response was interrupted: {error}") from None
     await response.write_eof()
     return response
 
 
 async def next_chunk(request: web.Request, chunks: AsyncIterator[bytes]) -> bytes | None:
-    """The next chunk; None at the end. Notices a client that hangs up while the job that it follows is silent."""
+    """Returns the next chunk, or None at the end. Detects a client that disconnects while no data arrives."""
     waiting = asyncio.ensure_future(anext(chunks, None))
     try:
         while not waiting.done():
             await asyncio.wait([waiting], timeout=LISTEN_SECONDS)
             if not waiting.done() and not listens(context(request), request):
-                raise ConnectionResetError("nobody listens any more")
+                raise ConnectionResetError("the client disconnected")
         return waiting.result()
     finally:
         if not waiting.done():
@@ -221,7 +219,7 @@ async def _through_tunnel(
             NodeId(node), request.method, target, headers=headers, body=body, timeout=BEGIN_SECONDS
         )
     except TunnelError as error:
-        reason = "holds no tunnel to this one now" if isinstance(error, NoTunnel) else f"cannot be asked now: {error}"
+        reason = "holds no tunnel to this one now" if isinstance(error, NoTunnel) else f"is unreachable: {error}"
         raise Problem(503, f"node {node[:80]} {reason}", headers={NO_TUNNEL: "1"}, field="node") from None
     async with opened as response:
         return await _pass_back(request, response.status, dict(response.headers), aiter(response.chunks), added)

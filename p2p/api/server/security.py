@@ -1,13 +1,13 @@
-"""Decides who may make which request, before any handler runs.
+"""Authorizes every request before its handler runs.
 
-If the node has a token, every request but ``/health`` needs it; GETs from loopback are open, but for what nodes ask of
-each other and for the files of jobs: the logs and the queue are for everybody who has an account on the machine, data
-and weights are not. A node without a token
-listens on loopback only, and takes writes only from its own user or root, by the owner of the connecting socket, as
-PostgreSQL's ``peer`` method does. A reverse proxy on this machine passes on requests of others, so a request with a
-proxy's headers is allowed by its token alone. Pages of other sites are refused: a foreign Host is a sign of DNS
-rebinding, and a foreign Origin or Sec-Fetch-Site is a page of somebody else (both ran commands on other systems of this
-kind).
+With a token, every request except ``/health`` and the dashboard's files needs it. GETs from loopback are exempt, so
+local users can read the queue and logs, but not peer endpoints or job files, which hold data and weights.
+
+Without a token, a node listens on loopback only, and accepts writes only from its own user or root. It identifies the
+user by the owner of the connecting socket, like PostgreSQL's ``peer`` method.
+
+A request with proxy headers always needs the token, because a local reverse proxy forwards remote requests. A foreign
+Host (DNS rebinding), Origin or Sec-Fetch-Site is rejected: both attacks have run commands on similar systems.
 """
 
 from __future__ import annotations
@@ -28,22 +28,21 @@ from p2p.api.server.errors import Problem
 from p2p.api.server.socket_owner import socket_owner
 
 OPEN_PATHS = frozenset({"/health", "/dashboard"})
-OPEN_FILES = "/dashboard/"  # the files of the web page: they hold no secret
+OPEN_FILES = "/dashboard/"  # static files, which hold no secret
 PEER_PATHS = "/peer/"
 PRIVATE = re.compile(r"/peer/.*|/ports/.*|/trees(/.*)?|/jobs/.+/files(/.*)?", re.DOTALL)
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
-# Headers by which proxies name their client. If a request has one, its connection from loopback is only the proxy's
-# (RFC 7239).
+# Headers that proxies add (RFC 7239). With one of these, a loopback connection says nothing about the real client.
 PROXY_HEADERS, PROXY_HEADER_PREFIX = frozenset({"forwarded", "via", "x-real-ip"}), "x-forwarded-"
 
 
 def is_private(path: str) -> bool:
-    """Whether also a GET from the machine itself needs the token, or comes from the node's own user."""
+    """Whether even a local GET needs the token, or must come from the node's own user."""
     return PRIVATE.fullmatch(path) is not None
 
 
 class Gate:
-    """The access rules of one node. `names` are the host names this node answers to, beside IP addresses."""
+    """The access rules of one node. `names` are the host names that it accepts, in addition to IP addresses."""
 
     def __init__(self, token: str | None, names: set[str], *, tls: bool = False) -> None:
         self._tls = tls
@@ -57,8 +56,8 @@ class Gate:
         self._check_origin(request)
         if request.path in OPEN_PATHS or request.path.startswith(OPEN_FILES):
             return
-        # Requests between nodes are not for everybody who has an account here, and a node with the wrong token must
-        # learn that even on the same machine.
+        # Peer endpoints are closed to local users, and a node with the wrong token must be rejected even on the same
+        # machine.
         if self._tls and request.path.startswith(PEER_PATHS):
             self._check_certificate(request)
         reading = request.method in SAFE_METHODS and not is_private(request.path)
@@ -68,7 +67,7 @@ class Gate:
         elif _came_through_proxy(request):
             raise Problem(
                 401,
-                "this came through a proxy, and without a token a node answers only to who is on its own machine; "
+                "this request came through a proxy, and without a token a node serves only local users; "
                 "start it with --auth-token-file",
                 field="Authorization",
                 headers={"WWW-Authenticate": "Bearer"},
@@ -79,7 +78,7 @@ class Gate:
     def _check_host(self, request: web.Request) -> None:
         hosts = request.headers.getall("Host", [])
         if len(hosts) != 1 or not self._is_ours(hosts[0]):
-            raise Problem(403, "this node does not answer to that host name; use its address", field="Host")
+            raise Problem(403, "this node does not accept that host name; use its address", field="Host")
 
     def _is_ours(self, host: str) -> bool:
         try:
@@ -125,7 +124,7 @@ class Gate:
 
     @staticmethod
     def _check_certificate(request: web.Request) -> None:
-        """Refuses a client without a certificate. One that the client has was checked against the CA by then."""
+        """Rejects a client without a certificate. The handshake has already verified any certificate against the CA."""
         if not (request.transport and request.transport.get_extra_info("peercert")):
             raise Problem(403, "this is for nodes: it needs a certificate of the cluster's CA", field="(connection)")
 
@@ -139,22 +138,21 @@ class Gate:
         if self._owners[connection] not in (os.getuid(), 0):
             raise Problem(
                 401,
-                f"without a token writes are taken only from the user this node runs as (uid {os.getuid()}) or root; "
-                "start the node with --auth-token-file to write as somebody else",
+                f"without a token, writes are accepted only from the node's own user (uid {os.getuid()}) "
+                "or root; start the node with --auth-token-file to write as another user",
                 field="Authorization",
                 headers={"WWW-Authenticate": "Bearer"},
             )
 
 
 def _came_through_proxy(request: web.Request) -> bool:
-    """Whether the request has the headers of a proxy, which passes on somebody else's request."""
     names = [name.lower() for name in request.headers]
     return any(name in PROXY_HEADERS or name.startswith(PROXY_HEADER_PREFIX) for name in names)
 
 
 def _follows_a_link(request: web.Request) -> bool:
-    """Whether a person has followed a link to the web page, from another node's page for example. That is allowed: the
-    page is the same for everybody, cannot be framed, and does nothing until it is used."""
+    """Whether a user followed a link to the dashboard, for example from another node's. This is safe, because the page
+    is static, cannot be framed, and changes nothing without user input."""
     how = (request.headers.get("Sec-Fetch-Mode"), request.headers.get("Sec-Fetch-Dest"))
     return request.method == "GET" and request.path == "/dashboard" and how == ("navigate", "document")
 

@@ -1,7 +1,7 @@
-"""Finds the user whose process is at the other end of a connection on this machine.
+"""Finds the user that owns the other end of a local connection.
 
-The kernel is asked for that one socket (sock_diag(7)). Where it does not answer, as in some sandboxes, the table of all
-sockets is read, which takes 30 ms once a few thousand connections have come and gone.
+It queries the kernel for that one socket (sock_diag(7)). Where that fails, as in some sandboxes, it reads the table of
+all sockets, which takes 30 ms after a few thousand connections.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ class _Socket(NamedTuple):
 
     @property
     def owner(self) -> int | None:
-        """Only an established socket with an inode counts: the kernel shows an orphaned one (closed by its process
-        while data is in flight) as root's, which would let anybody write by hanging up early."""
+        """The uid, for an established socket with an inode only. The kernel reports an orphaned socket as root's, which
+        would let any user write by closing the connection early."""
         return self.uid if self.state == _ESTABLISHED and self.inode else None
 
 
 def socket_owner(peer: Any, ours: Any) -> int | None:
-    """The uid that owns the socket at `peer` connected to `ours`, both on this machine; None if it cannot be told."""
+    """Returns the uid that owns the local socket `peer` connected to `ours`, or None if unknown."""
     if not peer or not ours:
         return None
     found = ask_kernel(peer, ours) or read_proc_net(peer, ours)
@@ -41,7 +41,7 @@ def socket_owner(peer: Any, ours: Any) -> int | None:
 
 
 def ask_kernel(peer: Any, ours: Any) -> _Socket | None:
-    """The socket, from sock_diag (linux/inet_diag.h); None if the kernel knows none, or does not answer."""
+    """Looks the socket up with sock_diag (linux/inet_diag.h). Returns None if that fails."""
     ends = [_plain(end) for end in (peer, ours)]
     family = socket.AF_INET if ends[0].version == 4 else socket.AF_INET6
     addresses = b"".join(end.packed.ljust(16, b"\0") for end in ends)
@@ -81,7 +81,7 @@ def read_proc_net(peer: Any, ours: Any) -> _Socket | None:
 
 
 def _plain(end: Any) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
-    """The address of an end; one of IPv4 as such, even if it is the peer of an IPv6 socket."""
+    """Returns the IP address of a socket address, with IPv4-mapped addresses converted to IPv4."""
     address = ipaddress.ip_address(str(end[0]).partition("%")[0])
     return getattr(address, "ipv4_mapped", None) or address
 

@@ -1,8 +1,8 @@
-"""Accepts TLS connections, and answers others with a readable error.
+"""Accepts TLS connections, and responds to plain HTTP with a readable error.
 
-Asyncio's own server drops a failed handshake without a message, and answers plain HTTP with bytes that no client can
-read. Here the first byte is looked at before anything is read. A TLS handshake begins with 22; any other connection
-gets a 400 in plain text. A handshake that fails is logged, with the peer's address and the cause.
+Asyncio's own server drops a failed handshake silently, and sends unreadable bytes to plain HTTP clients. This listener
+peeks at the first byte, which is 22 in a TLS handshake, and sends other connections a plain 400. A failed handshake is
+logged with the peer's address and the cause.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from p2p.tls import describe_error
 log = logging.getLogger(__name__)
 
 HANDSHAKE = 22  # RFC 8446 §5.1: the type of the first record
-FIRST_BYTE_SECONDS = 10.0  # aiohttp waits longer for a silent connection, but that one has done its handshake
+FIRST_BYTE_SECONDS = 10.0  # shorter than aiohttp's idle timeout, which applies after the handshake
 HANDSHAKE_SECONDS = 10.0
-MAX_HANDSHAKES = 512  # unfinished at the same time; beyond it the oldest is closed, for it has had the most time
+MAX_HANDSHAKES = 512  # limit on concurrent handshakes; beyond it the oldest is closed
 ACCEPT_PAUSE_SECONDS = 0.5
 PLAIN_BYTES = 16 << 10
 PLAIN = b'{"type":"about:blank","title":"Bad Request","status":400,"detail":"this port speaks TLS: ask for https://"}\n'
@@ -33,8 +33,8 @@ ANSWER = (
 
 
 class TlsListener:
-    """Accepts the connections of a listening socket. Belongs to the event loop. `new_protocol` makes the protocol of a
-    connection whose handshake succeeded; `log_refusal` gets the cause and a sentence about each of the others."""
+    """Accepts connections on the event loop. `new_protocol` creates the protocol after a successful handshake, and
+    `log_refusal` receives the cause and a message for each rejected connection."""
 
     def __init__(
         self,
@@ -55,7 +55,7 @@ class TlsListener:
         self._accepting = asyncio.create_task(self._accept(), name="accept-tls")
 
     async def close(self) -> None:
-        """Accepts no more connections. Those with a finished handshake belong to the server, and stay."""
+        """Stops accepting. Connections that completed their handshake belong to the server and stay open."""
         await cancel_all([*self._handshakes, *([self._accepting] if self._accepting is not None else [])])
         self._listener.close()
 
@@ -63,7 +63,7 @@ class TlsListener:
         while True:
             try:
                 connection, address = await self._loop.sock_accept(self._listener)
-            except OSError as error:  # too many open files, most likely: it passes
+            except OSError as error:  # probably too many open files, which is temporary
                 log.error("cannot accept connections: %s", error.strerror or error)
                 await asyncio.sleep(ACCEPT_PAUSE_SECONDS)
                 continue
@@ -71,7 +71,7 @@ class TlsListener:
                 next(iter(self._handshakes)).cancel()
                 self._log_refusal(
                     "crowded",
-                    f"{MAX_HANDSHAKES} connections have not said who they are; the newest is {_host_of(address)}'s",
+                    f"{MAX_HANDSHAKES} TLS handshakes are incomplete; the newest is from {_host_of(address)}",
                 )
             task = asyncio.create_task(self._handshake(connection, _host_of(address)), name="meet-tls")
             self._handshakes[task] = None
@@ -81,7 +81,7 @@ class TlsListener:
         self._handshakes.pop(task, None)
 
     async def _handshake(self, connection: socket.socket, host: str) -> None:
-        """Handles a connection from its first byte until the server has it, or until it is refused."""
+        """Handles a connection until it is passed to the server or rejected."""
         connection.setblocking(False)
         is_tls = False
         try:
@@ -97,7 +97,7 @@ class TlsListener:
             if first:
                 self._log_refusal("plain", f"refused {host}: it does not speak TLS")
                 async with asyncio.timeout(FIRST_BYTE_SECONDS):
-                    # Closing the connection with unread bytes would cut the answer off.
+                    # Closing the connection with unread bytes would truncate the response.
                     await self._loop.sock_recv(connection, PLAIN_BYTES)
                     await self._loop.sock_sendall(connection, ANSWER)
         except ssl.SSLError as error:
@@ -118,7 +118,7 @@ class TlsListener:
             connection.close()
 
     async def _peek(self, connection: socket.socket) -> bytes:
-        """The first byte, which is left to be read again; empty if the connection has ended."""
+        """Returns the first byte without consuming it, or nothing if the connection is closed."""
         ready = asyncio.Event()
         self._loop.add_reader(connection, ready.set)
         try:

@@ -1,7 +1,6 @@
-"""Counts the requests to the API by route template, method and class of status. Decides nothing about any request.
+"""Counts API requests by route template, method and status class.
 
-Clients can invent any path, so a path itself is never counted: one that no route matches is `UNMATCHED`, and a method
-that HTTP does not have is `OTHER`.
+To bound the number of labels, an unknown path is counted as `UNMATCHED`, and a non-standard method as `OTHER`.
 """
 
 from __future__ import annotations
@@ -17,8 +16,7 @@ from p2p.histograms import Traffic
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 UNMATCHED, OTHER, HUNG_UP = "(none)", "OTHER", "hung_up"
-# These are held open until there is something to send, or carry whole files, so how long they take says nothing about
-# this node.
+# Long polls and file transfers, whose duration says nothing about this node's latency.
 HELD = frozenset(
     {
         "/events", "/worker/claim", "/jobs/{id}/logs", "/peer/link", "/peer/desk/{call}", "/peer/tunnel/{node}/{path}",

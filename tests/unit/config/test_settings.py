@@ -81,11 +81,11 @@ def test_switches_are_told_apart_from_silence(tmp_path: Path) -> None:
         ({"port": 70_000}, "cluster.yaml:2: port: must be less than or equal to 65535"),
         ({"queue": {"lease_seconds": 0}}, "cluster.yaml:3: queue.lease_seconds: must be greater than 1"),
         ({"queue": {"lease_seconds": "soon"}}, "queue.lease_seconds: must be a time such as 90, 5m"),
-        ({"peers": None}, "cluster.yaml:2: peers: is empty; a node that is to begin a cluster of its own says []"),
+        ({"peers": None}, "cluster.yaml:2: peers: is empty; to found a new cluster, write []"),
         ({"port": None}, "cluster.yaml:2: port: has no value; leave the line out for the default"),
         ({"work": {"max_jobs": ["a"]}}, "work.max_jobs: must be a whole number, not a list"),
         ({"work": {"memory_policy": "of"}}, "work.memory_policy: must be 'off', 'warn' or 'kill'"),
-        ({"advertise": "none"}, "cluster.yaml:1: advertise: a node that nobody can dial needs --peers"),
+        ({"advertise": "none"}, "cluster.yaml:1: advertise: an outbound-only node needs --peers"),
         ({"auth_token_file": "none"}, "cluster.yaml:1: auth token file none: No such file"),
         ({"node_id": "a b"}, "node_id: use letters"),
         ({"node_id": "n1\n"}, "node_id: use letters"),
@@ -220,7 +220,7 @@ def test_a_queue_that_an_older_node_kept_in_a_folder_called_tilde_is_not_left_be
         load(["--data-dir", "~/p2p"], {})
     old, new = tmp_path / "~/p2p", tmp_path / "home/p2p"
     assert str(error.value) == (
-        f"data_dir: means {new} now; an earlier version took it for {old}, which is still there: mv '{old}' '{new}'"
+        f"data_dir: now means {new}, but an earlier version used {old}, which still exists; run: mv '{old}' '{new}'"
     )
     (tmp_path / "home/p2p").mkdir(parents=True)
     assert load(["--data-dir", "~/p2p"], {}).data_dir == tmp_path / "home/p2p"
@@ -252,7 +252,7 @@ def test_a_token_may_begin_as_a_comment_does(tmp_path: Path) -> None:
     ("text", "words"),
     [
         ("a\n#\nb\n", "token:3: a token is one line, and line 1 is one already"),
-        ("# a token\n", "is empty, but for comments"),
+        ("# a token\n", "is empty except for comments"),
     ],
 )
 def test_a_token_file_without_one_token_is_told(tmp_path: Path, text: str, words: str) -> None:
@@ -386,10 +386,10 @@ def test_peers_of_the_file_may_be_a_list_or_a_text(tmp_path: Path) -> None:
         (["--peers", "a:65536"], "peers: must be HOST:PORT"),
         (["--peers", "http://a:1"], "peers: must be HOST:PORT"),
         (["--peers", "user@a:1"], "peers: must be HOST:PORT"),
-        (["--peers", ",".join(f"h{n}:1" for n in range(65))], "peers: names at most 64 members"),
+        (["--peers", ",".join(f"h{n}:1" for n in range(65))], "peers: must have at most 64 addresses"),
         (["--peers", ""], "peers: is empty"),
         (["--peers", " , "], "peers: is empty"),
-        (["--advertise", "none"], "a node that nobody can dial needs --peers"),
+        (["--advertise", "none"], "an outbound-only node needs --peers"),
         (["--priority", "1001"], "priority: "),
     ],
 )

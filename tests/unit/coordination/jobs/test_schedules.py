@@ -99,7 +99,7 @@ def test_schedule_that_is_switched_off_is_never_due() -> None:
         ({"job": {"kind": "play", "params": {"x": 1}}}, "job.params.x", "no such param"),
         ({"job": {"command": ["x"], "not_before": 5}}, "job", "not_before cannot be given"),
         ({"job": {"command": ["x"], "depends_on": ["a"]}}, "job", "depends_on cannot be given"),
-        ({"overlap": True, "job": {"command": ["x"], "unique_key": "u"}}, "overlap", "exclude each other"),
+        ({"overlap": True, "job": {"command": ["x"], "unique_key": "u"}}, "overlap", "cannot be combined"),
         ({"overlap": "yes"}, "overlap", ""),
         ({"crom": "x"}, "crom", "did you mean `cron`"),
     ],

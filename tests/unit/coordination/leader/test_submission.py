@@ -208,7 +208,7 @@ def test_shortest_timeout_is_still_a_timeout() -> None:
         ({"requires": {"anti_affinity": ""}}, "requires.anti_affinity", ""),
         ({"requires": {"anti_affinity": "a b"}}, "requires.anti_affinity", ""),
         ({"requires": {"not_labels": {"zone": None}}}, "requires.not_labels.zone", ""),
-        ({"requires": {"labels": {"z": "eu"}, "not_labels": {"z": "eu"}}}, "requires.not_labels", "no node could"),
+        ({"requires": {"labels": {"z": "eu"}, "not_labels": {"z": "eu"}}}, "requires.not_labels", "no node can match"),
         ({"no_retry_exit_codes": {}}, "no_retry_exit_codes", ""),
         ({"no_retry_exit_codes": [0]}, "no_retry_exit_codes", "'0' is neither an exit code"),
         ({"no_retry_exit_codes": [256]}, "no_retry_exit_codes", "'256'"),

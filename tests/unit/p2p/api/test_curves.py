@@ -68,7 +68,7 @@ async def test_what_cannot_be_had_now_is_named(led: Boxes) -> None:
     told = (await led.a.ask("GET", f"/curves?jobs={job}")).body
     assert all(", and no copy is stored: " in one["why"] for one in told["missing"])
     assert [(one["attempt"], one["node"], one["why"].partition(", and")[0]) for one in told["missing"]] == [
-        (1, "b", "the node cannot be asked now"),
+        (1, "b", "the node is unreachable"),
         (2, "c", "the node has gone"),
     ]
     assert told["charts"][0]["lines"][0]["points"] == [[5, 5], [6, 4]]

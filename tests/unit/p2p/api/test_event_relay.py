@@ -151,7 +151,7 @@ async def test_without_anybody_to_ask_it_says_so_and_tells_its_own(
     async with listening(three.c) as heard:
         three.c.bus.publish([Event(E.NODE_DEAD, 1, {"node": "a", "job": "(none)"})])
         await heard.until("(none)")
-        assert await heard.comment() == ": ping; no node that has a copy of the queue can be asked now"
+        assert await heard.comment() == ": ping; no node with a copy of the queue is reachable"
 
 
 async def test_a_node_that_is_given_a_copy_goes_on_without_gap_or_echo(three: Boxes) -> None:

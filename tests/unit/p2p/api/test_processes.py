@@ -64,8 +64,8 @@ async def test_a_node_that_tells_nothing_is_named(led: Boxes) -> None:
 
     led.b.before = refuse
     told = await led.a.ask("GET", f"/jobs/{job}/processes")
-    assert (told.status, told.detail) == (404, "b runs an earlier release, which does not tell that")
+    assert (told.status, told.detail) == (404, "b runs an earlier release, which does not support this")
     await led.b.stop()
     told = await led.a.ask("GET", f"/jobs/{job}/processes")
     assert told.status == 503
-    assert told.detail.startswith("b, which has it, cannot be asked now")
+    assert told.detail.startswith("the job's node b is unreachable")

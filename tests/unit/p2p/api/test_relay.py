@@ -119,7 +119,7 @@ async def test_a_node_that_cannot_be_reached_is_503_with_the_reason(led: Boxes) 
     answer = await led.b.ask("GET", f"/jobs/{job}/logs")
     assert (answer.status, answer.body["field"]) == (503, "node")
     led.b.cluster.ways = {"c": (None, ())}
-    assert "it is not known how" in (await led.b.ask("GET", f"/jobs/{job}/logs")).detail
+    assert "no route to it is known" in (await led.b.ask("GET", f"/jobs/{job}/logs")).detail
 
 
 class FakeTunnel:

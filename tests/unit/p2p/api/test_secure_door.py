@@ -32,7 +32,7 @@ async def test_the_oldest_silent_connection_gives_way_to_the_newest(monkeypatch:
         for _, writer in callers:
             writer.close()
         await door.close()
-    assert said[0] == "2 connections have not said who they are; the newest is 127.0.0.1's"
+    assert said[0] == "2 TLS handshakes are incomplete; the newest is from 127.0.0.1"
 
 
 def test_one_cause_of_refusals_keeps_no_other_out_of_the_log(caplog: pytest.LogCaptureFixture) -> None:

@@ -217,7 +217,7 @@ async def test_only_what_a_node_has_gets_a_name(tmp_path: Path, large: Scanned) 
         await only.elect(only.a)
         known = only.a.dispatcher.files
         early = await only.a.ask("POST", "/files", body, headers={"X-P2P-Deadline-Ms": "50"})
-        assert (early.status, "has not said yet" in json.dumps(early.body)) == (503, True)
+        assert (early.status, "has not reported its files yet" in json.dumps(early.body)) == (503, True)
         known.report(FilesReport("a", "life", 1, (), whole=True))
         assert (await only.a.ask("POST", "/files", body)).status == 409
         known.report(FilesReport("a", "life", 2, (large.tree.root,)))

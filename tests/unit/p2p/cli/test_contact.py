@@ -105,8 +105,8 @@ def test_who_asks_for_what_there_is_now_is_told_soon_that_it_cannot_be_had(monke
     monkeypatch.setattr(follow, "BRIEF_SECONDS", 0.5)
     found: dict[follow.Source, list[bytes]] = {follow.Source("stdout"): [], follow.Source("stderr"): []}
     sinks = {source: got.append for source, got in found.items()}
-    unavailable = reply(503, detail="node n1 cannot be asked now")
-    with scripted(unavailable) as node, pytest.raises(Failed, match="node n1 cannot be asked now"):
+    unavailable = reply(503, detail="node n1 is unreachable")
+    with scripted(unavailable) as node, pytest.raises(Failed, match="node n1 is unreachable"):
         follow.Output(Client(node.url, None), "x", sinks, lambda text: None, follow.Part()).copy()
 
 

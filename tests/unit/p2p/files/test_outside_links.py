@@ -56,7 +56,7 @@ def test_too_many_links_are_rejected_before_the_upload(work: Path) -> None:
 @pytest.mark.parametrize(
     ("fields", "message"),
     [
-        ({"links": {"../x": "/mnt"}}, "no path inside"),
+        ({"links": {"../x": "/mnt"}}, "not a path inside"),
         ({"links": {"x": "relative"}}, "links"),
         ({"links": {"a": "/mnt", "./a/b": "/srv"}}, "'a/b' is inside 'a'"),
         ({"working_dir": None}, "there is none"),
