@@ -2,7 +2,7 @@
 
 Start with `catalogue`, which declares every metric. `work`, `consensus` and `machine` read the values from `parts`,
 `renderer` rejects undeclared metrics, and `exposition` serves the text. The table in docs/monitoring.md (`document`)
-and the alert rules and dashboard in config/monitoring/ are generated from the catalogue.
+is generated from the catalogue, and tests check the alert rules and dashboard in config/monitoring/ against it.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The Grafana dashboard (config/monitoring/grafana-dashboard.json) as rows of panels. `p2p.metrics.document` writes it.
 
-It has three variables: the data source, the cluster, and the nodes of the cluster. What all voters report alike is
+It has three variables: the data source, the cluster, and the nodes of the cluster. Metrics that all voters share are
 shown once, as the leader reports it (the `p2p:…` sums of the rules).
 """
 
@@ -37,7 +37,7 @@ def _quantiles(name: str, scope: str, *by: str, q: tuple[float, ...] = (0.5, 0.9
 
 
 def _leader_rate(name: str, by: str) -> str:
-    """A rate of a counter that all voters count alike, as the leader reports it."""
+    """A rate of a counter that all voters share, as the leader reports it."""
     return f"max by ({by}) (sum by (cluster, instance, {by}) (rate({name}{{{CLUSTER}}}[{RATE}])) {LEADS})"
 
 
@@ -50,28 +50,28 @@ ROWS: tuple[tuple[str, tuple[Panel, ...]], ...] = (
             Panel("Pending", "none", ((f'sum(p2p:jobs{{state="pending", {CLUSTER}}})', ""),), "stat", 4),
             Panel("Running", "none", ((f'sum(p2p:jobs{{state="running", {CLUSTER}}})', ""),), "stat", 4),
             Panel("Stuck", "none", ((f"sum(p2p_stuck_jobs{{{CLUSTER}}})", ""),), "stat", 4),
-            Panel("Alerts that stand", "none", ((f"sum(p2p_alerts{{{CLUSTER}}})", ""),), "stat", 4),
+            Panel("Active alerts", "none", ((f"sum(p2p_alerts{{{CLUSTER}}})", ""),), "stat", 4),
         ),
     ),
     (
         "The queue",
         (
             Panel("Jobs by state", "none", ((f"p2p:jobs{{{CLUSTER}}}", "{{state}}"),)),
-            Panel("Jobs a second", "ops", ((_leader_rate("p2p_job_events_total", "event"), "{{event}}"),)),
+            Panel("Jobs per second", "ops", ((_leader_rate("p2p_job_events_total", "event"), "{{event}}"),)),
             Panel(
                 "Age of the oldest pending job",
                 "s",
                 ((f"max by (kind) (p2p_oldest_pending_job_age_seconds{{{CLUSTER}}})", "{{kind}}"),),
             ),
             Panel(
-                "Waits",
+                "Wait time",
                 "s",
                 _quantiles("p2p_job_wait_seconds", CLUSTER, "kind", q=(0.5, 0.9)),
-                about="from the moment a job could have been placed to its claim",
+                about="Time from a job becoming pending to its claim",
             ),
-            Panel("Runtimes", "s", _quantiles("p2p_job_run_seconds", CLUSTER, "kind", q=(0.5, 0.9))),
+            Panel("Run time", "s", _quantiles("p2p_job_run_seconds", CLUSTER, "kind", q=(0.5, 0.9))),
             Panel(
-                "Failed attempts a second, by reason",
+                "Failed attempts per second, by reason",
                 "ops",
                 ((_leader_rate("p2p_attempts_failed_total", "reason"), "{{reason}}"),),
             ),
@@ -79,13 +79,13 @@ ROWS: tuple[tuple[str, tuple[Panel, ...]], ...] = (
                 "Claims",
                 "none",
                 (
-                    (f"sum(p2p_parked_claims{{{CLUSTER}}})", "parked"),
+                    (f"sum(p2p_parked_claims{{{CLUSTER}}})", "waiting"),
                     (f"sum(p2p_leases{{{CLUSTER}}})", "leases"),
                     (f"sum by (state) (p2p_workers{{{CLUSTER}}})", "workers {{state}}"),
                 ),
             ),
             Panel(
-                "Leases lost and reaped, an hour",
+                "Leases lost and reaped per hour",
                 "none",
                 (
                     (f"sum(increase(p2p_leases_lost_total{{{CLUSTER}}}[1h]))", "leases lost"),
@@ -93,23 +93,23 @@ ROWS: tuple[tuple[str, tuple[Panel, ...]], ...] = (
                 ),
             ),
             Panel(
-                "Claims granted a second",
+                "Claims granted per second",
                 "ops",
                 ((_leader_rate("p2p_claims_granted_total", "kind"), "{{kind}}"),),
             ),
         ),
     ),
     (
-        "Leading and the journal",
+        "Leadership and the journal",
         (
-            Panel("Who leads", "none", ((f"p2p_is_leader{{{NODE}}}", "{{instance}}"),)),
+            Panel("Leader", "none", ((f"p2p_is_leader{{{NODE}}}", "{{instance}}"),)),
             Panel(
-                "Term and changes of leader, an hour",
+                "Term, and leader changes per hour",
                 "none",
                 (
                     (f"max by (cluster) (p2p_journal_term{{{CLUSTER}}})", "term"),
                     (f"max by (cluster) (increase(p2p_leader_changes_total{{{CLUSTER}}}[1h]))", "changes"),
-                    (f"sum by (cluster) (increase(p2p_elections_started_total{{{CLUSTER}}}[1h]))", "candidacies"),
+                    (f"sum by (cluster) (increase(p2p_elections_started_total{{{CLUSTER}}}[1h]))", "elections"),
                 ),
             ),
             Panel(
@@ -132,30 +132,30 @@ ROWS: tuple[tuple[str, tuple[Panel, ...]], ...] = (
                 ),
             ),
             Panel(
-                "Since the newest snapshot",
+                "Entries since the latest snapshot",
                 "none",
                 ((f"p2p_journal_entries_since_snapshot{{{NODE}}}", "{{instance}}"),),
             ),
-            Panel("Stores", "bytes", ((f"p2p_journal_store_bytes{{{NODE}}}", "{{store}} {{instance}}"),)),
+            Panel("Database size", "bytes", ((f"p2p_journal_store_bytes{{{NODE}}}", "{{store}} {{instance}}"),)),
         ),
     ),
     (
         "Nodes",
         (
             Panel("Members by state", "none", ((f"max by (state) (p2p_members{{{CLUSTER}}})", "{{state}}"),)),
-            Panel("Gossip health (0 is well)", "none", ((f"p2p_gossip_health_score{{{NODE}}}", "{{instance}}"),)),
+            Panel("Gossip health (0 is best)", "none", ((f"p2p_gossip_health_score{{{NODE}}}", "{{instance}}"),)),
             Panel("Probe round trips", "s", _quantiles("p2p_gossip_probe_seconds", NODE, "instance")),
             Panel(
-                "Event loop lag, worst of a minute",
+                "Event loop lag, one-minute maximum",
                 "s",
                 ((f"p2p_event_loop_lag_max_seconds{{{NODE}}}", "{{instance}}"),),
             ),
             Panel(
-                "Requests a second",
+                "Requests per second",
                 "reqps",
                 ((f"sum by (status) (rate(p2p_http_requests_total{{{NODE}}}[{RATE}]))", "{{status}}"),),
             ),
-            Panel("Time to answer", "s", _quantiles("p2p_http_request_seconds", NODE, "route", q=(0.99,))),
+            Panel("Response time", "s", _quantiles("p2p_http_request_seconds", NODE, "route", q=(0.99,))),
             Panel("CPU", "percentunit", ((f"rate(process_cpu_seconds_total{{{NODE}}}[{RATE}])", "{{instance}}"),)),
             Panel("Memory", "bytes", ((f"process_resident_memory_bytes{{{NODE}}}", "{{instance}}"),)),
             Panel(
@@ -164,9 +164,9 @@ ROWS: tuple[tuple[str, tuple[Panel, ...]], ...] = (
                 ((f"p2p_disk_free_bytes{{{NODE}}} / p2p_disk_size_bytes{{{NODE}}}", "{{instance}}"),),
             ),
             Panel("Attempts running", "none", ((f"p2p_worker_running_attempts{{{NODE}}}", "{{instance}}"),)),
-            Panel("Results that wait for a leader", "none", ((f"p2p_worker_outbox_ends{{{NODE}}}", "{{instance}}"),)),
+            Panel("Undelivered results", "none", ((f"p2p_worker_outbox_ends{{{NODE}}}", "{{instance}}"),)),
             Panel(
-                "Link trouble a second",
+                "Connection failures per second",
                 "ops",
                 (
                     (f"sum by (what) (rate(p2p_link_failures_total{{{NODE}}}[{RATE}]))", "{{what}}"),
@@ -179,7 +179,7 @@ ROWS: tuple[tuple[str, tuple[Panel, ...]], ...] = (
         "Files",
         (
             Panel(
-                "Share of the room for files that is taken",
+                "File store usage",
                 "percentunit",
                 ((f"p2p_file_store_bytes{{{NODE}}} / p2p_file_store_limit_bytes{{{NODE}}}", "{{instance}}"),),
             ),
@@ -189,7 +189,7 @@ ROWS: tuple[tuple[str, tuple[Panel, ...]], ...] = (
                 ((f"rate(p2p_file_fetched_bytes_total{{{NODE}}}[{RATE}])", "{{instance}}"),),
             ),
             Panel(
-                "Folders under way, and names with too few copies",
+                "Downloads in progress, and under-replicated files",
                 "none",
                 (
                     (f"p2p_file_fetches{{{NODE}}}", "{{instance}}"),
@@ -212,9 +212,7 @@ ROWS: tuple[tuple[str, tuple[Panel, ...]], ...] = (
                     ),
                 ),
             ),
-            Panel(
-                "Free for a further job", "bytes", ((f"p2p_gpu_memory_free_bytes{{{NODE}}}", "{{instance}} {{gpu}}"),)
-            ),
+            Panel("Memory free for jobs", "bytes", ((f"p2p_gpu_memory_free_bytes{{{NODE}}}", "{{instance}} {{gpu}}"),)),
             Panel("Temperature", "celsius", ((f"p2p_gpu_temperature_celsius{{{NODE}}}", "{{instance}} {{gpu}}"),)),
             Panel("Offered to jobs", "none", ((f"p2p_gpu_healthy{{{NODE}}}", "{{instance}} {{gpu}} {{model}}"),)),
             Panel(
@@ -248,7 +246,7 @@ def _panel(panel: Panel, number: int, x: int, y: int) -> dict[str, Any]:
 
 
 def _panels() -> Iterator[dict[str, Any]]:
-    """Rows from the top, panels from the left."""
+    """Lays out the rows from top to bottom, and their panels from left to right."""
     number = y = 0
     for title, panels in ROWS:
         number += 1
@@ -281,7 +279,7 @@ def _variable(name: str, label: str, query: str) -> dict[str, Any]:
 
 
 def dashboard() -> dict[str, Any]:
-    """What Grafana imports."""
+    """Returns the dashboard in Grafana's JSON model."""
     return {
         "uid": "p2p-orchestrator",
         "title": "P2P orchestrator",

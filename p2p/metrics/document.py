@@ -25,8 +25,8 @@ REPORTED_BY: dict[ReportedBy, str] = {
 
 
 def table() -> str:
-    """A Markdown table with a row for each metric, in the order of the page."""
-    lines = ["| metric | labels | what it means | told by |", "|---|---|---|---|"]
+    """A Markdown table with a row for each metric, in catalogue order."""
+    lines = ["| Metric | Labels | Description | Reported by |", "|---|---|---|---|"]
     for family in FAMILIES:
         labels = ", ".join(f"`{label}`" for label in family.labels)
         lines.append(f"| `{family.name}` ({family.sort}) | {labels} | {family.help} | {REPORTED_BY[family.teller]} |")
@@ -34,11 +34,11 @@ def table() -> str:
 
 
 def with_table(page: str) -> str:
-    """The page with a new table. Raises ValueError if it has no place for one."""
+    """Returns the page with an updated table. Raises ValueError if the markers are missing."""
     before, begin, rest = page.partition(BEGIN)
     _, end, after = rest.partition(END)
     if not begin or not end:
-        raise ValueError(f"{PAGE} has lost its {BEGIN} … {END}")
+        raise ValueError(f"{PAGE} lacks the markers {BEGIN} … {END}")
     return f"{before}{BEGIN}\n{table()}\n{END}{after}"
 
 

@@ -168,5 +168,5 @@ def test_the_table_in_the_docs_is_what_the_code_tells() -> None:
 
 
 def test_a_page_without_a_place_for_the_table_is_not_overwritten() -> None:
-    with pytest.raises(ValueError, match="has lost its"):
+    with pytest.raises(ValueError, match="lacks the markers"):
         with_table("# Monitoring\n")
