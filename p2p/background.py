@@ -1,9 +1,8 @@
-"""``scripts/start``: starts a node in the background, as ``nohup … &`` would, and prints its state. Decides nothing
-about it. If its process dies, `p2p.startup.respawn` starts it again.
+"""``scripts/start``: starts a node in the background with the given flags, and prints its state.
 
-It takes the node's own flags and returns as soon as the node answers. A node that is to join others may still wait for
-them then; that is printed. If the node completes a cluster of three, this waits a few seconds for all three to vote,
-and prints a warning if the cluster cannot survive a failure. A node that already runs there is left alone.
+Returns when the node responds, even if it is still waiting for its peers. If it completes a cluster of three, waits a
+few seconds for the voters and warns if the cluster cannot survive a failure. A running node is left alone.
+`p2p.startup.respawn` restarts the node if it crashes.
 """
 
 from __future__ import annotations
@@ -29,19 +28,19 @@ VOTERS_SECONDS = 15.0  # the longest wait for nodes that are about to become vot
 LOOK_SECONDS = 0.1
 LAST_LINES = 5
 FULL_BYTES = 1 << 20
-# The reasons that a node gives before it knows which nodes it waits for or who leads, and once all nodes are there.
+# Transient reasons for not being ready: the node is still discovering its peers, its leader or the journal.
 PASSING_REASONS = ("asks its peers", "no leader", "to found the cluster", "catching up")
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Returns 0 if the node runs, 1 if it ended at once or another program has its port, 2 if a setting is wrong."""
+    """Returns 0 if the node runs, 1 if it exited or another program has its port, and 2 if a setting is invalid."""
     flags = list(sys.argv[1:] if arguments is None else arguments)
     try:
         settings = load(flags)
     except SettingsError as error:
         return _fail(2, str(error))
     if settings.port == 0:
-        return _fail(2, "--port 0: nobody would know where to ask; name a port")
+        return _fail(2, "--port 0 picks an unknown port, so the node could not be reached; specify a port")
     host = settings.host_here
     health = _ask(settings, "/health")
     if health is not None:
@@ -59,7 +58,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         return _wait(node, flags, settings, host, log)
     except KeyboardInterrupt:
-        return _fail(130, f"interrupted; the node goes on; log {log}  process {node.pid}; to stop it: kill {node.pid}")
+        return _fail(
+            130, f"interrupted; the node keeps running; log {log}  process {node.pid}; to stop it: kill {node.pid}"
+        )
 
 
 def _wait(node: subprocess.Popen[bytes], flags: Sequence[str], settings: Settings, host: str, log: Path) -> int:
@@ -76,7 +77,6 @@ def _wait(node: subprocess.Popen[bytes], flags: Sequence[str], settings: Setting
 
 
 def _start_respawn(pid: int, flags: Sequence[str], settings: Settings, log: Path) -> None:
-    """Starts the process that stays beside the node and starts it again if it dies."""
     task = {"pid": pid, "lock": str(settings.data_dir / "node.lock"), "log": str(log), "command": _command(flags)}
     process = subprocess.Popen(
         isolated_command("p2p.startup.respawn"),
@@ -88,7 +88,7 @@ def _start_respawn(pid: int, flags: Sequence[str], settings: Settings, log: Path
     assert process.stdin is not None
     with process.stdin:
         process.stdin.write(json.dumps(task).encode())
-    process.returncode = 0  # it outlives this process, so nobody waits for it
+    process.returncode = 0  # it outlives this process and is never waited for
 
 
 def _command(flags: Sequence[str]) -> list[str]:
@@ -108,7 +108,7 @@ def _start(flags: Sequence[str], log: Path) -> subprocess.Popen[bytes]:
 
 
 def _answers(node: subprocess.Popen[bytes], settings: Settings) -> bool:
-    """Waits until the node answers; False if it has ended, or does not answer in time."""
+    """Waits until the node responds. Returns False if it exits or times out."""
     deadline = time.monotonic() + START_SECONDS
     while time.monotonic() < deadline and node.poll() is None:
         if _ask(settings, "/health") is not None:
@@ -122,7 +122,7 @@ def _print_state(settings: Settings, host: str, log: Path, pid: int) -> None:
     ready = _ask(settings, "/ready")
     while ready is not None and ready[0] == 503 and time.monotonic() < deadline:
         if settings.peers and not any(words in str(ready[1].get("reason")) for words in PASSING_REASONS):
-            break  # the reason names the nodes that it waits for: that will not pass soon
+            break  # it is waiting for other nodes, which may take long
         time.sleep(LOOK_SECONDS)
         ready = _ask(settings, "/ready")
     # A cluster with a token opens only /health to other machines, but all reads to this one.

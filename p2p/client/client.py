@@ -1,11 +1,11 @@
-"""`Client`: the cluster as a Python program uses it.
+"""`Client`: submits jobs from Python.
 
     from p2p import Client
 
     client = Client()
     print(client.map(train, [0.1, 0.03, 0.01], gpus=1).result())
 
-Whoever submits something may go away: ``client.job(id).result()`` has what came of it, tomorrow too.
+Jobs outlive the program that submitted them. ``client.job(id).result()`` retrieves a result later.
 """
 
 from __future__ import annotations
@@ -48,9 +48,9 @@ Named = str | Job[Any] | Map[Any]  # a job, or its id
 Futures = futures.Future[T] | Map[T] | Iterable[futures.Future[T]]
 STARTED_SECONDS = 0.25  # how long `running()` may reuse a response
 PLACES_SECONDS = 30.0
-CALLS = "FUNCTION_CALLS"  # the variable of an array's jobs that says how many there are of all
+CALLS = "FUNCTION_CALLS"  # environment variable with the total number of calls in an array
 AGAIN_SECONDS = 0.5
-LOST_NODE_SECONDS = 120.0  # how long a followed log may be unavailable, until its node returns or its attempt is over
+LOST_NODE_SECONDS = 120.0  # how long a followed log may be unavailable before an error is raised
 
 
 class Client:
@@ -81,7 +81,7 @@ class Client:
         self._started: tuple[float, dict[str, bool]] = (0.0, {})
         self.watcher = Watcher(self.connection)
         self._places: dict[str, tuple[float, int]] = {}
-        body_of(fields)  # a wrong name is said now
+        body_of(fields)  # rejects unknown fields early
         _tell_joblib()
 
     # -- submitting --------------------------------------------------------------------------------------------------
@@ -97,11 +97,12 @@ class Client:
     def submit(
         self, what: Any, /, *arguments: Any, idempotency_key: str | None = None, **fields: Unpack[Fields]
     ) -> Job[Any]:
-        """Submits a function with its arguments, or a command such as ``["python", "train.py"]``. For arguments with
-        names use `functools.partial`: names here are those of the job's fields, as in ``gpus=1``. A command
-        with ``folder=False`` goes without the working folder.
+        """Submits a function with its arguments, or a command such as ``["python", "train.py"]``. Keywords are job
+        fields, such as ``gpus=1``, so use `functools.partial` for the function's own keywords. A command with
+        ``folder=False`` runs without the working directory.
 
-        After OutcomeUnknown, repeat the call with the error's `idempotency_key`: the job is created at most once."""
+        After OutcomeUnknown, repeat the call with the error's `idempotency_key`: the job is created at most once.
+        """
         if callable(what):
             return self.send_call(
                 PackedCall.of(what, arguments, {}), self.send_folder(fields), fields, key=idempotency_key
@@ -122,8 +123,8 @@ class Client:
         idempotency_key: str | None = None,
         **fields: Unpack[Fields],
     ) -> Map[T]:
-        """Calls the function for each row of the iterables, as the built-in `map`, on all nodes at once. The results
-        come in order. Several short calls share a job, unless they need GPUs; `calls_per_job` decides otherwise."""
+        """Like the built-in `map`, but runs the calls concurrently on the cluster. Results keep their order. Calls
+        share jobs unless they need GPUs. `calls_per_job` overrides that."""
         if all(isinstance(one, repeat) and length_hint(one, -1) < 0 for one in iterables):
             raise InvalidInput("iterables", "none of them ever ends")
         rows = zip(*map(_pickled, iterables), strict=False)
@@ -215,7 +216,7 @@ class Client:
                 log.warning("the temporary files %s may remain (see p2pctl files drop): %s", name, error)
 
     def _in_folder(self, folder: Record) -> Record:
-        """Where a job starts: in the copy of the working folder, where this process is if that is in there."""
+        """The fields that start a job in the same subdirectory of the working directory as this process."""
         if not folder or self.working_dir is None:
             return {}
         top, here = self.working_dir.resolve(), Path.cwd()
@@ -236,7 +237,7 @@ class Client:
         return known[job]
 
     def places(self, wanted: Record) -> int:
-        """How many jobs with these requirements could run at once by their cores, if nothing else ran."""
+        """How many jobs with these requirements the CPUs of an idle cluster could run concurrently."""
         key = json.dumps(wanted, sort_keys=True)
         if key not in self._places or time.monotonic() - self._places[key][0] > PLACES_SECONDS:
             cpus = max(float(wanted.get("cpus", 1.0)), 0.01)
@@ -255,17 +256,17 @@ class Client:
         self.watcher.add(id, mapped.ended)
         return mapped
 
-    # -- what was submitted ------------------------------------------------------------------------------------------
+    # -- submitted jobs ------------------------------------------------------------------------------------------------
 
     def job(self, id: str) -> Any:
-        """The `Job`, or the `Map`, of this id, whoever submitted it and when."""
+        """The `Job` or `Map` with this id, which any client may have submitted."""
         record = self.connection.get(f"/jobs/{quote(id, safe='')}")
         if "counts" not in record:
             return self._followed(record["id"], is_call=record["command"][:1] == ["p2p-call"])
         return self._followed_map(record["id"], int(record["env"].get(CALLS, record["count"])), record["count"])
 
     def members(self, array: str) -> Iterator[Record]:
-        """The jobs of an array, as far as they are there."""
+        """The records of the array's members that have been created so far."""
         cursor = ""
         while True:
             page = self.connection.get(f"/jobs?limit=1000&array={quote(array, safe='')}{cursor}")
@@ -275,7 +276,7 @@ class Client:
             cursor = f"&cursor={page['cursor']}"
 
     def wait(self, jobs: Futures[T], timeout: float | None = None) -> None:
-        """Returns when all of them have ended, however they did. Raises TimeoutError."""
+        """Waits until all jobs have finished, successfully or not. Raises TimeoutError."""
         deadline = None if timeout is None else time.monotonic() + timeout
         for future in self.showing(all_of(jobs)):
             left = None if deadline is None else max(deadline - time.monotonic(), 0.0)
@@ -283,11 +284,11 @@ class Client:
                 raise TimeoutError(f"not all of them have ended after {timeout:g} s")
 
     def as_completed(self, jobs: Futures[T], timeout: float | None = None) -> Iterator[futures.Future[T]]:
-        """The futures, each once it has ended; the first first."""
+        """Yields each future when it finishes."""
         yield from self.showing(all_of(jobs), futures.as_completed(all_of(jobs), timeout))
 
     def cancel(self, job: Named, reason: str = "operator") -> bool:
-        """Ends a job, or all of a map; False if it had ended."""
+        """Cancels a job, or all jobs of a map. Returns False if it had already finished."""
         try:
             self.connection.post(f"/jobs/{quote(_id(job), safe='')}/cancel", {"reason": reason})
             return True
@@ -297,9 +298,8 @@ class Client:
             return False
 
     def logs(self, job: Named, *, stream: str = "stdout", follow: bool = False) -> Iterator[str]:
-        """The lines that a job has written, of its newest attempt. `follow`: also what it adds, until it has ended.
-
-        Warns if the attempt's node is gone, and the stored copy may lack the end of the log."""
+        """The log lines of a job's latest attempt. With `follow`, continues until the attempt finishes. Warns if the
+        attempt's node is gone and the stored copy may be incomplete."""
         warn = partial(warnings.warn, stacklevel=4)
         source = LogStream(self.connection, _id(job), warn, stream=stream, follow=int(follow))
         failing_since = math.inf
@@ -338,7 +338,7 @@ class Client:
             after = page["reports"][-1]["at"]
 
     def events(self, jobs: Iterable[Named] | None = None, *, group: str | None = None) -> Iterator[Record]:
-        """What happens from now on, of all jobs and nodes, or only of these jobs."""
+        """Yields future events of the whole cluster, or only those of these jobs or this group."""
         wanted = {"jobs": ",".join(map(_id, jobs)) if jobs is not None else None, "group": group}
         return follow_events(self.connection, {name: value for name, value in wanted.items() if value is not None})
 
@@ -361,17 +361,17 @@ class Client:
         return Path(into)
 
     def file(self, job: Named, path: str) -> bytes:
-        """A file that a job has left in its output folder."""
+        """The content of one of a job's output files."""
         with self.connection.stream(f"/jobs/{quote(_id(job), safe='')}/files/{quote(path)}", silence=60.0) as response:
             return response.read()
 
     def showing(self, waited: Sequence[futures.Future[Any]], each: Iterable[Any] | None = None) -> Iterator[Any]:
-        """The futures, or `each` of others, with a bar if there is to be one."""
+        """Yields `each`, or else the futures, with a progress bar if that is enabled."""
         return shown(waited if each is None else each, waited, self._progress)
 
 
 def _tell_joblib() -> None:
-    """``parallel_config("p2p")`` works in a program that has imported joblib."""
+    """Registers the joblib backend if the program has imported joblib."""
     if "joblib" in sys.modules:
         from p2p.client.joblib_backend import register
 
@@ -383,14 +383,13 @@ def _id(job: Named) -> str:
 
 
 def all_of(jobs: Futures[T]) -> list[futures.Future[T]]:
-    """The futures of one, of several, or of a map."""
     if isinstance(jobs, futures.Future):
         return [jobs]
     return list(jobs.calls) if isinstance(jobs, Map) else list(jobs)
 
 
 def _pickled(values: Iterable[Any]) -> Iterator[bytes]:
-    """Each value as it travels. What `repeat` gives is always the same."""
+    """Pickles each value. The value of a `repeat` is pickled only once."""
     if isinstance(values, repeat):
         pickled = b""
         for value in values:

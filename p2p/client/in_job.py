@@ -1,8 +1,7 @@
-"""What runs in a job reports of itself: ``from p2p import report``.
+"""Reports metrics from inside a job: ``from p2p import report``.
 
-Every report is kept, a line each in ``reports.jsonl``, for curves and for sweeps that end trials without hope; the
-newest is the job's progress. Outside of a job nothing happens, so a training script runs anywhere. Imports the standard
-library alone.
+Each report is appended to ``reports.jsonl``, and the latest is the job's progress. Outside a job, `report` does
+nothing, so a training script runs anywhere. Imports only the standard library.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ MOST_BYTES = 8 << 20
 
 
 def report(value: float | None = None, step: int | None = None, **numbers: float) -> None:
-    """Reports numbers: ``report(loss, step)``, or by their names ``report(step=step, loss=loss, accuracy=0.9)``."""
+    """Reports numbers: ``report(loss, step)``, or by name: ``report(step=step, loss=loss, accuracy=0.9)``."""
     folder = os.environ.get("P2P_JOB_DIR")
     if not folder:
         return
@@ -34,7 +33,7 @@ def report(value: float | None = None, step: int | None = None, **numbers: float
 
 
 def _thin_out(file: Path) -> None:
-    """Every other line goes: the curve keeps its shape."""
+    """Drops every second line, which preserves the shape of the curve."""
     lines = file.read_text().splitlines(keepends=True)
     draft = file.with_suffix(".thin")
     draft.write_text("".join(lines[::2]))

@@ -26,6 +26,5 @@ def shown(each: Iterable[Any], waited: Sequence[Future[Any]], wanted: bool | Non
 
 
 def _in_notebook() -> bool:
-    """Whether this is the kernel of a notebook."""
     shell = sys.modules.get("IPython")
     return shell is not None and type(shell.get_ipython()).__name__ == "ZMQInteractiveShell"
