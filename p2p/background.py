@@ -46,7 +46,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if health is not None:
         node_id = (_ask(settings, "/status?brief=1") or (0, {}))[1].get("node_id")
         who = f"node {node_id}" if node_id else "something"
-        print(f"{who} answers on {host}:{settings.port} already; to start it anew, end it first")  # noqa: T201
+        print(f"{who} answers on {host}:{settings.port} already; stop it before starting it again")  # noqa: T201
         return 0 if health[0] == 200 else 1
     log = log_file(settings, flags)
     if warning := new_cluster_warning(settings.data_dir, settings.peers):

@@ -1,8 +1,7 @@
-"""Measurements that cost next to nothing to take: a histogram, the maximum of the last minute, and HTTP API counters.
+"""Cheap measurements: a histogram, the maximum of the last minute, and HTTP API counters.
 
-They are plain ints without a lock, and each has one thread that writes. Any thread may read: a list of ints is copied
-in one step of the interpreter, and sums are made of that copy, so a snapshot never contradicts itself. Decides nothing;
-`p2p.metrics.catalogue` has the names under which the numbers are exported.
+They need no lock. Each has one writer thread, and readers copy a list of ints in one interpreter step, so a snapshot is
+always consistent. `p2p.metrics.catalogue` has the names under which they are exported.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from typing import NamedTuple
 
 # A fast disk syncs in 50 microseconds, a laptop's in 5 ms, a disk that is about to fail in seconds.
 WRITE_BOUNDS = (0.0001, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0)
-# A link in one rack answers in a millisecond, one over oceans in 300 ms.
+# A round trip takes a millisecond within a rack, and 300 ms across oceans.
 NETWORK_BOUNDS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5)
 REQUEST_BOUNDS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0)
 
@@ -41,7 +40,7 @@ class Histogram:
 
     def observe(self, seconds: float) -> None:
         if seconds < 0.0:
-            seconds = 0.0  # Prometheus takes a sum that went down for a restart
+            seconds = 0.0  # Prometheus treats a decreasing sum as a restart
         self._counts[bisect_left(self.bounds, seconds)] += 1
         self._sum += seconds
 
@@ -51,8 +50,7 @@ class Histogram:
 
 
 class RecentMaximum:
-    """The maximum of the last `seconds`, in steps of a second. Reading does not reset it, so there may be several
-    readers."""
+    """The maximum of the last `seconds`, in steps of a second. Reading does not reset it."""
 
     def __init__(self, seconds: int = 60) -> None:
         self._seconds = seconds
@@ -74,8 +72,7 @@ class RecentMaximum:
 
 
 class Traffic:
-    """Counts of the requests that the HTTP API has served. Belongs to the event loop. Routes are templates
-    (``/jobs/{id}``), never paths."""
+    """Counts the requests that the API has served, by route template (``/jobs/{id}``). Used only on the event loop."""
 
     def __init__(self) -> None:
         self.requests: Counter[tuple[str, str, str]] = Counter()  # (route, method, class of the status)

@@ -1,4 +1,4 @@
-"""The small names every layer shares. Decides nothing."""
+"""The identifier types that all layers share."""
 
 from __future__ import annotations
 

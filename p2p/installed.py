@@ -1,13 +1,11 @@
-"""The package ``p2porchestrator``: what a wheel puts into site-packages, with the whole project in it and
-``p2p_orchestrator.pth`` beside it.
+"""The installed package ``p2porchestrator``, which contains the whole project. ``p2p_orchestrator.pth`` imports it.
 
-Our packages are called ``config``, ``scripts``, ``examples`` and ``app``, and so are many other people's. In this
-folder they hide nobody's: our own programs look here first, and all other programs find a module of ours only if no
-other module has its name.
+Many projects have packages named ``config``, ``scripts``, ``examples`` and ``app``, as we do. Ours are in this folder
+so that they hide none of those: our programs look here first, and other programs look here last.
 
-Every Python process of the environment imports this module as it starts, so it does next to nothing. The folder is not
-called ``p2p_orchestrator``: people end nodes with ``pkill -f`` and that name, which must not end other programs that
-run from here. In a job it also stops pip from changing the environment that the job's node runs in.
+Every Python process of the environment imports this module at startup, so it must be fast. The folder is not named
+``p2p_orchestrator``, because ``pkill -f p2p_orchestrator`` would then kill other programs that run from it. In a job,
+this module also stops pip from changing the node's environment.
 """
 
 import os
@@ -77,8 +75,8 @@ def _is_pip_install() -> bool:
 
 
 class _Last:
-    """The last finder that Python asks for a module. An entry at the end of ``sys.path`` would not do: there, our
-    packages would hide a folder without an ``__init__.py``, such as somebody's ``scripts``, though it comes before."""
+    """The last import finder. An entry at the end of ``sys.path`` would not work: our packages would hide a namespace
+    package, such as a user's ``scripts`` folder without ``__init__.py``, even if that came first."""
 
     @staticmethod
     def find_spec(name: str, path: object = None, target: object = None) -> "ModuleSpec | None":

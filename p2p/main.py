@@ -1,7 +1,7 @@
-"""``p2p.main``: parse the settings, run a node, exit with a code that says what happened.
+"""Parses the settings and runs a node.
 
-Exit codes: 0 stopped as asked; 1 could not start (the reason is on stderr, without a traceback); 2 a setting is wrong;
-70 the disk or the state failed and the process ended itself to protect the data.
+Exit codes: 0 stopped on request; 1 could not start (the reason is on stderr); 2 a setting is invalid; 70 the disk or
+the state failed, and the process exited to protect the data.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ from p2p.worker.resources import ResourcesError
 log = logging.getLogger("p2p")
 ROOM_SECONDS = 2.0  # between two attempts to start on a full disk
 SWITCH_SECONDS = 0.001  # how long another thread may hold the interpreter while the event loop waits
-# How many objects are made before Python looks for cycles among them, by itself 700. Hardly any are in a cycle, and a
-# look at all of them keeps a leader of 1,000 workers from its event loop for a tenth of a second.
+# The garbage collector's threshold (default: 700). Few objects are in cycles, and a full collection blocks the event
+# loop of a leader with 1,000 workers for a tenth of a second.
 OBJECTS_A_COLLECTION = 20_000
 
 
@@ -62,7 +62,6 @@ class _Log(logging.StreamHandler[TextIO]):
 
 
 def log_handler(stream: TextIO) -> logging.Handler:
-    """The handler that writes the node's log."""
     handler = _Log(stream)
     handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(name)s %(message)s"))
     return handler

@@ -1,9 +1,8 @@
-"""TLS between nodes and for people: the two SSL contexts of a node, and errors as sentences.
+"""The SSL contexts of a node, and readable TLS errors.
 
-Decides what is trusted: whoever has a certificate of the cluster's own CA is a node of the cluster, at whatever address
-it is dialled (docs/decisions/0022). People's programs check the node's certificate and name as they do elsewhere. They
-need no certificate of their own, as the token says who they are. Which requests need a node's certificate is decided by
-`p2p.api.server.security`.
+Any peer with a certificate from the cluster's CA is a node, whatever its address (docs/decisions/0022). Clients check
+the node's certificate as usual, and authenticate with the token. `p2p.api.server.security` decides which requests need
+a node's certificate.
 """
 
 from __future__ import annotations
@@ -36,12 +35,11 @@ _VERDICTS = dict.fromkeys((7, 18, 19, 20, 21), _NOT_OURS)
 
 
 class TlsError(Exception):
-    """TLS cannot be used as it was asked for: the message names the setting, the file and the cause."""
+    """The TLS settings are unusable. The message names the setting, the file and the cause."""
 
 
 class _Newest(ssl.SSLContext):
-    """Passes each new connection to the context that was made of the newest files, so that whoever holds this one need
-    not know of renewals."""
+    """Delegates each new connection to the latest context, so that holders of this object get renewed certificates."""
 
     newest: ssl.SSLContext
 
@@ -73,8 +71,8 @@ class Tls:
         return True
 
     def _contexts(self) -> tuple[ssl.SSLContext, ssl.SSLContext, float]:
-        """New contexts for server and client, and when the certificate expires. A handshake between the two finds
-        whatever a peer would refuse."""
+        """New server and client contexts, and the certificate's expiry time. A trial handshake finds what a peer would
+        reject."""
         _check_readable(("tls_cert", self._cert), ("tls_key", self._key), ("tls_ca", self._ca))
         if self._key.stat().st_mode & 0o077:
             raise TlsError(f"tls_key {self._key} can be read by others; run: chmod 600 {self._key}")
@@ -99,7 +97,7 @@ class Tls:
             raise TlsError(
                 f"tls_cert {self._cert} would be refused by this cluster's nodes: {describe_error(error)}"
             ) from None
-        server.verify_mode = ssl.CERT_OPTIONAL  # people have no certificate
+        server.verify_mode = ssl.CERT_OPTIONAL  # clients have no certificate
         return server, client, float(ssl.cert_time_to_seconds(str(certificate["notAfter"])))
 
 
@@ -144,7 +142,7 @@ def _describe_files(error: ssl.SSLError) -> str:
     reason = str(error.reason or "").upper()
     if "KEY_VALUES_MISMATCH" in reason:
         return "the key is not the certificate's"
-    return "they are no certificate and its key, in PEM and not encrypted"
+    return "they are not a certificate and its unencrypted key in PEM format"
 
 
 def _stat(path: Path) -> object:
@@ -170,7 +168,7 @@ def _shake_hands(server: ssl.SSLContext, client: ssl.SSLContext) -> dict[str, An
                 pass  # it is the other's turn
         if len(done) == 2:
             return dict(one.getpeercert() or {})
-    raise ssl.SSLError("the handshake does not end")
+    raise ssl.SSLError("the handshake does not finish")
 
 
 def _unfinished(sides: Iterable[ssl.SSLObject], done: set[ssl.SSLObject]) -> list[ssl.SSLObject]:

@@ -1,12 +1,11 @@
-"""Exports the traces of jobs that have ended to an OpenTelemetry collector. Imported only if a setting asks for traces:
-it needs the extra ``traces``.
+"""Exports the traces of finished jobs to an OpenTelemetry collector. Needs the extra ``traces``, so it is imported
+lazily.
 
-The leader exports them, from the record of each job that ends (`coordination.reads.trace`). The journal's history has
-all that a trace needs, so nothing is kept in memory for running jobs, however many there are and however long they
-take. Every voter receives the events of jobs that end. A new leader exports those of the last half minute, as the last
-leader may not have done so. Span ids follow from the record, so a trace that is sent twice has the same spans.
+The leader derives each trace from the job's record (`coordination.reads.trace`), so running jobs take no memory here. A
+new leader exports the last 30 s again, in case its predecessor did not. Span ids are deterministic, so that is
+harmless.
 
-It never holds up the queue: one thread, at most a twentieth of a core; what does not fit is dropped and counted.
+The export never blocks the queue. It uses one thread and at most 5% of a core, and drops and counts any excess.
 """
 
 from __future__ import annotations
@@ -34,14 +33,14 @@ from coordination.reads import trace
 log = logging.getLogger(__name__)
 
 ENDS = frozenset({E.WORK_COMPLETED, E.WORK_FAILED, E.WORK_CANCELLED})
-MAX_WAITING = 20_000  # ended jobs; beyond it the oldest are dropped
-KEPT_SECONDS = 30.0  # how long a voter that does not lead remembers ended jobs, in case it becomes the leader
+MAX_WAITING = 20_000  # finished jobs; the oldest are dropped beyond this
+KEPT_SECONDS = 30.0  # how long a follower remembers finished jobs, in case it becomes the leader
 LOOK_SECONDS = 0.5
 BATCH_JOBS = 100
 SHARE_OF_CORE = 0.05
 EXPORT_SECONDS = 5.0
 FLUSH_SECONDS = 2.0
-# The collector took it; too many were waiting; the record could not be read, or the collector refused the trace.
+# Outcomes of a trace: accepted by the collector, dropped from the backlog, or unreadable or rejected.
 ENDINGS = ("sent", "dropped", "failed")
 _SAMPLED, _SCOPE = TraceFlags(TraceFlags.SAMPLED), InstrumentationScope("p2p_orchestrator")
 
@@ -49,8 +48,7 @@ Records = Callable[[Sequence[str]], list[dict[str, Any]]]
 
 
 class Tracer:
-    """The export, on a thread of its own. `leads`: whether this node leads and so exports. `records` reads jobs by id,
-    on any thread, and blocks."""
+    """Exports on its own thread while `leads` is true. `records` reads jobs by id, and may block."""
 
     def __init__(
         self, settings: TracingSettings, node: str, version: str, *, leads: Callable[[], bool], records: Records
@@ -68,7 +66,7 @@ class Tracer:
         self._waiting: deque[tuple[float, str]] = deque()
         self._closing = threading.Event()
         self._failing = False
-        self.ends = Counter(dict.fromkeys(ENDINGS, 0))  # how many traces ended as each of `ENDINGS`
+        self.ends = Counter(dict.fromkeys(ENDINGS, 0))  # the number of traces by outcome
         self._thread = threading.Thread(target=self._run, name="traces", daemon=True)
 
     def start(self) -> None:
@@ -85,7 +83,7 @@ class Tracer:
             self.ends["dropped"] += self._leads()
 
     def stop(self) -> None:
-        """Exports what it can within `FLUSH_SECONDS`, and ends. Blocks for as long."""
+        """Exports for at most `FLUSH_SECONDS` more, and stops. Blocks."""
         self._closing.set()
         self._thread.join(FLUSH_SECONDS)
         self._exporter.shutdown()  # type: ignore[no-untyped-call]
@@ -110,7 +108,7 @@ class Tracer:
         try:
             self._export(self._records(jobs))
         except Exception as error:
-            # Whatever is wrong (the queue closes, a record is odd), this thread must go on.
+            # This thread must survive any error, such as a closing queue or an odd record.
             self.ends["failed"] += len(jobs)
             self._log_failure(type(error).__name__)
         busy = time.thread_time() - began
@@ -142,7 +140,7 @@ class Tracer:
     def _log_failure(self, why: str) -> None:
         if not self._failing and not self._closing.is_set():
             self._failing = True
-            log.warning("traces do not reach %s: %s; they are dropped, and said so once", self._host, why)
+            log.warning("traces do not reach %s: %s; they are dropped without further warnings", self._host, why)
 
     def _to_otel(self, trace_id: str, span: trace.Span) -> ReadableSpan:
         def at(id: str) -> SpanContext:

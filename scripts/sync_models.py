@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Bring the promoted models to every node: ``python scripts/sync_models.py --distribute``.
+"""Copies the promoted models to every node: ``python scripts/sync_models.py --distribute``.
 
-docs/runbooks/MODEL_DISTRIBUTION_TROUBLESHOOTING.md says what to do when a node does not get them.
+See docs/runbooks/MODEL_DISTRIBUTION_TROUBLESHOOTING.md.
 """
 
 import os
@@ -12,8 +12,7 @@ OWN = os.path.join(ROOT, ".venv")  # noqa: PTH118
 
 
 def use_own_environment() -> None:
-    """Where the Python that was called lacks this project's packages, goes on with the checkout's own, which is made if
-    need be."""
+    """Restarts in the checkout's ``.venv``, creating it if necessary, when this Python lacks the project's packages."""
     from importlib.util import find_spec
 
     has_packages = sys.version_info >= (3, 11) and find_spec("typer") and find_spec("blake3")

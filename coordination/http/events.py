@@ -49,7 +49,7 @@ class Parser:
                 if "data" in fields:
                     yield Message(fields.get("event", ""), fields["data"], fields.get("id", ""))
         if len(self._rest) > MAX_LINE_BYTES:
-            raise ValueError(f"a line is longer than {MAX_LINE_BYTES} bytes")
+            raise ValueError(f"a line is longer than {MAX_LINE_BYTES >> 20} MiB")
 
 
 class Event(NamedTuple):

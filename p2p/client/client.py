@@ -108,7 +108,9 @@ class Client:
                 PackedCall.of(what, arguments, {}), self.send_folder(fields), fields, key=idempotency_key
             )
         if isinstance(what, str) or arguments:
-            raise InvalidInput("command", 'is a list: ["python", "train.py"]; for a line of shell ["sh", "-c", "…"]')
+            raise InvalidInput(
+                "command", 'must be a list, such as ["python", "train.py"], or ["sh", "-c", "…"] for a shell command'
+            )
         command = [word.as_posix() if isinstance(word, Path) else str(word) for word in what]
         body = {**body_of({**self._fields, **fields}), "command": command}
         if body.get("folder", True):
@@ -126,7 +128,7 @@ class Client:
         """Like the built-in `map`, but runs the calls concurrently on the cluster. Results keep their order. Calls
         share jobs unless they need GPUs. `calls_per_job` overrides that."""
         if all(isinstance(one, repeat) and length_hint(one, -1) < 0 for one in iterables):
-            raise InvalidInput("iterables", "none of them ever ends")
+            raise InvalidInput("iterables", "at least one must be finite")
         rows = zip(*map(_pickled, iterables), strict=False)
         pickled = Function.of(function)
         calls = [PackedCall(pickled, list(row), {}) for row in rows]
@@ -281,7 +283,7 @@ class Client:
         for future in self.showing(all_of(jobs)):
             left = None if deadline is None else max(deadline - time.monotonic(), 0.0)
             if futures.wait([future], left).not_done:
-                raise TimeoutError(f"not all of them have ended after {timeout:g} s")
+                raise TimeoutError(f"not all jobs have finished after {timeout:g} s")
 
     def as_completed(self, jobs: Futures[T], timeout: float | None = None) -> Iterator[futures.Future[T]]:
         """Yields each future when it finishes."""

@@ -1,4 +1,4 @@
-"""What an engine must say of itself so that `lead` and `join` can start it."""
+"""The interface through which `lead` and `join` start an engine."""
 
 from __future__ import annotations
 
@@ -6,34 +6,33 @@ from typing import Any, Protocol
 
 
 class Cluster(Protocol):
-    """An engine whose processes on several nodes form a cluster, which a driver uses.
+    """An engine whose processes form a cluster for a driver. Rank 0 creates the `welcome`, which members need to
+    join."""
 
-    `welcome` is what the members must know to join it, and is made by rank 0 alone."""
-
-    title: str  # its name, for people
-    module: str  # which the driver's Python must have
-    package: str  # what has to be installed for that
+    title: str  # display name
+    module: str  # the module that the driver's Python must have
+    package: str  # the package that provides it
 
     def environment(self, welcome: dict[str, Any]) -> dict[str, str]:
-        """What each of its processes is told. `welcome` is empty for the head."""
+        """The environment of the engine's processes. `welcome` is empty for the head."""
 
     def head(self, host: str) -> list[str]:
-        """The command of the process that all others connect to. `host`: where it listens."""
+        """The command of the process that all others connect to. It listens at `host`."""
 
     def welcome(self) -> dict[str, Any] | None:
         """None until the head can be reached."""
 
     def worker(self, welcome: dict[str, Any], host: str) -> list[str]:
-        """The command of a member's worker, at its address `host`; empty if the head is one too, and this is rank 0."""
+        """The command of a member's worker at `host`. Empty on rank 0 if the head is also a worker."""
 
     def all_there(self, welcome: dict[str, Any]) -> list[str]:
-        """A command that ends well as soon as every member has joined."""
+        """A command that exits with 0 once every member has joined."""
 
     def driver(self, welcome: dict[str, Any]) -> dict[str, str]:
-        """What the driver is told in its environment."""
+        """The driver's environment variables."""
 
     def described(self, welcome: dict[str, Any]) -> str:
-        """Where it can be reached, for people."""
+        """A message with the cluster's addresses."""
 
     def clean_up(self) -> None:
-        """Deletes what its processes have left on this machine."""
+        """Deletes the engine's temporary files on this machine."""

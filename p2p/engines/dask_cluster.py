@@ -17,8 +17,6 @@ with Client(sys.argv[1], timeout=60) as client:
 
 
 class DaskCluster:
-    """See `Cluster`."""
-
     title, module, package = "Dask", "distributed", "dask[distributed]"
 
     def __init__(self, member: Member, driver: Driver) -> None:
@@ -26,12 +24,12 @@ class DaskCluster:
         self._file = member.folder / "dask-scheduler.json"
 
     def environment(self, welcome: dict[str, Any]) -> dict[str, str]:
-        # Its greetings would bury what the driver writes.
+        # Dask's startup messages would bury the driver's output.
         return {"DASK_LOGGING__DISTRIBUTED": "warning", "PYTHONPATH": self._modules}
 
     def head(self, host: str) -> list[str]:
-        """It takes a free port and writes it into a file. Its dashboard can only be reached from its own machine,
-        because everybody who sees it sees the data."""
+        """The scheduler picks a free port and writes it to a file. The dashboard exposes data, so it listens on
+        loopback."""
         return [
             *(*self._python, "-m", "distributed.cli.dask_scheduler"),
             *("--host", host, "--port", "0", "--dashboard-address", "127.0.0.1:0"),
@@ -42,7 +40,7 @@ class DaskCluster:
         try:
             said = json.loads(self._file.read_text())
         except (OSError, ValueError):
-            return None  # it is not there, or only half of it
+            return None  # missing or partly written
         port, host = said["address"].rpartition(":")[2], self._member.address
         named = f"[{host}]" if ":" in host else host
         return {"address": f"tcp://{named}:{port}", "dashboard": said["services"].get("dashboard")}

@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-NOT_FOUND = 127  # as shells have it
+NOT_FOUND = 127  # as in a shell
 _PYTHON = re.compile(r"(p2p-)?python[0-9.]*")
-_SCRIPT = re.compile(r"^# /// script\s*$", re.MULTILINE)  # PEP 723: the file names the packages that it needs
+_SCRIPT = re.compile(r"^# /// script\s*$", re.MULTILINE)  # PEP 723: inline script dependencies
 # The options of `uv run` that are followed by a value.
 UV_OPTIONS = (
     "-C -P -f -i -p -w --allow-insecure-host --cache-dir --color --config-file --config-setting "
@@ -26,22 +26,22 @@ UV_OPTIONS = (
 
 
 class Driver(NamedTuple):
-    """A user's command, taken apart."""
+    """A user's command, split into its interpreter and its program."""
 
     python: list[str]  # starts the Python of its environment; arguments may follow
-    program: list[str]  # the command without what makes the environment: it is to be started inside of that
+    program: list[str]  # the command to run inside that environment
 
     @property
     def module_path(self) -> str:
-        """The PYTHONPATH with which a worker finds the modules that lie beside the program. Python adds that folder for
-        the program itself only."""
+        """The PYTHONPATH with which a worker finds the modules beside the program. Python adds it only for the
+        program."""
         script = next((word for word in self.program if word.endswith(".py")), "here")
         return os.pathsep.join(filter(None, [str(Path(script).absolute().parent), os.environ.get("PYTHONPATH")]))
 
 
 def taken_apart(command: Sequence[str]) -> Driver:
-    """`command` is ``python …``, ``/path/python …``, ``uv run …``, or another program, which then is in the environment
-    of the job's ``python``."""
+    """Splits ``python …``, ``/path/python …`` or ``uv run …``. Any other program is assumed to use the job's
+    ``python``."""
     if Path(command[0]).name == "uv" and command[1:2] == ["run"]:
         return _of_uv(command[0], list(command[2:]))
     is_python = _PYTHON.fullmatch(Path(command[0]).name) is not None
@@ -65,7 +65,7 @@ def _of_uv(uv: str, words: list[str]) -> Driver:
 
 
 def _needs_of(script: str) -> list[str]:
-    """The options of ``uv run`` that give another program what this script says that it needs."""
+    """The options of ``uv run`` that give another program this script's inline dependencies."""
     try:
         says = _SCRIPT.search(Path(script).read_text(encoding="utf-8", errors="replace")) is not None
     except OSError:
@@ -74,8 +74,8 @@ def _needs_of(script: str) -> list[str]:
 
 
 def lacks(python: Sequence[str], module: str, package: str) -> tuple[int, str] | None:
-    """The exit code and the sentence to end with if this Python is not there, or has no such module; None if all is
-    well. A sentence of this form has the queue try other nodes."""
+    """An exit code and a message if this Python or the module is missing, else None. The form of the message makes the
+    queue try other nodes."""
     search = f"import importlib.util as u, sys; sys.exit(3 if u.find_spec({module!r}) is None else 0)"
     named = shlex.join(python)
     try:

@@ -1,4 +1,4 @@
-"""What a process knows of its job: which member of the gang it is, and what it may use of its node."""
+"""A process's view of its job: its rank in the gang, and its share of the node."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Member:
-    """One member of a gang. A job that is no gang has one member, of rank 0, and no port."""
+    """One member of a gang. A single-node job has only rank 0, and no port."""
 
     job: str
     attempt: str
@@ -19,9 +19,9 @@ class Member:
     rank: int = 0
     size: int = 1
     address: str = "127.0.0.1"  # of rank 0
-    port: int = 0  # which the node of rank 0 has kept free
+    port: int = 0  # reserved on the node of rank 0
     cpus: int = 1
-    memory_mb: int = 0  # 0: the job has asked for none in particular
+    memory_mb: int = 0  # 0: unspecified
     gpus: int = 0
     grace_seconds: float = 30.0
 
@@ -35,7 +35,7 @@ class Member:
 
 
 def member_of(environment: Mapping[str, str]) -> Member:
-    """The member that has this environment. A part of a core counts as a whole one, for no engine has parts."""
+    """Reads the member from its environment. Engines need whole cores, so it gets at least one."""
     return Member(
         job=environment["P2P_JOB_ID"],
         attempt=environment["P2P_ATTEMPT"],

@@ -1,4 +1,4 @@
-"""The other ranks: a worker of the engine, for as long as the driver runs on rank 0."""
+"""The other ranks: each runs a worker of the engine for as long as the driver runs on rank 0."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from p2p.engines.job import Member
 from p2p.engines.meeting import is_over, knock
 from p2p.engines.processes import Processes, exit_code
 
-END_SECONDS = 10.0  # for the queue to end this member, once rank 0 is gone
+END_SECONDS = 10.0  # how long to wait for the queue to stop this member after rank 0 is gone
 
 
 def join(member: Member, cluster: Cluster) -> int:
-    """Returns the exit code: 0 if the driver has ended, however that went, for its own exit code says so."""
+    """Returns the exit code. It is 0 once the driver has exited, because the driver's own code reports its outcome."""
     connection, welcome = knock(member)
     told: list[int] = []
     signal.signal(signal.SIGTERM, lambda number, _: told.append(number))  # the driver may need it to save its work
@@ -26,7 +26,7 @@ def join(member: Member, cluster: Cluster) -> int:
             processes.start(cluster.worker(welcome, host), environment)
             failed = processes.watch(connection.fileno())
             if failed is not None:
-                print(f"p2p-engine: {cluster.title} ended here with code {exit_code(failed)}", file=sys.stderr)
+                print(f"p2p-engine: {cluster.title} exited on this node with code {exit_code(failed)}", file=sys.stderr)
                 return exit_code(failed)
             if is_over(connection):
                 return 0
@@ -38,8 +38,8 @@ def join(member: Member, cluster: Cluster) -> int:
 
 
 def _wait_for_the_end(told: list[int]) -> None:
-    """Whoever fails first is named in the job's record, and that should be rank 0. So this waits until the queue, which
-    has heard of it, ends this member too."""
+    """Waits for the queue to stop this member. The job's record names the first member that fails, which should be rank
+    0."""
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
     if not told:
         signal.sigtimedwait([signal.SIGTERM], END_SECONDS)

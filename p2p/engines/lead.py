@@ -1,4 +1,4 @@
-"""Rank 0: its guardian starts the engine and lets the other members in; then the main process becomes the driver."""
+"""Rank 0: its guardian starts the engine and admits the other members. Then the main process becomes the driver."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ LOOK_SECONDS = 0.05
 
 
 class Failed(Exception):
-    """The engine did not start. `code`: the exit code of its process that failed."""
+    """The engine did not start. `code` is the exit code of the process that failed."""
 
     def __init__(self, title: str, process: subprocess.Popen[bytes]) -> None:
         super().__init__(f"{title} did not start: it ended with code {exit_code(process)}")
@@ -31,14 +31,14 @@ class Failed(Exception):
 
 
 class DriverEnded(Exception):
-    """The main process has ended, because the job was told to."""
+    """The main process has exited because the job was stopped."""
 
 
 def lead(member: Member, cluster: Cluster, command: Sequence[str]) -> int:
-    """Becomes the driver as soon as all members are there. Returns only if that fails, with the exit code."""
+    """Executes the driver once all members have joined. Returns an exit code only if that fails."""
     reading, writing = os.pipe()
     driver = ProcessHandle(os.getpid())
-    # The guardian is a child of a child that ends at once: the driver must not have a child that it does not know.
+    # Fork twice, so that the driver has no child process that it does not know about.
     if (child := os.fork()) == 0:
         os.close(reading)
         if os.fork() == 0:
@@ -58,8 +58,8 @@ def lead(member: Member, cluster: Cluster, command: Sequence[str]) -> int:
 
 
 def _guard(member: Member, cluster: Cluster, driver: ProcessHandle, writing: int) -> NoReturn:
-    """The life of the guardian. When the driver has ended it ends the engine, on all nodes."""
-    signal.signal(signal.SIGTERM, lambda *_: None)  # the driver is told first, and may need the engine to save its work
+    """The guardian's main function. It stops the engine on all nodes when the driver exits."""
+    signal.signal(signal.SIGTERM, lambda *_: None)  # the driver may need the engine to save its work
     try:
         with Door(member) as door, Processes() as processes:
             try:
@@ -73,14 +73,14 @@ def _guard(member: Member, cluster: Cluster, driver: ProcessHandle, writing: int
         print(f"p2p-engine: {error}", file=sys.stderr, flush=True)
         _say(writing, {"exit": error.code if isinstance(error, Failed) else 1})
     except Exception:
-        traceback.print_exc()  # a mistake of ours; the main process ends with 1 if it has heard nothing
+        traceback.print_exc()  # a bug; the main process gets no reply and exits with 1
     finally:
         cluster.clean_up()
         os._exit(0)
 
 
 def _start(member: Member, cluster: Cluster, door: Door, processes: Processes, driver: ProcessHandle) -> dict[str, Any]:
-    """Starts the engine, and returns what its members are told once all of them have joined."""
+    """Starts the engine, and returns the welcome once all members have joined."""
 
     def wait(*others: int, seconds: float | None = None, expected: subprocess.Popen[bytes] | None = None) -> None:
         ended = processes.wait(driver, *others, seconds=seconds)
@@ -103,11 +103,11 @@ def _start(member: Member, cluster: Cluster, door: Door, processes: Processes, d
 
 
 def _watch(cluster: Cluster, processes: Processes, driver: ProcessHandle) -> None:
-    """Returns when the driver has ended. It is told to end if a part of the engine has failed."""
+    """Returns when the driver has exited. Terminates the driver if a part of the engine fails."""
     failed = processes.watch(driver)
     if failed is not None:
         code = exit_code(failed)
-        print(f"p2p-engine: {cluster.title} ended here with code {code}, and so ends the driver", file=sys.stderr)
+        print(f"p2p-engine: {cluster.title} exited on this node with code {code}; stopping the driver", file=sys.stderr)
         driver.send_signal(signal.SIGTERM)
         while processes.wait(driver) != driver:
             pass

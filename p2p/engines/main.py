@@ -1,4 +1,4 @@
-"""The order ``p2p-engine``, which a node puts on the PATH of its jobs."""
+"""The command ``p2p-engine``, which a node puts on the PATH of its jobs."""
 
 from __future__ import annotations
 
@@ -43,15 +43,17 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="p2p-engine",
         usage="p2p-engine ENGINE [--nproc-per-node N] -- COMMAND…",
-        description="Runs a program in a job on a Dask or Ray cluster of its own, or under torchrun.",
+        description="Run a program in a job on its own Dask or Ray cluster, or under torchrun.",
     )
     parser.add_argument("engine", choices=[*CLUSTERS, "torchrun"])
-    parser.add_argument("--nproc-per-node", type=int, metavar="N", help="of torchrun; by default one for each GPU")
+    parser.add_argument(
+        "--nproc-per-node", type=int, metavar="N", help="torchrun processes per node (default: one per GPU)"
+    )
     return parser
 
 
 def _torchrun(member: Member, command: Sequence[str], asked: int | None) -> int:
-    """Becomes torchrun. Returns only if that fails."""
+    """Executes torchrun. Returns only if that fails."""
     driver = taken_apart(command)
     if (lacking := lacks(driver.python, torchrun.PACKAGE, torchrun.PACKAGE)) is not None:
         return _refuse(lacking)

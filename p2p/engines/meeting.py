@@ -1,7 +1,7 @@
-"""How the members of a gang meet the guardian of rank 0: at the port that its node has kept free.
+"""Connects the members of a gang to the guardian of rank 0, at the port that its node has reserved.
 
-A member connects and says which job it is of. The answer, a line of JSON, tells it how to join the engine. The
-connection then stays open: the line ``over`` means that the driver has ended; an end without it, that rank 0 is gone.
+A member connects and names its job. The response, a line of JSON, describes how to join the engine. The connection then
+stays open. The line ``over`` means that the driver has exited, and a close without it means that rank 0 is gone.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ OVER = b"over\n"
 LONGEST_LINE = 1 << 16
 HELLO_SECONDS = 10.0
 AGAIN_SECONDS = 0.2
-# A machine that has vanished is noticed after 25 seconds without an answer.
+# Detects a vanished machine after 25 seconds.
 _KEEP_ALIVE = ((socket.TCP_KEEPIDLE, 10), (socket.TCP_KEEPINTVL, 5), (socket.TCP_KEEPCNT, 3))
 
 
 class Door:
-    """Where rank 0 lets the others in. `host` is the address at which its engine should listen."""
+    """The listener of rank 0. `host` is the address at which its engine should listen."""
 
     def __init__(self, member: Member) -> None:
         self._greeting = _greeting(member)
@@ -40,7 +40,7 @@ class Door:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Tells all members that it is over."""
+        """Notifies all members that the driver has exited."""
         for connection in self._inside:
             with contextlib.suppress(OSError):
                 connection.sendall(OVER)
@@ -49,7 +49,7 @@ class Door:
             self.listener.close()
 
     def admit(self, welcome: dict[str, Any]) -> bool:
-        """Lets one in that has knocked, and says whether it belongs here."""
+        """Accepts one connection, and returns whether it is a member of this attempt."""
         assert self.listener is not None
         connection, _ = self.listener.accept()
         connection.settimeout(HELLO_SECONDS)
@@ -76,8 +76,8 @@ def _listen(member: Member) -> socket.socket:
 
 
 def knock(member: Member) -> tuple[socket.socket, dict[str, Any]]:
-    """The connection to rank 0, and what it said. Waits as long as it takes: the queue ends this process if rank 0 is
-    never there."""
+    """Connects to rank 0 and returns the welcome. Retries forever: the queue stops this process if rank 0 never
+    starts."""
     while True:
         try:
             connection = socket.create_connection((member.address, member.port), timeout=HELLO_SECONDS)
@@ -95,7 +95,7 @@ def knock(member: Member) -> tuple[socket.socket, dict[str, Any]]:
 
 
 def is_over(connection: socket.socket) -> bool:
-    """Whether the driver has ended; False: rank 0 is gone. Waits until one of them is so."""
+    """Blocks, then returns True if the driver has exited, or False if rank 0 is gone."""
     try:
         return _line(connection) == OVER
     except OSError:
@@ -107,7 +107,7 @@ def _greeting(member: Member) -> bytes:
 
 
 def _line(connection: socket.socket) -> bytes:
-    """The next line with its end. Empty if the other side has closed before."""
+    """The next line, with its newline. Empty if the peer closes first."""
     line = b""
     while not line.endswith(b"\n") and len(line) < LONGEST_LINE:
         if not (more := connection.recv(1)):

@@ -1,4 +1,4 @@
-"""The processes of an engine that one member has started: watched together, and ended together."""
+"""Watches and stops the engine processes of one member."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from typing import Self
 
 from p2p.syscalls import ProcessHandle, first_ready
 
-LAST_WORD_SECONDS = 5.0  # within which the end of the driver explains that of the engine
-STOP_SECONDS = 3.0  # the runner kills what is left five seconds after the main process has ended
+LAST_WORD_SECONDS = 5.0  # an engine failure is ignored if the driver exits within this time
+STOP_SECONDS = 3.0  # the runner kills the remaining processes 5 s after the main process exits
 
 
 class Processes:
-    """Ends them when it is left."""
+    """A context manager that stops the processes on exit."""
 
     def __init__(self) -> None:
         self._running: dict[ProcessHandle, subprocess.Popen[bytes]] = {}
@@ -25,7 +25,7 @@ class Processes:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """SIGTERM, and SIGKILL for what is still there a moment later."""
+        """Sends SIGTERM, and SIGKILL to processes that remain after `STOP_SECONDS`."""
         for process in self._running.values():
             process.terminate()
         until = time.monotonic() + STOP_SECONDS
@@ -36,9 +36,8 @@ class Processes:
             process.wait()
 
     def start(self, command: Sequence[str], environment: Mapping[str, str]) -> subprocess.Popen[bytes]:
-        """`environment`: what it is told beside what this process was told. Its group is its own, so that nobody else
-        tells it to end: the driver may need it until then, and it ends its own processes in good order. Its session is
-        that of the job, by which the runner knows what belongs to whom."""
+        """Starts a process with these additional variables. It gets its own process group, so that it is not signalled
+        while the driver may still need it. It stays in the job's session, by which the runner tracks it."""
         process = subprocess.Popen(
             command, stdin=subprocess.DEVNULL, env={**os.environ, **environment}, process_group=0
         )
@@ -59,9 +58,8 @@ class Processes:
         return process
 
     def watch(self, end: int | ProcessHandle) -> subprocess.Popen[bytes] | None:
-        """Waits until `end` is ready, as in `wait`. Returns a process that has failed, unless `end`
-        follows soon: then the process ended because all does. One that ends well is not missed: drivers may shut an
-        engine down before they end."""
+        """Waits until `end` is ready, as in `wait`. Returns a failed process, unless `end` follows soon. A clean exit
+        is ignored, because a driver may shut its engine down."""
         while (ended := self.wait(end)) != end:
             if isinstance(ended, subprocess.Popen) and ended.returncode != 0:
                 until = time.monotonic() + LAST_WORD_SECONDS
@@ -73,5 +71,5 @@ class Processes:
 
 
 def exit_code(process: subprocess.Popen[bytes]) -> int:
-    """Its exit code, as a shell has it."""
+    """The exit code as a shell reports it."""
     return process.returncode if process.returncode >= 0 else 128 - process.returncode

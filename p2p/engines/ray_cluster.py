@@ -1,5 +1,4 @@
-"""Ray: its head on rank 0 and a node of it on every other rank, each with what the job has there. `start_ray` starts
-them."""
+"""Ray: the head on rank 0 and a Ray node on every other rank, each with the job's resources. See `start_ray`."""
 
 from __future__ import annotations
 
@@ -16,7 +15,7 @@ from p2p.engines.job import Member
 
 LINKS = Path("/tmp")  # noqa: S108 - the paths of sockets must be short, and those of jobs are not
 STORE_SHARE = 0.3  # of the job's memory, for objects that tasks share; Ray's own default
-LEAST_STORE_MB = 80  # Ray takes no less
+LEAST_STORE_MB = 80  # Ray's minimum
 TOKEN = "RAY_AUTH_TOKEN"  # noqa: S105 - the name of the variable
 _START = Path(__file__).with_name("start_ray.py")
 _ALL_THERE = """
@@ -29,29 +28,27 @@ while sum(node["Alive"] for node in ray.nodes()) < int(sys.argv[2]):
 
 
 class RayCluster:
-    """See `Cluster`."""
-
     title, module, package = "Ray", "ray", "ray"
 
     def __init__(self, member: Member, driver: Driver) -> None:
         self._member, self._python, self._modules = member, driver.python, driver.module_path
         self._folder = member.folder / "ray"
         self._link = LINKS / f"p2p-ray-{secrets.token_hex(4)}"  # a short path to that folder
-        self._known_token = os.environ.get(TOKEN)  # by which a person gets into the dashboard
+        self._known_token = os.environ.get(TOKEN)  # lets the user log in to the dashboard
         self._token = self._known_token or secrets.token_hex(32)
-        self._dashboard = member.folder / "ray-dashboard"  # where it is; empty without one
+        self._dashboard = member.folder / "ray-dashboard"  # has the dashboard's URL, if there is one
 
     def environment(self, welcome: dict[str, Any]) -> dict[str, str]:
         return {
             "RAY_AUTH_MODE": "token",
             TOKEN: welcome.get("token", self._token),
             "RAY_USAGE_STATS_ENABLED": "0",
-            "RAY_ENABLE_UV_RUN_RUNTIME_ENV": "0",  # every node has the driver's environment and its folder already
+            "RAY_ENABLE_UV_RUN_RUNTIME_ENV": "0",  # every node already has the environment and the files
             "PYTHONPATH": self._modules,
         }
 
     def head(self, host: str) -> list[str]:
-        """It takes a free port and writes it into a file."""
+        """The head picks a free port and writes it to a file."""
         return [*self._start(host), "--head", "--port", "0"]
 
     def welcome(self) -> dict[str, Any] | None:
@@ -81,7 +78,7 @@ class RayCluster:
         return f"{said}; dashboard: p2pctl port-forward {self._member.job} {port}{wants}"
 
     def clean_up(self) -> None:
-        """Also links of members that were killed, once the node has deleted their folders."""
+        """Also removes the dangling links of members that were killed."""
         self._link.unlink(missing_ok=True)
         self._dashboard.unlink(missing_ok=True)
         shutil.rmtree(self._folder, ignore_errors=True)
@@ -91,7 +88,7 @@ class RayCluster:
                     link.unlink()
 
     def _start(self, host: str) -> list[str]:
-        """Each member has a folder of its own: two that start in one at the same time take the same names for files."""
+        """Each member needs its own folder, because concurrent starts would choose the same file names."""
         self._folder.mkdir(exist_ok=True)
         self._link.symlink_to(self._folder)
         member = self._member
@@ -107,7 +104,7 @@ class RayCluster:
 
 
 def _own_address(host: str) -> list[str]:
-    """Ray takes 127.0.0.1 for a mistake and looks for another address of the machine, but not 127.0.0.2."""
+    """Ray replaces 127.0.0.1 with another address of the machine, but accepts 127.0.0.2."""
     address = ip_address(host)
     if address.is_unspecified:
         return []

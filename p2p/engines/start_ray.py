@@ -1,14 +1,12 @@
-"""``ray start`` for a cluster that lives as long as a job. The Python of the job's user runs this file, so it imports
-nothing of this project. `ray_cluster` gives its arguments, which are those of ``ray``.
+"""``ray start`` for a cluster that lives as long as a job. It runs in the job's Python and imports nothing from here.
 
-Ray has no options for what is changed here:
+It makes four changes for which Ray has no options:
 
-- Of the dashboard the part is left out that asks cloud providers' addresses what machine this is, and reports to Ray's
-  makers, even if usage statistics are off. Without ``ray[default]`` that is all of it, so it is not started.
-- The client server is not started, which listens on one port for every cluster of a machine.
-- The address that is given is taken. Else Ray also looks for one on the way to the internet, and so do its processes,
-  unless they are told that there is one machine only.
-- It may take START_SECONDS to start. Ray gives up after 15 or 30, too soon where other jobs keep the cores busy.
+- It omits the dashboard module that queries cloud metadata addresses and reports to Ray's makers even if usage
+  statistics are off. Without ``ray[default]`` that is the only module, so no dashboard starts.
+- It omits the client server, which uses the same port for every cluster on a machine.
+- It uses the given address. Otherwise Ray and its processes look for the one that routes to the internet.
+- It allows START_SECONDS for the start. Ray gives up after 15 or 30 s, which is too soon on a busy machine.
 """
 
 from __future__ import annotations
@@ -21,11 +19,11 @@ from importlib import import_module
 from typing import Any
 
 START_SECONDS = 120
-REPORTS = "UsageStatsHead"  # the part of the dashboard that is left out
+REPORTS = "UsageStatsHead"  # the omitted dashboard module
 
 
 def dashboard_modules() -> list[str]:
-    """The names of all other parts; none if there is no dashboard."""
+    """The names of all other modules, or none if there is no dashboard."""
     logging.getLogger("ray.dashboard").setLevel(logging.WARNING)
     try:
         import_module("ray.dashboard.optional_deps")  # those of ray[default]
@@ -36,11 +34,11 @@ def dashboard_modules() -> list[str]:
         names = {module.__name__ for kind in kinds for module in get_all_modules(kind)}
     except ImportError:
         return []
-    return sorted(names - {REPORTS}) if REPORTS in names else []  # else it may have another name, and is not known
+    return sorted(names - {REPORTS}) if REPORTS in names else []  # otherwise it may have been renamed
 
 
 def main() -> None:
-    del sys.path[0]  # our folder: its modules are not the user's
+    del sys.path[0]  # keep our modules away from the user's code
     os.environ |= {"RAY_DASHBOARD_STARTUP_TIMEOUT_S": str(START_SECONDS)}  # Ray reads it when it is imported
     from ray._private import node, services
     from ray.scripts import scripts
@@ -69,13 +67,13 @@ def main() -> None:
         while True:
             try:
                 return ask(*where)
-            except RuntimeError:  # it is not there yet
+            except RuntimeError:  # not registered yet
                 if time.monotonic() > until:
                     raise
                 time.sleep(0.1)
 
     services.get_node = get_node
-    os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # for a page of advice
+    os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # Ray prints a page of advice
     scripts.main()
 
 

@@ -1,5 +1,4 @@
-"""torchrun: a process for each GPU of each node, which find each other. It has no driver, so it takes the place of this
-program on every rank."""
+"""torchrun: one process per GPU on each node. It has no driver, so it replaces this program on every rank."""
 
 from __future__ import annotations
 

@@ -1,9 +1,7 @@
-"""Renders the page: reads each part where it may be read, leaves out what fails, and counts the failures.
+"""Renders the metrics. Reads each part on the thread that owns it, omits parts that fail, and counts the failures.
 
-Parts of the event loop are read on it (a walk over a thousand members takes well under a millisecond), the queue on the
-thread that reads it, and files in a thread of the pool, which also renders the text. A part that fails is left out as a
-whole, and so is the queue if its reader is busy for longer than `QUEUE_SECONDS`: half a family would look as if
-something had ended. Requests that come while a page is being rendered get that page.
+A part is omitted as a whole, because half a metric family would look as if series had ended. The queue is omitted if
+its reader is busy for longer than `QUEUE_SECONDS`. Concurrent requests share one rendering.
 """
 
 from __future__ import annotations
@@ -50,7 +48,7 @@ QUEUE, ATTEMPTS = "queue", "attempts"
 
 
 class Exposition:
-    """`page` belongs to the event loop."""
+    """`page` must be called on the event loop."""
 
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
@@ -108,7 +106,7 @@ class Exposition:
         now = time.monotonic()
         if now - self._logged_at.get(name, float("-inf")) >= LOG_AGAIN_SECONDS:
             self._logged_at[name] = now
-            log.warning("the metrics go without %s: %s: %s", name, type(error).__name__, error)
+            log.warning("the metrics omit %s: %s: %s", name, type(error).__name__, error)
 
     def _finish(self, whole_page: Renderer, openly: bool) -> tuple[bytes, str]:
         """Runs in a thread."""

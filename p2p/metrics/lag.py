@@ -1,8 +1,4 @@
-"""Measures how late the event loop is, with a timer that should fire five times a second.
-
-A late event loop delays everything: answers, heartbeats, probes. Gossip has its own measure, by which a node doubts
-itself.
-"""
+"""Measures the lag of the event loop, which delays responses, heartbeats and probes, with a timer at 5 Hz."""
 
 from __future__ import annotations
 
@@ -47,7 +43,7 @@ class LoopLag:
         return self._paused_seconds + since if since < CATCH_UP_SECONDS else 0.0
 
     def long_pause(self) -> tuple[float, float]:
-        """(how long the process last stood still, how many seconds ago that ended); if it never did, that is inf."""
+        """The duration of the last long pause, and the seconds since it ended (infinite if there was none)."""
         seconds, ended_at = self._long_pause
         return seconds, self._loop.time() - ended_at if self._loop is not None else math.inf
 

@@ -1,8 +1,5 @@
-"""Collects the samples of one page, checks them against the catalogue, and renders them in one of two text formats.
-
-Every scraper reads text 0.0.4. OpenMetrics 1.0 is for those that prefer it, as Prometheus does when it is configured
-to.
-"""
+"""Collects the samples of one scrape, checks them against the catalogue, and renders them as text 0.0.4 or
+OpenMetrics."""
 
 from __future__ import annotations
 
@@ -67,7 +64,6 @@ class Renderer:
             self.add(name, value, label)
 
     def add_histogram(self, name: str, snapshot: HistogramSnapshot, *labels: str) -> None:
-        """A histogram."""
         family = CATALOGUE[name]
         assert len(labels) == len(family.labels) and family.sort == "histogram", name
         snapshots = self._histograms.setdefault(name, {})

@@ -25,7 +25,7 @@ def add_queue(parts: Parts, reader: QueueReader, page: Renderer) -> None:
     kinds, now = parts.kinds, time.time()
     counts, totals = reader.counts_by_kind(), reader.totals()
     known = {kind for _, kind, _ in counts} | {kind for kind, _ in totals}
-    for kind in sorted(known):  # otherwise nobody could tell a missing series from 0
+    for kind in sorted(known):  # export zeros, so that a missing series means an error
         for each in JobState:
             page.add("p2p_jobs", 0, str(each), kinds(kind))
         for event in EVENTS:
@@ -43,7 +43,7 @@ def add_queue(parts: Parts, reader: QueueReader, page: Renderer) -> None:
 
 
 def add_attempts(parts: Parts, page: Renderer) -> None:
-    """What the queue's events have counted since this process started."""
+    """Counters of the queue's events since this process started."""
     page.add("p2p_array_members_to_come", parts.node.dispatcher.array_backlog)
     names = {
         "claimed": "p2p_claims_granted_total",
@@ -69,7 +69,7 @@ def add_attempts(parts: Parts, page: Renderer) -> None:
 
 
 def add_dispatcher(parts: Parts, page: Renderer) -> None:
-    """What only the leader knows, and what this node has counted while it led."""
+    """The leader's gauges, and this node's counters from the times when it led."""
     dispatcher = parts.node.dispatcher
     page.add_all("p2p_claims_answered_total", dispatcher.claims.items())
     page.add("p2p_claimed_jobs_total", dispatcher.jobs_handed_out)
@@ -93,7 +93,6 @@ def add_dispatcher(parts: Parts, page: Renderer) -> None:
 
 
 def add_worker(parts: Parts, page: Renderer) -> None:
-    """Nothing if this node runs no jobs."""
     worker = parts.node.loops.get(WorkerPullLoop.name)
     if not isinstance(worker, WorkerPullLoop):
         return

@@ -1,8 +1,4 @@
-"""The data of other nodes beside a new node's data folder, and the warning about it.
-
-A person who starts a node again without the flags that it had gets a new node and, without ``--peers``, a new cluster:
-everything works, but the jobs seem to be gone.
-"""
+"""Warns when a node starts without its usual flags, and so founds a new cluster in which the old jobs seem gone."""
 
 from __future__ import annotations
 
@@ -12,7 +8,7 @@ from pathlib import Path
 
 
 def new_cluster_warning(data_dir: Path, peers: Sequence[str]) -> str | None:
-    """A sentence if this start makes a new cluster next to the data of a cluster's member; None otherwise. Blocks."""
+    """A warning if this start founds a cluster beside the data folder of an existing member, else None. Blocks."""
     if peers or (data_dir / "raft.db").exists() or not data_dir.parent.is_dir():
         return None
     for other in sorted(data_dir.parent.iterdir()):

@@ -1,10 +1,9 @@
-"""A process that starts a node again when the node dies. `p2p.background` starts it beside each node.
+"""A process that restarts a node after a crash. `p2p.background` starts it and passes its task on stdin.
 
-Decides whether the node's end was intended: a node that stops cleanly takes its process number out of ``node.lock``,
-and exits with 0; one that cannot start says why and exits with 1 or 2. Any other end (the kernel for want of memory, a
-crash, ``kill -9``, a disk that failed) was not what its user wanted, and the node's jobs run on and wait for it.
+A node that stops cleanly removes its pid from ``node.lock`` and exits with 0. One that cannot start exits with 1 or 2.
+Any other exit is a crash: the OOM killer, ``kill -9`` or a failed disk.
 
-It lives as long as the node, so it imports only the standard library and `p2p.syscalls`. It reads its task from stdin.
+This process lives as long as the node, so it imports only the standard library and `p2p.syscalls`.
 """
 
 from __future__ import annotations
@@ -21,13 +20,13 @@ from pathlib import Path
 
 from p2p.syscalls import ProcessHandle
 
-FATAL = 70  # the exit code of a node that cannot trust its disk or itself any more
+FATAL = 70  # the exit code of a node whose disk or state has failed
 STEADY_SECONDS = 60.0
 FIRST_PAUSE, LONGEST_PAUSE = 1.0, 60.0
 
 
 def watch(pid: int, lock: Path, log: Path, command: Sequence[str]) -> None:
-    """Starts the node again after each end that was not intended; returns after one that was."""
+    """Restarts the node after each crash. Returns when it exits on purpose."""
     if not _died(pid, lock):
         return
     pause = FIRST_PAUSE
@@ -43,8 +42,8 @@ def watch(pid: int, lock: Path, log: Path, command: Sequence[str]) -> None:
 
 
 def _died(pid: int, lock: Path) -> bool:
-    """Waits until a process ends that is not a child of this one. True if it left its number in the lock file, and no
-    other node has taken the lock since."""
+    """Waits for a process that is not a child. Returns True if it left its pid in the lock file and no node has the
+    lock."""
     with contextlib.suppress(ProcessLookupError), ProcessHandle(pid) as node:
         node.wait()
     try:

@@ -1,5 +1,4 @@
-"""The shell line that starts this node again as it was started. Other nodes keep it, and write it into the alert about
-this one's death (`p2p.alerting.detectors.repair_lines`)."""
+"""The shell command that restarts this node. Other nodes include it in the alert about this node's death."""
 
 from __future__ import annotations
 
@@ -14,8 +13,8 @@ MOST_CHARACTERS = 1_000
 
 
 def start_line(flags: Sequence[str], env: Mapping[str, str], folder: Path, python: Path) -> str:
-    """``cd FOLDER && …/p2pctl node start FLAGS``. Empty if no line would do: systemd starts the node itself, its token
-    is in its environment alone, or the line would be too long for a message."""
+    """``cd FOLDER && …/p2pctl node start FLAGS``. Empty if systemd starts the node, if its token is only in its
+    environment, or if the command is too long for a message."""
     own_service = env.get("SYSTEMD_EXEC_PID") == str(os.getpid())
     p2pctl = python.parent / "p2pctl"
     if own_service or (TOKEN in env and TOKEN_FILE not in env) or not p2pctl.exists():
@@ -26,7 +25,6 @@ def start_line(flags: Sequence[str], env: Mapping[str, str], folder: Path, pytho
 
 
 def own_start_line() -> str:
-    """Of this process."""
     try:
         return start_line(sys.argv[1:], os.environ, Path.cwd(), Path(sys.executable))
     except OSError:

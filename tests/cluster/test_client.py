@@ -298,7 +298,7 @@ def test_what_is_wrong_is_said_at_once(node: NodeProcess, tmp_path: Path) -> Non
     client = Client(node.url, working_dir=None)
     with pytest.raises(InvalidInput, match="gpu: there is no such field"):
         client.submit(divided, 1, gpu=1)  # type: ignore[call-arg]
-    with pytest.raises(InvalidInput, match="is a list"):
+    with pytest.raises(InvalidInput, match="must be a list"):
         client.submit("python train.py")
     with pytest.raises(InvalidInput, match=r"requires\.gpus"):
         client.submit(divided, 1, gpus=-1)

@@ -76,7 +76,7 @@ def test_files_that_are_none_are_named(ours: Authority, theirs: Authority, tmp_p
         ((cert, nothing, ours.ca), f"tls_key {nothing}: No such file or directory"),
         ((cert, key, nothing), f"tls_ca {nothing}: No such file or directory"),
         ((cert, key, rubbish), f"tls_ca {rubbish}: there is no certificate in it"),
-        ((rubbish, key, ours.ca), "they are no certificate and its key, in PEM and not encrypted"),
+        ((rubbish, key, ours.ca), "they are not a certificate and its unencrypted key in PEM format"),
         ((cert, other_key, ours.ca), "the key is not the certificate's"),
     ):
         with pytest.raises(TlsError) as error:

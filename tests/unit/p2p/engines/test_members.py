@@ -118,7 +118,7 @@ def test_a_worker_that_fails_ends_its_member_and_the_driver_beside_it(gang: Gang
     fails = f"until [ -e running ]; {LOOK}; exit 5"
     gang.start("touch running; exec sleep 1000", worker=f'[ "$RANK" != 0 ] || {{ {fails}; }}; {WAIT}')
     assert gang.codes() == [-signal.SIGTERM, 0, 0]
-    assert "Shells ended here with code 5" in (gang.members[0].stdout or sys.stdin).read()
+    assert "Shells exited on this node with code 5" in (gang.members[0].stdout or sys.stdin).read()
 
 
 def test_a_driver_may_shut_its_engine_down_and_go_on(gang: Gang) -> None:
