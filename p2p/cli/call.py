@@ -1,9 +1,9 @@
-"""What all orders have in common: the shared flags, and how the result is printed.
+"""The options that all commands share, and the printing of results.
 
-An order is a function that takes a `Call` and its own flags, and returns an `Answer`: the data that ``--json`` prints,
-the lines and tables for a person, and the exit code. The decorator `order` adds the shared flags (they may stand before
-or behind the order's name) and prints the answer. An order that prints as it goes (``logs``, ``events -f``, ``top``)
-returns None. Errors are `p2p.errors.CliError`s; `p2p.cli.main` prints them.
+A command is a function that takes a `Call` and its own options and returns an `Answer`. The `command` decorator adds
+the shared options, which may come before or after the command's name, and prints the result. A command that streams its
+output (``logs``, ``events -f``, ``top``) returns None. Commands raise `p2p.errors.CliError`, which `p2p.cli.main`
+prints.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ from p2p.errors import Usage
 
 JsonObject = dict[str, Any]
 Shown = Sequence[str | Table]
-PANEL = "Flags of every order"
+PANEL = "Global options"
 
 
 class Answer(NamedTuple):
-    """The result of an order: `data` for ``--json``, `shown` for a person, and the exit code."""
+    """The result of a command: `data` for ``--json``, `shown` for human-readable output, and the exit code."""
 
     data: Any
     shown: Shown = ()
@@ -39,7 +39,7 @@ class Answer(NamedTuple):
 
 @dataclass(slots=True)
 class Call:
-    """The shared flags of this call. `last_client` is the client it used last."""
+    """The shared options of one invocation, and the client that it created last."""
 
     url: str | None = None
     token_file: Path | None = None
@@ -72,7 +72,7 @@ class Call:
         return self.url or os.environ.get("P2P_URL") or f"http://127.0.0.1:{DEFAULT_PORT}"
 
     def merge(self, *, url: str | None, token_file: Path | None, timeout: float | None, as_json: bool) -> None:
-        """Sets the flags that stand behind the order's name. They win over those before it."""
+        """Apply the options given after the command's name, which override those given before it."""
         self.url = url or self.url
         self.token_file = token_file or self.token_file
         self.timeout = timeout if timeout is not None else self.timeout
@@ -81,7 +81,7 @@ class Call:
 
 def _seconds(value: float | None) -> float | None:
     if value is not None and not 0 < value <= 600:
-        raise typer.BadParameter("it must be more than 0 and at most 600 seconds")
+        raise typer.BadParameter("must be greater than 0 and at most 600 seconds")
     return value
 
 
@@ -100,7 +100,7 @@ TokenFile = Annotated[
     typer.Option(
         "--token-file",
         metavar="FILE",
-        help="The file with the cluster's token, readable by you only.",
+        help="File that contains the cluster token. Only its owner may have read access.",
         rich_help_panel=PANEL,
     ),
 ]
@@ -110,24 +110,22 @@ Timeout = Annotated[
         "--timeout",
         metavar="SECONDS",
         callback=_seconds,
-        help="Gives the node this long for each answer.",
+        help="Timeout of each request in seconds (default: 10 for reads, 90 for writes).",
         rich_help_panel=PANEL,
     ),
 ]
-AsJson = Annotated[
-    bool, typer.Option("--json", help="Prints one JSON document instead of a table.", rich_help_panel=PANEL)
-]
+AsJson = Annotated[bool, typer.Option("--json", help="Print JSON instead of a table.", rich_help_panel=PANEL)]
 SHARED: dict[str, tuple[Any, Any]] = {
     "url": (Url, None),
     "token_file": (TokenFile, None),
     "timeout": (Timeout, None),
     "as_json": (AsJson, False),
 }
-LOCAL = ("as_json",)  # of an order that asks no node
+LOCAL = ("as_json",)  # the shared options of a command that contacts no node
 
 
 def command(app: typer.Typer, name: str, *, remote: bool = True, **options: Any) -> Callable[[Callable[..., Any]], Any]:
-    """Adds a function to `app` as the order `name`. Its first parameter is the `Call`; its docstring is the help."""
+    """Register a function as the command `name`. Its first parameter is the `Call`, and its docstring is the help."""
 
     def add(function: Callable[..., Answer | None]) -> Callable[..., Answer | None]:
         app.command(name, **options)(_with_shared_flags(function, tuple(SHARED) if remote else LOCAL))
@@ -137,7 +135,7 @@ def command(app: typer.Typer, name: str, *, remote: bool = True, **options: Any)
 
 
 def listing(app: typer.Typer) -> Callable[[Callable[..., Any]], Any]:
-    """Makes a function what `app` does when none of its orders is named: ``p2pctl daemons``."""
+    """Register a function as the default action of a command group, as in ``p2pctl daemons``."""
 
     def add(function: Callable[..., Answer | None]) -> Callable[..., Answer | None]:
         app.callback(invoke_without_command=True)(_with_shared_flags(function, tuple(SHARED)))
@@ -147,7 +145,7 @@ def listing(app: typer.Typer) -> Callable[[Callable[..., Any]], Any]:
 
 
 def _with_shared_flags(function: Callable[..., Answer | None], names: Sequence[str]) -> Callable[..., int]:
-    """The function that typer sees: it takes the order's own flags, then the shared ones."""
+    """Wrap `function` for typer, with the command's own options followed by the shared ones."""
 
     def run(ctx: typer.Context, **values: Any) -> int:
         call = ctx.find_root().obj
@@ -177,7 +175,7 @@ def _rewrapped(doc: str) -> str:
 
 
 def print_answer(call: Call, answer: Answer | None) -> int:
-    """Prints the answer and returns its exit code."""
+    """Print the result and return its exit code."""
     if answer is None:
         return 0
     if call.as_json:

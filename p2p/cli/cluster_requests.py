@@ -1,5 +1,4 @@
-"""The requests behind ``status``, ``leader``, ``transfer`` and ``voters``. Returns the data that ``--json`` prints;
-`show` makes lines of it."""
+"""The requests behind ``status``, ``leader``, ``transfer`` and ``voters``. Each returns the data for ``--json``."""
 
 from __future__ import annotations
 
@@ -20,8 +19,7 @@ def voters(node: Client) -> JsonObject:
 
 
 def add_voter(node: Client, name: str) -> JsonObject:
-    """Returns the new list of voters. The request ends when the node votes, which takes as long as it needs to catch
-    up."""
+    """Return the new list of voters. Blocks until the node has caught up and can vote."""
     return node.post("/admin/voters/add", {"node": name})
 
 
@@ -30,8 +28,7 @@ def remove_voter(node: Client, name: str) -> JsonObject:
 
 
 def leader(node: Client) -> JsonObject:
-    """``{"leader", "term", "since", "seconds"}``. Raises Failed if there is no leader, with what the asked node knows
-    of it."""
+    """``{"leader", "term", "since", "seconds"}``. Raises Failed, with the node's reason, if there is no leader."""
     try:
         voters_page = node.get("/admin/voters")
     except Failed as error:
@@ -52,13 +49,12 @@ def leader(node: Client) -> JsonObject:
 
 
 def cut_off(status: JsonObject) -> str:
-    """Why the node of this ``/status`` cannot take part in an election: it reaches too few other voters. Empty if it
-    reaches enough, or does not say."""
+    """A message if the node of this ``/status`` reaches too few voters for an election, otherwise empty."""
     voters, missing = status.get("voters") or (), status.get("unreached_voters") or ()
     needed, reached = len(voters) // 2 + 1, len(voters) - len(missing)
     if not missing or reached >= needed:
         return ""
-    return f"it reaches {reached} of {len(voters)} voters, and needs {needed}: no way to {' and '.join(missing)}"
+    return f"it reaches {reached} of {len(voters)} voters, and needs {needed}: cannot reach {' and '.join(missing)}"
 
 
 def transfer(node: Client, to: str | None) -> JsonObject:
@@ -67,7 +63,7 @@ def transfer(node: Client, to: str | None) -> JsonObject:
 
 
 def _marked_nodes(node: Client, members: JsonObject, *, has_leader: bool) -> JsonObject:
-    """The rows of ``/nodes``. Only the leader knows them, and is asked only while a node is leaving or down."""
+    """The rows of ``/nodes``. They need the leader, so they are requested only while a node is leaving or down."""
     if not any(member.get("leaving") or (has_leader and is_down(member)) for member in members.values()):
         return {}
     try:
@@ -77,19 +73,19 @@ def _marked_nodes(node: Client, members: JsonObject, *, has_leader: bool) -> Jso
 
 
 def status(node: Client) -> JsonObject:
-    """``{"asked", "leader", "term", "cluster", "nodes": [{node, role, state, lag, …}], …}``. Works without a leader;
-    the lags are not known then."""
+    """``{"asked", "leader", "term", "cluster", "nodes": [{node, role, state, lag, …}], …}``. Without a leader, the lags
+    are None."""
     node_status = node.get("/status?consistency=stale")
     voters_page: JsonObject = {}
     if node_status.get("leader_id") is not None:
         try:
             voters_page = node.get("/admin/voters")
         except CliError:
-            pass  # its lags are not known, then
+            pass  # the lags remain unknown
     try:
         alerts = node.get("/alerts")["alerts"]
     except CliError:
-        alerts = (node_status.get("work_queue") or {}).get("alerts") or []  # the leader's
+        alerts = (node_status.get("work_queue") or {}).get("alerts") or []  # only the leader's alerts
     rows = {row["node"]: row for key in ("voters", "learners") for row in voters_page.get(key, ())}
     marked = _marked_nodes(node, node_status.get("peers") or {}, has_leader=bool(voters_page))
     removed = sorted(name for name, row in marked.items() if is_removed(row) and name not in rows)
@@ -117,7 +113,7 @@ def status(node: Client) -> JsonObject:
     known = {row["node"] for row in nodes}.union(removed)
     queue = node_status.get("work_queue") or {}
     for name in sorted({*rows, *(node_status.get("voters") or ()), *(node_status.get("learners") or ())} - known):
-        row = rows.get(name)  # a voter that gossip has never heard of, or has forgotten
+        row = rows.get(name)  # a voter that is missing from the gossip membership
         state = row["state"] if row is not None else "not heard of"
         role = "learner" if name in (node_status.get("learners") or ()) else "voter"
         nodes.append(
@@ -148,7 +144,7 @@ def status(node: Client) -> JsonObject:
 
 
 def _lag(voters_page: JsonObject, row: JsonObject | None) -> int | None:
-    """How many entries a voter's copy lacks; None for a node without a copy, and if it is not known."""
+    """The number of journal entries that a voter is behind. None if unknown, or if the node has no replica."""
     if row is None:
         return None
     if row.get("leads"):

@@ -1,5 +1,5 @@
-"""Completion in the shell: ids of jobs, names of nodes, kinds and the like, as the node lists them. The node has half a
-second. On any error nothing is offered, because a shell that waits is worse than one that offers nothing."""
+"""Shell completion of job ids, node names, kinds and the like. Requests time out after half a second, and any error
+yields no suggestions, so that the shell never hangs."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Offer = list[tuple[str, str]]
 
 
 def _completer(find: Callable[[Any, str], Iterable[tuple[str, str]]]) -> Callable[[Any, list[str], str], Offer]:
-    """The function that typer calls with (context, words so far, the beginning of the word)."""
+    """Build the callback that typer calls with (context, previous words, incomplete word)."""
 
     def offers(ctx: Any, args: list[str], incomplete: str) -> Offer:
         from p2p.cli.call import Call
@@ -94,5 +94,4 @@ a_daemon, a_schedule, a_file = map(_completer, (_daemons, _schedules, _files))
 
 
 def a_state(ctx: Any, args: list[str], incomplete: str) -> Offer:
-    """The states of a job."""
     return [(state, "") for state in STATES if state.startswith(incomplete)]

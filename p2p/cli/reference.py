@@ -1,8 +1,4 @@
-"""``python -m p2p.cli.reference``: generates docs/reference/cli.md from the commands themselves, so that the page cannot
-contradict them.
-
-Decides the page's layout. Names, flags and help come from the commands.
-"""
+"""Generates docs/reference/cli.md from the commands' names, options and help: ``python -m p2p.cli.reference``."""
 
 from __future__ import annotations
 
@@ -13,10 +9,10 @@ from typing import Any
 
 HEAD = """# p2pctl
 
-A person's commands to a cluster, through any of inner nodes. This page is made from the command line itself
-(`python -m p2p.cli.reference > docs/reference/cli.md`); `p2pctl COMMAND --help` says the same.
+`p2pctl` submits jobs and manages a cluster through any of its nodes. This page is generated from the text of
+`p2pctl COMMAND --help` by `python -m p2p.cli.reference > docs/reference/cli.md`.
 """
-_TYPE = re.compile(r" <[a-z][^>]*>$")  # click's type of a parameter; the placeholder says it already
+_TYPE = re.compile(r" <[a-z][^>]*>$")  # click's type of a parameter; redundant beside the metavar
 SHARED = "They may stand before inner name or behind it.\n"
 
 
@@ -36,7 +32,7 @@ def page() -> str:
         *(_summary_row(command, inner) for command, inner in commands),
         "",
     ]
-    lines += ["## Options of every command\n", SHARED, *_options(top, context, set())]
+    lines += ["## Global options\n", SHARED, *_options(top, context, set())]
     lines += ["## Exit codes\n", _text(top.epilog)]
     for command, inner in commands:
         lines += [f"## {inner.command_path}\n", _text(command.help)]
@@ -53,7 +49,7 @@ def _summary_row(command: Any, context: Any) -> str:
 
 
 def _is_group(command: Any) -> bool:
-    """Whether the command has subcommands. The class does not tell: some versions of typer bring their own click."""
+    """Whether the command has subcommands. Its class is unreliable, because some typer versions bundle click."""
     return hasattr(command, "list_commands")
 
 

@@ -31,13 +31,13 @@ def declared_outputs(paths: Sequence[str], cwd: str | None, command: Sequence[st
 
 
 def under_engine(command: Sequence[str], *, cluster: str | None, torchrun: bool, per_node: int | None) -> list[str]:
-    """The command with that before it which starts it on a Dask or Ray cluster, or under torchrun (`p2p.engines`)."""
+    """Prefix the command with the launcher for Dask, Ray or torchrun (`p2p.engines`)."""
     if cluster is not None and cluster not in CLUSTERS:
         raise Usage(f"--cluster: must be {' or '.join(CLUSTERS)}")
     if cluster is not None and torchrun:
-        raise Usage("--cluster: goes with no --torchrun")
+        raise Usage("--cluster: cannot be combined with --torchrun")
     if per_node is not None and not torchrun:
-        raise Usage("--nproc-per-node: goes with --torchrun only")
+        raise Usage("--nproc-per-node: requires --torchrun")
     if cluster is None and not torchrun:
         return list(command)
     if not command:
@@ -48,8 +48,8 @@ def under_engine(command: Sequence[str], *, cluster: str | None, torchrun: bool,
 
 
 def standard_input(command: Sequence[str], *, wanted: bool, source: IO[bytes]) -> str | None:
-    """What was piped into `p2pctl`, if it is `wanted`. It is never read otherwise: in a shell's loop over the lines of
-    a file it would take those lines. Raises Usage for a program that would wait for its script on standard input."""
+    """Read standard input only if `wanted`, because reading it inside a shell's ``while read`` loop would consume the
+    loop's lines. Raises Usage for an interpreter that would wait for its script on standard input."""
     if wanted:
         raw = source.read(MAX_STDIN_BYTES + 1)
         if len(raw) > MAX_STDIN_BYTES:
@@ -73,7 +73,7 @@ def check_not_quoted(command: Sequence[str]) -> None:
     first, blank, _ = command[0].partition(" ")
     if len(command) == 1 and blank and "/" not in first:
         raise Usage(
-            f"'{command[0][:80]}' is one word, and no program is called that",
+            f"'{command[0][:80]}' is a single argument, and no program has that name",
             f"without the quotes: -- {first} …; for a line of shell: -- sh -c '…'",
         )
 
@@ -83,7 +83,7 @@ def folder_of(cwd: str | None, *, no_cwd: bool, has_command: bool) -> str | None
     not found elsewhere. None means the job's own folder on its node: with --no-cwd, and for a job whose command comes
     from its kind. No node has the folders of a client on macOS or Windows, so there `cwd` is a path on the node."""
     if no_cwd and cwd is not None:
-        raise Usage("--no-cwd: goes with no --cwd")
+        raise Usage("--no-cwd: cannot be combined with --cwd")
     if no_cwd or (cwd is None and not has_command):
         return None
     if not portable.LINUX:
@@ -93,7 +93,7 @@ def folder_of(cwd: str | None, *, no_cwd: bool, has_command: bool) -> str | None
             return cwd  # quoted in the shell: it means the home of the node's user
         return str(Path.cwd() / cwd) if cwd else str(Path.cwd())
     except FileNotFoundError:
-        raise Usage("--cwd: the current folder is gone", "go to another, or give --no-cwd") from None
+        raise Usage("--cwd: the current folder is gone", "change to another directory, or use --no-cwd") from None
 
 
 def note_on_inputs(body: Mapping[str, Any]) -> str | None:

@@ -1,4 +1,4 @@
-"""The command line of ``scripts/sync_models.py``: what is asked for, and what is printed. `models` does the work."""
+"""The options and output of ``scripts/sync_models.py``. `models` does the work."""
 
 from __future__ import annotations
 
@@ -18,37 +18,37 @@ from p2p.errors import CliError
 
 NONE = "there are no models: p2pctl files put FOLDER models/NAME --kind model --tag promoted"
 MORE = """
-A model is a name of files of the kind "model"; jobs ask for it by --input NAME. Of each the newest version with the tag
-"promoted" counts, or the newest if none has it. Without names: the promoted models, or all if none is.
+A model is a named file of kind "model", which jobs use with --input NAME. Its current version is the newest one tagged
+"promoted", or else the newest. Without names, the promoted models are selected, or all models if none is promoted.
 
-Exit codes: 0 every node has them; 1 a node lacks one, or the order was refused; 2 the command line is wrong; 3 no node
-answers; 4 nobody knows whether it was done.
+Exit codes: 0 every node has the models; 1 a node lacks one, or the request was rejected; 2 invalid usage; 3 no node
+reachable; 4 outcome unknown.
 """
 
 
 def parser() -> argparse.ArgumentParser:
     made = argparse.ArgumentParser(
         prog="sync_models.py",
-        description="Brings models to every node, and looks after their copies.",
+        description="Distribute models to every node and maintain their copies.",
         epilog=MORE,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     what = made.add_mutually_exclusive_group(required=True)
-    what.add_argument("--distribute", action="store_true", help="has every node take a copy")
-    what.add_argument("--list", action="store_true", help="shows all versions, and which nodes have them")
-    what.add_argument("--verify", action="store_true", help="has every node read its copies, and mend them")
-    what.add_argument("--prune", action="store_true", help="drops the versions older than the one that counts")
-    made.add_argument("names", nargs="*", metavar="NAME", help="such as models/best; models/best@3 is one version")
-    made.add_argument("--nodes", metavar="N1,N2", default="", help="only these nodes")
-    made.add_argument("--dry-run", action="store_true", help="only says what would be done")
-    made.add_argument("--url", help="the node to ask; any will do. Without it P2P_URL, else the one of this machine")
-    made.add_argument("--token-file", type=Path, metavar="FILE", help="the file with the cluster's token")
-    made.add_argument("--json", action="store_true", help="prints one JSON document instead of a table")
+    what.add_argument("--distribute", action="store_true", help="copy the models to every node")
+    what.add_argument("--list", action="store_true", help="list all versions and the nodes that store them")
+    what.add_argument("--verify", action="store_true", help="check every node's copies and repair corrupt ones")
+    what.add_argument("--prune", action="store_true", help="delete versions older than the current one")
+    made.add_argument("names", nargs="*", metavar="NAME", help="model name, such as models/best or models/best@3")
+    made.add_argument("--nodes", metavar="N1,N2", default="", help="act only on these nodes (default: all)")
+    made.add_argument("--dry-run", action="store_true", help="only show what would be done")
+    made.add_argument("--url", help="URL of any node (default: P2P_URL, or the local node)")
+    made.add_argument("--token-file", type=Path, metavar="FILE", help="file that contains the cluster token")
+    made.add_argument("--json", action="store_true", help="print JSON instead of a table")
     return made
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Carries out the command line; returns the exit code."""
+    """Run the command and return the exit code."""
     terminal.open_closed()
     asked = parser().parse_intermixed_args(arguments)
     call = Call(url=asked.url, token_file=asked.token_file, as_json=asked.json)
@@ -62,7 +62,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             terminal.err(f"  {terminal.plain(error.hint)}")
         return error.code
     except KeyboardInterrupt:
-        terminal.err("sync_models: interrupted; the nodes go on with what they have begun for half a minute")
+        terminal.err("sync_models: interrupted; the nodes continue their current transfers for half a minute")
         return 130
 
 
@@ -95,7 +95,7 @@ def _carry_out(call: Call, asked: argparse.Namespace) -> Answer:
 
 
 def _shared(chosen: Sequence[Model], shares: dict[str, Share]) -> Answer:
-    """The table of who has what, and a line for each model that a node lacks."""
+    """A table of each node's models, and a line for each missing model."""
     rows = [
         (
             node,

@@ -40,7 +40,7 @@ def place_in(folder: Path, cwd: str | None, *, no_cwd: bool, has_command: bool) 
     """Where in the folder a job starts: at `cwd`, or else in the current directory if that is inside the folder. None
     means its top. Raises Usage."""
     if no_cwd and cwd is not None:
-        raise Usage("--no-cwd: goes with no --cwd")
+        raise Usage("--no-cwd: cannot be combined with --cwd")
     if no_cwd or (cwd is None and not has_command):
         return None
     if cwd is not None and not (Path(cwd).anchor or cwd.startswith("~")):

@@ -138,7 +138,7 @@ def test_without_a_majority_there_is_no_leader_and_the_table_is_still_there(thre
         assert (told["leader"], told["not_ready"]) == (None, "no leader")
         assert {row["node"] for row in told["nodes"]} == {"n1", "n2", "n3", "n4"}
         lost = " and ".join(sorted(node.node_id for node in others))
-        alone = f"it reaches 1 of 3 voters, and needs 2: no way to {lost}"
+        alone = f"it reaches 1 of 3 voters, and needs 2: cannot reach {lost}"
         wait_until(lambda: f"{last.node_id} is cut off: {alone}" in p2pctl("status", via=last).out)
         p2pctl("leader", via=last).refused(REFUSED, f"there is no leader now: {last.node_id} is in term ", alone)
         assert "no leader (term " in p2pctl("status", via=last).out

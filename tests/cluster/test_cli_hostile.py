@@ -148,7 +148,7 @@ def test_a_time_to_wait_holds_for_one_job_too_and_a_wrong_one_submits_nothing(
 ) -> None:
     node = start_node("--no-populate")
     p2pctl("submit", "--wait", "--within", "soon", "--", "true", via=node).refused(USAGE, "--within: must be a time")
-    p2pctl("submit", "--within", "5s", "--", "true", via=node).refused(USAGE, "--within: goes with --wait only")
+    p2pctl("submit", "--within", "5s", "--", "true", via=node).refused(USAGE, "--within: requires --wait")
     assert p2pctl("jobs", "--json", via=node).json["jobs"] == []
     late = p2pctl(
         "submit", "--wait", "--within", "4s", "--cpus", "0.1", "--", "sh", "-c", "echo begun; exec sleep 60", via=node

@@ -86,7 +86,7 @@ def test_ctrl_c_leaves_the_job_running_and_says_how_to_end_it(running_node: Node
     _, err = process.communicate(timeout=HUNG)
     assert process.returncode == 130
     assert b"Traceback" not in err
-    assert b"the job goes on" in err
+    assert b"the job continues" in err
     job = err.decode().partition("p2pctl cancel ")[2].partition(";")[0]
     running_node.wait_for(job, "running")
     assert p2pctl("cancel", job, via=running_node).code == DONE
@@ -236,7 +236,7 @@ def test_a_job_begins_where_it_was_submitted_unless_it_is_told_otherwise(
         (["--not-before", "tomorrow"], "--not-before: must be +2h"),
         (["--env", "NOT_SET_HERE"], "--env: 'NOT_SET_HERE' is not set here"),
         (["--label", "zone"], "--label: must be NAME=VALUE"),
-        (["--no-cwd", "--cwd", "/"], "--no-cwd: goes with no --cwd"),
+        (["--no-cwd", "--cwd", "/"], "--no-cwd: cannot be combined with --cwd"),
         (["--gpu", "1"], "--gpu"),
         (["--priority"], "--priority"),
         (["--token", "secret"], "the token is never given on the command line"),
@@ -288,7 +288,9 @@ def test_an_array_is_waited_for_as_a_whole(running_node: NodeProcess) -> None:
     assert [json.loads(line) for line in found.out.splitlines()] == [
         {"index": n, "stream": "stderr", "text": f"Error {n}"} for n in (3, 7)
     ]
-    p2pctl("logs", array, "--grep", "[", via=running_node).refused(USAGE, "--grep: '[' is no regular expression")
+    p2pctl("logs", array, "--grep", "[", via=running_node).refused(
+        USAGE, "--grep: '[' is not a valid regular expression"
+    )
     said = p2pctl("submit", "--wait", *ONCE, "--array", "1-3", "--", "true", via=running_node)
     assert (said.code, said.out.endswith("completed: 3 completed\n")) == (DONE, True)
 
@@ -432,7 +434,7 @@ def test_a_running_job_is_told_of_with_what_it_wrote_last(running_node: NodeProc
     assert first.startswith(f"{job} is running: {running_node.node_id} runs attempt 1, started ")
     assert re.fullmatch(r"  now: it .*`sleep 600` \(pid \d+\).*", lines[0])
     assert lines[2].split() == ["PID", "CPU", "MEMORY", "DISK", "GPU", "PROCESS", "FOR", "NOW"]
-    assert lines[-1] == "  stdout, at last: two"
+    assert lines[-1] == "  last stdout: two"
     p2pctl("cancel", job, via=running_node)
 
 
@@ -459,10 +461,10 @@ def test_why_a_job_waits_is_told_in_words(desk: NodeProcess) -> None:
     assert p2pctl("why", job, "--json", via=desk).json["state"] == "pending"
     said = p2pctl("logs", job, via=desk)
     assert (said.code, said.out) == (DONE, "")
-    assert said.err == f"p2pctl: {job} has written nothing, for it has not begun: no worker has asked for work yet\n"
+    assert said.err == f"p2pctl: {job} has no output because it has not started: no worker has asked for work yet\n"
     assert "no worker has asked for work yet" in p2pctl("jobs", "--limit", 1, via=desk).out
     said = p2pctl("cancel", job, "0" * 21, via=desk)
-    said.refused(REFUSED, f"there is no job '{'0' * 21}'", f"done before it: {job}")
+    said.refused(REFUSED, f"there is no job '{'0' * 21}'", f"already done: {job}")
     p2pctl("cancel", job, via=desk).refused(REFUSED, "is cancelled; only unfinished jobs can be cancelled")
     p2pctl("release", job, via=desk).refused(REFUSED, job)
 

@@ -47,7 +47,7 @@ def test_what_failed_starts_over_or_is_forgotten(start_node: Callable[..., NodeP
     node = start_node("--no-populate")
     jobs = [p2pctl("submit", *ONCE, "--group", group, "--", "false", via=node).id for group in ("a", "a", "b")]
     assert p2pctl("wait", *jobs, via=node).code == 1
-    assert p2pctl("retry-failed", "--group", "a", via=node).out == "2 jobs to start over\n"
+    assert p2pctl("retry-failed", "--group", "a", via=node).out == "2 jobs requeued\n"
     assert p2pctl("wait", *jobs, via=node).code == 1
     assert p2pctl("retry-failed", "--kind", "command", "--limit", 1, "--json", via=node).json == {"retried": 1}
     assert p2pctl("wait", *jobs, via=node).code == 1
@@ -114,7 +114,7 @@ def test_alerts_daemons_and_the_populator(desk: NodeProcess) -> None:
     first, second, *_ = p2pctl("alerts", via=desk).out.splitlines()
     assert (first.partition(", since")[0], second) == ("critical: fan, on n1", "  it is loud")
     assert p2pctl("alerts", "clear", "fan", via=desk).out == "cleared\n"
-    assert p2pctl("alerts", "clear", "fan", via=desk).out == "no such alert stood\n"
+    assert p2pctl("alerts", "clear", "fan", via=desk).out == "no such alert is active\n"
     assert p2pctl("alerts", via=desk).out == "no alert stands\n"
     p2pctl("alerts", "raise", "fan", "--severity", "loud", via=desk).refused(REFUSED, "severity: ")
 

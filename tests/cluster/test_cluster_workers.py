@@ -178,7 +178,7 @@ def test_a_page_that_a_job_serves_is_seen_through_every_node(cluster: ClusterPro
     orders = [begin("port-forward", job, via=node) for node in cluster.all]
     try:
         for order in orders:
-            assert order.stderr.readline().endswith(b": this waits for it\n")
+            assert order.stderr.readline().endswith(b"; waiting\n")
         (tmp_path / "gate").touch()
         for order in orders:
             url = order.stdout.readline().decode().split()[0]

@@ -115,7 +115,7 @@ def test_what_is_there_is_never_changed_and_what_is_gone_comes_again(cluster: Cl
     said = p2pctl("fetch", job, here, via=asked)
     assert (said.code, said.out) == (REFUSED, f"{here}: 1 file, 2 B\n")
     assert "there already" not in p2pctl("fetch", job, here, via=asked).out
-    assert f"left alone, for it differs from what {job} has left: {here}/a" in said.err
+    assert f"not overwritten, because it differs from the output of {job}: {here}/a" in said.err
     assert {path.name: path.read_text() for path in here.iterdir()} == {
         "a": "mine", "b": "b\n", "c": "c\n", "d": "mine too",
     }  # fmt: skip
@@ -161,7 +161,7 @@ def test_an_array_is_followed_through_ctrl_c_and_a_restart_of_the_node(
     wait_until(lambda: (out / "1/seed").exists() and (out / "2/seed").exists())
     process.send_signal(signal.SIGINT)
     _, err = process.communicate(timeout=HUNG)
-    assert (process.returncode, b"interrupted; what has come stays" in err) == (130, True), err
+    assert (process.returncode, b"interrupted; downloaded files are kept" in err) == (130, True), err
     process = begin("fetch", "--watch", array, out, via=asked)
     assert process.stderr is not None
     asked.kill()
@@ -228,11 +228,13 @@ def test_names_of_files_are_taken_as_they_are_typed(cluster: ClusterProcesses, t
 
     (tmp_path / "best.pt").write_text("one")
     assert files("put", "best.pt", "./models/best/", "--tag", "promoted") == "models/best@1: 1 file, 3 B, 3 B sent\n"
-    assert files("put", "best.pt", "models/best") == "models/best@1: 1 file, 3 B, as it was already\n"
+    assert files("put", "best.pt", "models/best") == "models/best@1: 1 file, 3 B, unchanged\n"
     (tmp_path / "best.pt").write_text("two")
     files("put", "best.pt", "models/best")
     assert files("get", "models/best@v1", "old") == "old: models/best@1, 1 file, 3 B\n"
-    assert files("get", "models/best@latest", "old", code=REFUSED).startswith("p2pctl: left alone, for it differs")
+    assert files("get", "models/best@latest", "old", code=REFUSED).startswith(
+        "p2pctl: not overwritten, because it differs"
+    )
     assert (tmp_path / "old").read_text() == "one"
     (tmp_path / "folder").mkdir()
     assert files("get", "models/best", "folder") == "folder/best: models/best@2, 1 file, 3 B\n"

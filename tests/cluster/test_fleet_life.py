@@ -155,7 +155,7 @@ def turned(fleet: FleetOfHosts, release: str, tmp_path_factory: pytest.TempPathF
     """What `up` told when it had turned the cluster to TLS, under a running job."""
     job = LongJob(fleet.ask, tmp_path_factory.mktemp("turned"))
     assert "1 jobs run (1 on h" in fleet("down", code=1)
-    assert "1 jobs run on without their nodes" in fleet("down", "--keep-jobs")
+    assert "1 jobs are still running without their nodes" in fleet("down", "--keep-jobs")
     assert job.process.is_running() and not [p for p in fleet.processes() if NODE in p.cmdline()]
     fleet.body["tls"] = True
     told = fleet.json("up", "--package", release)

@@ -39,5 +39,5 @@ def test_a_node_is_started_shown_and_stopped(folder: Path) -> None:
     told = json.loads(ask("status", "--json", "--port", port).stdout)
     assert (told["answers"], told["data_dir"].startswith(str(folder))) == (True, True)
     assert "listens on" in node("logs", "-n", "1000")
-    assert "has ended" in node("stop")
+    assert "has stopped" in node("stop")
     assert "no node runs" in node("stop", code=1)

@@ -86,7 +86,7 @@ def test_it_shows_the_cluster_and_answers_keys(box: NodeProcess, top: Top) -> No
     seen.press("p")
     seen.wait_for("nodes (1", gone="paused")
     seen.press("?")
-    seen.wait_for("pauses: nothing is asked")
+    seen.wait_for("pause or resume refreshing")
     seen.press("xff")
     seen.wait_for("pending jobs (0")
     seen.press("q")
@@ -119,11 +119,11 @@ def test_a_node_that_dies_leaves_its_last_picture_with_its_age(box: NodeProcess,
     seen = top(box.url)
     seen.wait_for("the last job")
     box.kill()
-    seen.wait_for("NO ANSWER, ", "s old", "the last job", "what follows is what it last told")
+    seen.wait_for("NO RESPONSE, ", "s old", "the last job", "showing the last data received")
     seen.press("\t")
     seen.wait_for("▶unfinished jobs")  # keys answer while nobody else does
     box.start()
-    seen.wait_for("the last job", gone="NO ANSWER")
+    seen.wait_for("the last job", gone="NO RESPONSE")
     seen.press("q")
     assert seen.end() == 0
     assert seen.restored
@@ -134,7 +134,7 @@ def test_a_frozen_node_holds_up_no_key(box: NodeProcess, top: Top) -> None:
     seen.wait_for("n1 leads")
     box.freeze()
     try:
-        seen.wait_for("NO ANSWER")
+        seen.wait_for("NO RESPONSE")
         seen.press("q")
         assert seen.end() == 0  # and the node is frozen still
         assert seen.restored

@@ -1,4 +1,4 @@
-"""``alerts``: lists standing alerts; raises and clears an operator's own."""
+"""``alerts``: lists active alerts, and raises and clears manual ones."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ import typer
 from p2p.cli.call import Answer, Call, command, listing
 from p2p.cli.output import queue as show_queue
 
-app = typer.Typer(help="Lists, raises and clears alerts.")
-Name = Annotated[str, typer.Argument(metavar="NAME", help="The alert's name.")]
+app = typer.Typer(help="List, raise and clear alerts.")
+Name = Annotated[str, typer.Argument(metavar="NAME", help="Name of the alert.")]
 
 
 @listing(app)
 def alerts(call: Call) -> Answer:
-    """Lists the alerts that stand, on whichever node; `raise` and `clear` are for an operator's own."""
+    """List the active alerts of all nodes. Use `raise` and `clear` for manual alerts."""
     response = call.client().get("/alerts")
     return Answer(response, show_queue.alerts(response))
 
@@ -24,18 +24,18 @@ def alerts(call: Call) -> Answer:
 def raise_alert(
     call: Call,
     name: Name,
-    message: Annotated[str, typer.Argument(metavar="MESSAGE", help="A sentence for those who read it.")] = "",
+    message: Annotated[str, typer.Argument(metavar="MESSAGE", help="Text that describes the alert.")] = "",
     severity: Annotated[
-        str, typer.Option("--severity", metavar="SEVERITY", help="info, warning or critical.")
+        str, typer.Option("--severity", metavar="SEVERITY", help="Alert severity: info, warning or critical.")
     ] = "warning",
 ) -> Answer:
-    """Raises an alert; one that stands already is not raised again."""
+    """Raise a manual alert. Has no effect if the alert is already active."""
     response = call.client().post("/alerts", {"name": name, "message": message, "severity": severity})
-    return Answer(response, ["raised" if response["raised"] else "it stands already"])
+    return Answer(response, ["raised" if response["raised"] else "the alert is already active"])
 
 
 @command(app, "clear")
 def clear(call: Call, name: Name) -> Answer:
-    """Clears an alert."""
+    """Clear a manual alert."""
     response = call.client().post("/alerts/clear", {"name": name})
-    return Answer(response, ["cleared" if response["cleared"] else "no such alert stood"])
+    return Answer(response, ["cleared" if response["cleared"] else "no such alert is active"])

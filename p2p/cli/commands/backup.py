@@ -68,7 +68,7 @@ def backup(
         typer.Option("--keep", metavar="N", min=1, help="Number of backups to keep in DEST (default: all)."),
     ] = None,
     take_over: Annotated[
-        bool, typer.Option("--take-over", help="Use DEST although it belongs to another cluster, which loses it.")
+        bool, typer.Option("--take-over", help="Overwrite the ownership of a DEST that belongs to another cluster.")
     ] = False,
 ) -> Answer:
     """Back up the running cluster: the queue, schedules, named files, outputs and logs.
@@ -155,13 +155,15 @@ def restore(
     data_dir: Annotated[Path, typer.Option("--data-dir", metavar="DIR", help="The new, empty data directory.")],
     node_id: Annotated[
         str | None,
-        typer.Option("--node-id", metavar="ID", help="The new node's id (default: ID of data/ID, else the hostname)."),
+        typer.Option(
+            "--node-id", metavar="ID", help="Id of the new node (default: ID if DIR is data/ID, else the hostname)."
+        ),
     ] = None,
     number: Annotated[
         int | None, typer.Option("--number", metavar="N", help="Number of the backup to restore (default: the newest).")
     ] = None,
     queue_only: Annotated[
-        bool, typer.Option("--queue-only", help="Leave the files in SOURCE, for a node that has it as archive.url.")
+        bool, typer.Option("--queue-only", help="Restore only the queue, for a node whose archive.url is SOURCE.")
     ] = False,
     take_over: Annotated[
         bool, typer.Option("--take-over", help="Make the new cluster the owner of SOURCE, so that it can write there.")

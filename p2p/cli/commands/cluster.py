@@ -1,4 +1,4 @@
-"""``status``, ``leader``, ``transfer``, ``recover``: their flags and help. The requests are in `orders`."""
+"""``status``, ``leader``, ``transfer`` and ``recover``. Their requests are in `cluster_requests`."""
 
 from __future__ import annotations
 
@@ -19,9 +19,10 @@ app = typer.Typer()
 
 @command(app, "status")
 def status(call: Call) -> Answer:
-    """Shows the nodes: role, state, lag.
+    """Show each node's role, state and replication lag.
 
-    Needs no leader. LAG is how many journal entries a voter's copy lacks, JOBS how many run there.
+    Works without a leader. LAG is the number of journal entries that a voter is behind, and JOBS is the number of jobs
+    running on the node.
     """
     client = call.client()
     data = cluster_requests.status(client)
@@ -36,9 +37,9 @@ def status(call: Call) -> Answer:
 
 @command(app, "leader")
 def leader(call: Call) -> Answer:
-    """Says who leads, in which term, since when.
+    """Show the current leader, its term and when it was elected.
 
-    Exits with 1 if nobody does, 3 if the node that was asked does not answer.
+    Exits with 1 if there is no leader, and with 3 if the node does not respond.
     """
     data = cluster_requests.leader(call.client())
     return Answer(data, show.leader(data))
@@ -48,10 +49,11 @@ def leader(call: Call) -> Answer:
 def transfer(
     call: Call,
     to: Annotated[
-        str | None, typer.Option("--to", metavar="NODE", help="The voter that is to lead; else the next heir.")
+        str | None,
+        typer.Option("--to", metavar="NODE", help="Voter to make leader (default: the leader's preferred successor)."),
     ] = None,
 ) -> Answer:
-    """Hands the leadership over, and waits until it is done."""
+    """Transfer leadership to another voter, and wait for the transfer to complete."""
     data = cluster_requests.transfer(call.client(), to)
     return Answer(data, show.transfer(data))
 
@@ -60,21 +62,25 @@ def transfer(
 def recover(
     call: Call,
     data_dir: Annotated[
-        Path, typer.Option("--data-dir", metavar="DIR", help="The stopped node's data directory, data/<node-id>.")
+        Path, typer.Option("--data-dir", metavar="DIR", help="Data directory of the stopped node, data/<node-id>.")
     ],
     node_id: Annotated[
-        str | None, typer.Option("--node-id", metavar="ID", help="Checked against the directory's.")
+        str | None,
+        typer.Option("--node-id", metavar="ID", help="Expected node id, checked against the data directory."),
     ] = None,
     accepted: Annotated[
-        bool, typer.Option("--i-accept-data-loss", help="Does it; without this flag it only looks.")
+        bool,
+        typer.Option(
+            "--i-accept-data-loss", help="Perform the recovery. Without this flag, only show what may be lost."
+        ),
     ] = False,
 ) -> Answer:
-    """Goes on alone after the majority was lost for good.
+    """Create a new cluster from one surviving voter after permanent loss of quorum. May lose data.
 
-    Works on the data directory of a stopped node, on the machine itself, and makes a new cluster of that node alone.
-    Without --i-accept-data-loss it says what may be lost, changes nothing and exits with 1.
+    Run this on the voter's machine while its node is stopped. Without --i-accept-data-loss, the command reports what
+    may be lost, changes nothing and exits with 1.
     """
-    from p2p.cli import recover  # imports SQLite and the queue, which would slow down the other orders
+    from p2p.cli import recover  # imports SQLite and the queue, which would slow down other commands
 
     data = recover.recover(data_dir, node=node_id, accepted=accepted)
     return Answer(data, recover.lines(data), int(not data["done"]))

@@ -20,12 +20,14 @@ ZSH_BEGINS = "(( $+functions[compdef] )) || { autoload -Uz compinit && compinit 
 @command(app, "completion", remote=False)
 def completion(
     call: Call,
-    shell: Annotated[str, typer.Argument(metavar="SHELL", help="bash, zsh, fish, powershell or pwsh.")] = "bash",
+    shell: Annotated[
+        str, typer.Argument(metavar="SHELL", help="Shell name: bash, zsh, fish, powershell or pwsh.")
+    ] = "bash",
 ) -> Answer:
-    """Prints the script that completes p2pctl's words in your shell; it changes no file.
+    """Print a shell completion script. No file is changed.
 
-    For bash: eval "$(p2pctl completion bash)", once or in ~/.bashrc; for zsh the same with zsh, in ~/.zshrc. Ids of
-    jobs, names of nodes and kinds are asked of the node, which has half a second for it.
+    For bash, run eval "$(p2pctl completion bash)" or add it to ~/.bashrc. For zsh, use zsh and ~/.zshrc. Job ids, node
+    names and kinds are requested from the node, with a timeout of half a second.
     """
     if shell not in SHELLS:
         raise Usage(f"SHELL: must be one of {', '.join(SHELLS)}, not {terminal.plain(shell)[:20]!r}")

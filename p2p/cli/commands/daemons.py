@@ -11,32 +11,34 @@ from p2p.cli.call import Answer, Call, command, listing
 from p2p.cli.complete import a_daemon
 from p2p.cli.output import queue as show_queue
 
-app = typer.Typer(help="Lists, restarts, starts and stops a node's background loops.")
-Type = Annotated[str, typer.Argument(metavar="TYPE", help="Such as queue_populator.", autocompletion=a_daemon)]
+app = typer.Typer(help="List, restart, start and stop a node's background loops.")
+Type = Annotated[
+    str, typer.Argument(metavar="TYPE", help="Name of the loop, such as queue_populator.", autocompletion=a_daemon)
+]
 
 
 @listing(app)
 def daemons(call: Call) -> Answer:
-    """Lists the background loops of the node that is asked, and how they are."""
+    """List the background loops of the node at --url, with their state."""
     response = call.client().get("/daemons")
     return Answer(response, show_queue.daemons(response))
 
 
 @command(app, "restart")
 def restart(call: Call, type: Type) -> Answer:
-    """Restarts a background loop of the node that is asked."""
+    """Restart a background loop of the node at --url."""
     return _control(call, type, "restart")
 
 
 @command(app, "start")
 def start(call: Call, type: Type) -> Answer:
-    """Starts a background loop of the node that is asked."""
+    """Start a background loop of the node at --url."""
     return _control(call, type, "start")
 
 
 @command(app, "stop")
 def stop(call: Call, type: Type) -> Answer:
-    """Stops a background loop of the node that is asked."""
+    """Stop a background loop of the node at --url."""
     return _control(call, type, "stop")
 
 

@@ -33,25 +33,26 @@ AGAIN_SECONDS = 0.3
 @command(app, "events")
 def events(
     call: Call,
-    follow: Annotated[bool, typer.Option("--follow", "-f", help="Goes on with what happens from now on.")] = False,
-    last: Annotated[int, typer.Option("--last", metavar="N", help="Begins with the last N that are remembered.")] = 20,
+    follow: Annotated[bool, typer.Option("--follow", "-f", help="Keep printing new events as they occur.")] = False,
+    last: Annotated[int, typer.Option("--last", metavar="N", help="Number of recent events to print.")] = 20,
     after: Annotated[
-        int | None, typer.Option("--after", metavar="N", help="Begins with what is remembered behind event number N.")
+        int | None, typer.Option("--after", metavar="N", help="Print the retained events after event number N.")
     ] = None,
     type: Annotated[
-        list[str] | None, typer.Option("--type", metavar="EVENT", help="Only these, such as WORK_FAILED; repeatable.")
+        list[str] | None,
+        typer.Option("--type", metavar="EVENT", help="Event type to show, such as WORK_FAILED. Repeatable."),
     ] = None,
-    job: Annotated[str | None, typer.Option("--job", metavar="ID", help="Only events of this job.")] = None,
+    job: Annotated[str | None, typer.Option("--job", metavar="ID", help="Show only events of this job.")] = None,
     of: Annotated[
         str | None,
-        typer.Option("--of", metavar="SORT", help="Only those of `jobs`, or of `nodes`, with leaders and alerts."),
+        typer.Option("--of", metavar="SORT", help="Event category: `jobs`, or `nodes` (includes leaders and alerts)."),
     ] = None,
 ) -> None:
-    """Prints events: what a node remembers (the last two thousand of jobs), and with -f what happens from now on.
+    """Print a node's recent events, and follow new ones with -f. A node retains the last 2,000 job events.
 
-    On a terminal those of jobs stand apart from those of nodes, leaders, daemons and alerts, the last N of each, and
-    those of one array are one line with their number. In a pipe, and with -f, --after, --job or --type, each event is a
-    line, as they happened.
+    On a terminal, job events are listed separately from node, leader, daemon and alert events. Each list has the last N
+    events, and the events of one array share a line with a count. In a pipe, or with -f, --after, --job or --type, the
+    events are printed one per line in chronological order.
 
     With --json, each event is a JSON document on its own line, with its number. If the connection is lost, -f resumes
     after the last event, through another node if --url lists several. Each node numbers its events itself, so --after
@@ -80,7 +81,7 @@ def events(
         raise broken
     if follow:
         if broken is not None:
-            say(f"{broken.sentence}; asking again")
+            say(f"{broken.sentence}; retrying")
         try:
             for one in _new_events(client, stream):
                 if wanted(one):
@@ -116,7 +117,9 @@ def _history(client: Client, stream: EventStream) -> tuple[list[Event], Unreacha
                 found.append(one)
     except NETWORK_ERRORS as error:
         why = "stopped" if isinstance(error, TimeoutError) else "broke off"
-        return found, Unreachable(f"the node at {client.url} {why} in the middle of its answer", "ask another: --url")
+        return found, Unreachable(
+            f"the node at {client.url} {why} in the middle of its response", "try another node with --url"
+        )
     return found, None
 
 
@@ -132,7 +135,7 @@ def _new_events(client: Client, stream: EventStream) -> Iterator[Event]:
             contact.failed(cli_error(error))
             continue
         except TimeoutError:
-            say(f"the node at {client.url} has said nothing for {PING_SECONDS:g} s; asking again")
+            say(f"the node at {client.url} has sent nothing for {PING_SECONDS:g} s; reconnecting")
         except NETWORK_ERRORS:
             pass
         contact.answered()

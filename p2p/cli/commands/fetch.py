@@ -112,12 +112,12 @@ def fetch(
             add_other_nodes(client)
         fetching.run(places(ids, folder))
     except KeyboardInterrupt:
-        raise Interrupted("interrupted; what has come stays", "run the same command again to resume") from None
+        raise Interrupted("interrupted; downloaded files are kept", "run the same command again to resume") from None
     return report.answer(had_files=fetching.had_files)
 
 
 def _sorted_out(words: list[str], find: Callable[[str], str]) -> tuple[list[str], Path | None]:
-    """The whole ids, and the folder if the last word is one. What may be both is an id only if there is such a job."""
+    """Split the arguments into full ids and an optional folder. An ambiguous last word is an id if that job exists."""
     *others, last = words
     if others and not is_whole(last) and ("/" in last or last in (".", "..") or Path(last).is_dir()):
         return [find(word) for word in others], Path(last)
@@ -204,7 +204,7 @@ class _Fetching:
             self._report.failed(left, CliError(text))
 
     def _download(self, found: list[Left]) -> list[Left]:
-        """Returns those that were superseded."""
+        """Return the results whose snapshots were replaced during the download."""
         lefts, superseded, complete = iter(found), list[Left](), list[FinalResult]()
 
         def came(_: object, landed: Landed | CliError) -> None:
@@ -235,8 +235,7 @@ class _Fetching:
         return superseded
 
     def _is_superseded(self, left: Left) -> bool:
-        """Runs on the thread of a failed transfer. If the node is down, the request also makes a watch turn to another
-        node."""
+        """Runs on the thread of a failed transfer. If the node is down, the request also makes a watch fail over."""
         with suppress(CliError):
             newest = left_by(record_of(self._client.get, left.job), self._folders[left.job], self._choice)
             return newest is None or newest.parts != left.parts

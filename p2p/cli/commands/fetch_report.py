@@ -1,4 +1,4 @@
-"""What ``fetch`` prints while it works and at its end, its ``--json`` document, and its exit code."""
+"""The messages, ``--json`` document and exit code of ``fetch``."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ class FetchReport:
             if not self._as_json:
                 terminal.show([_line(left, landed, name_state=before is not None)])
         if landed.differing:
-            self._say_once(f"left alone, for it differs from what {left.job} has left: {differing(landed)}")
+            self._say_once(f"not overwritten, because it differs from the output of {left.job}: {differing(landed)}")
         if landed.conflicts:
             self._say_once(f"warning: {left.job}: {conflicts(landed)}")
 

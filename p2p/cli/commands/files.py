@@ -1,4 +1,4 @@
-"""``files``: names for files, with versions."""
+"""``files``: manages named, versioned files."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ from p2p.errors import Usage
 from p2p.files.landing import Wanted
 from p2p.files.results import differing
 
-app = typer.Typer(help="Lists, shows, puts, gets and drops files that jobs share.")
+app = typer.Typer(help="Manage named files that jobs use as inputs.")
 PAGE = 1_000
 Name = Annotated[
     str,
     typer.Argument(
         metavar="NAME",
-        help="Such as models/best; models/best@3 is one of its versions.",
+        help="Name in the cluster, such as models/best, or one version of it, such as models/best@3.",
         autocompletion=a_file,
     ),
 ]
@@ -37,7 +37,7 @@ Name = Annotated[
 
 @listing(app)
 def files(call: Call) -> Answer:
-    """Lists the names of files: newest version, size, and which nodes have it."""
+    """List named files with their newest version, size and the nodes that store them."""
     return _list(call, "")
 
 
@@ -45,10 +45,10 @@ def files(call: Call) -> Answer:
 def list_them(
     call: Call,
     prefix: Annotated[
-        str, typer.Argument(metavar="PREFIX", help="Only names that begin so.", autocompletion=a_file)
+        str, typer.Argument(metavar="PREFIX", help="List only names with this prefix.", autocompletion=a_file)
     ] = "",
 ) -> Answer:
-    """Lists the names of files: newest version, size, and which nodes have it."""
+    """List named files with their newest version, size and the nodes that store them."""
     return _list(call, prefix.removeprefix("./"))
 
 
@@ -63,7 +63,7 @@ def _list(call: Call, prefix: str) -> Answer:
     if found:
         return Answer({**response, "files": found}, [_table(found)])
     hint = (
-        f"no name begins with {prefix!r}: p2pctl files"
+        f"no name starts with {prefix!r}: p2pctl files"
         if prefix
         else "there are no files: p2pctl files put FOLDER NAME"
     )
@@ -95,7 +95,7 @@ def _nodes(version: JsonObject) -> str:
 
 @command(app, "missing")
 def missing(call: Call) -> Answer:
-    """List outputs, logs, inputs and named files that are lost, or whose nodes are away.
+    """List outputs, logs, inputs and named files that are lost or whose nodes are down.
 
     Exits with 1 while the list may be incomplete, which is the case shortly after an election.
     """
@@ -115,7 +115,7 @@ command(app, "usage")(usage)
 
 @command(app, "show")
 def show(call: Call, name: Name) -> Answer:
-    """Shows the versions of a name: size, tags, and which nodes have each."""
+    """Show the versions of a named file, with their sizes, tags and nodes."""
     response = _versions(call.client(), name)
     rows = [
         (
@@ -135,8 +135,7 @@ def show(call: Call, name: Name) -> Answer:
 
 
 def _versions(client: Client, text: str) -> JsonObject:
-    """The versions of a name as somebody typed it; only the one that it names, if it names one. Raises Usage,
-    Failed."""
+    """The versions of NAME, or only the one that NAME@VERSION selects. Raises Usage or Failed."""
     name, version, wants_newest = read_name(text)
     response = client.read(f"/files/{quote(f'{name}@{version}' if version else name)}")
     return {**response, "versions": response["versions"][:1]} if wants_newest else response
@@ -145,16 +144,22 @@ def _versions(client: Client, text: str) -> JsonObject:
 @command(app, "put")
 def put(
     call: Call,
-    path: Annotated[Path, typer.Argument(metavar="PATH", help="A folder or a file of this machine.")],
+    path: Annotated[Path, typer.Argument(metavar="PATH", help="Local file or folder to upload.")],
     name: Name,
-    kind: Annotated[str, typer.Option("--kind", metavar="KIND", help="A word for what it is, such as model.")] = "data",
-    tag: Annotated[list[str] | None, typer.Option("--tag", metavar="WORD", help="May be repeated.")] = None,
-    copies: Annotated[int, typer.Option("--copies", metavar="N", help="On so many nodes; -1: on every one.")] = 0,
-    keep: Annotated[int, typer.Option("--keep", metavar="N", help="Keeps only so many versions.")] = 0,
+    kind: Annotated[
+        str, typer.Option("--kind", metavar="KIND", help="Category of the content, such as model.")
+    ] = "data",
+    tag: Annotated[
+        list[str] | None, typer.Option("--tag", metavar="WORD", help="Tag for this version. Repeatable.")
+    ] = None,
+    copies: Annotated[
+        int, typer.Option("--copies", metavar="N", help="Number of replicas (0: cluster setting, -1: all nodes).")
+    ] = 0,
+    keep: Annotated[int, typer.Option("--keep", metavar="N", help="Number of versions to keep (0: all).")] = 0,
 ) -> Answer:
-    """Gives a folder or a file a name in the cluster; jobs ask for it with --input NAME.
+    """Upload a file or folder under a name, which jobs can use with --input NAME.
 
-    It becomes the newest version of that name. Only what has changed since another version is sent.
+    The upload becomes the newest version of the name. Only content that the cluster does not have yet is sent.
     """
     if not path.exists():
         turned = "the path comes first: p2pctl files put PATH NAME" if Path(name).exists() else ""
@@ -166,7 +171,7 @@ def put(
     body = {"name": name, "root": tree.root, "size": tree.size, "files": tree.files, "kind": kind, "tags": tag or []}
     response = client.post_once("/files", {**body, "copies": copies, "keep": keep})
     what = f"{files_of(tree.files)}, {size_of(tree.size)}"
-    news = f"{size_of(sent)} sent" if response["created"] else "as it was already"
+    news = f"{size_of(sent)} sent" if response["created"] else "unchanged"
     return Answer({**response, "root": tree.root, "sent": sent}, [f"{name}@{response['version']}: {what}, {news}"])
 
 
@@ -175,13 +180,14 @@ def get(
     call: Call,
     name: Name,
     target: Annotated[
-        Path | None, typer.Argument(metavar="[PATH]", help="Where to; without it a new folder or file here.")
+        Path | None,
+        typer.Argument(metavar="[PATH]", help="Destination (default: a new file or folder in the current directory)."),
     ] = None,
 ) -> Answer:
-    """Fetches files by their name.
+    """Download a named file or folder.
 
-    A folder's files come into PATH itself, as with rsync. What is there already is never changed: what is equal is not
-    fetched again, what differs is left alone and named, and then the exit code is 1.
+    A folder's contents go directly into PATH, as with rsync. Existing files are never overwritten: identical files are
+    skipped, and files that differ are reported and make the exit code 1.
     """
     client = call.client()
     found = _versions(client, name)["versions"][0]
@@ -192,7 +198,7 @@ def get(
     which = f"{found['name']}@{found['version']}"
     lines = [f"{plain(landed.path)}: {which}, {what}"] if landed.is_new or not landed.differing else []
     if landed.differing:
-        say(f"left alone, for it differs from {which}: {differing(landed)}")
+        say(f"not overwritten, because it differs from {which}: {differing(landed)}")
     data = {**found, "path": str(landed.path), "new_files": landed.files, "differing": list(landed.differing)}
     return Answer(data, lines, int(bool(landed.differing)))
 

@@ -34,7 +34,7 @@ from p2p.deploy.orders import Fleet
 from p2p.deploy.tunnel import Tunnel
 from p2p.errors import Usage
 
-app = typer.Typer(help="Installs, starts, upgrades and stops nodes on many hosts, by ssh.")
+app = typer.Typer(help="Install, start, upgrade and stop nodes on many hosts over SSH.")
 
 Wait = Annotated[
     float, typer.Option("--wait", metavar="SECONDS", min=1, max=3_600, help="Time limit for a node to become ready.")
@@ -62,7 +62,7 @@ WAIT_SECONDS = 120.0
 
 @dataclass
 class Hosts:
-    """The hosts that a command acts on. Each field after `call` is an option that `command` adds."""
+    """The hosts that a command acts on. Each field after `call` is an option that `fleet_command` adds."""
 
     call: Call
     file: Annotated[Path, typer.Option("--inventory", metavar="FILE", help="File that lists the hosts.")] = DEFAULT_FILE
@@ -132,7 +132,7 @@ def up(hosts: Hosts, package_: PackageName = None, wheelhouse: Wheelhouse = None
     result = hosts.run(lambda fleet: orders.up(fleet, what, wheelhouse), wait=wait)
     lines = [f"{name}: {', '.join(did)}" for name, did in sorted(result["hosts"].items()) if did]
     if not result["changed"] and not result["notes"]:
-        lines.append("nothing to do: every host is as it should be")
+        lines.append("nothing to do: every host is up to date")
     lines += result["notes"]
     return Answer(result, [*lines, _table(result), *show.fault_tolerance(result), *_next_steps(inventory)])
 
@@ -199,7 +199,7 @@ def down(
     jobs = {"drain": drain, "kill_jobs": kill_jobs, "keep_jobs": keep_jobs}
     result = hosts.run(lambda fleet: orders.down(fleet, **jobs, accept_pause=accept_pause, drain_seconds=drain_seconds))
     left = result["jobs_running"]
-    notes = [f"{left} jobs run on without their nodes: p2pctl fleet up takes them up again"] if left else []
+    notes = [f"{left} jobs are still running without their nodes; p2pctl fleet up adopts them again"] if left else []
     return Answer(result, [f"stopped: {', '.join(result['stopped']) or 'none was running'}", *notes])
 
 

@@ -1,4 +1,4 @@
-"""``gpus``: who has the GPUs, who had them, and how many hours."""
+"""``gpus``: current and past GPU allocations, and GPU hours."""
 
 from __future__ import annotations
 
@@ -21,24 +21,24 @@ def gpus(
     call: Call,
     by: Annotated[
         Literal["held", "node"],
-        typer.Option("--by", metavar="ORDER", help="held: the GPUs that are held longest come first; node: by node."),
+        typer.Option("--by", metavar="ORDER", help="Sort order: held (longest allocation first) or node."),
     ] = "held",
-    timeline: Annotated[bool, typer.Option("--timeline", help="Draws who had them over the last hours.")] = False,
-    hours: Annotated[int, typer.Option("--hours", metavar="N", help="With --timeline: how many, up to 720.")] = 24,
+    timeline: Annotated[bool, typer.Option("--timeline", help="Draw a timeline of recent GPU allocations.")] = False,
+    hours: Annotated[int, typer.Option("--hours", metavar="N", help="Hours that --timeline covers, up to 720.")] = 24,
     usage: Annotated[
         Literal["group", "kind", "user"] | None,
-        typer.Option("--usage", metavar="OF", help="Adds up GPU hours by group, kind or user, allocated and busy."),
+        typer.Option("--usage", metavar="OF", help="Sum allocated and busy GPU hours by group, kind or user."),
     ] = None,
-    days: Annotated[int, typer.Option("--days", metavar="N", help="With --usage: of how many days, up to 30.")] = 7,
+    days: Annotated[int, typer.Option("--days", metavar="N", help="Days that --usage covers, up to 30.")] = 7,
 ) -> Answer:
-    """Shows who has the GPUs, and since when.
+    """Show which jobs hold the GPUs, and since when.
 
-    GPUs of a node that the same job has share a line. Busy is what the GPU did in the last seconds: a job that has had
-    eight of them for days at 0 % is worth a question to whoever submitted it.
+    The GPUs that one job holds on one node share a line. BUSY is the utilization over the last few seconds, which helps
+    to find jobs that hold GPUs without using them.
     """
     client = call.client()
     if timeline and usage is not None:
-        raise Usage("--usage: goes with no --timeline")
+        raise Usage("--usage: cannot be combined with --timeline")
     if timeline:
         response = client.get(f"/gpus/timeline?hours={hours}")
         return Answer(response, draw_gpus.timeline(response, shutil.get_terminal_size().columns))

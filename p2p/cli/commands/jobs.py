@@ -29,7 +29,7 @@ Id = Annotated[
     str,
     typer.Argument(
         metavar="ID",
-        help="The id of a job or an array, or its beginning; ARRAY.INDEX is a member.",
+        help="Job or array id, or a unique prefix of one. ARRAY.INDEX selects an array member.",
         autocompletion=a_job,
     ),
 ]
@@ -37,7 +37,7 @@ Ids = Annotated[
     list[str],
     typer.Argument(
         metavar="ID…",
-        help="Ids of jobs or arrays, or their beginnings; ARRAY.INDEX is a member.",
+        help="Job or array ids, or unique prefixes. ARRAY.INDEX selects an array member.",
         autocompletion=a_job,
     ),
 ]
@@ -66,7 +66,7 @@ def jobs(
         typer.Option(
             "--node",
             metavar="NODE",
-            help="Only jobs that it has, or had last.",
+            help="Only jobs that run, or last ran, on this node.",
             autocompletion=a_node,
         ),
     ] = None,
@@ -77,20 +77,21 @@ def jobs(
     search: Annotated[
         str | None,
         typer.Option(
-            "--search", "-q", metavar="TEXT", help="Only jobs in whose id, name, command, node or error this text is."
+            "--search", "-q", metavar="TEXT", help="Only jobs whose id, name, command, node or error contains TEXT."
         ),
     ] = None,
     members: Annotated[
-        bool, typer.Option("--members", help="Each member of an array in a row of its own, the newest jobs first.")
+        bool, typer.Option("--members", help="List each array member in its own row, newest jobs first.")
     ] = False,
-    limit: Annotated[int, typer.Option("--limit", metavar="N", help="Shows at most so many; 0 means all.")] = 100,
+    limit: Annotated[int, typer.Option("--limit", metavar="N", help="Maximum number of rows (0: no limit).")] = 100,
 ) -> None:
-    """Lists jobs: what runs, then what waits, then what has ended, the newest first.
+    """List jobs: running, then queued, then finished, newest first.
 
-    An array is one row, with a bar of its members: = done, > in progress, . to do, - cancelled, x failed.
-    The members are listed with --array ID, and where --node, --search or --members ask for single jobs; --json always
-    has them. Their ids are ARRAY.INDEX. With --node the attempts follow that have failed there in the last day. However
-    many jobs there are, they are printed page by page as they come.
+    An array is one row with a bar of its members: = completed, > in progress, . queued, - cancelled, x failed.
+
+    Members are listed individually, as ARRAY.INDEX, with --array, --node, --search, --members or --json. With --node,
+    the attempts that failed on that node in the last day are listed too. Long lists are printed page by page as they
+    arrive.
     """
     if limit < 0:
         raise Usage("--limit: must be 0 or more; 0 means all")
@@ -108,7 +109,7 @@ def jobs(
 
 
 def _failed_there(client: Client, node: str) -> list[str | Table]:
-    """The attempts that have failed on a node, whose jobs may be elsewhere by now; empty if there are none."""
+    """The attempts that failed on a node, including those of jobs that have moved to another node."""
     try:
         found = client.read(f"/work_queue/failed_attempts?{urlencode({'node': node, 'limit': FAILED_SHOWN})}")
     except Failed:
@@ -118,9 +119,9 @@ def _failed_there(client: Client, node: str) -> list[str | Table]:
 
 @command(app, "job")
 def job(call: Call, id: Id) -> Answer:
-    """Shows one job or array: what it asked for, how it is, and its story.
+    """Show the requirements, state and history of a job or array.
 
-    The story has every state that it went through, when, on which node, and why.
+    The history lists every state change with its time, node and reason.
     """
     client = call.client()
     record = client.read(_path(full_id(client, id, ask=client.read)))
@@ -129,10 +130,10 @@ def job(call: Call, id: Id) -> Answer:
 
 @command(app, "why")
 def why(call: Call, id: Id) -> Answer:
-    """Says why a job is where it is: why it waits, where it runs, why it failed.
+    """Explain a job's state: why it is queued, where it runs or why it failed.
 
-    Of a pending job it says on how many nodes each of its requirements fails, and what comes closest; of a running one
-    what its processes do now, or wait for, and what it wrote last.
+    For a pending job, this shows how many nodes fail each requirement and which comes closest. For a running job, it
+    shows what the processes are doing or waiting for, and the last lines of output.
     """
     client = call.client()
     record = client.read(_path(full_id(client, id, ask=client.read)))
@@ -150,7 +151,7 @@ def why(call: Call, id: Id) -> Answer:
             lines += processes.show(record["id"], doing)
         notes: list[str] = []
         data["last_lines"] = said = last_lines(client, record["id"], notes.append)
-        lines += [show_jobs.line(f"  {stream}, at last: {text}") for stream, text in said.items()]
+        lines += [show_jobs.line(f"  last {stream}: {text}") for stream, text in said.items()]
         lines += [show_jobs.line(f"  warning: {note}") for note in notes]
         data["warnings"] += notes
     lines += processes.stack_hint(client, record)
@@ -162,13 +163,13 @@ def stack(
     call: Call,
     id: Id,
     member: Annotated[
-        int | None, typer.Option("--member", "--rank", metavar="N", help="Of a gang: the member of this rank.")
+        int | None, typer.Option("--member", "--rank", metavar="N", help="Rank of the member, for a multi-node job.")
     ] = None,
 ) -> Answer:
-    """Shows where in its Python code a running job is, and keeps that with the attempt. The job runs on meanwhile.
+    """Show the Python stack trace of a running job, and save it with the attempt. The job keeps running.
 
-    Of a job that has ended it shows what was kept, as `p2pctl logs ID --stack` does: that is read before a job is ended
-    for its time limit, or for showing no sign of life.
+    For a finished job, show the saved trace, like `p2pctl logs ID --stack`. A trace is saved before a job is terminated
+    for its time limit or for inactivity.
     """
     client = call.client()
     path = processes.stack_path(full_id(client, id, ask=client.read), rank=member)
@@ -182,8 +183,8 @@ def stack(
 
 
 def _node_trouble(client: Client, record: JsonObject) -> str:
-    """Why the node that has the job may not finish it: it is dead or suspect. Empty if nothing is known to be wrong.
-    The queue itself shows a job as in progress until its lease ends, even if its node is dead."""
+    """A warning if the job's node is dead or suspect, otherwise empty. The queue shows such a job as in progress until
+    its lease expires."""
     if record["state"] not in ("claimed", "running") or "counts" in record:
         return ""
     workers = {str(one["worker"]) for one in record.get("members", ())} or {str(record["worker"])}
@@ -192,21 +193,21 @@ def _node_trouble(client: Client, record: JsonObject) -> str:
     except CliError:
         return ""
     gone = [f"{node} is {gone_for(members[node])}" for node in sorted(workers) if gone_for(members.get(node, {}))]
-    return f"{', '.join(gone)}: unless it comes back soon, the job goes elsewhere" if gone else ""
+    return f"{', '.join(gone)}: unless it returns soon, the job is requeued" if gone else ""
 
 
-Reason = Annotated[str, typer.Option("--reason", metavar="TEXT", help="Kept in the job's story.")]
+Reason = Annotated[str, typer.Option("--reason", metavar="TEXT", help="Reason to record in the job's history.")]
 
 
 @command(app, "cancel")
 def cancel(call: Call, ids: Ids, reason: Reason = "operator") -> Answer:
-    """Cancels jobs, whole arrays or single members; what runs gets SIGTERM, and SIGKILL after its grace."""
+    """Cancel jobs, arrays or array members. Running jobs get SIGTERM, then SIGKILL after the grace period."""
     return _for_each(call, ids, "cancel", {"reason": reason})
 
 
 @command(app, "retry")
 def retry(call: Call, ids: Ids) -> Answer:
-    """Runs failed or cancelled jobs again, with a full set of attempts. Also accepts a completed job whose outputs are
+    """Requeue failed or cancelled jobs with a full set of attempts. Also accepts a completed job whose outputs are
     lost.
 
     A job continues from its last snapshot if it has one with checkpoints or declared outputs (--output). Otherwise it
@@ -217,13 +218,13 @@ def retry(call: Call, ids: Ids) -> Answer:
 
 @command(app, "release")
 def release(call: Call, ids: Ids, reason: Reason = "operator") -> Answer:
-    """Takes jobs away from their nodes and puts them back into the queue; no attempt is spent."""
+    """Stop running jobs and requeue them. This does not use up an attempt."""
     return _for_each(call, ids, "release", {"reason": reason})
 
 
 def _for_each(call: Call, ids: list[str], verb: str, body: JsonObject) -> Answer:
-    """Sends the order for one job after the other, and stops at the first that is refused, naming those that were done.
-    All ids are completed before the first request."""
+    """Resolve all ids, then send the request for each job in turn. Stop at the first error, and add to its message the
+    jobs that were already changed."""
     client = call.client()
     done: list[JsonObject] = []
     for id in full_ids(client, ids):
@@ -231,7 +232,7 @@ def _for_each(call: Call, ids: list[str], verb: str, body: JsonObject) -> Answer
             done.append(client.post_once(f"{_path(id)}/{verb}", body))
         except CliError as error:
             if done:
-                error.sentence += f"; done before it: {', '.join(one['id'] for one in done)}"
+                error.sentence += f"; already done: {', '.join(one['id'] for one in done)}"
             raise
     data: Any = {"jobs": done}
     return Answer(data, [show_jobs.line(_state(record)) for record in done])

@@ -17,11 +17,11 @@ app = typer.Typer()
 
 @command(app, "doctor")
 def doctor(call: Call) -> Answer:
-    """Finds out what is wrong, and says how to mend it.
+    """Diagnose problems in the cluster and suggest fixes.
 
-    Asks one node for the cluster, then every member for itself; where no node answers it looks at this machine. Takes
-    about five seconds at most, changes nothing. Exits with 0 if all is well or there are warnings only, with 1 if
-    something is wrong (that no node answers is), with 2 for a wrong command line.
+    Queries one node about the cluster, then every member about itself. If no node responds, the local machine is
+    checked. Takes at most about five seconds and changes nothing. Exits with 0 if there are at most warnings, with 1 if
+    there is a problem or no node responds, and with 2 for invalid usage.
     """
     from p2p.cli import doctor as examination
     from p2p.cli.doctor import show
@@ -38,17 +38,19 @@ def doctor(call: Call) -> Answer:
 @command(app, "top")
 def top(
     call: Call,
-    once: Annotated[bool, typer.Option("--once", help="Prints one picture and ends.")] = False,
+    once: Annotated[bool, typer.Option("--once", help="Print one snapshot and exit.")] = False,
     interval: Annotated[
-        float, typer.Option("--interval", metavar="SECONDS", help="Looks so often; less often if a look is slow.")
+        float,
+        typer.Option("--interval", metavar="SECONDS", help="Seconds between refreshes; longer if a refresh is slow."),
     ] = 2.0,
 ) -> Answer:
-    """Watches nodes, GPUs and jobs live, like htop.
+    """Monitor nodes, GPUs and jobs live, like htop.
 
-    Keys: q quits, tab changes the pane, arrows or j and k choose a row, enter looks at a job's story and logs (or a
-    node's GPUs), s sorts, f chooses which jobs, c cancels the chosen one, p pauses, ? has the rest. If the node does
-    not answer, the last picture stays, with its age, and other nodes are asked. Into a pipe, and with --json, it prints
-    one picture.
+    Keys: q quits, Tab switches panes, the arrows or j and k select a row, Enter shows a job's history and logs or a
+    node's GPUs, s sorts, f filters jobs, c cancels the selected job, p pauses, and ? lists all keys.
+
+    If the node does not respond, the last data stays on screen with its age while other nodes are tried. In a pipe, or
+    with --json, one snapshot is printed.
     """
     if not 0.2 <= interval <= 3600:
         raise Usage(f"--interval: must be from 0.2 to 3600 seconds, not {interval:g}")

@@ -1,4 +1,4 @@
-"""``logs`` and ``wait``: show a job's output, and wait until it has ended."""
+"""``logs`` and ``wait``: show a job's output, and wait for jobs to finish."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ MOST_MEMBERS = 64  # gang members shown at once: each takes two connections
 
 
 class Interrupted(CliError):
-    """A person pressed Ctrl-C while waiting for a job. The job runs on."""
+    """The user pressed Ctrl-C while waiting for a job. The job keeps running."""
 
     code = 130
 
@@ -57,46 +57,56 @@ def logs(
     call: Call,
     id: Id,
     follow: Annotated[
-        bool, typer.Option("--follow", "-f", help="Goes on until the job has ended, across its attempts.")
+        bool, typer.Option("--follow", "-f", help="Stream the output, across retries, until the job finishes.")
     ] = False,
     stream: Annotated[
-        str, typer.Option("--stream", metavar="STREAM", help="Only one of them: stdout or stderr.")
+        str, typer.Option("--stream", metavar="STREAM", help="Stream to print: stdout, stderr or both.")
     ] = "both",
-    tail: Annotated[int | None, typer.Option("--tail", metavar="N", help="Begins with the last N lines.")] = None,
+    tail: Annotated[int | None, typer.Option("--tail", metavar="N", help="Start with the last N lines.")] = None,
     offset: Annotated[
-        int | None, typer.Option("--offset", metavar="BYTES", help="Begins behind so many bytes; needs --stream.")
+        int | None, typer.Option("--offset", metavar="BYTES", help="Number of bytes to skip. Requires --stream.")
     ] = None,
     limit: Annotated[
-        int | None, typer.Option("--limit", metavar="BYTES", help="Ends after so many bytes; needs --stream.")
+        int | None,
+        typer.Option("--limit", metavar="BYTES", help="Maximum number of bytes to print. Requires --stream."),
     ] = None,
     attempt: Annotated[
-        int | None, typer.Option("--attempt", metavar="N", help="This attempt; without it the newest.")
+        int | None, typer.Option("--attempt", metavar="N", help="Attempt whose output to print (default: the latest).")
     ] = None,
     member: Annotated[
-        int | None, typer.Option("--member", "--rank", metavar="N", help="Of a gang: the member of this rank.")
+        int | None, typer.Option("--member", "--rank", metavar="N", help="Rank of the member, for a multi-node job.")
     ] = None,
-    node: Annotated[str | None, typer.Option("--node", metavar="NODE", help="Of a gang: the member there.")] = None,
+    node: Annotated[
+        str | None, typer.Option("--node", metavar="NODE", help="Node of the member, for a multi-node job.")
+    ] = None,
     grep: Annotated[
         str | None,
-        typer.Option("--grep", "-g", metavar="PATTERN", help="Only lines with this regular expression, in any case."),
+        typer.Option(
+            "--grep",
+            "-g",
+            metavar="PATTERN",
+            help="Print only lines that match this regular expression, ignoring case.",
+        ),
     ] = None,
     stack: Annotated[
-        bool, typer.Option("--stack", help="Where in its Python code it was before it was ended; see `p2pctl stack`.")
+        bool, typer.Option("--stack", help="Print the saved Python stack trace instead; see `p2pctl stack`.")
     ] = False,
     raw: Annotated[
-        bool, typer.Option("--raw", help="Lets every byte through to the terminal, whatever it does there.")
+        bool, typer.Option("--raw", help="Pass control characters through to the terminal unfiltered.")
     ] = False,
 ) -> Answer | None:
-    """Prints what a job has written: its stdout to stdout, its stderr to stderr.
+    """Print a job's stdout to stdout and its stderr to stderr.
 
-    Through any node, while it runs and after. Into a pipe or a file it comes byte for byte; on a terminal what could
-    steer the terminal is left out, but for colours, unless --raw is given. With --json each line is a JSON document,
-    with its stream. Without --follow stdout comes first, then stderr. With it the order ends when the job does, with 0
-    however it ended: `p2pctl wait` tells that. When a connection breaks or a node is restarted, it goes on where it
-    was.
+    Works through any node, while the job runs and afterwards. Output to a pipe or file is unchanged. On a terminal,
+    control sequences other than colours are removed unless --raw is given. With --json, each line is a JSON document
+    that names its stream.
 
-    Of a gang every member's output comes line by line, with the member's rank before each; --member or --node shows one
-    member's as it is, byte for byte. Of an array too, with the member's index; with --follow each member's as it ends.
+    Without --follow, stdout is printed first, then stderr. With --follow, the command resumes after a lost connection
+    or a node restart, and exits with 0 when the job finishes. Use `p2pctl wait` to get the job's exit code.
+
+    For a multi-node job (gang), each line is prefixed with the member's rank. --member or --node prints one member's
+    output unchanged. For an array, lines are prefixed with the index, and --follow prints each member's output when
+    that member finishes.
     """
     pattern = _pattern(grep)
     if stream not in STREAMS:
@@ -132,7 +142,7 @@ def logs(
         else:
             output.copy()
             if record.get("attempt") == 0:
-                say(f"{id} has written nothing, for it has not begun: {show_jobs.why(record, time.time())}")
+                say(f"{id} has no output because it has not started: {show_jobs.why(record, time.time())}")
     except Closed:
         pass  # `p2pctl logs ID | head`
     return None
@@ -143,11 +153,11 @@ def _pattern(text: str | None) -> re.Pattern[bytes] | None:
     try:
         return None if text is None else re.compile(os.fsencode(text), re.IGNORECASE)
     except re.error as error:
-        raise Usage(f"--grep: {text!r} is no regular expression: {error}") from None
+        raise Usage(f"--grep: {text!r} is not a valid regular expression: {error}") from None
 
 
 def _record(client: Client, id: str, *, follow: bool) -> JsonObject:
-    """The job's record; empty if it cannot be had, because logs are shown without a leader too."""
+    """The job's record, or an empty dict if it is unavailable. Logs can be read without a leader."""
     try:
         return job_record(client, id, Contact(say)) if follow else client.get(f"/jobs/{quote(id, safe='')}")
     except Failed as error:
@@ -157,14 +167,14 @@ def _record(client: Client, id: str, *, follow: bool) -> JsonObject:
 
 
 def _ranks(record: JsonObject, part: Part, *, follow: bool) -> list[int]:
-    """The gang members whose logs are shown side by side. Empty for a single log, and for an older attempt, because it
-    is no longer known where its members ran. Raises Usage."""
+    """The gang members whose logs are interleaved. Empty for a single log, and for an earlier attempt, whose nodes are
+    unknown. Raises Usage."""
     count = record.get("nodes", 1)
     if count == 1 or part.attempt not in (None, record["attempt"]):
         return []
     if count > MOST_MEMBERS:
         id = record["id"]
-        raise Usage(f"--member: is needed, for {id} is a gang of {count}", f"p2pctl logs {id} --member 0")
+        raise Usage(f"--member: required, because {id} is a gang of {count}", f"p2pctl logs {id} --member 0")
     return list(range(count)) if follow else [one["rank"] for one in record.get("members", ())]
 
 
@@ -174,16 +184,18 @@ def wait_for(
     ids: Ids,
     within: Annotated[
         str | None,
-        typer.Option("--within", metavar="TIME", help="Gives up after so long (5m, 1h30m), with exit code 124."),
+        typer.Option("--within", metavar="TIME", help="Maximum time to wait (5m, 1h30m) before exiting with 124."),
     ] = None,
 ) -> Answer:
-    """Waits until jobs or arrays have ended, and ends with the job's own exit code.
+    """Wait for jobs or arrays to finish, and return the job's exit code.
 
-    0 completed; the job's own code if it failed with one; 128 + N if signal N ended it (143 is SIGTERM, which is what a
-    time limit sends); 120 failed without a code, and an array of which members failed; 121 cancelled; 124 not within
-    the time given. Of several the first, in the order given, that has not completed decides. Without a node that
-    answers for two minutes it ends with 3: the jobs go on. Warnings about dropped results are printed, and do not
-    change the exit code.
+    The exit code is 0 if the job completed, its own code if it failed with one, and 128 + N if signal N killed it (143
+    is SIGTERM, which a time limit sends). It is 120 for a failure without a code or an array with failed members, 121
+    for a cancelled job, and 124 if --within expires. With several jobs, the first one listed that did not complete
+    determines the code.
+
+    If no node responds for two minutes, the command exits with 3 and the jobs keep running. Warnings about dropped
+    results are printed but do not change the exit code.
     """
     client, contact, given = call.client(), Contact(say), time_of("within", within)
     until = None if given is None else time.monotonic() + given
@@ -200,7 +212,7 @@ def time_of(flag: str, text: str | None) -> float | None:
 
 
 def until_over(client: Client, ids: Sequence[str], within: float | None = None) -> Answer:
-    """Waits until all jobs have ended, `within` seconds at most. Raises Interrupted on Ctrl-C."""
+    """Wait at most `within` seconds for all jobs to finish. Raises Interrupted on Ctrl-C."""
     until = None if within is None else time.monotonic() + within
     contact = Contact(say)
     records = []
@@ -230,22 +242,21 @@ def until_over(client: Client, ids: Sequence[str], within: float | None = None) 
 
 def _interrupted(ids: Sequence[str]) -> Interrupted:
     some = " ".join(ids[:3]) + (" …" if len(ids) > 3 else "")
-    goes = "the job goes on" if len(ids) == 1 else "the jobs go on"
-    return Interrupted(f"interrupted; {goes}", f"to end: p2pctl cancel {some}; to wait again: p2pctl wait {some}")
+    goes = "the job continues" if len(ids) == 1 else "the jobs continue"
+    return Interrupted(f"interrupted; {goes}", f"to cancel: p2pctl cancel {some}; to wait again: p2pctl wait {some}")
 
 
 def _sinks_of(record: JsonObject) -> dict[Source, Sink]:
-    """Where the job's output goes while somebody waits for the job; of a gang, that of each member."""
+    """The destinations of a job's output, or of each gang member's, while the command waits."""
     count = record.get("nodes", 1)
     if count > MOST_MEMBERS:
-        say(f"{record['id']} is a gang of {count}: what its first {MOST_MEMBERS} members write is shown")
+        say(f"{record['id']} is a gang of {count}: showing the output of its first {MOST_MEMBERS} members")
     ranks = range(min(count, MOST_MEMBERS))
     return both(ignore_closed=True) if count == 1 else of_members(ranks, ignore_closed=True)
 
 
 def show_to_the_end(client: Client, id: str, within: float | None = None) -> Answer:
-    """Shows a job's output until it has ended, `within` seconds at most, and then how it ended. Raises Interrupted on
-    Ctrl-C."""
+    """Stream a job's output for at most `within` seconds, then report its result. Raises Interrupted on Ctrl-C."""
     until = None if within is None else time.monotonic() + within
     try:
         record = job_record(client, id, Contact(say), until)

@@ -1,7 +1,7 @@
-"""``node``: starts, shows and stops the node of this machine. The orders take the node's own flags, and find the node
-by the same flags, or by the folder, that it was started with.
+"""``node``: starts, inspects and stops the local node.
 
-`p2p.background` starts the node, in a process of its own.
+The commands take the node's own flags, and find the node by the flags or the folder that it was started with.
+`p2p.background` starts the node in a separate process.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from p2p.errors import CliError, Usage
 from p2p.startup.import_path import isolated_command
 from p2p.syscalls import ProcessHandle
 
-app = typer.Typer(help="Starts, shows and stops the node of this machine.")
+app = typer.Typer(help="Start, inspect and stop the local node.")
 Flags = Annotated[
     list[str] | None,
     typer.Argument(
-        metavar="[FLAGS]…", help="The node's own: --node-id, --port, --peers, … (p2pctl node start --flags)."
+        metavar="[FLAGS]…", help="Node options such as --node-id, --port and --peers; see p2pctl node start --flags."
     ),
 ]
 PASSED_ON = {"ignore_unknown_options": True, "help_option_names": ["--help"]}
@@ -39,10 +39,11 @@ class NotHere(CliError):
 
 @command(app, "start", remote=False, context_settings=PASSED_ON)
 def start(call: Call, flags: Flags = None) -> Answer:
-    """Starts a node in the background, and says when it answers.
+    """Start a node in the background, and wait until it responds.
 
-    With no flags: a node of its own on 127.0.0.1:8770, whose data and logs are in this folder. Should its process die,
-    it is started again; `p2pctl node stop` ends it, and its jobs run on until a node is there again.
+    Without flags, this starts a one-node cluster on 127.0.0.1:8770 with its data and logs in the current directory. The
+    node is restarted if its process dies. Stop it with `p2pctl node stop`; its jobs keep running, and are adopted when
+    the node starts again.
     """
     if flags == ["--flags"]:
         return Answer({"flags": parser().format_help()}, [parser().format_help()])
@@ -52,7 +53,7 @@ def start(call: Call, flags: Flags = None) -> Answer:
 
 @command(app, "stop", remote=False, context_settings=PASSED_ON)
 def stop(call: Call, flags: Flags = None) -> Answer:
-    """Ends the node of this machine as it should end, and waits for that. Its jobs run on."""
+    """Stop the local node gracefully, and wait for it to exit. Its jobs keep running."""
     settings = _settings(flags)
     pid = _pid(settings)
     try:
@@ -60,19 +61,21 @@ def stop(call: Call, flags: Flags = None) -> Answer:
             process.send_signal(signal.SIGTERM)
             ended = process.wait(STOP_SECONDS)
     except ProcessLookupError:
-        return Answer({"pid": pid}, [f"node {settings.node_id} has ended"])
+        return Answer({"pid": pid}, [f"node {settings.node_id} has stopped"])
     except PermissionError:
-        raise NotHere(f"node {settings.node_id} is another user's (process {pid})", "ask them, or root") from None
+        raise NotHere(
+            f"node {settings.node_id} belongs to another user (process {pid})", "stop it as that user or as root"
+        ) from None
     if not ended:
         raise CliError(
-            f"node {settings.node_id} (process {pid}) is still ending", f"see {log_file(settings, flags or ())}"
+            f"node {settings.node_id} (process {pid}) is still stopping", f"see {log_file(settings, flags or ())}"
         )
-    return Answer({"pid": pid}, [f"node {settings.node_id} has ended"])
+    return Answer({"pid": pid}, [f"node {settings.node_id} has stopped"])
 
 
 @command(app, "status", remote=False, context_settings=PASSED_ON)
 def status(call: Call, flags: Flags = None) -> Answer:
-    """Says whether the node of this machine runs, and where it listens and writes; ends with 1 if it does not."""
+    """Show the local node's process, URL, data directory and log. Exits with 1 if it is not running or responding."""
     settings = _settings(flags)
     pid, health = _pid(settings), _health(settings)
     data = {
@@ -92,13 +95,15 @@ def status(call: Call, flags: Flags = None) -> Answer:
 def logs(
     call: Call,
     flags: Flags = None,
-    lines: Annotated[int, typer.Option("--lines", "-n", metavar="N", min=0, help="So many of the last ones.")] = 50,
-    follow: Annotated[bool, typer.Option("--follow", "-f", help="Goes on as the node writes.")] = False,
+    lines: Annotated[int, typer.Option("--lines", "-n", metavar="N", min=0, help="Number of lines to print.")] = 50,
+    follow: Annotated[bool, typer.Option("--follow", "-f", help="Keep printing new log lines.")] = False,
 ) -> Answer:
-    """Prints the log of the node of this machine."""
+    """Print the log of the local node."""
     path = log_file(_settings(flags), flags or ()).resolve()
     if not path.exists():
-        raise NotHere(f"there is no log {path}", "a node started by hand writes where it was told to")
+        raise NotHere(
+            f"there is no log {path}", "a node that was started manually logs to wherever its output was redirected"
+        )
     tail = ["tail", "-n", str(lines), *(["-F"] if follow else []), "--", str(path)]
     return Answer({"log": str(path)}, code=subprocess.run(tail, check=False).returncode)
 
@@ -124,7 +129,7 @@ def _pid(settings: Settings) -> int:
         pass
     hint = "start one: p2pctl node start"
     if _health(settings) is not None:
-        hint = f"a node that was started elsewhere answers on port {settings.port}: name its folder with --data-dir"
+        hint = f"a node from another directory responds on port {settings.port}: specify it with --data-dir"
     raise NotHere(f"no node runs with its data in {settings.data_dir}", hint)
 
 

@@ -25,13 +25,13 @@ LOOK_SECONDS = 0.5
 BLOCKED, TOO_LATE = 1, 124
 REPORT_SECONDS = 10.0
 
-Node = Annotated[str, typer.Argument(metavar="NODE", help="The node's id.", autocompletion=a_node)]
-Reason = Annotated[str, typer.Option("--reason", metavar="TEXT", help="Shown with the node, and in the log.")]
+Node = Annotated[str, typer.Argument(metavar="NODE", help="Id of the node.", autocompletion=a_node)]
+Reason = Annotated[str, typer.Option("--reason", metavar="TEXT", help="Reason to show with the node and in the log.")]
 
 
 @command(app, "nodes")
 def nodes(call: Call) -> Answer:
-    """Lists the nodes: what each has, what runs there, whether it takes work, and how many alerts stand there."""
+    """List nodes with their resources, running jobs, availability and number of active alerts."""
     response = call.client().get("/nodes")
     return Answer(response, show_queue.nodes(response))
 
@@ -42,9 +42,11 @@ def drain(
     node: Node,
     deadline: Annotated[
         str | None,
-        typer.Option("--deadline", metavar="TIME", help="What still runs then is asked to end, and goes elsewhere."),
+        typer.Option(
+            "--deadline", metavar="TIME", help="Time after which jobs that still run are stopped and requeued."
+        ),
     ] = None,
-    wait: Annotated[bool, typer.Option("--wait", help="Ends when nothing runs there any more.")] = False,
+    wait: Annotated[bool, typer.Option("--wait", help="Wait until no job runs on the node.")] = False,
     within: Annotated[
         str | None,
         typer.Option("--within", metavar="TIME", help="Longest wait for --wait or --remove; then exit with 124."),
@@ -97,7 +99,7 @@ def drain(
 
 
 def _remove_dead_voter(client: Client, node: str) -> None:
-    """Takes the node's vote or its place as a learner, if it has one. Raises Failed if the node is running."""
+    """Remove the node from the voters or learners. Raises Failed if the node is running."""
     row = client.get("/nodes")["nodes"].get(node)
     if row is not None and not removal.is_down(row):
         raise Failed(f"{node} is {row['state']}; nothing was changed", "to remove a running node, omit --gone")
@@ -147,7 +149,7 @@ def _until_safe(client: Client, node: str, response: JsonObject, until: float | 
                 contact.failed(error)
                 continue
             contact.answered()
-            if not row or "mark_reason" in row:  # without a leader, a node that has no copy of the queue knows no marks
+            if not row or "mark_reason" in row:  # without a leader, a node that has no replica cannot report drains
                 response = {"node": node, **row}
 
 
@@ -161,7 +163,7 @@ def _until_drained(client: Client, node: str, response: JsonObject, until: float
             time.sleep(LOOK_SECONDS)
             try:
                 response = {"node": node, **client.get("/nodes")["nodes"].get(node, {})}
-            except CliError as error:  # the drain itself is on a majority's disks
+            except CliError as error:  # the drain is already committed
                 contact.failed(error)
             else:
                 contact.answered()
@@ -170,19 +172,21 @@ def _until_drained(client: Client, node: str, response: JsonObject, until: float
 
 @command(app, "undrain")
 def undrain(call: Call, node: Node, reason: Reason = "operator") -> Answer:
-    """Lets a drained node take work again. This also cancels a drain for removal."""
+    """Let a drained node accept jobs again. This also cancels a drain for removal."""
     return _mark(call, node, "undrain", reason)
 
 
 @command(app, "clean")
 def clean(
     call: Call,
-    node: Annotated[str | None, typer.Argument(metavar="NODE", help="Else the node that is asked.")] = None,
+    node: Annotated[
+        str | None, typer.Argument(metavar="NODE", help="Node to clean (default: the node at --url).")
+    ] = None,
 ) -> Answer:
-    """Makes room on a node's disk: deletes folders of ended jobs.
+    """Delete finished jobs' directories to free disk space on a node.
 
-    The oldest go first and recent failures last, until a tenth of the disk is free. Files that jobs have left in their
-    output folders stay, and so do their stored logs.
+    Directories are deleted until 10% of the disk is free, the oldest first and recent failures last. The jobs' output
+    files and stored logs are kept.
     """
     query = f"?node={quote(node, safe='')}" if node is not None else ""
     response = call.client().post(f"/clean{query}", {})
@@ -194,13 +198,13 @@ def clean(
 
 @command(app, "cordon")
 def cordon(call: Call, node: Node, reason: Reason = "operator") -> Answer:
-    """Gives a node no new work; what runs there goes on."""
+    """Stop scheduling new jobs on a node. Running jobs continue."""
     return _mark(call, node, "cordon", reason)
 
 
 @command(app, "uncordon")
 def uncordon(call: Call, node: Node, reason: Reason = "operator") -> Answer:
-    """Lets a cordoned node take work again."""
+    """Let a cordoned node accept jobs again."""
     return _mark(call, node, "uncordon", reason)
 
 

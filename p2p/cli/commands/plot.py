@@ -1,4 +1,4 @@
-"""``plot``: the numbers that jobs report, drawn in the terminal."""
+"""``plot``: draws the metrics that jobs report in the terminal."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from p2p.errors import Failed
 app = typer.Typer()
 Json = dict[str, Any]
 
-MOST_CHARTS = 4  # unless some are named
+MOST_CHARTS = 4  # unless --metric is given
 MOST_WARNINGS = 5
 MOST_LINES = len(LETTERS)
 TALL, LOW = 12, 7  # rows of a single chart, and of each of several
@@ -36,17 +36,17 @@ def plot(
     ids: Ids,
     metric: Annotated[
         list[str] | None,
-        typer.Option("--metric", "-m", metavar="NAME", help="Only this number, such as loss; may be repeated."),
+        typer.Option("--metric", "-m", metavar="NAME", help="Metric to plot, such as loss. Repeatable."),
     ] = None,
     over: Annotated[
         str | None,
-        typer.Option("--over", metavar="NAME", help="Draws them over time, or over another number, such as epoch."),
+        typer.Option("--over", metavar="NAME", help="Value for the x axis: time, or another metric such as epoch."),
     ] = None,
 ) -> Answer | None:
-    """Draws the numbers that jobs report in progress.json and result.json, such as loss and accuracy.
+    """Plot the metrics that jobs report in progress.json and result.json, such as loss and accuracy.
 
-    Several jobs are laid over each other, and so are the members of an array. Where each of them has a single value, as
-    after a sweep, one line joins them. The same charts, to be shared: /dashboard#/compare?jobs=ID,ID.
+    Several jobs, or the members of an array, are overlaid. If each has a single value, as after a sweep, one line joins
+    the values. To share the charts, use the dashboard: /dashboard#/compare?jobs=ID,ID.
     """
     client = call.client()
     query = {"jobs": ",".join(full_ids(client, ids)), **({"over": over} if over is not None else {})}
@@ -76,7 +76,7 @@ def plot(
 
 
 def _named(charts: Sequence[Json], wanted: Sequence[str]) -> list[Json]:
-    """The charts that are asked for: by their name, or by the end of it. Raises Failed."""
+    """Select charts by their full name or its last components. Raises Failed."""
     found: list[Json] = []
     names = list(dict.fromkeys(chart["name"] for chart in charts))
     for name in wanted:
@@ -92,7 +92,7 @@ def _named(charts: Sequence[Json], wanted: Sequence[str]) -> list[Json]:
 
 def _show(answer: Json, *, all_of_them: bool) -> None:
     charts = answer["charts"]
-    below = {chart["over"] for chart in charts}  # what others are drawn over
+    below = {chart["over"] for chart in charts}  # the metrics that serve as x axes
     moving = [
         chart
         for chart in charts
@@ -113,7 +113,7 @@ def _show(answer: Json, *, all_of_them: bool) -> None:
             [f"{chart['name']}: {figure(line['points'][-1][1])}" for chart in still for line in chart["lines"]]
         )
     if more := [chart["name"] for chart in moving if chart not in shown]:
-        terminal.err(terminal.plain(f"p2pctl: with --metric also: {', '.join(dict.fromkeys(more))}"))
+        terminal.err(terminal.plain(f"p2pctl: also available with --metric: {', '.join(dict.fromkeys(more))}"))
 
 
 def _changes(line: Json) -> bool:
@@ -130,7 +130,7 @@ def _writes(text: str) -> bool:
 
 
 def _chart(chart: Json, names: dict[str, str], style: Style, height: int) -> list[str]:
-    """The lines of the terminal: a title, the plot with its axes, and what each line is."""
+    """Render one chart: its title, the plot with axes, and the legend."""
     lines = chart["lines"][:MOST_LINES]
     x, over = chart["over"], WORDS.get(chart["over"], chart["over"])
     room = min(shutil.get_terminal_size().columns, WIDEST)
@@ -163,7 +163,7 @@ def _legend(number: int, line: Json, names: dict[str, str], style: Style) -> str
 
 
 def _ends(line: Json, names: dict[str, str]) -> list[str]:
-    """Of one line for many jobs: which has the least, and which the most."""
+    """For a line that joins several jobs, name the jobs with the lowest and the highest value."""
     by_value = sorted(zip((y for _, y in line["points"]), line["jobs"], strict=True), key=lambda pair: pair[0])
     return [
         terminal.plain(f"{word} {figure(value)}: {job} {names.get(job, '')}").rstrip()

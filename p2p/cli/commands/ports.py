@@ -1,4 +1,4 @@
-"""``port-forward``: a port of a job, on this machine."""
+"""``port-forward``: forwards a local port to a job."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ app = typer.Typer()
 HERE = "127.0.0.1"
 PORTS = range(1, 1 << 16)
 LOOK_SECONDS = 0.5
-NOT_YET = (409, 503)  # it has not begun, or its node cannot be asked now
+NOT_YET = (409, 503)  # the job has not started, or its node is unavailable
 
 
 class NotYet(CliError):
@@ -36,18 +36,17 @@ def port_forward(
     id: Id,
     port: Annotated[
         str | None,
-        typer.Argument(
-            metavar="[[HERE:]PORT]", help="The job's port, and the one on this machine if it is to be another."
-        ),
+        typer.Argument(metavar="[[HERE:]PORT]", help="Port of the job, optionally preceded by a different local port."),
     ] = None,
     member: Annotated[
-        int | None, typer.Option("--member", "--rank", metavar="N", help="Of a gang: the member of this rank.")
+        int | None, typer.Option("--member", "--rank", metavar="N", help="Rank of the member, for a multi-node job.")
     ] = None,
 ) -> None:
-    """Brings a port on which a job listens to this machine: the page of TensorBoard, Jupyter or Dask, for example.
+    """Forward a local port to a port of a running job, such as TensorBoard, Jupyter or the Dask dashboard.
 
-    It works through any node, also for jobs on machines that nobody can reach, and until Ctrl-C. It waits until the job
-    listens. Without PORT it is the only one that the job has. If the job begins again elsewhere, the port follows it.
+    Works through any node, even if the job's node accepts no incoming connections. The command waits until the job
+    listens, and runs until Ctrl-C. PORT may be omitted if the job has only one. If the job restarts on another node,
+    the forwarding follows it.
     """
     ours, theirs = _ports(port)
     client = call.client()
@@ -55,7 +54,7 @@ def port_forward(
     path = f"/jobs/{quote(id, safe='')}/ports{f'?rank={member}' if member is not None else ''}"
 
     def now() -> Target:
-        """Where it is after an attempt that may have been another; a program may take any free port each time."""
+        """The current target. A new attempt may listen on a different port."""
         told = client.get(path)
         is_same = any(one["port"] == found.port for one in told["ports"])
         return _target(told, found.port if is_same else theirs)
@@ -72,7 +71,7 @@ def port_forward(
 
 
 def _when_it_listens(client: Client, id: str, path: str, port: int | None) -> Target:
-    """Raises CliError, also if the job has ended."""
+    """Raises CliError, also if the job has finished."""
     is_said = False
     while True:
         try:
@@ -82,19 +81,19 @@ def _when_it_listens(client: Client, id: str, path: str, port: int | None) -> Ta
             if not later or client.get(f"/jobs/{quote(id, safe='')}")["finished_at"] is not None:
                 raise
             if not is_said:
-                terminal.err(f"p2pctl: {error.sentence}: this waits for it")
+                terminal.err(f"p2pctl: {error.sentence}; waiting")
                 is_said = True
         time.sleep(LOOK_SECONDS)
 
 
 def _ports(text: str | None) -> tuple[int | None, int | None]:
-    """The port here and that of the job, as far as they are given. Raises Usage."""
+    """Parse ``[LOCAL:]PORT`` into the local port and the job's port. Raises Usage."""
     if text is None:
         return None, None
     ours, colon, theirs = text.rpartition(":")
     given = [ours, theirs] if colon else [theirs]
     if not all(word.isascii() and word.isdecimal() and len(word) < 6 and int(word) in PORTS for word in given):
-        raise Usage(f"{text!r} is no port: it looks like 8888, or 9000:8888 for port 9000 here")
+        raise Usage(f"{text!r} is not a port: use 8888, or 9000:8888 for local port 9000")
     return (int(ours) if colon else None), int(theirs)
 
 
@@ -113,7 +112,7 @@ def _target(told: JsonObject, port: int | None) -> Target:
 
 
 def _listener(port: int | None, preferred: int) -> socket.socket:
-    """On this machine alone. The job's own number if nobody has it here, and else any. Raises Usage."""
+    """Listen on loopback: on `port` if given, else on `preferred` if it is free, else on any port. Raises Usage."""
     try:
         return socket.create_server((HERE, port or preferred))
     except OSError as error:

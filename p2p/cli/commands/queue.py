@@ -1,4 +1,4 @@
-"""``stats``, ``stuck``, ``failures``, ``clear`` and the like: orders about the queue as a whole."""
+"""Commands for the whole queue, such as ``stats``, ``stuck``, ``failures`` and ``clear``."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ HOUR = 3_600.0
 
 @command(app, "stats")
 def stats(call: Call) -> Answer:
-    """Shows the queue at a glance: how much waits, runs and has ended, by kind, and whether it is healthy."""
+    """Show the number of queued, running and finished jobs by kind, and the health of the queue."""
     response = call.client().get("/work_queue_status")
     return Answer(response, show_queue.stats(response))
 
@@ -33,10 +33,11 @@ def stats(call: Call) -> Answer:
 def stuck(
     call: Call,
     threshold: Annotated[
-        float | None, typer.Option("--threshold", metavar="SECONDS", help="In progress for at least so long.")
+        float | None,
+        typer.Option("--threshold", metavar="SECONDS", help="Only jobs in progress for at least this many seconds."),
     ] = None,
 ) -> Answer:
-    """Lists jobs that are in progress without a sign of life, and what is wrong with each."""
+    """List jobs in progress that show no activity, with the reason for each."""
     query = f"?threshold_seconds={threshold:g}" if threshold is not None else ""
     response = call.client().get(f"/work_queue/stuck{query}")
     return Answer(response, show_queue.stuck(response))
@@ -48,14 +49,17 @@ def failures(
     node: Annotated[
         str | None,
         typer.Option(
-            "--node", metavar="NODE", help="The attempts of the last day that failed there.", autocompletion=a_node
+            "--node",
+            metavar="NODE",
+            help="List the attempts that failed on this node in the last day.",
+            autocompletion=a_node,
         ),
     ] = None,
-    limit: Annotated[int, typer.Option("--limit", metavar="N", help="Shows at most so many.")] = 20,
+    limit: Annotated[int, typer.Option("--limit", metavar="N", help="Maximum number of rows.")] = 20,
 ) -> Answer:
-    """Lists the newest jobs that failed for good, with their errors, and says on which nodes attempts have failed.
+    """List the most recent failed jobs with their errors, and count failed attempts by node.
 
-    Attempts count where they failed, also those of jobs that succeeded later. With --node it lists those of one node.
+    The counts include attempts of jobs that succeeded later. With --node, list the failed attempts of that node.
     """
     client = call.client()
     if node is not None:
@@ -81,27 +85,30 @@ def retry_failed(
     ] = None,
     array: Annotated[str | None, typer.Option("--array", metavar="ID", help="Only members of this array.")] = None,
     max_age: Annotated[
-        float | None, typer.Option("--max-age", metavar="HOURS", help="Only jobs that failed so recently.")
+        float | None, typer.Option("--max-age", metavar="HOURS", help="Only jobs that failed within this many hours.")
     ] = None,
-    limit: Annotated[int | None, typer.Option("--limit", metavar="N", help="At most so many, newest first.")] = None,
+    limit: Annotated[
+        int | None, typer.Option("--limit", metavar="N", help="Maximum number of jobs, newest first.")
+    ] = None,
 ) -> Answer:
-    """Has failed jobs start over, with all their attempts, and says how many."""
+    """Requeue failed jobs with a full set of attempts, and print how many were requeued."""
     client = call.client()
     array = full_id(client, array) if array is not None else None
     wanted = {"kind": kind, "group": group, "array": array, "max_age_hours": max_age, "limit": limit}
     body = {name: value for name, value in wanted.items() if value is not None}
     response = client.post("/work_queue/retry_failed", body)
-    return Answer(response, [f"{count(response['retried'], 'job')} to start over"])
+    return Answer(response, [f"{count(response['retried'], 'job')} requeued"])
 
 
 @command(app, "release-stuck")
 def release_stuck(
     call: Call,
     threshold: Annotated[
-        float, typer.Option("--threshold", metavar="SECONDS", help="In progress for at least so long.")
+        float,
+        typer.Option("--threshold", metavar="SECONDS", help="Only jobs in progress for at least this many seconds."),
     ] = HOUR,
 ) -> Answer:
-    """Puts jobs without a sign of life back into the queue; no attempt is spent."""
+    """Requeue jobs in progress that show no activity. This does not use up an attempt."""
     response = call.client().post("/work_queue/release_stuck", {"threshold_seconds": threshold})
     return Answer(
         response,
@@ -113,10 +120,10 @@ def release_stuck(
 def purge_failed(
     call: Call,
     max_age: Annotated[
-        float, typer.Option("--max-age", metavar="HOURS", help="Those that failed longer ago than this.")
+        float, typer.Option("--max-age", metavar="HOURS", help="Only jobs that failed more than this many hours ago.")
     ] = 24.0,
 ) -> Answer:
-    """Forgets jobs that failed long ago; their records are gone then."""
+    """Permanently delete the records of old failed jobs."""
     response = call.client().post("/work_queue/purge_failed", {"max_age_hours": max_age})
     pinned = f"; {count(response['pinned'], 'pinned job')} kept" if response.get("pinned") else ""
     return Answer(response, [f"{count(response['purged'], 'failed job')} forgotten{pinned}"])
@@ -125,9 +132,11 @@ def purge_failed(
 @command(app, "clear-inactive-workers")
 def clear_inactive_workers(
     call: Call,
-    threshold: Annotated[float, typer.Option("--threshold", metavar="SECONDS", help="Silent for so long.")] = 300.0,
+    threshold: Annotated[
+        float, typer.Option("--threshold", metavar="SECONDS", help="Seconds without a heartbeat.")
+    ] = 300.0,
 ) -> Answer:
-    """Forgets workers that have been silent; their jobs go back into the queue."""
+    """Remove workers that have stopped sending heartbeats, and requeue their jobs."""
     response = call.client().post("/work_queue/clear_inactive_workers", {"threshold_seconds": threshold})
     return Answer(response, [f"{count(response['cleared'], 'silent worker')} forgotten"])
 
@@ -136,11 +145,11 @@ def clear_inactive_workers(
 def clear(
     call: Call,
     include_running: Annotated[
-        bool, typer.Option("--include-running", help="Cancels what is in progress as well.")
+        bool, typer.Option("--include-running", help="Also cancel jobs that are in progress.")
     ] = False,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Does it without asking.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
 ) -> Answer:
-    """Cancels every job that has not started, after asking whether that is meant."""
+    """Cancel all jobs that have not started, after asking for confirmation."""
     client = call.client()
     if not yes:
         confirm(_clear_question(client.get("/work_queue_status"), include_running))
@@ -155,24 +164,25 @@ def _clear_question(response: JsonObject, include_running: bool) -> str:
 
 
 def confirm(question: str) -> None:
-    """Asks a person, and returns if the answer is yes. Raises Usage without a terminal, and Abort."""
+    """Ask the user for confirmation. Raises Abort if declined, and Usage without a terminal."""
     if not (terminal.is_terminal(sys.stdin) and terminal.is_terminal(sys.stderr)):
-        raise Usage("--yes: is needed where nobody can be asked", "nothing was changed")
+        raise Usage("--yes: required when there is no terminal to ask for confirmation", "nothing was changed")
     typer.confirm(question, abort=True, err=True)
 
 
 @command(app, "populate")
 def populate(
-    call: Call, force: Annotated[bool, typer.Option("--force", help="Even if it is switched off, or not due.")] = False
+    call: Call,
+    force: Annotated[bool, typer.Option("--force", help="Run even if the populator is disabled or not due.")] = False,
 ) -> Answer:
-    """Fills the queue now with what config/jobs.yaml says, and says how many jobs were added."""
+    """Fill the queue to the targets in config/jobs.yaml now, and print how many jobs were added."""
     response = call.client().post("/populator/populate", {"force": force})
     return Answer(response, [f"{count(response['added'], 'job')} added"])
 
 
 @command(app, "populator")
 def populator(call: Call) -> Answer:
-    """Says how the populator is: what it last did, and why it adds nothing to a kind."""
+    """Show the status of the populator, which fills the queue: its last run, and why it skips any kind of job."""
     response = call.client().get("/populator")
     return Answer(
         response,
@@ -183,6 +193,6 @@ def populator(call: Call) -> Answer:
 
 @command(app, "workers")
 def workers(call: Call) -> Answer:
-    """Lists the nodes that have asked for work: how much they have, and have done."""
+    """List the nodes that have requested work, with their numbers of running and finished jobs."""
     response = call.client().get("/work_assignment_status")
     return Answer(response, show_queue.workers(response, time.time()))

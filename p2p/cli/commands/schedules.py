@@ -16,19 +16,19 @@ from p2p.cli.complete import a_kind, a_schedule
 from p2p.cli.output import queue as show_queue
 from p2p.errors import Usage
 
-app = typer.Typer(help="Lists, puts and drops recurring jobs.")
-Name = Annotated[str, typer.Argument(metavar="NAME", help="The schedule's name.", autocompletion=a_schedule)]
+app = typer.Typer(help="Manage recurring jobs.")
+Name = Annotated[str, typer.Argument(metavar="NAME", help="Name of the schedule.", autocompletion=a_schedule)]
 
 
 @listing(app)
 def schedules(call: Call) -> Answer:
-    """Lists the schedules: when each is due next, its last job, and why it made none."""
+    """List schedules with their next run, their last job, and the reason if a run was skipped."""
     return _list(call)
 
 
 @command(app, "list")
 def list_them(call: Call) -> Answer:
-    """Lists the schedules: when each is due next, its last job, and why it made none."""
+    """List schedules with their next run, their last job, and the reason if a run was skipped."""
     return _list(call)
 
 
@@ -41,33 +41,39 @@ def _list(call: Call) -> Answer:
 def put(
     call: Call,
     name: Name,
-    command: Annotated[list[str] | None, typer.Argument(metavar="-- COMMAND…", help="The command of its jobs.")] = None,
+    command: Annotated[list[str] | None, typer.Argument(metavar="-- COMMAND…", help="Command to run.")] = None,
     cron: Annotated[
-        str | None, typer.Option("--cron", metavar="CRON", help="Minute, hour, day of month, month, day of week.")
+        str | None,
+        typer.Option("--cron", metavar="CRON", help="Cron expression: minute, hour, day of month, month, day of week."),
     ] = None,
-    timezone: Annotated[str, typer.Option("--timezone", metavar="ZONE", help="Such as Europe/Berlin.")] = "UTC",
+    timezone: Annotated[
+        str, typer.Option("--timezone", metavar="ZONE", help="Time zone, such as Europe/Berlin.")
+    ] = "UTC",
     kind: Annotated[
-        str | None, typer.Option("--kind", metavar="KIND", help="The kind of its jobs.", autocompletion=a_kind)
+        str | None,
+        typer.Option("--kind", metavar="KIND", help="Job kind from config/jobs.yaml.", autocompletion=a_kind),
     ] = None,
-    file: Annotated[Path | None, typer.Option("--file", metavar="FILE", help="The whole job, in YAML or JSON.")] = None,
+    file: Annotated[
+        Path | None, typer.Option("--file", metavar="FILE", help="YAML or JSON file that defines the job.")
+    ] = None,
     overlap: Annotated[
-        bool, typer.Option("--overlap", help="A run may begin while the one before is unfinished.")
+        bool, typer.Option("--overlap", help="Allow a run to start before the previous one has finished.")
     ] = False,
     catch_up: Annotated[
-        bool, typer.Option("--catch-up/--no-catch-up", help="Missed runs are made up for by one.")
+        bool, typer.Option("--catch-up/--no-catch-up", help="Whether to submit one run in place of missed runs.")
     ] = True,
-    enabled: Annotated[bool, typer.Option("--enabled/--disabled", help="Whether it runs at all.")] = True,
+    enabled: Annotated[bool, typer.Option("--enabled/--disabled", help="Whether the schedule submits jobs.")] = True,
     yes: Annotated[
-        bool, typer.Option("--yes", help="Sends more than 1 GiB without asking, if its job has a working_dir.")
+        bool, typer.Option("--yes", help="Upload a working_dir larger than 1 GiB without confirmation.")
     ] = False,
 ) -> Answer:
-    """Adds a schedule, or replaces the one of that name.
+    """Create or replace a schedule.
 
-    For example: p2pctl schedules put nightly --cron '30 3 * * *' -- python report.py. Its jobs begin in their own
-    folders unless the file gives them a cwd.
+    Example: p2pctl schedules put nightly --cron '30 3 * * *' -- python report.py. Each job starts in its own folder
+    unless the job file sets cwd.
     """
     if cron is None:
-        raise Usage("--cron is missing", "such as --cron '30 3 * * *': every night at half past three")
+        raise Usage("--cron is missing", "for example, --cron '30 3 * * *' runs every night at 03:30")
     client = call.client()
     job = _job(client, command or [], kind, file, yes=yes)
     body = {"name": name, "cron": cron, "timezone": timezone, "job": job}
@@ -79,12 +85,12 @@ def put(
 def _job(client: Client, command: list[str], kind: str | None, file: Path | None, *, yes: bool) -> dict[str, Any]:
     if file is None:
         if not command and kind is None:
-            raise Usage("there is no command to schedule", "give one behind --, or --kind, or --file")
+            raise Usage("there is no command to schedule", "specify one after --, or use --kind or --file")
         return job_of({"kind": kind}, command)
     from p2p.cli import jobs_file, jobs_folders
 
     if command or kind:
-        raise Usage("--file: goes with neither a command nor --kind")
+        raise Usage("--file: cannot be combined with a command or --kind")
     found = jobs_file.read(file)
     if len(found) != 1:
         raise Usage(f"--file: a schedule has one job; there are {len(found)} in {file}")
@@ -93,6 +99,6 @@ def _job(client: Client, command: list[str], kind: str | None, file: Path | None
 
 @command(app, "drop")
 def drop(call: Call, name: Name) -> Answer:
-    """Drops a schedule; the jobs that it made stay."""
+    """Delete a schedule. The jobs that it submitted are kept."""
     response = call.client().delete(f"/schedules/{quote(name, safe='')}")
     return Answer(response, [f"{response['dropped']} is dropped"])

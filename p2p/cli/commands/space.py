@@ -77,9 +77,11 @@ def freed_lines(action: str, response: JsonObject) -> list[str]:
 
 def usage(
     call: Call,
-    limit: Annotated[int, typer.Option("--limit", metavar="N", min=1, max=1_000, help="Rows in each table.")] = 10,
+    limit: Annotated[
+        int, typer.Option("--limit", metavar="N", min=1, max=1_000, help="Number of rows in each table.")
+    ] = 10,
 ) -> Answer:
-    """Show what takes the space for files: by job, user and name, and on each node."""
+    """Show storage usage by job, user, name and node."""
     response = call.client().read(f"/file-usage?limit={limit}")
     return Answer(response, list(_usage_tables(response)))
 

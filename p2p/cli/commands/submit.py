@@ -25,8 +25,8 @@ from p2p.cli.units import listed
 from p2p.errors import CliError, Failed, Unknown, Usage
 
 app = typer.Typer()
-NEEDS, LIFE, PLACE = "What it needs of a node", "Its life", "Where and with what it runs"
-SIZE = "16G, 500M; without a unit MiB"
+NEEDS, LIFE, PLACE = "Resources and placement", "Scheduling and retries", "Environment and files"
+SIZE = "such as 16G or 500M; MiB without a unit"
 
 # A flag sets the job field of the same name, with these exceptions: flag -> (path of the field, parser of the value).
 FIELDS: dict[str, tuple[str, Callable[[Any], Any] | None]] = {
@@ -74,148 +74,180 @@ def submit(
     call: Call,
     command: Annotated[
         list[str] | None,
-        typer.Argument(metavar="-- COMMAND…", help="The command and its arguments; without a shell in between."),
+        typer.Argument(metavar="-- COMMAND…", help="Command and arguments, run without a shell."),
     ] = None,
-    wait: Annotated[
-        bool, typer.Option("--wait", help="Shows the job's output as it comes, and ends with its exit code.")
-    ] = False,
+    wait: Annotated[bool, typer.Option("--wait", help="Stream the job's output and return its exit code.")] = False,
     file: Annotated[
         Path | None,
-        typer.Option("--file", metavar="FILE", help="Jobs in YAML, JSON or JSON Lines, or a command a line."),
+        typer.Option(
+            "--file", metavar="FILE", help="Job file in YAML, JSON or JSON Lines, or with one command per line."
+        ),
     ] = None,
     array: Annotated[
         str | None,
         typer.Option(
-            "--array", metavar="RANGE", help="Makes many jobs of it: 1-100, 1-100:2, 1,5,9-20; %5: 5 at once."
+            "--array", metavar="RANGE", help="Array indexes: 1-100, 1-100:2 or 1,5,9-20. Add %5 to run 5 at a time."
         ),
     ] = None,
-    name: Annotated[
-        str | None, typer.Option("--name", metavar="TEXT", help="What people see in lists; nothing else.")
-    ] = None,
+    name: Annotated[str | None, typer.Option("--name", metavar="TEXT", help="Display name of the job.")] = None,
     kind: Annotated[
         str | None,
-        typer.Option("--kind", metavar="KIND", help="A kind of config/jobs.yaml.", autocompletion=a_kind),
+        typer.Option(
+            "--kind", metavar="KIND", help="Job kind from config/jobs.yaml, which sets defaults.", autocompletion=a_kind
+        ),
     ] = None,
     param: Annotated[
-        list[str] | None, typer.Option("--param", metavar="NAME=VALUE", help="Fills {NAME} in the command.")
+        list[str] | None,
+        typer.Option("--param", metavar="NAME=VALUE", help="Value for {NAME} in the command. Repeatable."),
     ] = None,
-    cpus: Annotated[float | None, _flag("cpus", "N", "Cores; fractions are allowed.", NEEDS)] = None,
-    memory: Annotated[str | None, _flag("memory", "SIZE", f"Memory: {SIZE}. It is held to that.", NEEDS)] = None,
-    disk: Annotated[str | None, _flag("disk", "SIZE", f"Free disk: {SIZE}.", NEEDS)] = None,
-    gpus: Annotated[int | None, _flag("gpus", "N", "Whole GPUs.", NEEDS)] = None,
-    gpu_memory: Annotated[str | None, _flag("gpu-memory", "SIZE", f"Free memory of each GPU: {SIZE}.", NEEDS)] = None,
+    cpus: Annotated[
+        float | None, _flag("cpus", "N", "Number of CPU cores, which may be a fraction (default: 1).", NEEDS)
+    ] = None,
+    memory: Annotated[str | None, _flag("memory", "SIZE", f"Memory to reserve and enforce, {SIZE}.", NEEDS)] = None,
+    disk: Annotated[str | None, _flag("disk", "SIZE", f"Free disk space required, {SIZE}.", NEEDS)] = None,
+    gpus: Annotated[int | None, _flag("gpus", "N", "Number of GPUs per node (default: 0).", NEEDS)] = None,
+    gpu_memory: Annotated[
+        str | None, _flag("gpu-memory", "SIZE", f"Free memory required on each GPU, {SIZE}.", NEEDS)
+    ] = None,
     gpu_model: Annotated[
-        str | None, _flag("gpu-model", "PATTERN", "Such as a100, RTX-4090, A100-80GB; A100|H100 is any of them.", NEEDS)
+        str | None, _flag("gpu-model", "PATTERN", "GPU model, such as a100, RTX-4090, A100-80GB or A100|H100.", NEEDS)
     ] = None,
     gpu_share: Annotated[
-        float | None, _flag("gpu-share", "PART", "Part of one GPU, such as 0.5; needs --gpus 1.", NEEDS)
+        float | None, _flag("gpu-share", "PART", "Fraction of one GPU, such as 0.5. Requires --gpus 1.", NEEDS)
     ] = None,
     min_compute_capability: Annotated[
-        str | None, _flag("min-compute-capability", "X.Y", "The least CUDA compute capability, such as 8.0.", NEEDS)
+        str | None, _flag("min-compute-capability", "X.Y", "Minimum CUDA compute capability, such as 8.0.", NEEDS)
     ] = None,
     label: Annotated[
-        list[str] | None, _flag("label", "NAME=VALUE", "A label that the node must carry; may be repeated.", NEEDS)
+        list[str] | None, _flag("label", "NAME=VALUE", "Label that the node must have. Repeatable.", NEEDS)
     ] = None,
     not_label: Annotated[
-        list[str] | None, _flag("not-label", "NAME=VALUE", "A label that it must not carry; may be repeated.", NEEDS)
+        list[str] | None, _flag("not-label", "NAME=VALUE", "Label that the node must not have. Repeatable.", NEEDS)
     ] = None,
     anti_affinity: Annotated[
-        str | None, _flag("anti-affinity", "WORD", "Shares no node with another job of this word.", NEEDS)
+        str | None,
+        _flag("anti-affinity", "WORD", "Tag that keeps jobs apart: a node runs at most one job with it.", NEEDS),
     ] = None,
-    node: Annotated[str | None, _flag("node", "NODE", "The only node that may run it.", NEEDS, a_node)] = None,
-    nodes: Annotated[int | None, _flag("nodes", "N", "A gang: so many nodes start it together.", NEEDS)] = None,
+    node: Annotated[str | None, _flag("node", "NODE", "Run only on this node.", NEEDS, a_node)] = None,
+    nodes: Annotated[
+        int | None, _flag("nodes", "N", "Number of nodes that start the job together (default: 1).", NEEDS)
+    ] = None,
     cluster: Annotated[
         str | None,
-        _flag("cluster", "ENGINE", "dask or ray: the command finds a cluster of its own on these nodes.", PLACE),
+        _flag("cluster", "ENGINE", "Start a dask or ray cluster for the command on the job's nodes.", PLACE),
     ] = None,
     torchrun: Annotated[
-        bool, _switch("--torchrun", "Starts the command by torchrun, once for each GPU of each node.", PLACE)
+        bool, _switch("--torchrun", "Launch the command with torchrun, one process per GPU.", PLACE)
     ] = False,
     nproc_per_node: Annotated[
-        int | None, _flag("nproc-per-node", "N", "With --torchrun: starts it so many times on each node.", PLACE)
+        int | None, _flag("nproc-per-node", "N", "Processes per node for --torchrun (default: one per GPU).", PLACE)
     ] = None,
-    priority: Annotated[int | None, _flag("priority", "N", "0 to 100; the higher goes first.", LIFE)] = None,
+    priority: Annotated[
+        int | None, _flag("priority", "N", "Priority from 0 to 100; higher starts first (default: 50).", LIFE)
+    ] = None,
     group: Annotated[
-        str | None, _flag("group", "GROUP", "Nodes are shared fairly between groups.", LIFE, a_group)
+        str | None,
+        _flag("group", "GROUP", "Fair-share group. The cluster is shared fairly between groups.", LIFE, a_group),
     ] = None,
     time_limit: Annotated[
         str | None,
         _flag(
             "time-limit",
             "TIME",
-            "Running time of one attempt: 90, 5m, 1h30m, 1-12:00:00. 10 is ten seconds; for `sbatch` it is minutes.",
+            "Time limit per attempt: 90, 5m, 1h30m or 1-12:00:00. A bare number is seconds, not minutes as in sbatch.",
             LIFE,
         ),
     ] = None,
-    grace: Annotated[str | None, _flag("grace", "TIME", "Between SIGTERM and SIGKILL.", LIFE)] = None,
+    grace: Annotated[
+        str | None, _flag("grace", "TIME", "Time between SIGTERM and SIGKILL (default: 30s).", LIFE)
+    ] = None,
     lost_after: Annotated[
         str | None,
-        _flag("lost-after", "TIME", "Silence of its node before a retry (at least one lease: 30 s by default).", LIFE),
+        _flag(
+            "lost-after",
+            "TIME",
+            "Time that the job's node may be unreachable before a retry; at least one lease, normally 30s "
+            "(default: a tenth of the run time, up to 10m).",
+            LIFE,
+        ),
     ] = None,
-    max_attempts: Annotated[int | None, _flag("max-attempts", "N", "Then it has failed for good.", LIFE)] = None,
+    max_attempts: Annotated[
+        int | None, _flag("max-attempts", "N", "Maximum number of attempts (default: 3).", LIFE)
+    ] = None,
     retry_backoff: Annotated[
-        str | None, _flag("retry-backoff", "TIME", "Before the second attempt; doubled each time.", LIFE)
+        str | None,
+        _flag("retry-backoff", "TIME", "Delay before the first retry, doubled each time (default: 10s).", LIFE),
     ] = None,
     no_retry_on: Annotated[
-        list[str] | None, _flag("no-retry-on", "CODES", "Exit codes that fail it at once: 2,64-78.", LIFE)
+        list[str] | None,
+        _flag("no-retry-on", "CODES", "Exit codes that fail the job without a retry, such as 2,64-78.", LIFE),
     ] = None,
     cuda_devices: Annotated[
-        str | None, _flag("cuda-devices", "HOW", "uuid, or index: what CUDA_VISIBLE_DEVICES names its GPUs by.", PLACE)
+        str | None, _flag("cuda-devices", "HOW", "Format of CUDA_VISIBLE_DEVICES: uuid (default) or index.", PLACE)
     ] = None,
     depends_on: Annotated[
         list[str] | None,
         _flag(
             "depends-on",
             "ID",
-            "A job or array that must complete first, ID:ended: end in any way, ID:failed: fail; may be repeated.",
+            "Job or array that must complete first. ID:ended accepts any result, ID:failed only a failure. Repeatable.",
             LIFE,
             a_job,
         ),
     ] = None,
     not_before: Annotated[
-        str | None, _flag("not-before", "WHEN", "+2h, 2026-01-31T08:00 (local time), or unix seconds.", LIFE)
+        str | None, _flag("not-before", "WHEN", "Earliest start: +2h, 2026-01-31T08:00 (local) or Unix seconds.", LIFE)
     ] = None,
     unique_key: Annotated[
-        str | None, _flag("unique-key", "TEXT", "At most one unfinished job has it; another gets that one's id.", LIFE)
+        str | None,
+        _flag("unique-key", "TEXT", "If an unfinished job has this key, return its id and submit nothing.", LIFE),
     ] = None,
     idempotency_key: Annotated[
         str | None, _flag("idempotency-key", "KEY", "Key of an earlier submission to repeat without a duplicate.", LIFE)
     ] = None,
     preemptible: Annotated[
         bool | None,
-        _switch("--preemptible/--not-preemptible", "Whether more urgent work may take its place.", LIFE),
+        _switch("--preemptible/--not-preemptible", "Whether higher-priority jobs may preempt this job.", LIFE),
     ] = None,
     fence: Annotated[
-        str | None, _flag("fence", "FENCE", "attempt, or strict: it ends before another could have it.", LIFE)
+        str | None,
+        _flag(
+            "fence",
+            "FENCE",
+            "With `strict`, a disconnected node kills the job before its lease expires. With `attempt` "
+            "(default), the job keeps running.",
+            LIFE,
+        ),
     ] = None,
     signal: Annotated[
-        str | None, _flag("signal", "WHOM", "main, or group: SIGTERM goes to all of its processes at once.", LIFE)
+        str | None,
+        _flag("signal", "WHOM", "Who gets SIGTERM first: the `main` process (default) or the whole `group`.", LIFE),
     ] = None,
     env: Annotated[
         list[str] | None,
-        _flag("env", "NAME[=VALUE]", "An environment variable; without =VALUE it is taken from here.", PLACE),
+        _flag("env", "NAME[=VALUE]", "Environment variable. NAME alone copies your value. Repeatable.", PLACE),
     ] = None,
     cwd: Annotated[
-        str | None, _flag("cwd", "DIR", "Where its process begins; without it the folder you are in.", PLACE)
+        str | None, _flag("cwd", "DIR", "Directory in which the job starts (default: the current directory).", PLACE)
     ] = None,
-    no_cwd: Annotated[bool, _switch("--no-cwd", "Begins in the job's own folder on its node.", PLACE)] = False,
+    no_cwd: Annotated[bool, _switch("--no-cwd", "Start in the job's own folder on its node.", PLACE)] = False,
     no_folder: Annotated[
-        bool, _switch("--no-folder", "For many short commands: no folder and no logs, only the exit code.", PLACE)
+        bool, _switch("--no-folder", "Skip the job's folder and logs, to run many short commands faster.", PLACE)
     ] = False,
     working_dir: Annotated[
         str | None,
-        _flag("working-dir", "DIR", "Sends this folder along; each job starts in a copy of its own.", PLACE),
+        _flag("working-dir", "DIR", "Directory to upload. Each job starts in its own copy.", PLACE),
     ] = None,
-    yes: Annotated[bool, _switch("--yes", "Sends more than 1 GiB without asking.", PLACE)] = False,
+    yes: Annotated[bool, _switch("--yes", "Upload more than 1 GiB without confirmation.", PLACE)] = False,
     setup: Annotated[
-        str | None, _flag("setup", "LINE", "A shell line that prepares that folder, once a node.", PLACE)
+        str | None, _flag("setup", "LINE", "Shell command that prepares --working-dir, run once per node.", PLACE)
     ] = None,
     input: Annotated[
         list[str] | None,
         _flag(
             "input",
             "NAME[:PATH]",
-            "Files that it finds in its folder, see `p2pctl files`; may be repeated.",
+            "Named file (see `p2pctl files`) to place in the job's folder, or PATH=URL to download. Repeatable.",
             PLACE,
             a_file,
         ),
@@ -226,50 +258,50 @@ def submit(
             "output",
             "PATH",
             "File or directory to keep, relative to where the job runs. It is replicated while the job runs, restored "
-            "before a retry, and downloaded by `p2pctl fetch`. May be repeated.",
+            "before a retry, and downloaded by `p2pctl fetch`. Repeatable.",
             PLACE,
         ),
     ] = None,
-    stdin: Annotated[
-        bool, _switch("--stdin", "What is piped in here travels with the job, up to 256 KiB.", PLACE)
-    ] = False,
+    stdin: Annotated[bool, _switch("--stdin", "Pass standard input, up to 256 KiB, to the job.", PLACE)] = False,
     within: Annotated[
         str | None,
-        typer.Option("--within", metavar="TIME", help="With --wait: gives up after so long, with 124."),
+        typer.Option("--within", metavar="TIME", help="Maximum time for --wait (5m, 1h30m) before exiting with 124."),
     ] = None,
 ) -> Answer:
-    """Submits a job, an array of jobs, or a file of jobs; prints the ids.
+    """Submit a job, a job array or a file of jobs, and print the ids.
 
-    What is not given is decided by the job's kind. The process begins in the folder you are in, as with HyperQueue and
-    Slurm: that folder must be there on the node that runs it (shared storage, or the same checkout everywhere), or the
-    attempt fails and says so; --no-cwd takes the job's own, empty folder there. Jobs of --file, and those that take
-    their command from their kind, begin in their own folder unless they say otherwise; a file with a command a line
-    is as if each were submitted from here.
+    The job's kind can override the defaults shown here. As in Slurm, the job starts in your current directory, which
+    must exist on its node (shared storage, or the same checkout everywhere). Otherwise the attempt fails with an error.
+    With --no-cwd, the job starts in its own empty folder. That is also the default for jobs from --file and for jobs
+    whose command comes from their kind, but a file with one command per line runs in your current directory.
 
-    --working-dir sends a folder along: what git would take of it, elsewhere all that .gitignore files do not name, and
-    .p2pignore has the last word; its line !/data/ includes an ignored folder. A link that leads out of the folder is
-    kept as a link. The job begins in its copy at --cwd, or where you are if that is in the folder; --no-cwd is its
-    top. With --input and neither --working-dir nor --cwd, the job starts in a folder that holds only its inputs.
+    --working-dir uploads a directory, without the files that git ignores (outside a repository, those that .gitignore
+    files list). Rules in .p2pignore take precedence: for example, !/data/ includes an ignored folder. A symbolic link
+    that points outside the directory stays a link. The job starts in its copy at --cwd, or at your current directory if
+    that is inside the upload, or at the top with --no-cwd. With --input and neither --working-dir nor --cwd, the job
+    starts in a folder that holds only its inputs.
 
     --output names a file or directory that the program writes, such as its checkpoint directory. It is not the job's
     log file. The path may contain {array_index} and the names of params in braces. An array without --working-dir
     shares one directory, so each of its paths must contain {array_index}.
 
-    --cluster dask and --cluster ray start that engine on all --nodes, and then the command, once, which finds it by
-    itself; all of it ends with the command. The engine comes from the Python environment of the command.
+    --cluster dask and --cluster ray start that engine on all --nodes and run the command once. The command finds the
+    cluster automatically, and the cluster stops when the command exits. The engine must be installed in the command's
+    Python environment.
 
-    With --wait the job's stdout comes to stdout and its stderr to stderr, across attempts and restarts of nodes, and
-    the exit code is the job's (see `p2pctl wait --help`); Ctrl-C leaves the job running. Several jobs are waited for
-    without their output. Submitting is safe to repeat by itself: it carries a key, and is asked again when an answer
-    is lost, for 30 seconds.
+    --wait streams the job's stdout and stderr, across retries and node restarts, and returns the job's exit code (see
+    `p2pctl wait --help`). Ctrl-C leaves the job running. With several jobs, --wait prints no job output.
+
+    Each submission has an idempotency key. If the response is lost, the request is resent for up to 30 seconds without
+    creating a duplicate.
     """
     flags = {key.replace("_", "-"): value for key, value in locals().items() if key not in NOT_FIELDS}
     flags["stdin"], flags["no-folder"] = stdin or None, no_folder or None
     from p2p.cli.commands.logs import time_of
 
-    seconds = time_of("within", within)  # refused, if it is wrong, before anything is submitted
+    seconds = time_of("within", within)  # validate before anything is submitted
     if seconds is not None and not wait:
-        raise Usage("--within: goes with --wait only")
+        raise Usage("--within: requires --wait")
     started = submission.under_engine(command or [], cluster=cluster, torchrun=torchrun, per_node=nproc_per_node)
     client, has_array = call.client(), array is not None
     if file is not None:
@@ -336,7 +368,7 @@ def _in_flags(error: Failed, flags: Iterable[str]) -> Failed:
 def with_folder(
     client: Client, flags: dict[str, Any], command: list[str], given: str, *, no_cwd: bool, yes: bool
 ) -> dict[str, Any]:
-    """The body of a job whose folder has been sent, once all flags have been found right."""
+    """Validate the flags, upload the working directory, and return the body of the job."""
     from p2p.cli import working_folder
 
     try:
@@ -345,7 +377,7 @@ def with_folder(
         body = job_of({**flags, "cwd": place}, command, uploaded=folder)
         working = working_folder.WorkingFolder(folder)
         if place is not None and not working.has(place):
-            raise Usage(f"--cwd: of {place} nothing travels", "--no-cwd begins at the top of the folder")
+            raise Usage(f"--cwd: nothing in {place} is uploaded", "use --no-cwd to start at the top of the folder")
         return {**body, **working.send(client, yes=yes)}
     except Usage as error:
         error.sentence = error.sentence if error.sentence.startswith("-") else f"--working-dir: {error.sentence}"
@@ -385,9 +417,9 @@ def _submit_file(client: Client, file: Path, *, yes: bool) -> tuple[list[str], A
 def _refuse_beside_file(flags: dict[str, Any], command: list[str] | None, no_cwd: bool) -> None:
     given = [name for name, value in flags.items() if value not in (None, [])] + (["no-cwd"] if no_cwd else [])
     if given:
-        raise Usage(f"--{given[0]}: goes with no --file", "the file says it all, job by job")
+        raise Usage(f"--{given[0]}: cannot be combined with --file", "set it for each job in the file")
     if command:
-        raise Usage(f"--file: goes with no command, and {command[0]!r} is one")
+        raise Usage(f"--file: cannot be combined with a command ({command[0]!r})")
 
 
 def _wait(

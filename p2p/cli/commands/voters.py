@@ -1,4 +1,4 @@
-"""``voters list|add|remove``: their flags and help. The requests are in `orders`."""
+"""``voters list|add|remove``. Their requests are in `cluster_requests`."""
 
 from __future__ import annotations
 
@@ -11,22 +11,22 @@ from p2p.cli.call import Answer, Call, command, listing
 from p2p.cli.complete import a_node
 from p2p.cli.output import cluster as show
 
-app = typer.Typer(help="Lists, adds and removes voters.")
-Node = Annotated[str, typer.Argument(metavar="NODE", help="The node's id.", autocompletion=a_node)]
+app = typer.Typer(help="List, add and remove voters, the nodes that replicate the queue and elect the leader.")
+Node = Annotated[str, typer.Argument(metavar="NODE", help="Id of the node.", autocompletion=a_node)]
 
 
 @listing(app)
 def voters(call: Call) -> Answer:
-    """Lists the voters and learners as the leader sees them; `add` and `remove` change who votes.
+    """List the voters and learners as the leader sees them.
 
-    The autopilot keeps as many as `voter_target` says; what is ordered here is remembered and goes before it.
+    The autopilot maintains `voter_target` voters. Changes made with `add` and `remove` are remembered and override it.
     """
     return _list(call)
 
 
 @command(app, "list")
 def list_them(call: Call) -> Answer:
-    """Lists the voters and learners as the leader sees them."""
+    """List the voters and learners as the leader sees them."""
     return _list(call)
 
 
@@ -37,13 +37,13 @@ def _list(call: Call) -> Answer:
 
 @command(app, "add")
 def add(call: Call, node: Node) -> Answer:
-    """Makes a member a voter, and waits until it has caught up."""
+    """Promote a node to voter, and wait until it has caught up."""
     data = cluster_requests.add_voter(call.client(), node)
     return Answer(data, show.voters(data))
 
 
 @command(app, "remove")
 def remove(call: Call, node: Node) -> Answer:
-    """Takes a node's vote away; it stays a member."""
+    """Demote a voter. The node remains a member of the cluster."""
     data = cluster_requests.remove_voter(call.client(), node)
     return Answer(data, show.voters(data))

@@ -1,4 +1,4 @@
-"""``sbatch`` and ``srun``: submit a batch script, or a command, as Slurm's programs of these names do."""
+"""``sbatch`` and ``srun``: submit a batch script or a command, like the Slurm programs."""
 
 from __future__ import annotations
 
@@ -33,21 +33,23 @@ def sbatch(
     call: Call,
     words: Annotated[
         list[str] | None,
-        typer.Argument(metavar="SCRIPT ARGUMENTS…", help="As for sbatch; without a script it is read from stdin."),
+        typer.Argument(
+            metavar="SCRIPT ARGUMENTS…", help="Options, script and arguments, as for sbatch (default script: stdin)."
+        ),
     ] = None,
 ) -> Answer:
-    """Submits a batch script of Slurm: reads its #SBATCH lines, and prints its number.
+    """Submit a Slurm batch script and print its job number.
 
-    Taken are, from the script and before its name: --array --begin --chdir --comment --constraint --cpus-per-gpu
-    --cpus-per-task --dependency --error --exclusive --export --gpus --gpus-per-node --gpus-per-task --gres --input
-    --job-name --mem --mem-per-cpu --mem-per-gpu --nodelist --nodes --ntasks --ntasks-per-node --open-mode --output
-    --parsable --partition --requeue --no-requeue --signal --time --tmp --wait --wrap, with their short forms. What has
-    no meaning here, such as --account, is named, and the job is submitted all the same.
+    These options and their short forms are supported, in #SBATCH lines and before the script's name: --array --begin
+    --chdir --comment --constraint --cpus-per-gpu --cpus-per-task --dependency --error --exclusive --export --gpus
+    --gpus-per-node --gpus-per-task --gres --input --job-name --mem --mem-per-cpu --mem-per-gpu --nodelist --nodes
+    --ntasks --ntasks-per-node --open-mode --output --parsable --partition --requeue --no-requeue --signal --time --tmp
+    --wait --wrap. Options that do not apply, such as --account, are ignored with a warning.
 
-    --time=10 is ten minutes, as in Slurm; --time-limit 10 of `p2pctl submit` is ten seconds.
+    --time=10 is ten minutes, as in Slurm, whereas --time-limit 10 of `p2pctl submit` is ten seconds.
 
-    The script begins in the folder you are in, which must be there on the node that runs it. --working-dir DIR sends a
-    folder along instead, as `p2pctl submit` does.
+    The script starts in your current directory, which must exist on the job's node. Use --working-dir DIR to upload a
+    directory instead, as with `p2pctl submit`.
 
     --output is the log file, as in Slurm. --outputs PATH keeps a file or directory that the script writes, like
     --output of `p2pctl submit`. It may be repeated, and PATH may contain %a and %x.
@@ -65,13 +67,13 @@ def sbatch(
 def srun(
     call: Call,
     words: Annotated[
-        list[str] | None, typer.Argument(metavar="COMMAND…", help="As for srun: options, then the command.")
+        list[str] | None, typer.Argument(metavar="COMMAND…", help="Options followed by the command, as for srun.")
     ] = None,
 ) -> Answer:
-    """Runs a command as a job, shows its output, and ends with its exit code, as srun does outside a job.
+    """Run a command as a job, stream its output and return its exit code, like srun outside an allocation.
 
-    It takes the options of `p2pctl sbatch`. Ctrl-C leaves the job running, and says how to end it. Within a job of
-    `p2pctl sbatch` there is a program srun, which starts a task on the job's own nodes.
+    Accepts the options of `p2pctl sbatch`. Ctrl-C leaves the job running and prints how to cancel it. Inside a job
+    submitted with `p2pctl sbatch`, the program srun starts tasks on that job's nodes.
     """
     from p2p.cli.commands.logs import show_to_the_end
 
@@ -87,7 +89,7 @@ def srun(
 
 
 def _submit(client: Client, given: Sequence[Given], source: Source, arguments: Sequence[str] = ()) -> dict[str, Any]:
-    """The answer to the job, after a person has been told what of it is done otherwise. Raises CliError."""
+    """Warn about differences from Slurm, submit the job and return the response. Raises CliError."""
     request = request_of(given, source.name, datetime.now().astimezone())
     for note in (*_without_meaning(given, source), *request.notes):
         say(note)
@@ -95,7 +97,7 @@ def _submit(client: Client, given: Sequence[Given], source: Source, arguments: S
 
 
 def _share(call: Call, line: Given) -> None:
-    """Takes the flags of every order, which may stand among those of Slurm."""
+    """Apply the global options, which may be mixed with Slurm's."""
     token_file, timeout = line.values.get("token-file"), line.values.get("timeout")
     try:
         seconds = float(timeout) if timeout else None
@@ -114,7 +116,7 @@ def _source(line: Given, rest: Sequence[str]) -> Source:
     wrapped = line.values.get("wrap")
     if wrapped is not None:
         if rest:
-            raise line.wrong("wrap", f"goes with no script, and {rest[0]!r} is one")
+            raise line.wrong("wrap", f"cannot be combined with a script ({rest[0]!r})")
         return Source(script.read(f"#!/bin/sh\n{wrapped}\n"), "wrap", "--wrap")
     if not rest and terminal.is_terminal(sys.stdin):
         raise Usage("there is no script to submit", "p2pctl sbatch train.sh")
@@ -134,11 +136,11 @@ def _source(line: Given, rest: Sequence[str]) -> Source:
 
 def _without_meaning(given: Sequence[Given], source: Source) -> list[str]:
     names = options.ignored(given)
-    notes = [f"without a meaning here: {', '.join(names)}"] if names else []
+    notes = [f"ignored options: {', '.join(names)}"] if names else []
     if source.script.loads_modules:
         notes.append("module load works on nodes that have environment modules, and does nothing on others")
     for numbers, note in (
-        (source.script.late, "#SBATCH behind the first command is ignored, as by Slurm"),
+        (source.script.late, "#SBATCH after the first command is ignored, as by Slurm"),
         (source.script.mistyped, "ignored, as by Slurm: #SBATCH must be in capitals at the very start of the line"),
         (source.script.foreign, "#PBS and #BSUB lines are ignored; write them as #SBATCH"),
         (source.script.recoded, "a comment is not UTF-8; its invalid bytes were replaced"),

@@ -1,7 +1,7 @@
-"""A batch script as ``sbatch`` reads it: its interpreter, its ``#SBATCH`` lines, and what in it cannot work here.
+"""Parses a batch script: its interpreter, its ``#SBATCH`` lines, and the lines that need a warning.
 
-Slurm reads ``#SBATCH`` lines before the first command only. A ``#`` ends such a line, unless it is in quotes. What the
-options mean is decided by `options`.
+Slurm reads only the ``#SBATCH`` lines before the first command. An unquoted ``#`` starts a comment in such a line.
+`options` interprets the options.
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ class Line(NamedTuple):
 
 
 class Script(NamedTuple):
-    """`late` are the numbers of ``#SBATCH`` lines behind the first command, which Slurm ignores. `mistyped` lines
-    are indented or not in capitals, and `foreign` ones are for another scheduler. `recoded` comments were not UTF-8."""
+    """`late` has the numbers of ``#SBATCH`` lines after the first command, which Slurm ignores. `mistyped` lines are
+    indented or not in capitals, and `foreign` ones are for another scheduler. `recoded` comments were not UTF-8."""
 
     text: str
     lines: list[Line]
@@ -43,7 +43,7 @@ class Script(NamedTuple):
 
     @property
     def is_login_shell(self) -> bool:
-        """Whether its shell reads /etc/profile, which may set PATH anew."""
+        """Whether the shell reads /etc/profile, which may reset PATH."""
         return re.match(r"#!.*\s(?:-[a-z]*l[a-z]*|--login)\b", self.text) is not None
 
     @property
@@ -75,7 +75,7 @@ def read(text: str) -> Script:
     """Raises Unreadable, with the line."""
     text = _with_line_feeds(text)
     if re.match(r"#![^\S\n]*[^\s]", text) is None:
-        raise Unreadable("is no batch script: its first line must name its interpreter, as #!/bin/bash does", 1)
+        raise Unreadable("is not a batch script: its first line must name an interpreter, such as #!/bin/bash", 1)
     lines: list[Line] = []
     late: list[int] = []
     mistyped: list[int] = []
@@ -108,11 +108,11 @@ def _is_command(row: str) -> bool:
 
 def _words(text: str, number: int) -> list[str]:
     if dash := _TYPED_DASH.search(text.partition("#")[0].partition("=")[0]):
-        raise Unreadable(f"has a {dash[0]!r} where a plain - belongs, as word processors write it", number)
+        raise Unreadable(f"has a typographic dash {dash[0]!r}; replace it with a plain -", number)
     try:
         words = shlex.split(text, comments=True)
     except ValueError as error:
         raise Unreadable(f"cannot be read: {str(error).lower()}", number) from None
     if words and words[0] in ("hetjob", "packjob"):
-        raise Unreadable("begins the second part of a heterogeneous job; submit each part as a job of its own", number)
+        raise Unreadable("heterogeneous jobs are not supported; submit each part as a separate job", number)
     return words

@@ -1,4 +1,4 @@
-"""``squeue``, ``scancel`` and ``sinfo``: show and cancel jobs, and show nodes, as the programs of Slurm do."""
+"""``squeue``, ``scancel`` and ``sinfo``: list and cancel jobs and list nodes, like the Slurm programs."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from p2p.cli.slurm import queue_rows
 from p2p.errors import Failed, Usage
 
 app = typer.Typer()
-WITH_H = {"help_option_names": ["--help"]}  # in these orders -h is --noheader
+WITH_H = {"help_option_names": ["--help"]}  # in these commands -h is --noheader
 ENDED = 409
 UNFINISHED = "PD,CF,R"
 _RANGE = re.compile(r"(.+)_\[([^\]]+)\]")
@@ -31,14 +31,16 @@ def _option(names: str, metavar: str, help: str, complete: Any = None) -> Any:
     return typer.Option(*names.split(), metavar=metavar, help=help, autocompletion=complete)
 
 
-User = Annotated[str | None, _option("--user -u", "USERS", "Only jobs of these users.")]
+User = Annotated[str | None, _option("--user -u", "USERS", "Only jobs of these users, separated by commas.")]
 Me = Annotated[bool, typer.Option("--me", help="Only your own jobs.")]
-Names = Annotated[str | None, _option("--name -n", "NAMES", "Only jobs of these names.")]
-Partitions = Annotated[str | None, _option("--partition -p", "GROUPS", "Only jobs of these groups.", a_group)]
-States = Annotated[
-    str | None, _option("--states --state -t", "STATES", "Only jobs in these: R, PD, CF, CD, F, CA, all.")
+Names = Annotated[str | None, _option("--name -n", "NAMES", "Only jobs with these names, separated by commas.")]
+Partitions = Annotated[
+    str | None, _option("--partition -p", "GROUPS", "Only jobs of these fair-share groups.", a_group)
 ]
-NoHeader = Annotated[bool, typer.Option("--noheader", "-h", help="Without the line of headings.")]
+States = Annotated[
+    str | None, _option("--states --state -t", "STATES", "Only jobs in these states: R, PD, CF, CD, F, CA or all.")
+]
+NoHeader = Annotated[bool, typer.Option("--noheader", "-h", help="Omit the header line.")]
 
 
 @command(app, "squeue", context_settings=WITH_H)
@@ -51,14 +53,15 @@ def squeue(
     partition: Partitions = None,
     states: States = None,
     noheader: NoHeader = False,
-    long: Annotated[bool, typer.Option("--long", "-l", help="With time limits.")] = False,
+    long: Annotated[bool, typer.Option("--long", "-l", help="Also show time limits.")] = False,
     format: Annotated[
-        str | None, _option("--format -o", "FORMAT", "What is shown, as %i %j %P %u %t %T %M %l %D %C %m %b %N %r %R.")
+        str | None,
+        _option("--format -o", "FORMAT", "Output format, using %i %j %P %u %t %T %M %l %D %C %m %b %N %r %R."),
     ] = None,
 ) -> Answer:
-    """Lists jobs that have not ended, in the columns of Slurm's squeue.
+    """List unfinished jobs in the format of Slurm's squeue.
 
-    Members of an array that have not started share a row. `p2pctl jobs` shows more of each job.
+    Array members that have not started share a row. `p2pctl jobs` shows more details.
     """
     wanted = _states(states or UNFINISHED)
     client = call.client()
@@ -75,7 +78,7 @@ def scancel(
     call: Call,
     jobs: Annotated[
         list[str] | None,
-        typer.Argument(metavar="JOB…", help="Numbers or ids; 12_3 is a member of an array.", autocompletion=a_job),
+        typer.Argument(metavar="JOB…", help="Job numbers or ids; 12_3 is an array member.", autocompletion=a_job),
     ] = None,
     user: User = None,
     me: Me = False,
@@ -83,9 +86,9 @@ def scancel(
     partition: Partitions = None,
     states: States = None,
 ) -> Answer:
-    """Cancels jobs, arrays and members of arrays, by number or by whose they are.
+    """Cancel jobs, arrays or array members, by number or by filter.
 
-    What runs gets SIGTERM, and SIGKILL after its grace. Jobs that have ended are passed over.
+    Running jobs get SIGTERM, then SIGKILL after the grace period. Finished jobs are skipped.
     """
     if not jobs and not me and not any((user, name, partition, states)):
         raise Usage("there is no job to cancel", "name one, or give --me, --user, --name, --partition or --state")
@@ -101,12 +104,12 @@ def scancel(
 @command(app, "sinfo", context_settings=WITH_H)
 def sinfo(
     call: Call,
-    each: Annotated[bool, typer.Option("--Node", "-N", help="A row for each node.")] = False,
+    each: Annotated[bool, typer.Option("--Node", "-N", help="Print one row per node.")] = False,
     noheader: NoHeader = False,
 ) -> Answer:
-    """Lists the nodes by their state, in the columns of Slurm's sinfo.
+    """List nodes by state in the format of Slurm's sinfo.
 
-    There is one partition: every group may use all nodes. `p2pctl nodes` shows what each has.
+    There is one partition, because every group may use all nodes. `p2pctl nodes` shows each node's resources.
     """
     response = call.client().get("/nodes")
     return Answer(response, queue_rows.nodes(response["nodes"], each=each, headed=not noheader))
@@ -120,7 +123,7 @@ def _states(text: str) -> set[str]:
 
 
 def _people(user: str | None, *, me: bool) -> set[str]:
-    """Whose jobs are meant; empty: everybody's."""
+    """The users to filter by. An empty set means all users."""
     mine = submitter.name_in(submitter.header_of(os.environ).get(submitter.HEADER))
     return _words(user) | ({mine} if me and mine else set())
 
@@ -130,7 +133,7 @@ def _words(text: str | None) -> set[str]:
 
 
 def _jobs(client: Client, states: set[str], users: set[str], names: set[str], groups: set[str]) -> list[JsonObject]:
-    """The jobs in these states that pass the filters, as `queue_rows` puts them together."""
+    """The matching jobs, grouped into rows by `queue_rows`."""
 
     def is_wanted(row: JsonObject) -> bool:
         wanted = ((users, "user"), (names, "name"), (groups, "group"))
@@ -167,7 +170,7 @@ def _each(row: JsonObject) -> list[str]:
 
 
 def _cancel(client: Client, id: str) -> bool:
-    """Whether it had not ended before."""
+    """Cancel a job. Return False if it had already finished."""
     try:
         client.post_once(f"/jobs/{quote(id, safe='')}/cancel", {"reason": "scancel"})
     except Failed as error:

@@ -1,7 +1,4 @@
-"""From a batch script and what it asks for to a job in the queue.
-
-Looks up the jobs that it waits for, and sends the folder that travels with it.
-"""
+"""Turns a batch script and its options into a job: resolves dependencies, uploads the folder and submits."""
 
 from __future__ import annotations
 
@@ -34,7 +31,7 @@ OPTIONS_OF_FIELDS = {
 
 
 class Source(NamedTuple):
-    """A script, what its job is called without another name, what errors call it, and where it lies."""
+    """A script with its default job name, its name in error messages, and its path."""
 
     script: Script
     name: str
@@ -43,14 +40,14 @@ class Source(NamedTuple):
 
 
 def say(text: str) -> None:
-    """Tells a person what is done otherwise than a script has it."""
+    """Print a warning about a difference from Slurm."""
     terminal.err(f"p2pctl: {terminal.plain(text)}")
 
 
 def body_of(
     client: Client, job: Options, request: Request, source: Source, arguments: Sequence[str] = ()
 ) -> dict[str, Any]:
-    """The body of the job. The folder that travels with it has been sent by then. Raises CliError."""
+    """Upload the working directory, if any, and return the body of the job. Raises CliError."""
     flags, found = request.flags, source.script
     flags["env"] = exported(job.text("export"), found.variables, os.environ)
     flags["depends-on"] = _dependencies(client, job, str(flags["name"]))
@@ -66,7 +63,9 @@ def body_of(
         in_bash=found.is_login_shell or found.loads_modules,
     )
     if len(text) > submission.MAX_STDIN_BYTES:
-        raise Usage(f"a script has at most {submission.MAX_STDIN_BYTES >> 10} KiB here", "keep its data in a file")
+        raise Usage(
+            f"the script is larger than the limit of {submission.MAX_STDIN_BYTES >> 10} KiB", "keep its data in a file"
+        )
     flags["stdin"] = text
     command = ["sh", "-s", f"./{source.name}" if source.name.startswith("-") else source.name, *arguments]
     try:
@@ -86,7 +85,7 @@ def _placed(client: Client, job: Options, flags: dict[str, Any], command: list[s
 
 
 def _files(job: Options, *, travels: bool) -> prologue.Files:
-    """Where output goes. In a folder that travelled it would be gone with the job, so it goes to what is kept."""
+    """The log files. An uploaded working directory is deleted with the job, so its logs go to $P2P_OUTPUT_DIR."""
     usual = file_names.ARRAY if job.text("array") is not None else file_names.JOB
     mode = job.text("open-mode") or "t"
     if mode[0] not in "at":
@@ -105,7 +104,7 @@ def _warning(job: Options) -> tuple[values.Signal, int] | None:
     if signal is None:
         return None
     if limit is None:
-        say("--signal comes before the time limit, and there is none: give --time")
+        say("--signal has no effect without a time limit: add --time")
         return None
     return signal, max(limit - signal.seconds, 1)
 
@@ -127,7 +126,7 @@ def _dependencies(client: Client, job: Options, name: str) -> list[str]:
 
 
 def _unfinished(client: Client, name: str) -> list[str]:
-    """The submitter's jobs of this name that have not ended, as what to wait for."""
+    """Dependencies on the submitter's unfinished jobs of this name."""
     from p2p.cli import pages
 
     mine = submitter.name_in(submitter.header_of(os.environ).get(submitter.HEADER))
@@ -139,7 +138,7 @@ def _unfinished(client: Client, name: str) -> list[str]:
 
 
 def submit(client: Client, body: dict[str, Any]) -> dict[str, Any]:
-    """The node's answer. An error about a field names the option that says it. Raises CliError."""
+    """Submit the job. An error about a field names the corresponding option. Raises CliError."""
     try:
         return client.post_once("/jobs", body)
     except Failed as error:

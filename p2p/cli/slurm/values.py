@@ -1,5 +1,5 @@
-"""Parses the values of Slurm's options: times in minutes, GPUs with their type, dependencies, moments. Raises
-`InvalidValue`; who calls adds the option's name."""
+"""Parses the values of Slurm options: time limits, GPUs, dependencies and start times. Raises `InvalidValue`, to which
+the caller adds the option's name."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ SINGLETON = "singleton"
 
 
 def seconds(text: str) -> int | None:
-    """A time limit; None: there is none. A number alone is minutes: ``10``, ``10:30``, ``1:00:00``, ``1-12``,
-    ``1-12:30:00``."""
+    """A time limit in seconds, or None for no limit. A bare number is minutes. Accepts ``10``, ``10:30``, ``1:00:00``,
+    ``1-12`` and ``1-12:30:00``."""
     word = text.strip().lower()
     if word in NO_LIMIT:
         return None
@@ -51,8 +51,8 @@ def gpus(text: str) -> Gpus:
     match = _GPUS.fullmatch(text.strip())
     if match is None or not text.strip():
         if "," in text:
-            raise InvalidValue("names several models, and the GPUs of a job are of one here")
-        raise InvalidValue(f"must be how many, with or without a model: 2, a100:2; not {text[:40]!r}")
+            raise InvalidValue("names several models, but a job can request only one")
+        raise InvalidValue(f"must be a count with an optional model, such as 2 or a100:2, not {text[:40]!r}")
     return Gpus(int(match[2] or 1), match[1].replace("_", "-") if match[1] else None)
 
 
@@ -65,14 +65,14 @@ def gres(text: str) -> tuple[Gpus | None, list[str]]:
         if name in ("gpu", "gpus"):
             found = gpus(count if equals else rest.partition("(")[0] or "1")
         elif name in ("shard", "mps"):
-            raise InvalidValue(f"{name} is a part of a GPU, which is said otherwise here: p2pctl submit --gpu-share")
+            raise InvalidValue(f"{name} is not supported; for a fraction of a GPU, use p2pctl submit --gpu-share")
         elif name != "none":
             others.append(name)
     return found, others
 
 
 def whole(text: str, least: int = 1) -> int:
-    """A whole number; of a range such as ``2-4`` its beginning."""
+    """A whole number, or the start of a range such as ``2-4``."""
     first = text.strip().partition("-")[0]
     if not (first.isascii() and first.isdigit() and int(first) >= least):
         raise InvalidValue(f"must be a whole number of at least {least}, not {text[:40]!r}")
@@ -80,7 +80,7 @@ def whole(text: str, least: int = 1) -> int:
 
 
 class Signal(NamedTuple):
-    """A signal that comes so many seconds before the time limit: to the script, or to what it runs by ``srun``."""
+    """A signal that is sent `seconds` before the time limit, to the script or to its ``srun`` tasks."""
 
     name: str
     seconds: int
@@ -98,7 +98,7 @@ def signal(text: str) -> Signal:
 def dependencies(text: str) -> list[str]:
     """``afterok:12:13,afterany:14`` -> ``["12", "13", "14:ended"]``; `SINGLETON` stays as it is."""
     if "?" in text:
-        raise InvalidValue("one of several (?) cannot be waited for here; all of them can (,)")
+        raise InvalidValue("waiting for any one of several jobs (?) is not supported; a comma waits for all")
     found: list[str] = []
     for part in filter(None, text.split(",")):
         kind, *ids = part.strip().split(":")
@@ -106,7 +106,7 @@ def dependencies(text: str) -> list[str]:
             found.append(SINGLETON)
             continue
         if kind.lower() not in _DEPENDENCIES:
-            raise InvalidValue(f"{kind[:40]!r} cannot be waited for here; {', '.join(_DEPENDENCIES)} and singleton can")
+            raise InvalidValue(f"{kind[:40]!r} is not supported; use {', '.join(_DEPENDENCIES)} or singleton")
         if not ids or "" in ids:
             raise InvalidValue(f"{kind} needs the number of a job: {kind}:JOB")
         found += [f"{id}{_DEPENDENCIES[kind.lower()]}" for id in ids]
@@ -139,5 +139,5 @@ def _next(then: datetime, now: datetime) -> float:
 
 
 def share(total: int, nodes: int) -> int:
-    """How many of `total` each node has, if they are spread evenly: rounded up."""
+    """Each node's share of `total`, rounded up."""
     return math.ceil(total / nodes)

@@ -1,11 +1,10 @@
 """``p2pctl top``: shows nodes, GPUs and jobs live, like htop.
 
-In reading order: `picture` (a node's responses -> the data that is shown), `view` (keys -> what the person has chosen),
-`draw` (both -> lines of text), `fetch` (requests to the cluster, on threads of its own), `screen` (the terminal and its
-keys). Only `fetch` and `screen` do I/O; the other three are pure.
+`picture` turns responses into a snapshot, `view` tracks the user's selection, and `draw` renders both. These three are
+pure. `fetch` sends requests on background threads, and `screen` handles the terminal and keys.
 
-The main loop waits for a key, new data from the fetcher, or the end of a second. So keys work at once however slow the
-cluster is, and a screen without changes is not drawn again.
+The main loop waits for a key, new data or the next second. Keys therefore respond immediately even if the cluster is
+slow, and an unchanged screen is not redrawn.
 """
 
 from __future__ import annotations
@@ -25,8 +24,7 @@ from p2p.cli.top.view import View
 
 
 def run(url: str, token: str | None, *, interval: float, single: bool) -> int:
-    """Runs `top` and returns the exit code. With `single`, or without a terminal on both sides, it prints one picture.
-    Raises CliError."""
+    """Run `top` and return the exit code. With `single`, or without a terminal, print one snapshot. Raises CliError."""
     fetcher = Fetcher(url, token, interval=interval)
     console = console_of(sys.stdout)
     if single or not (terminal.is_terminal(sys.stdout) and terminal.is_terminal(sys.stdin)):
@@ -42,7 +40,7 @@ def run(url: str, token: str | None, *, interval: float, single: bool) -> int:
 
 
 def snapshot(url: str, token: str | None) -> dict[str, Any]:
-    """One picture as JSON data. Raises CliError."""
+    """One snapshot as JSON data. Raises CliError."""
     with terminal.busy(f"asking {terminal.plain(url)}"):
         found = Fetcher(url, token, interval=1.0).once().picture
     assert found is not None, "`once` raises without one"
@@ -50,7 +48,7 @@ def snapshot(url: str, token: str | None) -> dict[str, Any]:
 
 
 def once(fetcher: Fetcher, console: Console) -> int:
-    """Prints one picture. Raises CliError."""
+    """Print one snapshot. Raises CliError."""
     with terminal.busy(f"asking {fetcher.state.address}"):
         state = fetcher.once()
     style = draw.ASCII if console.options.ascii_only else draw.Style()

@@ -1,7 +1,7 @@
-"""Draws the screen of `top`: a picture and a view -> lines of text that fill the terminal. Pure: no clock, no terminal.
+"""Renders a snapshot and a view as the lines of the `top` screen, without any I/O.
 
-Every line is a rich `Text` made of plain strings, so nothing from the network is read as markup. Each column has a
-rank; in a narrow terminal the columns with the highest ranks are left out first.
+Every line is a rich `Text` built from plain strings, so data from the network is never parsed as markup. In a narrow
+terminal, the columns with the highest rank are dropped first.
 """
 
 from __future__ import annotations
@@ -34,17 +34,17 @@ MEMBER_STYLES = {"completed": GOOD, "running": "cyan", "pending": QUIET, "cancel
 MOST_TROUBLES = 4  # lines for problems
 SAID_NODES = 4
 OF_GPUS = ("GPUS", "BUSY", "GPU MEMORY")
-KEYS = "q quit  ? help  tab pane  ↑↓ row  enter look  f which jobs  s sort  c cancel  p pause"
+KEYS = "q quit  ? help  tab pane  ↑↓ row  enter details  f filter  s sort  c cancel  p pause"
 HELP = (
-    ("q", "quit; closes what is shown over the panes"),
-    ("tab", "the other pane: nodes, jobs"),
-    ("↑ ↓ k j", "a row up or down; pgup, pgdn, home, end"),
-    ("enter", "a job's story and the end of its logs; a node's GPUs"),
-    ("s", "sorts the pane by the next column"),
-    ("f", "which jobs: unfinished, running, pending, waiting, failed, completed"),
-    ("c", "cancels the chosen job, once you have said y"),
-    ("p", "pauses: nothing is asked, nothing changes"),
-    ("r", "looks now"),
+    ("q", "quit, or close the current view"),
+    ("tab", "switch between the nodes and jobs panes"),
+    ("↑ ↓ k j", "move up or down; also pgup, pgdn, home, end"),
+    ("enter", "show a job's history and logs, or a node's GPUs"),
+    ("s", "sort the pane by the next column"),
+    ("f", "filter jobs: unfinished, running, pending, waiting, failed, completed"),
+    ("c", "cancel the selected job (confirm with y)"),
+    ("p", "pause or resume refreshing"),
+    ("r", "refresh now"),
 )
 
 
@@ -95,7 +95,7 @@ def spark(values: Sequence[int], width: int, style: Style) -> Text:
 
 
 def _state(text: str, mark: str = "", since: float | None = None) -> Text:
-    """The state, or the mark of a living node; for a node that is gone with the time since then."""
+    """The state, or the drain or cordon mark of a live node. For a dead or departed node, add how long it is gone."""
     word = mark if mark and text == "alive" else text
     ago = f" {_brief(since)}" if since is not None and text in ("dead", "left") else ""
     return Text(word + ago, STATE_STYLES.get(word, ""))
@@ -167,7 +167,7 @@ def job_columns(style: Style) -> list[Column]:
 
 
 def _attempt(row: JobRow, width: int) -> str:
-    """``1/3``, or the attempt alone where there is no room for both. An array has none."""
+    """``1/3``, or only the attempt number if both do not fit. Empty for an array."""
     both = f"{row.attempt}/{row.attempts}" if row.attempts else str(row.attempt)
     return "" if row.members is not None else both if len(both) <= width else str(row.attempt)
 
@@ -176,7 +176,7 @@ def _progress(row: JobRow, width: int, style: Style) -> Text:
     if row.members is not None:
         return _members(row.members, width, row.why)
     if row.progress is not None:
-        # A figure is told with all its digits, or not at all.
+        # Omit a number rather than truncate it.
         says = (row.progress_text, row.progress_text.partition(",")[0], f"{row.progress:.0%}")
         text = next((words for words in says if len(words) <= width - 6), "")
         shown = bar(row.progress, min(width, max(len(text), 4) + 11), style, text, harmless=True)
@@ -187,7 +187,7 @@ def _progress(row: JobRow, width: int, style: Style) -> Text:
 
 
 def _members(members: Members, width: int, why: str) -> Text:
-    """The bar of an array and its figures; why none of it runs follows."""
+    """An array's bar and counts, followed by the reason if no member is running."""
     words = members.in_words(width - CELLS - 1)
     line = Text()
     if len(words) < width - CELLS and ("failed" in words or not members.counts["failed"]):
@@ -253,7 +253,7 @@ def table(columns: Sequence[Column], rows: Sequence[Any], width: int, chosen: in
 
 
 def _as_wide_as_needed(column: Column, rows: Sequence[Any]) -> Column:
-    """Names leave the room that they do not need to the other columns."""
+    """Shrink a name column to its longest value, which leaves more space for the other columns."""
     if not column.names:
         return column
     longest = max((column.cell(row, column.flex).cell_len for row in rows), default=0)
@@ -270,7 +270,7 @@ def _cells(column: Column, size: int, rows: Sequence[Any]) -> list[Text]:
 
 
 def _chosen(line: Text) -> Text:
-    """The line highlighted. Errors stay red, because the first row is chosen at the start and often has them."""
+    """Highlight the line. Errors stay red, because the first row is selected initially and often has them."""
     marked = Text(line.plain, CHOSEN)
     for one in line.spans:
         if one.style == BAD:
@@ -351,7 +351,7 @@ def _title(view: View, state: State, width: int, now: float) -> Text:
     if view.paused:
         right = f"paused {_short(age)} "
     elif state.trouble:
-        right = f"NO ANSWER, {_short(age)} old " if found is not None else "NO ANSWER "
+        right = f"NO RESPONSE, {_short(age)} old " if found is not None else "NO RESPONSE "
     else:
         right = f"{time.strftime('%H:%M:%S')} "
     line = _fit(Text(left), max(width - len(right) - 1, 0))
@@ -397,19 +397,19 @@ def _activity(found: Picture, width: int, style: Style) -> Text:
 
 
 def troubles(found: Picture, state: State) -> list[tuple[str, str]]:
-    """(problem, style) for each problem, the worst first. A row alone is not enough: of a thousand nodes only a few are
-    on the screen."""
+    """(message, style) for each problem, the worst first. The header lists them because their rows may be off
+    screen."""
     wrong: list[tuple[str, str]] = []
     if state.trouble:
-        wrong.append((f"{state.trouble}; what follows is what it last told", BAD))
+        wrong.append((f"{state.trouble}; showing the last data received", BAD))
     elif found.leader is None:
-        why = found.not_ready or "an election is going on"
+        why = found.not_ready or "an election is in progress"
         if found.voters and found.voters_here <= len(found.voters) // 2:
             why = f"{found.asked} reaches {found.voters_here} of {len(found.voters)} voters"
-        wrong.append((f"nobody leads: nothing is accepted ({why})", BAD))
+        wrong.append((f"no leader: requests are rejected ({why})", BAD))
     if found.stale and (found.age is None or found.age > OLD_SECONDS):
-        when = "at a time that nobody knows" if found.age is None else f"{span(found.age)} ago"
-        wrong.append((f"the queue as a copy had it {when}", DOUBTFUL))
+        when = "at an unknown time" if found.age is None else f"{span(found.age)} ago"
+        wrong.append((f"the queue is shown from a copy made {when}", DOUBTFUL))
     wrong += _alerts(found)
     for states, words, style in (
         (("dead", UNHEARD), "gone", BAD), (("suspect",), "suspected to be dead", DOUBTFUL),
@@ -417,7 +417,7 @@ def troubles(found: Picture, state: State) -> list[tuple[str, str]]:
         wrong += _named([row.node for row in found.nodes if row.state in states], words, style)
     voters = len(found.voters)
     if found.leader is not None and found.voters_here == voters // 2 + 1 < voters:
-        wrong.append(("one more voter lost stops the queue", DOUBTFUL))
+        wrong.append(("losing one more voter stops the queue", DOUBTFUL))
     here = [row for row in found.nodes if row.state == "alive"]
     sick = [row.node for row in here if row.gpu_error or any(not gpu.healthy for gpu in row.gpus)]
     wrong += _named(sick, "with GPUs that are not offered", BAD)
@@ -447,7 +447,7 @@ def _alerts(found: Picture) -> list[tuple[str, str]]:
 
 
 def _panes(view: View, found: Picture, room: int, width: int, style: Style) -> list[Text]:
-    """Both panes if there is room for some rows of each, otherwise the one that has the focus."""
+    """Both panes if a few rows of each fit, otherwise the pane that has the focus."""
     nodes, jobs = view.nodes(found), view.jobs(found)
     node_room, job_room = _shares(len(nodes), len(jobs), room, view.focus)
     lines: list[Text] = []
@@ -517,7 +517,7 @@ def _detail(view: View, state: State, room: int, width: int) -> list[Text]:
     assert view.looking is not None
     kind, id = view.looking
     detail = state.detail
-    lines = list(detail.lines) if detail is not None and (detail.kind, detail.id) == view.looking else ["asking …"]
+    lines = list(detail.lines) if detail is not None and (detail.kind, detail.id) == view.looking else ["loading …"]
     view.scrolled = max(0, min(view.scrolled, len(lines) - (room - 1)))
     title = Text(f"▶{kind} {id} ", FOCUS)
     title.append("─" * max(width - title.cell_len, 0), QUIET)

@@ -1,10 +1,8 @@
-"""Fetches the data for `top` on threads of its own, so that keys work at once.
+"""Fetches the data for `top` on background threads, so that keys respond immediately.
 
-A refresh reads a few small pages: ``/status`` and a page of jobs each time; marks of nodes, ended jobs by the minute
-and alerts less often. Another thread reads the newest usage sample of each node on the screen. The pause after a
-refresh grows with the time it took, so that however large the cluster is, `top` uses a tenth of a core at most.
-
-If the asked node does not answer, the addresses of other members are tried, as a person would.
+Each refresh reads ``/status`` and one page of jobs. Node marks, job history and alerts are read less often. Another
+thread reads the latest usage sample of each visible node. The pause after a refresh grows with its duration, which
+limits `top` to a tenth of a core on any cluster. If the node does not respond, other members are tried.
 """
 
 from __future__ import annotations
@@ -31,14 +29,14 @@ from p2p.cli.top.picture import Picture, Sample
 from p2p.errors import CliError, Failed, Unknown, Unreachable
 
 CONNECT_SECONDS, ANSWER_SECONDS = 1.0, 3.0
-PACE = 10.0  # the pause after a refresh is at least so many times its duration
+PACE = 10.0  # minimum pause after a refresh, as a multiple of its duration
 LONGEST_REST_SECONDS = 30.0
 CACHE_SECONDS, ALERTS_SECONDS, SAMPLES_SECONDS = 15.0, 4.0, 5.0
 MAX_ADDRESSES, TRIED_AT_ONCE = 8, 3
 MAX_SAMPLED = 40
-MAX_MEMBERS = 100  # of an array that is looked at
+MAX_MEMBERS = 100  # in the detail view of an array
 LOG_LINES, LOG_BYTES = 200, 256 << 10
-WHICH = {  # the person's choice of jobs -> their states, in the order in which they are shown
+WHICH = {  # job filter -> its states, in display order
     "unfinished": ("running", "claimed", "pending", "waiting"),
     "running": ("running",),
     "pending": ("pending",),
@@ -71,8 +69,10 @@ class State:
 
 
 class Fetcher:
-    """Fetches data in the background after `start`. All methods but `once`, `refresh` and `sample` return at once.
-    `changed` is called on the fetcher's threads after each change of `state`."""
+    """Fetches data in the background after `start`. Only `once`, `refresh` and `sample` block.
+
+    `changed` is called on the fetcher's threads after each change of `state`.
+    """
 
     def __init__(self, url: str, token: str | None, *, interval: float) -> None:
         self._token, self._interval = token, interval
@@ -107,7 +107,7 @@ class Fetcher:
             threading.Thread(target=work, daemon=True).start()
 
     def stop(self) -> None:
-        """Tells the threads to end. They do so within the time limit of a request; nobody waits for them."""
+        """Signal the threads to exit, which takes at most one request timeout. Does not wait for them."""
         self._stopped = True
         self.poke()
 
@@ -117,18 +117,18 @@ class Fetcher:
         self._wake_samples.set()
 
     def cancel(self, job: str) -> None:
-        """Cancels the job in the background. `state.message` then says how that ended."""
+        """Cancel the job in the background, and report the result in `state.message`."""
         with self._lock:
             self._to_cancel.append(job)
         self.poke()
 
     def clear_message(self) -> None:
-        """Removes the message, which a person has read when a key is pressed."""
+        """Remove the message after a key press."""
         with self._lock:
             self._state = replace(self._state, message="")
 
     def once(self) -> State:
-        """One picture, with samples. Raises Unreachable or Failed if no node answers."""
+        """Fetch one snapshot with usage samples. Raises Unreachable or Failed if no node responds."""
         self.refresh()
         if self.state.picture is None:
             raise Unreachable(self.state.trouble or "no node answers", "set --url or P2P_URL to a node that runs")
@@ -165,7 +165,7 @@ class Fetcher:
         return Client(address, self._token, ANSWER_SECONDS, connect_seconds=CONNECT_SECONDS, slack_seconds=0.5)
 
     def refresh(self) -> None:
-        """Asks the node that answered last, then others. Raises nothing."""
+        """Query the node that responded last, then others. Never raises."""
         trouble = ""
         for address in self._addresses[:TRIED_AT_ONCE]:
             client = self._client(address)
@@ -198,8 +198,7 @@ class Fetcher:
         self._set(picture=found, trouble="", address=address, detail=detail)
 
     def _cached(self, client: Client, path: str, every: float = CACHE_SECONDS) -> JsonObject:
-        """A page that changes slowly: the last response for `every` seconds. Empty if an older node does not have the
-        page."""
+        """Cache the response of an endpoint for `every` seconds. Empty if an older node lacks the endpoint."""
         at, page = self._cache.get(path, (float("-inf"), {}))
         if time.monotonic() - at >= every:
             try:
@@ -207,12 +206,12 @@ class Fetcher:
             except Failed:
                 page = {}
             except CliError:
-                pass  # the last one is better than none
+                pass  # keep the previous response
             self._cache[path] = (time.monotonic(), page)
         return page
 
     def _jobs(self, client: Client, which: str, counts: dict[str, int]) -> tuple[JsonObject, str]:
-        """As many rows as are wanted, an array in one, and why they may be out of date."""
+        """The requested number of rows, one per job or array, and a warning if they may be stale."""
         states = WHICH[which]
         query = f"&state={which}" if len(states) == 1 else ""
         page, trouble = self._page(client, f"/job_list?limit={self.jobs_wanted}{query}")
@@ -223,8 +222,7 @@ class Fetcher:
         return {"jobs": wanted, "cursor": page.get("cursor") if len(wanted) == len(found) else None}, trouble
 
     def _single_jobs(self, client: Client, states: Sequence[str], counts: dict[str, int]) -> tuple[JsonObject, str]:
-        """The same of a cluster of an earlier version, whose lists have members of arrays in rows of their own. Skips
-        states that have no jobs."""
+        """Like `_jobs`, for an earlier release that lists each array member separately. Skips states without jobs."""
         if len(states) > 1 and counts:
             states = tuple(state for state in states if counts.get(state))
         found: list[Any] = []
@@ -238,7 +236,7 @@ class Fetcher:
         return {"jobs": found[: self.jobs_wanted], "cursor": more or None}, trouble
 
     def _page(self, client: Client, path: str) -> tuple[JsonObject | None, str]:
-        """A page of jobs, and why it may be out of date. None: there is no such page in this version."""
+        """A page of jobs, or None if the node lacks this endpoint, and a warning if the page may be stale."""
         try:
             return client.get(path), ""
         except CliError as error:
@@ -246,7 +244,7 @@ class Fetcher:
                 return None, ""
             why = plain(error.sentence)
         try:
-            return client.get(f"{path}&consistency=stale"), f"as an old copy has it: {why}"
+            return client.get(f"{path}&consistency=stale"), f"from a stale copy: {why}"
         except CliError:
             return {}, why
 
@@ -281,7 +279,7 @@ class Fetcher:
         return lines
 
     def _member_lines(self, client: Client, array: str) -> list[str]:
-        """The members of an array, those first that one asks for."""
+        """The members of an array, with failed and running ones first."""
         found: list[JsonObject] = []
         for state in ("failed", "running", "claimed", "pending", "completed"):
             path = f"/jobs?array={quote(array, safe='')}&state={state}&limit={MAX_MEMBERS}"
@@ -299,7 +297,7 @@ class Fetcher:
         except CliError as error:
             return [f"({plain(error.sentence)})"]
         except NETWORK_ERRORS:
-            return ["(it broke off)"]
+            return ["(the connection was lost)"]
         return plain_lines(text, LOG_LINES) or ["(nothing)"]
 
     # -- samples -----------------------------------------------------------------------------------------------------
@@ -339,11 +337,11 @@ def _flat(shown: list[str | Table]) -> list[str]:
 def _node_lines(found: Picture, node: str) -> list[str]:
     row = next((row for row in found.nodes if row.node == node), None)
     if row is None:
-        return ["nobody knows of it any more"]
+        return ["this node is no longer a member"]
     facts = [
         ("state", f"{row.state} {row.mark}".strip()),
         ("role", row.role),
-        ("address", row.address or "nobody can dial it"),
+        ("address", row.address or "accepts no connections"),
         ("version", row.version),
         ("cpus", f"{row.cpus:g}" if row.cpus is not None else ""),
         ("memory", f"{row.memory_mb} MB" if row.memory_mb is not None else ""),

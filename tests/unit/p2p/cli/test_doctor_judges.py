@@ -790,14 +790,14 @@ def test_every_section_that_a_fix_names_exists() -> None:
 
 
 def test_every_order_that_a_fix_names_exists() -> None:
-    from p2p.cli.app import ORDERS
+    from p2p.cli.app import COMMANDS
 
     named: set[str] = set()
     for source in SOURCES:
         code = "".join(re.findall(r'"[^"\n]*"', source.read_text(encoding="utf-8")))
         named |= set(re.findall(r"p2pctl ([a-z][a-z-]+)", code))
     assert {"voters", "doctor"} <= named
-    assert named <= set(ORDERS), named - set(ORDERS)
+    assert named <= set(COMMANDS), named - set(COMMANDS)
 
 
 JUDGES: dict[str, Callable[[ClusterFacts], Any]] = {

@@ -78,7 +78,7 @@ def test_what_is_remembered_is_not_taken_for_whole_when_it_stops_in_the_middle(
     assert code == 3
     first, last = map(json.loads, told.out.splitlines())
     assert (first["job"], last["exit_code"]) == ("j1", 3), "what came is shown"
-    assert "stopped in the middle of its answer" in told.err
+    assert "stopped in the middle of its response" in told.err
 
 
 def test_an_end_before_all_that_is_remembered_is_said(capsys: pytest.CaptureFixture[str]) -> None:
@@ -108,7 +108,7 @@ def test_following_goes_on_behind_the_last_event_and_says_that_the_node_was_sile
     told = capsys.readouterr()
     assert [json.loads(line).get("job") for line in told.out.splitlines()][:3] == ["j1", "j7", "j8"]
     assert asked == ["/events?after=0", "/events?after=1", "/events?after=7", "/events?after=8"]
-    assert told.err.count("has said nothing for 0.3 s; asking again") == 2
+    assert told.err.count("has sent nothing for 0.3 s; reconnecting") == 2
     assert code == 1, "the refusal ends it"
 
 

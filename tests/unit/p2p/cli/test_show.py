@@ -115,7 +115,7 @@ def test_a_learner_that_nobody_has_heard_of_is_called_no_voter() -> None:
         (None, ""),
         ([], ""),
         (["n3"], ""),
-        (["n2", "n3"], "it reaches 1 of 3 voters, and needs 2: no way to n2 and n3"),
+        (["n2", "n3"], "it reaches 1 of 3 voters, and needs 2: cannot reach n2 and n3"),
     ],
 )
 def test_a_voter_is_cut_off_when_it_reaches_less_than_a_majority(missing: list[str] | None, said: str) -> None:

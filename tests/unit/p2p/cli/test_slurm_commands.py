@@ -73,7 +73,7 @@ def test_sbatch_prints_a_number_that_awk_and_other_orders_find(queue: Queue, tmp
     (tmp_path / "a.sh").write_bytes("#!/bin/bash\r\n#SBATCH -J é --qos=high\r\nmodule load x\r\n".encode("utf-16"))
     said = p2pctl("sbatch", "-p", "gpu", "a.sh", "--lr", "a b", cwd=tmp_path)
     assert (said.code, said.out) == (DONE, f"Submitted batch job {NUMBERS[ONE]}\n")
-    assert said.err.splitlines()[0] == "p2pctl: without a meaning here: --qos"
+    assert said.err.splitlines()[0] == "p2pctl: ignored options: --qos"
     assert "module load works on nodes that have environment modules" in said.err
     [(path, body)] = queue.posted
     assert path == "/jobs"
@@ -104,9 +104,9 @@ def test_dependencies_are_numbers_too(queue: Queue) -> None:
     ("words", "code", "why"),
     [
         (("nowhere.sh",), USAGE, "nowhere.sh: No such file"),
-        (("--wrap=x", "a.sh"), USAGE, "--wrap: goes with no script"),
+        (("--wrap=x", "a.sh"), USAGE, "--wrap: cannot be combined with a script"),
         (("--dependency=afterok:12", "--wrap=x"), REFUSED, "--dependency: there is no job '12'"),
-        (("--dependency=after:12", "--wrap=x"), USAGE, "'after' cannot be waited for here"),
+        (("--dependency=after:12", "--wrap=x"), USAGE, "'after' is not supported"),
         (("--array=1-x", "--wrap=x"), USAGE, "--array: '1-x' is neither an index nor a range"),
     ],
 )

@@ -60,10 +60,10 @@ def test_what_cannot_be_done_is_refused_with_its_line(line: str, why: str) -> No
 @pytest.mark.parametrize(
     ("text", "line", "why"),
     [
-        ("echo hello\n", 1, "is no batch script"),
-        ("#!\ntrue\n", 1, "is no batch script"),
+        ("echo hello\n", 1, "is not a batch script"),
+        ("#!\ntrue\n", 1, "is not a batch script"),
         ("#!/bin/sh\n#SBATCH -N 1\n#SBATCH hetjob\n", 3, "heterogeneous job"),
-        ("#!/bin/sh\n#SBATCH \N{EM DASH}mem=2G\n", 2, "where a plain - belongs"),
+        ("#!/bin/sh\n#SBATCH \N{EM DASH}mem=2G\n", 2, "replace it with a plain -"),
         ("#!/bin/sh\n#SBATCH -J 'open\n", 2, "cannot be read: no closing quotation"),
     ],
     ids=["no interpreter", "an empty one", "two parts", "a typed dash", "an open quote"],

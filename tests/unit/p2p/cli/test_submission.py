@@ -11,7 +11,7 @@ from p2p.errors import Usage
 
 @pytest.mark.parametrize("line", ["python train.py", "echo a && echo b"])
 def test_a_whole_line_in_quotes_is_refused_with_what_was_meant(line: str) -> None:
-    with pytest.raises(Usage, match="is one word, and no program is called that") as refused:
+    with pytest.raises(Usage, match="is a single argument, and no program has that name") as refused:
         job_of({}, [line])
     assert "sh -c" in refused.value.hint
 
@@ -41,10 +41,10 @@ def test_an_engine_is_a_program_before_the_users(
     ("command", "flags", "sentence"),
     [
         (["a"], ("spark", False, None), "--cluster: must be dask or ray"),
-        (["a"], ("dask", True, None), "--cluster: goes with no --torchrun"),
-        (["a"], ("dask", False, 2), "--nproc-per-node: goes with --torchrun only"),
+        (["a"], ("dask", True, None), "--cluster: cannot be combined with --torchrun"),
+        (["a"], ("dask", False, 2), "--nproc-per-node: requires --torchrun"),
         ([], ("dask", False, None), "--cluster: needs a command"),
-        (["python a.py"], ("dask", False, None), "'python a.py' is one word"),
+        (["python a.py"], ("dask", False, None), "'python a.py' is a single argument"),
     ],
 )
 def test_what_goes_with_no_engine_is_refused(

@@ -126,19 +126,19 @@ def test_where_there_is_no_room_for_both_panes_the_one_in_focus_is_shown() -> No
 
 def test_a_node_that_does_not_answer_leaves_the_last_picture_with_its_age() -> None:
     old = draw.frame(View(), State(picture=cluster(), trouble="no node answers"), 100, 24, now=NOW + 83)
-    assert "NO ANSWER, 1m23s old" in old[0].plain
+    assert "NO RESPONSE, 1m23s old" in old[0].plain
     assert any("red" in str(span.style) for span in old[0].spans)
-    assert "no node answers; what follows is what it last told" in text(old)
+    assert "no node answers; showing the last data received" in text(old)
     assert "train j0" in text(old)
 
 
 @pytest.mark.parametrize(
     ("changes", "words"),
     [
-        ({"leader": None, "not_ready": "no leader"}, "nobody leads: nothing is accepted (no leader)"),
-        ({"leader": None, "voters_here": 1}, "nobody leads: nothing is accepted (n1 reaches 1 of 3 voters)"),
+        ({"leader": None, "not_ready": "no leader"}, "no leader: requests are rejected (no leader)"),
+        ({"leader": None, "voters_here": 1}, "no leader: requests are rejected (n1 reaches 1 of 3 voters)"),
         ({"healthy": False, "message": "9 of 10 failed"}, "unhealthy: 9 of 10 failed"),
-        ({"stale": True, "age": 45.0}, "the queue as a copy had it 45 s ago"),
+        ({"stale": True, "age": 45.0}, "the queue is shown from a copy made 45 s ago"),
         ({"not_ready": "draining"}, "n1 is not ready: draining"),
         (
             {"alerts": (AlertRow(node="n4", name="b", severity="critical", message="worse"),
@@ -326,7 +326,7 @@ def test_what_is_looked_at_is_scrolled_within_its_lines_and_closed() -> None:
     press(view, ["end"])
     assert "line 99" in text(shown(cluster(), view, detail=detail))
     other = Detail(kind="job", id="j5", lines=("of another job",))
-    assert "asking …" in text(shown(cluster(), view, detail=other))
+    assert "loading …" in text(shown(cluster(), view, detail=other))
     assert press(view, ["q"]) == [Action("poke")]
     assert view.looking is None
     assert press(view, ["q"]) == [Action("quit")]
@@ -384,10 +384,10 @@ def test_a_voter_that_nobody_has_heard_of_is_not_left_out() -> None:
 
 
 def test_a_copy_is_told_with_its_age_also_while_nobody_leads() -> None:
-    for age, words in ((45.0, "had it 45 s ago"), (None, "had it at a time that nobody knows")):
+    for age, words in ((45.0, "made 45 s ago"), (None, "made at an unknown time")):
         lines = text(shown(cluster(leader=None, stale=True, age=age)))
-        assert "nobody leads: nothing is accepted" in lines
-        assert f"the queue as a copy {words}" in lines
+        assert "no leader: requests are rejected" in lines
+        assert f"the queue is shown from a copy {words}" in lines
 
 
 def test_a_cluster_without_gpus_has_no_columns_of_them() -> None:

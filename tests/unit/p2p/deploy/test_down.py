@@ -12,7 +12,7 @@ def test_down_refuses_while_jobs_run_or_leaves_them_running_for_up(fleet: Boxes)
     assert "1 jobs run (1 on h2); nothing was stopped" in said and "--drain" in said and "--keep-jobs" in said
     assert fleet.pids() == pids
     said = fleet("down", "--keep-jobs")
-    assert "stopped: h1, h2, h3" in said and "1 jobs run on without their nodes" in said
+    assert "stopped: h1, h2, h3" in said and "1 jobs are still running without their nodes" in said
     assert not any(fleet.pids().values()) and fleet.boxes["h2"].jobs
     assert fleet.rows(fleet.json("up"))["h2"]["jobs"] == 1
 

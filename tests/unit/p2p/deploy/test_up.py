@@ -64,7 +64,7 @@ def test_a_second_up_changes_nothing_and_says_so(fleet: Boxes) -> None:
     told = fleet.json("up")
     assert fleet.did == []
     assert (told["changed"], told["notes"], told["hosts"]) == (False, [], {name: [] for name in EACH})
-    assert "nothing to do: every host is as it should be" in fleet("up") and fleet.pids() == pids
+    assert "nothing to do: every host is up to date" in fleet("up") and fleet.pids() == pids
 
 
 def test_changed_settings_are_written_and_said_to_need_a_restart(fleet: Boxes) -> None:
