@@ -16,7 +16,7 @@ import pytest
 
 import coordination
 import p2p
-from p2p.cli.app import ORDERS
+from p2p.cli.app import COMMANDS
 from p2p.cli.main import main
 from tests.support.nodes import ROOT
 from tests.support.patience import HUNG
@@ -52,7 +52,7 @@ def test_help_is_told_into_a_pipe() -> None:
 
 def test_help_is_drawn_on_a_terminal(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
-    for words in ([], *([order] for order in ORDERS)):
+    for words in ([], *([name] for name in COMMANDS)):
         code = main([*words, "--help"])
         told = capsys.readouterr()
         assert (code, told.err) == (0, ""), words
