@@ -1,4 +1,4 @@
-"""A chat channel's webhook, as far as nodes know one."""
+"""A mock of a chat channel's webhook."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ SECRET = "T0KEN-of-the-channel"
 
 
 class Channel:
-    """Takes posts and remembers them; `status` is what it answers."""
+    """Records posts and responds with `status`."""
 
     def __init__(self) -> None:
         self.posts: list[dict[str, Any]] = []
@@ -43,11 +43,11 @@ class Channel:
         self._server.server_close()
 
     def told(self, alert: str) -> list[str]:
-        """What was told of it, in order."""
+        """The states that were posted for this alert, in order."""
         return [post["state"] for post in self.posts if post["alert"] == alert]
 
     def file(self, folder: Path) -> str:
-        """What ``alerts.webhook_file`` names."""
+        """Write the file for ``alerts.webhook_file`` and return its path."""
         folder.mkdir(parents=True, exist_ok=True)
         file = folder / "webhooks"
         file.write_text(f"# the operators' channel\n{self.url}\n")
@@ -56,7 +56,7 @@ class Channel:
 
 
 def kept(node: NodeProcess) -> dict[str, bool]:
-    """What the node's file says stands: whether it has been told, by name."""
+    """The active alerts in the node's alerts.json, each with whether it has been sent."""
     try:
         rows = json.loads((node.data / "alerts.json").read_text())
         return {row["alert"]: row["told"] for row in rows if "alert" in row}
@@ -65,7 +65,7 @@ def kept(node: NodeProcess) -> dict[str, bool]:
 
 
 def no_secret(node: NodeProcess) -> None:
-    """The webhook's URL is neither in logs nor on pages nor in what the node keeps."""
+    """Assert that the webhook's URL appears in no log, response or stored file."""
     assert node.log_text
     for file in (node.folder / "p2p.log", *node.logs.iterdir(), node.data / "alerts.json"):
         assert SECRET not in file.read_text(errors="replace"), file

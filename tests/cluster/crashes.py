@@ -1,5 +1,5 @@
-"""What the crash tests share: a ledger that jobs sign when they start, clients that retry until they know, and hands to
-end the processes of a node behind its back."""
+"""Helpers for crash tests: a ledger of job starts, clients that retry until they know the outcome, and lookup of a
+node's processes."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def runner_of(node: NodeProcess) -> psutil.Process | None:
 
 
 def job_processes(node: NodeProcess, job: str) -> list[psutil.Process]:
-    """Everything alive that this job started."""
+    """All live processes that this job started."""
     found = []
     for process in psutil.process_iter():
         with contextlib.suppress(psutil.Error):
@@ -43,7 +43,7 @@ def job_processes(node: NodeProcess, job: str) -> list[psutil.Process]:
 
 @dataclass(kw_only=True)
 class Asked:
-    """One job of the campaign: what was asked for, and what has to come of it."""
+    """The parameters and expected outcome of one job in the campaign."""
 
     tag: int
     exit_code: int
@@ -54,8 +54,8 @@ class Asked:
     releases: int = 0
 
     def body(self, ledger: Path) -> dict[str, Any]:
-        """Signs the ledger with one write, works a while, leaves a result, ends with its code. With two attempts the
-        first one fails."""
+        """A job that appends to the ledger in one write, sleeps, writes a result and exits with `exit_code`. If it has
+        two attempts, the first one fails."""
         code = f"$(( P2P_ATTEMPT == 1 ? 9 : {self.exit_code} ))" if self.max_attempts > 1 else str(self.exit_code)
         script = (
             f'printf "%s %s\\n" "$P2P_JOB_ID" "$P2P_ATTEMPT" >> "{ledger}"; sleep {self.seconds:.3f}; '
@@ -72,7 +72,7 @@ class Asked:
 
 @dataclass
 class Campaign:
-    """Clients that work against a node while somebody else kills it. Everything they were told is kept."""
+    """Clients that send requests to a node while the test kills it. They record every acknowledgement."""
 
     node: NodeProcess
     seed: int
@@ -97,11 +97,11 @@ class Campaign:
             self._threads[-1].start()
 
     def stop(self) -> None:
-        """Waits until every client knows what became of its last request; the node must be up."""
+        """Wait until every client knows the outcome of its last request. The node must be up."""
         self._stop.set()
         for thread in self._threads:
             thread.join(2 * NEVER)
-            assert not thread.is_alive(), "a client never got an answer"
+            assert not thread.is_alive(), "a client never got a response"
 
     def _client(self, work: Callable[[random.Random], None], rng: random.Random) -> None:
         try:
@@ -144,7 +144,7 @@ class Campaign:
         )
 
     def _meddle(self, rng: random.Random) -> None:
-        """Cancels or releases somebody's job."""
+        """Cancel or release a recent job."""
         with self._lock:
             recent = [job for job, asked in self.acked.items() if not asked.cancelled][-6:]
         if not recent:
@@ -160,7 +160,7 @@ class Campaign:
             self.problems.append(f"{verb} {job}: {status} {answer}")
 
     def _certain(self, path: str, body: Any) -> tuple[int, Any]:
-        """Asks again, with the same key, until the outcome is known."""
+        """Retry with the same idempotency key until the outcome is known."""
         with self._lock:
             self._keys += 1
             key = f"campaign-{self.seed}-{self._keys}"
@@ -174,12 +174,12 @@ class Campaign:
                 return status, answer
             self.unknown += 1
             assert time.monotonic() < deadline, f"{path}: never a certain answer"
-            time.sleep(RETRY_SECONDS)  # a client's pace, not a synchronisation
+            time.sleep(RETRY_SECONDS)  # paces the client; not synchronisation
 
 
 def check(campaign: Campaign) -> dict[str, int]:
-    """Everything that was acknowledged is so, and nothing ran that should not have. Answers the figures; the list of
-    what is wrong is `campaign.problems`."""
+    """Check that all acknowledged requests took effect and that nothing else ran. Return statistics, and append
+    violations to `campaign.problems`."""
     node, problems = campaign.node, campaign.problems
     lines = [tuple(line.split()) for line in campaign.ledger.read_text().splitlines()] if campaign.acked else []
     started = Counter((job, int(attempt)) for job, attempt in lines)
@@ -214,7 +214,7 @@ def check(campaign: Campaign) -> dict[str, int]:
 
 
 def _wrong(asked: Asked, record: dict[str, Any], ran: set[int]) -> list[str]:
-    """What contradicts what was asked for; empty if nothing does."""
+    """List the ways in which the job's record contradicts the requests."""
     history = [(step["state"], step["attempt"], step["reason"] or "") for step in record["history"]]
     story = f"; history {history}, ran {sorted(ran)}"
     wrong = []

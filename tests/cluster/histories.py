@@ -1,8 +1,8 @@
-"""Clients that never stop asking while somebody kills, freezes or cuts off the nodes, and the checker of what they were
-told: everything acknowledged is kept, once, in the right state, on every voter.
+"""Clients that send requests while nodes are killed, frozen or partitioned, and a checker for the resulting history.
 
-A client repeats what it did not hear the outcome of, with the same key, through another node, until it knows. So in the
-end every outcome is known, and the queue must hold exactly what was acknowledged.
+When the outcome of a request is unknown, a client retries it through another node with the same idempotency key. Every
+outcome is eventually known, so the queue on every voter must hold exactly the acknowledged jobs, each once and in the
+right state.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from typing import Any
 
 from tests.support.nodes import NEVER, UNKNOWN, ClusterProcesses, NodeProcess, queue_of, wait_until
 
-ANSWER_SECONDS = 8.0  # then it asks another node: one that was frozen must not keep its clients for ever
-PACE_SECONDS = 0.4  # a client waits up to so long before its next request: what they ask is most of what a test costs
+ANSWER_SECONDS = 8.0  # then the client tries another node, so that a frozen node cannot block it forever
+PACE_SECONDS = 0.4  # maximum pause between a client's requests, which account for most of a test's CPU time
 TELLING = (200, 201, 404, 409)
 
 
 @dataclass
 class Kept:
-    """A job that was acknowledged, and what was acknowledged of it since."""
+    """An acknowledged job and the acknowledged changes to it."""
 
     id: str
     cancelled: bool = False
@@ -35,15 +35,15 @@ class Kept:
 
 @dataclass
 class Ack:
-    """When something was asked that was acknowledged, on the monotonic clock, and by which node."""
+    """When an acknowledged request was sent (monotonic clock), and to which node."""
 
     asked: float
     via: str
 
 
 class Clients:
-    """Some threads that submit, cancel, claim and complete through all of `nodes`. `stop` waits until each knows what
-    became of its last request."""
+    """Threads that submit, cancel, claim and complete jobs through all of `nodes`. `stop` waits until each knows the
+    outcome of its last request."""
 
     def __init__(
         self,
@@ -56,8 +56,9 @@ class Clients:
     ) -> None:
         self.nodes, self.seed = list(nodes), seed
         self.jobs: dict[str, Kept] = {}
-        self.before: set[str] = set()  # jobs that were there already: not ours to judge
-        self._early: dict[str, Kept] = {}  # claimed before their submit was answered, or nobody's here
+        self.before: set[str] = set()  # jobs that existed before the start, which are not checked
+        # jobs claimed before their submission was acknowledged, or submitted by others
+        self._early: dict[str, Kept] = {}
         self.acks: list[Ack] = []
         self.answers: Counter[str] = Counter()
         self.problems: list[str] = []
@@ -83,7 +84,7 @@ class Clients:
         self._stop.set()
         for thread in self._threads:
             thread.join(2 * NEVER)
-            assert not thread.is_alive(), "a client never got a certain answer"
+            assert not thread.is_alive(), "a client never learned the outcome of a request"
 
     def __enter__(self) -> Clients:
         return self.start()
@@ -100,7 +101,7 @@ class Clients:
             self.problems.append(f"a client failed: {error!r}")
             raise
 
-    # -- what they ask -----------------------------------------------------------------------------------------------
+    # -- operations ----------------------------------------------------------------------------------------------------
 
     def _submit(self, rng: random.Random) -> None:
         body = {"command": ["true"], "requires": {"cpus": 900}, "params": {"tag": rng.randrange(10**9)}}
@@ -133,7 +134,7 @@ class Clients:
             self.problems.append(f"cancel {job.id}: {status} {told}")
 
     def _worker(self, n: int) -> Callable[[random.Random], None]:
-        """A worker that is no node of ours: it claims one job and completes it."""
+        """An external worker that claims one job and completes it."""
         name = f"outside-{self.seed}-{n}"
 
         def work(rng: random.Random) -> None:
@@ -145,7 +146,7 @@ class Clients:
                 item = {"id": job["id"], "attempt": job["attempt"], "worker": name, "result": {"by": name}}
                 status, answer = self._certain(rng, "complete", "/worker/complete", item)
                 with self._lock:
-                    # Where a submit's first answer was lost, its job may be done before it is known.
+                    # If the first response to a submission was lost, the job may finish before it is known.
                     kept = self.jobs.get(job["id"]) or self._early.setdefault(job["id"], Kept(job["id"]))
                     kept.claims.append(job["attempt"])
                     if status == 200:
@@ -155,10 +156,10 @@ class Clients:
 
         return work
 
-    # -- how they ask ------------------------------------------------------------------------------------------------
+    # -- requests ------------------------------------------------------------------------------------------------------
 
     def _certain(self, rng: random.Random, verb: str, path: str, body: Any) -> tuple[int, Any]:
-        """Asks again, with the same key, through whoever answers, until the outcome is known."""
+        """Retry through random nodes, with the same idempotency key, until the outcome is known."""
         with self._lock:
             self._keys += 1
             key = f"{self._run}-{self._keys}"
@@ -172,7 +173,7 @@ class Clients:
             if status not in (0, 429, 503, 504):
                 return status, told
             assert time.monotonic() - began < NEVER, f"{verb}: never a certain answer; last {status} {told}"
-            time.sleep(0.05)  # a client's pace, also once it is to stop
+            time.sleep(0.05)  # paces the client, even after `stop`
 
     def _ask(
         self, rng: random.Random, verb: str, path: str, body: Any, headers: dict[str, str]
@@ -189,17 +190,17 @@ class Clients:
             return status, told, None
         return status, told, Ack(asked, node.node_id)
 
-    # -- what they know ----------------------------------------------------------------------------------------------
+    # -- acknowledgements ----------------------------------------------------------------------------------------------
 
     def wait_acks(self, more: int = 5, *, since: float | None = None) -> float:
-        """Waits until so many things asked from now on (or `since`) were acknowledged; answers `since`."""
+        """Wait until `more` requests sent after `since` (default: now) are acknowledged, and return that time."""
         at = time.monotonic() if since is None else since
         wait_until(lambda: sum(ack.asked >= at for ack in list(self.acks)) >= more)
         return at
 
 
 def check(clients: Clients, cluster: ClusterProcesses) -> dict[str, int]:
-    """Fails with everything that contradicts what was acknowledged; answers figures. All copies must be equal."""
+    """Assert that all replicas are equal and consistent with the acknowledgements, and return statistics."""
     queue = cluster.wait_equal()
     ours = clients.before | set(clients.jobs)
     problems = list(clients.problems)

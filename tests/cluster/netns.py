@@ -1,11 +1,9 @@
-"""Boxes with a network between them that a test can break: one network namespace each, and between them a switch of our
-own, in a process of its own, which delays, loses, reorders and cuts by direction.
+"""Network namespaces joined by a user-space switch that can delay, drop, reorder and block packets in each direction.
 
-Not ``tc``: the kernels that CI runs on often lack netem and the drop action, and a cut there cannot be told for one
-direction of one pair. Every namespace has a TUN device whose other end the switch holds, so every packet passes through
-this file. Needs root, iproute2 and /dev/net/tun.
+``tc`` is not used because CI kernels often lack netem and the drop action, so it cannot block one direction of one
+pair. Each namespace has a TUN device that the switch process holds open. Needs root, iproute2 and /dev/net/tun.
 
-    python -m tests.cluster.netns NAME=ADDRESS…      the switch itself; orders are JSON lines on its standard input
+    python -m tests.cluster.netns NAME=ADDRESS…   run the switch, which reads commands as JSON lines from stdin
 """
 
 from __future__ import annotations
@@ -32,13 +30,13 @@ from tests.support.patience import HUNG
 
 TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x0001, 0x1000
 SUBNET = "10.213.{n}"
-HERE = "tests"  # the namespace of the test itself: never cut
+HERE = "tests"  # the test's own namespace, which is never cut off
 TOKEN = "a-token-of-the-namespace-tests"
 MAX_PACKET = 65_536
 
 
 def why_not() -> str:
-    """Why this machine cannot do it; empty if it can."""
+    """The reason why this machine cannot run the switch, or an empty string."""
     return why_no_namespaces() or ("" if Path("/dev/net/tun").exists() else "there is no /dev/net/tun")
 
 
@@ -68,7 +66,7 @@ class Switch:
         self._late: list[tuple[float, int, int, bytes]] = []
         self._newest: dict[
             tuple[str, str], float
-        ] = {}  # when the last packet of a pair is due: TCP wants them in order
+        ] = {}  # delivery time of each pair's last packet, to keep packets in order
         self._count = 0
         self._rng = random.Random(1)
         self._selector = selectors.DefaultSelector()
@@ -143,10 +141,10 @@ def _ip(*arguments: str) -> None:
 
 
 def _main(ends: Sequence[str]) -> None:
-    """Makes the devices, says ``ready``, and switches until its input ends. The devices end with it."""
+    """Create the devices, print ``ready``, and forward packets until stdin closes. The devices go away on exit."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     with contextlib.suppress(OSError):
-        os.nice(-10)  # a network does not get slower because the machines at its ends are busy
+        os.nice(-10)  # busy nodes must not slow down the network
     made = {}
     for number, end in enumerate(ends):
         name, namespace, address = end.split(",")
@@ -164,11 +162,11 @@ def _main(ends: Sequence[str]) -> None:
     Switch(made).run()
 
 
-# -- what tests use ------------------------------------------------------------------------------------------------
+# -- the interface for tests -------------------------------------------------------------------------------------------
 
 
 class Net:
-    """Namespaces for these nodes and the switch between them. `close` leaves nothing behind."""
+    """A namespace for each node, and the switch between them. `close` removes them all."""
 
     def __init__(self, names: Iterable[str]) -> None:
         names = list(names)
@@ -205,7 +203,7 @@ class Net:
             subprocess.run(["ip", "netns", "del", namespace], capture_output=True)
 
     def prefix(self, name: str) -> list[str]:
-        """What a command begins with that is to run in this node's namespace."""
+        """The command prefix that runs a program in this node's namespace."""
         return ["ip", "netns", "exec", self.namespaces[name]]
 
     def _order(self, **change: Any) -> None:
@@ -216,21 +214,21 @@ class Net:
         assert self._switch.stdout.readline() == "done\n", "the switch has died"
 
     def shape(self, *, delay: float = 0.0, jitter: float = 0.0, loss: float = 0.0, reorder: bool = False) -> None:
-        """Of every packet between nodes, one way: seconds, up to so many more, the share that is lost."""
+        """Set the one-way delay and maximum jitter (in seconds) and the loss rate of packets between nodes."""
         self._order(delay=delay, jitter=jitter, loss=loss, reorder=reorder)
 
     def cut(self, *pairs: tuple[str, str]) -> None:
-        """From now on nothing passes from the first to the second of each pair; all else does."""
+        """Block packets from the first to the second node of each pair, and allow all others."""
         self._order(cut=[list(pair) for pair in pairs])
 
     def split(self, *groups: Iterable[str]) -> None:
-        """Only those that are in one group hear each other; a node may be in two."""
+        """Allow traffic only within each group. A node may be in two groups."""
         together = {(a, b) for group in map(list, groups) for a in group for b in group}
         names = list(self.namespaces)
         self.cut(*[(a, b) for a in names for b in names if a != b and (a, b) not in together])
 
     def heal(self) -> None:
-        """All hear all, at once."""
+        """Remove all cuts, delay and loss."""
         self._order(cut=[], delay=0.0, jitter=0.0, loss=0.0, reorder=False)
 
 

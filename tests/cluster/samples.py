@@ -1,4 +1,4 @@
-"""What a node's ``/metrics`` says, as tests ask for it."""
+"""Helpers that read a node's ``/metrics``."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def samples(node: NodeProcess) -> Samples:
 
 
 def of(told: Samples, name: str, **labels: str) -> float:
-    """One sample's value; the sum of those that have these labels; 0 of none."""
+    """The sum of the samples that have these labels, or 0 if there are none."""
     wanted = set(labels.items())
     return sum(n for (its, has), n in told.items() if its == name and wanted <= set(has))
 
@@ -40,7 +40,7 @@ def value(node: NodeProcess, name: str, **labels: str) -> float:
 
 
 def names(told: Samples) -> set[str]:
-    """What is told, as the catalogue names it."""
+    """The names of the catalogue's metric families that appear in the samples."""
     there = {name for name, _ in told}
     return {
         family.name
@@ -52,7 +52,7 @@ def names(told: Samples) -> set[str]:
 def never_down(before: Samples, after: Samples) -> None:
     counters = {key: n for key, n in before.items() if key[0].endswith(("_total", "_count", "_sum", "_bucket"))}
     down = {key: (n, after.get(key)) for key, n in counters.items() if after.get(key, -1.0) < n}
-    assert not down, "counters went down, or were gone"
+    assert not down, "counters decreased or disappeared"
 
 
 def promtool_is_content(node: NodeProcess) -> None:

@@ -1,10 +1,9 @@
-"""What schemathesis needs to know of this API and cannot read in its description (see ``schemathesis.toml``).
+"""Hooks that supply what schemathesis cannot learn from the OpenAPI document (see ``schemathesis.toml``).
 
-Requests that would be answered late are made short: a claim that may wait is not to wait a minute, nor is a log to be
-followed, or a job waited for, that nobody runs. A drawn Idempotency-Key is the same for many requests, so that all but
-the first would be refused; each gets one of its own. And most jobs that are drawn ask for what no schema can say is not
-there (a kind's own params, other jobs, lists of indexes); half of them are asked for without, so that there are jobs to
-ask about.
+Long polls are shortened: claims, followed logs and waits for jobs that will never run. Schemathesis reuses one
+Idempotency-Key for many requests, which would all be rejected but the first, so each key is made unique. Most generated
+jobs refer to things that do not exist (a kind's params, other jobs, lists of indexes). Those fields are removed from
+half of the jobs, so that some jobs exist to be queried.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ _keys = itertools.count()
 
 @schemathesis.serializer(PACKED)
 def pack(ctx: Any, value: Any) -> bytes:
-    packed: bytes = msgpack.packb(value, default=float)  # of whole numbers that it has not the room for
+    packed: bytes = msgpack.packb(value, default=float)  # for integers that are too large for msgpack
     return packed
 
 
@@ -51,7 +50,7 @@ def before_call(context: Any, case: Any, kwargs: dict[str, Any]) -> None:
 
 
 def _make_possible(body: Any) -> None:
-    """Takes out of half of the jobs what is checked beyond the schema."""
+    """In half of the jobs, remove the fields that are validated beyond the schema."""
     for job in (
         (*body.get("jobs", ()), *([body["job"]] if "job" in body else ()), body) if isinstance(body, dict) else ()
     ):
@@ -69,7 +68,7 @@ def is_positive(case: Any) -> bool:
 
 @schemathesis.check
 def refused_for_a_declared_reason(ctx: Any, response: Any, case: Any) -> None:
-    """A request that fits its schema gets 422 only for what is declared to be checked beyond it."""
+    """A request that matches its schema gets 422 only for a field listed in ``x-checked-beyond``."""
     if response.status_code == 422 and is_positive(case):
         named = json.loads(response.content)["field"]
         bare = re.sub(r"^(jobs|items)\[\d+\]\.?|\[\d+\]", "", named) or "(body)"

@@ -1,4 +1,4 @@
-"""Answers that go on: ``/events`` and followed logs, read as they come."""
+"""Incremental readers for streaming responses: ``/events`` and followed logs."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ LIFE = ["WORK_QUEUED", "WORK_CLAIMED", "WORK_STARTED", "WORK_COMPLETED"]
 
 
 class Stream:
-    """One such answer; what does not come at all fails the test. `events` are those read so far."""
+    """One streaming response. A read that hangs fails the test. `events` holds the events read so far."""
 
     def __init__(self, node: NodeProcess, path: str, headers: dict[str, str] | None = None) -> None:
         self._connection = (
@@ -55,12 +55,12 @@ class Stream:
         return told
 
     def until(self, enough: Callable[[], object]) -> None:
-        """Reads events until there are enough."""
+        """Read events until `enough` returns true."""
         while not enough():
             self.event()
 
     def of(self, job: str) -> list[str]:
-        """What has been told of it."""
+        """The names of the events received for this job."""
         return [event["event"] for event in self.events if event.get("job") == job]
 
     def until_ended(self, *jobs: str) -> None:

@@ -1,5 +1,5 @@
-"""Alerts reach those who are to be told, once, whatever dies (docs/how-to/alerts.md). That it is once whoever leads,
-and what a voter without a leader says, is shown in `test_api_faces`."""
+"""Alerts are delivered once, even across crashes (docs/how-to/alerts.md). Leader changes and the `no_leader` alert are
+covered in `test_monitoring`."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def page() -> Page:
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory, channel: Channel, page: Page) -> Iterator[NodeProcess]:
-    """With the files and settings of the page, and little patience."""
+    """A node with the files and settings of the docs page, and short thresholds."""
     by_webhook, by_command = (yaml.safe_load(block)["alerts"] for block in page.take("yaml"))
     settings = {
         "alerts": {**by_webhook, **by_command, "command": ["/bin/sh", "-c", "cat >> paged; echo >> paged"]},
@@ -55,13 +55,12 @@ def standing(node: NodeProcess) -> list[str]:
 
 
 def paged(node: NodeProcess) -> list[dict[str, Any]]:
-    """What the command was told."""
+    """The alerts that the configured command received."""
     file = node.folder / "paged"
     return [json.loads(line) for line in file.read_text().splitlines() if line] if file.exists() else []
 
 
-def test_the_page_is_true(node: NodeProcess, channel: Channel, page: Page) -> None:
-    """docs/how-to/alerts.md, as it stands."""
+def test_examples_in_the_alerts_guide_work(node: NodeProcess, channel: Channel, page: Page) -> None:
     with page:
         (_, drill, look), (python,) = page.take("bash"), page.take("python")
     told = run(drill, node.folder, P2P_URL=node.url)
@@ -80,8 +79,8 @@ def test_the_page_is_true(node: NodeProcess, channel: Channel, page: Page) -> No
     assert [post["alert"] for post in channel.posts] == ["drill", "drill", "checkpoint_stale", "checkpoint_stale"]
 
 
-def test_what_stood_when_the_node_went_down_is_cleared_by_its_next_life(node: NodeProcess, channel: Channel) -> None:
-    """What the queue does, and what a node does that runs no jobs any more: of its GPUs it can say nothing."""
+def test_alerts_active_before_a_crash_are_cleared_after_the_restart(node: NodeProcess, channel: Channel) -> None:
+    """Covers a queue alert, and a GPU alert on a node that restarts without a worker and so cannot check its GPUs."""
     jobs = [node.submit(command=["true"]) for _ in range(3)]
     wait_until(lambda: kept(node).get("queue_depth"))
     node.kill()
@@ -100,6 +99,6 @@ def test_what_stood_when_the_node_went_down_is_cleared_by_its_next_life(node: No
 
 
 def _json_names(page: str) -> list[str]:
-    """Of the page's table of what a command is told."""
+    """The JSON field names in the guide's table of alert variables."""
     rows = re.findall(r"^\| `P2P_ALERT_.*?\| (.*?) \|", page, re.MULTILINE)
     return [name for row in rows for name in re.findall(r"`(\w+)`", row)]

@@ -1,4 +1,4 @@
-"""What a node answers is what it says that it answers: each operation, with real jobs, GPUs, arrays and errors."""
+"""Responses match the OpenAPI document, for every operation, with real jobs, GPUs, arrays and errors."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ RESOURCES = {
     "labels": {"zone": "eu"},
 }
 NOT_ASKED_HERE = {
-    ("POST", "/admin/shutdown"): "it ends the node: test_api_pages",
-    ("GET", "/events"): "it is a stream: test_every_event_has_the_fields_that_it_is_said_to_have",
-    ("POST", "/admin/voters/add"): "it takes more than one node: test_api_faces",
+    ("POST", "/admin/shutdown"): "it stops the node: test_api_status",
+    ("GET", "/events"): "it is a stream: test_every_event_has_its_documented_fields",
+    ("POST", "/admin/voters/add"): "it needs more than one node: test_monitoring",
     ("POST", "/admin/voters/remove"): "likewise",
     ("POST", "/admin/leadership/transfer"): "likewise",
     ("POST", "/admin/election/start"): "likewise",
@@ -44,7 +44,7 @@ def submitted(api: Described, **job: Any) -> str:
 
 
 def no_more_games(api: Described) -> None:
-    """The populator was started: the games that it submits would take every core from the tests that follow."""
+    """Stop the populator and clear its jobs, which would take every core from the tests that follow."""
     assert api.node.request("POST", "/daemons/queue_populator/stop")[0] == 200
     assert api.node.request("POST", "/work_queue/clear", {"include_running": True})[0] == 200
 
@@ -114,7 +114,7 @@ def test_jobs_in_every_state(api: Described) -> None:
         api.ask("POST", f"/jobs/{job}/cancel")
 
 
-def test_submits_that_were_made_before(api: Described) -> None:
+def test_repeated_submissions(api: Described) -> None:
     key = {"Idempotency-Key": "once"}
     first = api.ask("POST", "/jobs", sh("true"), status=201, headers=key)
     assert api.ask("POST", "/jobs", sh("true"), status=200, headers=key)["id"] == first["id"]
@@ -123,14 +123,14 @@ def test_submits_that_were_made_before(api: Described) -> None:
     assert api.ask("POST", "/jobs", {"comand": ["true"]}, status=422)["field"] == "comand"
 
 
-def test_numbers_are_read_as_any_language_writes_them(api: Described) -> None:
+def test_numbers_are_accepted_in_exponent_and_float_notation(api: Described) -> None:
     api.ask("GET", f"/jobs?cursor={1 << 60}")
     api.ask("GET", "/work_queue/stuck?threshold_seconds=1.5E-07")
     job = submitted(api, **sh("true", priority=60.0, requires={"gpus": 0.0, "cpus": 1}))
     assert api.ask("GET", f"/jobs/{job}")["priority"] == 60
 
 
-def test_files_that_a_job_left_and_names_of_files(api: Described) -> None:
+def test_job_outputs_and_named_files(api: Described) -> None:
     job = submitted(api, **sh("mkdir $P2P_OUTPUT_DIR/d; cd $P2P_OUTPUT_DIR; printf abcde > 'd/a b'; ln -s d/a\\ b l"))
     over(api, job, "completed")
     told = api.ask("GET", f"/jobs/{job}/files")
@@ -171,7 +171,7 @@ def test_arrays_and_their_members(api: Described) -> None:
     api.ask("POST", f"/jobs/{array}/cancel")
 
 
-def test_the_queue_and_its_recoveries(api: Described) -> None:
+def test_queue_status_and_recovery_operations(api: Described) -> None:
     for path in (
         "/work_queue_status",
         "/work_assignment_status",
@@ -225,7 +225,7 @@ def test_schedules(api: Described) -> None:
     api.ask("DELETE", "/schedules/s", status=404)
 
 
-def test_the_node_and_its_marks(api: Described) -> None:
+def test_node_status_cordon_and_drain(api: Described) -> None:
     for path in ("/", "/health", "/ready", "/status", "/status?brief=1", "/nodes", "/metrics", "/openapi.json"):
         api.ask("GET", path)
     for verb in ("cordon", "uncordon", "drain"):
@@ -246,14 +246,14 @@ def test_the_node_and_its_marks(api: Described) -> None:
     assert api.ask("GET", "/admin/voters")["leader"] == "n1"
 
 
-def test_the_description_is_sent_once_to_who_keeps_it(api: Described) -> None:
+def test_openapi_document_supports_etags(api: Described) -> None:
     _, headers, _ = api.node.exchange("GET", "/openapi.json")
     api.ask("GET", "/openapi.json", status=304, headers={"If-None-Match": headers["etag"]})
     api.ask("GET", "/openapi.json", headers={"If-None-Match": '"another"'})
     assert api.node.exchange("GET", "/openapi.json")[1]["etag"] == headers["etag"]
 
 
-def test_a_worker_of_its_own(api: Described) -> None:
+def test_external_worker(api: Described) -> None:
     api.ask("POST", "/nodes/n1/cordon")
     room = {"worker": "w1", "resources": {"cpus": 4, "labels": {"only": "w1"}}, "max_jobs": 2, "wait_seconds": 10}
     jobs = [submitted(api, **sh("true", requires={"labels": {"only": "w1"}}, max_attempts=1)) for _ in range(2)]
@@ -272,8 +272,8 @@ def test_a_worker_of_its_own(api: Described) -> None:
     api.ask("POST", "/nodes/n1/uncordon")
 
 
-def test_every_operation_was_asked(api: Described) -> None:
-    """Run last, and with the whole file."""
+def test_every_operation_was_called(api: Described) -> None:
+    """Must run after the other tests in this file."""
     if len(api.asked) < 20:
         pytest.skip("the tests before this one were not run")
     assert api.operations - api.asked == set(NOT_ASKED_HERE)
@@ -287,8 +287,8 @@ def check_events(told: list[dict[str, Any]]) -> None:
         assert always <= fields <= set(declared), event
 
 
-def test_every_event_has_the_fields_that_it_is_said_to_have(api: Described) -> None:
-    here = {"gpus": 1}  # else its second attempt is kept for w1 of the test before, while that counts as there
+def test_every_event_has_its_documented_fields(api: Described) -> None:
+    here = {"gpus": 1}  # otherwise the retry is reserved for w1 of an earlier test, which still counts as active
     failed = api.node.submit(**sh("exit 3", max_attempts=2, retry_backoff_seconds=0, requires=here))
     api.node.wait_for(failed, "failed")
     slow = api.node.submit(**sh("sleep 600", timeout_seconds=0.2, max_attempts=1, grace_seconds=0))

@@ -1,5 +1,5 @@
-"""An array of thousands on a real node. What an array is, and what its processes are told: tests/unit/coordination/
-test_arrays.py, test_api_answers and test_one_node."""
+"""An array of thousands of members on a real node. For array semantics and the members' environment, see
+tests/unit/coordination/test_arrays.py, test_api_responses and test_one_node."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ import pytest
 
 from tests.support.nodes import NodeProcess, wait_until
 
-# P2P_ARRAY_MEMBERS=100000 runs the largest there is, in some two minutes on two cores.
+# P2P_ARRAY_MEMBERS=100000 runs the largest allowed array, in about two minutes on two cores.
 MEMBERS = int(os.environ.get("P2P_ARRAY_MEMBERS", "2000"))
-SECONDS = 600 + MEMBERS / 20  # if it takes that long it hangs
+SECONDS = 600 + MEMBERS / 20  # only a hang takes this long
 
 
 def members(node: NodeProcess, array: str, **filters: str) -> list[dict[str, Any]]:
@@ -30,8 +30,8 @@ def members(node: NodeProcess, array: str, **filters: str) -> list[dict[str, Any
 
 
 @pytest.mark.campaign("scale")
-def test_large_array_runs_to_its_end_on_a_real_node(running_node: NodeProcess) -> None:
-    """Every member once, and the node answers all the while."""
+def test_large_array_completes_on_a_real_node(running_node: NodeProcess) -> None:
+    """Every member runs once, and the node stays responsive throughout."""
     node, began = running_node, time.monotonic()
     body = {"command": ["/bin/true"], "array": f"1-{MEMBERS}", "requires": {"cpus": 0.04}}
     status, told = node.request("POST", "/jobs", body)

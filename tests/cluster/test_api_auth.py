@@ -1,5 +1,5 @@
-"""Who may ask: the owner of the socket without a token, the token with one, and never a page of another
-site. Clients of other users are forked children that change their uid, so those tests need root."""
+"""Authorization: by socket owner without a token, otherwise by token, and never for cross-site requests. Clients of
+other users are forked children that change their uid, so those tests need root."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ needs_root = pytest.mark.skipif(os.getuid() != 0, reason="only root can act as a
 
 
 def as_user(uid: int, act: Callable[[], Any]) -> Any:
-    """What `act` answers in a child process of that user; JSON values only."""
+    """Run `act` in a child process as that user and return its result, which must be JSON-serializable."""
     reading, writing = os.pipe()
     child = os.fork()
     if child == 0:  # never returns into pytest
@@ -64,7 +64,7 @@ def ask(port: int, method: str, path: str, headers: dict[str, str], host: str = 
 
 @pytest.fixture(scope="module")
 def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
-    """A node with a token, given as people give it: in the environment."""
+    """A node with a token from the environment."""
     node = NodeProcess(tmp_path_factory.mktemp("guarded"), ["--no-populate"])
     node.environment = {"RINGRIFT_CLUSTER_AUTH_TOKEN": TOKEN}
     node.token = TOKEN
@@ -76,7 +76,7 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
 
 
 @needs_root
-def test_without_a_token_anybody_here_reads_and_only_the_owner_writes(desk: NodeProcess) -> None:
+def test_without_a_token_any_local_user_reads_and_only_the_owner_writes(desk: NodeProcess) -> None:
     assert as_user(NOBODY, lambda: ask(desk.port, "GET", "/status", {}))[0] == 200
     for path in ("/jobs", "/work_queue/clear", "/worker/claim", "/admin/shutdown"):
         status, body, asked = as_user(NOBODY, lambda path=path: ask(desk.port, "POST", path, JSON))
@@ -87,7 +87,7 @@ def test_without_a_token_anybody_here_reads_and_only_the_owner_writes(desk: Node
 
 
 @needs_root
-async def test_a_node_of_another_user_takes_writes_from_that_user_and_from_root(
+async def test_node_of_another_user_accepts_writes_from_that_user_and_root(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     gate = Gate(None, set())
@@ -114,7 +114,7 @@ async def test_a_node_of_another_user_takes_writes_from_that_user_and_from_root(
 
 @needs_root
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
-def test_the_owner_of_a_socket_is_told_and_an_orphaned_socket_has_none(host: str) -> None:
+def test_socket_owner_is_detected_and_is_none_for_an_orphaned_socket(host: str) -> None:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.socket(family) as listener:
         try:
@@ -133,17 +133,17 @@ def test_the_owner_of_a_socket_is_told_and_an_orphaned_socket_has_none(host: str
             peer, there = listener.accept()
             assert socket_owner(there, peer.getsockname()) == 0
             peer.close()
-        assert as_user(NOBODY, connect) == NOBODY  # its process has ended, and the kernel shows the socket as root's
+        assert as_user(NOBODY, connect) == NOBODY  # the process has exited, and the kernel lists the socket as root's
         peer, there = listener.accept()
         assert socket_owner(there, peer.getsockname()) is None
         peer.close()
 
 
 @needs_root
-def test_a_socket_closed_right_after_sending_is_not_taken_for_roots(desk: NodeProcess) -> None:
+def test_socket_closed_right_after_sending_is_not_attributed_to_root(desk: NodeProcess) -> None:
     def send_and_vanish() -> int:
         connection = socket.create_connection(("127.0.0.1", desk.port), timeout=HUNG)
-        # Long enough to be in flight still when the node looks for the sender; the kernel delivers it all the same.
+        # Large enough to be still in flight when the node looks up the sender. The kernel delivers it anyway.
         body = b'{"command": ["true"], "unique_key": "orphan"}' + b" " * (1 << 20)
         head = "POST /jobs HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Type: application/json\r\n"
         connection.sendall(f"{head}Content-Length: {len(body)}\r\n\r\n".encode() + body)
@@ -157,7 +157,7 @@ def test_a_socket_closed_right_after_sending_is_not_taken_for_roots(desk: NodePr
 
     assert desk.process is not None
     known = {job["id"] for job in desk.request("GET", "/jobs")[1]["jobs"]}
-    desk.process.send_signal(signal.SIGSTOP)  # so that it looks only after the sender is gone
+    desk.process.send_signal(signal.SIGSTOP)  # so that the node looks up the sender after it has exited
     try:
         port = as_user(NOBODY, send_and_vanish)
     finally:
@@ -198,7 +198,7 @@ WRONG = {
 }
 
 
-def test_with_a_token_a_write_without_it_is_refused(guarded: NodeProcess) -> None:
+def test_with_a_token_a_write_without_it_is_rejected(guarded: NodeProcess) -> None:
     for path in ("/jobs", "/worker/claim", "/work_queue/clear", "/admin/shutdown", "/nowhere"):
         assert ask(guarded.port, "POST", path, JSON)[::2] == [401, "Bearer"], path
     for name, given in WRONG.items():
@@ -209,7 +209,7 @@ def test_with_a_token_a_write_without_it_is_refused(guarded: NodeProcess) -> Non
 
 
 @pytest.mark.parametrize("given", [f"Bearer {TOKEN}", f"bearer {TOKEN}", f"Bearer  {TOKEN} "])
-def test_with_the_token_a_write_is_taken(guarded: NodeProcess, given: str) -> None:
+def test_write_with_the_token_is_accepted(guarded: NodeProcess, given: str) -> None:
     assert ask(guarded.port, "POST", "/jobs", {**JSON, "Authorization": given})[0] == 201
 
 
@@ -245,15 +245,15 @@ def test_reads_from_beyond_loopback_need_the_token(guarded: NodeProcess) -> None
     assert ask(guarded.port, "POST", "/jobs", {**JSON, **BEARER}, host)[0] == 201
 
 
-def test_the_token_is_nowhere_to_be_read(guarded: NodeProcess) -> None:
-    """Not in a log, a page, an error, a process list, nor in what a job can see of itself and of the runner."""
+def test_token_is_never_disclosed(guarded: NodeProcess) -> None:
+    """Checks logs, responses, errors, the process list, and the environments of a job and the runner."""
     script = 'env; tr "\\0" "\\n" < /proc/self/environ; tr "\\0" "\\n" < /proc/$PPID/environ; echo done'
     job = guarded.submit(command=["sh", "-c", script], env={"MINE": "1"})
     record = guarded.wait_for(job, "completed", "failed")
     assert record["state"] == "completed", record["error"]
     status, seen = guarded.request("GET", f"/jobs/{job}/logs")
     assert status == 200
-    assert "MINE=1" in seen and "P2P_RUNNER_DIR=" in seen and seen.endswith("done\n")  # it did look, at both
+    assert "MINE=1" in seen and "P2P_RUNNER_DIR=" in seen and seen.endswith("done\n")  # both were read
     assert "RINGRIFT_CLUSTER_AUTH_TOKEN" not in seen
     pages = [
         "/",
@@ -278,7 +278,7 @@ def test_the_token_is_nowhere_to_be_read(guarded: NodeProcess) -> None:
     assert [path for path in written if TOKEN.encode() in path.read_bytes()] == []
 
 
-# -- pages of other sites ------------------------------------------------------------------------------------------
+# -- cross-site requests -----------------------------------------------------------------------------------------------
 
 FOREIGN = {
     "host-rebound": ("Host", {"Host": "rebind.example:{port}"}),
@@ -298,9 +298,7 @@ FOREIGN = {
 
 
 @pytest.mark.parametrize("token", [False, True], ids=["open", "token"])
-def test_a_page_of_another_site_can_neither_read_nor_write(
-    desk: NodeProcess, guarded: NodeProcess, token: bool
-) -> None:
+def test_cross_site_request_can_neither_read_nor_write(desk: NodeProcess, guarded: NodeProcess, token: bool) -> None:
     node = guarded if token else desk
     for name, (field, headers) in FOREIGN.items():
         foreign = {name: value.format(port=node.port) for name, value in headers.items()} | (BEARER if token else {})
@@ -319,7 +317,7 @@ OWN = {
 }
 
 
-def test_our_own_page_may_read_and_write(desk: NodeProcess) -> None:
+def test_same_origin_request_can_read_and_write(desk: NodeProcess) -> None:
     for name, headers in OWN.items():
         own = {name: value.format(port=desk.port) for name, value in headers.items()}
         assert ask(desk.port, "GET", "/status", own)[0] == 200, name
@@ -328,7 +326,7 @@ def test_our_own_page_may_read_and_write(desk: NodeProcess) -> None:
 
 @pytest.mark.parametrize("kind", ["text/plain", "application/x-www-form-urlencoded", "multipart/form-data; boundary=b"])
 @pytest.mark.parametrize("token", [False, True], ids=["open", "token"])
-def test_what_a_form_can_send_is_refused(desk: NodeProcess, guarded: NodeProcess, token: bool, kind: str) -> None:
+def test_form_content_types_are_rejected(desk: NodeProcess, guarded: NodeProcess, token: bool, kind: str) -> None:
     node, known = (guarded, BEARER) if token else (desk, {})
     for path in ("/jobs", "/work_queue/clear", "/admin/shutdown"):
         status, body, _ = ask(node.port, "POST", path, {**known, "Content-Type": kind})

@@ -1,4 +1,4 @@
-"""Bad input gets a clear error and changes nothing: a table, broken HTTP, and a seeded fuzz."""
+"""Bad input gets a clear error and changes nothing. Uses tables of requests, malformed HTTP and a seeded fuzzer."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ DEEP = 2_000
 
 @dataclass(frozen=True)
 class Bad:
-    """One malformed request and the whole of what it must be told: status, field, and words of the detail."""
+    """A malformed request and its expected error: status, field, and a pattern for the detail."""
 
     id: str
     status: int
@@ -218,7 +218,7 @@ JOBS = [
     Bad("requires-label-name", 422, "requires.labels.a b", "pattern", body=needs(labels={"a b": "c"})),
 ]
 
-# A batch of more than 64 KiB is read job by job.
+# A batch larger than 64 KiB is parsed one job at a time.
 FIRST_OF_MANY = b'{"jobs": [{"command":["true"]}' + b" " * 70_000
 
 BATCHES = [
@@ -600,7 +600,7 @@ TABLES = {
 
 
 def standing(node: NodeProcess) -> Any:
-    """Everything about the queue that a refused request must leave alone."""
+    """The queue state that a rejected request must not change."""
     status, told = node.request("GET", "/work_queue_status")
     assert status == 200
     return {name: told[name] for name in ("by_state", "by_kind", "totals", "alerts")}
@@ -618,7 +618,7 @@ def check_problem(status: int, headers: dict[str, str], told: Any) -> dict[str, 
 
 
 def refusal(connection: http.client.HTTPConnection, bad: Bad) -> tuple[int, dict[str, Any]]:
-    """(status, problem) of what is told."""
+    """Send the request and return (status, problem)."""
     sent, text = dict(bad.headers), bad.raw
     if bad.method != "GET":
         sent = {"Content-Type": "application/json"} | sent
@@ -632,7 +632,7 @@ def refusal(connection: http.client.HTTPConnection, bad: Bad) -> tuple[int, dict
 
 
 @pytest.mark.parametrize("table", TABLES)
-def test_a_malformed_request_is_told_what_is_wrong_and_changes_nothing(desk: NodeProcess, table: str) -> None:
+def test_malformed_request_gets_a_specific_error_and_changes_nothing(desk: NodeProcess, table: str) -> None:
     before = standing(desk)
     connection = http.client.HTTPConnection("127.0.0.1", desk.port, timeout=HUNG)
     wrong = []
@@ -646,7 +646,7 @@ def test_a_malformed_request_is_told_what_is_wrong_and_changes_nothing(desk: Nod
     assert "Traceback" not in desk.log_text
 
 
-# -- what is not even HTTP -----------------------------------------------------------------------------------------
+# -- malformed HTTP ----------------------------------------------------------------------------------------------------
 
 HOST = b"Host: 127.0.0.1\r\n"
 JSON_HEAD = b"POST /jobs HTTP/1.1\r\n" + HOST + b"Content-Type: application/json\r\n"
@@ -697,7 +697,7 @@ NOT_HTTP = {
     "type-not-utf-8": b"POST /jobs HTTP/1.1\r\n" + HOST + b"Content-Type: \xff\r\nContent-Length: 2\r\n\r\n{}",
     "upgrade": b"GET /jobs?limit=x HTTP/1.1\r\n" + HOST + b"Connection: Upgrade\r\nUpgrade: websocket\r\n\r\n",
 }
-# What breaks off: the sender closes its half in the middle.
+# Truncated requests: the sender closes its side partway through.
 BROKEN_OFF = {
     "half-a-request-line": b"GET /sta",
     "half-a-header": b"GET /status HTTP/1.1\r\nHost: 127.0",
@@ -710,7 +710,7 @@ BROKEN_OFF = {
 
 
 def converse(node: NodeProcess, sent: bytes, *, hang_up: bool = False) -> bytes:
-    """Everything the node answers to these bytes until it closes or we do."""
+    """Send these bytes and return the response, read until it is complete or the connection closes."""
     with socket.create_connection(("127.0.0.1", node.port), timeout=HUNG) as connection:
         answer = b""
         try:
@@ -724,12 +724,12 @@ def converse(node: NodeProcess, sent: bytes, *, hang_up: bool = False) -> bytes:
                 if end and length and len(rest) >= int(length[1]):
                     break
         except ConnectionError:
-            pass  # closed with our bytes unread: a refusal too
+            pass  # closing with our bytes unread also counts as a rejection
         return answer
 
 
 def check_refusal(name: str, answer: bytes) -> None:
-    """4xx as a problem, or nothing at all."""
+    """Assert that the response is a 4xx problem or empty."""
     assert b"Traceback" not in answer, name
     if answer:
         head, _, rest = answer.partition(b"\r\n\r\n")
@@ -739,7 +739,7 @@ def check_refusal(name: str, answer: bytes) -> None:
 
 
 @pytest.mark.parametrize("table", [NOT_HTTP, BROKEN_OFF], ids=["not HTTP", "broken off"])
-def test_broken_http_is_refused_and_changes_nothing(desk: NodeProcess, table: dict[str, bytes]) -> None:
+def test_malformed_http_is_rejected_and_changes_nothing(desk: NodeProcess, table: dict[str, bytes]) -> None:
     before = standing(desk)
     for name, sent in table.items():
         check_refusal(name, converse(desk, sent, hang_up=table is BROKEN_OFF or name == "empty-line"))
@@ -747,7 +747,7 @@ def test_broken_http_is_refused_and_changes_nothing(desk: NodeProcess, table: di
     assert "Traceback" not in desk.log_text
 
 
-def test_a_reset_in_the_middle_of_a_body_is_not_an_error_of_ours(desk: NodeProcess) -> None:
+def test_connection_reset_during_a_body_logs_no_traceback(desk: NodeProcess) -> None:
     for sent in BROKEN_OFF.values():
         connection = socket.create_connection(("127.0.0.1", desk.port), timeout=HUNG)
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")  # close() sends a reset
@@ -781,13 +781,13 @@ POISON: list[Any] = [
 
 
 def places(value: Any, path: tuple[Any, ...] = ()) -> list[tuple[Any, ...]]:
-    """The path of every value inside `value`, its own first."""
+    """The path of every value inside `value`, starting with its own."""
     inside = value.items() if isinstance(value, dict) else enumerate(value) if isinstance(value, list) else ()
     return [path, *(found for key, inner in inside for found in places(inner, (*path, key)))]
 
 
 def mutate(body: Any, dice: random.Random) -> Any:
-    """The body with one to three places replaced, removed, renamed or doubled."""
+    """The body with one to three values replaced, removed, renamed or duplicated."""
     body = copy.deepcopy(body)
     for _ in range(dice.randint(1, 3)):
         path = dice.choice(places(body))
@@ -810,7 +810,7 @@ def mutate(body: Any, dice: random.Random) -> Any:
 
 
 def scramble(text: bytes, dice: random.Random) -> bytes:
-    """The text with a few bytes changed, cut or doubled."""
+    """The text with a few bytes changed, removed or duplicated."""
     changed = bytearray(text)
     for _ in range(dice.randint(1, 4)):
         at = dice.randrange(len(changed) or 1)
@@ -835,7 +835,7 @@ def test_no_mutation_of_a_valid_request_gets_a_server_error(desk: NodeProcess, r
         as_msgpack = dice.random() < 0.3
         try:
             text = msgpack.packb(body) if as_msgpack else json.dumps(body).encode()
-        except (OverflowError, ValueError):  # what msgpack cannot say
+        except (OverflowError, ValueError):  # values that msgpack cannot encode
             as_msgpack, text = False, json.dumps(body).encode()
         if dice.random() < 0.25:
             text = scramble(text, dice)
@@ -849,7 +849,7 @@ def test_no_mutation_of_a_valid_request_gets_a_server_error(desk: NodeProcess, r
         if response.status >= 400:
             headers = {name.lower(): value for name, value in response.getheaders()}
             check_problem(response.status, headers, json.loads(told))
-    # What was let in must be fit to be told again, in both tongues.
+    # Every accepted job must be serializable in both formats.
     for content_type in ("application/json", "application/msgpack"):
         connection.request("GET", "/jobs?limit=1000", headers={"Content-Type": content_type})
         response = connection.getresponse()

@@ -1,7 +1,8 @@
-"""A cluster as those see it who watch over it: through any node, by pages, events, metrics, alerts and traces.
+"""Monitoring a cluster through any node: status endpoints, events, metrics, alerts and traces.
 
-All of it over TLS and with a token, and with a worker that has no copy of the queue and that nobody can dial. The last
-test kills leaders."""
+The cluster uses TLS and a token. Its worker has no replica of the queue and accepts no incoming connections. The last
+test kills leaders.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +36,7 @@ def sh(script: str, **more: Any) -> dict[str, Any]:
 
 
 class Face(Described):
-    """Of any node: what is asked while nobody leads is asked again, as every client does."""
+    """Checks any node's responses against the schema. Like a real client, it retries while there is no leader."""
 
     def of(self, node: NodeProcess, method: str, path: str, body: Any = None) -> Any:
         status, headers, told = wait_until(
@@ -47,10 +48,10 @@ class Face(Described):
 
 
 class Watched(ClusterProcesses):
-    """Three voters that run nothing and `w`, which runs jobs, has two recorded GPUs and a disk that is always too
-    small. A channel hears of alerts, a collector has the traces."""
+    """Three voters that run no jobs, and a worker `w` with two recorded GPUs and permanently low disk space. Alerts go
+    to a mock channel and traces to a mock collector."""
 
-    face: Face  # once it has started
+    face: Face  # set after the cluster starts
 
     def __init__(self, folder: Path) -> None:
         self.ours, self.channel, self.collector = Authority(folder / "ours"), Channel(), Collector()
@@ -83,11 +84,11 @@ class Watched(ClusterProcesses):
         self.channel.close()
 
     def ask(self, node: NodeProcess, method: str, path: str, body: Any = None) -> Any:
-        """An answer that is as it is described."""
+        """Send a request and check the response against the schema."""
         return self.face.of(node, method, path, body)
 
     def of_each(self, path: str) -> dict[str, Any]:
-        """The same question to every node."""
+        """Send the same request to every node."""
         return {name: self.ask(node, "GET", path) for name, node in self.nodes.items()}
 
 
@@ -99,7 +100,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Watched]:
         yield made
 
 
-# -- pages -------------------------------------------------------------------------------------------------------------
+# -- status endpoints --------------------------------------------------------------------------------------------------
 
 
 def test_the_queue_is_the_same_through_any_node(cluster: Watched) -> None:
@@ -118,9 +119,9 @@ def test_the_queue_is_the_same_through_any_node(cluster: Watched) -> None:
     assert {tuple(sorted(told["nodes"])) for told in cluster.of_each("/nodes").values()} == {("n1", "n2", "n3", "w")}
 
 
-def test_a_node_that_nobody_can_dial_is_asked_through_any_other(cluster: Watched) -> None:
+def test_node_without_an_address_is_reachable_through_any_other(cluster: Watched) -> None:
     w = cluster["w"]
-    for node in cluster.all:  # whom it keeps a tunnel to is known a moment after it has joined
+    for node in cluster.all:  # the other nodes learn of its tunnel shortly after it joins
         told = wait_until(lambda node=node: (t := cluster.ask(node, "GET", "/nodes/w/history"))["at"] and t)
         assert told["node"] == "w" and len(told["gpus"]) == 2
     before = cluster.ask(w, "GET", "/daemons")["node_history"]["restarts"]
@@ -128,7 +129,7 @@ def test_a_node_that_nobody_can_dial_is_asked_through_any_other(cluster: Watched
     assert cluster.ask(cluster["n3"], "GET", "/daemons?node=w")["node_history"]["restarts"] == before + 1
 
 
-def test_what_stands_anywhere_is_told_everywhere(cluster: Watched) -> None:
+def test_alert_on_one_node_is_listed_by_every_node(cluster: Watched) -> None:
     def told(node: NodeProcess) -> bool:
         page = cluster.ask(node, "GET", "/alerts")
         rows = {(row["node"], row["alert"]) for row in page["alerts"] if row["alert"] != "no_leader"}
@@ -140,7 +141,7 @@ def test_what_stands_anywhere_is_told_everywhere(cluster: Watched) -> None:
     assert cluster.ask(cluster["n1"], "GET", "/alerts?here=1")["alerts"] == []
 
 
-def test_voters_and_leaders_are_changed_as_it_is_described(cluster: Watched) -> None:
+def test_voter_and_leader_changes_match_the_schema(cluster: Watched) -> None:
     leader, other = cluster.leader(), cluster.followers()[0]
     name = {"node": other.node_id}
     assert cluster.ask(leader, "POST", "/admin/voters/remove", name)["voters"]
@@ -154,7 +155,7 @@ def test_voters_and_leaders_are_changed_as_it_is_described(cluster: Watched) -> 
 # -- events ------------------------------------------------------------------------------------------------------------
 
 
-def test_events_are_as_complete_through_a_node_without_a_copy(cluster: Watched) -> None:
+def test_events_are_complete_on_a_node_without_a_replica(cluster: Watched) -> None:
     w = cluster["w"]
     with streaming(cluster["n1"], "/events") as there, streaming(w, "/events") as here:
         jobs = [cluster["n3"].submit(**sh("true")) for _ in range(5)]
@@ -174,10 +175,10 @@ def test_events_are_as_complete_through_a_node_without_a_copy(cluster: Watched) 
 # -- metrics -----------------------------------------------------------------------------------------------------------
 
 
-def test_every_metric_is_told_by_whom_the_catalogue_says(cluster: Watched) -> None:
-    """And the alert rules and the dashboard ask for nothing else."""
-    queued = cluster["w"].submit(**sh("true", requires={"cpus": 4_000}))  # pends for ever, and so has an age
-    seldom = {"p2p_journal_snapshot_timestamp_seconds", "p2p_journal_snapshot_bytes"}  # there is none yet
+def test_every_metric_is_exported_by_the_nodes_that_the_catalogue_names(cluster: Watched) -> None:
+    """The alert rules and the dashboard query only metrics that exist."""
+    queued = cluster["w"].submit(**sh("true", requires={"cpus": 4_000}))  # stays pending, so it has an age
+    seldom = {"p2p_journal_snapshot_timestamp_seconds", "p2p_journal_snapshot_bytes"}  # no snapshot exists yet
     pages: dict[str, Samples] = {}
 
     def steady() -> bool:
@@ -203,7 +204,7 @@ def test_every_metric_is_told_by_whom_the_catalogue_says(cluster: Watched) -> No
         if family.name not in seldom:
             assert {node for node, those in told.items() if family.name in those} == who[family.teller], family.name
     others = {name for name, _ in pages["w"] if name.startswith(("process_", "python_"))}
-    there = set.union({"up"}, recorded(), others, *told.values())  # Prometheus tells `up` itself
+    there = set.union({"up"}, recorded(), others, *told.values())  # Prometheus generates `up` itself
     for query in (*rule_queries(), *dashboard_queries()):
         assert metrics_in(query) <= there, query
     for name, labels in set().union(*pages.values()):
@@ -228,15 +229,15 @@ def test_the_voters_agree_about_the_queue(cluster: Watched) -> None:
 
     wait_until(agreed)
     states = {dict(labels)["state"] for name, labels in queue[0] if name == "p2p_jobs"}
-    assert states == {str(state) for state in JobState}, "what is not told cannot be told from nothing"
+    assert states == {str(state) for state in JobState}, "a state without jobs must be exported as zero"
 
 
-# -- and all of it when leaders die ------------------------------------------------------------------------------------
+# -- leader failures ---------------------------------------------------------------------------------------------------
 
 
-def test_what_is_watched_goes_on_when_leaders_die(cluster: Watched, tmp_path: Path) -> None:
-    """An alert is told once and its end once, a job's trace is one, events have neither gap nor echo, counters do not
-    fall; and who is left alone says so."""
+def test_monitoring_continues_when_leaders_die(cluster: Watched, tmp_path: Path) -> None:
+    """An alert is raised once and cleared once, a job has one trace, events have no gaps or duplicates, and counters
+    never decrease. The last remaining voter raises `no_leader`."""
     channel, w, gate = cluster.channel, cluster["w"], tmp_path / "gate"
     leader = cluster.wait_voters(3)
     with streaming(w, "/events") as feed:
@@ -245,7 +246,7 @@ def test_what_is_watched_goes_on_when_leaders_die(cluster: Watched, tmp_path: Pa
         w.wait_for(job, "running")
         wait_until(lambda: channel.told("drill") == ["raised"])
         others = [cluster[name] for name in VOTERS if cluster[name] is not leader]
-        wait_until(lambda: all(kept(node).get("drill") for node in others))  # what the leader has told, they know
+        wait_until(lambda: all(kept(node).get("drill") for node in others))  # they know that it was sent
         before = {node.node_id: samples(node) for node in others}
 
         leader.kill()
@@ -253,7 +254,7 @@ def test_what_is_watched_goes_on_when_leaders_die(cluster: Watched, tmp_path: Pa
         wait_until(lambda: "drill" in [row["alert"] for row in cluster.ask(w, "GET", "/work_queue_status")["alerts"]])
         turns = heir.status()["loops"]["HealthMonitorLoop"]["runs"]
         wait_until(lambda: heir.status()["loops"]["HealthMonitorLoop"]["runs"] >= turns + 3)
-        assert channel.told("drill") == ["raised"], "the same alert is not told again"
+        assert channel.told("drill") == ["raised"], "the same alert is not sent again"
         cluster.ask(w, "POST", "/alerts/clear", {"name": "drill"})
         wait_until(lambda: channel.told("drill")[1:])
         for node in others:

@@ -1,4 +1,4 @@
-"""``/jobs`` from the outside: submitting, looking, and changing one's mind. With real processes: test_one_node."""
+"""Submitting, reading and changing jobs through ``/jobs``. See test_one_node for jobs that actually run."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def key(value: str) -> dict[str, str]:
 # -- submitting --------------------------------------------------------------------------------------------------------
 
 
-def test_one_job_gets_201_its_id_its_place_and_a_key(desk: NodeProcess) -> None:
+def test_submit_returns_201_with_id_location_and_idempotency_key(desk: NodeProcess) -> None:
     status, headers, told = desk.exchange("POST", "/jobs", sh("true", priority=7, group="g1"))
     assert (status, set(told)) == (201, {"id", "created"})
     assert told["created"] is True
@@ -40,8 +40,8 @@ def test_a_batch_gets_its_ids_in_order(desk: NodeProcess) -> None:
     assert [desk.job(job)["priority"] for job in told["ids"]] == [0, 1, 2, 3, 4]
 
 
-def test_a_large_batch_is_all_in_or_all_out(desk: NodeProcess) -> None:
-    """Of more than 64 KiB it is read job by job."""
+def test_large_batch_is_atomic(desk: NodeProcess) -> None:
+    """A batch larger than 64 KiB is parsed one job at a time."""
     before = desk.request("GET", "/work_queue_status")[1]["pending"]
     jobs = [sh("true", env={"LONG": "x" * 2_000}) for _ in range(50)]
     status, told = desk.request("POST", "/jobs", {"jobs": [*jobs, sh("true", priority=101)]})
@@ -52,7 +52,7 @@ def test_a_large_batch_is_all_in_or_all_out(desk: NodeProcess) -> None:
     assert desk.request("GET", "/work_queue_status")[1]["pending"] == before + 50
 
 
-def test_the_same_key_and_body_give_the_first_answer_again_with_200(desk: NodeProcess) -> None:
+def test_same_key_and_body_return_the_first_response_with_200(desk: NodeProcess) -> None:
     for body, name in ((sh("true"), "id"), ({"jobs": [sh("true"), sh("false")]}, "ids")):
         status, headers, first = desk.exchange("POST", "/jobs", body, headers=key(f"again-{name}"))
         assert (status, headers["idempotency-key"]) == (201, f"again-{name}")
@@ -62,14 +62,14 @@ def test_the_same_key_and_body_give_the_first_answer_again_with_200(desk: NodePr
             assert not any(again["created"]) if name == "ids" else again["created"] is False
 
 
-def test_a_key_that_the_node_made_works_as_one_that_was_given(desk: NodeProcess) -> None:
+def test_key_generated_by_the_node_is_idempotent_too(desk: NodeProcess) -> None:
     _, headers, first = desk.exchange("POST", "/jobs", sh("true"))
     status, told = desk.request("POST", "/jobs", sh("true"), headers=key(headers["idempotency-key"]))
     assert (status, told["id"]) == (200, first["id"])
     assert desk.request("POST", "/jobs", sh("true"))[1]["id"] != first["id"]
 
 
-def test_the_same_key_with_another_body_is_refused_and_adds_nothing(desk: NodeProcess) -> None:
+def test_same_key_with_another_body_is_rejected_and_adds_nothing(desk: NodeProcess) -> None:
     assert desk.request("POST", "/jobs", sh("true"), headers=key("two-faced"))[0] == 201
     before = desk.request("GET", "/work_queue_status")[1]["totals"]
     status, headers, told = desk.exchange("POST", "/jobs", sh("false"), headers=key("two-faced"))
@@ -78,7 +78,7 @@ def test_the_same_key_with_another_body_is_refused_and_adds_nothing(desk: NodePr
     assert desk.request("GET", "/work_queue_status")[1]["totals"] == before
 
 
-def test_a_key_does_not_carry_a_change_over_to_another_job(desk: NodeProcess) -> None:
+def test_key_cannot_be_reused_for_another_job(desk: NodeProcess) -> None:
     first, second = desk.submit(**sh("true")), desk.submit(**sh("true"))
     for _ in range(2):
         assert desk.request("POST", f"/jobs/{first}/cancel", {}, headers=key("cancel-it"))[0] == 200
@@ -100,10 +100,10 @@ def test_a_unique_key_has_one_unfinished_job(desk: NodeProcess) -> None:
     assert (status, refused["field"]) == (409, "unique_key")
 
 
-# -- looking -----------------------------------------------------------------------------------------------------------
+# -- reading -----------------------------------------------------------------------------------------------------------
 
 
-def test_pages_by_cursor_hold_every_job_once_while_others_come_in(desk: NodeProcess) -> None:
+def test_cursor_pagination_lists_every_job_once_during_submissions(desk: NodeProcess) -> None:
     made: list[str] = []
     for n in range(3):
         jobs = [sh("true", group=f"page{n}") for _ in range(20)]
@@ -142,14 +142,14 @@ def test_a_listing_filters_by_kind_alias_and_state(desk: NodeProcess) -> None:
     desk.request("POST", f"/jobs/{one}/cancel", {})
 
 
-def test_a_pending_job_says_that_no_worker_has_asked(desk: NodeProcess) -> None:
+def test_pending_reason_reports_that_no_worker_has_claimed(desk: NodeProcess) -> None:
     assert desk.job(desk.submit(**sh("true")))["why_pending"] == "no worker has asked for work yet"
 
 
-# -- changing it -------------------------------------------------------------------------------------------------------
+# -- changing ----------------------------------------------------------------------------------------------------------
 
 
-def test_what_can_be_changed_depends_on_the_state(desk: NodeProcess) -> None:
+def test_allowed_actions_depend_on_the_job_state(desk: NodeProcess) -> None:
     job = desk.submit(**sh("true"))
 
     def ask(verb: str) -> tuple[int, Any]:

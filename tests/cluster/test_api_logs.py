@@ -1,4 +1,4 @@
-"""``/jobs/{id}/logs`` on one node: places, ranges, the cap, and a follower that comes back."""
+"""``/jobs/{id}/logs`` on one node: offsets, ranges, the size cap, and resuming a follow."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def gate(tmp_path: Path) -> Iterator[Path]:
     (tmp_path / "gate").touch()
 
 
-# Writes so many numbered lines for each file ``gate.0``, ``gate.1``, … that there is, until there is ``gate``.
+# Writes `lines` numbered lines for each file ``gate.0``, ``gate.1``, … that appears, and exits when ``gate`` exists.
 STEPS = (
     "import os, sys, time\n"
     "gate, lines, n = sys.argv[1], int(sys.argv[2]), 0\n"
@@ -94,7 +94,7 @@ RANGES = {
 
 
 @pytest.mark.parametrize(("header", "begin", "end"), RANGES.values(), ids=RANGES.keys())
-def test_a_range_is_answered_with_206(capped: NodeProcess, ended: str, header: str, begin: int, end: int) -> None:
+def test_range_request_gets_206(capped: NodeProcess, ended: str, header: str, begin: int, end: int) -> None:
     status, headers, body = get(capped, ended, Range=header)
     assert (status, body) == (206, WRITTEN[begin:end])
     assert headers["content-range"] == f"bytes {begin}-{end - 1}/{SIZE}"
@@ -102,7 +102,7 @@ def test_a_range_is_answered_with_206(capped: NodeProcess, ended: str, header: s
 
 
 @pytest.mark.parametrize("header", [f"bytes={SIZE}-", f"bytes={SIZE + 9}-{SIZE + 10}", "bytes=-0"])
-def test_a_range_that_is_not_there_gets_416(capped: NodeProcess, ended: str, header: str) -> None:
+def test_unsatisfiable_range_gets_416(capped: NodeProcess, ended: str, header: str) -> None:
     status, headers, _ = get(capped, ended, Range=header)
     assert (status, headers["content-range"]) == (416, f"bytes */{SIZE}")
     assert headers["content-type"] == "application/problem+json"
@@ -110,7 +110,7 @@ def test_a_range_that_is_not_there_gets_416(capped: NodeProcess, ended: str, hea
 
 
 @pytest.mark.parametrize("header", ["bytes", "bytes=-", "bytes=5-2", "lines=1-2", "bytes=0-1,5-6", "bytes=a-b"])
-def test_a_range_that_is_none_is_ignored(capped: NodeProcess, ended: str, header: str) -> None:
+def test_invalid_range_is_ignored(capped: NodeProcess, ended: str, header: str) -> None:
     assert get(capped, ended, Range=header)[::2] == (200, WRITTEN)
 
 
@@ -128,14 +128,16 @@ PLACES = {
 
 
 @pytest.mark.parametrize(("query", "begin", "end"), PLACES.values(), ids=PLACES.keys())
-def test_a_place_is_told_and_counted(capped: NodeProcess, ended: str, query: str, begin: int, end: int) -> None:
+def test_offset_limit_and_tail_select_bytes_and_set_headers(
+    capped: NodeProcess, ended: str, query: str, begin: int, end: int
+) -> None:
     status, headers, body = get(capped, ended, query)
     assert (status, body) == (200, WRITTEN[begin:end])
     assert (headers["x-p2p-log-offset"], headers["x-p2p-log-start"]) == (str(begin), "0")
     assert (headers["x-p2p-log-size"], headers["x-p2p-node"], headers["x-p2p-attempt"]) == (str(SIZE), "n1", "1")
 
 
-def test_a_head_request_tells_how_much_there_is(capped: NodeProcess, ended: str) -> None:
+def test_head_request_reports_the_log_size(capped: NodeProcess, ended: str) -> None:
     for query in ("", "?follow=1", "?offset=5"):
         status, headers, body = get(capped, ended, query, method="HEAD")
         assert (status, headers["x-p2p-log-size"], body) == (200, str(SIZE), b"")
@@ -159,7 +161,7 @@ WRONG = {
 
 
 @pytest.mark.parametrize(("query", "headers", "status", "field"), WRONG.values(), ids=WRONG.keys())
-def test_a_wrong_question_says_what_is_wrong(
+def test_invalid_query_names_the_bad_field(
     capped: NodeProcess, ended: str, query: str, headers: dict[str, str], status: int, field: str
 ) -> None:
     connection = http.client.HTTPConnection(capped.host, capped.port, timeout=HUNG)
@@ -170,12 +172,12 @@ def test_a_wrong_question_says_what_is_wrong(
     assert (response.status, f'"field": "{field}"' in told) == (status, True), told
 
 
-def test_the_job_names_the_member_of_a_gang_by_rank_or_node(capped: NodeProcess, ended: str) -> None:
+def test_gang_member_is_selected_by_rank_or_node(capped: NodeProcess, ended: str) -> None:
     for query in ("?rank=0", "?node=n1"):
         assert get(capped, ended, query)[::2] == (200, WRITTEN)
 
 
-def test_beyond_its_cap_the_newest_is_kept_and_what_went_is_said(capped: NodeProcess, gate: Path) -> None:
+def test_capped_log_keeps_the_newest_bytes_and_reports_those_dropped(capped: NodeProcess, gate: Path) -> None:
     job = in_steps(capped, gate, 100_000)
     for n in range(3):
         step(gate, n)
@@ -188,8 +190,8 @@ def test_beyond_its_cap_the_newest_is_kept_and_what_went_is_said(capped: NodePro
     assert word == b"[p2p: %d bytes were dropped here, the log is capped]" % start
     assert rest == numbered(start, size)
     assert CAP // 2 <= len(rest) <= CAP
-    assert int(headers["x-p2p-log-offset"]) + len(body) == size, "who counts comes out right all the same"
-    # Who names a place gets what is there and nothing else.
+    assert int(headers["x-p2p-log-offset"]) + len(body) == size, "offset plus length must equal the log size"
+    # A request with an offset gets only log bytes, without the notice.
     _, headers, body = get(capped, job, "?offset=5&limit=100")
     assert (headers["x-p2p-log-offset"], body) == (str(start), numbered(start, start + 100))
     status, headers, body = get(capped, job, Range=f"bytes=5-{start + 99}")
@@ -199,10 +201,8 @@ def test_beyond_its_cap_the_newest_is_kept_and_what_went_is_said(capped: NodePro
     assert get(capped, job, "?tail=3")[2] == numbered(size - 27, size)
 
 
-def test_a_follower_loses_and_repeats_nothing_while_the_cap_drops_what_it_has_read(
-    capped: NodeProcess, gate: Path
-) -> None:
-    """It is cut off after each step, and comes back with what it has counted."""
+def test_follower_loses_and_repeats_nothing_while_the_cap_drops_old_bytes(capped: NodeProcess, gate: Path) -> None:
+    """The follower disconnects after each step and resumes from its offset."""
     lines, steps = 20_000, 8
     job = in_steps(capped, gate, lines)
     capped.wait_for(job, "running")
@@ -218,9 +218,9 @@ def test_a_follower_loses_and_repeats_nothing_while_the_cap_drops_what_it_has_re
     assert int(head["x-p2p-log-start"]) > 0
 
 
-def test_who_reads_slower_than_a_flood_is_told_of_the_gap(capped: NodeProcess, gate: Path) -> None:
-    """One who counts is broken off, others read how much is missing."""
-    flood = 32 << 20  # more than any socket holds
+def test_slow_reader_is_notified_of_dropped_bytes(capped: NodeProcess, gate: Path) -> None:
+    """A reader that gave an offset is disconnected. Other readers get a notice with the size of the gap."""
+    flood = 32 << 20  # more than any socket buffer holds
     job = shell(capped, f"echo begin; {until(gate)}; head -c {flood} /dev/zero | tr '\\0' x; {until(f'{gate}.1')}")
     capped.wait_for(job, "running")
     with (
@@ -237,14 +237,14 @@ def test_who_reads_slower_than_a_flood_is_told_of_the_gap(capped: NodeProcess, g
         assert b"bytes were dropped here" in reads.response.read()
 
 
-def test_a_log_is_followed_live_from_before_its_start_to_its_end(capped: NodeProcess, gate: Path) -> None:
-    """And what is not text comes through as it is."""
+def test_log_is_followed_from_before_the_job_starts_until_it_exits(capped: NodeProcess, gate: Path) -> None:
+    """Binary output passes through unchanged."""
     first = shell(capped, until(f"{gate}.0"))
     script = rf"printf 'one\n'; {until(f'{gate}.1')}; printf '\377\000\r\n'; {until(gate)}"
     job = shell(capped, script, depends_on=[first])
     assert capped.request("GET", f"/jobs/{job}/logs") == (200, "")
     with ThreadPoolExecutor(1) as pool:
-        following = pool.submit(Stream, capped, f"/jobs/{job}/logs?follow=1&offset=0")  # answered when there is a log
+        following = pool.submit(Stream, capped, f"/jobs/{job}/logs?follow=1&offset=0")  # blocks until the log exists
         Path(f"{gate}.0").touch()
         stream = following.result()
     assert stream.line() == "one\n"
@@ -256,9 +256,7 @@ def test_a_log_is_followed_live_from_before_its_start_to_its_end(capped: NodePro
     stream.close()
 
 
-def test_followers_that_hang_up_leave_no_trace_and_one_of_a_cancelled_job_is_let_go(
-    capped: NodeProcess, gate: Path
-) -> None:
+def test_follower_disconnects_are_harmless_and_cancel_closes_the_stream(capped: NodeProcess, gate: Path) -> None:
     job = shell(capped, f"echo one; {until(gate)}", grace_seconds=0)
     capped.wait_for(job, "running")
     for _ in range(3):
@@ -271,7 +269,7 @@ def test_followers_that_hang_up_leave_no_trace_and_one_of_a_cancelled_job_is_let
     assert "Traceback" not in capped.log_text
 
 
-def test_a_job_that_empties_its_own_log_is_followed_on(capped: NodeProcess, gate: Path) -> None:
+def test_follow_continues_after_the_job_truncates_its_log(capped: NodeProcess, gate: Path) -> None:
     emptied = Path(f"{gate}.1")
     job = shell(capped, f"echo the first; {until(emptied)}; : > stdout; echo two; {until(gate)}")
     capped.wait_for(job, "running")
@@ -283,8 +281,8 @@ def test_a_job_that_empties_its_own_log_is_followed_on(capped: NodeProcess, gate
         assert stream.rest() == ""
 
 
-def test_who_follows_a_node_that_stops_is_cut_off_and_goes_on_when_it_is_back(capped: NodeProcess, gate: Path) -> None:
-    """A clean end means that the log is whole; a stop must not look like one."""
+def test_follower_is_disconnected_by_a_node_stop_and_resumes_after_restart(capped: NodeProcess, gate: Path) -> None:
+    """A clean end of stream means that the log is complete, so a node stop must not look like one."""
     command = ["python", "-c", NUMBERS, str(gate), "100", "0.02"]
     job = capped.submit(command=command, requires={"cpus": 0}, max_attempts=1)
     capped.wait_for(job, "running")

@@ -1,5 +1,5 @@
-"""The pages people and machines read: their exact shapes, how fresh they say they are, and events. Of logs
-see `test_api_logs`, of metrics `test_metrics`."""
+"""The status endpoints: their fields, their freshness, and events. See `test_api_logs` for logs and `test_metrics` for
+metrics."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def sh(script: str, **more: Any) -> dict[str, Any]:
 
 @pytest.fixture
 def gate(tmp_path: Path) -> Iterator[Path]:
-    """A file for which jobs wait; it appears at the end of the test at the latest."""
+    """A file that jobs wait for. It is created at teardown at the latest."""
     yield tmp_path / "gate"
     (tmp_path / "gate").touch()
 
@@ -34,10 +34,10 @@ def until(gate: Path, then: str = "true") -> str:
 
 AS_OF = {"term", "index", "age_seconds", "consistency"}
 
-# -- shapes ------------------------------------------------------------------------------------------------------------
+# -- fields ------------------------------------------------------------------------------------------------------------
 
 
-def test_health_and_ready_which_says_why_not(running_node: NodeProcess) -> None:
+def test_draining_node_is_healthy_but_not_ready(running_node: NodeProcess) -> None:
     assert running_node.request("GET", "/ready") == (200, {"ready": True})
     assert running_node.request("POST", "/nodes/n1/drain", {})[0] == 200
     status, headers, told = running_node.exchange("GET", "/ready")
@@ -48,7 +48,7 @@ def test_health_and_ready_which_says_why_not(running_node: NodeProcess) -> None:
     assert running_node.request("GET", "/ready")[0] == 200
 
 
-def test_status_has_what_the_contract_names(running_node: NodeProcess) -> None:
+def test_status_has_the_documented_fields(running_node: NodeProcess) -> None:
     status, told = running_node.request("GET", "/status")
     assert status == 200
     assert {
@@ -68,7 +68,7 @@ def test_status_has_what_the_contract_names(running_node: NodeProcess) -> None:
     assert {"pending", "in_progress", "completed_hour"} <= set(told["work_queue"])
 
 
-def test_work_queue_status_counts_what_happens(running_node: NodeProcess, gate: Path) -> None:
+def test_work_queue_status_counts_jobs_by_state(running_node: NodeProcess, gate: Path) -> None:
     before = running_node.request("GET", "/work_queue_status")[1]
     assert {
         *("pending", "in_progress", "completed_hour", "failed_hour", "active_workers", "stalled"),
@@ -116,7 +116,7 @@ def test_nodes_lists_every_member(running_node: NodeProcess) -> None:
     assert told["nodes"]["n1"]["address"].endswith(str(running_node.port))
 
 
-def test_the_index_lists_every_page_with_its_purpose(running_node: NodeProcess) -> None:
+def test_index_lists_the_endpoints(running_node: NodeProcess) -> None:
     status, told = running_node.request("GET", "/")
     assert status == 200
     pages = {(page["method"], page["path"]) for page in told["pages"]}
@@ -139,7 +139,7 @@ FIXED = ["/work_assignment_status", "/populator", "/daemons"]
 
 
 @pytest.mark.parametrize("path", FRESH + FIXED)
-def test_every_read_says_how_fresh_it_is(running_node: NodeProcess, path: str) -> None:
+def test_every_read_reports_its_freshness(running_node: NodeProcess, path: str) -> None:
     status, headers, told = running_node.exchange("GET", path)
     assert status == 200
     named = {name: headers[f"x-p2p-{name.replace('_', '-')}"] for name in AS_OF}
@@ -152,12 +152,12 @@ def test_every_read_says_how_fresh_it_is(running_node: NodeProcess, path: str) -
 
 
 @pytest.mark.parametrize("path", FRESH)
-def test_a_stale_read_is_said_to_be_one(running_node: NodeProcess, path: str) -> None:
+def test_stale_read_is_marked_as_stale(running_node: NodeProcess, path: str) -> None:
     status, headers, told = running_node.exchange("GET", f"{path}?consistency=stale")
     assert (status, told["as_of"]["consistency"], headers["x-p2p-consistency"]) == (200, "stale", "stale")
 
 
-def test_min_index_reads_ones_own_write_and_waits_for_none_that_nobody_made(running_node: NodeProcess) -> None:
+def test_min_index_reads_own_write_and_rejects_an_unknown_index(running_node: NodeProcess) -> None:
     for _ in range(5):
         _, headers, told = running_node.exchange("POST", "/jobs", sh("true"))
         index = int(headers["x-p2p-index"])
@@ -172,12 +172,12 @@ def test_min_index_reads_ones_own_write_and_waits_for_none_that_nobody_made(runn
 # -- events ------------------------------------------------------------------------------------------------------------
 
 
-def test_a_listener_that_comes_back_misses_nothing(running_node: NodeProcess) -> None:
+def test_reconnecting_listener_misses_no_event(running_node: NodeProcess) -> None:
     with streaming(running_node, "/events?after=0") as stream:
         assert stream.response.getheader("Content-Type") == "text/event-stream"
         first = stream.event()
         assert (first["event"], first["node"]) == ("LEADER_ELECTED", "n1")
-        assert 0 <= first["at"] - stream.numbers[0] / 1e6 < 3_600, "numbers begin with the microsecond of the start"
+        assert 0 <= first["at"] - stream.numbers[0] / 1e6 < 3_600, "event ids start at the start time in microseconds"
     missed = [running_node.submit(**sh("true")) for _ in range(3)]
     for job in missed:
         running_node.wait_for(job, "completed")
@@ -190,7 +190,7 @@ def test_a_listener_that_comes_back_misses_nothing(running_node: NodeProcess) ->
 
 
 def test_a_head_request_is_a_get_without_its_body(running_node: NodeProcess) -> None:
-    """And never opens a stream that has no end: its listener could not be told from one that listens."""
+    """HEAD must not open an endless stream, which the node could not distinguish from one with a listener."""
     for path, expected in (("/status", 200), ("/jobs", 200), ("/nowhere", 404), ("/events", 405)):
         status, _, body = running_node.exchange("HEAD", path, headers={"Content-Type": "application/json"}, raw=b"")
         assert (status, body) == (expected, ""), path
@@ -204,8 +204,8 @@ def how_it_ends(stream: Stream) -> str:
     return "well"
 
 
-def test_a_node_that_is_shut_down_lets_its_listeners_go(running_node: NodeProcess) -> None:
-    """The last test here: it ends the node."""
+def test_shutdown_closes_open_streams(running_node: NodeProcess) -> None:
+    """Must be the last test in this file, because it stops the node."""
     job = running_node.submit(**sh("echo one; sleep 600", grace_seconds=0))
     running_node.wait_for(job, "running")
     ends: list[str] = []
@@ -222,5 +222,5 @@ def test_a_node_that_is_shut_down_lets_its_listeners_go(running_node: NodeProces
         assert running_node.process.wait(HUNG) == 0
         for reader in readers:
             reader.join()
-    assert sorted(ends) == ["broken off", "well"], "only a log that is whole ends well"
+    assert sorted(ends) == ["broken off", "well"], "only a complete log closes cleanly"
     assert "Traceback" not in running_node.log_text

@@ -1,4 +1,4 @@
-"""``/worker/*``: a worker of another make, over HTTP, as far as the leader can tell."""
+"""The ``/worker/*`` endpoints, as used by an external worker over HTTP."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ MSGPACK = "application/msgpack"
 
 
 class Worker:
-    """Speaks for one worker; each test has its own, so that their jobs do not mix."""
+    """The client of one worker. Each test has its own, so that their jobs do not mix."""
 
     def __init__(self, node: NodeProcess, name: str, kind: str = "application/json") -> None:
         self.node, self.name, self.kind = node, name, kind
 
     def tell(self, path: str, body: dict[str, Any]) -> tuple[int, Any]:
-        """(status, answer), in this worker's tongue; errors are always JSON."""
+        """Return (status, body), using this worker's content type. Errors are always JSON."""
         text = msgpack.packb(body) if self.kind == MSGPACK else json.dumps(body).encode()
         connection = http.client.HTTPConnection("127.0.0.1", self.node.port, timeout=HUNG)
         try:
@@ -53,12 +53,12 @@ class Worker:
         return dict(told)
 
     def submit(self, **more: Any) -> str:
-        """A job that only this worker can get."""
+        """Submit a job that only this worker can claim."""
         requires = {"labels": {"only": self.name}, **more.pop("requires", {})}
         return self.node.submit(command=["true"], requires=requires, **more)
 
     def holding(self, **more: Any) -> dict[str, Any]:
-        """A job that this worker has just claimed."""
+        """Submit a job and claim it."""
         self.submit(**more)
         (job,) = self.claim()["jobs"]
         return dict(job)
@@ -72,8 +72,8 @@ class Worker:
         return self.tell(path, {"id": job["id"], "attempt": job["attempt"], "worker": self.name, **more})
 
     def parked_claim(self) -> Callable[[], dict[str, Any]]:
-        """Starts a claim that the leader holds open for a minute; the answer waits for what it got. A connection gives
-        up before that minute is over: what comes, came by itself."""
+        """Start a 60-second long-poll claim, and return a function that waits for its result. The connection times out
+        sooner, so any result means that the leader responded early."""
         before = self.last_heard()
         results: list[dict[str, Any]] = []
         thread = threading.Thread(target=lambda: results.append(self.claim(wait=60)))
@@ -106,7 +106,7 @@ def ids(jobs: list[dict[str, Any]]) -> list[str]:
 
 
 @both
-def test_a_claim_tells_all_a_worker_needs(worker: Worker) -> None:
+def test_claim_returns_everything_needed_to_run_the_job(worker: Worker) -> None:
     job_id = worker.submit(
         env={"A": "b"}, cwd="/tmp", params={"x": 1}, timeout_seconds=60, grace_seconds=5, fence="strict"
     )
@@ -140,7 +140,7 @@ def test_a_claim_tells_all_a_worker_needs(worker: Worker) -> None:
     assert worker.claim() == {"jobs": [], "cancel": []}
 
 
-def test_a_claim_takes_no_more_than_asked_for_and_than_fits(worker: Worker) -> None:
+def test_claim_is_limited_by_max_jobs_and_resources(worker: Worker) -> None:
     made = [worker.submit(requires={"cpus": 3}, priority=p) for p in (10, 30, 20)]
     assert ids(worker.claim(jobs=1)["jobs"]) == [made[1]]
     assert worker.claim(jobs=0)["jobs"] == []
@@ -168,7 +168,7 @@ def test_a_heartbeat_starts_a_job_and_carries_its_progress(worker: Worker) -> No
 
 
 @both
-def test_one_completion_is_kept_and_may_be_told_twice(worker: Worker) -> None:
+def test_completion_is_idempotent(worker: Worker) -> None:
     job = worker.holding()
     result = {"score": 7, "text": "é", "list": [1, None, True], "big": 2**60}
     for _ in range(2):
@@ -201,7 +201,7 @@ def test_a_failure_that_is_not_retryable_is_final(worker: Worker) -> None:
 
 
 @both
-def test_a_batch_of_ends_is_answered_one_by_one(worker: Worker) -> None:
+def test_batch_of_reports_gets_a_status_per_item(worker: Worker) -> None:
     for _ in range(3):
         worker.submit(max_attempts=1)
     first, second, third = worker.claim()["jobs"]
@@ -251,7 +251,7 @@ def test_an_old_attempt_gets_409_and_changes_nothing(worker: Worker) -> None:
     assert worker.node.job(old["id"])["result"] == "fresh"
 
 
-def test_a_heartbeat_names_what_is_stale_and_what_is_cancelled(worker: Worker) -> None:
+def test_heartbeat_response_lists_stale_and_cancelled_jobs(worker: Worker) -> None:
     kept, cancelled, released = (worker.holding() for _ in range(3))
     lines = [{"id": job["id"], "attempt": 1} for job in (kept, cancelled, released)]
     assert worker.beat(*lines) == {"cancel": [], "stale": []}
@@ -262,30 +262,30 @@ def test_a_heartbeat_names_what_is_stale_and_what_is_cancelled(worker: Worker) -
     assert cancelled["id"] in told["cancel"] and "no-such-job" in told["stale"]
     assert worker.node.job(kept["id"])["state"] == "running"
     told = worker.beat(lines[1])
-    assert told["cancel"] + told["stale"] == [cancelled["id"]], "it is told for as long as it lists it"
+    assert told["cancel"] + told["stale"] == [cancelled["id"]], "reported for as long as the worker lists it"
 
 
-def test_a_parked_claim_is_answered_when_a_job_arrives(worker: Worker) -> None:
+def test_parked_claim_returns_when_a_job_arrives(worker: Worker) -> None:
     answer = worker.parked_claim()
     job = worker.submit()
     assert ids(answer()["jobs"]) == [job]
 
 
-def test_a_parked_claim_ends_empty_when_its_wait_is_over(worker: Worker) -> None:
+def test_parked_claim_returns_empty_on_timeout(worker: Worker) -> None:
     begun = time.monotonic()
     assert worker.claim(wait=0.3) == {"jobs": [], "cancel": []}
     assert time.monotonic() - begun >= 0.29
 
 
 @pytest.mark.parametrize("verb", ["cancel", "release"])
-def test_a_parked_claim_is_told_what_to_kill(worker: Worker, verb: str) -> None:
+def test_parked_claim_returns_the_attempts_to_kill(worker: Worker, verb: str) -> None:
     job = worker.holding()
     answer = worker.parked_claim()
     assert worker.node.request("POST", f"/jobs/{job['id']}/{verb}", {})[0] == 200
     assert answer()["cancel"] == [{"id": job["id"], "attempt": 1, "reason": "cancelled"}]
 
 
-def test_a_claim_that_hangs_up_takes_nothing_with_it(desk: NodeProcess) -> None:
+def test_disconnected_claim_is_granted_no_job(desk: NodeProcess) -> None:
     worker = Worker(desk, "w-hangs-up")
     body = {"worker": worker.name, "resources": ROOM | {"labels": {"only": worker.name}}, "wait_seconds": 60}
     text = json.dumps(body).encode()
@@ -299,10 +299,10 @@ def test_a_claim_that_hangs_up_takes_nothing_with_it(desk: NodeProcess) -> None:
     job = worker.submit()
     assert ids(worker.claim(wait=60)["jobs"]) == [job]
     record = worker.node.job(job)
-    assert (record["state"], record["attempt"]) == ("claimed", 1), "nothing was ever given to the one that left"
+    assert (record["state"], record["attempt"]) == ("claimed", 1), "the closed claim must not get an attempt"
 
 
-def test_a_worker_that_starts_anew_gives_back_what_it_does_not_list(worker: Worker) -> None:
+def test_first_heartbeat_releases_the_jobs_it_does_not_list(worker: Worker) -> None:
     kept, lost = worker.holding(), worker.holding()
     assert worker.beat({"id": kept["id"], "attempt": 1}, first=True)["stale"] == []
     record = worker.node.job(lost["id"])
@@ -310,7 +310,7 @@ def test_a_worker_that_starts_anew_gives_back_what_it_does_not_list(worker: Work
     assert worker.node.job(kept["id"])["state"] == "running"
 
 
-def test_a_lapsed_lease_passes_the_job_on_and_the_late_report_changes_nothing(
+def test_expired_lease_requeues_the_job_and_a_late_report_is_rejected(
     start_node: Callable[..., NodeProcess],
 ) -> None:
     node = start_node("--no-populate", "--no-worker", queue={"lease_seconds": 1.1}, reaper={"interval_seconds": 0.1})
@@ -318,7 +318,7 @@ def test_a_lapsed_lease_passes_the_job_on_and_the_late_report_changes_nothing(
     slow.submit(max_attempts=100, retry_backoff_seconds=0)
 
     def begun() -> dict[str, Any] | None:
-        """A job whose process runs, so that silence spends the attempt; a busy machine may be silent before that."""
+        """Claim and start a job, so that lease expiry counts as a failure. Under load, the lease may expire first."""
         for job in slow.claim(wait=10)["jobs"]:
             if slow.beat({"id": job["id"], "attempt": job["attempt"]}) == {"cancel": [], "stale": []}:
                 return dict(job)
@@ -327,7 +327,7 @@ def test_a_lapsed_lease_passes_the_job_on_and_the_late_report_changes_nothing(
     lost = wait_until(begun)
     record = node.wait_for(lost["id"], "pending")
     assert "slow" in record["error"] and record["failed_attempts"] == 1
-    # The reaper counts what it has done once the queue has told it, which is after everybody may see it.
+    # The reaper updates its counters after the change is applied, so the change can be visible first.
     wait_until(lambda: of(samples(node), "p2p_leases_lost_total") >= 1)
     assert of(samples(node), "p2p_attempts_reaped_total", reason="lease_lapsed") >= 1
     for path, more in (("complete", {"result": "late"}), ("fail", {"error": "late"})):
@@ -353,10 +353,10 @@ def test_gpus_are_granted_by_uuid_over_http(desk: NodeProcess) -> None:
     assert "needs 1 GPU, whole; the most free of one is 0" in desk.job(big)["why_pending"]
 
 
-# -- what a failure carries --------------------------------------------------------------------------------------------
+# -- data in failure reports -------------------------------------------------------------------------------------------
 
 
-def test_a_checkpoint_and_the_memory_of_a_gpu_travel_with_a_failure(worker: Worker) -> None:
+def test_failure_report_carries_the_checkpoint_and_gpu_memory(worker: Worker) -> None:
     job = worker.holding(max_attempts=5, retry_backoff_seconds=0)
     more = {"cause": "cuda_oom", "gpu_memory_mb": 24_000, "checkpoint": {"step": 7}}
     assert worker.report("fail", job, error="CUDA out of memory", **more)[0] == 200
@@ -367,26 +367,26 @@ def test_a_checkpoint_and_the_memory_of_a_gpu_travel_with_a_failure(worker: Work
     assert (again["id"], again["attempt"], again["checkpoint"]) == (job["id"], 2, {"step": 7})
 
 
-def test_a_checkpoint_travels_with_a_heartbeat_and_is_kept_now_and_then(worker: Worker) -> None:
+def test_heartbeat_checkpoints_are_stored_at_a_limited_rate(worker: Worker) -> None:
     job = worker.holding()
     for step in (1, 2):
         worker.beat({"id": job["id"], "attempt": 1, "checkpoint": {"step": step}})
-        assert worker.node.job(job["id"])["checkpoint"] == {"step": 1}, "the first at once, the next a minute later"
+        assert worker.node.job(job["id"])["checkpoint"] == {"step": 1}, "stored at most once a minute"
     assert worker.node.request("POST", f"/jobs/{job['id']}/release", {})[0] == 200
-    assert worker.claim()["jobs"] == [], "it has not ended yet"
+    assert worker.claim()["jobs"] == [], "the released attempt has not exited yet"
     worker.beat()
     assert worker.claim(wait=30)["jobs"][0]["checkpoint"] == {"step": 1}
 
 
-def test_an_attempt_that_was_preempted_is_not_spent(worker: Worker) -> None:
+def test_preempted_attempt_does_not_count_as_a_failure(worker: Worker) -> None:
     job = worker.holding(max_attempts=1)
     assert worker.report("fail", job, error="made way", cause="preempted")[0] == 200
     record = worker.node.job(job["id"])
     assert (record["state"], record["failed_attempts"], record["reason"]) == ("pending", 0, "released: preempted")
 
 
-def test_a_worker_that_only_beats_is_told_who_must_make_way(worker: Worker) -> None:
-    """It is full, so it does not claim; it would hear of it when its job was taken from it, without a checkpoint."""
+def test_heartbeat_response_lists_the_attempts_to_preempt(worker: Worker) -> None:
+    """A full worker does not claim. Without this, it would lose the job with no chance to write a checkpoint."""
     job = worker.holding(max_attempts=1)
     beat = {"id": job["id"], "attempt": 1}
     assert "make_way" not in worker.beat(beat)
@@ -408,7 +408,9 @@ def test_a_worker_that_only_beats_is_told_who_must_make_way(worker: Worker) -> N
         ("cause", "Boom", ""),
     ],
 )
-def test_a_failure_with_a_bad_field_is_refused_by_name(worker: Worker, field: str, value: Any, words: str) -> None:
+def test_failure_report_with_a_bad_field_is_rejected_with_its_name(
+    worker: Worker, field: str, value: Any, words: str
+) -> None:
     job = worker.holding()
     status, told = worker.report("fail", job, error="x", **{field: value})
     assert (status, told["field"]) == (422, field)

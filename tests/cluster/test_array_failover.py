@@ -1,5 +1,5 @@
-"""An array on three nodes whose leader is killed in the middle: every member completes, and all voters agree on it. A
-short one is in test_cluster_workers.py."""
+"""An array on three nodes whose leader is killed midway: every member completes and all voters agree. A shorter version
+is in test_cluster_workers.py."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def cluster(tmp_path: Path) -> ClusterProcesses:
     )
 
 
-def test_array_outlives_its_leader(cluster: ClusterProcesses) -> None:
+def test_array_survives_the_death_of_the_leader(cluster: ClusterProcesses) -> None:
     with cluster:
         leader = cluster.start(voters=3).leader()
         body = {"command": ["sleep", "0.1"], "array": f"1-{MEMBERS}", "requires": {"cpus": 0.03}}

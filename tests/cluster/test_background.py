@@ -1,4 +1,4 @@
-"""``scripts/start``: a node in the background, and a word on how it is."""
+"""``scripts/start``: starting a node in the background and reporting its state."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.support.processes import wait_ended
 
 @pytest.fixture
 def place(tmp_path: Path) -> Iterator[NodeProcess]:
-    """Where a node may be started; it and its runner end with the test."""
+    """A folder and port for a node. The node and its runner are stopped at teardown."""
     node = NodeProcess(tmp_path)
     yield node
     lock = tmp_path / "data/n1/node.lock"
@@ -37,7 +37,7 @@ def place(tmp_path: Path) -> Iterator[NodeProcess]:
 
 @pytest.fixture
 def inside(place: NodeProcess, monkeypatch: pytest.MonkeyPatch) -> NodeProcess:
-    """The same for `background.main` in this process: the node that it starts is a fork."""
+    """Like `place`, for calling `background.main` in this process. The node is started as a fork."""
 
     def begin(command: Sequence[str], *, stdin: int, stdout: IO[bytes], stderr: IO[bytes], **_: object) -> forked.Fork:
         with Path(os.devnull).open("rb") as nothing:
@@ -61,10 +61,10 @@ def flags(node: NodeProcess) -> list[str]:
     return ["--no-populate", "--node-id", "n1", "--port", str(node.port)]
 
 
-def test_it_returns_once_the_node_is_ready_and_a_second_call_leaves_it_alone(
+def test_start_returns_when_the_node_is_ready_and_is_idempotent(
     place: NodeProcess, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """As a person calls it."""
+    """Runs the command in a real subprocess."""
     command = [sys.executable, "-m", "p2p.background", *flags(place)]
     first = subprocess.run(
         command, cwd=place.folder, env=environment(), capture_output=True, text=True, timeout=2 * HUNG
@@ -74,7 +74,7 @@ def test_it_returns_once_the_node_is_ready_and_a_second_call_leaves_it_alone(
     pid = (place.folder / "data/n1/node.lock").read_text().strip()
     assert f"process {pid}" in first.stdout
     assert answers(place)
-    assert os.getsid(int(pid)) != os.getsid(0), "the terminal's hang-up is not for it"
+    assert os.getsid(int(pid)) != os.getsid(0), "the node must not get the terminal's SIGHUP"
     monkeypatch.chdir(place.folder)
     assert background.main(flags(place)) == 0
     assert "already" in capsys.readouterr().out
@@ -86,18 +86,18 @@ def test_it_returns_once_the_node_is_ready_and_a_second_call_leaves_it_alone(
     keeper = psutil.Process(int(again.read_text())).parent()
     assert keeper is not None
     os.kill(int(again.read_text()), signal.SIGTERM)
-    wait_ended([keeper])  # what ends as it should stays down
+    wait_ended([keeper])  # a node that exits cleanly is not restarted
     assert not answers(place)
 
 
-def test_a_node_that_waits_for_others_is_told_as_that(inside: NodeProcess, capsys: pytest.CaptureFixture[str]) -> None:
+def test_start_reports_a_node_that_waits_for_peers(inside: NodeProcess, capsys: pytest.CaptureFixture[str]) -> None:
     assert background.main([*flags(inside), "--peers", f"127.0.0.1:{inside.port},127.0.0.1:1"]) == 0
     told = capsys.readouterr().out
     assert "node n1 runs: waiting" in told
     assert "127.0.0.1:1" in told
 
 
-def test_a_node_that_ends_at_once_is_told_with_its_last_words(
+def test_start_prints_the_error_of_a_node_that_exits_immediately(
     inside: NodeProcess, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (inside.folder / "data").write_text("not a folder")
@@ -107,7 +107,7 @@ def test_a_node_that_ends_at_once_is_told_with_its_last_words(
     assert f"the folder {inside.folder}/data/n1 cannot be made" in told
 
 
-def test_a_port_that_something_else_has_is_told(inside: NodeProcess, capsys: pytest.CaptureFixture[str]) -> None:
+def test_start_reports_a_port_in_use(inside: NodeProcess, capsys: pytest.CaptureFixture[str]) -> None:
     (inside.folder / "cluster.yaml").write_text("start_wait_seconds: 0.5\n")
     with socket.create_server(("127.0.0.1", inside.port)):
         assert background.main([*flags(inside), "--config", "cluster.yaml"]) == 1
@@ -115,21 +115,21 @@ def test_a_port_that_something_else_has_is_told(inside: NodeProcess, capsys: pyt
 
 
 @pytest.mark.parametrize(("wrong", "names"), [(["--port", "0"], "--port"), (["--journal", "x"], "journal")])
-def test_a_wrong_flag_is_told_as_the_node_tells_it(
+def test_start_rejects_a_bad_flag_like_the_node_does(
     wrong: list[str], names: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert background.main(wrong) == 2
     assert names in capsys.readouterr().err
 
 
-def test_a_log_that_cannot_be_written_is_told(inside: NodeProcess, capsys: pytest.CaptureFixture[str]) -> None:
+def test_start_reports_an_unwritable_log_directory(inside: NodeProcess, capsys: pytest.CaptureFixture[str]) -> None:
     (inside.folder / "file").write_text("not a folder")
     assert background.main([*flags(inside), "--log-dir", "file/logs"]) == 1
     (line,) = capsys.readouterr().err.splitlines()
     assert "--log-dir" in line
 
 
-def test_ctrl_c_while_it_waits_leaves_the_node_and_says_which_it_is(
+def test_ctrl_c_during_start_leaves_the_node_running_and_prints_its_pid(
     inside: NodeProcess, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     lock = inside.folder / "data/n1/node.lock"

@@ -139,7 +139,7 @@ def test_files_that_no_node_has_are_named(original: Original, backup: Path, tmp_
     assert "NOT RESTORED: lost@1" in p2pctl("restore", backup, "--data-dir", tmp_path / "new").out
 
 
-def test_commands_of_the_page(original: Original, tmp_path: Path) -> None:
+def test_commands_in_the_backup_guide_work(original: Original, tmp_path: Path) -> None:
     with Page("docs/how-to/backup.md") as page:
         (settings,) = page.take("yaml")
         ArchiveSettings(**yaml.safe_load(settings)["archive"])
@@ -148,7 +148,7 @@ def test_commands_of_the_page(original: Original, tmp_path: Path) -> None:
     assert "p2pctl node start --node-id new-1 --data-dir data/new-1" in printed
 
 
-def test_restore_onto_a_fleet_host_as_on_the_page(original: Original, tmp_path: Path) -> None:
+def test_restore_onto_a_fleet_host_as_in_the_guide(original: Original, tmp_path: Path) -> None:
     shutil.copytree(original.backup, tmp_path / "backups/cluster")
     (tmp_path / "config").mkdir()
     with FleetOfHosts(tmp_path / "config", 1) as fleet:

@@ -1,4 +1,4 @@
-"""Checkpoints with weights outlive their machine: nodes that share no disk, and a training that goes on elsewhere."""
+"""Checkpoint files survive the loss of their machine: training resumes on another node, with no shared disk."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ import pytest
 from tests.support.nodes import QUICK, ClusterProcesses, NodeProcess, wait_until
 
 DEATHS = int(os.environ.get("P2P_CRASH_ROUNDS", "3"))
-MEASURED = "P2P_CRASH_ROUNDS" in os.environ  # on a machine that does nothing else, and copies a save before the next
+MEASURED = "P2P_CRASH_ROUNDS" in os.environ  # assumes an idle machine, which copies each save before the next
 EVERY_SECONDS, SIZE = 10.0, 200_000_000
-# Goes on from the newest step that it finds, and saves another one whenever a file `go` appears in its folder, or so
-# many seconds after the last one as EVERY says. Each step is a folder with weights that are as many as SIZE says. `end`
-# has it tell where it began.
+# Resumes from the newest step that it finds. It saves a step when a file `go` appears in its folder, or EVERY seconds
+# after the last save. Each step is a folder with SIZE bytes of weights. A file `end` makes it report its starting step
+# and exit.
 TRAINING = """
 import json, os, pathlib, shutil, signal, sys, time
 job, saves = (pathlib.Path(os.environ[name]) for name in ("P2P_JOB_DIR", "P2P_CHECKPOINT_DIR"))
@@ -68,7 +68,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcess
 
 
 class Training:
-    """One job, wherever it runs."""
+    """One training job, on whichever node it runs."""
 
     def __init__(self, cluster: ClusterProcesses, *, size: int = 100, every: float = 0) -> None:
         self.cluster = cluster
@@ -85,7 +85,7 @@ class Training:
         return next(node for node in self.cluster.all if node.running).job(self.id)
 
     def begun(self, attempt: int) -> tuple[NodeProcess, int]:
-        """Where this attempt runs, and the step that it goes on from."""
+        """Wait for this attempt to start, and return its node and the step that it resumed from."""
 
         def found() -> tuple[NodeProcess, int] | None:
             record = self.record
@@ -100,7 +100,7 @@ class Training:
         return node.data / "jobs" / f"{self.id}.{self.record['attempt']}"
 
     def save(self, node: NodeProcess, step: int) -> None:
-        """Has it save the next step; returns once that is in its folder."""
+        """Make the job save the next step, and wait until the step is in its folder."""
         folder = self.folder(node)
         (folder / "go").touch()
         wait_until(lambda: (folder / "saved").exists() and (folder / "saved").read_text() == str(step))
@@ -117,8 +117,8 @@ class Training:
         return node.wait_for(self.id, "completed")
 
 
-def test_a_training_goes_on_elsewhere_from_what_it_had_saved(cluster: ClusterProcesses) -> None:
-    """The newest step had not been copied when everything on its machine was killed."""
+def test_training_resumes_on_another_node_from_its_checkpoint(cluster: ClusterProcesses) -> None:
+    """All processes on the machine are killed before the newest step is known to be copied."""
     training = Training(cluster)
     doomed, _ = training.begun(1)
     for step in (1, 2):
@@ -133,7 +133,7 @@ def test_a_training_goes_on_elsewhere_from_what_it_had_saved(cluster: ClusterPro
     cluster.mend()
 
 
-def test_what_is_saved_when_a_job_makes_way_is_there_for_the_next_attempt(cluster: ClusterProcesses) -> None:
+def test_checkpoint_saved_on_preemption_reaches_the_next_attempt(cluster: ClusterProcesses) -> None:
     training = Training(cluster)
     node, _ = training.begun(1)
     assert node.request("POST", f"/nodes/{node.node_id}/drain", {"deadline_seconds": 0})[0] == 200
@@ -144,9 +144,9 @@ def test_what_is_saved_when_a_job_makes_way_is_there_for_the_next_attempt(cluste
 
 
 @pytest.mark.campaign("crashes")
-def test_no_death_sets_a_training_back_behind_what_was_kept(cluster: ClusterProcesses) -> None:
-    """At any moment: while it saves, copies, tells the leader, or brings the last one back. How many saves that
-    costs depends on the speed of the machine."""
+def test_training_never_resumes_behind_its_recorded_checkpoint(cluster: ClusterProcesses) -> None:
+    """The node may die while saving, copying, reporting or restoring a checkpoint. The number of lost saves depends on
+    the speed of the machine."""
     dice, training, attempt = Random(7), Training(cluster, size=SIZE, every=EVERY_SECONDS), 0
     for death in range(DEATHS):
         node, begun = training.begun(attempt + 1)
