@@ -1,4 +1,4 @@
-"""``p2pctl`` against real nodes: what it orders happens, what it says is true, and its exit code tells which."""
+"""``p2pctl`` against real nodes: the effects, output and exit codes of its cluster commands."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def test_the_voters_are_listed_through_any_node(three: ClusterProcesses) -> None
     assert lines[4].startswith("3 voters of 3 wanted; ")
 
 
-def test_who_leads_and_since_when(three: ClusterProcesses) -> None:
+def test_leader_command_shows_the_leader_its_term_and_its_age(three: ClusterProcesses) -> None:
     leader = three.leader()
     for node in three.all:
         told = p2pctl("leader", "--json", via=node).json
@@ -62,7 +62,7 @@ def test_who_leads_and_since_when(three: ClusterProcesses) -> None:
     assert p2pctl("leader", via=leader).out.startswith(f"{leader.node_id} leads term ")
 
 
-def test_the_status_has_every_node(three: ClusterProcesses) -> None:
+def test_status_lists_every_node(three: ClusterProcesses) -> None:
     three.wait_equal()
     told = p2pctl("status", "--json", via=three["n4"]).json
     rows = {row["node"]: row for row in told["nodes"]}
@@ -77,7 +77,7 @@ def test_the_status_has_every_node(three: ClusterProcesses) -> None:
     assert lines[-1].startswith("queue: 0 in progress, ")
 
 
-def test_the_leadership_is_handed_over(three: ClusterProcesses) -> None:
+def test_transfer_moves_the_leadership(three: ClusterProcesses) -> None:
     before = three.leader()
     heir = three.followers()[0] if three.followers()[0].node_id != "n4" else three.followers()[1]
     told = p2pctl("transfer", "--to", heir.node_id, "--json", via=three["n4"]).json
@@ -89,11 +89,11 @@ def test_the_leadership_is_handed_over(three: ClusterProcesses) -> None:
     p2pctl("transfer", "--to", "n4", via=before).refused(REFUSED, "n4 is not a voter")
 
 
-def test_a_vote_is_taken_away_and_given_back_even_the_leaders(three: ClusterProcesses) -> None:
+def test_leader_is_removed_from_the_voters_and_added_again(three: ClusterProcesses) -> None:
     leader = three.leader()
     told = p2pctl("voters", "remove", leader.node_id, "--json", via=three["n4"]).json
     assert leader.node_id not in names(told)
-    assert told["leader"] in names(told), "it ends once another leads: whoever asks next does not meet the election"
+    assert told["leader"] in names(told), "the command returns only after a new leader is elected"
     said = p2pctl("voters", "list", via=three["n4"])
     assert "2 voters survive no more failures than 1" in said.out
     assert three.wait_voters(2) is not leader
@@ -101,7 +101,7 @@ def test_a_vote_is_taken_away_and_given_back_even_the_leaders(three: ClusterProc
     three.wait_voters(3)
 
 
-def test_what_cannot_be_done_is_said_in_one_sentence(three: ClusterProcesses) -> None:
+def test_rejected_voter_change_prints_a_one_line_error(three: ClusterProcesses) -> None:
     node = three["n2"]
     p2pctl("voters", "add", "nobody", via=node).refused(REFUSED, "there is no node 'nobody'", "p2pctl status")
     p2pctl("voters", "remove", "n4", via=node).refused(REFUSED, "n4 is no voter")
@@ -113,7 +113,7 @@ def test_what_cannot_be_done_is_said_in_one_sentence(three: ClusterProcesses) ->
     }
 
 
-def test_without_a_majority_there_is_no_leader_and_the_table_is_still_there(three: ClusterProcesses) -> None:
+def test_without_a_majority_reads_are_stale_and_writes_are_rejected(three: ClusterProcesses) -> None:
     last = three.leader()
     others = [three[name] for name in ("n1", "n2", "n3") if three[name] is not last]
     job = last.submit(command=["true"], name="known before", requires={"gpus": 64})
@@ -131,7 +131,7 @@ def test_without_a_majority_there_is_no_leader_and_the_table_is_still_there(thre
             said = p2pctl(*words, via=last)
             assert (said.code, shown in said.out) == (DONE, True), said
             assert said.err.startswith("p2pctl: there is no leader now: this is a copy, "), said.err
-            assert said.err.count("\n") == 1, "said once"
+            assert said.err.count("\n") == 1, "the warning is printed once"
         p2pctl("--timeout", 2, "cancel", job, via=last).refused(REFUSED, "there is no leader", "P2P_LEADER_FAILOVER.md")
         p2pctl("leader", via=last).refused(REFUSED, "there is no leader now", "P2P_LEADER_FAILOVER.md")
         told = p2pctl("status", "--json", via=last).json
@@ -145,7 +145,7 @@ def test_without_a_majority_there_is_no_leader_and_the_table_is_still_there(thre
         assert p2pctl("--timeout", 1, "voters", "remove", others[0].node_id, via=last).code in (REFUSED, UNKNOWN)
 
         def missed() -> bool:
-            """Whether the one who tells the next start who is here has seen that two do not answer."""
+            """Whether n4, from which the restarted node learns the membership, has noticed the two frozen nodes."""
             rows = p2pctl("status", "--json", via=three["n4"]).json["nodes"]
             return {row["node"] for row in rows if row["state"] == "alive"} == {last.node_id, "n4"}
 
@@ -155,11 +155,11 @@ def test_without_a_majority_there_is_no_leader_and_the_table_is_still_there(thre
         wait_until(lambda: p2pctl("status", via=last).code == DONE)
         said = p2pctl("jobs", via=last)
         assert (job in said.out, "this is a copy, of unknown age" in said.err) == (True, True), (
-            "how long it was down nobody knows: its copy is not seconds old"
+            "the downtime is unknown, so the replica's age is unknown"
         )
         told = p2pctl("status", via=last).out
         rows = {line.split()[0]: line for line in told.splitlines()}
-        assert not any(" alive " in rows[node.node_id] for node in others), "from its journal it knows that they vote"
+        assert not any(" alive " in rows[node.node_id] for node in others), "known from its journal, but not alive"
         assert "queue (a copy of unknown age): " in told
         assert "the queue is unwell: no leader answers" in told
     finally:
@@ -171,7 +171,7 @@ def test_without_a_majority_there_is_no_leader_and_the_table_is_still_there(thre
 # -- the command line --------------------------------------------------------------------------------------------------
 
 
-def test_nobody_there_is_exit_code_3() -> None:
+def test_unreachable_node_is_exit_code_3() -> None:
     url = f"http://127.0.0.1:{free_port()}"
     for words in (["status"], ["voters", "remove", "n1"], ["transfer"]):
         p2pctl(*words, "--url", url).refused(UNREACHABLE, url, "scripts/p2p_orchestrator.py")
@@ -181,10 +181,10 @@ def test_nobody_there_is_exit_code_3() -> None:
 @pytest.mark.parametrize(
     ("words", "code"),
     [(["leader"], UNREACHABLE), (["voters", "add", "n2"], UNKNOWN), (["transfer"], UNKNOWN)],
-    ids=["a question", "an order", "another order"],
+    ids=["read", "write", "another write"],
 )
-def test_a_node_that_goes_away_before_it_answers(words: list[str], code: int) -> None:
-    """A question may be asked again; of an order nobody knows."""
+def test_node_disconnects_before_responding(words: list[str], code: int) -> None:
+    """A read reports the node as unreachable. A write reports an unknown outcome."""
     with socket.create_server(("127.0.0.1", 0)) as server:
 
         def hang_up() -> None:
@@ -215,11 +215,11 @@ def test_a_node_that_goes_away_before_it_answers(words: list[str], code: int) ->
     ],
     ids=" ".join,
 )
-def test_a_wrong_command_line_is_exit_code_2(words: list[str]) -> None:
+def test_usage_error_is_exit_code_2(words: list[str]) -> None:
     assert p2pctl(*words).code == USAGE
 
 
-def test_help_tells_the_exit_codes() -> None:
+def test_help_lists_the_exit_codes() -> None:
     said = p2pctl("--help")
     assert said.code == DONE
     assert "exit codes" in said.out
@@ -252,11 +252,11 @@ def test_the_token_comes_from_a_file_or_the_environment(tmp_path: Path) -> None:
         node.destroy()
 
 
-# -- a majority that is lost for good ----------------------------------------------------------------------------------
+# -- permanent loss of the majority ------------------------------------------------------------------------------------
 
 
 @pytest.mark.campaign("crashes")
-def test_the_last_voter_goes_on_as_a_new_cluster_with_everything_that_it_had(tmp_path: Path) -> None:
+def test_recover_turns_the_last_voter_into_a_new_cluster_with_all_its_jobs(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster:
         cluster.start(voters=3)
         for n, node in enumerate(cluster.all * 4):
@@ -313,8 +313,8 @@ def test_the_last_voter_goes_on_as_a_new_cluster_with_everything_that_it_had(tmp
 
 
 @pytest.mark.campaign("crashes")
-def test_three_voters_restored_from_copies_are_told_the_way_back(tmp_path: Path) -> None:
-    """Each adopted, as each of them once advised, none of them has a vote."""
+def test_three_voters_restored_from_copies_log_how_to_recover(tmp_path: Path) -> None:
+    """If every copy is started with --adopt, none of them is a voter."""
     with ClusterProcesses(tmp_path, 3) as cluster:
         cluster.start(voters=3)
         jobs = {node.submit(command=["true"], requires={"cpus": 900}) for node in cluster.all}
@@ -342,7 +342,7 @@ def test_three_voters_restored_from_copies_are_told_the_way_back(tmp_path: Path)
         assert set(cluster.wait_equal()) == jobs
 
 
-def test_there_is_nothing_to_recover_where_nothing_was_kept(tmp_path: Path) -> None:
+def test_recover_rejects_unsuitable_data_directories(tmp_path: Path) -> None:
     p2pctl("recover", "--data-dir", tmp_path).refused(USAGE, "there is no journal")
     with ClusterProcesses(tmp_path, 2, each={"n2": ["--no-voter"]}) as cluster:
         cluster.start(voters=1)

@@ -1,4 +1,4 @@
-"""What answers may be slow, cut short, endless or malicious, and whoever reads our output may take his time."""
+"""``p2pctl`` with slow, truncated, endless or malicious responses, and with slow readers of its output."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ EVIL = "\x1b]0;x\x07\x9b2J\u202e"
 
 @contextmanager
 def talking(begin_with: bytes, then: bytes, every: float) -> Iterator[str]:
-    """A server that never comes to an end: `then` again and again."""
+    """A server whose response never finishes: it sends `begin_with` and then repeats `then`."""
     over = threading.Event()
 
     def talk(connection: socket.socket) -> None:
@@ -37,7 +37,7 @@ def talking(begin_with: bytes, then: bytes, every: float) -> Iterator[str]:
                 while not over.wait(every):
                     connection.sendall(then)
             except OSError:
-                pass  # it was not wanted
+                pass  # the client disconnected
 
     with socket.create_server(("127.0.0.1", 0)) as server:
 
@@ -65,13 +65,13 @@ def talking(begin_with: bytes, then: bytes, every: float) -> Iterator[str]:
         pytest.param(b"", b"HTTP/1.1 100 Continue\r\n\r\n", id="continue"),
     ],
 )
-def test_an_answer_in_drops_does_not_outlast_the_deadline(head: bytes, drop: bytes) -> None:
+def test_trickling_response_does_not_outlast_the_deadline(head: bytes, drop: bytes) -> None:
     with talking(head, drop, 0.2) as url:
         p2pctl("--timeout", 0.5, "jobs", P2P_URL=url).refused(UNREACHABLE, "no answer in time")
 
 
-def test_events_are_shown_however_many_more_come() -> None:
-    """A busy cluster is never quiet: what a node remembers ends where it says so."""
+def test_events_command_stops_after_the_replay_on_a_busy_stream() -> None:
+    """A busy cluster is never quiet, so the node marks the end of the replayed events."""
     event = 'id: {}\nevent: WORK_QUEUED\ndata: {{"at": 1.0, "job": "j{}"}}\n\n'
     head = "HTTP/1.1 200 OK\r\n\r\n" + event.format(1, 1) + ": replayed\n\n"
     with talking(head.encode(), event.format(2, 2).encode(), 0.1) as url:
@@ -80,8 +80,8 @@ def test_events_are_shown_however_many_more_come() -> None:
 
 
 @pytest.mark.parametrize("words", [["submit", "--no-cwd", "--", "true"], ["populate"]])
-def test_an_order_whose_answer_is_cut_short_may_have_been_done(words: list[str]) -> None:
-    """A 201 of which half has come is no refusal: whoever believed that it is would submit twice."""
+def test_truncated_response_to_a_write_means_an_unknown_outcome(words: list[str]) -> None:
+    """Half of a 201 response is not a rejection. A caller that treated it as one would submit twice."""
     whole = http_answer(json.dumps({"id": "abc", "created": True, "added": 3}).encode(), "201 Created")
     with answering(whole[:-9], whole) as (url, asked):
         said = p2pctl(*words, P2P_URL=url)
@@ -91,7 +91,7 @@ def test_an_order_whose_answer_is_cut_short_may_have_been_done(words: list[str])
         said.refused(UNKNOWN, "it may have been done")
 
 
-def test_a_proxy_that_lost_its_node_leaves_it_open_whether_an_order_was_done() -> None:
+def test_502_from_a_proxy_means_an_unknown_outcome() -> None:
     with answering(http_answer(b"<html>Bad Gateway</html>", "502 Bad Gateway")) as (url, _):
         p2pctl("populate", P2P_URL=url).refused(UNKNOWN, "it may have been done")
 
@@ -104,14 +104,14 @@ def test_a_proxy_that_lost_its_node_leaves_it_open_whether_an_order_was_done() -
         (["daemons", "restart", "x"], {"daemon": EVIL, "type": EVIL, "state": EVIL, "status": EVIL}),
     ],
 )
-def test_no_line_of_an_answer_steers_the_terminal(words: list[str], told: dict[str, str]) -> None:
+def test_escape_sequences_in_responses_do_not_reach_the_terminal(words: list[str], told: dict[str, str]) -> None:
     with answering(http_answer(json.dumps(told).encode())) as (url, _):
         said = p2pctl(*words, P2P_URL=url)
     assert "]0;x" in said.out, (said.out, said.err)
     assert not set(said.out + said.err) & set("\x1b\x07\x9b\u202e"), (said.out, said.err)
 
 
-def test_a_log_that_is_cut_short_is_asked_for_again() -> None:
+def test_truncated_log_is_resumed_from_its_offset() -> None:
     head = "X-P2P-Attempt: 1\r\nX-P2P-Log-Offset: {}\r\n"
     cut = http_answer(b"0123456789", more=head.format(0))[:-5]
     rest = http_answer(b"56789", more=head.format(5))
@@ -121,10 +121,10 @@ def test_a_log_that_is_cut_short_is_asked_for_again() -> None:
     assert b"offset=5" in asked[1]
 
 
-def test_a_reader_that_takes_its_time_gets_all_of_a_log(
+def test_slow_reader_gets_the_whole_log(
     start_node: Callable[..., NodeProcess], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """``p2pctl logs -f ID | less``: the job is long over when the reader goes on."""
+    """As in ``p2pctl logs -f ID | less``, the job finishes long before the reader continues."""
     node = start_node("--no-populate")
     size = 1_000_000
     job = p2pctl("submit", "--cpus", 0.1, "--", "python3", "-c", f"print('x' * {size - 1})", via=node).id
@@ -133,7 +133,7 @@ def test_a_reader_that_takes_its_time_gets_all_of_a_log(
     got, said = bytearray(), list[str]()
 
     def slow(chunk: bytes) -> None:
-        time.sleep(0.0 if got else 1.0)  # the reader's own pause, longer than the silence that is borne of a node
+        time.sleep(0.0 if got else 1.0)  # the reader pauses for longer than the timeout for a silent node
         got.extend(chunk)
 
     client = Client(node.url, None)
@@ -143,7 +143,7 @@ def test_a_reader_that_takes_its_time_gets_all_of_a_log(
     assert (record["state"], len(got), said) == ("completed", size, [])
 
 
-def test_a_time_to_wait_holds_for_one_job_too_and_a_wrong_one_submits_nothing(
+def test_within_limits_submit_wait_and_an_invalid_value_submits_nothing(
     start_node: Callable[..., NodeProcess],
 ) -> None:
     node = start_node("--no-populate")
@@ -160,7 +160,7 @@ def test_a_time_to_wait_holds_for_one_job_too_and_a_wrong_one_submits_nothing(
     p2pctl("wait", "--within", "1s", job, via=node).refused(UNREACHABLE)
 
 
-def test_a_list_that_breaks_off_is_a_whole_document_all_the_same() -> None:
+def test_interrupted_listing_is_still_valid_json() -> None:
     rows = [{"id": f"j{n}", "state": "pending", "name": "two\nlines"} for n in range(3)]
     first = http_answer(json.dumps({"jobs": rows[:2], "cursor": "7"}).encode())
     last = http_answer(json.dumps({"jobs": rows[2:], "cursor": None}).encode())
@@ -181,8 +181,8 @@ def test_a_list_that_breaks_off_is_a_whole_document_all_the_same() -> None:
 
 
 @pytest.mark.parametrize("flags", [[], ["--json"]], ids=["table", "json"])
-def test_a_page_of_a_list_is_shown_before_the_next_one_is_asked_for(flags: list[str]) -> None:
-    """And whoever has read enough of it ends it."""
+def test_listing_prints_each_page_before_requesting_the_next(flags: list[str]) -> None:
+    """The listing stops when the reader closes the pipe."""
     row = {"state": "pending", "kind": "command", "worker": None, "attempt": 0, "command": ["x" * 90_000]}
     page = http_answer(json.dumps({"jobs": [{**row, "id": "first"}, {**row, "id": "last"}], "cursor": "1"}).encode())
     with answering(page) as (url, asked):
@@ -196,11 +196,11 @@ def test_a_page_of_a_list_is_shown_before_the_next_one_is_asked_for(flags: list[
             known = len(asked)
         assert order.wait(HUNG) == DONE
     assert known <= 2, "a pipe holds less than a page"
-    assert len(asked) <= 3, "there would be no end of pages"
+    assert len(asked) <= 3, "the listing must stop when the pipe closes"
 
 
 @pytest.mark.parametrize("words", [["submit", "--no-cwd", "--", "true"], ["jobs"]], ids=lambda words: str(words[0]))
-def test_ctrl_c_before_an_order_was_answered_says_that_it_may_have_been_done(words: list[str]) -> None:
+def test_ctrl_c_during_a_write_reports_an_unknown_outcome(words: list[str]) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         url = f"http://127.0.0.1:{server.getsockname()[1]}"
         order = subprocess.Popen(

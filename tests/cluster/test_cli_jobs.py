@@ -1,5 +1,5 @@
-"""``p2pctl submit``, ``wait``, ``logs`` and their kin against real nodes: output on the right stream, exit codes of the
-job, nothing lost or told twice when a node is restarted in the middle."""
+"""``p2pctl submit``, ``wait``, ``logs`` and related commands against real nodes. Output goes to the right stream, the
+job's exit code is passed on, and a node restart loses and repeats nothing."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ ONCE = (*LIGHT, "--max-attempts", "1")
 # -- submit --wait -----------------------------------------------------------------------------------------------------
 
 
-def test_the_output_and_the_exit_code_of_a_job_are_those_of_submit_wait(running_node: NodeProcess) -> None:
+def test_submit_wait_passes_on_the_output_and_exit_code_of_the_job(running_node: NodeProcess) -> None:
     script = "echo out; echo err >&2; exit 7"
     said = p2pctl("submit", "--wait", *ONCE, "--", "sh", "-c", script, via=running_node)
     assert (said.code, said.out) == (7, "out\n")
@@ -55,12 +55,14 @@ def test_the_output_and_the_exit_code_of_a_job_are_those_of_submit_wait(running_
     ],
     ids=["signal", "time limit", "255", "second attempt"],
 )
-def test_every_end_has_its_exit_code(running_node: NodeProcess, script: str, flags: tuple[str, ...], code: int) -> None:
+def test_submit_wait_exit_code_for_each_kind_of_failure(
+    running_node: NodeProcess, script: str, flags: tuple[str, ...], code: int
+) -> None:
     said = p2pctl("submit", "--wait", *flags, "--", "sh", "-c", f"exec sh -c '{script}'", via=running_node)
     assert said.code == code, said.err
 
 
-def test_a_cancelled_job_and_one_without_a_code_have_theirs(running_node: NodeProcess) -> None:
+def test_wait_has_a_distinct_exit_code_for_a_cancelled_job(running_node: NodeProcess) -> None:
     job = p2pctl("submit", "--gpus", 64, "--", "true", via=running_node).id
     waiting = begin("wait", job, via=running_node)
     assert p2pctl("cancel", job, "--reason", "enough", via=running_node).out == f"{job} cancelled: enough\n"
@@ -78,7 +80,7 @@ def test_all_attempts_are_shown_in_order(running_node: NodeProcess, tmp_path: Pa
     assert [line for line in said.err.splitlines() if "attempt 2 follows attempt 1" in line]
 
 
-def test_ctrl_c_leaves_the_job_running_and_says_how_to_end_it(running_node: NodeProcess) -> None:
+def test_ctrl_c_leaves_the_job_running_and_prints_how_to_cancel_it(running_node: NodeProcess) -> None:
     process = begin("submit", "--wait", *LIGHT, "--", "sh", "-c", "echo up; exec sleep 60", via=running_node)
     assert process.stdout is not None
     assert process.stdout.readline() == b"up\n"
@@ -92,7 +94,7 @@ def test_ctrl_c_leaves_the_job_running_and_says_how_to_end_it(running_node: Node
     assert p2pctl("cancel", job, via=running_node).code == DONE
 
 
-def test_the_output_goes_on_where_it_was_when_the_node_is_killed_and_comes_back(
+def test_output_resumes_after_the_node_is_killed_and_restarted(
     start_node: Callable[..., NodeProcess],
 ) -> None:
     node = start_node("--no-populate")
@@ -109,8 +111,9 @@ def test_the_output_goes_on_where_it_was_when_the_node_is_killed_and_comes_back(
     assert process.returncode == 5, err
 
 
-def test_a_node_that_has_just_started_ends_no_log_of_what_still_runs(start_node: Callable[..., NodeProcess]) -> None:
-    """It answers before it has asked its runner. A clean end then would be taken for the end of the job."""
+def test_restarting_node_does_not_close_the_log_of_a_running_job(start_node: Callable[..., NodeProcess]) -> None:
+    """The node serves requests before it has queried its runner. A client would take a clean end of stream for the end
+    of the job."""
     node = start_node("--no-populate")
     job = p2pctl("submit", *ONCE, "--", "sh", "-c", "echo up; exec sleep 120", via=node).id
     node.wait_for(job, "running")
@@ -124,13 +127,13 @@ def test_a_node_that_has_just_started_ends_no_log_of_what_still_runs(start_node:
             answer = connection.getresponse()
             text = answer.read()
         except (OSError, http.client.HTTPException):
-            return  # it is not there yet; it goes on sending; or it broke off: all of that is true
+            return  # connection refused, still streaming, or disconnected: all are acceptable
         finally:
             connection.close()
         if answer.status == 200:
             ended.append(text.decode())
 
-    node.fork = False  # a start that takes as long as a person's
+    node.fork = False  # start at the normal speed
     node.start(wait=False)
     asking = []
     deadline = time.monotonic() + NEVER
@@ -146,7 +149,7 @@ def test_a_node_that_has_just_started_ends_no_log_of_what_still_runs(start_node:
     assert ended == []
 
 
-def test_a_reader_that_goes_away_does_not_end_the_waiting(running_node: NodeProcess, tmp_path: Path) -> None:
+def test_submit_wait_continues_after_its_output_pipe_closes(running_node: NodeProcess, tmp_path: Path) -> None:
     script = f"yes | head -200000; touch {tmp_path}/end; exit 4"
     words = command(["submit", "--wait", *ONCE, "--", "sh", "-c", script])
     line = f"({' '.join(map(_quoted, words))}; echo $? > {tmp_path}/code) 2> {tmp_path}/err | head -1"
@@ -157,7 +160,7 @@ def test_a_reader_that_goes_away_does_not_end_the_waiting(running_node: NodeProc
 
 
 def ready(node: NodeProcess) -> int:
-    """The status of ``/ready``; 0 if nobody answers."""
+    """The status of ``/ready``, or 0 if the node does not respond."""
     try:
         return node.request("GET", "/ready", timeout=3)[0]
     except (OSError, http.client.HTTPException):
@@ -168,7 +171,7 @@ def _quoted(word: str) -> str:
     return "'" + word.replace("'", "'\\''") + "'"
 
 
-# -- what a job is given -----------------------------------------------------------------------------------------------
+# -- flags of submit ---------------------------------------------------------------------------------------------------
 
 
 def test_every_flag_reaches_the_record(desk: NodeProcess) -> None:
@@ -208,9 +211,7 @@ def test_every_flag_reaches_the_record(desk: NodeProcess) -> None:
     assert "[red]one[/red]" in p2pctl("jobs", "--search", "[red]", via=desk).out
 
 
-def test_a_job_begins_where_it_was_submitted_unless_it_is_told_otherwise(
-    running_node: NodeProcess, tmp_path: Path
-) -> None:
+def test_job_runs_in_the_current_directory_by_default(running_node: NodeProcess, tmp_path: Path) -> None:
     (tmp_path / "sub").mkdir()
     for flags, where in (
         ((), str(tmp_path)),
@@ -243,7 +244,7 @@ def test_a_job_begins_where_it_was_submitted_unless_it_is_told_otherwise(
     ],
     ids=lambda value: " ".join(value) if isinstance(value, list) else "",
 )
-def test_a_wrong_flag_is_named_before_anybody_is_asked(words: list[str], names: str) -> None:
+def test_invalid_flag_is_reported_before_any_request(words: list[str], names: str) -> None:
     p2pctl("submit", *words, "--", "true", P2P_URL="http://127.0.0.1:9").refused(USAGE, names)
 
 
@@ -264,13 +265,13 @@ def test_a_wrong_flag_is_named_before_anybody_is_asked(words: list[str], names: 
     ],
     ids=lambda value: " ".join(value) if isinstance(value, list) else "",
 )
-def test_what_only_the_node_can_judge_is_told_of_the_flag(desk: NodeProcess, words: list[str], names: str) -> None:
+def test_validation_error_from_the_node_names_the_flag(desk: NodeProcess, words: list[str], names: str) -> None:
     before = len(p2pctl("jobs", "--limit", 0, "--json", via=desk).json["jobs"])
     p2pctl("submit", *words, "--", "true", via=desk).refused(REFUSED, names)
     assert len(p2pctl("jobs", "--limit", 0, "--json", via=desk).json["jobs"]) == before, "nothing was changed"
 
 
-# -- many --------------------------------------------------------------------------------------------------------------
+# -- arrays and files of jobs ------------------------------------------------------------------------------------------
 
 
 def test_an_array_is_waited_for_as_a_whole(running_node: NodeProcess) -> None:
@@ -312,7 +313,7 @@ def test_a_file_of_jobs_is_submitted_and_waited_for(running_node: NodeProcess, t
     assert [p2pctl("logs", job, via=running_node).out for job in ids] == ["one\n", "two\n"]
 
 
-def test_a_time_in_a_file_is_as_the_node_takes_it(desk: NodeProcess, tmp_path: Path) -> None:
+def test_yaml_timestamp_in_a_jobs_file_is_converted(desk: NodeProcess, tmp_path: Path) -> None:
     (tmp_path / "one.yaml").write_text("command: [echo]\nnot_before: 2031-01-31T08:00:00+00:00\n")
     job = p2pctl("submit", "--file", tmp_path / "one.yaml", via=desk).id
     assert desk.job(job)["not_before"] == 1_927_612_800
@@ -329,9 +330,9 @@ def test_a_time_in_a_file_is_as_the_node_takes_it(desk: NodeProcess, tmp_path: P
         ("- command: [echo]\n- command: [echo]\n  depends_on: ['#1']\n", 3, "is no earlier job of the file"),
         ("- command: [echo]\n- command: [echo]\n  kind: nope\n", 3, "there is no kind 'nope'"),
     ],
-    ids=["no YAML", "a wrong value", "a misspelt field", "no job", "twice", "a cycle", "what only the node knows"],
+    ids=["no YAML", "a wrong value", "a misspelt field", "no job", "twice", "a cycle", "rejected by the node"],
 )
-def test_a_mistake_in_a_file_is_told_with_its_line_and_nothing_is_submitted(
+def test_error_in_a_jobs_file_names_its_line_and_nothing_is_submitted(
     desk: NodeProcess, tmp_path: Path, text: str, line: int, words: str
 ) -> None:
     file = tmp_path / "jobs.yaml"
@@ -342,7 +343,7 @@ def test_a_mistake_in_a_file_is_told_with_its_line_and_nothing_is_submitted(
     assert len(p2pctl("jobs", "--limit", 0, "--json", via=desk).json["jobs"]) == before
 
 
-def test_more_jobs_than_a_request_takes_go_in_batches_and_depend_on_each_other(
+def test_large_jobs_file_is_sent_in_batches_that_keep_dependencies(
     desk: NodeProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(jobs_file, "BATCH_JOBS", 10)
@@ -389,7 +390,7 @@ def test_a_job_that_has_not_started_is_followed_once_it_has(tmp_path: Path) -> N
         assert (following.returncode, out, err) == (0, b"at last\n", b"")
 
 
-def test_what_could_steer_a_terminal_reaches_a_pipe_and_no_terminal(running_node: NodeProcess) -> None:
+def test_escape_sequences_in_logs_reach_a_pipe_but_not_a_terminal(running_node: NodeProcess) -> None:
     bad = "\x1b[31mred\x1b[0m\x1b]0;title\x07\x1b[2J\x9bc\rok\n"
     job = p2pctl("submit", *ONCE, "--name", "[red]name[/red]", "--", "printf", "%s", bad, via=running_node).id
     p2pctl("wait", job, via=running_node)
@@ -407,7 +408,7 @@ def test_what_could_steer_a_terminal_reaches_a_pipe_and_no_terminal(running_node
 
 
 def on_a_terminal(node: NodeProcess, *words: str, **more: str) -> str:
-    """What an order writes to a terminal of 200 columns."""
+    """The output of a command on a terminal with 200 columns."""
     main, side = pty.openpty()
     env = environment(node, TERM="xterm", COLUMNS="200", **more)
     process = subprocess.Popen(command(words), env=env, stdout=side, stderr=subprocess.DEVNULL)
@@ -423,10 +424,10 @@ def on_a_terminal(node: NodeProcess, *words: str, **more: str) -> str:
     return told.decode()
 
 
-# -- looking, and changing ---------------------------------------------------------------------------------------------
+# -- inspecting and changing jobs --------------------------------------------------------------------------------------
 
 
-def test_a_running_job_is_told_of_with_what_it_wrote_last(running_node: NodeProcess) -> None:
+def test_why_shows_the_processes_and_last_output_of_a_running_job(running_node: NodeProcess) -> None:
     job = p2pctl("submit", *ONCE, "--", "sh", "-c", "echo one; echo two; exec sleep 600", via=running_node).id
     wait_until(lambda: "two" in p2pctl("logs", job, via=running_node).out)
     running_node.wait_for(job, "running")
@@ -438,7 +439,7 @@ def test_a_running_job_is_told_of_with_what_it_wrote_last(running_node: NodeProc
     p2pctl("cancel", job, via=running_node)
 
 
-def test_a_job_tells_its_story(running_node: NodeProcess) -> None:
+def test_job_command_shows_the_history(running_node: NodeProcess) -> None:
     job = p2pctl("submit", *ONCE, "--name", "a story", "--", "sh", "-c", "echo no >&2; exit 3", via=running_node).id
     assert p2pctl("wait", job, via=running_node).out == f"{job} failed: exit code 3: no\n"
     lines = p2pctl("job", job, via=running_node).out.splitlines()
@@ -454,7 +455,7 @@ def test_a_job_tells_its_story(running_node: NodeProcess) -> None:
     assert p2pctl("wait", job, via=running_node).code == 3
 
 
-def test_why_a_job_waits_is_told_in_words(desk: NodeProcess) -> None:
+def test_pending_reason_is_shown_by_why_logs_and_jobs(desk: NodeProcess) -> None:
     job = p2pctl("submit", "--gpus", 64, "--", "true", via=desk).id
     said = p2pctl("why", job, via=desk)
     assert said.out == f"{job} is pending: no worker has asked for work yet\n"
@@ -469,7 +470,7 @@ def test_why_a_job_waits_is_told_in_words(desk: NodeProcess) -> None:
     p2pctl("release", job, via=desk).refused(REFUSED, job)
 
 
-def test_the_beginning_of_an_id_will_do_if_it_is_one_jobs_alone(desk: NodeProcess) -> None:
+def test_unique_id_prefix_is_accepted(desk: NodeProcess) -> None:
     ids = [p2pctl("submit", "--gpus", 64, "--name", "one", "--", "true", via=desk).id for _ in range(2)]
     same = os.path.commonprefix(ids)  # noqa: RUF071 - ids are no paths
     one, other = (id[:-1] for id in ids)
@@ -493,7 +494,7 @@ def test_the_beginning_of_an_id_will_do_if_it_is_one_jobs_alone(desk: NodeProces
     p2pctl("cancel", ids[0], same, via=desk).refused(REFUSED, "is the beginning of")
     p2pctl("cancel", ids[0], "", via=desk).refused(USAGE)
     p2pctl("submit", "--depends-on", same, "--", "true", via=desk).refused(REFUSED, "--depends-on: ", ids[0])
-    assert [desk.job(id)["state"] for id in ids] == ["pending"] * 2, "nothing was done before all were known"
+    assert [desk.job(id)["state"] for id in ids] == ["pending"] * 2, "no job is cancelled until all ids are resolved"
     assert p2pctl("cancel", one, other, array[:-1], via=desk).code == DONE
     assert [desk.job(id)["state"] for id in (*ids, array, then)] == ["cancelled"] * 4
     assert p2pctl("retry", one, via=desk).code == DONE
@@ -504,21 +505,21 @@ def test_the_beginning_of_an_id_will_do_if_it_is_one_jobs_alone(desk: NodeProces
     assert sum(id in said.err for id in many) == 5
 
 
-def test_a_whole_id_asks_for_nothing_more() -> None:
+def test_full_id_needs_no_prefix_lookup() -> None:
     record = {"id": "0" * 21, "state": "completed", "kind": "command", "attempt": 1}
     with answering(http_answer(json.dumps(record).encode())) as (url, asked):
         assert p2pctl("job", "0" * 21, P2P_URL=url).code == DONE
     assert [request.split()[1] for request in asked] == [f"/jobs/{'0' * 21}".encode()]
 
 
-def test_waiting_has_an_end_if_one_is_given(desk: NodeProcess) -> None:
+def test_wait_times_out_with_within(desk: NodeProcess) -> None:
     job = p2pctl("submit", "--gpus", 64, "--", "true", via=desk).id
     said = p2pctl("wait", job, "--within", "0.5s", via=desk)
     assert (said.code, said.out) == (TOO_LATE, f"{job} is still pending\n")
     p2pctl("wait", job, "--within", "soon", via=desk).refused(USAGE, "--within: must be a time")
 
 
-def test_jobs_are_listed_page_by_page_and_never_cut_in_a_pipe(
+def test_jobs_are_listed_page_by_page_and_not_truncated_in_a_pipe(
     desk: NodeProcess, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(pages, "PAGE", 10)
@@ -544,7 +545,7 @@ def test_jobs_are_listed_page_by_page_and_never_cut_in_a_pipe(
 
 
 @pytest.mark.campaign("crashes")
-def test_a_job_elsewhere_is_followed_through_its_nodes_restart_and_a_change_of_leader(tmp_path: Path) -> None:
+def test_remote_job_is_followed_across_a_node_restart_and_a_leader_change(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3, flags=["--no-populate"]) as cluster:
         cluster.start(voters=3)
         leader = cluster.leader()

@@ -1,4 +1,4 @@
-"""``p2pctl`` on the queue, the nodes and what runs beside them, against a real node."""
+"""``p2pctl`` commands for the queue, nodes, alerts and daemons, against a real node."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.support.terminals import OnTerminal
 ONCE = ("--cpus", "0.1", "--max-attempts", "1")
 
 
-def test_the_queue_at_a_glance(running_node: NodeProcess) -> None:
+def test_stats_failures_stuck_and_workers_commands(running_node: NodeProcess) -> None:
     job = p2pctl("submit", *ONCE, "--", "sh", "-c", "echo broken >&2; exit 9", via=running_node).id
     p2pctl("wait", job, via=running_node)
     told = p2pctl("stats", "--json", via=running_node).json
@@ -43,7 +43,7 @@ def test_the_queue_at_a_glance(running_node: NodeProcess) -> None:
     assert p2pctl("workers", "--json", via=running_node).json["n1"]["failed"] >= 1
 
 
-def test_what_failed_starts_over_or_is_forgotten(start_node: Callable[..., NodeProcess]) -> None:
+def test_failed_jobs_are_retried_or_purged(start_node: Callable[..., NodeProcess]) -> None:
     node = start_node("--no-populate")
     jobs = [p2pctl("submit", *ONCE, "--group", group, "--", "false", via=node).id for group in ("a", "a", "b")]
     assert p2pctl("wait", *jobs, via=node).code == 1
@@ -58,7 +58,7 @@ def test_what_failed_starts_over_or_is_forgotten(start_node: Callable[..., NodeP
     assert p2pctl("purge-failed", "--max-age", -1, via=node).code == REFUSED
 
 
-def test_clearing_is_asked_about_first(start_node: Callable[..., NodeProcess]) -> None:
+def test_clear_prompts_for_confirmation(start_node: Callable[..., NodeProcess]) -> None:
     node = start_node("--no-populate", "--no-worker")
     for _ in range(2):
         p2pctl("submit", "--", "true", via=node)
@@ -149,7 +149,7 @@ def test_recurring_jobs_are_put_listed_and_dropped(desk: NodeProcess, tmp_path: 
     p2pctl("schedules", "drop", "nightly", via=desk).refused(REFUSED, "nightly", "p2pctl schedules list")
 
 
-def test_events_are_remembered_chosen_and_followed(start_node: Callable[..., NodeProcess]) -> None:
+def test_events_are_replayed_filtered_and_followed(start_node: Callable[..., NodeProcess]) -> None:
     node = start_node("--no-populate")
     job = p2pctl("submit", *ONCE, "--name", "evil", "--", "false", via=node).id
     p2pctl("wait", job, via=node)
@@ -159,7 +159,7 @@ def test_events_are_remembered_chosen_and_followed(start_node: Callable[..., Nod
     assert [one["event"] for one in told] == ["WORK_QUEUED", "WORK_CLAIMED", "WORK_STARTED", "WORK_FAILED"]
     assert [one["number"] for one in told] == sorted(one["number"] for one in told)
     assert len(p2pctl("events", "--last", 2, via=node).out.splitlines()) == 2
-    behind = told[-1]["number"]  # whatever happens before it has connected
+    behind = told[-1]["number"]  # also covers events that occur before the follower connects
     following = begin("events", "-f", "--after", behind, "--type", "work_cancelled", "--json", via=node)
     assert following.stdout is not None
     try:
@@ -178,7 +178,7 @@ def test_events_are_remembered_chosen_and_followed(start_node: Callable[..., Nod
         for _ in range(2):
             cancel_one()
             hear()
-        following.send_signal(signal.SIGSTOP)  # it comes back only when more has happened than before the restart
+        following.send_signal(signal.SIGSTOP)  # it reconnects only after there are more new events than old ones
         node.kill()
         node.start()
         for _ in range(6):
@@ -192,11 +192,11 @@ def test_events_are_remembered_chosen_and_followed(start_node: Callable[..., Nod
         following.communicate(timeout=HUNG)
 
 
-# -- the shell ---------------------------------------------------------------------------------------------------------
+# -- shell completion --------------------------------------------------------------------------------------------------
 
 
-def test_the_shell_is_offered_orders_flags_and_what_the_node_knows(desk: NodeProcess) -> None:
-    """What the script of `completion` asks for; the shells themselves come below."""
+def test_completion_offers_commands_flags_and_values_from_the_node(desk: NodeProcess) -> None:
+    """Makes the calls that the script from `completion` makes. Real shells are tested below."""
     job = p2pctl("submit", "--kind", "command", "--", "true", via=desk).id
 
     def offered(*words: str) -> list[str]:
@@ -218,8 +218,8 @@ def test_the_shell_is_offered_orders_flags_and_what_the_node_knows(desk: NodePro
 
 
 @pytest.mark.parametrize("shell", ["bash --norc", "zsh -f"])
-def test_a_person_completes_words_with_tab(desk: NodeProcess, tmp_path: Path, shell: str) -> None:
-    """In the real shell, one whose completion nobody has set up."""
+def test_tab_completion_in_a_real_shell(desk: NodeProcess, tmp_path: Path, shell: str) -> None:
+    """The shell has no completion configured."""
     needs(shell.split()[0])
     program = tmp_path / "p2pctl"
     program.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m p2p "$@"\n')
@@ -241,7 +241,7 @@ def test_other_shells_have_a_script_too() -> None:
     assert (said.code, "_P2PCTL_COMPLETE" in said.out) == (DONE, True)
 
 
-def test_nobody_waits_for_a_node_that_does_not_answer(desk: NodeProcess) -> None:
+def test_completion_does_not_wait_for_an_unresponsive_node(desk: NodeProcess) -> None:
     desk.freeze()
     try:
         said = orders.p2pctl(via=desk, _P2PCTL_COMPLETE="complete_bash", COMP_WORDS="p2pctl job 1", COMP_CWORD="2")

@@ -1,5 +1,5 @@
-"""What ``p2pctl`` says when things go wrong: one sentence and a hint, the right exit code, and never a traceback. What
-answers at the address it was given may be anything."""
+"""Errors in ``p2pctl``: a one-line message, a hint, the right exit code and no traceback, whatever server is at the
+given address."""
 
 from __future__ import annotations
 
@@ -40,7 +40,8 @@ ids = " ".join
 
 
 def whole_request(connection: socket.socket) -> bytes:
-    """With its body: where some of it is left unread, the kernel resets the connection, and the answer may be lost."""
+    """Read a request including its body. If any is left unread, the kernel resets the connection and the response may
+    be lost."""
     request = b""
     while more := connection.recv(65_536):
         request += more
@@ -53,8 +54,8 @@ def whole_request(connection: socket.socket) -> bytes:
 
 @contextmanager
 def answering(*answers: bytes | None) -> Iterator[tuple[str, list[bytes]]]:
-    """A server that gives these answers, one a connection, the last again and again, and hangs up; None: it hangs up at
-    once. With what it was asked."""
+    """A server that sends one of these responses per connection, repeating the last, and then disconnects. None
+    disconnects without a response. Yields the URL and the list of requests."""
     asked: list[bytes] = []
     with socket.create_server(("127.0.0.1", 0)) as server:
 
@@ -72,7 +73,7 @@ def answering(*answers: bytes | None) -> Iterator[tuple[str, list[bytes]]]:
                         if answer is not None:
                             connection.sendall(answer)
                     except OSError:
-                        pass  # it was not wanted
+                        pass  # the client disconnected
 
         thread = threading.Thread(target=serve, daemon=True)
         thread.start()
@@ -87,7 +88,7 @@ def http_answer(body: bytes, status: str = "200 OK", more: str = "") -> bytes:
 
 
 @pytest.mark.parametrize("words", [*ASKS, *WRITES], ids=ids)
-def test_nobody_there(words: list[str]) -> None:
+def test_unreachable_node_prints_how_to_start_one(words: list[str]) -> None:
     url = f"http://127.0.0.1:{free_port()}"
     p2pctl(*words, P2P_URL=url).refused(
         UNREACHABLE, url, "p2pctl node start", "nohup python scripts/p2p_orchestrator.py"
@@ -116,7 +117,7 @@ def test_nobody_there(words: list[str]) -> None:
     ],
 )  # fmt: skip
 @pytest.mark.parametrize("words", [*ASKS[:9], ["submit", "--", "true"]], ids=ids)
-def test_whatever_answers_is_no_traceback(words: list[str], answer: bytes) -> None:
+def test_unexpected_response_causes_no_traceback(words: list[str], answer: bytes) -> None:
     with answering(answer) as (url, _):
         said = p2pctl(*words, P2P_URL=url, patience=0.6)
     codes = (DONE, REFUSED, UNREACHABLE) if words[0] != "submit" else (REFUSED, UNKNOWN)
@@ -126,7 +127,7 @@ def test_whatever_answers_is_no_traceback(words: list[str], answer: bytes) -> No
         assert "a defect of p2pctl" not in said.err
 
 
-def test_an_answer_cannot_steer_the_terminal() -> None:
+def test_escape_sequences_in_an_error_response_are_escaped() -> None:
     problem = {"status": 409, "detail": "no\x1b[2J\x1b]0;x\x07\nsecond line", "title": "Conflict"}
     with answering(http_answer(json.dumps(problem).encode(), "409 Conflict")) as (url, _):
         said = p2pctl("cancel", "x", P2P_URL=url)
@@ -134,11 +135,11 @@ def test_an_answer_cannot_steer_the_terminal() -> None:
     assert "\x1b" not in said.err
 
 
-# -- safe to repeat ----------------------------------------------------------------------------------------------------
+# -- retries -----------------------------------------------------------------------------------------------------------
 
 
-def test_a_submit_whose_answer_is_lost_is_asked_again_with_its_key(desk: NodeProcess) -> None:
-    """Between p2pctl and the node stands one who passes the first request on, and loses its answer."""
+def test_submit_with_a_lost_response_is_resent_with_the_same_key(desk: NodeProcess) -> None:
+    """A proxy forwards the first request and drops its response."""
     keys: list[str] = []
     with socket.create_server(("127.0.0.1", 0)) as server:
 
@@ -179,8 +180,8 @@ def test_a_submit_whose_answer_is_lost_is_asked_again_with_its_key(desk: NodePro
     ],
     ids=lambda value: ids(value) if isinstance(value, list) else "",
 )
-def test_an_order_in_this_process_ends_as_one_in_a_process_of_its_own(words: list[str], answer: bytes | None) -> None:
-    """Most tests do without the process, some have a fork."""
+def test_in_process_and_forked_commands_behave_like_a_subprocess(words: list[str], answer: bytes | None) -> None:
+    """Most tests run commands in-process, and some in a fork."""
     with answering(answer) as (url, _):
         inside, forked = p2pctl(*words, P2P_URL=url), orders.p2pctl(*words, P2P_URL=url)
         started = orders.p2pctl(*words, P2P_URL=url, started=True)
@@ -188,7 +189,7 @@ def test_an_order_in_this_process_ends_as_one_in_a_process_of_its_own(words: lis
         assert (said.code, said.out, said.err) == (started.code, started.out, started.err)
 
 
-def test_an_order_that_may_be_asked_again_is_for_as_long_as_it_has_patience() -> None:
+def test_idempotent_command_is_retried_until_the_time_limit() -> None:
     with answering(None) as (url, _):
         began = time.monotonic()
         p2pctl("submit", "--", "true", P2P_URL=url, patience=1.2).refused(UNKNOWN, "it may have been done")
@@ -199,15 +200,15 @@ def test_an_order_that_may_be_asked_again_is_for_as_long_as_it_has_patience() ->
     assert client.PATIENCE_SECONDS == 30
 
 
-def test_an_order_of_which_nobody_knows_whether_it_was_done_is_exit_code_4() -> None:
+def test_unknown_outcome_is_exit_code_4() -> None:
     lost = http_answer(b'{"status": 504, "detail": "the leader gave no answer"}', "504 Gateway Timeout")
     for answer in (None, lost):
         with answering(answer) as (url, asked):
             p2pctl("clear", "--yes", P2P_URL=url).refused(UNKNOWN, "look before you repeat it")
-        assert len(asked) == 1, "it has no key by which it would be recognised"
+        assert len(asked) == 1, "a request without an idempotency key is not resent"
 
 
-def test_a_node_that_is_killed_in_the_middle_of_its_answer(start_node: Callable[..., NodeProcess]) -> None:
+def test_followed_events_resume_after_the_node_is_killed(start_node: Callable[..., NodeProcess]) -> None:
     node = start_node("--no-populate")
     job = p2pctl("submit", "--cpus", "0.1", "--", "sleep", "60", via=node).id
     node.wait_for(job, "running")
@@ -222,12 +223,12 @@ def test_a_node_that_is_killed_in_the_middle_of_its_answer(start_node: Callable[
     seen = b""
     while b"WORK_CANCELLED" not in seen:
         seen = following.stdout.readline()
-        assert seen, "it goes on with the node's next life"
+        assert seen, "the stream must resume after the restart"
     following.terminate()
     following.communicate(timeout=HUNG)
 
 
-def test_a_frozen_node_is_not_waited_for_for_ever_and_whoever_waits_sees_a_sign_of_life(desk: NodeProcess) -> None:
+def test_frozen_node_times_out_and_a_waiting_notice_is_shown(desk: NodeProcess) -> None:
     main, side = pty.openpty()
     desk.freeze()
     try:
@@ -245,14 +246,14 @@ def test_a_frozen_node_is_not_waited_for_for_ever_and_whoever_waits_sees_a_sign_
     assert "no answer in time" in told
 
 
-def test_closed_streams_are_no_trouble(desk: NodeProcess) -> None:
+def test_closed_stdout_and_stderr_cause_no_error(desk: NodeProcess) -> None:
     for closing in (">&-", "2>&-", ">&- 2>&-"):
         line = f'"{sys.executable}" -m p2p jobs {closing}'
         done = subprocess.run(["bash", "-c", line], env=environment(desk), cwd=ROOT, capture_output=True, timeout=HUNG)
         assert (done.returncode, done.stderr) == (DONE, b"")
 
 
-def test_a_terminal_that_cannot_show_a_character_is_no_trouble(desk: NodeProcess) -> None:
+def test_unencodable_characters_cause_no_error(desk: NodeProcess) -> None:
     job = p2pctl("submit", "--name", "训练 …", "--gpus", 64, "--", "true", via=desk).id
     for words in (["--help"], ["jobs"], ["top"]):
         said = orders.p2pctl(*words, via=desk, PYTHONIOENCODING="latin-1:strict")
@@ -260,7 +261,7 @@ def test_a_terminal_that_cannot_show_a_character_is_no_trouble(desk: NodeProcess
     assert p2pctl("cancel", job, via=desk).code == DONE
 
 
-# -- secrets and wrong settings ----------------------------------------------------------------------------------------
+# -- secrets and usage errors ------------------------------------------------------------------------------------------
 
 
 def test_the_token_is_in_no_process_list_and_in_no_message(tmp_path: Path) -> None:
@@ -315,7 +316,7 @@ def test_the_token_is_in_no_process_list_and_in_no_message(tmp_path: Path) -> No
     ],
     ids=lambda value: " ".join(value) if isinstance(value, list) else "",
 )
-def test_a_wrong_command_line_is_one_sentence_and_a_hint(desk: NodeProcess, words: list[str], says: str) -> None:
+def test_usage_error_prints_one_line_and_a_hint(desk: NodeProcess, words: list[str], says: str) -> None:
     p2pctl(*words, via=desk).refused(USAGE, says)
     said = p2pctl("--json", *words, via=desk)
     told = json.loads(said.out)

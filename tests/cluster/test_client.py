@@ -1,5 +1,4 @@
-"""The cluster from Python, on a real node: functions and commands, what they return and raise, and who waits for
-them."""
+"""The Python SDK on a real node: submitting functions and commands, their results and exceptions, and waiting."""
 
 from __future__ import annotations
 
@@ -41,17 +40,17 @@ def divided(number: float, by: float = 1) -> float:
     return number / by
 
 
-def test_a_function_returns_what_it_would_return_here(client: Client) -> None:
+def test_function_returns_the_same_value_as_a_local_call(client: Client) -> None:
     job = client.submit(divided, 6, 4)
     assert job.result(NEVER) == 1.5
     assert client.submit(functools.partial(divided, by=3), 6).result(NEVER) == 2
     returned = client.submit(lambda: ({1, 2}, Path("x"), float("inf"))).result(NEVER)
     assert returned == ({1, 2}, Path("x"), float("inf"))
-    assert job.record()["result"] == {"returned": 1.5}, "people can read it, and draw it"
+    assert job.record()["result"] == {"returned": 1.5}, "the result is readable in the record"
     assert job.record()["name"] == "divided"
 
 
-def test_what_it_raises_comes_here_with_its_place_and_is_not_tried_again(client: Client) -> None:
+def test_exception_is_reraised_with_its_traceback_and_not_retried(client: Client) -> None:
     job = client.submit(divided, 1, 0)
     with pytest.raises(ZeroDivisionError) as caught:
         job.result(NEVER)
@@ -63,7 +62,7 @@ def test_what_it_raises_comes_here_with_its_place_and_is_not_tried_again(client:
     assert "ZeroDivisionError" in record["error"]
 
 
-def test_what_cannot_travel_back_is_told_in_words(client: Client) -> None:
+def test_unpicklable_exception_keeps_its_message(client: Client) -> None:
     def refuse() -> None:
         class Odd(Exception):
             def __init__(self, one: int, two: int) -> None:
@@ -75,7 +74,7 @@ def test_what_cannot_travel_back_is_told_in_words(client: Client) -> None:
         client.submit(refuse).result(NEVER)
 
 
-def test_a_map_is_one_row_whose_results_come_in_order(client: Client) -> None:
+def test_map_is_one_array_with_ordered_results(client: Client) -> None:
     mapped = client.map(divided, range(40), itertools.repeat(2), cpus=1)
     assert list(mapped) == [n / 2 for n in range(40)]
     assert mapped.result() == list(mapped)
@@ -87,7 +86,7 @@ def test_a_map_is_one_row_whose_results_come_in_order(client: Client) -> None:
     assert client.map(divided, []).result() == []
 
 
-def test_one_bad_call_keeps_no_other_from_its_result(client: Client) -> None:
+def test_failed_call_does_not_affect_others_in_its_job(client: Client) -> None:
     mapped = client.map(lambda n: 10 // n, [1, 0, 5], calls_per_job=3)
     client.wait(mapped, NEVER)
     assert [call.exception() is None for call in mapped.calls] == [True, False, True]
@@ -96,7 +95,7 @@ def test_one_bad_call_keeps_no_other_from_its_result(client: Client) -> None:
         mapped.result()
 
 
-def test_large_arguments_and_results_travel_and_an_argument_does_so_once(client: Client) -> None:
+def test_large_arguments_and_results_work_and_an_argument_is_uploaded_once(client: Client) -> None:
     large = os.urandom(3_000_000)
     before = client.connection.get("/nodes/n1/files")["used_bytes"]
     found = client.map(lambda data, n: (len(data), data[n : n + 3]), [large] * 4, range(4), calls_per_job=1).result()
@@ -106,7 +105,7 @@ def test_large_arguments_and_results_travel_and_an_argument_does_so_once(client:
     assert client.connection.get("/files?prefix=calls/")["files"] == []
 
 
-def test_the_working_folder_goes_along_with_its_modules(
+def test_working_directory_is_uploaded_with_its_modules(
     node: NodeProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "lib").mkdir()
@@ -123,10 +122,10 @@ def test_the_working_folder_goes_along_with_its_modules(
     (tmp_path / "factor").write_text("8")
     client.refresh_working_dir()
     command = client.submit(["sh", "-c", 'cp factor "$P2P_JOB_DIR/result.json"'])
-    assert command.result(NEVER) == 8, "as it is now"
+    assert command.result(NEVER) == 8, "the refreshed version"
 
 
-def test_a_command_gives_its_result_and_its_output(client: Client) -> None:
+def test_command_returns_its_result_and_output(client: Client) -> None:
     job = client.submit(["sh", "-c", 'echo one; echo two; echo "{\\"loss\\": 0.5}" > "$P2P_JOB_DIR/result.json"'])
     assert job.result(NEVER) == {"loss": 0.5}
     assert list(client.logs(job, follow=True)) == ["one\n", "two\n"]
@@ -136,14 +135,14 @@ def test_a_command_gives_its_result_and_its_output(client: Client) -> None:
     assert caught.value.record["exit_code"] == 3
 
 
-def test_a_node_that_runs_in_the_working_folder_does_not_go_along(tmp_path: Path) -> None:
+def test_node_data_in_the_working_directory_is_not_uploaded(tmp_path: Path) -> None:
     (tmp_path / ".p2pignore").write_text("logs/\n")
     with node_offering(tmp_path, {"cpus": 1}) as inside:
         job = Client(inside.url, working_dir=tmp_path).submit(list, map(os.path.exists, ["resources.yaml", "data/n1"]))
         assert job.result(NEVER) == [True, False]
 
 
-def test_a_file_that_changes_on_its_way_is_read_again(
+def test_file_that_changes_during_upload_is_read_again(
     node: NodeProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rewrite_after_reading(monkeypatch, tmp_path / "study.db", 2)
@@ -151,7 +150,7 @@ def test_a_file_that_changes_on_its_way_is_read_again(
     assert job.result(NEVER) == f"{tmp_path}/study.db 2"
 
 
-def test_a_file_that_never_rests_is_named_with_what_to_do(
+def test_constantly_changing_file_raises_an_error_with_a_hint(
     node: NodeProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rewrite_after_reading(monkeypatch, tmp_path / "study.db", 100)
@@ -159,7 +158,7 @@ def test_a_file_that_never_rests_is_named_with_what_to_do(
         Client(node.url, working_dir=tmp_path).submit(["true"])
 
 
-def test_a_command_does_without_a_folder_and_a_function_cannot(node: NodeProcess, tmp_path: Path) -> None:
+def test_command_can_run_without_a_folder_but_a_function_cannot(node: NodeProcess, tmp_path: Path) -> None:
     client = Client(node.url, working_dir=tmp_path, folder=False)
     job = client.submit(["sh", "-c", 'test ! -e "$P2P_JOB_DIR"'], max_attempts=1)
     assert job.result(NEVER) is None
@@ -171,19 +170,19 @@ def test_a_command_does_without_a_folder_and_a_function_cannot(node: NodeProcess
         client.map(divided, [1])
 
 
-def test_what_was_submitted_is_there_for_another_program(client: Client, node: NodeProcess) -> None:
+def test_another_client_gets_the_results_by_job_id(client: Client, node: NodeProcess) -> None:
     one, many = client.submit(divided, 9, 3), client.map(divided, range(30), calls_per_job=8)
     command = client.submit(["true"])
     later = Client(node.url, working_dir=None)
     assert later.job(one.id).result(NEVER) == 3
     assert later.job(many.id).result(NEVER) == list(range(30))
-    assert later.job(f"{many.id}.1").result(NEVER) == list(range(7, 15)), "of a part of them"
+    assert later.job(f"{many.id}.1").result(NEVER) == list(range(7, 15)), "one member of the array"
     assert later.job(command.id).result(NEVER) is None
     with pytest.raises(Refused, match="there is no job"):
         later.job("nobody")
 
 
-def test_cancelling_ends_the_job_and_whoever_waits(client: Client) -> None:
+def test_cancel_stops_the_job_and_wakes_its_waiters(client: Client) -> None:
     sleeps = ["sleep", "3600"]
     job, other = client.submit(sleeps), client.submit(sleeps)
     assert job.cancel()
@@ -200,7 +199,7 @@ def test_cancelling_ends_the_job_and_whoever_waits(client: Client) -> None:
     client.wait(mapped, NEVER)
 
 
-def test_an_executor_is_one_of_the_standard_library(client: Client) -> None:
+def test_executor_implements_the_standard_interface(client: Client) -> None:
     with client.executor(cpus=1) as pool:
         futures = [pool.submit(divided, n, by=2) for n in range(10)]
         done = concurrent.futures.wait(futures, NEVER).done
@@ -209,7 +208,7 @@ def test_an_executor_is_one_of_the_standard_library(client: Client) -> None:
         changing = [1]
         seen = pool.submit(sum, changing)
         changing.append(5)
-        assert seen.result(NEVER) == 1, "the arguments are those of the moment of the call"
+        assert seen.result(NEVER) == 1, "arguments are captured at submission"
     with pytest.raises(RuntimeError, match="after shutdown"):
         pool.submit(divided, 1)
     pool = client.executor(labels={"no": "node"})
@@ -218,7 +217,7 @@ def test_an_executor_is_one_of_the_standard_library(client: Client) -> None:
     assert waits.cancelled()
 
 
-async def test_the_same_on_an_event_loop(node: NodeProcess) -> None:
+async def test_async_client(node: NodeProcess) -> None:
     client = AsyncClient(node.url, working_dir=None, cpus=0.1)
     job = await client.submit(divided, 8, 2)
     assert await job == 4
@@ -229,7 +228,7 @@ async def test_the_same_on_an_event_loop(node: NodeProcess) -> None:
     assert await (await client.job(job.id)) == 4
 
 
-def test_events_of_some_jobs(client: Client) -> None:
+def test_events_are_filtered_by_group(client: Client) -> None:
     heard: list[dict[str, Any]] = []
     begun = threading.Event()
 
@@ -242,13 +241,13 @@ def test_events_of_some_jobs(client: Client) -> None:
 
     thread = threading.Thread(target=listen, daemon=True)
     thread.start()
-    while not begun.wait(0.1):  # the stream says nothing until there is something
+    while not begun.wait(0.1):  # there is no other way to know that the stream has connected
         client.submit(["true"], group="watched")
     thread.join(NEVER)
     assert {event["event"] for event in heard} >= {"WORK_COMPLETED"}
 
 
-def test_every_report_is_there(client: Client) -> None:
+def test_every_report_is_returned(client: Client) -> None:
     def train() -> None:
         from p2p import report
 
@@ -262,8 +261,8 @@ def test_every_report_is_there(client: Client) -> None:
     assert client.reports(job, after=reports[-2]["at"]) == reports[-1:]
 
 
-def test_a_script_and_its_own_classes(node: NodeProcess, tmp_path: Path) -> None:
-    """What is defined in ``__main__`` is nowhere else."""
+def test_classes_defined_in_a_script_round_trip(node: NodeProcess, tmp_path: Path) -> None:
+    """Definitions in ``__main__`` cannot be imported by the job."""
     script = tmp_path / "sweep.py"
     script.write_text(
         textwrap.dedent("""
@@ -285,8 +284,8 @@ def test_a_script_and_its_own_classes(node: NodeProcess, tmp_path: Path) -> None
     assert (done.stdout, done.stderr) == ("Point(x=2) Point(x=3)\n", "")
 
 
-def test_what_a_program_submits_last_is_sent(node: NodeProcess, tmp_path: Path) -> None:
-    """It ends at once, and waits for nothing."""
+def test_call_submitted_just_before_exit_is_sent(node: NodeProcess, tmp_path: Path) -> None:
+    """The program exits immediately, without waiting."""
     program = "from p2p import Client; Client(working_dir=None, group='last').executor().submit(pow, 2, 3)"
     env = {**os.environ, "P2P_URL": node.url, "PYTHONPATH": str(ROOT)}
     subprocess.run([sys.executable, "-c", program], cwd=tmp_path, env=env, check=True)
@@ -294,7 +293,7 @@ def test_what_a_program_submits_last_is_sent(node: NodeProcess, tmp_path: Path) 
     assert Client(node.url).job(job["id"]).result(NEVER) == 8
 
 
-def test_what_is_wrong_is_said_at_once(node: NodeProcess, tmp_path: Path) -> None:
+def test_invalid_input_raises_immediately(node: NodeProcess, tmp_path: Path) -> None:
     client = Client(node.url, working_dir=None)
     with pytest.raises(InvalidInput, match="gpu: there is no such field"):
         client.submit(divided, 1, gpu=1)  # type: ignore[call-arg]
@@ -310,8 +309,8 @@ def test_what_is_wrong_is_said_at_once(node: NodeProcess, tmp_path: Path) -> Non
         Client("ftp://host")
 
 
-def test_no_result_is_lost_with_a_node(tmp_path: Path) -> None:
-    """The node that is asked dies, and so does one that runs calls."""
+def test_no_result_is_lost_when_a_node_dies(tmp_path: Path) -> None:
+    """The node that dies both serves the client and runs calls."""
     flags = ["--no-populate"]
     settings = {"cluster": {"young_steady_seconds": 0.3}, "queue": {"lease_seconds": 3, "heartbeat_seconds": 0.5}}
     with ClusterProcesses(tmp_path, 3, flags=flags, settings=settings) as cluster:

@@ -1,5 +1,5 @@
-"""What happens to a voter's disk: lost, copied, full, hanging, or so far behind that it is sent a snapshot. None of it
-costs anything that was acknowledged."""
+"""A voter's disk is lost, copied, full or hung, or the voter lags so far that it needs a snapshot. No acknowledged
+write is lost."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ SETTINGS = {
 }
 DISK_MB = 24
 JOB = {"command": ["true"], "requires": {"cpus": 900}}
-SMALL = "n1"  # its data directory is a file system of its own, of DISK_MB, if this machine lets us make one
+SMALL = "n1"  # its data directory is a separate file system of DISK_MB, if this machine allows mounting
 
 
 def run(*command: str) -> str:
-    """Why it failed; empty if it did not."""
+    """Run a command and return its error, or an empty string on success."""
     if shutil.which(command[0]) is None:
         return f"there is no {command[0]}"
     done = subprocess.run(command, capture_output=True, text=True)
@@ -37,13 +37,13 @@ def run(*command: str) -> str:
 
 @pytest.fixture(scope="module")
 def small_disk(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Path, str]]:
-    """(the folder of the cluster, why n1's data is no small ext4 of its own; empty if it is)."""
+    """Yield the cluster's folder, and the reason why n1's small ext4 could not be mounted (empty if it was)."""
     folder = tmp_path_factory.mktemp("disks")
     image, data = folder / "image", folder / SMALL / "data"
     data.mkdir(parents=True)
     with image.open("wb") as file:
         file.truncate(DISK_MB << 20)
-    run("mkfs.ext4", "-q", "-m", "0", str(image))  # mount says if it could not
+    run("mkfs.ext4", "-q", "-m", "0", str(image))  # a failure shows up in mount
     with mounted(data, "-o", "loop", str(image)) as why:
         yield folder, why
 
@@ -63,7 +63,7 @@ def whole(cluster: ClusterProcesses) -> Iterator[None]:
 
 @pytest.fixture
 def small(cluster: ClusterProcesses, small_disk: tuple[Path, str]) -> NodeProcess:
-    """The node with the small disk, which leads."""
+    """The node with the small disk, made the leader."""
     if small_disk[1]:
         pytest.skip(f"needs a file system of its own: {small_disk[1]}")
     node = cluster[SMALL]
@@ -72,13 +72,13 @@ def small(cluster: ClusterProcesses, small_disk: tuple[Path, str]) -> NodeProces
 
 
 def a_follower(cluster: ClusterProcesses) -> NodeProcess:
-    """One on an ordinary disk."""
+    """A follower on an ordinary disk."""
     return next(node for node in cluster.followers() if node.node_id != SMALL)
 
 
 @contextlib.contextmanager
 def filled(folder: Path) -> Iterator[None]:
-    """While this lasts there is not a byte left on the folder's file system."""
+    """Fill the folder's file system completely for the duration of the block."""
     ballast = folder / "ballast"
     try:
         with contextlib.suppress(OSError), ballast.open("wb", buffering=0) as file:
@@ -91,7 +91,7 @@ def filled(folder: Path) -> Iterator[None]:
         ballast.unlink()
 
 
-def test_a_leader_whose_disk_is_full_acknowledges_nothing_and_others_take_over(
+def test_leader_with_a_full_disk_acknowledges_nothing_and_is_replaced(
     cluster: ClusterProcesses, small: NodeProcess
 ) -> None:
     with Clients(cluster.all, seed=1) as clients:
@@ -111,8 +111,8 @@ def test_a_leader_whose_disk_is_full_acknowledges_nothing_and_others_take_over(
 
 
 def test_a_leader_whose_disk_hangs_is_replaced(cluster: ClusterProcesses, small: NodeProcess) -> None:
-    """Its process lives and its network works: nothing but its own word tells that it is no leader any more. The first
-    write shows it; that a leader to which nobody can write finds out by itself is shown in test_driver_idle.py."""
+    """The process and its network still work, so only the leader itself can detect the fault. Here a write reveals it.
+    test_driver_idle.py covers a leader that gets no writes."""
     if why := run("fsfreeze", "--help"):
         pytest.skip(why)
     other = a_follower(cluster)
@@ -125,7 +125,7 @@ def test_a_leader_whose_disk_hangs_is_replaced(cluster: ClusterProcesses, small:
     assert job in cluster.wait_equal()
 
 
-def test_a_copied_data_directory_is_refused_unless_adopted(cluster: ClusterProcesses) -> None:
+def test_copied_data_directory_is_rejected_unless_adopted(cluster: ClusterProcesses) -> None:
     original = a_follower(cluster)
     old = disks(cluster)[original.node_id]
     original.kill()
@@ -144,8 +144,8 @@ def test_a_copied_data_directory_is_refused_unless_adopted(cluster: ClusterProce
     original.flags.remove("--adopt")
 
 
-def test_a_voter_that_lost_its_disk_is_another_one_and_is_sent_a_snapshot(cluster: ClusterProcesses) -> None:
-    """The log does not begin at its beginning any more: from its entries alone it could not learn the queue."""
+def test_voter_that_lost_its_disk_rejoins_as_a_new_one_from_a_snapshot(cluster: ClusterProcesses) -> None:
+    """The log has been compacted, so its entries alone cannot rebuild the queue."""
     lost = a_follower(cluster)
     old = disks(cluster)[lost.node_id]
     job = cluster.leader().submit(**JOB)
@@ -163,16 +163,16 @@ def test_a_voter_that_lost_its_disk_is_another_one_and_is_sent_a_snapshot(cluste
 
 @pytest.fixture
 def without_snapshots(tmp_path: Path) -> Iterator[ClusterProcesses]:
-    """One that is sent to a voter who has fallen behind would mend its queue."""
+    """A cluster that takes no snapshots, because one sent to a lagging voter would repair its queue."""
     settings = {**SETTINGS, "cluster": {**SETTINGS["cluster"], "snapshot_entries": 100_000}}
     with ClusterProcesses(tmp_path, 3, settings=settings) as cluster:
         yield cluster.start(voters=3)
 
 
 @pytest.mark.campaign("crashes")
-def test_a_voter_whose_queue_went_wrong_is_noticed(without_snapshots: ClusterProcesses) -> None:
-    """A value in its tables was flipped: its journal is whole, its answers are not. Queues are
-    compared every 1,024 entries."""
+def test_voter_with_a_diverged_queue_is_detected(without_snapshots: ClusterProcesses) -> None:
+    """A value in the voter's tables is changed while its journal stays intact. Queues are compared every 1,024
+    entries."""
     cluster = without_snapshots
     cluster["n1"].submit(**JOB)
     cluster.wait_equal()
@@ -187,16 +187,16 @@ def test_a_voter_whose_queue_went_wrong_is_noticed(without_snapshots: ClusterPro
         alerts = cluster.leader().request("GET", "/work_queue_status?consistency=stale")[1]["alerts"]
         return "".join(alert["message"] for alert in alerts if alert["alert"] == "diverged")
 
-    for _ in range(8 * 1_024 // 64):  # it has to see a whole window after its start
+    for _ in range(8 * 1_024 // 64):  # the voter must see a full window after its start
         for _ in range(64):
             sound.submit(**JOB)
-        if cluster.leader() is odd:  # there are elections on a busy machine
+        if cluster.leader() is odd:  # a busy machine causes elections
             odd.request("POST", "/admin/leadership/transfer", {"to": sound.node_id})
         elif diverged(cluster) == [odd.node_id] and f"{odd.node_id} went wrong" in alerted():
             break
     else:
         pytest.fail(f"not noticed: {diverged(cluster)} {alerted()}")
-    odd.kill()  # what the runbook says
+    odd.kill()  # as the runbook advises
     shutil.rmtree(odd.data)
     odd.start(wait=False)
     wait_until(lambda: not diverged(cluster))
@@ -206,12 +206,12 @@ def test_a_voter_whose_queue_went_wrong_is_noticed(without_snapshots: ClusterPro
 
 
 def snapshot_index(node: NodeProcess) -> int:
-    """Of its newest snapshot. The log is kept from the one before it on, and a little more."""
+    """The index of the node's newest snapshot. The log is kept from shortly before the previous snapshot."""
     return int(node.status(timeout=HUNG)["journal"]["snapshot_index"])
 
 
 def voters(cluster: ClusterProcesses) -> list[dict[str, Any]]:
-    """As the leader has them; asked again while nobody leads."""
+    """The leader's list of voters. Retries while there is no leader."""
 
     def told() -> list[dict[str, Any]] | None:
         status, answer = cluster.leader().request("GET", "/admin/voters")

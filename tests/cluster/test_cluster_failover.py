@@ -1,5 +1,5 @@
-"""The leader is killed, frozen or told to stop while clients write and read through every node: nothing acknowledged is
-lost, nothing is doubled, and a survivor takes over."""
+"""The leader is killed, frozen or stopped while clients write and read through every node. No acknowledged write is
+lost or duplicated, and a survivor takes over."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.nodes import NEVER, ClusterProcesses, NodeProcess, wait_until
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
-    """Three voters that take jobs and run none."""
+    """Three voters that accept jobs and run none."""
     with ClusterProcesses(tmp_path_factory.mktemp("three"), 3) as cluster:
         cluster.start(voters=3)
         yield cluster
@@ -29,8 +29,8 @@ def whole(cluster: ClusterProcesses) -> Iterator[None]:
     cluster.mend()
 
 
-def test_kill_9_of_the_leader_loses_and_doubles_nothing(cluster: ClusterProcesses) -> None:
-    """And whoever was killed catches up when it returns."""
+def test_kill_9_of_the_leader_loses_and_duplicates_nothing(cluster: ClusterProcesses) -> None:
+    """The killed node catches up after its restart."""
     leader = cluster.leader()
     with Clients(cluster.all, seed=1) as clients:
         clients.wait_acks()
@@ -43,7 +43,7 @@ def test_kill_9_of_the_leader_loses_and_doubles_nothing(cluster: ClusterProcesse
     check(clients, cluster)
 
 
-def test_a_leader_frozen_past_its_term_acknowledges_nothing_of_it(cluster: ClusterProcesses) -> None:
+def test_leader_frozen_past_its_term_acknowledges_only_committed_writes(cluster: ClusterProcesses) -> None:
     leader = cluster.leader()
     term = leader.status()["term"]
     answers: dict[str, tuple[int, Any]] = {}
@@ -70,15 +70,15 @@ def test_a_leader_frozen_past_its_term_acknowledges_nothing_of_it(cluster: Clust
     for key, (status, answer) in answers.items():
         assert status in (200, 201, 503, 504), answer
         if status in (200, 201):
-            assert kept.get(key) == answer["id"], f"{key} was acknowledged and is not there"
+            assert kept.get(key) == answer["id"], f"{key} was acknowledged but is missing"
         elif status == 503:
-            assert key not in kept, f"{key} was said not to be done, and is"
+            assert key not in kept, f"{key} was rejected but took effect"
     clients.before |= {job for key, job in kept.items() if key in answers}
     check(clients, cluster)
 
 
-def test_all_voters_killed_at_once_go_on_where_they_were(cluster: ClusterProcesses) -> None:
-    """The founder too: it is started without --peers, as it may have been the first time."""
+def test_cluster_resumes_after_all_voters_are_killed_together(cluster: ClusterProcesses) -> None:
+    """The founder restarts without --peers, as it may have been started the first time."""
     first = cluster["n1"]
     at = first.flags.index("--peers")
     peers, first.flags[at : at + 2] = first.flags[at : at + 2], []
@@ -94,7 +94,7 @@ def test_all_voters_killed_at_once_go_on_where_they_were(cluster: ClusterProcess
         first.flags += peers
 
 
-def test_a_leader_that_is_told_to_stop_hands_its_seat_over_first(cluster: ClusterProcesses) -> None:
+def test_stopping_leader_transfers_the_leadership_first(cluster: ClusterProcesses) -> None:
     leader = cluster.leader()
     already = len((leader.logs / "coordination.log").read_text())
     with Clients(cluster.all, seed=4) as clients:
@@ -102,12 +102,12 @@ def test_a_leader_that_is_told_to_stop_hands_its_seat_over_first(cluster: Cluste
         assert leader.kill(signal.SIGTERM) == 0
         clients.wait_acks()
     heard = (leader.logs / "coordination.log").read_text()[already:]
-    # It has heard of its successor, or says why there was none, as on a machine that is too busy.
+    # It either saw its successor elected or logged why there was none, which can happen under load.
     assert "LEADER_ELECTED" in heard or "stopping without a hand-over" in leader.log_text
     check(clients, cluster)
 
 
-def test_nodes_that_never_asked_for_work_are_known_by_the_names_that_people_give_them(
+def test_node_name_is_resolved_for_a_node_that_never_claimed(
     cluster: ClusterProcesses,
 ) -> None:
     leader = cluster.leader()
@@ -115,9 +115,9 @@ def test_nodes_that_never_asked_for_work_are_known_by_the_names_that_people_give
     assert leader.job(job)["requires"]["node"] == "n2"
 
 
-def test_nodes_that_share_a_folder_for_logs_write_each_event_once(cluster: ClusterProcesses) -> None:
-    """Also what the leader was killed over before it had written it."""
-    cluster.wait_equal()  # else a node that lags behind writes events of earlier jobs
+def test_nodes_that_share_a_log_directory_write_each_event_once(cluster: ClusterProcesses) -> None:
+    """This includes events that the killed leader had not written yet."""
+    cluster.wait_equal()  # otherwise a lagging node writes events of earlier jobs
     for node in cluster.all:
         node.kill(signal.SIGTERM)
         node.logs = cluster.folder / "logs"
@@ -130,13 +130,13 @@ def test_nodes_that_share_a_folder_for_logs_write_each_event_once(cluster: Clust
     leader.start()
     cluster.wait_voters(3)
     for node in cluster.all:
-        node.kill(signal.SIGTERM)  # whoever has an event still to write does it now
+        node.kill(signal.SIGTERM)  # flushes the remaining events
     lines = (cluster.folder / "logs/coordination.log").read_text().splitlines()
     assert Counter(line.partition(" job=")[2].split()[0] for line in lines if " WORK_QUEUED " in line) == Counter(jobs)
 
 
-def test_a_large_batch_is_whole_though_its_leader_dies_half_way(cluster: ClusterProcesses) -> None:
-    """Its jobs are made a part at a time; the next leader makes the rest, and then answers."""
+def test_large_batch_is_complete_although_the_leader_dies_midway(cluster: ClusterProcesses) -> None:
+    """The jobs are created in parts. The next leader creates the rest and then responds."""
     leader, asked = cluster.leader(), cluster.followers()[0]
     jobs = {"jobs": [{"command": ["true"], "requires": {"cpus": 900}}] * 3_000}
     headers = {"Idempotency-Key": "large", "X-P2P-Deadline-Ms": str(int(NEVER * 1_000))}

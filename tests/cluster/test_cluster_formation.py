@@ -1,5 +1,5 @@
-"""How nodes become one cluster, and when they refuse to. The rules themselves are shown
-in tests/unit/p2p/cluster/test_bootstrap.py."""
+"""How nodes form a cluster, and when they refuse to. The rules are tested in
+tests/unit/p2p/cluster/test_bootstrap.py."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def give_token(node: NodeProcess, token: str) -> None:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
-    """Three boxes that are told of each other and have a token. The first test starts them."""
+    """Three nodes that list each other as peers and share a token. The first test starts them."""
     folder = tmp_path_factory.mktemp("boxes")
     with ClusterProcesses(folder, 3, flags=["--no-populate", "--no-worker", *LOCAL]) as cluster:
         for node in cluster.all:
@@ -41,7 +41,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcess
 
 @pytest.fixture
 def stranger(cluster: ClusterProcesses, tmp_path: Path) -> Iterator[Callable[..., NodeProcess]]:
-    """A function that makes one more node, not started, which is told of the whole cluster and gone after the test."""
+    """A factory for an extra node, not yet started, that lists the cluster as its peers. Destroyed at teardown."""
     made: list[NodeProcess] = []
 
     def make(node_id: str, *flags: str, token: str = "the-secret-of-these-three") -> NodeProcess:
@@ -57,7 +57,7 @@ def stranger(cluster: ClusterProcesses, tmp_path: Path) -> Iterator[Callable[...
 
 
 def reason(node: NodeProcess) -> str:
-    """Why it is not ready; empty if it is, or does not answer yet."""
+    """Why the node is not ready. Empty if it is ready or does not respond yet."""
     try:
         status, told = node.request("GET", "/ready")
     except OSError:
@@ -69,7 +69,7 @@ def cluster_id(node: NodeProcess) -> str:
     return str(node.status()["cluster_id"])
 
 
-def test_three_boxes_found_one_cluster_once_all_are_there(cluster: ClusterProcesses) -> None:
+def test_three_nodes_found_one_cluster_once_all_are_up(cluster: ClusterProcesses) -> None:
     early = [cluster["n1"], cluster["n2"]]
     for node in early:
         node.start(wait=False)
@@ -86,7 +86,7 @@ def test_three_boxes_found_one_cluster_once_all_are_there(cluster: ClusterProces
     wait_until(lambda: cluster.leads() is cluster["n2"])  # its priority is the highest
 
 
-def test_a_wrong_token_is_refused_with_the_fix(cluster: ClusterProcesses, stranger: Callable[..., NodeProcess]) -> None:
+def test_wrong_token_is_rejected_with_a_hint(cluster: ClusterProcesses, stranger: Callable[..., NodeProcess]) -> None:
     other = stranger("n5", token="the-secret-of-somebody-else")
     other.start(wait=False)
     wait_until(lambda: "refuses this node's token: give all nodes the same --auth-token-file" in reason(other))
@@ -95,7 +95,7 @@ def test_a_wrong_token_is_refused_with_the_fix(cluster: ClusterProcesses, strang
         assert "the-secret-of" not in node.log_text
 
 
-def test_a_clock_that_is_off_is_refused_with_the_fix(stranger: Callable[..., NodeProcess], tmp_path: Path) -> None:
+def test_skewed_clock_is_rejected_with_a_hint(stranger: Callable[..., NodeProcess], tmp_path: Path) -> None:
     late = stranger("n6")
     (tmp_path / "sitecustomize.py").write_text(SHIFTED.format(seconds=90))
     late.environment["PYTHONPATH"] = os.pathsep.join([str(tmp_path), os.environ.get("PYTHONPATH", "")])
@@ -103,7 +103,7 @@ def test_a_clock_that_is_off_is_refused_with_the_fix(stranger: Callable[..., Nod
     wait_until(lambda: "s off from this node's: set both by NTP" in reason(late))
 
 
-def test_the_second_node_of_one_name_stops_and_says_why(
+def test_node_with_a_duplicate_id_exits_with_an_error(
     cluster: ClusterProcesses, stranger: Callable[..., NodeProcess]
 ) -> None:
     twin = stranger("n1")
@@ -115,8 +115,8 @@ def test_the_second_node_of_one_name_stops_and_says_why(
     assert all(node.running for node in cluster.all)
 
 
-def test_two_clusters_that_meet_never_merge_and_whoever_joins_one_is_its_copy(tmp_path: Path) -> None:
-    """A second voter would survive nothing, and there would be two ways to have nothing."""
+def test_two_clusters_never_merge_and_a_second_node_joins_as_a_learner(tmp_path: Path) -> None:
+    """Two voters would tolerate no failure, and losing either one would stop the cluster."""
     with ClusterProcesses(tmp_path, 0) as nodes:
         one, two, blank = (nodes.make(name) for name in ("n1", "n2", "n3"))
         one.start()

@@ -1,9 +1,9 @@
-"""Real networks that break: a leader cut off from its majority, one direction lost, packets lost and out of order. What
-is acknowledged stays, and a majority that is connected has a leader.
+"""Real network faults: a leader cut off from its majority, one-way loss, and dropped or reordered packets. Acknowledged
+writes survive, and a connected majority has a leader.
 
-Each node has a network namespace and every packet passes through a switch of ours, see `netns`. Needs root. All of it
-is a campaign: tests/simulation cuts in every way, and to its peers a node that is frozen is one that is cut off, see
-test_cluster_failover.py and test_cluster_voters.py.
+Each node has a network namespace, and all packets pass through the switch in `netns`. Needs root. These tests run only
+in a campaign, because the default run covers partitions in tests/simulation and with frozen nodes
+(test_cluster_failover.py and test_cluster_voters.py).
 """
 
 from __future__ import annotations
@@ -32,19 +32,19 @@ def boxes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[ClusterPro
 
 @pytest.fixture
 def cluster(boxes: tuple[ClusterProcesses, netns.Net]) -> ClusterProcesses:
-    """Three voters, each in a box of its own."""
+    """Three voters, each in its own namespace."""
     boxes[0].wait_voters(3)
     return boxes[0]
 
 
 @pytest.fixture
 def net(boxes: tuple[ClusterProcesses, netns.Net]) -> Iterator[netns.Net]:
-    """They hear each other again after every test."""
+    """The network, which is healed after each test."""
     yield boxes[1]
     boxes[1].heal()
 
 
-def test_a_leader_in_the_minority_acknowledges_nothing_and_the_majority_goes_on(
+def test_minority_leader_acknowledges_nothing_and_the_majority_continues(
     cluster: ClusterProcesses, net: netns.Net
 ) -> None:
     leader = cluster.leader()
@@ -64,7 +64,7 @@ def test_a_leader_in_the_minority_acknowledges_nothing_and_the_majority_goes_on(
 
 
 @pytest.mark.parametrize("direction", ["cannot send", "cannot hear"])
-def test_a_leader_that_works_in_one_direction_only_is_replaced(
+def test_leader_with_one_way_connectivity_is_replaced(
     cluster: ClusterProcesses, net: netns.Net, direction: str
 ) -> None:
     leader, rest = cluster.leader(), cluster.followers()
@@ -81,7 +81,7 @@ def test_a_leader_that_works_in_one_direction_only_is_replaced(
     check(clients, cluster)
 
 
-def test_a_lossy_line_that_reorders_loses_nothing(cluster: ClusterProcesses, net: netns.Net) -> None:
+def test_packet_loss_and_reordering_lose_no_writes(cluster: ClusterProcesses, net: netns.Net) -> None:
     with Clients(cluster.all, seed=6) as clients:
         net.shape(delay=0.005, jitter=0.03, loss=0.02, reorder=True)
         clients.wait_acks(50)

@@ -1,8 +1,8 @@
-"""Four nodes, of which three vote: what each of them answers, with a majority and without one, and how operators and
-the autopilot change who votes.
+"""Four nodes, three of them voters: their responses with and without a majority, and voter changes by operators and the
+autopilot.
 
-How a request travels is shown in tests/unit/p2p/api/test_forward.py, which change of voters is due in
-test_autopilot.py."""
+Forwarding is tested in tests/unit/p2p/api/test_forward.py, and the autopilot's decisions in test_autopilot.py.
+"""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcess
 
 
 def answer(at: NodeProcess, *what: Any, **more: Any) -> tuple[int, dict[str, str], Any]:
-    """Asked again while nobody leads, and until it is known how an order ended: done twice is done once. On a busy
-    machine a leader may lose its seat at any time."""
+    """Send an idempotent request, retrying while there is no leader or the outcome is unknown. On a busy machine the
+    leader may change at any time."""
 
     def known() -> tuple[int, dict[str, str], Any] | None:
         told = at.exchange(*what, **more, timeout=NEVER)
@@ -48,14 +48,14 @@ def order(at: NodeProcess, what: str, **body: Any) -> tuple[int, Any]:
 
 
 def voters(at: NodeProcess) -> dict[str, bool]:
-    """By name; whether it leads."""
+    """Map each voter's name to whether it is the leader."""
     return {row["node"]: row["leads"] for row in answer(at, "GET", "/admin/voters")[2]["voters"]}
 
 
-# -- what each answers -------------------------------------------------------------------------------------------------
+# -- reads and writes --------------------------------------------------------------------------------------------------
 
 
-def test_what_was_acknowledged_through_one_node_is_read_through_every_other(cluster: ClusterProcesses) -> None:
+def test_write_through_one_node_is_visible_through_every_other(cluster: ClusterProcesses) -> None:
     for through in cluster.all:
         key = {"Idempotency-Key": secrets.token_hex(8)}
         status, written, told = answer(through, "POST", "/jobs", JOB, headers=key)
@@ -73,9 +73,8 @@ def test_what_was_acknowledged_through_one_node_is_read_through_every_other(clus
 
 
 @pytest.mark.parametrize("left", ["leader", "follower"])
-def test_without_a_majority_pages_go_on_and_nothing_is_written(cluster: ClusterProcesses, left: str) -> None:
-    """Whoever is left answers: a leader that does not know it yet, one that has stepped down, a follower, and a node
-    that votes on nothing."""
+def test_without_a_majority_status_reads_work_and_writes_are_rejected(cluster: ClusterProcesses, left: str) -> None:
+    """Every remaining node responds: a leader before and after it steps down, a follower, and a non-voter."""
     leader = cluster.wait_voters(3)
     voting = [cluster[name] for name in voters(leader)]
     worker = next(node for node in cluster.all if node not in voting)
@@ -99,7 +98,7 @@ def test_without_a_majority_pages_go_on_and_nothing_is_written(cluster: ClusterP
             assert (status, record["id"], headers["x-p2p-consistency"]) == (200, job, "stale")
             status, headers, told = node.exchange("GET", f"/jobs/{job}")
             assert (status, headers["retry-after"]) == (503, "1"), told
-        # A copy is as old as the last word of its majority, however long its node had led.
+        # A replica's age counts from its last contact with a majority, even on a former leader.
         age = last.status(timeout=HUNG)["as_of"]["age_seconds"]
         assert 0 < age <= time.monotonic() - asked
         status, told = last.request("GET", "/ready")
@@ -109,7 +108,7 @@ def test_without_a_majority_pages_go_on_and_nothing_is_written(cluster: ClusterP
         assert (status, headers["retry-after"], told["idempotency_key"]) == (503, "1", f"refused-{left}")
         assert "nothing was done" in told["detail"]
         status, headers, _ = last.exchange("PUT", f"/jobs/{job}/cancel", {})
-        assert (status, headers["allow"]) == (405, "POST"), "a wrong method is wrong whoever leads"
+        assert (status, headers["allow"]) == (405, "POST"), "a wrong method is rejected without a leader"
     finally:
         for node in others:
             node.thaw()
@@ -118,10 +117,10 @@ def test_without_a_majority_pages_go_on_and_nothing_is_written(cluster: ClusterP
     wait_until(lambda: last.request("GET", "/ready")[0] == 200)
 
 
-# -- who votes ---------------------------------------------------------------------------------------------------------
+# -- voter changes -----------------------------------------------------------------------------------------------------
 
 
-def test_the_seat_is_handed_over_on_request(cluster: ClusterProcesses) -> None:
+def test_leadership_is_transferred_on_request(cluster: ClusterProcesses) -> None:
     leader = cluster.leader()
     shown = voters(leader)
     assert (len(shown), sum(shown.values())) == (3, 1)
@@ -142,13 +141,13 @@ def test_voters_are_removed_and_added_through_any_node(cluster: ClusterProcesses
     assert order(spare, "voters/add", nodes="n1")[0] == 422
     status, told = order(spare, "voters/remove", node=gone.node_id)
     assert status == 200, told
-    # The autopilot fills the place, and not with the one that was sent away.
+    # The autopilot fills the vacancy, but not with the removed node.
     wait_until(lambda: voters(gone).keys() == before.keys() - {gone.node_id} | {spare.node_id})
     wait_until(lambda: gone.status(timeout=HUNG)["role"] == "worker")
-    assert gone.status(timeout=HUNG)["voters"] == [], "it is not told any more, and what it knew is soon wrong"
+    assert gone.status(timeout=HUNG)["voters"] == [], "a removed voter gets no updates, so it lists no voters"
     assert gone.job(gone.submit(**JOB))["state"] == "pending"
     gone.kill()
-    gone.start()  # it remembers
+    gone.start()  # the removal survives a restart
     assert order(gone, "voters/remove", node=spare.node_id)[0] == 200
     status, told = order(gone, "voters/add", node=gone.node_id)
     assert status == 200, told
@@ -165,7 +164,7 @@ def test_the_autopilot_replaces_dead_voters_one_after_another(tmp_path: Path) ->
         leader.kill()
         wait_until(lambda: leader.node_id not in voters(other))
         cluster.wait_voters(3)
-        cluster.leader().kill()  # the first one is still dead: with its vote in the count nobody could lead now
+        cluster.leader().kill()  # if the first dead node still counted as a voter, no leader could be elected now
         clients.wait_acks()
         cluster.mend()
         clients.stop()

@@ -1,5 +1,5 @@
-"""Jobs outlive leaders: what runs goes on, its result arrives at whoever leads then, once, and its log is read through
-every node, also of a worker that nobody can dial."""
+"""Jobs survive leader changes: they keep running, their results reach the current leader once, and their logs can be
+read through every node, even from a worker that accepts no connections."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 from tests.support.patience import HUNG
 from tests.support.processes import wait_ended
 
-LONG = 600  # seconds of a lease that no test, however busy the machine, sees the end of
+LONG = 600  # lease in seconds, long enough never to expire during a test
 SETTINGS = {"cluster": {"young_steady_seconds": 0.3}, "queue": {"lease_seconds": LONG, "heartbeat_seconds": 1}}
-HIDDEN = "n4"  # dials, and cannot be dialled
+HIDDEN = "n4"  # makes only outgoing connections
 
 
 @pytest.fixture(scope="module")
@@ -54,7 +54,7 @@ def whole(cluster: ClusterProcesses) -> Iterator[None]:
 
 
 def gated(gate: Path, ledger: Path, at: NodeProcess, **more: Any) -> dict[str, Any]:
-    """A job of that node that signs the ledger, says something, waits for the gate, and leaves a result."""
+    """A job on node `at` that appends to the ledger, prints a line, waits for the gate and writes a result."""
     script = (
         f'echo "$P2P_JOB_ID $P2P_ATTEMPT" >> "{ledger}"; echo begun; while [ ! -e "{gate}" ]; do sleep 0.1; done; '
         'echo opened; echo \'{"answer": 42}\' > "$P2P_JOB_DIR/result.json"'
@@ -67,8 +67,8 @@ def gated(gate: Path, ledger: Path, at: NodeProcess, **more: Any) -> dict[str, A
     }
 
 
-def test_jobs_outlive_the_leader_and_run_once(cluster: ClusterProcesses, tmp_path: Path) -> None:
-    """Those of its own node too, and those of an array that is in the middle of its members."""
+def test_jobs_survive_the_death_of_the_leader_and_run_once(cluster: ClusterProcesses, tmp_path: Path) -> None:
+    """This includes jobs on the leader's own node, and an array that is partly done."""
     leader = cluster.leader()
     gate, ledger = tmp_path / "gate", tmp_path / "ledger"
     jobs = [leader.submit(**gated(gate, ledger, at)) for at in cluster.all]
@@ -96,8 +96,8 @@ def test_jobs_outlive_the_leader_and_run_once(cluster: ClusterProcesses, tmp_pat
 
 
 def test_results_and_readers_wait_for_a_leader(cluster: ClusterProcesses, tmp_path: Path) -> None:
-    """Without one a job that has ended is told as running. A node that starts then does not know yet what runs on it,
-    and does not call the log of its job whole: whoever follows it stays."""
+    """Without a leader, a finished job is still shown as running. A node that starts during that time does not know
+    which jobs it runs, so it keeps their followed logs open."""
     leader, hidden = cluster.leader(), cluster[HIDDEN]
     at, other = (node for node in cluster.followers() if node is not hidden)
     gates = {node: tmp_path / node.node_id for node in (at, hidden)}
@@ -127,8 +127,8 @@ def test_results_and_readers_wait_for_a_leader(cluster: ClusterProcesses, tmp_pa
         assert (record["attempt"], record["result"]) == (1, {"answer": 42})
 
 
-def test_a_log_is_read_and_a_cancel_obeyed_through_every_node(cluster: ClusterProcesses, tmp_path: Path) -> None:
-    """Also where nobody can dial the node that has it."""
+def test_logs_and_cancel_work_through_every_node(cluster: ClusterProcesses, tmp_path: Path) -> None:
+    """The job's node accepts no incoming connections."""
     at = cluster[HIDDEN]
     job = cluster["n2"].submit(**gated(tmp_path / "gate", tmp_path / "ledger", at))
     followed: dict[str, str] = {}
@@ -152,7 +152,7 @@ def test_a_log_is_read_and_a_cancel_obeyed_through_every_node(cluster: ClusterPr
     for thread in readers:
         thread.start()
     for _ in readers:
-        assert reading.acquire(timeout=HUNG), "the log is told as it is written"
+        assert reading.acquire(timeout=HUNG), "the log is streamed as it is written"
     (tmp_path / "gate").touch()
     for thread in readers:
         thread.join(HUNG)
@@ -168,8 +168,8 @@ def test_a_log_is_read_and_a_cancel_obeyed_through_every_node(cluster: ClusterPr
     wait_ended(processes)
 
 
-def test_a_page_that_a_job_serves_is_seen_through_every_node(cluster: ClusterProcesses, tmp_path: Path) -> None:
-    """Also where nobody can dial its node. Whoever asks before the job listens waits for it."""
+def test_port_forward_works_through_every_node(cluster: ClusterProcesses, tmp_path: Path) -> None:
+    """The job's node accepts no incoming connections. `port-forward` waits until the job listens."""
     page = random.Random(1).randbytes(1_000_000)
     (tmp_path / "page").write_bytes(page)
     listens = "while ! test -e gate; do sleep 0.02; done; exec python3 -m http.server 0 --bind 127.0.0.1"
@@ -193,9 +193,9 @@ def test_a_page_that_a_job_serves_is_seen_through_every_node(cluster: ClusterPro
     assert cluster["n3"].request("POST", f"/jobs/{job}/cancel")[0] == 200
 
 
-def test_a_log_is_read_on_when_the_node_that_has_it_is_back(cluster: ClusterProcesses, tmp_path: Path) -> None:
-    """While its orchestrator is away the job writes on, and whoever asks is told 503, when to ask again, and of whom;
-    then nothing is missing and nothing comes twice. Its anchors may still take its earlier life for living."""
+def test_log_resumes_when_its_node_restarts(cluster: ClusterProcesses, tmp_path: Path) -> None:
+    """While the node is down the job keeps writing, and readers get a 503 with Retry-After and the node's name.
+    Afterwards nothing is missing or repeated. The node's anchors may still consider its previous process alive."""
     at = cluster[HIDDEN]
     through = next(node for node in cluster.followers() if node is not at)
     gate = tmp_path / "gate"

@@ -1,10 +1,10 @@
-"""kill -9 of the orchestrator at any moment, under load: nothing acknowledged is lost, nothing runs twice.
+"""kill -9 of the node at random times under load: no acknowledged write is lost, and no attempt runs twice.
 
-Clients submit, cancel and release without pause, and repeat what they did not hear the outcome of. Jobs are processes
-that sign a ledger when they start. The orchestrator is killed again and again, between 0 and 400 ms after it was ready
-(and sometimes before), and started again. In the end the ledger, the clients' memory and the queue must agree.
+Clients continuously submit, cancel and release jobs, and retry requests with unknown outcomes. Each job appends to a
+ledger when it starts. The node is repeatedly killed 0 to 400 ms after it becomes ready (sometimes earlier) and
+restarted. Finally the ledger, the clients' records and the queue must agree.
 
-Two kills are part of the tests, a dozen of the campaign. The long run, with its figures printed::
+The default run has two kills, and the campaign has twelve. For a long run that prints its statistics::
 
     P2P_CRASH_ROUNDS=200 python -m pytest -s tests/cluster/test_crash_campaign.py
 """
@@ -28,7 +28,7 @@ SEED = int(os.environ.get("P2P_CRASH_SEED", "1"))
 
 
 def unfinished(node: NodeProcess) -> int:
-    """How many jobs have not ended, by one answer: between two a job that is tried again is in neither."""
+    """Count unfinished jobs in a single request. Separate requests could miss a job that is being retried."""
     jobs = node.request("GET", "/work_queue_status")[1]["by_state"]
     return int(sum(jobs[state] for state in ("waiting", "pending", "claimed", "running")))
 
@@ -40,7 +40,7 @@ def test_kill_9_at_any_moment_loses_nothing_and_runs_nothing_twice(
     folder = tmp_path_factory.mktemp("campaign")
     resources = folder / "resources.yaml"
     resources.write_text(yaml.safe_dump({"cpus": 64, "memory_mb": 64_000, "gpus": []}))
-    # A lease that outlasts every restart, however busy the machine.
+    # The lease outlasts any restart, even on a busy machine.
     queue = {"lease_seconds": 600, "heartbeat_seconds": 1}
     node = start_node("--no-populate", "--resources", str(resources), queue=queue)
     rng = random.Random(SEED)
@@ -49,7 +49,7 @@ def test_kill_9_at_any_moment_loses_nothing_and_runs_nothing_twice(
     campaign.start()
     restarts: list[float] = []
     for _ in range(rounds):
-        time.sleep(rng.random() * 0.4)  # the moment of the kill is the test
+        time.sleep(rng.random() * 0.4)  # randomises the time of the kill
         node.kill()
         at = time.monotonic()
         if rng.random() < 0.15:  # killed again before it was ready

@@ -1,5 +1,5 @@
-"""What a crash or a bad disk did to the files, seen from the start that follows: torn is mended, damaged is refused,
-and a lost queue is rebuilt from the journal. What counts as damage is shown in tests/conformance."""
+"""Starting after a crash or a disk fault: a torn write is repaired, a corrupt journal is rejected, and a lost queue is
+rebuilt from the journal. tests/conformance defines what counts as corruption."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ ASIDE = ("--no-populate", "--no-worker")
 
 @pytest.fixture(scope="module")
 def whole(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
-    """With jobs of several states."""
+    """A node with jobs in several states."""
     node = NodeProcess(tmp_path_factory.mktemp("node"), ASIDE)
     try:
         node.start()
@@ -45,7 +45,7 @@ def node(whole: NodeProcess) -> NodeProcess:
 
 
 def frames(wal: Path) -> list[tuple[int, bool]]:
-    """(where it begins, is it a commit) of each frame."""
+    """(offset, whether it is a commit) for each WAL frame."""
     body = wal.read_bytes()
     step = FRAME_HEADER_BYTES + int.from_bytes(body[8:12], "big")
     return [
@@ -63,7 +63,8 @@ def written_floor(node: NodeProcess) -> int:
 
 
 def test_a_torn_end_of_the_journal_loses_nothing_acknowledged(node: NodeProcess) -> None:
-    """At rest the newest transaction is the floor, which answers depend on no more: a power cut may take it."""
+    """When idle, the newest transaction only records the floor. No response depends on it, so a power cut may lose
+    it."""
     queue = queue_of(node)
     commit = node.request("GET", "/status")[1]["journal"]["commit_index"]
     wait_until(lambda: written_floor(node) >= commit)
@@ -102,7 +103,7 @@ def halve(state: Path) -> None:
 
 @pytest.mark.parametrize("damage", [delete, scribble, spoil_pages, halve])
 def test_a_lost_queue_is_rebuilt_with_the_same_records(node: NodeProcess, damage: Callable[[Path], None]) -> None:
-    """From the log alone, and from a snapshot and what came behind it."""
+    """Rebuilds from the log alone, and from a snapshot plus the later entries."""
     queue = queue_of(node)
     counts = node.request("GET", "/work_queue_status")[1]["by_state"]
     node.kill(signal.SIGTERM)
@@ -117,11 +118,11 @@ def test_a_lost_queue_is_rebuilt_with_the_same_records(node: NodeProcess, damage
         node.submit(command=["true"])
 
 
-# -- what is refused ---------------------------------------------------------------------------------------------------
+# -- rejected data -----------------------------------------------------------------------------------------------------
 
 
 def refused(node: NodeProcess, *flags: str) -> str:
-    """What a start says that ends by itself, with 1 and without a traceback."""
+    """Start the node, expect exit code 1 without a traceback, and return what it logged."""
     before = node.log_text
     node.flags += flags
     node.start(wait=False)
@@ -134,11 +135,11 @@ def refused(node: NodeProcess, *flags: str) -> str:
     return text
 
 
-def test_a_damaged_journal_is_refused_and_left_as_it_is(node: NodeProcess) -> None:
+def test_corrupt_journal_is_rejected_and_left_unchanged(node: NodeProcess) -> None:
     node.kill(signal.SIGTERM)
     journal = node.data / "raft.db"
     good = journal.read_bytes()
-    bad = good.replace(MARK, MARK.swapcase())  # every copy: some are leftovers of a page that was split
+    bad = good.replace(MARK, MARK.swapcase())  # every copy, since page splits leave stale ones
     assert bad != good
     journal.write_bytes(bad)
     assert "Nothing was changed" in refused(node)
@@ -146,7 +147,7 @@ def test_a_damaged_journal_is_refused_and_left_as_it_is(node: NodeProcess) -> No
     journal.write_bytes(good)
 
 
-def test_a_lost_journal_beside_its_queue_is_refused(node: NodeProcess, tmp_path: Path) -> None:
+def test_queue_without_its_journal_is_rejected(node: NodeProcess, tmp_path: Path) -> None:
     node.kill(signal.SIGTERM)
     journal = list(node.data.glob("raft.db*"))
     for path in journal:
@@ -158,14 +159,14 @@ def test_a_lost_journal_beside_its_queue_is_refused(node: NodeProcess, tmp_path:
         (tmp_path / path.name).replace(path)
 
 
-def test_another_nodes_data_directory_is_refused(node: NodeProcess) -> None:
+def test_data_directory_of_another_node_is_rejected(node: NodeProcess) -> None:
     node.kill(signal.SIGTERM)
     assert "belongs to node 'n1', not to 'somebody-else'" in refused(
         node, "--node-id", "somebody-else", "--data-dir", str(node.data)
     )
 
 
-def test_a_copy_taken_at_a_kill_is_a_whole_node(node: NodeProcess, tmp_path: Path) -> None:
+def test_copy_taken_after_a_kill_starts_with_the_same_queue(node: NodeProcess, tmp_path: Path) -> None:
     queue = queue_of(node)
     node.kill()
     copy = NodeProcess(tmp_path / "copy", ASIDE)

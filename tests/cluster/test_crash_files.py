@@ -1,8 +1,8 @@
-"""kill -9 of any node at any moment while jobs leave files and a person names some: a completed job has all of its
-files, and so has every name.
+"""kill -9 of random nodes while jobs write outputs and a user uploads named files. Every completed job and every name
+keeps all of its files.
 
-Three nodes that share no disk run the jobs. One of them at a time is killed, whether it leads, gives files or takes
-them, and started again. The long run::
+Three nodes without a shared disk run the jobs. One at a time is killed and restarted, whether it is leading, sending
+files or receiving them. For a long run::
 
     P2P_CRASH_ROUNDS=200 python -m pytest -s tests/cluster/test_crash_files.py
 """
@@ -28,14 +28,14 @@ from tests.support.patience import HUNG
 
 ROUNDS = int(os.environ.get("P2P_CRASH_ROUNDS", "8"))
 SEED = int(os.environ.get("P2P_CRASH_SEED", "1"))
-# What a job leaves can be told from what any other leaves, and half of it from all of it.
+# Each job's outputs are unique, and an incomplete copy is detectable.
 LEAVES = (
     'cd "$P2P_OUTPUT_DIR" && head -c 300000 /dev/urandom > data && sha256sum data > sums && echo "$P2P_JOB_ID" > id'
 )
 
 
 @pytest.mark.campaign("crashes")
-def test_no_completed_job_and_no_name_is_without_its_files_whoever_is_killed(tmp_path: Path) -> None:
+def test_completed_jobs_and_names_keep_their_files_across_kills(tmp_path: Path) -> None:
     resources = tmp_path / "resources.yaml"
     resources.write_text(yaml.safe_dump({"cpus": 2, "memory_mb": 4_000, "gpus": []}))
     dice, jobs, named = random.Random(SEED), list[str](), 0
@@ -48,7 +48,7 @@ def test_no_completed_job_and_no_name_is_without_its_files_whoever_is_killed(tmp
             weights = tmp_path / f"{number}.pt"
             weights.write_bytes(dice.randbytes(3_000_000))
             put = begin("files", "put", weights, f"models/{number}", via=dice.choice(cluster.all))
-            time.sleep(dice.random() * 2)  # the moment of the kill is the test
+            time.sleep(dice.random() * 2)  # randomises the time of the kill
             victim = dice.choice(cluster.all)
             victim.kill()
             time.sleep(dice.random() * 0.5)
@@ -80,11 +80,11 @@ def test_no_completed_job_and_no_name_is_without_its_files_whoever_is_killed(tmp
 
 
 def fetched(via: NodeProcess, root: str, into: Path) -> Path:
-    """Fetched through a node that did not run the job, and checked part by part."""
+    """Download a tree through a node that did not run the job, verifying each part."""
     land(replace(address(via.node_id, via.address, token=None, tls=None), headers={}), Wanted({0: root}, into))
     return into
 
 
 def copies(cluster: ClusterProcesses, root: str) -> int:
-    """How many nodes have it on their disks."""
+    """The number of nodes that store the tree."""
     return sum(any((node.data / "files/trees").glob(f"{root}.*")) for node in cluster.all)

@@ -1,4 +1,4 @@
-"""The runner killed, both killed, and the orchestrator away while jobs end: the agent is not the job."""
+"""Killing the runner, killing both runner and node, and jobs that finish while the node is down."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ FIRST_HANGS = ["sh", "-c", 'if [ "$P2P_ATTEMPT" = 1 ]; then sleep 600; fi; exit 
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
-    """Leases outlast every restart, however busy the machine."""
+    """A node whose leases outlast any restart, even on a busy machine."""
     folder = tmp_path_factory.mktemp("node")
     (folder / "resources.yaml").write_text(yaml.safe_dump({"cpus": 8, "memory_mb": 8_000, "gpus": []}))
     settings = {"queue": {"lease_seconds": 600, "heartbeat_seconds": 1}}
@@ -28,15 +28,15 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
 
 
 def running(node: NodeProcess, command: list[str], attempts: int = 1) -> str:
-    """A job that has begun. It gets a second to end in."""
+    """Submit a job with a grace period of one second, and wait until it runs."""
     more = {"max_attempts": attempts, "grace_seconds": 1, "retry_backoff_seconds": 0}
     job = node.submit(command=command, requires=SMALL, **more)
     node.wait_for(job, "running")
     return job
 
 
-def test_a_killed_runner_is_replaced_and_its_jobs_end_with_that_reason(node: NodeProcess) -> None:
-    """One of them is cancelled while the runner is dying."""
+def test_killed_runner_is_replaced_and_its_attempts_fail_as_runner_lost(node: NodeProcess) -> None:
+    """One job is cancelled while the runner is dying."""
     once, twice, unwanted = running(node, FOREVER), running(node, FIRST_HANGS, 2), running(node, DEAF)
     processes = [process for job in (once, twice, unwanted) for process in job_processes(node, job)]
     runner = runner_of(node)
@@ -56,12 +56,12 @@ def test_a_killed_runner_is_replaced_and_its_jobs_end_with_that_reason(node: Nod
     assert after is not None and after.pid != runner.pid
 
 
-def test_both_killed_at_once_is_told_as_a_lost_runner_at_the_next_start(node: NodeProcess) -> None:
+def test_killing_node_and_runner_is_reported_as_runner_lost_after_restart(node: NodeProcess) -> None:
     once, twice = running(node, FOREVER), running(node, FIRST_HANGS, 2)
     processes = job_processes(node, once)
     runner = runner_of(node)
     assert runner is not None
-    runner.suspend()  # it says nothing more to the node
+    runner.suspend()  # so that it reports nothing more to the node
     node.kill()
     runner.kill()
     node.start()
@@ -70,9 +70,9 @@ def test_both_killed_at_once_is_told_as_a_lost_runner_at_the_next_start(node: No
     wait_ended(processes)
 
 
-def test_what_happened_while_the_node_was_away_is_reported_on_return(node: NodeProcess) -> None:
-    """The runner's records are the outbox: exit code and result of what ended. And what was acknowledged just before
-    the kill is carried out after it."""
+def test_jobs_that_finished_while_the_node_was_down_are_reported(node: NodeProcess) -> None:
+    """The runner's records hold the exit codes and results until the node returns. Requests acknowledged just before
+    the kill are carried out after the restart."""
     gate = node.folder / "gate"
 
     def gated(then: str) -> str:
@@ -89,7 +89,7 @@ def test_what_happened_while_the_node_was_away_is_reported_on_return(node: NodeP
     gate.touch()
     wait_ended(ending)
     node.start(wait=False)
-    node.kill()  # a start that never got far
+    node.kill()  # interrupt a start early
     node.start()
     record = node.wait_for(good, "completed")
     assert (record["exit_code"], record["result"], record["attempt"]) == (0, {"score": 9}, 1)

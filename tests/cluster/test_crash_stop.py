@@ -1,4 +1,4 @@
-"""Stopping, restarting over a predecessor, and a disk that fills: the process ends when and as it should."""
+"""Stopping a node, starting one while its predecessor still runs, and filling its disk."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ SMALL = {"cpus": 0.1}
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
-    """Leases outlast every restart, however busy the machine."""
+    """A node whose leases outlast any restart, even on a busy machine."""
     settings = {"queue": {"lease_seconds": 600, "heartbeat_seconds": 1}}
     node = NodeProcess(tmp_path_factory.mktemp("node"), ["--no-populate"], settings)
     yield node
@@ -34,7 +34,7 @@ def node(shared: NodeProcess) -> NodeProcess:
     return shared
 
 
-# -- over a predecessor ----------------------------------------------------------------------------------------------
+# -- a running predecessor ---------------------------------------------------------------------------------------------
 
 
 def successor(node: NodeProcess, **settings: object) -> NodeProcess:
@@ -45,7 +45,7 @@ def successor(node: NodeProcess, **settings: object) -> NodeProcess:
     return other
 
 
-def test_a_restart_waits_for_its_predecessor_says_so_and_takes_over(node: NodeProcess) -> None:
+def test_restart_waits_for_its_predecessor_and_takes_over(node: NodeProcess) -> None:
     assert node.process is not None
     job = node.submit(command=["true"], requires={"cpus": 900})
     impatient = successor(node, start_wait_seconds=0.5)
@@ -73,15 +73,15 @@ def test_a_restart_waits_for_its_predecessor_says_so_and_takes_over(node: NodePr
 
 
 def hold_open(node: NodeProcess, method: str = "GET", path: str = "/events", body: bytes = b"") -> socket.socket:
-    """A connection whose answer has begun, or is awaited."""
+    """Send a request and return the open connection."""
     lines = [f"{method} {path} HTTP/1.1", "Host: 127.0.0.1", "Content-Type: application/json"]
     connection = socket.create_connection(("127.0.0.1", node.port), timeout=HUNG)
     connection.sendall(("\r\n".join([*lines, f"Content-Length: {len(body)}"]) + "\r\n\r\n").encode() + body)
     return connection
 
 
-def test_a_stop_waits_for_nobody_who_is_connected_and_jobs_run_on(node: NodeProcess) -> None:
-    """All of them stay until it has ended, and would for longer than anybody waits."""
+def test_stop_does_not_wait_for_open_connections_and_jobs_keep_running(node: NodeProcess) -> None:
+    """The connections stay open until the node has exited, so waiting for them would hang the test."""
     gate = node.folder / "gate"
     script = f'echo begun; while [ ! -e "{gate}" ]; do sleep 0.1; done; exit 5'
     job = node.submit(command=["sh", "-c", script], max_attempts=1, requires=SMALL)
@@ -92,7 +92,7 @@ def test_a_stop_waits_for_nobody_who_is_connected_and_jobs_run_on(node: NodeProc
         assert connection.recv(200).startswith(b"HTTP/1.1 200")
     claim = b'{"worker": "far", "resources": {"cpus": 0.01}, "max_jobs": 1, "wait_seconds": 60}'
     held.append(hold_open(node, "POST", "/worker/claim", claim))
-    for begun in (b"GET /status HTTP/1.1\r\nHost: 127.0", b""):  # a request that never ends, and none
+    for begun in (b"GET /status HTTP/1.1\r\nHost: 127.0", b""):  # an incomplete request, and no request
         held.append(socket.create_connection(("127.0.0.1", node.port), timeout=HUNG))
         held[-1].sendall(begun)
     wait_until(lambda: "far" in str(node.request("GET", "/work_assignment_status")[1]))
@@ -106,7 +106,7 @@ def test_a_stop_waits_for_nobody_who_is_connected_and_jobs_run_on(node: NodeProc
     assert (record["exit_code"], record["attempt"]) == (5, 1)
 
 
-def test_requests_during_a_stop_are_answered_or_refused_never_half_done(node: NodeProcess) -> None:
+def test_requests_during_a_stop_either_succeed_or_fail_cleanly(node: NodeProcess) -> None:
     acked: list[str] = []
     going = threading.Event()
 
@@ -148,8 +148,8 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
         yield folder
 
 
-def test_a_small_disk_is_kept_free_and_a_full_one_is_waited_for(small_disk: Path, tmp_path: Path) -> None:
-    """Whichever file meets the limit first, nothing is acknowledged that is not written, and the node does not end."""
+def test_node_reserves_free_space_and_survives_a_full_disk(small_disk: Path, tmp_path: Path) -> None:
+    """Whichever file hits the limit first, only written data is acknowledged and the node keeps running."""
     settings = {"queue": {"min_free_disk_mb": 3}, "health": {"interval_seconds": 0.2}}
     node = NodeProcess(tmp_path / "n1", ["--no-populate", "--no-worker"], settings)
     ballast = small_disk / "ballast"
@@ -159,7 +159,7 @@ def test_a_small_disk_is_kept_free_and_a_full_one_is_waited_for(small_disk: Path
         ballast.write_bytes(bytes(3 << 20))
         _, answer = wait_until(lambda: (got := node.request("POST", "/jobs", {"command": ["true"]}))[0] == 507 and got)
         assert "disk" in answer["detail"]
-        assert node.request("POST", f"/jobs/{job}/cancel", {})[0] == 200, "what makes room goes on"
+        assert node.request("POST", f"/jobs/{job}/cancel", {})[0] == 200, "requests that free space are still accepted"
         node.kill(signal.SIGTERM)
         node.settings["queue"]["min_free_disk_mb"] = 0
         node.start()
@@ -180,13 +180,13 @@ def test_a_small_disk_is_kept_free_and_a_full_one_is_waited_for(small_disk: Path
 
 
 def fill(node: NodeProcess) -> list[str]:
-    """The jobs that it acknowledged before its disk was full."""
+    """Submit jobs until the disk is full, and return those that were acknowledged."""
     acked: list[str] = []
     with contextlib.suppress(*UNKNOWN):
         while True:
             jobs = [{"command": ["true"], "params": {"filler": "x" * 9_000}}] * 20
             status, answer = node.request("POST", "/jobs", {"jobs": jobs})
-            if status in (504, 507):  # not known, or refused: nothing is acknowledged any more
+            if status in (504, 507):  # unknown outcome or rejected
                 break
             assert status == 201, answer
             acked.extend(answer["ids"])

@@ -1,6 +1,7 @@
-"""Jobs that wait for each other, as real processes on a real node: each starts after all it waits for.
+"""Job dependencies on a real node: each job starts after all of its dependencies have finished.
 
-The campaign has thousands of them; ``P2P_DAG_JOBS=10000`` runs as many as one request may bring."""
+The campaign runs thousands of jobs. ``P2P_DAG_JOBS=10000`` runs the most that one request allows.
+"""
 
 from __future__ import annotations
 
@@ -18,8 +19,8 @@ JOBS = int(os.environ.get("P2P_DAG_JOBS", "2500"))
 
 
 def layered(n: int, seed: int) -> list[dict[str, Any]]:
-    """A random graph, wide and some ten levels deep: each job waits for up to three of those before it but for the
-    last, every hundredth for up to a hundred of them, and some for none."""
+    """A wide random graph, about ten levels deep. Each job depends on up to three jobs from an earlier level, and every
+    hundredth job on up to a hundred."""
     random, width = Random(seed), n // 12
     jobs: list[dict[str, Any]] = []
     for k in range(n):
@@ -58,5 +59,5 @@ def run_graph(node: NodeProcess, jobs: list[dict[str, Any]]) -> None:
         assert record["depends_on"] == [told["ids"][int(dep[1:])] for dep in job["depends_on"]]
         for dep in record["depends_on"]:
             edges += 1
-            assert records[dep]["finished_at"] <= record["claimed_at"], f"{record['id']} was begun before {dep} ended"
+            assert records[dep]["finished_at"] <= record["claimed_at"], f"{record['id']} started before {dep} finished"
     assert edges > len(jobs) / 2

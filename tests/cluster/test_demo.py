@@ -1,4 +1,4 @@
-"""`scripts/demo` as people run it: stopped in the middle, started again, and watched to its end."""
+"""`scripts/demo` end to end: interrupted, restarted and run to completion."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ from tests.support.nodes import NEVER, wait_until
 pytestmark = pytest.mark.campaign("demo")
 
 
-def test_a_demo_goes_on_where_it_was_stopped_and_its_newest_player_beats_the_first(tmp_path: Path) -> None:
+def test_demo_resumes_after_ctrl_c_and_its_newest_player_beats_the_first(tmp_path: Path) -> None:
     env = {name: value for name, value in os.environ.items() if not name.startswith(("P2P_", "RINGRIFT_"))}
     with checkout(tmp_path) as here:
-        command = [sys.executable, "-m", "examples.demo", "--quick", "--json"]  # as scripts/demo has it
+        command = [sys.executable, "-m", "examples.demo", "--quick", "--json"]  # as in scripts/demo
         with subprocess.Popen(
             command, cwd=here, env=env, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
         ) as one:

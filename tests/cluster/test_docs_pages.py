@@ -1,5 +1,4 @@
-"""The pages whose examples are one shell session against a real node, run as they stand; and the commands that the
-reference of the HTTP API shows."""
+"""Runs the examples of docs pages as shell sessions against a real node, and the commands in the HTTP API reference."""
 
 from __future__ import annotations
 
@@ -50,7 +49,7 @@ SAID = {
 
 
 @pytest.mark.parametrize("name", SAID)
-def test_examples_run_as_they_stand(tmp_path: Path, name: str) -> None:
+def test_examples_run_as_written(tmp_path: Path, name: str) -> None:
     (tmp_path / "node").mkdir()
     (tmp_path / "config").mkdir()
     (tmp_path / "config/token").write_text("a node without a token reads no header")
@@ -69,12 +68,12 @@ def test_examples_run_as_they_stand(tmp_path: Path, name: str) -> None:
     at = 0
     for words in SAID[name]:
         at = said.find(words, at)
-        assert at >= 0, f"{words!r} was not said, or not in this order:\n{said}"
+        assert at >= 0, f"{words!r} is missing or out of order:\n{said}"
 
 
 @pytest.mark.campaign("trackers")
-def test_jobs_log_to_trackers_as_they_stand(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """docs/how-to/experiments.md. The jobs and their reader share a cache, which is filled before."""
+def test_experiment_tracker_examples_run_as_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Runs docs/how-to/experiments.md. The jobs and the reader share a package cache, which is filled first."""
     monkeypatch.setenv("UV_CACHE_DIR", str(tmp_path / "cache"))
     needs_packages("tensorboardX")
     needs_packages("mlflow-skinny", "pandas")
@@ -89,8 +88,8 @@ def test_jobs_log_to_trackers_as_they_stand(tmp_path: Path, monkeypatch: pytest.
     assert [run["tags.p2p.job"] for run in told] == [f"{told[0]['tags.p2p.array']}.{index}" for index in (1, 2, 3)]
 
 
-def test_prometheus_scrapes_a_node_with_the_files_that_ship(tmp_path: Path) -> None:
-    """docs/monitoring.md, in its order; the files name the node, a scrape is due every second, and the port is free."""
+def test_prometheus_scrapes_a_node_with_the_shipped_configuration(tmp_path: Path) -> None:
+    """Follows docs/monitoring.md, with the test node as the target, a scrape interval of one second and a free port."""
     needs("promtool")
     port, files = free_port(), tmp_path / "p2p"
     shutil.copytree(MONITORING, files)
@@ -120,7 +119,7 @@ def test_prometheus_scrapes_a_node_with_the_files_that_ship(tmp_path: Path) -> N
 
 
 def scraped(port: int, query: str) -> list[str]:
-    """What Prometheus has of it, now."""
+    """The current values of a Prometheus query."""
     asked = f"http://127.0.0.1:{port}/api/v1/query?{urllib.parse.urlencode({'query': query})}"
     try:
         with urllib.request.urlopen(asked, timeout=5) as answer:
@@ -129,14 +128,14 @@ def scraped(port: int, query: str) -> list[str]:
         return []
 
 
-def test_every_command_of_the_http_reference_is_understood(tmp_path: Path) -> None:
-    """None is malformed or asks for what there is not. What they ask about is one job, one schedule, one node and one
-    file that another job has left, so some are refused by the state those are in; the last of them ends the node."""
+def test_every_command_in_the_http_reference_is_valid(tmp_path: Path) -> None:
+    """No command is malformed or refers to something missing. They share one job, schedule, node and output file, so
+    some are rejected because of its state. The last command stops the node."""
     with Page("docs/reference/http-api.md") as page, node_offering(tmp_path, {"cpus": 1}) as node:
         left = node.submit(command=["sh", "-c", 'echo done > "$P2P_OUTPUT_DIR/result.txt"'])
         node.wait_for(left, "completed")
         root = node.job(left)["outputs"][0]["root"]
-        job = node.submit(command=[sys.executable, "-c", "import time; time.sleep(600)"])  # of Python there is a stack
+        job = node.submit(command=[sys.executable, "-c", "import time; time.sleep(600)"])  # Python has a stack to dump
         node.wait_for(job, "running")
         node.request("POST", "/schedules", {"name": "nightly", "cron": "30 3 * * *", "job": {"command": ["true"]}})
         commands = sorted((block.removeprefix("$ ") for block in page.take("console")), key=_ends_something)
@@ -149,7 +148,7 @@ def test_every_command_of_the_http_reference_is_understood(tmp_path: Path) -> No
             ours = re.sub(r'"root": "\w+"', f'"root": "{root}"', ours)
             subject = node.node_id if "/nodes/$ID" in ours else left if "/files/$FILE" in ours else job
             name = "models/best" if "/files/$NAME" in ours else "nightly"
-            if ours.endswith("/events"):  # which have no end
+            if ours.endswith("/events"):  # an endless stream
                 asked = f"head -1 < <({ours} -iN) | cut -d' ' -f2"
             else:
                 asked = f"{ours} -o /dev/null -w '%{{http_code}}\\n' || true"
@@ -160,7 +159,7 @@ def test_every_command_of_the_http_reference_is_understood(tmp_path: Path) -> No
 
 
 def _ends_something(command: str) -> int:
-    """What others ask about is there until they have asked."""
-    if "/stack" in command:  # only a job that runs has one, and others cancel the job and begin it again
+    """A sort key that runs destructive commands last."""
+    if "/stack" in command:  # needs a running job, and other commands cancel and retry it
         return -1
     return 2 * ("/admin/shutdown" in command) + ("-X DELETE" in command)

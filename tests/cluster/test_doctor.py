@@ -1,4 +1,4 @@
-"""``p2pctl doctor`` against real nodes with real troubles: each is named, with its fix and the exit code."""
+"""``p2pctl doctor`` against real nodes with real faults: each is reported with a fix and the right exit code."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ from tests.support.patience import HUNG
 from tests.support.terminals import OnTerminal
 
 WELL, WRONG, USAGE = range(3)
-TOKEN = "correct-horse-battery-staple"  # a test's own
+TOKEN = "correct-horse-battery-staple"  # for tests only
 
 
 class Diagnosis:
-    """What the doctor said."""
+    """The parsed output of `p2pctl doctor`."""
 
     def __init__(self, said: Said) -> None:
         self.code, self.out, self.err = said.code, said.out, said.err
@@ -41,7 +41,7 @@ class Diagnosis:
         return {(row["check"], row["node"]): row for row in found}
 
     def says(self, check: str, node: str | None = None, level: str = "problem") -> str:
-        """The sentence of this finding, which must be there."""
+        """The message of this finding, which must exist."""
         found = self.wrong(level)
         assert (check, node) in found, (check, node, sorted(map(str, found)), self.told)
         return str(found[check, node]["says"])
@@ -53,7 +53,7 @@ def doctor(url: str, *flags: str, folder: Path | None = None, **environment: str
 
 @pytest.fixture(autouse=True)
 def unhurried(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever answers is waited for, however busy the machine is."""
+    """Raise the timeouts, so that a busy machine causes no false findings."""
     monkeypatch.setattr(doctor_, "MACHINE_SECONDS", HUNG)
     for name in ("CONNECT_SECONDS", "ANSWER_SECONDS", "WHOLE_SECONDS"):
         monkeypatch.setattr(asking, name, HUNG)
@@ -61,7 +61,7 @@ def unhurried(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
-    """Three voters that work, and a token."""
+    """Three healthy voters with a token."""
     folder = tmp_path_factory.mktemp("doctor")
     token = folder / "token"
     token.write_text(TOKEN)
@@ -79,7 +79,7 @@ def token_of(cluster: ClusterProcesses) -> str:
     return str(cluster.folder / "token")
 
 
-def test_a_cluster_that_is_well_has_no_problem(cluster: ClusterProcesses) -> None:
+def test_healthy_cluster_has_no_problems(cluster: ClusterProcesses) -> None:
     cluster.wait_voters(3)
     seen = doctor(cluster["n2"].url, "--token-file", token_of(cluster))
     assert (seen.code, seen.wrong()) == (WELL, {})
@@ -91,9 +91,7 @@ def test_a_cluster_that_is_well_has_no_problem(cluster: ClusterProcesses) -> Non
     assert "checks well; asked" in text.out.splitlines()[-1]
 
 
-def test_a_wrong_token_is_told_though_reading_is_open_on_this_machine(
-    cluster: ClusterProcesses, tmp_path: Path
-) -> None:
+def test_wrong_token_is_reported_although_local_reads_are_open(cluster: ClusterProcesses, tmp_path: Path) -> None:
     other = tmp_path / "other"
     other.write_text("not-the-token-of-this-cluster")
     other.chmod(0o600)
@@ -103,7 +101,7 @@ def test_a_wrong_token_is_told_though_reading_is_open_on_this_machine(
     assert "not-the-token" not in seen.out
 
 
-def test_a_token_file_that_others_can_read_is_told_with_the_command(cluster: ClusterProcesses, tmp_path: Path) -> None:
+def test_token_file_readable_by_others_is_reported_with_a_fix(cluster: ClusterProcesses, tmp_path: Path) -> None:
     loose = tmp_path / "loose"
     loose.write_text(TOKEN)
     loose.chmod(0o644)
@@ -116,7 +114,7 @@ def test_a_token_file_that_others_can_read_is_told_with_the_command(cluster: Clu
     assert "No such file" in nowhere.says("token_file")
 
 
-def test_without_a_majority_it_says_so(cluster: ClusterProcesses) -> None:
+def test_lost_quorum_is_reported(cluster: ClusterProcesses) -> None:
     cluster.wait_voters(3)
     try:
         cluster["n2"].kill()
@@ -137,7 +135,7 @@ def test_without_a_majority_it_says_so(cluster: ClusterProcesses) -> None:
         cluster.mend(3)
 
 
-def test_a_frozen_node_is_told_apart_from_a_dead_one(
+def test_frozen_node_is_distinguished_from_a_dead_one(
     cluster: ClusterProcesses, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(asking, "ANSWER_SECONDS", 1.5)
@@ -179,12 +177,12 @@ def test_one_node_with_another_token_is_named(cluster: ClusterProcesses, tmp_pat
         cluster.mend(3)
 
 
-# -- nodes of their own ------------------------------------------------------------------------------------------------
+# -- tests with their own nodes ----------------------------------------------------------------------------------------
 
 
 @pytest.fixture(scope="module")
 def alone(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
-    """A node that votes, to which tests add others."""
+    """A single voter, to which tests add other nodes."""
     made = ClusterProcesses(tmp_path_factory.mktemp("alone"), 1, flags=["--no-populate"])
     made["n1"].flags = ["--no-populate"]
     try:
@@ -195,7 +193,7 @@ def alone(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses
 
 @pytest.fixture
 def add(alone: ClusterProcesses) -> Iterator[Callable[..., NodeProcess]]:
-    """A function that adds a node which never votes, under a name of its own; it has left when the test is over."""
+    """A function that adds a non-voter with the given name. The node leaves at teardown."""
     added: list[NodeProcess] = []
 
     def join(name: str, *flags: str, ready: bool = True, **environment: str) -> NodeProcess:
@@ -216,11 +214,11 @@ def add(alone: ClusterProcesses) -> Iterator[Callable[..., NodeProcess]]:
 
 
 def state_of(cluster: ClusterProcesses, name: str) -> str | None:
-    """How the first node sees that one."""
+    """The state of a node as seen by n1."""
     return cluster["n1"].status()["peers"].get(name, {}).get("state")
 
 
-def test_a_node_that_advertises_a_closed_port_is_told_and_one_that_nobody_is_to_dial_is_no_trouble(
+def test_closed_advertised_port_is_reported_but_advertise_none_is_not(
     alone: ClusterProcesses, add: Callable[..., NodeProcess]
 ) -> None:
     closed = free_port()
@@ -233,7 +231,7 @@ def test_a_node_that_advertises_a_closed_port_is_told_and_one_that_nobody_is_to_
     assert not {key for key in seen.wrong() if key[1] == "hidden"}, seen.told
 
 
-def test_a_full_disk_is_told(tmp_path: Path) -> None:
+def test_full_disk_is_reported(tmp_path: Path) -> None:
     node = NodeProcess(
         tmp_path, ["--no-populate"], {"queue": {"min_free_disk_mb": 10**9}, "health": {"interval_seconds": 0.2}}
     )
@@ -249,8 +247,8 @@ def test_a_full_disk_is_told(tmp_path: Path) -> None:
         node.destroy()
 
 
-def test_a_missing_gpu_driver_is_told(tmp_path: Path) -> None:
-    """NVML itself is a recording: the rest is the node's own way from there to the page."""
+def test_missing_gpu_driver_is_reported(tmp_path: Path) -> None:
+    """NVML is replayed from a recording. The rest of the path to the report is real."""
     recording = tmp_path / "nvml.json"
     recording.write_text(json.dumps({"nvmlDeviceGetCount": {"error": 9, "text": "Driver Not Loaded"}}))
     with node_offering(tmp_path, {"cpus": 4, "memory_mb": 4_000, "fixture": "nvml.json"}) as node:
@@ -261,18 +259,18 @@ def test_a_missing_gpu_driver_is_told(tmp_path: Path) -> None:
 
 @pytest.fixture(scope="module")
 def box(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
-    """A node that is well; what a test does to it, it undoes."""
+    """A healthy node. Tests must undo their changes to it."""
     with node_offering(tmp_path_factory.mktemp("box"), {"cpus": 4, "memory_mb": 4_000, "gpus": []}) as node:
         yield node
 
 
-def test_on_a_terminal_the_worst_stands_last_all_fits_on_it_and_it_is_left_as_it_was(box: NodeProcess) -> None:
+def test_terminal_output_fits_ends_with_problems_and_restores_the_cursor(box: NodeProcess) -> None:
     job = box.submit(command=["true"], requires={"gpus": 64})
     wait_until(lambda: "even when idle" in box.job(job).get("why_pending", ""))
     command = [sys.executable, "-m", "p2p", "doctor", "--url", box.url]
     with OnTerminal(command, width=80, height=24, cwd=ROOT, env=dict(os.environ)) as seen:
         assert seen.end() == WRONG
-        assert re.search("looking|asking|visiting", seen.raw), "what lasts less than a blink is not always shown"
+        assert re.search("looking|asking|visiting", seen.raw), "a short step may not be shown"
         assert seen.raw.rfind("\x1b[?25h") >= seen.raw.rfind("\x1b[?25l"), "the cursor is shown again"
         shown = seen.raw.replace("\r", "").rstrip("\n").split("\n")
     assert len(shown) <= 24
@@ -282,7 +280,7 @@ def test_on_a_terminal_the_worst_stands_last_all_fits_on_it_and_it_is_left_as_it
     assert box.request("POST", f"/jobs/{job}/cancel")[0] == 200
 
 
-def test_a_job_that_fits_nowhere_and_a_drained_node_are_told(box: NodeProcess) -> None:
+def test_unplaceable_job_and_draining_node_are_reported(box: NodeProcess) -> None:
     job = box.submit(command=["true"], requires={"gpus": 64})
     assert box.request("POST", "/nodes/n1/drain", {"reason": "a new disk"})[0] == 200
     wait_until(lambda: ("workers", "n1") in doctor(box.url).wrong("warning"), every=0.2)
@@ -297,7 +295,7 @@ def test_a_job_that_fits_nowhere_and_a_drained_node_are_told(box: NodeProcess) -
     assert box.request("POST", f"/jobs/{job}/cancel")[0] == 200
 
 
-def test_a_stopped_daemon_and_a_standing_alert_are_told(box: NodeProcess) -> None:
+def test_stopped_daemon_and_active_alert_are_reported(box: NodeProcess) -> None:
     assert box.request("POST", "/daemons/scheduler/stop", {})[0] == 200
     box.request("POST", "/alerts", {"name": "night\x1b[2J", "message": "look\x07 here", "severity": "critical"})
     box.request("POST", "/alerts", {"name": "night", "message": "look here", "severity": "critical"})
@@ -313,7 +311,7 @@ def test_a_stopped_daemon_and_a_standing_alert_are_told(box: NodeProcess) -> Non
 # -- without a node ----------------------------------------------------------------------------------------------------
 
 
-def test_without_a_node_it_says_how_to_start_one(tmp_path: Path) -> None:
+def test_without_a_node_doctor_suggests_starting_one(tmp_path: Path) -> None:
     seen = doctor(f"http://127.0.0.1:{free_port()}", folder=tmp_path)
     assert seen.code == WRONG
     assert "nobody listens on port" in seen.says("port")
@@ -321,7 +319,7 @@ def test_without_a_node_it_says_how_to_start_one(tmp_path: Path) -> None:
     assert doctor("ftp://nonsense/x", folder=tmp_path).code == USAGE
 
 
-def test_a_node_that_was_killed_is_told_with_the_end_of_its_log(tmp_path: Path) -> None:
+def test_killed_node_is_reported_with_its_last_log_line(tmp_path: Path) -> None:
     node = NodeProcess(tmp_path, ["--no-populate"], node_id="n1")
     try:
         node.start()
@@ -344,7 +342,7 @@ def test_a_node_that_was_killed_is_told_with_the_end_of_its_log(tmp_path: Path) 
 
 
 @pytest.mark.parametrize("answers", [b"", b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nhi", b"220 mail ready\r\n"])
-def test_a_port_that_somebody_else_has_is_told(answers: bytes, tmp_path: Path) -> None:
+def test_port_used_by_another_program_is_reported(answers: bytes, tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
 
         def serve() -> None:
@@ -370,7 +368,7 @@ def test_a_port_that_somebody_else_has_is_told(answers: bytes, tmp_path: Path) -
     assert f"(process {os.getpid()})" in seen.says("port")
 
 
-def test_settings_with_which_no_node_would_start_are_told(tmp_path: Path) -> None:
+def test_invalid_settings_are_reported(tmp_path: Path) -> None:
     (tmp_path / "config").mkdir()
     (tmp_path / "config/cluster.yaml").write_text(yaml.safe_dump({"prot": 1}))
     seen = doctor(f"http://127.0.0.1:{free_port()}", folder=tmp_path)

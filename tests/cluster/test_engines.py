@@ -1,4 +1,4 @@
-"""Dask and Ray from PyPI on three nodes: how they end, and their dashboards. tests/lab runs the how-to page."""
+"""Dask and Ray from PyPI on three nodes: their shutdown and their dashboards. tests/lab runs the how-to page."""
 
 from __future__ import annotations
 
@@ -43,13 +43,13 @@ url = f"http://{ray.init().dashboard_url}/nodes?view=summary"
 with urllib.request.urlopen(urllib.request.Request(url, headers={"Authorization": "Bearer a-word"})) as answer:
     assert b"Node summary" in answer.read()
 """
-SECONDS = 10 * NEVER  # an engine has many processes, each of which loads it
+SECONDS = 10 * NEVER  # an engine starts many processes, and each one imports it
 PACKAGES = {"dask": "dask[distributed]", "ray": "ray"}
 
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
-    """One of three nodes. Their jobs share a cache of packages, which is filled before."""
+    """One of three nodes. Their jobs share a package cache, which is filled first."""
     folder = tmp_path_factory.mktemp("engines")
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("UV_CACHE_DIR", str(folder / "cache"))
@@ -73,7 +73,7 @@ def left(job: str) -> list[psutil.Process]:
 
 
 @pytest.mark.parametrize("engine", BUSY)
-def test_nothing_is_left_of_an_engine_whose_job_is_ended_midway(tmp_path: Path, node: NodeProcess, engine: str) -> None:
+def test_engine_leaves_no_processes_when_its_job_stops_midway(tmp_path: Path, node: NodeProcess, engine: str) -> None:
     (tmp_path / "busy.py").write_text(BUSY[engine])
 
     def begun(name: str) -> str:
@@ -96,8 +96,8 @@ def test_nothing_is_left_of_an_engine_whose_job_is_ended_midway(tmp_path: Path, 
     wait_until(lambda: not left(other), seconds=SECONDS)
 
 
-def test_rays_dashboard_runs_and_asks_nobody_else(tmp_path: Path, node: NodeProcess) -> None:
-    """In a network of its own, which ends at this machine: the full one would ask clouds what machine it is on."""
+def test_ray_dashboard_works_without_outside_connections(tmp_path: Path, node: NodeProcess) -> None:
+    """Runs in an isolated network namespace, because the full dashboard would query cloud metadata services."""
     (tmp_path / "look.py").write_text(LOOK)
     command = ["uv", "run", "--offline", "--with", "ray[default]", str(tmp_path / "look.py")]
     line = "ip link set lo up && exec p2p-engine ray -- " + shlex.join(command)
@@ -112,7 +112,7 @@ def test_rays_dashboard_runs_and_asks_nobody_else(tmp_path: Path, node: NodeProc
     assert f"p2pctl port-forward {job} " in str(node.request("GET", f"/jobs/{job}/logs?stream=stderr")[1])
 
 
-def test_dasks_dashboard_is_seen_through_another_node(node: NodeProcess) -> None:
+def test_dask_dashboard_is_reachable_through_another_node(node: NodeProcess) -> None:
     command = [
         "uv",
         "run",

@@ -177,7 +177,7 @@ def test_terminate_workers_stops_running_calls(client: Client) -> None:
     assert client.connection.get(f"/jobs/{call.job}")["state"] == "cancelled"
 
 
-def test_width_is_where_dask_looks_for_it(node: NodeProcess) -> None:
+def test_max_workers_is_exposed_for_dask(node: NodeProcess) -> None:
     client = Client(node.url, working_dir=None, cpus=0.25)
     assert [pool._max_workers for pool in (client.executor(), client.executor(cpus=1), client.executor(3))] == [8, 2, 3]
 

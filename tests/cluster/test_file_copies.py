@@ -1,5 +1,5 @@
-"""Files that outlive the node that had them: four nodes with TLS and a token, one of which nobody can dial. The last
-test destroys it."""
+"""Files survive the loss of their node. Uses four nodes with TLS and a token, one of which accepts no connections. The
+last test destroys that node."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ HIDDEN = "w"
 
 
 class Sharing(ClusterProcesses):
-    """Three voters that run nothing, and `w`, which runs jobs and only dials out."""
+    """Three voters that run no jobs, and `w`, which runs jobs and makes only outgoing connections."""
 
     def __init__(self, folder: Path) -> None:
         ours, token = Authority(folder / "ours"), folder / "token"
@@ -50,7 +50,7 @@ class Sharing(ClusterProcesses):
             node.token, node.tls = TOKEN, ssl.create_default_context(cafile=str(ours.ca))
 
     def put(self, folder: Path, name: str, via: NodeProcess, **more: Any) -> Scanned:
-        """Gives a folder a name in the cluster."""
+        """Upload a folder and give it a name."""
         scanned, link = scan(folder), Link(way(via))
         upload(link, scanned)
         link.close()
@@ -67,12 +67,12 @@ class Sharing(ClusterProcesses):
 
 
 def way(node: NodeProcess) -> Address:
-    """A person's: the node passes on what it does not have."""
+    """The address that a user would have, at which the node proxies the files that it lacks."""
     return replace(address(node.node_id, node.address, token=None, tls=node.tls), headers=node.credentials)
 
 
 def sync_models(via: NodeProcess, *words: str, python: str = sys.executable) -> tuple[int, str]:
-    """(exit code, what it printed), called as an operator does."""
+    """Run the script as an operator would, and return (exit code, output)."""
     folder = via.folder.parent
     ours = {"P2P_URL": via.url, "P2P_TLS_CA": str(folder / "ours/ca.pem")}
     done = subprocess.run(
@@ -96,7 +96,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Sharing]:
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:
-    """A few files, one of them of several chunks."""
+    """A few files, one of which has several chunks."""
     made = tmp_path / "model"
     made.mkdir()
     (made / "weights").write_bytes(bytes(range(256)) * 40_000)
@@ -105,16 +105,14 @@ def folder(tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize("via", [HIDDEN, "n1"])
-def test_every_node_gets_it_also_from_one_that_only_dials_out_and_to_it(
-    cluster: Sharing, folder: Path, via: str
-) -> None:
+def test_file_is_replicated_to_and_from_a_node_without_an_address(cluster: Sharing, folder: Path, via: str) -> None:
     (folder / "config.json").write_text(via)
     cluster.put(folder, f"models/{via}", cluster[via], kind="model", copies=-1)
     wait_until(lambda: cluster.having(f"models/{via}") == {*VOTERS, HIDDEN})
 
 
-def test_the_promoted_models_are_brought_to_every_node(cluster: Sharing, folder: Path) -> None:
-    """Of each name the promoted version, through any node, by whichever Python is called."""
+def test_sync_models_distributes_promoted_models_to_every_node(cluster: Sharing, folder: Path) -> None:
+    """Only the promoted version of each name is distributed. The script works through any node and with any Python."""
     n2 = cluster["n2"]
     for version in (1, 2, 3):
         (folder / "config.json").write_text(f'{{"version": {version}}}')
@@ -149,7 +147,7 @@ def test_small_trees_are_copied_in_one_bundle(cluster: Sharing, tmp_path: Path, 
         wait_until(lambda: link.post(f"/trees/hold?roots={','.join(roots)}") == {"has": roots[:2], "done": True})
 
 
-def test_a_flipped_byte_on_a_disk_is_found_and_fetched_anew(cluster: Sharing, folder: Path, tmp_path: Path) -> None:
+def test_corrupt_object_is_detected_and_downloaded_again(cluster: Sharing, folder: Path, tmp_path: Path) -> None:
     scanned = cluster.put(folder, "models/flipped", cluster["n1"], copies=-1)
     wait_until(lambda: cluster.having("models/flipped") == {*VOTERS, HIDDEN})
     content = next(entry.object for entry in scanned.tree.entries if entry.path == b"weights")
@@ -160,7 +158,7 @@ def test_a_flipped_byte_on_a_disk_is_found_and_fetched_anew(cluster: Sharing, fo
         opened.write(b"\xff\xff")
 
     def verified() -> Any:
-        """Through another node."""
+        """Verify n2's copy through another node."""
         return cluster["n3"]._led("POST", f"/trees/{scanned.tree.root}/verify?node=n2")[1].get("sound")
 
     assert wait_until(lambda: (sound := verified()) is not None and [sound]) == [False]

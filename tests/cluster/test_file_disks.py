@@ -1,4 +1,4 @@
-"""What becomes of files on the disks of real nodes: a job that writes where it may only read, and a full disk."""
+"""Files on the disks of real nodes: a job that writes to its read-only inputs, and a full disk."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from p2p.files.upload import upload
 from tests.support.nodes import QUICK, ClusterProcesses, NodeProcess
 from tests.unit.p2p.files.trees import written
 
-ROOM = 50e6  # bytes that files may take on each node
+ROOM = 50e6  # bytes available for files on each node
 
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
-    """Two that have files; jobs run on the first."""
+    """Two nodes that store files. Only the first runs jobs."""
     folder = tmp_path_factory.mktemp("disks")
     settings = {**QUICK, "files": {"disk_share": ROOM / shutil.disk_usage(folder).total}}
     each = {"n2": ["--no-worker"]}
@@ -32,15 +32,13 @@ def link_to(node: NodeProcess) -> Link:
     return Link(address(node.node_id, node.address, token=None, tls=None))
 
 
-def test_a_job_that_writes_into_shared_inputs_does_not_change_those_of_the_next(
-    nodes: ClusterProcesses, tmp_path: Path
-) -> None:
+def test_job_that_modifies_shared_inputs_does_not_affect_the_next(nodes: ClusterProcesses, tmp_path: Path) -> None:
     node = nodes["n1"]
     source = written(tmp_path / "data", {"sub/f": b"as it was", "g": b"g"})
     link = link_to(node)
     upload(link, source)
     while not link.post(f"/trees/{source.tree.root}/keep?copies=2")["done"]:
-        pass  # each answer is held for seconds
+        pass  # each request is a long poll
     link.close()
     tree = {"root": source.tree.root, "size": source.tree.size, "files": source.tree.files}
     assert node.request("POST", "/files", {"name": "data", **tree})[0] == 200
@@ -54,7 +52,7 @@ def test_a_job_that_writes_into_shared_inputs_does_not_change_those_of_the_next(
         assert node.request("GET", f"/jobs/{job}/logs")[1] == seen
 
 
-def test_what_has_no_room_is_refused_with_a_sentence_before_a_byte_of_it_is_sent(nodes: ClusterProcesses) -> None:
+def test_upload_without_free_space_is_rejected_before_any_data_is_sent(nodes: ClusterProcesses) -> None:
     chunks = bytes(32) * 25
     tree = tree_of([Entry(b"large", stat.S_IFREG | 0o644, 100 << 20, chunks)])
     link = link_to(nodes["n1"])

@@ -1,4 +1,5 @@
-"""Work that travels, as a person sees it: a folder of a laptop, three nodes that share no disk, and results at home."""
+"""Files from a user's point of view: upload a folder from a laptop to three nodes without a shared disk, and fetch the
+results."""
 
 from __future__ import annotations
 
@@ -41,7 +42,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcess
 
 @pytest.fixture(scope="module")
 def laptop(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A person's folder, of which no node knows."""
+    """A user's project folder, unknown to the nodes."""
     folder = tmp_path_factory.mktemp("laptop")
     (folder / "train.py").write_text(TRAIN)
     (folder / "settings.py").write_text("NAME = 'mine'\n")
@@ -52,11 +53,11 @@ def laptop(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def submitted(line: str, laptop: Path, via: NodeProcess) -> str:
-    """The id that a line of a shell gives."""
+    """Run a `p2pctl submit` command line and return the job id."""
     return p2pctl(*shlex.split(line)[1:], via=via, cwd=laptop).id
 
 
-def test_a_sweep_from_a_laptop_and_its_results_back(cluster: ClusterProcesses, laptop: Path) -> None:
+def test_sweep_is_submitted_from_a_laptop_and_its_results_are_fetched(cluster: ClusterProcesses, laptop: Path) -> None:
     one, two, three = cluster.all
     said = p2pctl("files", "put", "imagenet-mini/", "data/imagenet-mini", via=one, cwd=laptop)
     assert (said.code, said.out) == (DONE, "data/imagenet-mini@1: 1 file, 3 B, 3 B sent\n")
@@ -77,7 +78,7 @@ def test_a_sweep_from_a_laptop_and_its_results_back(cluster: ClusterProcesses, l
 
 
 def job_of(script: str, *flags: object, via: NodeProcess, cwd: Path, code: int = DONE) -> str:
-    """The id of a job that has run this line of shell in a copy of the folder, and ended."""
+    """Run a shell script as a job in a copy of `cwd`, wait for it, and return its id."""
     flags = ("--working-dir", ".", "--cpus", "0.1", "--max-attempts", "1", *flags)
     id = p2pctl("submit", *flags, "--", "sh", "-c", script, via=via, cwd=cwd).id
     said = p2pctl("wait", id, via=via)
@@ -85,7 +86,7 @@ def job_of(script: str, *flags: object, via: NodeProcess, cwd: Path, code: int =
     return id
 
 
-def test_odd_names_empty_folders_and_links_travel_there_and_back(cluster: ClusterProcesses, tmp_path: Path) -> None:
+def test_odd_names_empty_folders_and_links_round_trip(cluster: ClusterProcesses, tmp_path: Path) -> None:
     mine, back = tmp_path / "mine", tmp_path / "back"
     for name in ODD_NAMES:
         path = mine / name
@@ -103,7 +104,7 @@ def test_odd_names_empty_folders_and_links_travel_there_and_back(cluster: Cluste
     assert scan(back).tree == scan(mine).tree
 
 
-def test_what_is_there_is_never_changed_and_what_is_gone_comes_again(cluster: ClusterProcesses, tmp_path: Path) -> None:
+def test_fetch_keeps_modified_files_and_restores_deleted_ones(cluster: ClusterProcesses, tmp_path: Path) -> None:
     asked = cluster["n2"]
     job = job_of('for name in a b c; do echo $name > "$P2P_OUTPUT_DIR/$name"; done', via=asked, cwd=tmp_path)
     said = p2pctl("fetch", job, via=asked, cwd=tmp_path)
@@ -122,7 +123,7 @@ def test_what_is_there_is_never_changed_and_what_is_gone_comes_again(cluster: Cl
     assert f"left:        3 files, 6 B: p2pctl fetch {job}" in p2pctl("job", job, via=asked).out
 
 
-def test_what_a_failed_attempt_left_is_kept_apart(cluster: ClusterProcesses, tmp_path: Path) -> None:
+def test_outputs_of_a_failed_attempt_are_kept_separately(cluster: ClusterProcesses, tmp_path: Path) -> None:
     asked = cluster["n1"]
     job = job_of('echo half > "$P2P_OUTPUT_DIR/model"; exit 3', via=asked, cwd=tmp_path, code=3)
     said = p2pctl("fetch", job, "newest", via=asked, cwd=tmp_path)
@@ -192,7 +193,7 @@ def test_a_watch_continues_through_another_node_when_its_own_dies(cluster: Clust
     cluster.wait_voters(3)
 
 
-def test_a_watch_brings_the_snapshot_of_a_running_job_and_then_its_result(
+def test_watch_fetches_the_snapshot_of_a_running_job_and_then_its_result(
     cluster: ClusterProcesses, tmp_path: Path
 ) -> None:
     asked, gate, mine, out = cluster["n1"], tmp_path / "gate", tmp_path / "mine", tmp_path / "out"
@@ -211,14 +212,14 @@ def test_a_watch_brings_the_snapshot_of_a_running_job_and_then_its_result(
     assert sorted(path.name for path in (out / "run").iterdir()) == ["log", "step-2"]
 
 
-def test_the_example_on_the_page_about_fetching(cluster: ClusterProcesses, tmp_path: Path) -> None:
+def test_example_in_the_fetch_guide_works(cluster: ClusterProcesses, tmp_path: Path) -> None:
     with Page("docs/how-to/fetch.md") as page:
         (script,) = page.take("bash")
     assert run(script, tmp_path, P2P_URL=cluster["n1"].url).endswith("last.ckpt\nmetrics.csv\n")
     assert [path.name for path in (tmp_path / "results/3/out").iterdir()] == ["metrics.csv"]
 
 
-def test_names_of_files_are_taken_as_they_are_typed(cluster: ClusterProcesses, tmp_path: Path) -> None:
+def test_files_commands_accept_common_spellings_of_names(cluster: ClusterProcesses, tmp_path: Path) -> None:
     asked = cluster["n3"]
 
     def files(*words: object, code: int = DONE) -> str:

@@ -1,7 +1,7 @@
-"""``p2pctl fleet`` on a host behind a real ssh server: the page that says how, and a restart.
+"""``p2pctl fleet`` on a host behind a real ssh server: the how-to page, and a restart.
 
-What orders decide is shown in tests/unit/p2p/deploy, and fleets of three live in test_fleet_life.py. There is no
-systemd on these hosts, so nohup and the keeper are what runs there.
+The commands' decisions are tested in tests/unit/p2p/deploy, and three-host fleets in test_fleet_lifecycle.py. These
+hosts have no systemd, so they use nohup and the keeper.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ PAGE = "docs/how-to/fleet.md"
 
 @pytest.fixture(scope="module")
 def bare(tmp_path_factory: pytest.TempPathFactory) -> Iterator[FleetOfHosts]:
-    """A host with nothing on it, whose inventory is the config/hosts.yaml of somebody who reads the page."""
+    """An empty host, whose inventory is at config/hosts.yaml as in the guide."""
     (config := tmp_path_factory.mktemp("reader") / "config").mkdir()
     with FleetOfHosts(config, 1) as made:
         made.write()
@@ -36,7 +36,7 @@ def bare(tmp_path_factory: pytest.TempPathFactory) -> Iterator[FleetOfHosts]:
 
 @pytest.fixture(scope="module")
 def said(bare: FleetOfHosts) -> str:
-    """What the page's first order prints, which makes a cluster of it."""
+    """The output of the guide's `fleet up`, which turns the host into a cluster."""
     return run(Page(PAGE).take("bash")[1], bare.folder.parent)
 
 
@@ -45,8 +45,8 @@ def fleet(bare: FleetOfHosts, said: str) -> FleetOfHosts:
     return bare
 
 
-def test_the_page_is_true(fleet: FleetOfHosts, said: str, tmp_path: Path) -> None:
-    """Its commands as they stand; its files are read."""
+def test_examples_in_the_fleet_guide_work(fleet: FleetOfHosts, said: str, tmp_path: Path) -> None:
+    """Runs the guide's commands as written and parses its files."""
     reader = fleet.folder.parent
     with Page(PAGE) as page:
         hosts, packages = page.take("yaml")
@@ -75,7 +75,7 @@ def test_the_page_is_true(fleet: FleetOfHosts, said: str, tmp_path: Path) -> Non
         finally:
             through.terminate()
     download, upload = wheels.splitlines()
-    # All of it but what needs an index of packages.
+    # Everything except the part that needs a package index.
     here = download.replace(" wheels .", f" {reader}/wheels .")
     run(here, ROOT, PIP_NO_DEPS="1", PIP_NO_INDEX="1", PIP_NO_BUILD_ISOLATION="0")
     before = fleet.pids()
@@ -96,7 +96,7 @@ def test_the_runbooks_work_on_a_fleet_host(fleet: FleetOfHosts) -> None:
     run(f"curl -fsS --retry 120 --retry-delay 1 --retry-all-errors {url}/ready", folder)
 
 
-def test_a_host_is_sent_all_that_a_node_needs_and_no_more(fleet: FleetOfHosts) -> None:
+def test_wheel_contains_what_a_node_needs_and_no_more(fleet: FleetOfHosts) -> None:
     (wheel,) = (fleet.servers["h1"].folder / "wheels").iterdir()
     names = {name.removeprefix("p2porchestrator/") for name in zipfile.ZipFile(wheel).namelist()}
     assert {

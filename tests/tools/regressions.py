@@ -288,7 +288,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/http/endpoint.py",
         "if response.length and len(raw) < MAX_RESPONSE_BYTES:",
         "if False:",
-        "tests/cluster/test_cli_hostile.py::test_an_order_whose_answer_is_cut_short_may_have_been_done",
+        "tests/cluster/test_cli_hostile.py::test_truncated_response_to_a_write_means_an_unknown_outcome",
     ),
     "a whole line in quotes costs three attempts": Fault(
         "aef0717",
