@@ -1,4 +1,4 @@
-"""What every test may use: a real node in a real process, on a free port and a folder of its own."""
+"""Test selection and scheduling, and fixtures that start a real node process with a free port and its own folder."""
 
 from __future__ import annotations
 
@@ -21,30 +21,30 @@ from tests.support.nodes import NodeProcess
 from tests.support.steady import steady_clock
 from tests.tools.campaigns import CAMPAIGNS, changed_since, watching
 
-# How long an example takes is the machine's affair.
+# No time limits, because the duration of an example depends on the machine.
 PATIENT = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.register_profile("new", PATIENT, derandomize=False)
 settings.register_profile("same", PATIENT, derandomize=True)
 
 BROWSER, LAB = "tests/browser/", "tests/lab/"
 NodeProcess.fork = True
-if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # a shell does that to what it starts with &; it is inherited
+if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # inherited from a shell that started pytest with &
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("campaigns", "long campaigns (docs/testing.md)")
-    group.addoption("--all", action="store_true", dest="all_campaigns", help="run all of them as well")
-    group.addoption("--changed", metavar="COMMIT", help="run those that watch over what has changed since COMMIT")
+    group.addoption("--all", action="store_true", dest="all_campaigns", help="also run all campaigns")
+    group.addoption("--changed", metavar="COMMIT", help="also run the campaigns that cover changes since COMMIT")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Every run has the same random examples; only `--all` draws new ones."""
+    """Use the same random examples in every run, except with `--all`."""
     if config.option.all_campaigns:
         settings.load_profile("new")
         return
     settings.load_profile("same")
-    # It also tries the constants of all modules that are there, which depend on the tests that ran before.
+    # Hypothesis also tries constants from all imported modules, which depend on the tests that ran earlier.
     if hasattr(providers, "_get_local_constants"):
         providers._get_local_constants = lambda: providers._local_constants
 
@@ -64,10 +64,10 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
 
 
 def pytest_collection(session: pytest.Session) -> None:
-    """Each worker begins to read the tests at another place: in a fresh checkout every file is then compiled by one of
-    them, not by all at once."""
-    if not session.config.getoption("numprocesses", None):  # not the one that only hands out tests
-        gc.disable()  # until all are there
+    """Make each worker import the test files from a different starting point, so that in a fresh checkout each file is
+    compiled once and not by all workers concurrently."""
+    if not session.config.getoption("numprocesses", None):  # not in the xdist controller
+        gc.disable()  # until collection finishes
     worker = getattr(session.config, "workerinput", None)
     if worker is None or session.config.args != session.config.getini("testpaths"):
         return
@@ -80,14 +80,14 @@ def pytest_collection(session: pytest.Session) -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leaves out the campaigns that nobody asked for, and begins with what takes the longest: nothing is to wait for it
-    at the end."""
+    """Deselect the campaigns that were not requested, and run the longest one first so that it does not delay the end
+    of the run."""
     _leave_out(config, items)
     items.sort(key=lambda item: all(mark.args[0] != "faults" for mark in item.iter_markers("campaign")))
 
 
 def pytest_collection_finish() -> None:
-    """Thousands of tests are there until the end: the garbage collector need not look at them again and again."""
+    """Freeze the collected tests, so that the garbage collector does not scan thousands of them repeatedly."""
     gc.freeze()
     gc.enable()
 
@@ -117,14 +117,14 @@ async def _steady_clock() -> AsyncIterator[None]:
 
 @pytest.fixture(autouse=True)
 def _clock(request: pytest.FixtureRequest) -> None:
-    """The event loop of a test has the clock of `tests.support.steady`."""
+    """Give each async test's event loop the clock from `tests.support.steady`."""
     if inspect.iscoroutinefunction(request.function) and not request.node.get_closest_marker("wall_clock"):
         request.getfixturevalue("_steady_clock")
 
 
 @pytest.fixture
 def start_node(tmp_path: Path) -> Iterator[Callable[..., NodeProcess]]:
-    """A function that starts a node and waits until it is ready; every node and its runner end with the test."""
+    """A function that starts a node and waits until it is ready. Nodes and their runners are stopped at teardown."""
     started: list[NodeProcess] = []
 
     def start(*flags: str, name: str = "n1", **settings: object) -> NodeProcess:
@@ -140,5 +140,5 @@ def start_node(tmp_path: Path) -> Iterator[Callable[..., NodeProcess]]:
 
 @pytest.fixture
 def node(start_node: Callable[..., NodeProcess]) -> NodeProcess:
-    """A ready node that does not fill its queue by itself."""
+    """A ready node with the populator disabled."""
     return start_node("--no-populate")

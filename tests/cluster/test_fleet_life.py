@@ -1,5 +1,5 @@
-"""Three hosts behind real ssh servers: what a laptop that vanishes, a release that breaks and a box that is gone leave
-behind. What orders decide is shown in tests/unit/p2p/deploy."""
+"""Three hosts behind real ssh servers, with a laptop that disconnects, a broken release and a lost host. The commands'
+decisions are tested in tests/unit/p2p/deploy."""
 
 from __future__ import annotations
 
@@ -30,14 +30,14 @@ NODE = "scripts.p2p_orchestrator"
 
 @pytest.fixture(scope="module")
 def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[FleetOfHosts]:
-    """A cluster of three that is up."""
+    """A running cluster of three hosts."""
     with FleetOfHosts(tmp_path_factory.mktemp("fleet")) as made:
         made("up")
         yield made
 
 
 def rows(told: dict[str, Any]) -> dict[str, dict[str, Any]]:
-    """Of an order's answer, by host."""
+    """The node rows in a command's JSON output, by host."""
     return {row["host"]: row for row in told["nodes"]}
 
 
@@ -47,12 +47,12 @@ def all_ready(fleet: FleetOfHosts) -> bool:
     return False
 
 
-def test_three_hosts_are_a_cluster_and_each_has_the_token_in_one_file(fleet: FleetOfHosts) -> None:
+def test_up_forms_a_cluster_and_stores_the_token_in_one_file_per_host(fleet: FleetOfHosts) -> None:
     told = rows(fleet.json("up"))
     assert all((row["ready"], row["service"], row["state"]) == (True, "nohup", "alive") for row in told.values())
     assert sorted(row["role"] for row in told.values()) == ["follower", "follower", "leader"]
     assert len(fleet.ask("GET", "/admin/voters")[1]["voters"]) == 3
-    for server in fleet.servers.values():  # also logs, databases, releases
+    for server in fleet.servers.values():  # includes logs, databases and releases
         files = [path for path in server.folder.rglob("*") if path.is_file() and not path.is_symlink()]
         holders = [path for path in files if fleet.token.encode() in path.read_bytes()]
         assert holders == [server.folder / "config/token"]
@@ -62,7 +62,7 @@ def test_three_hosts_are_a_cluster_and_each_has_the_token_in_one_file(fleet: Fle
 
 
 class Writer:
-    """Submits jobs one after another, through all nodes in turn, and remembers which were acknowledged."""
+    """Submits jobs continuously, through each node in turn, and records the acknowledged ones."""
 
     def __init__(self, fleet: FleetOfHosts) -> None:
         self._fleet, self._over = fleet, threading.Event()
@@ -97,7 +97,7 @@ class Writer:
 
 @pytest.fixture(scope="module")
 def release(tmp_path_factory: pytest.TempPathFactory) -> str:
-    """This checkout as 0.1.1, which ends at once where BROKEN is set."""
+    """A copy of this checkout with version 0.1.1, which exits immediately if BROKEN is set."""
     folder = tmp_path_factory.mktemp("release")
     for name in package.sources(ROOT):
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
@@ -105,12 +105,12 @@ def release(tmp_path_factory: pytest.TempPathFactory) -> str:
     project = folder / "pyproject.toml"
     text = project.read_text()
     project.write_text(text.replace(f'version = "{package.of_tree(ROOT).version}"', 'version = "0.1.1"', 1))
-    with (folder / "scripts/__init__.py").open("a") as first:  # of all that a node imports
+    with (folder / "scripts/__init__.py").open("a") as first:  # the first module that a node imports
         first.write('\nimport os, sys\nif "BROKEN" in os.environ:\n    sys.exit("this release is broken here")\n')
     return str(folder)
 
 
-def test_an_upgrade_that_breaks_on_one_host_goes_on_when_it_is_mended_and_loses_nothing(
+def test_upgrade_that_fails_on_one_host_resumes_after_the_fix_without_loss(
     fleet: FleetOfHosts, release: str, tmp_path: Path
 ) -> None:
     job = LongJob(fleet.ask, tmp_path)
@@ -133,7 +133,7 @@ def test_an_upgrade_that_breaks_on_one_host_goes_on_when_it_is_mended_and_loses_
     assert job.end()["attempt"] == 1
 
 
-def test_a_node_that_is_killed_is_started_again_and_only_once(fleet: FleetOfHosts) -> None:
+def test_killed_node_is_restarted_by_a_single_keeper(fleet: FleetOfHosts) -> None:
     before = fleet.pids()["h1"]
     psutil.Process(before).kill()
     wait_until(lambda: fleet.pids()["h1"] != before and all_ready(fleet))
@@ -141,7 +141,7 @@ def test_a_node_that_is_killed_is_started_again_and_only_once(fleet: FleetOfHost
     assert len([p for p in fleet.processes() if "keeper.py" in " ".join(p.cmdline()) and folder in p.cmdline()]) == 1
 
 
-def test_a_laptop_that_is_gone_in_the_middle_of_a_restart_leaves_no_node_stopped(fleet: FleetOfHosts) -> None:
+def test_losing_the_laptop_during_a_restart_leaves_no_node_stopped(fleet: FleetOfHosts) -> None:
     before = fleet.pids()
     with fleet.start("restart") as order:
         wait_until(lambda: not all(psutil.pid_exists(pid) for pid in before.values()))
@@ -152,7 +152,7 @@ def test_a_laptop_that_is_gone_in_the_middle_of_a_restart_leaves_no_node_stopped
 
 @pytest.fixture(scope="module")
 def turned(fleet: FleetOfHosts, release: str, tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
-    """What `up` told when it had turned the cluster to TLS, under a running job."""
+    """Switch the cluster to TLS while a job runs, and return the output of `up`."""
     job = LongJob(fleet.ask, tmp_path_factory.mktemp("turned"))
     assert "1 jobs run (1 on h" in fleet("down", code=1)
     assert "1 jobs are still running without their nodes" in fleet("down", "--keep-jobs")
@@ -164,7 +164,7 @@ def turned(fleet: FleetOfHosts, release: str, tmp_path_factory: pytest.TempPathF
     return told
 
 
-def test_a_fleet_with_tls_speaks_it_and_nothing_else(fleet: FleetOfHosts, turned: dict[str, Any]) -> None:
+def test_fleet_with_tls_serves_only_https(fleet: FleetOfHosts, turned: dict[str, Any]) -> None:
     assert all(row["ready"] and row["speaks"] == "https" and not row["other_scheme"] for row in turned["nodes"])
     assert [row["state"] for row in fleet.ask("GET", "/admin/voters")[1]["voters"]] == ["alive"] * 3
     with contextlib.closing(http.client.HTTPConnection("127.0.0.1", fleet.ports["h1"])) as plain:
@@ -180,7 +180,7 @@ def test_a_fleet_with_tls_speaks_it_and_nothing_else(fleet: FleetOfHosts, turned
             assert connection.getresponse().status == 200
 
 
-def test_a_certificate_that_up_has_renewed_is_served_without_a_restart(
+def test_certificate_renewed_by_up_is_served_without_a_restart(
     fleet: FleetOfHosts, turned: dict[str, Any], release: str
 ) -> None:
     hosts, before = inventory.load(fleet.file), fleet.pids()
@@ -195,7 +195,7 @@ def test_a_certificate_that_up_has_renewed_is_served_without_a_restart(
     assert fleet.pids() == before
 
 
-def test_a_box_that_is_gone_is_taken_out_without_a_restart(fleet: FleetOfHosts, turned: dict[str, Any]) -> None:
+def test_lost_host_is_removed_without_a_restart(fleet: FleetOfHosts, turned: dict[str, Any]) -> None:
     gone = fleet.servers["h3"]
     gone.stop()
     for process in fleet.processes():
@@ -210,7 +210,7 @@ def test_a_box_that_is_gone_is_taken_out_without_a_restart(fleet: FleetOfHosts, 
     assert fleet.json("up")["hosts"] == {"h1": ["wrote peers"], "h2": ["wrote peers"]} and fleet.pids() == before
 
 
-def test_down_waits_for_jobs_and_another_order_is_refused_meanwhile(
+def test_down_waits_for_jobs_and_rejects_concurrent_commands(
     fleet: FleetOfHosts, turned: dict[str, Any], tmp_path: Path
 ) -> None:
     job = LongJob(fleet.ask, tmp_path)
@@ -220,5 +220,5 @@ def test_down_waits_for_jobs_and_another_order_is_refused_meanwhile(
         assert draining.process.poll() is None and job.process.is_running()
         job.end()
         assert "stopped: h1, h2" in draining.end()
-    wait_ended(fleet.processes())  # idle runners end with their nodes
+    wait_ended(fleet.processes())  # idle runners exit with their nodes
     assert not fleet.processes()

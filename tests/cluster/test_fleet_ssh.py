@@ -1,5 +1,5 @@
-"""How `p2pctl fleet` gets in by ssh, and what becomes of a command whose connection breaks: with a real ssh server, and
-without nodes."""
+"""How `p2pctl fleet` connects over ssh, and what happens to a command whose connection breaks. Uses a real ssh server
+and no nodes."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[FleetOfHosts]:
 
 @pytest.fixture
 def fleet(server: FleetOfHosts) -> Iterator[FleetOfHosts]:
-    """A host with nothing on it, whose inventory a test may spoil."""
+    """An empty host. Changes to its inventory are undone at teardown."""
     body, known = copy.deepcopy(server.body), server.known_hosts.read_text()
     yield server
     server.body = body
@@ -52,10 +52,10 @@ async def refusal(fleet: FleetOfHosts, *, accept_new: bool = False) -> CliError:
     return told.value
 
 
-# -- who is trusted, and who is let in -----------------------------------------------------------------------------
+# -- host keys and authentication --------------------------------------------------------------------------------------
 
 
-async def test_a_host_whose_key_is_not_known_is_refused(fleet: FleetOfHosts) -> None:
+async def test_unknown_host_key_is_rejected(fleet: FleetOfHosts) -> None:
     fleet.known_hosts.write_text("")
     shown = subprocess.run(["ssh-keygen", "-lf", f"{fleet.servers['h1'].key}.pub"], capture_output=True, text=True)
     told = await refusal(fleet)
@@ -64,7 +64,7 @@ async def test_a_host_whose_key_is_not_known_is_refused(fleet: FleetOfHosts) -> 
     assert "--accept-new-host-keys" in told.hint and fleet.known_hosts.read_text() == ""
 
 
-async def test_a_host_whose_key_has_changed_is_refused_even_when_new_ones_are_accepted(
+async def test_changed_host_key_is_rejected_even_when_new_ones_are_accepted(
     fleet: FleetOfHosts, tmp_path: Path
 ) -> None:
     other = keygen(tmp_path / "other").with_suffix(".pub").read_text().split()
@@ -77,7 +77,7 @@ async def test_a_host_whose_key_has_changed_is_refused_even_when_new_ones_are_ac
     assert fleet.known_hosts.read_text() == line
 
 
-async def test_a_new_host_key_is_noted_once_when_that_is_asked_for(fleet: FleetOfHosts) -> None:
+async def test_new_host_key_is_recorded_once_on_request(fleet: FleetOfHosts) -> None:
     fleet.known_hosts.write_text("")
     for accept_new in (True, True, False):
         async with remote(fleet, accept_new=accept_new) as there:
@@ -85,7 +85,7 @@ async def test_a_new_host_key_is_noted_once_when_that_is_asked_for(fleet: FleetO
         assert fleet.known_hosts.read_text().strip() == fleet.servers["h1"].known().strip()
 
 
-async def test_a_key_or_user_that_is_not_let_in_is_one_sentence(fleet: FleetOfHosts, tmp_path: Path) -> None:
+async def test_failed_authentication_names_the_key_and_user(fleet: FleetOfHosts, tmp_path: Path) -> None:
     fleet.body["hosts"]["h1"]["key"] = str(keygen(tmp_path / "stranger"))
     told = await refusal(fleet)
     assert "does not let" in told.sentence and f"in with the key {tmp_path}/stranger" in told.sentence
@@ -119,18 +119,19 @@ async def test_a_key_that_cannot_be_used_is_named(
     assert says in (await refusal(fleet)).sentence
 
 
-async def test_a_host_that_is_off_is_told_from_one_that_refuses(fleet: FleetOfHosts) -> None:
+async def test_unreachable_host_is_distinguished_from_a_rejected_login(fleet: FleetOfHosts) -> None:
     fleet.body["hosts"]["h1"]["port"] = free_port()
     told = await refusal(fleet)
     assert isinstance(told, Unreachable) and "h1 (127.0.0.1 port" in told.sentence and "is it on?" in told.hint
 
 
-# -- ssh's own configuration, as ssh reads it ----------------------------------------------------------------------
+# -- the ssh configuration file ----------------------------------------------------------------------------------------
 
 
 @pytest.fixture
 def configured(fleet: FleetOfHosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
-    """Writes that configuration, for a user with an empty home and no agent, whose inventory leaves the rest to it."""
+    """A function that writes the ssh configuration. The user has an empty home and no agent, and the inventory names no
+    key."""
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.delenv("SSH_AUTH_SOCK", raising=False)
 
@@ -142,7 +143,7 @@ def configured(fleet: FleetOfHosts, tmp_path: Path, monkeypatch: pytest.MonkeyPa
     return write
 
 
-async def test_keys_that_are_not_there_or_no_keys_are_passed_over(
+async def test_missing_invalid_and_encrypted_keys_are_skipped(
     fleet: FleetOfHosts, configured: Callable[..., None], tmp_path: Path
 ) -> None:
     keys = (tmp_path / "nowhere", _garbage(tmp_path), _locked(tmp_path), fleet.user_key)
@@ -152,19 +153,19 @@ async def test_keys_that_are_not_there_or_no_keys_are_passed_over(
 
 
 @pytest.mark.parametrize("option", ["UserKnownHostsFile", "GlobalKnownHostsFile"])
-async def test_hosts_that_ssh_knows_by_its_configuration_are_known(
+async def test_known_hosts_files_from_the_ssh_configuration_are_used(
     fleet: FleetOfHosts, configured: Callable[..., None], tmp_path: Path, option: str
 ) -> None:
     (tmp_path / "known").write_text(fleet.known_hosts.read_text())
     fleet.known_hosts.write_text("")
     configured(f"IdentityFile {fleet.user_key}", f"{option} {tmp_path}/nowhere {tmp_path}/known")
-    assert "is not in" in (await refusal(fleet)).sentence, "an inventory that names a file means that one"
+    assert "is not in" in (await refusal(fleet)).sentence, "the inventory's known_hosts takes precedence"
     del fleet.body["known_hosts"]
     async with remote(fleet):
         pass
 
 
-async def test_what_is_wrong_with_a_jump_host_is_said_of_it(
+async def test_jump_host_errors_name_the_jump_host(
     fleet: FleetOfHosts, configured: Callable[..., None], tmp_path: Path
 ) -> None:
     def through(key: Path) -> None:
@@ -186,7 +187,8 @@ async def test_what_is_wrong_with_a_jump_host_is_said_of_it(
 
 @pytest.fixture
 def agent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, configured: object) -> Iterator[Callable[[Path], None]]:
-    """An agent that holds seven keys which nobody knows, one more than sshd hears; the function gives it another."""
+    """An ssh agent with seven unauthorized keys, one more than sshd lets a client try. Yields a function that adds
+    keys."""
     socket = tmp_path / "agent"
     with subprocess.Popen([needs("ssh-agent"), "-D", "-a", str(socket)], stdout=subprocess.DEVNULL) as process:
         wait_until(socket.exists)
@@ -201,7 +203,7 @@ def agent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, configured: object) -
 
 
 @pytest.mark.parametrize("held", [True, False], ids=["the agent has it", "it is a file"])
-async def test_the_key_that_the_configuration_names_is_heard_though_an_agent_has_many(
+async def test_configured_key_is_tried_although_the_agent_has_many(
     fleet: FleetOfHosts, configured: Callable[..., None], agent: Callable[[Path], None], tmp_path: Path, held: bool
 ) -> None:
     key = f"IdentityFile {fleet.user_key}"
@@ -217,19 +219,17 @@ async def test_the_key_that_the_configuration_names_is_heard_though_an_agent_has
     assert "has heard too many keys" in told.sentence and "IdentitiesOnly" in told.hint
 
 
-# -- commands there ------------------------------------------------------------------------------------------------
+# -- remote commands ---------------------------------------------------------------------------------------------------
 
 
-async def test_a_command_that_takes_too_long_is_left(fleet: FleetOfHosts) -> None:
+async def test_remote_command_times_out(fleet: FleetOfHosts) -> None:
     async with remote(fleet) as there:
         with pytest.raises(Unreachable, match=r"h1: no answer within 0\.1 s"):
-            await there.run("cat", seconds=0.1, beats=True)  # which ends when its input does
+            await there.run("cat", seconds=0.1, beats=True)  # exits when its input closes
 
 
-async def test_what_was_begun_there_is_carried_out_when_the_connection_is_gone(
-    fleet: FleetOfHosts, tmp_path: Path
-) -> None:
-    """As a restart must be: between its stop and its start a laptop may lose its network."""
+async def test_started_command_completes_after_the_connection_is_lost(fleet: FleetOfHosts, tmp_path: Path) -> None:
+    """A restart depends on this, because the laptop may lose its network between the stop and the start."""
     os.mkfifo(tmp_path / "go")
     begun = asyncio.Event()
     async with remote(fleet) as there:
@@ -241,7 +241,7 @@ async def test_what_was_begun_there_is_carried_out_when_the_connection_is_gone(
             await order
 
     def told_to_go_on() -> bool:
-        with contextlib.suppress(OSError):  # nobody reads it, or not yet
+        with contextlib.suppress(OSError):  # the FIFO has no reader yet
             reader = os.open(tmp_path / "go", os.O_WRONLY | os.O_NONBLOCK)
             os.write(reader, b"well\n")
             os.close(reader)
@@ -252,12 +252,12 @@ async def test_what_was_begun_there_is_carried_out_when_the_connection_is_gone(
     await asyncio.to_thread(wait_until, lambda: _text(tmp_path / "done") == "well\n")
 
 
-async def test_a_file_whose_sender_is_gone_is_not_put_in_place(fleet: FleetOfHosts, tmp_path: Path) -> None:
-    """To the program that writes it there, a connection that breaks is the end of the file."""
+async def test_interrupted_upload_does_not_replace_the_file(fleet: FleetOfHosts, tmp_path: Path) -> None:
+    """To the remote writer, a broken connection looks like the end of the file."""
     place, whole = tmp_path / "there", tmp_path / "whole"
     place.write_text("as before")
     whole.touch()
-    os.truncate(whole, 1 << 30)  # more than is sent before this test looks again
+    os.truncate(whole, 1 << 30)  # too large to be sent before the test aborts
     async with remote(fleet) as there:
         sending = asyncio.create_task(there.put(str(place), whole))
         while not (new := Path(f"{place}.new")).exists() or not new.stat().st_size:
@@ -275,8 +275,8 @@ def _text(path: Path) -> str:
     return path.read_text() if path.exists() else ""
 
 
-async def test_one_process_there_answers_every_look_and_another_if_it_was_killed(fleet: FleetOfHosts) -> None:
-    """A roll looks at each host again and again."""
+async def test_remote_helper_process_is_reused_and_replaced_if_killed(fleet: FleetOfHosts) -> None:
+    """A rolling restart polls each host many times."""
     sshd = fleet.servers["h1"].process
     assert sshd is not None
 
@@ -296,7 +296,7 @@ async def test_one_process_there_answers_every_look_and_another_if_it_was_killed
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.1):
                 await waiting
-        assert await host.order("pulse") == nothing, "not the answer to what was given up"
+        assert await host.order("pulse") == nothing, "must not be the response to the abandoned request"
         assert {process.pid for process in answering()} - {first.pid, second.pid}
         with pytest.raises(Failed, match="its node does not run"):
             await host.ask("GET", "/status")

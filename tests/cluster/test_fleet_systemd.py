@@ -1,4 +1,4 @@
-"""``p2pctl fleet`` where systemd runs: a real one, as process 1 of namespaces that the test makes (root only)."""
+"""``p2pctl fleet`` with a real systemd, which runs as process 1 in the test's own namespaces. Needs root."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def machine(tmp_path: Path) -> Iterator[Systemd]:
 
 @pytest.fixture
 def fleet(tmp_path: Path, machine: Systemd) -> Iterator[FleetOfHosts]:
-    """One host, whose ssh server lives in that machine."""
+    """One host, whose ssh server runs inside `machine`."""
     folder = tmp_path / "fleet"
     folder.mkdir()
     made = FleetOfHosts(folder, 1, prefix=machine.command())
@@ -36,7 +36,7 @@ def fleet(tmp_path: Path, machine: Systemd) -> Iterator[FleetOfHosts]:
         yield made
 
 
-def test_a_unit_is_made_kept_alive_restarted_under_a_job_and_taken_away(
+def test_unit_is_installed_kept_alive_restarted_during_a_job_and_disabled(
     machine: Systemd, fleet: FleetOfHosts, tmp_path: Path
 ) -> None:
     said = fleet("up")
@@ -75,7 +75,7 @@ def ready(fleet: FleetOfHosts) -> bool:
 
 
 def harden(machine: Systemd) -> None:
-    """As config/systemd/hardened.conf says; an idle runner ends with its node, and so the next one has it too."""
+    """Install config/systemd/hardened.conf. An idle runner exits with its node, so the next runner is hardened too."""
     place = f"/etc/systemd/system/{UNIT}.d"
     machine("mkdir", "-p", place)
     machine("cp", str(ROOT / "config/systemd/hardened.conf"), place)
@@ -83,8 +83,8 @@ def harden(machine: Systemd) -> None:
     assert machine("systemctl", "restart", UNIT) == ""
 
 
-def test_delegation_alone_would_keep_the_second_start_from_happening(machine: Systemd, tmp_path: Path) -> None:
-    """Why the unit has DelegateSubgroup, and why an older systemd is told neither: seen on the real thing."""
+def test_delegate_without_a_subgroup_breaks_the_second_start(machine: Systemd, tmp_path: Path) -> None:
+    """Shows why the unit sets DelegateSubgroup, and why it sets neither option on an older systemd."""
     version = int(re.findall(r"\d+", machine("systemctl", "--version"))[0])
     controllers = machine("cat", "/sys/fs/cgroup/cgroup.controllers").split()
     if not controllers:

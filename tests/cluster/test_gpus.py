@@ -1,5 +1,5 @@
-"""GPUs as a user meets them on a real node: NVML is a recording that changes under its eyes, all else is real. Idle
-jobs and what ended ones leave behind are among the scenes of tests/runbook."""
+"""GPUs on a real node, with NVML replayed from a recording that the tests modify. tests/runbook covers idle jobs and
+processes left behind by finished ones."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ SETTINGS = {
 
 
 class Rig(NodeProcess):
-    """A node over a recording of two H100s, of which the second is held by a stranger to 20,000 MB."""
+    """A node with a recording of two H100s. A foreign process holds 20,000 MB of the second."""
 
     def __init__(self, folder: Path) -> None:
         self.recording = folder / "recording.json"
@@ -49,7 +49,7 @@ class Rig(NodeProcess):
         staged.replace(self.recording)
 
     def hold(self, gpu: int, *held: tuple[int, int], use: int = 0) -> None:
-        """These processes hold so many MB of that GPU, and nobody else."""
+        """Make the given (pid, MB) pairs the only processes on this GPU."""
 
         def apply(body: dict[str, Any]) -> None:
             device = body["devices"][gpu]
@@ -77,7 +77,7 @@ def rig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Rig]:
 
 @pytest.fixture
 def node(rig: Rig) -> Iterator[Rig]:
-    """With nothing in its queue, and its GPUs as they were."""
+    """The node. Its queue and GPUs are reset at teardown."""
     yield rig
     assert rig.request("POST", "/work_queue/clear", {"include_running": True})[0] == 200
     rig.reset()
@@ -104,7 +104,7 @@ def log(node: NodeProcess) -> str:
     return (node.logs / "coordination.log").read_text()
 
 
-def test_every_node_shows_each_gpu_as_it_is_now(node: Rig, tmp_path: Path) -> None:
+def test_every_node_shows_the_current_state_of_each_gpu(node: Rig, tmp_path: Path) -> None:
     first, second = gpus(node)
     assert first["uuid"] == FIRST
     assert (first["free_mb"], first["utilization"], first["temperature"], first["processes"]) == (81_008, 0.0, 44, 0)
@@ -113,7 +113,7 @@ def test_every_node_shows_each_gpu_as_it_is_now(node: Rig, tmp_path: Path) -> No
     assert node.status()["peers"]["n1"]["resources"]["gpus"] == gpus(node)
     told = json.dumps(node.request("GET", "/peer/capabilities"))
     assert FIRST in told
-    assert "utilization" not in told, "that would go to every node every few seconds"
+    assert "utilization" not in told, "it would be sent to every node every few seconds"
     other = NodeProcess(tmp_path, ["--no-populate", "--no-worker", "--no-voter", "--peers", node.address], node_id="n2")
     try:
         other.start()
@@ -126,7 +126,7 @@ def test_every_node_shows_each_gpu_as_it_is_now(node: Rig, tmp_path: Path) -> No
         other.destroy()
 
 
-def test_what_strangers_hold_is_not_given_away(node: Rig) -> None:
+def test_memory_held_by_foreign_processes_is_not_granted(node: Rig) -> None:
     needs = {"gpus": 1, "gpu_memory_mb": 70_000, "cpus": 1}
     jobs = [node.submit(command=["sleep", "600"], requires=needs) for _ in range(2)]
     node.wait_for(jobs[0], "running")
@@ -135,7 +135,7 @@ def test_what_strangers_hold_is_not_given_away(node: Rig) -> None:
     assert node.wait_for(jobs[1], "running")["attempt"] == 1
 
 
-def test_a_job_that_takes_more_of_a_shared_gpu_than_it_was_granted_is_ended(node: Rig) -> None:
+def test_job_that_exceeds_its_memory_on_a_shared_gpu_is_killed(node: Rig) -> None:
     requires = {"gpus": 1, "gpu_memory_mb": 10_000, "gpu_share": 0.5}
     greedy = node.submit(command=["sleep", "600"], requires=requires, max_attempts=1)
     node.wait_for(greedy, "running")
@@ -153,8 +153,8 @@ def test_a_job_that_takes_more_of_a_shared_gpu_than_it_was_granted_is_ended(node
     assert f"ALERT_RAISED alert=gpu_memory_{greedy}.1" in log(node)
 
 
-def test_a_hung_nvml_holds_nobody_up_and_gpus_come_back(node: Rig) -> None:
-    """A node starts and stops while it hangs, and runs what needs no GPU."""
+def test_hung_nvml_blocks_nothing_and_gpus_recover(node: Rig) -> None:
+    """While NVML hangs, the node stops, starts and runs jobs that need no GPU."""
     threads = threads_of(node)
     node.change(lambda body: body.update(hangs=True))
     wait_until(lambda: [(gpu["healthy"], gpu["free_mb"]) for gpu in gpus(node)] == [(False, 0), (False, 0)])
@@ -173,8 +173,8 @@ def test_a_hung_nvml_holds_nobody_up_and_gpus_come_back(node: Rig) -> None:
     wait_until(lambda: "ALERT_CLEARED alert=gpu_error" in log(node))
 
 
-def test_a_gpu_with_a_fatal_xid_gets_no_job_and_says_why(rig: Rig) -> None:
-    """The last one: that is remembered until the node starts again."""
+def test_gpu_with_a_fatal_xid_gets_no_job_and_reports_the_reason(rig: Rig) -> None:
+    """Must be the last test on this node, because the Xid is remembered until a restart."""
     rig.change(lambda body: body["devices"][0].update(xids=[79]))
     wait_until(lambda: not gpus(rig)[0]["healthy"])
     assert gpus(rig)[0]["why"] == "Xid 79: it has fallen off the bus"
@@ -184,7 +184,7 @@ def test_a_gpu_with_a_fatal_xid_gets_no_job_and_says_why(rig: Rig) -> None:
     wait_until(lambda: f"ALERT_RAISED alert=gpu_unhealthy_{FIRST}" in log(rig))
 
 
-# -- on a machine that has one ----------------------------------------------------------------------------------------
+# -- with a real GPU ---------------------------------------------------------------------------------------------------
 
 WORK = """
 import ctypes, os, pathlib, time
@@ -206,7 +206,7 @@ time.sleep(600)
 
 @pytest.mark.skipif(not HAS_GPU, reason="NVML finds no GPU on this machine")
 def test_a_job_on_a_gpu_of_this_machine(start_node: Callable[..., NodeProcess]) -> None:
-    """Its memory is seen, its work is a sign of life, and its idling is told."""
+    """The job's memory is measured, GPU work counts as activity, and an idle GPU is reported as a stall."""
     node = start_node(
         "--no-populate",
         work={"gpu_sample_seconds": 0.5},
@@ -227,7 +227,7 @@ def test_a_job_on_a_gpu_of_this_machine(start_node: Callable[..., NodeProcess]) 
     wait_until(lambda: mine()["used_mb"] - before["used_mb"] >= 2_000)
     assert before["free_mb"] - mine()["free_mb"] >= 2_000, "it uses more than it declared"
     if mine()["utilization"] is None:
-        return  # a MIG instance: its use cannot be told, and is not held against it
+        return  # a MIG instance reports no utilization, which does not count against the job
     wait_until(lambda: mine()["utilization"] >= 50)
     time.sleep(6)
     assert node.request("GET", "/work_queue_status")[1]["stalled"] == 0

@@ -1,4 +1,4 @@
-"""The package in one environment with somebody else's, whose modules are called as ours are: real wheels."""
+"""The real wheel, installed beside another package whose modules have the same names as ours."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ import json, os, sys
 import app, config.settings
 print(json.dumps([app.WHOSE, config.WHOSE, config.settings.WHOSE, __spec__.name, sys.prefix, sys.path, os.getcwd()]))
 """
-# What the pages tell people to import, and that the old names are the same modules.
+# The documented imports work, and the old names refer to the same modules.
 DOCUMENTED = """
 import app.coordination.work_queue, config.settings, coordination.work_queue, p2p.loops, scripts.p2p.loops
 assert app.coordination.work_queue is coordination.work_queue and scripts.p2p.loops is p2p.loops
@@ -37,7 +37,7 @@ assert app.coordination.work_queue is coordination.work_queue and scripts.p2p.lo
 
 
 class Environment:
-    """A virtual environment whose owner works in `project`, which has folders that are called as packages of ours."""
+    """A virtual environment, and a `project` directory with folders named like our packages."""
 
     def __init__(self, folder: Path) -> None:
         self.project = folder / "project"
@@ -47,7 +47,7 @@ class Environment:
         subprocess.run([str(UV), "venv", "--quiet", "--python", sys.executable, folder / "venv"], check=True)
         self.bin = folder / "venv/bin"
         (self.packages,) = (folder / "venv/lib").glob("python*/site-packages")
-        (self.packages / "lent.pth").write_text(sysconfig.get_path("purelib"))  # what we depend on
+        (self.packages / "lent.pth").write_text(sysconfig.get_path("purelib"))  # our dependencies
 
     def uv(self, order: str, what: object) -> None:
         options = ["--no-deps", "--no-index"] if order == "install" else []
@@ -63,14 +63,14 @@ class Environment:
         return done.stdout
 
     def files(self) -> dict[str, str]:
-        """What is installed but for what Python has compiled."""
+        """The installed source files, without bytecode."""
         found = (path for path in self.packages.rglob("*") if path.suffix in (".py", ".pth"))
         return {str(path.relative_to(self.packages)): path.read_text() for path in found}
 
 
 @pytest.fixture
 def theirs(tmp_path: Path) -> Path:
-    """A wheel of somebody who did not think of others either."""
+    """A third-party wheel with the same generic top-level names."""
     info = "somebodys-1.dist-info"
     files = THEIRS | {
         f"{info}/METADATA": "Metadata-Version: 2.1\nName: somebodys\nVersion: 1\n",
@@ -95,7 +95,7 @@ def place(tmp_path: Path) -> Iterator[Environment]:
     wait_until(lambda: not end(tmp_path))
 
 
-def test_a_wheel_has_all_that_belongs_in_it_in_a_folder_of_its_own(ours: Path) -> None:
+def test_wheel_has_all_source_files_in_its_own_package(ours: Path) -> None:
     files = [name for name in zipfile.ZipFile(ours).namelist() if ".dist-info/" not in name]
     folder = "p2porchestrator/"
     found = {name.removeprefix(folder) for name in files if name.startswith(folder)}
@@ -105,12 +105,12 @@ def test_a_wheel_has_all_that_belongs_in_it_in_a_folder_of_its_own(ours: Path) -
     assert found == wanted - for_a_checkout - {"p2p/installed.py", "p2p/installed.pth"} | {"__init__.py"}
 
 
-def test_somebody_elses_modules_come_after_ours(place: Environment, ours: Path, theirs: Path) -> None:
+def test_conflicting_package_is_installed_after_ours(place: Environment, ours: Path, theirs: Path) -> None:
     before = place.files()
     place.uv("install", ours)
     place.run("python", "-c", DOCUMENTED)
     digest = "from p2p.startup.code_digest import code_digest; print(code_digest())"
-    assert place.run("python", "-c", digest).strip() == code_digest(), "a checkout and its package run the same"
+    assert place.run("python", "-c", digest).strip() == code_digest(), "a checkout and its wheel have the same digest"
     older = place.project / "older/scripts"  # as `p2pctl fleet` leaves it with `reuse_packages`
     older.mkdir(parents=True)
     (older / "__init__.py").write_text("raise SystemExit('an older release')")
@@ -125,8 +125,8 @@ def test_somebody_elses_modules_come_after_ours(place: Environment, ours: Path, 
     assert not list(place.packages.glob("*p2p*"))
 
 
-def test_somebody_elses_modules_were_there_before_ours(place: Environment, ours: Path, theirs: Path) -> None:
-    """A node and its jobs work there, and a job prints what it prints in its author's shell."""
+def test_conflicting_package_is_installed_before_ours(place: Environment, ours: Path, theirs: Path) -> None:
+    """A node and its jobs work, and a job prints the same as in the user's shell."""
     place.uv("install", theirs)
     place.uv("install", ours)
     assert place.files().items() >= THEIRS.items()
@@ -157,7 +157,7 @@ def test_installed_package_ships_itself(place: Environment, ours: Path, tmp_path
 
 
 def test_jobs_cannot_install_into_the_environment_of_their_node(place: Environment, ours: Path, theirs: Path) -> None:
-    """The node runs in the environment that its user has activated, so that is the first on the PATH of its jobs."""
+    """The node runs in its user's activated environment, which is therefore first on the PATH of its jobs."""
     place.uv("install", ours)
     (place.bin / "pip").write_text(f"#!{place.bin}/python\nimport runpy; runpy.run_module('pip', run_name='__main__')")
     (place.bin / "pip").chmod(0o755)

@@ -1,5 +1,5 @@
-"""The life of a job with real processes: what a failure leads to, what goes on where another attempt stopped, what
-recurs. The rules are shown in tests/unit/coordination: test_retrying.py, test_dead_letters.py and test_schedules.py."""
+"""Retries, checkpoints, schedules and curves with real processes. The rules are tested in tests/unit/coordination:
+test_retrying.py, test_dead_letters.py and test_schedules.py."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ KINDS = {
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
-    """Leases outlast every restart, however busy the machine."""
+    """A node whose leases outlast any restart, even on a busy machine."""
     folder = tmp_path_factory.mktemp("life")
     (folder / "resources.yaml").write_text(yaml.safe_dump({"cpus": 8, "memory_mb": 8_000, "gpus": []}))
     (folder / "jobs.yaml").write_text(yaml.safe_dump(KINDS))
@@ -42,7 +42,7 @@ def sh(script: str, **more: Any) -> dict[str, Any]:
     return {"command": ["sh", "-c", script], "requires": {"cpus": 0.1}, "retry_backoff_seconds": 0, **more}
 
 
-def test_exit_code_decides_whether_a_job_is_tried_again(node: NodeProcess) -> None:
+def test_exit_code_decides_whether_a_job_is_retried(node: NodeProcess) -> None:
     given_up = node.submit(kind="strict", params={"code": 65})
     tried_again = node.submit(kind="strict", params={"code": 3}, max_attempts=2)
     record = node.wait_for(given_up, "failed")
@@ -64,8 +64,8 @@ echo "{\\"step\\": $((step + 10))}" > "$at"; exit 1
 """
 
 
-def test_next_attempt_goes_on_from_the_checkpoint_of_the_last_one(node: NodeProcess, tmp_path: Path) -> None:
-    """Though the node is killed in between."""
+def test_next_attempt_resumes_from_the_previous_checkpoint(node: NodeProcess, tmp_path: Path) -> None:
+    """The node is killed between the attempts."""
     gate = tmp_path / "gate"
     job = node.submit(**sh(COUNTING, env={"GATE": str(gate)}))
     wait_until(lambda: node.job(job)["checkpoint"])
@@ -73,14 +73,14 @@ def test_next_attempt_goes_on_from_the_checkpoint_of_the_last_one(node: NodeProc
     node.start()
     gate.touch()
     record = node.wait_for(job, "completed")
-    # One that was claimed as the node died, and never began, is not among them.
+    # An attempt that was claimed as the node died, and never started, does not count as failed.
     assert (record["failed_attempts"], record["result"], record["checkpoint"]) == (2, {"resumed_at": 20}, None)
 
 
 # -- dead letters ----------------------------------------------------------------------------------------------------
 
 
-def test_what_jobs_failed_of_is_told_once_and_those_jobs_are_retried(node: NodeProcess, tmp_path: Path) -> None:
+def test_failures_are_grouped_by_error_and_retried_by_group(node: NodeProcess, tmp_path: Path) -> None:
     gate = tmp_path / "gate"
     script = f'test -e "{gate}" && exit; echo "no board for game $$" >&2; exit 1'
     jobs = [node.submit(**sh(script, max_attempts=1)) for _ in range(3)]
@@ -140,7 +140,7 @@ echo '{"loss": 1}' > "$P2P_JOB_DIR/result.json"
 """
 
 
-def test_what_a_job_reports_is_a_curve_also_when_its_node_was_killed(node: NodeProcess, tmp_path: Path) -> None:
+def test_progress_reports_form_a_curve_across_a_node_restart(node: NodeProcess, tmp_path: Path) -> None:
     job = node.submit(
         command=["sh", "-c", REPORTS, "sh", str(tmp_path / "go")], requires={"cpus": 0.1}, name="training"
     )
@@ -152,7 +152,7 @@ def test_what_a_job_reports_is_a_curve_also_when_its_node_was_killed(node: NodeP
     kept = node.data / f"jobs/{job}.1/.progress.jsonl"
     for step in (1, 2, 3):
         (tmp_path / f"go.{step}").touch()
-        # The next one takes the place of the file: a heartbeat has to see each before.
+        # Each report overwrites the file, so wait until a heartbeat has read it.
         wait_until(lambda: kept.exists() and f'"step":{step},' in kept.read_text())  # noqa: B023 - within this turn
         assert len(losses()) == step
         if step == 2:
@@ -160,7 +160,7 @@ def test_what_a_job_reports_is_a_curve_also_when_its_node_was_killed(node: NodeP
             node.start()
     (tmp_path / "go.4").touch()
     node.wait_for(job, "completed")
-    assert losses() == [[1, 9], [2, 8], [3, 7], [4, 1]]  # the result has the last word
+    assert losses() == [[1, 9], [2, 8], [3, 7], [4, 1]]  # the result overrides the last report
     shown = p2pctl("plot", job, "-m", "LOSS", via=node)
     assert (shown.code, shown.err) == (0, "")
     title, first, *_, axis = shown.out.splitlines()

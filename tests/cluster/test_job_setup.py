@@ -1,4 +1,4 @@
-"""Jobs that bring their own code find their environment, which is made once a node."""
+"""Jobs with their own code get their environment, which is built once per node."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ PROGRAM = "import sys, tiny_model, tiny_data\nprint(tiny_model.NAME, tiny_data.N
 
 
 class Index(ThreadingHTTPServer):
-    """Serves two tiny wheels, and counts how often each path is asked for."""
+    """Serves two tiny wheels and counts the requests for each path."""
 
     def __init__(self, folder: Path) -> None:
         self.asked = Counter[str]()
@@ -38,7 +38,7 @@ class Index(ThreadingHTTPServer):
 class _Handler(SimpleHTTPRequestHandler):
     def do_GET(self) -> None:
         if self.path.endswith(".whl"):
-            time.sleep(1)  # a large package takes a while, in which others may begin to load it too
+            time.sleep(1)  # simulate a large package, so that downloads can overlap
         self.server.asked[self.path] += 1  # type: ignore[attr-defined]
         super().do_GET()
 
@@ -46,7 +46,8 @@ class _Handler(SimpleHTTPRequestHandler):
 
 
 def _make_wheel(folder: Path, name: str, *, needs: str = "") -> str:
-    """Returns the name of the file. Beside it are its metadata, as on PyPI: without them uv reads each wheel twice."""
+    """Write a wheel and return its file name. Its metadata is written beside it, as on PyPI, because uv otherwise reads
+    each wheel twice."""
     about, requires = f"{name}-1.0.dist-info", f"Requires-Dist: {needs}\n" if needs else ""
     files = {
         f"{name}.py": f"NAME = {name!r}\n",
@@ -102,15 +103,13 @@ def output(node: NodeProcess, job: str, stream: str = "stdout") -> str:
 
 
 def together(node: NodeProcess, count: int, **job: Any) -> list[str]:
-    """The ids of equal jobs that need so little that all run at once."""
+    """Submit identical jobs that are small enough to run concurrently, and return their ids."""
     status, answer = node.request("POST", "/jobs", {"jobs": [{**job, "requires": {"cpus": 0.01}}] * count})
     assert status == 201, answer
     return list(answer["ids"])
 
 
-def test_runs_of_uv_that_begin_together_download_each_package_once(
-    node: NodeProcess, project: Path, index: Index
-) -> None:
+def test_concurrent_uv_runs_download_each_package_once(node: NodeProcess, project: Path, index: Index) -> None:
     root = send(node, project)
     jobs = together(node, 6, working_dir=root, command=["uv", "run", "train.py", "7"])
     for job in jobs:
@@ -124,7 +123,7 @@ def test_runs_of_uv_that_begin_together_download_each_package_once(
     assert len(installed) == 6 and len({path.stat().st_ino for path in installed}) == 1, "all are linked to the cache"
 
 
-def test_a_setup_is_run_once_and_its_jobs_find_what_it_has_made(node: NodeProcess, project: Path) -> None:
+def test_setup_runs_once_and_its_jobs_get_its_files(node: NodeProcess, project: Path) -> None:
     runs = node.folder / "runs"
     line = f"echo x >> {runs}; uv sync -q; echo made > made"
     command = ["sh", "-c", ".venv/bin/python train.py 8; cat made; echo mine > made"]
@@ -144,9 +143,9 @@ def test_uv_pip_install_in_setup_makes_an_environment_for_the_jobs(node: NodePro
         assert output(node, job) == "tiny_model tiny_data 9\n"
 
 
-def test_a_setup_that_fails_is_told_in_the_jobs_log_and_error(node: NodeProcess, project: Path) -> None:
+def test_failed_setup_is_reported_in_the_job_log_and_error(node: NodeProcess, project: Path) -> None:
     def knows_all_workers() -> bool:
-        """A leader that has just begun leaves a failed job for a node that may still come."""
+        """A new leader keeps retrying a failed job, in case another node joins."""
         lost = node.submit(command=["/no/such/program"], requires={"cpus": 0.01}, retry_backoff_seconds=0)
         return node.wait_for(lost, "failed")["failed_attempts"] == 1
 
@@ -155,12 +154,12 @@ def test_a_setup_that_fails_is_told_in_the_jobs_log_and_error(node: NodeProcess,
     for job in together(node, 3, working_dir=send(node, project), setup=line, command=["true"]):
         record = node.wait_for(job, "failed")
         assert record["error"].startswith("its setup ended with exit code 2: echo 'no compiler here'")
-        assert record["failed_attempts"] == 1, "no other node could do it"
+        assert record["failed_attempts"] == 1, "no other node could run it"
         status, text = node.request("GET", f"/jobs/{job}/logs?stream=stderr")
         assert (status, text) == (200, "no compiler here\n")
 
 
-def test_an_input_that_is_a_url_stands_in_the_folder(node: NodeProcess, index: Index) -> None:
+def test_url_input_is_downloaded_once_into_the_job_folder(node: NodeProcess, index: Index) -> None:
     inputs = {"data/page": f"{index.url}index.html"}
     for job in together(node, 3, inputs=inputs, command=["cat", "data/page"]):
         node.wait_for(job, "completed")
@@ -168,7 +167,7 @@ def test_an_input_that_is_a_url_stands_in_the_folder(node: NodeProcess, index: I
     assert index.asked["/index.html"] == 1
 
 
-def test_nothing_of_a_setup_outlives_a_node_that_is_killed(node: NodeProcess, project: Path) -> None:
+def test_setup_process_dies_with_its_node(node: NodeProcess, project: Path) -> None:
     pid = node.folder / "pid"
     line = f"echo $$ > {pid}.new; mv {pid}.new {pid}; sleep 1000"
     job = node.submit(working_dir=send(node, project), setup=line, command=["true"])
@@ -180,7 +179,7 @@ def test_nothing_of_a_setup_outlives_a_node_that_is_killed(node: NodeProcess, pr
     pid.unlink()
     node.start()
     wait_until(pid.exists)
-    assert node.job(job)["state"] == "claimed", "the job waits for the line, which runs again"
+    assert node.job(job)["state"] == "claimed", "the job waits for the setup to run again"
     assert node.request("POST", f"/jobs/{job}/cancel")[0] == 200
     process = Path(f"/proc/{pid.read_text().strip()}")
     wait_until(lambda: not process.exists())

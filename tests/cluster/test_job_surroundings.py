@@ -1,4 +1,4 @@
-"""A program prints the same in its author's shell and as a job, whatever Python, modules and folders it uses."""
+"""A program prints the same in the user's shell and as a job, whichever Python, modules and folders it uses."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ print(json.dumps([sys.prefix, app.__file__, config.WHOSE, pydantic.VERSION, sys.
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
-    """Started as the tutorial has it: by hand, in the project's activated environment."""
+    """A node started as in the tutorial: manually, in the project's activated environment."""
     node = NodeProcess(tmp_path_factory.mktemp("surroundings"), ["--no-populate"])
     own = Path(sys.prefix)
     node.environment = {"VIRTUAL_ENV": str(own), "PATH": f"{own}/bin:{os.environ['PATH']}", "PYTHONPATH": ""}
@@ -32,7 +32,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
 
 @pytest.fixture(scope="module")
 def project(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Somebody's project: an environment with a pydantic of their own, and modules that are called as ours are."""
+    """A user's project, with its own pydantic and with modules that have the same names as ours."""
     folder = tmp_path_factory.mktemp("project")
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", folder / "venv"], check=True)
     (packages,) = (folder / "venv/lib").glob("python*/site-packages")
@@ -48,7 +48,7 @@ def output(node: NodeProcess, id: str) -> str:
     return (node.data / f"jobs/{id}.1/stdout").read_text()
 
 
-def test_it_imports_what_it_imports_in_the_shell(node: NodeProcess, project: Path) -> None:
+def test_job_imports_the_same_modules_as_in_the_shell(node: NodeProcess, project: Path) -> None:
     command = ["venv/bin/python", "program.py"]
     shell = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
     told = subprocess.run(
@@ -59,7 +59,7 @@ def test_it_imports_what_it_imports_in_the_shell(node: NodeProcess, project: Pat
     assert output(node, id) == told.stdout
 
 
-def test_a_bare_python_is_not_the_nodes(node: NodeProcess) -> None:
+def test_bare_python_is_not_the_interpreter_of_the_node(node: NodeProcess) -> None:
     id = node.submit(command=["python", "-c", "import sys; print(sys.prefix)"])
     node.wait_for(id, "completed")
     assert output(node, id).strip() != sys.prefix
@@ -71,12 +71,12 @@ def test_tilde_means_the_home_folder_of_the_node(node: NodeProcess, project: Pat
         assert node.wait_for(node.submit(**job, max_attempts=1), "completed", "failed")["error"] is None
 
 
-def test_the_demos_kinds_have_what_they_need(node: NodeProcess) -> None:
+def test_example_modules_can_run_as_jobs(node: NodeProcess) -> None:
     id = node.submit(command=["python", "-m", "examples.selfplay", "--help"])
     node.wait_for(id, "completed")
 
 
-def test_what_is_piped_into_submit_travels_with_the_job(node: NodeProcess) -> None:
+def test_stdin_of_the_job_reaches_its_process(node: NodeProcess) -> None:
     script = 'echo "in $PWD"; exit 3'
     id = node.submit(command=["bash", "-s"], stdin=script, no_retry_exit_codes=[3])
     assert node.wait_for(id, "failed")["exit_code"] == 3

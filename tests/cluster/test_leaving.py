@@ -10,7 +10,7 @@ from tests.support.cli import p2pctl
 from tests.support.nodes import QUICK, ClusterProcesses, NodeProcess, wait_until
 
 SMALL = {"cpus": 0.1}
-# Ignores SIGTERM apart from saving, so that only the end of its grace period stops it.
+# Saves on SIGTERM but keeps running, so it stops only when its grace period expires.
 SLOW_TO_STOP = """
 if [ -e "$P2P_CHECKPOINT_DIR/state" ]; then cp "$P2P_CHECKPOINT_DIR/state" "$P2P_OUTPUT_DIR/out"; exit; fi
 trap 'echo saved > "$P2P_CHECKPOINT_DIR/state"' TERM

@@ -1,5 +1,5 @@
-"""A whole machine dies, its runner and jobs with it: what it had runs again elsewhere, from its last checkpoint, and
-somebody is told."""
+"""A machine dies with its runner and jobs. The jobs resume elsewhere from their last checkpoints, and an alert is
+raised."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 
 from tests.support.nodes import QUICK, ClusterProcesses, wait_until
 
-# Leaves a checkpoint and runs on, until its machine dies. The next attempt says where it goes on.
+# Writes a checkpoint and runs until its machine dies. The next attempt returns the checkpoint as its result.
 SCRIPT = """
 if [ -e "$P2P_JOB_DIR/checkpoint.json" ]; then cp "$P2P_JOB_DIR/checkpoint.json" "$P2P_JOB_DIR/result.json"; exit; fi
 echo '{"step": 10}' > "$P2P_JOB_DIR/checkpoint.json"
@@ -18,7 +18,7 @@ sleep 600
 
 
 def test_jobs_of_a_dead_machine_run_again_elsewhere_from_their_last_checkpoint(tmp_path: Path) -> None:
-    """Even if that machine led: what the job had saved while it ran is in the journal."""
+    """The dead machine was the leader. The checkpoint survives because it is in the journal."""
     settings = {**QUICK, "queue": {"lease_seconds": 3, "heartbeat_seconds": 0.5}, "health": {"interval_seconds": 0.5}}
     with ClusterProcesses(tmp_path, 3, flags=["--no-populate"], settings=settings) as cluster:
         doomed = cluster.start(voters=3).wait_voters(3)

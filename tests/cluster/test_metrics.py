@@ -1,5 +1,5 @@
-"""``GET /metrics`` of a real node: each number moves when its thing happens. By whom each is told, and that the rules
-and the dashboard ask for nothing else, is shown in `test_api_faces`."""
+"""``GET /metrics`` on a real node: each metric changes when its event occurs. `test_monitoring` checks which nodes
+export each metric, and that the rules and the dashboard query no others."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def sh(script: str, **more: Any) -> dict[str, Any]:
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
-    """With two recorded GPUs, and a snapshot every few entries."""
+    """A node with two recorded GPUs that takes a snapshot every few entries."""
     folder = tmp_path_factory.mktemp("metrics")
     shutil.copy(ROOT / "tests/data/nvml/two_h100.json", folder / "recording.json")
     offer = {"cpus": 8, "memory_mb": 8_000, "fixture": str(folder / "recording.json")}
@@ -37,7 +37,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
         yield made
 
 
-def test_gpus_are_told_in_base_units_and_one_that_fails_as_not_healthy(node: NodeProcess) -> None:
+def test_gpu_metrics_use_base_units_and_report_an_unhealthy_gpu(node: NodeProcess) -> None:
     recording = node.folder / "recording.json"
     sound = recording.read_text()
     broken = json.loads(sound)
@@ -67,7 +67,7 @@ def test_gpus_are_told_in_base_units_and_one_that_fails_as_not_healthy(node: Nod
         assert of(told, "p2p_gpu_healthy", uuid=first) == 1 and of(told, "p2p_gpu_reading_up") == 1
 
 
-def test_a_jobs_life_is_counted(node: NodeProcess) -> None:
+def test_job_lifecycle_is_counted(node: NodeProcess) -> None:
     before = samples(node)
     node.wait_for(node.submit(**sh("true")), "completed")
     node.wait_for(node.submit(**sh("exit 7", max_attempts=2, retry_backoff_seconds=0)), "failed")
@@ -95,7 +95,7 @@ def test_a_jobs_life_is_counted(node: NodeProcess) -> None:
     after = samples(node)
     assert of(after, "p2p_claims_answered_total", answer="jobs") > 0
     commits = [of(each, "p2p_journal_commit_seconds_count") for each in (before, after)]
-    assert commits[1] - commits[0] >= 8, "a submit, a claim, a start and an end of each"
+    assert commits[1] - commits[0] >= 8, "a submit, a claim, a start and a result for each job"
     assert of(after, "p2p_journal_fsync_seconds_count") > of(before, "p2p_journal_fsync_seconds_count")
 
 
@@ -110,15 +110,15 @@ def test_listeners_and_requests_are_counted_by_template(node: NodeProcess) -> No
     assert "(none)" in routes and not any(word in route for route in routes for word in ("there-is-none", "such"))
     assert {labels["method"] for labels in counted} <= {"GET", "POST", "OTHER"}
     with contextlib.ExitStack() as stack:
-        for _ in range(10):  # one that has hung up is counted until there is something to tell it
+        for _ in range(10):  # a disconnected listener is counted until the next event
             stack.enter_context(streaming(node, "/events"))
         assert value(node, "p2p_event_listeners") >= 10
     assert value(node, "p2p_http_request_seconds_count", route="/events") == 0
 
 
-def test_snapshots_and_what_lies_behind_them(node: NodeProcess) -> None:
+def test_snapshot_and_log_compaction_metrics(node: NodeProcess) -> None:
     def forgotten() -> bool:
-        """Up to the older of two snapshots the log is."""
+        """The log is compacted up to the older of two snapshots."""
         for _ in range(10):
             node.submit(**sh("true", requires={"cpus": 4_000}))
         told = samples(node)
@@ -147,7 +147,7 @@ def node_of_many_kinds(folder: Path, kinds: int) -> Iterator[NodeProcess]:
 
 
 @pytest.mark.campaign("scale")
-def test_two_hundred_kinds_are_sixty_five_labels_that_add_up(tmp_path: Path) -> None:
+def test_two_hundred_kinds_are_capped_at_65_labels_that_add_up(tmp_path: Path) -> None:
     with node_of_many_kinds(tmp_path, 200) as node:
         jobs = [{"kind": f"kind-{n % 200:03}", "requires": {"cpus": 1}} for n in range(1_000)]
         assert node.request("POST", "/jobs", {"jobs": jobs})[0] == 201
@@ -160,12 +160,12 @@ def test_two_hundred_kinds_are_sixty_five_labels_that_add_up(tmp_path: Path) -> 
         assert node.request("POST", "/jobs", {"jobs": jobs})[0] == 201
         second = samples(node)
         of_jobs = [{key for key in told if key[0].startswith("p2p_job")} for told in (first, second)]
-        assert of_jobs[0] == of_jobs[1], "a kind has changed its name"
+        assert of_jobs[0] == of_jobs[1], "the label of a kind changed"
         never_down(first, second)
 
 
 @pytest.mark.campaign("scale")
-def test_scrapes_under_load_are_whole_and_monotonic(tmp_path: Path) -> None:
+def test_scrapes_under_load_are_complete_and_monotonic(tmp_path: Path) -> None:
     with node_of_many_kinds(tmp_path, 5) as node:
         stop, refused = threading.Event(), list[int]()
 

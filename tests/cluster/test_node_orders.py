@@ -1,4 +1,4 @@
-"""``p2pctl node``: all that somebody needs who has installed the package and has no checkout."""
+"""``p2pctl node``: managing a node from the installed package, without a checkout."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_a_node_is_started_shown_and_stopped(folder: Path) -> None:
     assert "start one: p2pctl node start" in node("status", "--port", port, code=1)
     started = ask("start", "--port", port, "--no-populate")
     assert port in started.stdout + started.stderr
-    assert started.returncode == 0 or "does not answer" in started.stderr, started.stderr  # it is started all the same
+    assert started.returncode == 0 or "does not answer" in started.stderr, started.stderr  # it started anyway
     wait_until(lambda: ask("status", "--port", port).returncode == 0)
     told = json.loads(ask("status", "--json", "--port", port).stdout)
     assert (told["answers"], told["data_dir"].startswith(str(folder))) == (True, True)

@@ -1,5 +1,5 @@
-"""A real node runs real processes: the whole path from a request to a finished job, and what becomes of processes that
-are to end. The rules of the queue are held in tests/unit/coordination, those of the runner in tests/unit/p2p/runner."""
+"""A real node runs real processes: from submission to completion, and stopping them early. The queue's rules are tested
+in tests/unit/coordination, and the runner's in tests/unit/p2p/runner."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ def until(gate: Path, then: str = "true") -> str:
 
 @pytest.fixture
 def gate(tmp_path: Path) -> Iterator[Path]:
-    """A file for which jobs wait; it appears at the end of the test at the latest, so that none stays behind."""
+    """A file that jobs wait for. It is created at teardown at the latest, so that no job is left running."""
     yield tmp_path / "gate"
     (tmp_path / "gate").touch()
 
 
 def pids_in(path: Path, count: int = 1) -> list[int]:
-    """The process ids that a job has written to `path`, one a line, once there are `count`."""
+    """Wait until a job has written `count` process ids to `path`, one per line, and return them."""
 
     def written() -> list[int]:
         lines = path.read_text().splitlines(keepends=True) if path.exists() else []
@@ -43,10 +43,10 @@ def pids_in(path: Path, count: int = 1) -> list[int]:
     return list(wait_until(written))
 
 
-# -- what a process sees and says --------------------------------------------------------------------------------------
+# -- environment and output --------------------------------------------------------------------------------------------
 
 
-def test_a_process_gets_exactly_what_was_asked_for_and_its_result_and_output_are_kept(
+def test_process_gets_its_exact_arguments_and_its_result_and_logs_are_kept(
     running_node: NodeProcess, tmp_path: Path
 ) -> None:
     odd = ["", " ", "a b", "$HOME", "`id`", "'\"\\", "*", "é🦀", "-n", "line\nbreak", "{x}", "{who}", "{0}", "%s"]
@@ -78,7 +78,7 @@ def test_a_process_gets_exactly_what_was_asked_for_and_its_result_and_output_are
     assert running_node.request("GET", f"/jobs/{job}/logs?stream=stderr") == (200, "oops\n")
 
 
-def test_each_process_of_an_array_is_told_its_index(running_node: NodeProcess) -> None:
+def test_each_array_member_gets_its_index(running_node: NodeProcess) -> None:
     script = '[ "$PWD" -ef "$P2P_JOB_DIR" ] && echo "$P2P_ARRAY_ID $P2P_ARRAY_INDEX $P2P_ARRAY_SIZE $OWN $1 $2"'
     command = ["sh", "-c", script, "sh", "p{n}", "{array_index}"]
     array = running_node.submit(
@@ -91,9 +91,7 @@ def test_each_process_of_an_array_is_told_its_index(running_node: NodeProcess) -
         assert running_node.request("GET", f"/jobs/{array}.{index}/logs") == (200, told)
 
 
-def test_each_attempt_has_a_log_and_a_failed_job_that_is_retried_starts_over(
-    running_node: NodeProcess, tmp_path: Path
-) -> None:
+def test_each_attempt_has_a_log_and_a_failed_job_can_be_retried(running_node: NodeProcess, tmp_path: Path) -> None:
     flag = tmp_path / "flag"
     script = f'echo "attempt $P2P_ATTEMPT"; echo "oops $P2P_ATTEMPT" >&2; test -e "{flag}" || exit 3'
     job = running_node.submit(**sh(script, max_attempts=2, retry_backoff_seconds=0))
@@ -108,7 +106,7 @@ def test_each_attempt_has_a_log_and_a_failed_job_that_is_retried_starts_over(
         assert running_node.request("GET", f"/jobs/{job}/logs{query}") == (200, log)
 
 
-def test_a_job_starts_when_it_is_due_and_what_it_depends_on_is_done(running_node: NodeProcess, tmp_path: Path) -> None:
+def test_job_starts_after_not_before_and_its_dependencies(running_node: NodeProcess, tmp_path: Path) -> None:
     order, due = tmp_path / "order", time.time() + 0.5
     jobs = [
         sh(f"echo a >> {order}", not_before=due),
@@ -121,12 +119,12 @@ def test_a_job_starts_when_it_is_due_and_what_it_depends_on_is_done(running_node
     assert order.read_text() == "a\nb\n"
 
 
-# -- what is to end ----------------------------------------------------------------------------------------------------
+# -- stopping processes ------------------------------------------------------------------------------------------------
 
 
-def test_cancel_ends_all_of_a_job_and_of_an_array(running_node: NodeProcess, tmp_path: Path) -> None:
+def test_cancel_kills_all_processes_of_a_job_and_of_an_array(running_node: NodeProcess, tmp_path: Path) -> None:
     pids = tmp_path / "pids"
-    # A child that is deaf to polite requests, and a parent that is not.
+    # The child ignores SIGTERM.
     deaf = f"trap '' TERM; (echo $(exec sh -c 'echo $PPID') >> {pids}; while :; do sleep 0.05; done) & "
     job = running_node.submit(**sh(f"{deaf} echo $$ >> {pids}; wait", grace_seconds=0.2))
     array = running_node.submit(
@@ -140,7 +138,7 @@ def test_cancel_ends_all_of_a_job_and_of_an_array(running_node: NodeProcess, tmp
     wait_ended(group)
 
 
-def test_release_runs_the_job_again_and_the_old_process_goes(
+def test_release_kills_the_process_and_runs_the_job_again(
     running_node: NodeProcess, tmp_path: Path, gate: Path
 ) -> None:
     pids = tmp_path / "pids"
@@ -158,8 +156,8 @@ def test_release_runs_the_job_again_and_the_old_process_goes(
     assert any("stuck_timeout" in (step["reason"] or "") for step in record["history"])
 
 
-def test_a_job_is_not_tried_again_where_what_it_needs_is_missing_on_every_node(running_node: NodeProcess) -> None:
-    """As often as it takes until the leader is sure to know all nodes."""
+def test_job_is_not_retried_when_every_node_lacks_its_program_or_module(running_node: NodeProcess) -> None:
+    """The job is retried only until the leader is sure that it knows all nodes."""
     again = {"max_attempts": 100, "retry_backoff_seconds": 0.5}
     program = running_node.submit(command=["no-such-program"], **again)
     module = running_node.submit(command=["python", "-c", "import no_such_module"], **again)
@@ -173,9 +171,7 @@ def test_a_job_is_not_tried_again_where_what_it_needs_is_missing_on_every_node(r
         assert "(not tried again: it fits no other node than " in job["error"]
 
 
-def test_a_job_over_its_time_or_memory_is_ended_with_that_reason_and_its_neighbour_is_not(
-    running_node: NodeProcess, gate: Path
-) -> None:
+def test_job_over_its_time_or_memory_limit_is_killed_and_others_are_not(running_node: NodeProcess, gate: Path) -> None:
     hog = "x = bytearray(200 << 20); __import__('time').sleep(600)"
     neighbour = running_node.submit(**sh(until(gate), requires={"memory_mb": 100}))
     slow = running_node.submit(**sh("sleep 600", timeout_seconds=0.3, max_attempts=1, grace_seconds=0))
@@ -189,9 +185,7 @@ def test_a_job_over_its_time_or_memory_is_ended_with_that_reason_and_its_neighbo
     assert running_node.wait_for(neighbour, "failed", "completed")["state"] == "completed"
 
 
-def test_a_job_outlives_a_killed_orchestrator_and_ends_with_its_true_exit_code(
-    running_node: NodeProcess, gate: Path
-) -> None:
+def test_job_survives_a_killed_node_and_keeps_its_exit_code(running_node: NodeProcess, gate: Path) -> None:
     job = running_node.submit(**sh(until(gate, "exit 7"), max_attempts=1))
     running_node.wait_for(job, "running")
     running_node.kill(signal.SIGKILL)
@@ -201,10 +195,10 @@ def test_a_job_outlives_a_killed_orchestrator_and_ends_with_its_true_exit_code(
     assert (record["exit_code"], record["attempt"]) == (7, 1)
 
 
-def test_a_node_on_which_everything_fails_that_succeeds_elsewhere_is_taken_out_of_service(
+def test_node_is_cordoned_when_its_failed_jobs_succeed_elsewhere(
     running_node: NodeProcess,
 ) -> None:
-    """No more than a third of all may be to blame, so there are three."""
+    """At most a third of the workers may be cordoned this way, so the test has three."""
     elsewhere = {"cpus": 1, "labels": {"only": "others"}}
 
     def claim(worker: str, jobs: int) -> list[dict[str, Any]]:

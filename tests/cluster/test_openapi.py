@@ -1,7 +1,8 @@
-"""A running node is held against its own description by schemathesis: nothing it answers is anything else than it says.
+"""Schemathesis checks a running node against its OpenAPI document.
 
-``schemathesis.toml`` and `schemathesis_hooks` say what is left out and why. ``P2P_CAMPAIGN=N`` makes N rounds of three
-times the length, each with another seed, which a failure names. `test_api_answers` asks each operation once, always.
+``schemathesis.toml`` and `schemathesis_hooks` explain what is excluded. ``P2P_CAMPAIGN=N`` runs N rounds of three times
+the length, each with a different seed, which is printed on failure. `test_api_responses` calls each operation once in
+the default run.
 """
 
 from __future__ import annotations
@@ -25,13 +26,13 @@ EXAMPLES = 15 if ROUNDS else 5
 PHASES = "examples,coverage,fuzzing,stateful"
 SECONDS = 3600.0  # far more than a run takes on any machine
 TOKEN = "a-token-of-the-tests-only"
-# Of the project's own words for what must not happen (`p2p.api.server.errors`), and Python's.
+# Log text that indicates a bug, from Python and from `p2p.api.server.errors`.
 TROUBLE = ("Traceback", "unexpected error")
 
 
 @pytest.fixture(params=["open", "token"])
 def described(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[NodeProcess]:
-    """A node that runs no jobs, so that whatever is submitted stays there to be asked about."""
+    """A node that runs no jobs, so that submitted jobs stay available for queries."""
     node = NodeProcess(tmp_path / "n1", ["--no-populate", "--no-worker"])
     if request.param == "token":
         node.token = TOKEN
@@ -41,11 +42,11 @@ def described(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[NodePr
 
 
 def schemathesis(node: NodeProcess, folder: Path, seed: int) -> subprocess.CompletedProcess[str]:
-    """One run with all of its checks, from a folder of its own: it leaves things behind."""
+    """Run schemathesis with all checks, in a separate folder because it leaves files behind."""
     config = (ROOT / "schemathesis.toml").read_text()
     if node.token:
         config += f'\n[auth.openapi.bearer]\nbearer = "{node.token}"\n'
-    # With a token it gives the same answers, to whoever has it: so that is looked at with one example of each.
+    # A token does not change the responses, so one example per operation is enough.
     examples, phases = (EXAMPLES, PHASES) if ROUNDS or node.token is None else (1, "fuzzing")
     folder.mkdir()
     (folder / "schemathesis.toml").write_text(config)

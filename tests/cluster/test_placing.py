@@ -1,5 +1,5 @@
-"""Placement on real nodes: gangs, work that makes way and goes on where it was, and a machine that is taken away.
-Who is placed where, and why a job waits, is shown in tests/unit/coordination."""
+"""Placement on real nodes: gangs, preemption with checkpoints, and a reclaimed machine. Placement decisions and pending
+reasons are tested in tests/unit/coordination."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ SETTINGS = {
     "placement": {"preempt_after_seconds": 0.2},
 }
 
-# Counts to a number, a step each time the gate file lets it; told to end, it leaves how far it came.
+# Counts until the gate file exists. On SIGTERM it writes its count as a checkpoint.
 COUNTER = """
 import json, os, pathlib, signal, sys, time
 folder, gate, ledger = pathlib.Path(os.environ["P2P_JOB_DIR"]), pathlib.Path(sys.argv[1]), sys.argv[2]
@@ -45,7 +45,7 @@ while not gate.exists():
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
-    """Two nodes with a GPU each, of which n1 leads."""
+    """Two nodes with one GPU each. n1 is the leader."""
     folder = tmp_path_factory.mktemp("placing")
     with ClusterProcesses(folder, 0, flags=["--no-populate"], settings=SETTINGS) as cluster:
         for name, *flags in (("n1",), ("n2", "--no-voter")):
@@ -59,10 +59,11 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcess
 
 @pytest.fixture
 def node(cluster: ClusterProcesses) -> Iterator[NodeProcess]:
-    """The one that leads, once the GPUs of both are offered; afterwards nothing is left in the queue.
+    """The leader, once both nodes offer their GPUs. The queue is cleared at teardown.
 
-    A node that was down in the test before serves a moment before its worker asks for work. Jobs that find no room on
-    it then have others make way for them, rightly."""
+    A node that the previous test restarted serves requests shortly before its worker claims jobs. Without this wait, a
+    job that finds no capacity there would correctly preempt another.
+    """
     node = cluster["n1"]
     everywhere = node.submit(command=["true"], nodes=len(cluster.nodes), requires={"gpus": 1}, priority=100)
     node.wait_for(everywhere, "completed")
@@ -81,8 +82,8 @@ def counter(folder: Path, **more: Any) -> dict[str, Any]:
     return {"command": command, "requires": {"gpus": 1}, **more}
 
 
-# Signs a ledger, and in the first attempt member 1 fails once it may while the others would go on for long. Each saves
-# something when it ends; the first member takes its time, and the next attempt says what it was given.
+# Each member appends to a ledger. In the first attempt, member 1 fails when the gate opens while the others keep
+# running. Each saves a checkpoint on exit, rank 0 slowly. The second attempt records the checkpoint that it received.
 GANG = """
 echo "$P2P_ATTEMPT $RANK $NODE_RANK $WORLD_SIZE $MASTER_ADDR:$MASTER_PORT $CUDA_VISIBLE_DEVICES $P2P_NODE_ID" >> "$0"
 echo "try $P2P_ATTEMPT"; echo "of $RANK"; echo "[$RANK]" > "$P2P_JOB_DIR/result.json"
@@ -94,9 +95,7 @@ sleep 600 & wait
 """
 
 
-def test_a_gang_starts_together_knows_its_ranks_and_is_tried_again_as_a_whole(
-    node: NodeProcess, tmp_path: Path
-) -> None:
+def test_gang_starts_together_gets_its_ranks_and_is_retried_as_a_whole(node: NodeProcess, tmp_path: Path) -> None:
     ledger, gate = tmp_path / "ledger", tmp_path / "gate"
     job = node.submit(
         command=["/bin/sh", "-c", GANG, str(ledger), str(gate)],
@@ -122,17 +121,17 @@ def test_a_gang_starts_together_knows_its_ranks_and_is_tried_again_as_a_whole(
     assert len(members) == 4, "each ran twice"
     again = sorted(member for member in members if member[0] == "2")
     assert [member[1:4] for member in again] == [[str(rank), str(rank), "2"] for rank in range(2)]
-    assert len({member[4] for member in again}) == 1, "one place to meet"
+    assert len({member[4] for member in again}) == 1, "all members have the same master address"
     assert [member[5:] for member in again] == [[f"GPU-{one['worker']}", one["worker"]] for one in record["members"]]
     saved = [Path(f"{ledger}.{rank}").read_text() for rank in range(2)]
-    assert saved == ["0"] * 2, "what the first member saves counts, and it has the time for that"
+    assert saved == ["0"] * 2, "rank 0's checkpoint is used, and it has time to save"
     assert p2pctl("logs", job, "--attempt", 1, "--member", 0, via=node).out == "try 1\nof 0\n"
     assert p2pctl("logs", job, "--member", 1, via=node).out == "try 2\nof 1\n"
     assert p2pctl("logs", job, "--node", record["members"][0]["worker"], via=node).out == "try 2\nof 0\n"
     p2pctl("logs", job, "--member", 2, via=node).refused(REFUSED, "has no member of rank 2")
 
 
-def test_less_important_work_makes_way_and_goes_on_where_it_was(node: NodeProcess, tmp_path: Path) -> None:
+def test_low_priority_job_is_preempted_and_resumes_from_its_checkpoint(node: NodeProcess, tmp_path: Path) -> None:
     low = node.submit(**counter(tmp_path, priority=10), max_attempts=1)
     other = node.submit(command=["sleep", "600"], requires={"gpus": 1}, priority=60)
     for job in (low, other):
@@ -143,7 +142,7 @@ def test_less_important_work_makes_way_and_goes_on_where_it_was(node: NodeProces
     urgent = node.submit(command=until_open(gate), requires={"gpus": 1}, priority=90)
     node.wait_for(urgent, "running")
     record = node.job(low)
-    assert (record["state"], record["failed_attempts"]) == ("pending", 0), "no attempt was spent"
+    assert (record["state"], record["failed_attempts"]) == ("pending", 0), "preemption does not count as a failure"
     assert record["reason"] == "released: preempted"
     assert record["checkpoint"]["step"] > 5
     assert node.job(other)["state"] == "running"
@@ -152,11 +151,11 @@ def test_less_important_work_makes_way_and_goes_on_where_it_was(node: NodeProces
     (tmp_path / "gate").touch()
     done = node.wait_for(low, "completed")
     first, second = map(int, (tmp_path / "ledger").read_text().split())
-    assert (first, second) == (0, record["checkpoint"]["step"]), "it went on where it had been stopped"
+    assert (first, second) == (0, record["checkpoint"]["step"]), "it resumed from its checkpoint"
     assert (done["attempt"], done["result"]["step"] >= second) == (2, True)
 
 
-def test_a_node_that_is_given_notice_hands_its_jobs_on_and_stops(
+def test_node_with_drain_on_sigterm_releases_its_jobs_and_stops(
     cluster: ClusterProcesses, node: NodeProcess, tmp_path: Path
 ) -> None:
     spot = cluster["n2"]
@@ -172,6 +171,6 @@ def test_a_node_that_is_given_notice_hands_its_jobs_on_and_stops(
     assert (record["state"], record["reason"], record["failed_attempts"]) == ("pending", "released: drained", 0)
     spot.settings = SETTINGS
     spot.start()
-    node.wait_for(job, "running")  # back again, it is no longer draining
+    node.wait_for(job, "running")  # the restarted node is not draining
     (tmp_path / "gate").touch()
     assert node.wait_for(job, "completed")["attempt"] == 2

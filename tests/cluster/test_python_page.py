@@ -1,4 +1,4 @@
-"""docs/how-to/python.md with the real libraries, from PyPI: each block is a program that runs as it stands."""
+"""Runs each block of docs/how-to/python.md as a program, with the real libraries from PyPI."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Scripts as users of Slurm have them run on real nodes as they stand, and their programs know the jobs."""
+"""Unmodified Slurm scripts run on real nodes, and the Slurm commands work with their jobs."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
 
 
 def submit(node: NodeProcess, folder: Path, *words: str) -> str:
-    """The number of the job."""
+    """Run `sbatch` and return the job's number."""
     said = p2pctl("sbatch", *words, via=node, cwd=folder)
     match = re.fullmatch(r"Submitted batch job ([0-9]+)\n", said.out)
     assert match, (said.out, said.err)
@@ -71,7 +71,7 @@ def submit(node: NodeProcess, folder: Path, *words: str) -> str:
 def test_an_array_writes_the_files_that_its_script_names(node: NodeProcess, tmp_path: Path) -> None:
     (tmp_path / "grid.sh").write_text(SWEEP)
     array = submit(node, tmp_path, "grid.sh")
-    (tmp_path / "grid.sh").unlink()  # it has travelled
+    (tmp_path / "grid.sh").unlink()  # the job has its own copy
     assert p2pctl("wait", array, via=node).code == DONE
     assert p2pctl("job", array, "--json", via=node).json["at_once"] == 2
     assert {file.name: file.read_text() for file in (tmp_path / "logs").iterdir()} == {
@@ -81,7 +81,7 @@ def test_an_array_writes_the_files_that_its_script_names(node: NodeProcess, tmp_
     assert p2pctl("logs", f"{array}_3", via=node).out == "rate 0.4, member 3 of 5\n"
 
 
-def test_a_training_finds_its_gpu_its_name_and_its_folder(node: NodeProcess, tmp_path: Path) -> None:
+def test_script_gets_its_gpu_name_and_folder_from_slurm_variables(node: NodeProcess, tmp_path: Path) -> None:
     (tmp_path / "fit.sh").write_text(ONE_GPU)
     job = submit(node, tmp_path, "fit.sh")
     assert p2pctl("wait", job, via=node).code == DONE
@@ -90,7 +90,7 @@ def test_a_training_finds_its_gpu_its_name_and_its_folder(node: NodeProcess, tmp
     assert (tmp_path / f"runs/{job}").is_dir()
 
 
-def test_every_node_starts_its_part_of_a_training(node: NodeProcess, tmp_path: Path) -> None:
+def test_multi_node_script_runs_its_part_on_each_node(node: NodeProcess, tmp_path: Path) -> None:
     (tmp_path / "ddp.sh").write_text(TWO_NODES)
     job = submit(node, tmp_path, "ddp.sh")
     assert p2pctl("wait", job, via=node).code == DONE
@@ -98,14 +98,14 @@ def test_every_node_starts_its_part_of_a_training(node: NodeProcess, tmp_path: P
     assert said == [f"--nnodes 2 --node_rank {rank} --master 127.0.0.1:29500\n" for rank in (0, 1)]
 
 
-def test_srun_is_the_command_that_it_runs(node: NodeProcess, tmp_path: Path) -> None:
+def test_srun_passes_on_the_output_and_exit_code(node: NodeProcess, tmp_path: Path) -> None:
     said = p2pctl("srun", "-n", "2", "sh", "-c", "echo task; exit 3", via=node, cwd=tmp_path)
     assert (said.code, said.out) == (3, "task\ntask\n")
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_script_is_not_started_again_for_its_own_failure(node: NodeProcess, tmp_path: Path) -> None:
-    """Neither for an exit code nor for its time limit, as in Slurm."""
+def test_failed_script_is_not_retried(node: NodeProcess, tmp_path: Path) -> None:
+    """As in Slurm, neither an exit code nor a time limit causes a retry."""
     for words, code in ((("--wrap", "echo once; exit 4"), 4), (("--time=0:01", "--wrap", "echo once; sleep 600"), 143)):
         said = p2pctl("sbatch", "--wait", "-o", "log", "--open-mode=append", *words, via=node, cwd=tmp_path)
         assert said.code == code, said.err
@@ -113,7 +113,7 @@ def test_a_script_is_not_started_again_for_its_own_failure(node: NodeProcess, tm
 
 
 def test_a_job_waits_for_another_and_is_cancelled_with_it(node: NodeProcess, tmp_path: Path) -> None:
-    """The first one runs until it is cancelled, by its number, as the second one then is."""
+    """The first job runs until it is cancelled by its number, which also cancels the second."""
     first = submit(node, tmp_path, "--wrap", "echo up; exec sleep 600")
     second = submit(node, tmp_path, f"--dependency=afterok:{first}", "--wrap", "true")
     third = submit(node, tmp_path, f"--dependency=afternotok:{first}", "--wrap", "echo cleared up")
@@ -125,8 +125,8 @@ def test_a_job_waits_for_another_and_is_cancelled_with_it(node: NodeProcess, tmp
     assert p2pctl("squeue", "-h", via=node).out.strip() == ""
 
 
-def test_a_job_is_warned_and_puts_itself_back_into_the_queue(node: NodeProcess, tmp_path: Path) -> None:
-    """Its time is up when it is ready for that: `timeout` waits for it."""
+def test_job_is_signalled_before_its_time_limit_and_requeues_itself(node: NodeProcess, tmp_path: Path) -> None:
+    """A fake `timeout` lets the time limit expire only after the job has installed its trap."""
     timeout = tmp_path / "bin/timeout"
     timeout.parent.mkdir()
     timeout.write_text(

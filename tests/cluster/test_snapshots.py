@@ -1,4 +1,4 @@
-"""Programs that know nothing of the cluster keep their files, on nodes that share no disk."""
+"""Programs that are unaware of the cluster keep their files across attempts, on nodes without a shared disk."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ class Puppet:
             wait_until(lambda: not (folder / "order").exists())
 
     def file(self, path, query=""):
-        """A file as users get it now, or None."""
+        """The file's current content from the API, or None."""
         status, _, body = self.node.exchange("GET", f"/jobs/{self.id}/files/{quote(path)}{query}")
         return (body.decode() if isinstance(body, bytes) else body) if status == 200 else None
 
@@ -87,7 +87,7 @@ class Puppet:
         return self.node.wait_for(self.id, "completed")
 
 
-def test_the_example_of_the_manual(cluster, tmp_path):
+def test_example_in_the_outputs_guide_works(cluster, tmp_path):
     with Page("docs/how-to/outputs.md") as page:
         (example,) = page.take("bash")
     subprocess.run(["bash", "-ec", example], cwd=tmp_path, env=activated(P2P_URL=cluster["n1"].url), check=True)
@@ -160,7 +160,7 @@ def test_a_save_on_sigterm_counts_although_the_shell_around_it_is_killed(cluster
     assert cluster["n1"].wait_for(job, "completed", "failed")["state"] == "completed"
 
 
-def test_a_drained_job_that_declared_nothing_says_where_its_files_are(cluster, tmp_path):
+def test_drained_job_without_declared_outputs_warns_where_its_files_are(cluster, tmp_path):
     (tmp_path / "main.py").touch()
     submit = ["p2pctl", "submit", "--working-dir", ".", "--cpus", "0.1", "--", "sh", "-c", "echo 1 > model; sleep 1000"]
     done = subprocess.run(

@@ -1,4 +1,4 @@
-"""Logs and curves outlive their node and their folder. The worker ``n3`` is killed once; all tests read afterwards."""
+"""Logs and curves survive the loss of their node or folder. The fixture kills ``n3``, and the tests then read."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from p2p import Client
 from tests.support.inside import p2pctl
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 
-LARGE = "".join(f"{n}\n" for n in range(1, 400_001))  # two segments and a rest
+LARGE = "".join(f"{n}\n" for n in range(1, 400_001))  # two segments and a remainder
 REPORTS = """printf '{"at": 1, "step": 1, "loss": 4}\\n{"at": 2, "step": 2, "loss": 3}\\n' > reports.jsonl"""
 
 
 class Scene(NamedTuple):
-    """`via` is a node that is left. The others are the ids of jobs."""
+    """`via` is a surviving node. The other fields are job ids."""
 
     via: NodeProcess
     pruned: str
@@ -104,7 +104,7 @@ def test_curves_reports_and_stacks_are_stored(scene):
     assert scene.via.request("GET", f"/jobs/{scene.last}/stack")[1]["text"].strip() == "stack"
 
 
-def test_readers_say_up_to_when_a_periodic_copy_reaches(scene):
+def test_readers_show_the_time_of_a_periodic_copy(scene):
     done = p2pctl("logs", scene.running, via=scene.via)
     assert (done.out, done.err.count("is a copy from")) == ("so far\n", 1)
     assert "is a copy from" in scene.via.request("GET", f"/curves?jobs={scene.running}")[1]["warnings"][0]
@@ -123,7 +123,7 @@ def test_a_follower_that_has_read_beyond_a_periodic_copy_gets_nothing_twice(scen
     assert scene.via.request("GET", f"{path}&follow=1")[0] == 503
 
 
-def test_an_empty_log_is_not_stored_and_the_error_says_so(scene):
+def test_empty_log_is_not_stored_and_the_error_explains_it(scene):
     status, problem = scene.via.request("GET", f"/jobs/{scene.silent}/logs")
     assert status == 503
     assert "no copy is stored: the attempt wrote nothing" in problem["detail"]

@@ -1,5 +1,5 @@
-"""A node that speaks TLS, made as docs/how-to/tls.md says: nodes of its CA are let in, nobody else is. That a cluster
-works over TLS as it does without is shown in `test_api_faces`."""
+"""A node with TLS, set up as in docs/how-to/tls.md, admits only nodes with a certificate from its CA. `test_monitoring`
+runs a whole cluster over TLS."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ TOKEN = "a-token-that-only-tests-have"
 
 
 class Made:
-    """The page's node gpu-01, which has a token, and the files that the page has made."""
+    """The guide's node gpu-01, with a token, and the files that the guide's commands create."""
 
     def __init__(self, folder: Path) -> None:
         needs("openssl")
         with Page("docs/how-to/tls.md") as page:
             make, self.use = page.take("bash")
             fleet, settings = map(yaml.safe_load, page.take("yaml"))
-        assert fleet == {"tls": True}  # tests/cluster/test_fleet.py has the rest of it
+        assert fleet == {"tls": True}  # tests/cluster/test_fleet.py covers the rest
         self.token_file = folder / "token"
         self.token_file.write_text(TOKEN)
         self.token_file.chmod(0o600)
@@ -46,11 +46,11 @@ class Made:
 
     def trust(self) -> ssl.SSLContext:
         trust = ssl.create_default_context(cafile=str(self.files / "ca.pem"))
-        trust.verify_flags |= ssl.VERIFY_X509_STRICT  # as Python does by itself from 3.13 on
+        trust.verify_flags |= ssl.VERIFY_X509_STRICT  # the default since Python 3.13
         return trust
 
     def visitor(self, *certificate: Path, token: str | None = TOKEN, tls: bool = True) -> NodeProcess:
-        """Somebody else's way of asking this node."""
+        """A client of this node with the given credentials."""
         visitor = NodeProcess(self.node.folder, node_id="visitor")
         visitor.port, visitor.token, visitor.tls = self.node.port, token, self.trust() if tls else None
         if certificate:
@@ -74,7 +74,7 @@ def theirs(tmp_path_factory: pytest.TempPathFactory) -> Authority:
     return Authority(tmp_path_factory.mktemp("theirs"), "another CA")
 
 
-def test_people_ask_it_as_the_page_says(made: Made, theirs: Authority) -> None:
+def test_clients_connect_as_described_in_the_guide(made: Made, theirs: Authority) -> None:
     ready, _, shown = run(made.use.replace("127.0.0.1:8770", made.node.address), made.node.folder).partition("}")
     assert '"ready":true' in ready.replace(" ", "") and "gpu-01" in shown
     wrong = p2pctl("status", via=made.node, patience=0.1, P2P_TLS_CA=str(theirs.ca))
@@ -91,7 +91,7 @@ def test_people_ask_it_as_the_page_says(made: Made, theirs: Authority) -> None:
     assert told.returncode == 0 and told.stdout.strip().isdigit(), told.stderr
 
 
-def test_a_job_is_told_how_to_ask_its_node(made: Made) -> None:
+def test_job_gets_the_url_and_ca_of_its_node(made: Made) -> None:
     code = (
         "import os, ssl, urllib.request as u\n"
         "trust = ssl.create_default_context(cafile=os.environ['P2P_TLS_CA'])\n"
@@ -102,17 +102,17 @@ def test_a_job_is_told_how_to_ask_its_node(made: Made) -> None:
     assert made.node.request("GET", f"/jobs/{job}/logs") == (200, f"{made.node.url} 200\n")
 
 
-def test_what_nodes_ask_of_each_other_needs_a_certificate_and_the_token(made: Made) -> None:
+def test_peer_endpoints_need_a_certificate_and_the_token(made: Made) -> None:
     another = made.files / "gpu-02.pem", made.files / "gpu-02.key"
     for path in ("/peer/hello", "/peer/alerts", "/peer/links"):
         assert made.visitor(*another).request("GET", path)[0] in (200, 503)
         assert made.visitor(*another, token=None).request("GET", path)[0] == 401
         status, told = made.visitor().request("GET", path)
         assert status == 403 and "needs a certificate of the cluster's CA" in told["detail"]
-    assert made.visitor().request("GET", "/status")[0] == 200, "people need none"
+    assert made.visitor().request("GET", "/status")[0] == 200, "users need no certificate"
 
 
-def test_a_client_certificate_of_another_ca_ends_the_handshake(made: Made, theirs: Authority) -> None:
+def test_client_certificate_of_another_ca_fails_the_handshake(made: Made, theirs: Authority) -> None:
     visitor = made.visitor(*theirs.issue("visitor"))
 
     def told() -> bool:
@@ -120,10 +120,10 @@ def test_a_client_certificate_of_another_ca_ends_the_handshake(made: Made, their
             visitor.request("GET", "/peer/hello")
         return "refused 127.0.0.1: its certificate is refused: " in made.node.log_text
 
-    wait_until(told)  # a node tells of one refusal in ten seconds
+    wait_until(told)  # a node logs at most one rejection every ten seconds
 
 
-def test_plain_http_is_told_what_is_wrong(made: Made) -> None:
+def test_plain_http_gets_an_explanation(made: Made) -> None:
     status, headers, told = made.visitor(tls=False).exchange("POST", "/jobs", {"command": ["true"]})
     assert (status, told["detail"]) == (400, "this port speaks TLS: ask for https://")
     assert headers["content-type"] == "application/problem+json"
@@ -132,7 +132,7 @@ def test_plain_http_is_told_what_is_wrong(made: Made) -> None:
         assert connection.makefile("rb").read().startswith(b"HTTP/1.1 400 ")
 
 
-def test_nodes_of_another_ca_and_without_tls_are_refused_and_say_why(
+def test_nodes_of_another_ca_or_without_tls_are_rejected_and_log_why(
     made: Made, theirs: Authority, tmp_path: Path
 ) -> None:
     shared = [
@@ -147,7 +147,7 @@ def test_nodes_of_another_ca_and_without_tls_are_refused_and_say_why(
         why = r"its certificate is refused: it is not of the CA that this node trusts"
         wait_until(lambda: re.search(rf"{made.node.address} [^(]*cannot be reached \({why}\)", stranger.log_text))
         wait_until(lambda: "this port speaks TLS" in plain.log_text)
-        # Python's own clients hang up, and sometimes say why before they do.
+        # Python's TLS client disconnects, sometimes after sending an alert.
         refusal = r"127.0.0.1(: it does not accept| broke off the handshake: .* not trust) this node's certificate"
         wait_until(lambda: re.search(refusal, made.node.log_text))
         wait_until(lambda: "refused 127.0.0.1: it does not speak TLS" in made.node.log_text)
@@ -158,8 +158,8 @@ def test_nodes_of_another_ca_and_without_tls_are_refused_and_say_why(
         plain.destroy()
 
 
-def test_a_renewed_certificate_is_taken_up_without_a_restart(made: Made) -> None:
-    """The first of three nodes gets the files of the third."""
+def test_renewed_certificate_is_loaded_without_a_restart(made: Made) -> None:
+    """Replaces gpu-01's key and certificate with those of gpu-03."""
 
     def name() -> str:
         with (
@@ -175,7 +175,7 @@ def test_a_renewed_certificate_is_taken_up_without_a_restart(made: Made) -> None
     assert name() == "gpu-03"
 
 
-def test_a_node_whose_files_are_no_good_does_not_start(tmp_path: Path) -> None:
+def test_node_with_a_world_readable_key_does_not_start(tmp_path: Path) -> None:
     authority = Authority(tmp_path / "ca")
     node = NodeProcess(tmp_path / "n1", authority.flags("n1"))
     (authority.folder / "n1.key").chmod(0o644)

@@ -1,4 +1,4 @@
-"""``p2pctl top`` on a real terminal, against real nodes: what it shows, what its keys do, and how it leaves."""
+"""``p2pctl top`` on a real terminal, against real nodes: its display, its keys and how it exits."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def environment() -> dict[str, str]:
 
 @pytest.fixture
 def top() -> Iterator[Top]:
-    """A function that starts it on a terminal; none outlives the test."""
+    """A function that starts `top` on a terminal. It is stopped at teardown."""
     started: list[OnTerminal] = []
 
     def start(url: str, *flags: str, width: int = 120, height: int = 30) -> OnTerminal:
@@ -55,7 +55,7 @@ def one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
 
 @pytest.fixture
 def box(one: NodeProcess) -> NodeProcess:
-    """The same node, with nothing to do."""
+    """The same node, with an empty queue."""
     assert one.request("POST", "/work_queue/clear", {"include_running": True})[0] == 200
     wait_until(lambda: one.status()["peers"]["n1"]["running_jobs"] == 0)
     return one
@@ -67,7 +67,7 @@ def running(node: NodeProcess, name: str) -> str:
     return job
 
 
-def test_it_shows_the_cluster_and_answers_keys(box: NodeProcess, top: Top) -> None:
+def test_top_shows_the_cluster_and_responds_to_keys(box: NodeProcess, top: Top) -> None:
     job = running(box, "a long training")
     seen = top(box.url)
     seen.wait_for("n1 leads term", "voters 1/1", "running 1", "2 H100", "a long training", "step 3 of 12", "40%")
@@ -95,7 +95,7 @@ def test_it_shows_the_cluster_and_answers_keys(box: NodeProcess, top: Top) -> No
     assert "Traceback" not in seen.raw
 
 
-def test_a_job_is_cancelled_after_a_yes_and_not_after_a_no(box: NodeProcess, top: Top) -> None:
+def test_job_is_cancelled_only_after_confirmation(box: NodeProcess, top: Top) -> None:
     job = running(box, "to be cancelled")
     seen = top(box.url)
     seen.wait_for("to be cancelled")
@@ -114,14 +114,14 @@ def test_a_job_is_cancelled_after_a_yes_and_not_after_a_no(box: NodeProcess, top
     assert seen.end() == 0
 
 
-def test_a_node_that_dies_leaves_its_last_picture_with_its_age(box: NodeProcess, top: Top) -> None:
+def test_last_frame_is_shown_with_its_age_when_the_node_dies(box: NodeProcess, top: Top) -> None:
     running(box, "the last job")
     seen = top(box.url)
     seen.wait_for("the last job")
     box.kill()
     seen.wait_for("NO RESPONSE, ", "s old", "the last job", "showing the last data received")
     seen.press("\t")
-    seen.wait_for("▶unfinished jobs")  # keys answer while nobody else does
+    seen.wait_for("▶unfinished jobs")  # keys work while the node is down
     box.start()
     seen.wait_for("the last job", gone="NO RESPONSE")
     seen.press("q")
@@ -129,21 +129,21 @@ def test_a_node_that_dies_leaves_its_last_picture_with_its_age(box: NodeProcess,
     assert seen.restored
 
 
-def test_a_frozen_node_holds_up_no_key(box: NodeProcess, top: Top) -> None:
+def test_frozen_node_does_not_block_keys(box: NodeProcess, top: Top) -> None:
     seen = top(box.url)
     seen.wait_for("n1 leads")
     box.freeze()
     try:
         seen.wait_for("NO RESPONSE")
         seen.press("q")
-        assert seen.end() == 0  # and the node is frozen still
+        assert seen.end() == 0  # while the node is still frozen
         assert seen.restored
     finally:
         box.thaw()
 
 
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGTERM, 143), (signal.SIGHUP, 129), (signal.SIGINT, 130)])
-def test_a_signal_leaves_the_terminal_as_it_was(box: NodeProcess, top: Top, number: int, code: int) -> None:
+def test_terminal_is_restored_after_a_signal(box: NodeProcess, top: Top, number: int, code: int) -> None:
     seen = top(box.url)
     seen.wait_for("n1 leads")
     seen.process.send_signal(number)
@@ -152,7 +152,7 @@ def test_a_signal_leaves_the_terminal_as_it_was(box: NodeProcess, top: Top, numb
     assert "Traceback" not in seen.raw
 
 
-def test_it_can_be_stopped_and_brought_back(box: NodeProcess, top: Top) -> None:
+def test_top_can_be_suspended_and_resumed(box: NodeProcess, top: Top) -> None:
     seen = top(box.url)
     seen.wait_for("n1 leads")
 
@@ -170,7 +170,7 @@ def test_it_can_be_stopped_and_brought_back(box: NodeProcess, top: Top) -> None:
     assert seen.restored
 
 
-def test_it_follows_the_size_of_the_window(box: NodeProcess, top: Top) -> None:
+def test_top_adapts_to_the_window_size(box: NodeProcess, top: Top) -> None:
     running(box, "a job with a name")
     seen = top(box.url, width=120, height=40)
     seen.wait_for("GPU MEMORY", "a job with a name")
@@ -190,9 +190,9 @@ def test_it_follows_the_size_of_the_window(box: NodeProcess, top: Top) -> None:
     assert seen.end() == 0
 
 
-def test_into_a_pipe_it_prints_one_picture(box: NodeProcess) -> None:
+def test_top_prints_one_frame_to_a_pipe(box: NodeProcess) -> None:
     job = running(box, "piped")
-    wait_until(lambda: box.job(job).get("progress"))  # it comes with a heartbeat
+    wait_until(lambda: box.job(job).get("progress"))  # progress arrives with a heartbeat
     box.wait_for(box.submit(command=["sh", "-c", "# \x1b[31mred\nsleep 600"]), "running")
 
     def once(*flags: str, url: str = box.url) -> Said:
@@ -213,7 +213,7 @@ def test_into_a_pipe_it_prints_one_picture(box: NodeProcess) -> None:
     assert once("--interval", "0").code == 2
 
 
-def test_on_a_terminal_once_leaves_no_screen_behind(box: NodeProcess, top: Top) -> None:
+def test_once_does_not_use_the_alternate_screen(box: NodeProcess, top: Top) -> None:
     seen = top(box.url, "--once")
     assert seen.end() == 0
     assert "n1 leads term" in seen.raw

@@ -1,5 +1,5 @@
-"""Jobs' traces, as a collector gets them from a real node (docs/how-to/traces.md). That a job which outlives its leader
-has one trace all the same is shown in `test_api_faces`."""
+"""Job traces as a collector receives them from a real node (docs/how-to/traces.md). `test_monitoring` checks that a job
+still has one trace after a leader change."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def page() -> Page:
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory, collector: Collector, page: Page) -> Iterator[NodeProcess]:
-    """With the settings of the page."""
+    """A node with the guide's settings."""
     [settings] = map(yaml.safe_load, page.take("yaml"))
     settings["tracing"]["otlp_endpoint"] = collector.url
     with NodeProcess(tmp_path_factory.mktemp("traces"), ["--no-populate"], settings) as made:
@@ -56,12 +56,12 @@ def whole(collector: Collector, job: str) -> list[Received]:
 
 
 def tree(spans: list[Received]) -> dict[str, str]:
-    """Each span's name to its parent's."""
+    """Map each span's name to its parent's name."""
     names = {span.id: span.name for span in spans}
     return {span.name: names.get(span.parent, span.parent) for span in spans}
 
 
-def test_the_whole_life_of_a_job_is_one_trace(node: NodeProcess, collector: Collector) -> None:
+def test_all_attempts_of_a_job_are_in_one_trace(node: NodeProcess, collector: Collector) -> None:
     job = node.submit(
         command=["/bin/sh", "-c", 'echo "$TRACEPARENT"; test "$P2P_ATTEMPT" = 2'],
         env={"PASSWORD": "hunter2"},
@@ -109,7 +109,7 @@ def test_the_whole_life_of_a_job_is_one_trace(node: NodeProcess, collector: Coll
 
 
 @pytest.mark.parametrize("way", ["header", "env"])
-def test_the_callers_trace_goes_on(node: NodeProcess, collector: Collector, way: str) -> None:
+def test_trace_of_the_caller_is_continued(node: NodeProcess, collector: Collector, way: str) -> None:
     parent = PARENT.replace("0af7", {"header": "1111", "env": "2222"}[way])
     body: dict[str, Any] = {"command": ["/bin/sh", "-c", 'echo "$TRACEPARENT"; exit 3'], "max_attempts": 1}
     headers = {"traceparent": parent}
@@ -129,9 +129,9 @@ def test_the_callers_trace_goes_on(node: NodeProcess, collector: Collector, way:
     assert node.request("GET", f"/jobs/{job}/logs")[1].strip() == f"00-{parent[3:35]}-{run.id}-01"
 
 
-def test_what_is_not_sampled_is_not_written(node: NodeProcess, collector: Collector) -> None:
+def test_unsampled_trace_is_not_exported(node: NodeProcess, collector: Collector) -> None:
     jobs = []
-    for header in (PARENT[:-2] + "00", "00-xyz"):  # the second is none, and the job has a trace of its own
+    for header in (PARENT[:-2] + "00", "00-xyz"):  # the second is invalid, so its job gets a new trace
         status, answer = node.request("POST", "/jobs", {"command": ["true"]}, headers={"traceparent": header})
         assert status == 201, answer
         node.wait_for(answer["id"], "completed")
@@ -140,7 +140,7 @@ def test_what_is_not_sampled_is_not_written(node: NodeProcess, collector: Collec
     assert collector.of_job(jobs[0]) == []
 
 
-def test_a_collector_that_hangs_or_fails_holds_nothing_up(node: NodeProcess, collector: Collector) -> None:
+def test_hanging_or_failing_collector_blocks_no_job(node: NodeProcess, collector: Collector) -> None:
     before, asked = node.status()["traces"], collector.requests
     collector.go_on.clear()
     collector.status = 503
@@ -164,8 +164,8 @@ def test_a_collector_that_hangs_or_fails_holds_nothing_up(node: NodeProcess, col
     assert f'p2p_traces_total{{outcome="failed"}} {told["failed"]}.0' in page.splitlines()
 
 
-def test_who_begins_to_lead_writes_what_the_last_leader_may_not_have(node: NodeProcess, collector: Collector) -> None:
-    """In this process, with the records of a real node."""
+def test_new_leader_exports_traces_that_the_old_one_may_have_missed(node: NodeProcess, collector: Collector) -> None:
+    """Runs the tracer in this process, with records from a real node."""
     job = node.submit(command=["true"])
     record = node.wait_for(job, "completed")
     whole(collector, job)
@@ -178,13 +178,12 @@ def test_who_begins_to_lead_writes_what_the_last_leader_may_not_have(node: NodeP
     wait_until(lambda: {span.node for span in collector.of_job(job)} == {"n1", "heir"})
     heir.stop()
     by_node = [{(s.id, s.name) for s in collector.of_job(job) if s.node == name} for name in ("n1", "heir")]
-    assert by_node[0] == by_node[1], "the same spans, whoever writes them"
+    assert by_node[0] == by_node[1], "both leaders export the same spans"
 
 
 @pytest.fixture
 def without_package(tmp_path: Path) -> Iterator[NodeProcess]:
-    """A node from whose import system it is hidden, as on a machine without the extra: what else a start needs is
-    there."""
+    """A node that cannot import opentelemetry, as on a machine without the extra."""
     (tmp_path / "site").mkdir()
     (tmp_path / "site/sitecustomize.py").write_text(
         "import sys\n"
@@ -200,7 +199,7 @@ def without_package(tmp_path: Path) -> Iterator[NodeProcess]:
     node.destroy()
 
 
-def test_asking_for_traces_without_the_package_is_a_clear_error(without_package: NodeProcess) -> None:
+def test_enabling_traces_without_the_package_is_a_clear_error(without_package: NodeProcess) -> None:
     node = without_package
     node.settings = {"tracing": {"otlp_endpoint": "http://127.0.0.1:4318"}}
     node.start(wait=False)
@@ -210,7 +209,7 @@ def test_asking_for_traces_without_the_package_is_a_clear_error(without_package:
     assert "Traceback" not in node.log_text
 
 
-def test_a_collector_that_the_machine_has_for_everybody_stops_no_node_without_the_package(
+def test_otel_variable_without_the_package_only_logs_a_warning(
     without_package: NodeProcess,
 ) -> None:
     without_package.environment["OTEL_EXPORTER_OTLP_ENDPOINT"] = "http://127.0.0.1:4318"
@@ -218,8 +217,7 @@ def test_a_collector_that_the_machine_has_for_everybody_stops_no_node_without_th
     assert f"no traces are written: {INSTALL}" in without_package.log_text
 
 
-def test_the_page_is_true(node: NodeProcess, tmp_path: Path, collector: Collector, page: Page) -> None:
-    """docs/how-to/traces.md, as it stands; the node has its settings."""
+def test_examples_in_the_traces_guide_work(node: NodeProcess, tmp_path: Path, collector: Collector, page: Page) -> None:
     with page:
         install, submit = page.take("bash")
         [python] = page.take("python")

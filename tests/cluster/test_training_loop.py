@@ -1,4 +1,4 @@
-"""The example's loop on machines that die: the same networks come of it as if nothing had happened."""
+"""The example's training loop produces the same networks whether or not machines die."""
 
 from __future__ import annotations
 
@@ -34,21 +34,21 @@ def submit(cluster: ClusterProcesses) -> list[str]:
 
 
 def results(cluster: ClusterProcesses, ids: list[str]) -> list[dict[str, Any]]:
-    """What each turn has come to, without the time it took."""
+    """The result of each iteration, without its duration."""
     records = [cluster.leader().wait_for(id, "completed", "failed", "cancelled") for id in ids[1::2]]
     assert [record["state"] for record in records] == ["completed"] * 4, [record["error"] for record in records]
     return [{name: value for name, value in record["result"].items() if name != "seconds"} for record in records]
 
 
 def under_way(cluster: ClusterProcesses, last: str) -> str | None:
-    """`yes` once a job runs, `over` once the last one has ended."""
+    """`yes` if a job is running, `over` once the last one has finished, otherwise None."""
     leader = cluster.leader()
     if leader.job(last)["finished_at"] is not None:
         return "over"
     return "yes" if leader.request("GET", "/jobs?state=running")[1].get("jobs") else None
 
 
-def test_a_loop_on_machines_that_die_ends_with_the_same_networks(cluster: ClusterProcesses) -> None:
+def test_loop_produces_the_same_networks_when_machines_die(cluster: ClusterProcesses) -> None:
     with cluster:
         cluster.start(voters=3)
         undisturbed = results(cluster, submit(cluster))
@@ -59,7 +59,7 @@ def test_a_loop_on_machines_that_die_ends_with_the_same_networks(cluster: Cluste
             while kills < ROUNDS and wait_until(lambda ids=ids: under_way(cluster, ids[-1])) != "over":
                 victim = dice.choice(cluster.all)
                 if dice.random() < 0.5:
-                    victim.kill()  # its jobs go on
+                    victim.kill()  # its jobs keep running
                 else:
                     victim.destroy()
                 kills += 1

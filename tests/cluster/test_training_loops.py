@@ -1,4 +1,4 @@
-"""A training loop of jobs.yaml on a real node: it reaches its `until`, whenever the node is killed."""
+"""A training loop from jobs.yaml reaches its `until` condition on a real node that is killed repeatedly."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import yaml
 from tests.support.inside import p2pctl
 from tests.support.nodes import NodeProcess, queue_of, wait_until
 
-# Each iteration writes its number below those of the iterations before, and how many there are by then.
+# Each iteration appends its number to those of the earlier ones, and reports the count.
 LEARN = """
 cat state/numbers > "$P2P_OUTPUT_DIR/numbers" 2>&-
 echo {iteration} >> "$P2P_OUTPUT_DIR/numbers"
@@ -27,7 +27,7 @@ LOOP = {
 
 
 def tags(node: NodeProcess) -> list[str]:
-    """What the newest version of the state says."""
+    """The tags of the newest version of the loop's state."""
     status, told = node.request("GET", "/files/loops/tiny?consistency=stale")
     return list(told["versions"][0]["tags"]) if status == 200 else ["iteration-0"]
 
@@ -36,7 +36,7 @@ def iteration(node: NodeProcess) -> int:
     return int(tags(node)[0].removeprefix("iteration-"))
 
 
-def test_a_loop_reaches_its_end_though_its_node_is_killed(tmp_path: Path) -> None:
+def test_loop_completes_although_its_node_is_killed(tmp_path: Path) -> None:
     jobs_file, offer = tmp_path / "jobs.yaml", tmp_path / "resources.yaml"
     jobs_file.write_text(yaml.safe_dump({"kinds": {}, "loops": {"tiny": LOOP}}))
     offer.write_text(yaml.safe_dump({"cpus": 4, "memory_mb": 1_000}))

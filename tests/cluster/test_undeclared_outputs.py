@@ -1,4 +1,4 @@
-"""A job that declares no outputs: ``fetch`` brings the files that it wrote in its working directory."""
+"""For a job that declares no outputs, ``fetch`` downloads the files that it wrote in its working directory."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
-"""Clusters of both releases are upgraded node by node, and work throughout: voters of two builds apply the same
-entries, running jobs survive, and no job runs without what it needs or loses its outputs."""
+"""Clusters of both releases keep working while they are upgraded node by node. Voters of different builds apply the
+same entries, running jobs survive, and no job runs without a feature that it needs or loses its outputs."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def output_of(job: str, via: NodeProcess) -> str:
 
 
 def lead(cluster: ClusterProcesses, node: NodeProcess) -> None:
-    """Asks until it leads: on a busy machine it may lose the office right after it has got it."""
+    """Transfer the leadership to `node`. Retries, because on a busy machine it may lose it again immediately."""
 
     def leads() -> bool:
         status, _ = node.request("POST", "/admin/leadership/transfer", {"to": node.node_id})
@@ -99,7 +99,7 @@ def lead(cluster: ClusterProcesses, node: NodeProcess) -> None:
 
 
 def works(cluster: ClusterProcesses) -> None:
-    """Every order, through every node."""
+    """Exercise every job operation through every node."""
     for node in cluster.all:
         node.wait_for(node.submit(command=["true"]), "completed")
         node.wait_for(node.submit(command=["false"], max_attempts=1), "failed")
@@ -109,9 +109,9 @@ def works(cluster: ClusterProcesses) -> None:
         assert [(verb, node.request("POST", f"/jobs/{job}/{verb}", {})[0]) for verb, _ in orders] == orders
 
 
-def test_a_cluster_is_upgraded_box_by_box(cluster: ClusterProcesses) -> None:
+def test_cluster_is_upgraded_node_by_node(cluster: ClusterProcesses) -> None:
     first, second, third = cluster.all
-    assert "lost_after_seconds" not in first.job(first.submit(command=["true"])), "it is no earlier build"
+    assert "lost_after_seconds" not in first.job(first.submit(command=["true"])), "the node does not run the old build"
     upgrade(cluster, third)
     lead(cluster, third)
     works(cluster)

@@ -1,4 +1,4 @@
-"""Jobs with ``folder: false``: they leave nothing on their node, and whoever looks for their output is told why."""
+"""Jobs with ``folder: false`` leave nothing on their node, and requests for their output explain why there is none."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def folders_of(node: NodeProcess, job: str) -> list[Path]:
     return list((node.data / "jobs").glob(f"{job}*"))
 
 
-def test_it_runs_at_home_may_print_and_leaves_nothing(running_node: NodeProcess, tmp_path: Path) -> None:
+def test_job_runs_in_the_home_directory_and_leaves_no_folder(running_node: NodeProcess, tmp_path: Path) -> None:
     line = f'echo out && echo err >&2 && ! read line && echo "$PWD $(pwd -P)" > {tmp_path}/where'
     job = running_node.submit(command=["sh", "-c", line], folder=False)
     record = running_node.wait_for(job, "completed", "failed")
@@ -24,20 +24,20 @@ def test_it_runs_at_home_may_print_and_leaves_nothing(running_node: NodeProcess,
     assert not folders_of(running_node, job)
 
 
-def test_other_jobs_have_one(running_node: NodeProcess) -> None:
+def test_jobs_have_a_folder_by_default(running_node: NodeProcess) -> None:
     job = running_node.submit(command=["true"])
     assert running_node.wait_for(job, "completed")["folder"] is True
     assert {path.name for path in folders_of(running_node, job)[0].iterdir()} >= {"stdout", "outputs", "checkpoints"}
 
 
-def test_each_member_of_an_array_begins_where_it_is_submitted(running_node: NodeProcess, tmp_path: Path) -> None:
+def test_array_members_run_in_the_submission_directory(running_node: NodeProcess, tmp_path: Path) -> None:
     words = ("submit", "--no-folder", "--wait", "--array", "1-20", "--", "touch", "{array_index}")
     said = p2pctl(*words, via=running_node, cwd=tmp_path)
     assert said.code == 0, said.err
     assert {path.name for path in tmp_path.iterdir()} == {*map(str, range(1, 21))}
 
 
-def test_a_failure_has_its_exit_code_and_says_how_to_learn_more(running_node: NodeProcess) -> None:
+def test_failure_has_its_exit_code_and_a_hint_to_use_a_folder(running_node: NodeProcess) -> None:
     words = ("submit", "--no-folder", "--wait", "--max-attempts", "1", "--", "sh", "-c", "echo oh >&2; exit 3")
     said = p2pctl(*words, via=running_node)
     assert (said.code, said.out) == (3, "")
@@ -45,7 +45,7 @@ def test_a_failure_has_its_exit_code_and_says_how_to_learn_more(running_node: No
     assert "has no logs" not in said.err
 
 
-def test_who_asks_for_its_logs_is_told_why_there_are_none(running_node: NodeProcess) -> None:
+def test_log_request_explains_why_there_are_no_logs(running_node: NodeProcess) -> None:
     job = running_node.submit(command=["echo", "lost"], folder=False)
     running_node.wait_for(job, "completed")
     status, problem = running_node.request("GET", f"/jobs/{job}/logs")
@@ -53,14 +53,14 @@ def test_who_asks_for_its_logs_is_told_why_there_are_none(running_node: NodeProc
     assert "submitted without a folder" in p2pctl("logs", job, via=running_node).err
 
 
-def test_what_it_leaves_in_a_folder_of_its_own_making_is_kept(running_node: NodeProcess) -> None:
+def test_outputs_are_kept_if_the_job_creates_its_own_folder(running_node: NodeProcess) -> None:
     line = 'mkdir -p "$P2P_OUTPUT_DIR" && echo x > "$P2P_OUTPUT_DIR/left" && echo 7 > "$P2P_JOB_DIR/result.json"'
     job = running_node.submit(command=["sh", "-c", line], folder=False)
     assert running_node.wait_for(job, "completed")["result"] == 7
     assert running_node.request("GET", f"/jobs/{job}/files/left") == (200, "x\n")
 
 
-def test_its_time_limit_holds_and_a_missing_program_is_named(running_node: NodeProcess) -> None:
+def test_time_limit_applies_and_a_missing_program_is_named(running_node: NodeProcess) -> None:
     slow = running_node.submit(command=["sleep", "1000"], folder=False, timeout_seconds=0.2, max_attempts=1)
     missing = running_node.submit(command=["no-such-program"], folder=False, max_attempts=1)
     assert running_node.wait_for(slow, "failed")["reason"] == "timeout"
@@ -69,7 +69,7 @@ def test_its_time_limit_holds_and_a_missing_program_is_named(running_node: NodeP
 
 
 @pytest.mark.parametrize("needs", [{"stdin": ""}, {"working_dir": "0" * 64}, {"inputs": ["data"]}], ids=repr)
-def test_what_needs_a_folder_is_refused(running_node: NodeProcess, needs: dict[str, Any]) -> None:
+def test_fields_that_need_a_folder_are_rejected(running_node: NodeProcess, needs: dict[str, Any]) -> None:
     status, problem = running_node.request("POST", "/jobs", {"command": ["true"], "folder": False, **needs})
     assert (status, problem["field"]) == (422, "folder")
 

@@ -1,4 +1,4 @@
-"""``submit --working-dir``: the folder that a person names is what the job finds, and they are told what is sent."""
+"""``submit --working-dir``: the job gets a copy of the given folder, and the user sees what is uploaded."""
 
 from __future__ import annotations
 
@@ -36,13 +36,13 @@ def run(node: NodeProcess, cwd: Path, *flags: object, script: str) -> Said:
     return p2pctl("submit", "--wait", *LIGHT, *flags, "--", "sh", "-c", script, via=node, cwd=cwd)
 
 
-def test_each_job_has_a_copy_and_starts_where_the_person_is(running_node: NodeProcess, project: Path) -> None:
+def test_each_job_gets_a_copy_and_starts_in_the_current_subdirectory(running_node: NodeProcess, project: Path) -> None:
     script = "cat here; echo changed > here; ls ..; pwd | grep -o '[^/]*/[^/]*$'"
     said = run(running_node, project / "sub", "--working-dir", "..", script=script)
     assert (said.code, said.out) == (DONE, "as it was\nlarge.csv\nsub\ntrain.py\nwork/sub\n"), said.err
     told, *more = said.err.splitlines()
     assert told == f"p2pctl: {project}: 4 files, 20 kB; the largest: large.csv 20 kB, sub/here 10 B, train.py 9 B"
-    assert [line.partition(" has left ")[2][:6] for line in more] == ["1 file"]  # the one that it has changed
+    assert [line.partition(" has left ")[2][:6] for line in more] == ["1 file"]  # the file that the job changed
     (project / "train.py").write_text("print(2)\n")
     for flags, place in (((), "work"), (("--cwd", "sub"), "sub"), (("--cwd", project / "sub"), "sub")):
         said = run(running_node, project, "--working-dir", ".", *flags, script='cat sub/here here; basename "$PWD"')
@@ -52,7 +52,7 @@ def test_each_job_has_a_copy_and_starts_where_the_person_is(running_node: NodePr
     assert said.out == "print(2)\n"
 
 
-def test_a_file_that_changes_on_its_way_is_read_again(
+def test_file_that_changes_during_upload_is_read_again(
     running_node: NodeProcess, project: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rewrite_after_reading(monkeypatch, project / "study.db", 2)
@@ -61,14 +61,16 @@ def test_a_file_that_changes_on_its_way_is_read_again(
     assert said.err.count("p2pctl: a file changed during the upload; reading it again\n") == 2
 
 
-def test_so_it_is_by_files_put(running_node: NodeProcess, project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_files_put_rereads_a_file_that_changes_during_upload(
+    running_node: NodeProcess, project: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     rewrite_after_reading(monkeypatch, project / "study.db", 2)
     assert p2pctl("files", "put", "study.db", "study", via=running_node, cwd=project).code == DONE
     assert p2pctl("files", "get", "study", "back", via=running_node, cwd=project).code == DONE
     assert (project / "back").read_text() == f"{project}/study.db 2"
 
 
-def test_a_file_that_never_rests_is_named_with_what_to_do(
+def test_constantly_changing_file_is_an_error_with_a_hint(
     running_node: NodeProcess, project: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rewrite_after_reading(monkeypatch, project / "study.db", 100)
@@ -77,7 +79,7 @@ def test_a_file_that_never_rests_is_named_with_what_to_do(
     assert "study.db has changed while it was sent" in said.err and ".p2pignore" in said.err
 
 
-def test_a_folder_that_cannot_be_sent_is_refused_with_its_reason(
+def test_folder_that_cannot_be_uploaded_is_rejected_with_the_reason(
     running_node: NodeProcess, project: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refused(*flags: object, words: str) -> None:
@@ -106,7 +108,7 @@ def test_a_folder_that_cannot_be_sent_is_refused_with_its_reason(
     assert run(running_node, project, *flags, script="true").code == DONE
 
 
-def test_a_person_is_asked_before_more_than_a_gigabyte_is_sent(running_node: NodeProcess, project: Path) -> None:
+def test_upload_of_more_than_a_gigabyte_needs_confirmation(running_node: NodeProcess, project: Path) -> None:
     with (project / "weights").open("wb") as file:
         file.truncate((1 << 30) + 1)
     words = command(("submit", "--working-dir", ".", "--", "true"))
@@ -118,7 +120,7 @@ def test_a_person_is_asked_before_more_than_a_gigabyte_is_sent(running_node: Nod
         assert "weights 1.07 GB" in seen.raw
 
 
-def test_links_and_pipes_that_lead_nowhere_for_the_job_are_named(running_node: NodeProcess, project: Path) -> None:
+def test_pipes_and_links_to_ignored_files_are_reported(running_node: NodeProcess, project: Path) -> None:
     (project / "latest").symlink_to("old.log")
     (project / "fine").symlink_to("sub")
     (project / "deeper").symlink_to("fine/here")
@@ -145,13 +147,13 @@ def test_python_client_reports_skipped_files_and_applies_the_size_limit(
         Client(running_node.url, working_dir=project).submit(["true"])
 
 
-def test_an_empty_folder_is_a_folder_too(running_node: NodeProcess, tmp_path: Path) -> None:
+def test_empty_folder_is_accepted(running_node: NodeProcess, tmp_path: Path) -> None:
     (tmp_path / "empty").mkdir()
     said = run(running_node, tmp_path / "empty", "--working-dir", ".", script="ls -A; echo fine")
     assert (said.out, said.err) == ("fine\n", f"p2pctl: {tmp_path}/empty: 0 files, 0 B\n")
 
 
-def test_jobs_of_a_file_name_folders_beside_it(running_node: NodeProcess, project: Path) -> None:
+def test_working_dir_in_a_jobs_file_is_relative_to_the_file(running_node: NodeProcess, project: Path) -> None:
     file = project.parent / "jobs.yaml"
     file.write_text("""\
 x-common: &common {working_dir: my project, requires: {cpus: 0.1}, max_attempts: 1}
@@ -171,7 +173,7 @@ jobs:
     p2pctl("submit", "--file", file, via=running_node).refused(USAGE, "jobs.yaml:3: job #1: cwd: of old.log in")
 
 
-def test_a_job_whose_folder_is_not_there_is_told_what_would_bring_it(running_node: NodeProcess, project: Path) -> None:
+def test_missing_cwd_error_suggests_working_dir(running_node: NodeProcess, project: Path) -> None:
     said = run(running_node, project, "--cwd", "nowhere", script="true")
     assert "No such file or directory; `p2pctl submit --working-dir DIR` would bring the folder" in said.err
     said = run(running_node, project, "--working-dir", ".", "--cwd", "run-{n}", "--param", "n=1", script="true")

@@ -1,12 +1,12 @@
-"""A job that can be interrupted: it counts, and after a SIGTERM another attempt counts on where it stopped.
+"""An interruptible job. It counts, and after a SIGTERM the next attempt resumes the count.
 
     python counting.py STEPS [--seconds S] [--checkpoint FILE] [--ledger FILE] [--deaf]
 
-`progress.json` says ``{"step": n}`` as it goes. SIGTERM has it write ``{"step": n}`` to the checkpoint, by default
-``$P2P_JOB_DIR/checkpoint.json``, and exit with 143. (An attempt's folder is its own: whoever wants the next attempt to
-find the checkpoint carries it over, or names a file elsewhere.) At its start it goes on from the checkpoint, if there
-is one. At the end `result.json` says how far it came and where this attempt began. Each step is a line of the ledger: a
-step that is lost or done twice shows there. ``--deaf`` ignores SIGTERM, for what follows then.
+It writes ``{"step": n}`` to `progress.json` after each step. On SIGTERM it writes the same to the checkpoint (default:
+``$P2P_JOB_DIR/checkpoint.json``) and exits with 143. Each attempt has its own folder, so the caller must carry the
+checkpoint over or name a file elsewhere. The job resumes from the checkpoint if one exists. `result.json` has the final
+count and the step at which this attempt started. Each step adds a line to the ledger, which reveals lost or repeated
+steps. ``--deaf`` ignores SIGTERM.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ INTERRUPTED = 128 + signal.SIGTERM
 
 
 def write(path: Path, value: object) -> None:
-    """Whole or not at all."""
+    """Write JSON atomically."""
     draft = path.with_name(f".{path.name}.new")
     draft.write_text(json.dumps(value))
     draft.replace(path)
@@ -33,7 +33,7 @@ def write(path: Path, value: object) -> None:
 def main() -> int:
     flags = argparse.ArgumentParser()
     flags.add_argument("steps", type=int)
-    flags.add_argument("--seconds", type=float, default=0.02, help="a step takes so long")
+    flags.add_argument("--seconds", type=float, default=0.02, help="duration of one step")
     flags.add_argument("--checkpoint", type=Path)
     flags.add_argument("--ledger", type=Path)
     flags.add_argument("--deaf", action="store_true")

@@ -19,7 +19,7 @@ PYTHON = HOME / "bin/python"
 TOOLS = ("pytest", "pytest-asyncio", "pytest-xdist", "hypothesis")  # of any version: no user has them
 TESTS = (
     "tests/unit/test_packages.py",
-    "tests/cluster/test_one_node.py::test_a_process_gets_exactly_what_was_asked_for_and_its_result_and_output_are_kept",
+    "tests/cluster/test_one_node.py::test_process_gets_its_exact_arguments_and_its_result_and_logs_are_kept",
     "tests/conformance",
     "tests/unit/p2p/cluster/transport/test_links.py",
     "tests/unit/p2p/test_tracing.py",

@@ -77,7 +77,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/files/sender.py",
         "for _ in range(READS - 1):",
         "for _ in range(0):",
-        "tests/cluster/test_working_folder.py::test_a_file_that_changes_on_its_way_is_read_again",
+        "tests/cluster/test_working_folder.py::test_file_that_changes_during_upload_is_read_again",
     ),
     # Leases
     "a leader that was frozen gives up everybody's jobs": Fault(
@@ -432,7 +432,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/worker/allocations.py",
         "job_environment.environment(os.environ, commands)",
         '{**os.environ, "PYTHONPATH": str(job_environment.ROOT)}',
-        "tests/cluster/test_job_surroundings.py::test_it_imports_what_it_imports_in_the_shell",
+        "tests/cluster/test_job_surroundings.py::test_job_imports_the_same_modules_as_in_the_shell",
     ),
     "a runner ends when its log finds no room": Fault(
         "110ff31",
@@ -783,7 +783,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/installed.py",
         "sys.meta_path.append(_Last)",
         "sys.path.append(_HERE)",
-        "tests/cluster/test_installed.py::test_somebody_elses_modules_come_after_ours",
+        "tests/cluster/test_installed.py::test_conflicting_package_is_installed_after_ours",
     ),
     # What costs more than it should
     "a batch of large arrays has every voter go through all their members": Fault(
