@@ -1,4 +1,4 @@
-"""`Lab`: the machines together, and the cluster that ``p2pctl fleet up`` makes of them."""
+"""`Lab`: the set of machines, and the cluster that ``p2pctl fleet up`` creates on them."""
 
 from __future__ import annotations
 
@@ -137,7 +137,7 @@ class Lab:
         self.laptop.write({INVENTORY: yaml.safe_dump(self.inventory, sort_keys=False)})
 
     def read_inventory(self) -> None:
-        """Take over changes that were made to the file on the laptop."""
+        """Load changes that were made to the file on the laptop."""
         self.inventory = yaml.safe_load(self.laptop.path(INVENTORY).read_text())
 
     def write_login_script(self) -> Path:

@@ -19,7 +19,7 @@ BUCKET, KEY, SECRET = "archive", "test-key", "test-secret"
 
 
 class SeaweedFS:
-    """`environment` has the endpoint and the credentials for a client, which therefore asks no metadata service."""
+    """`environment` has the endpoint and credentials for a client, so that it queries no metadata service."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder

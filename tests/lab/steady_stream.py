@@ -1,7 +1,7 @@
-"""A user's program for the lab's laptop: submits jobs and named files without a pause, through whichever node answers.
+"""A user's program for the lab's laptop. It continuously submits jobs and named files through any node that responds.
 
-The file ``addresses`` lists the nodes. When a file ``stop`` appears, it waits for its jobs, checks everything that was
-acknowledged, and prints a JSON report. It imports nothing of this project.
+The file ``addresses`` lists the nodes. When a file ``stop`` appears, the program waits for its jobs, checks everything
+that was acknowledged, and prints a JSON report. It imports nothing from this project.
 """
 
 import json

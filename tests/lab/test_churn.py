@@ -20,7 +20,7 @@ MOST_PAUSE_SECONDS = 5
 
 
 class Churn:
-    """Three hosts and the stream. The oldest host is always the next to go."""
+    """Three hosts and the stream of jobs. The oldest host is always replaced next."""
 
     def __init__(self, lab):
         self.lab, self.project, self._count = lab, Folder(lab.laptop, "churn"), 0
@@ -45,7 +45,7 @@ class Churn:
         self.project.path("addresses.new").replace(self.project.path("addresses"))
 
     def replace(self, times, *, every, notice):
-        """Each newcomer is installed while the previous host leaves. The cluster is not told that a host is gone."""
+        """Each new host is installed while the previous one leaves. The cluster is not notified that a host is gone."""
         last = time.monotonic()
         with ThreadPoolExecutor(1) as provider:
             leaving = provider.submit(lambda: None)
@@ -79,7 +79,7 @@ def churn():
 
 
 def test_nothing_is_lost_when_machines_are_replaced(churn):
-    """A short version. Its pace depends on the speed of this machine, so pauses are not judged."""
+    """A short version. Its pace depends on the speed of this machine, so pauses are not checked."""
     churn.replace(1, every=0, notice=True)
     churn.replace(1, every=0, notice=False)
     assert churn.report()["lost"] == []

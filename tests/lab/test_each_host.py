@@ -1,4 +1,4 @@
-"""What a user does on any host, on every host: they differ in user, home, network interface and Python."""
+"""Common tasks on every host. The hosts differ in user, home, network interface and Python."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ def test_a_killed_node_is_restarted_and_keeps_its_job(lab, project, host, submit
     assert project.run(f"p2pctl logs {job}") == "survived\n"
 
 
-def test_a_node_of_the_users_own_starts_and_stops(host):
+def test_a_manually_started_node_starts_and_stops(host):
     shell = "PATH=~/p2p-fleet/current/bin:$PATH; export P2P_URL=127.0.0.1:9000"
     host.run(f"{shell}; p2pctl node start --no-populate --node-id own --port 9000")
     try:

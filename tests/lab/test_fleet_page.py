@@ -27,7 +27,7 @@ TOKEN = "export RINGRIFT_CLUSTER_AUTH_TOKEN_FILE=config/token"
 
 @pytest.fixture(scope="module")
 def rented() -> Iterator[Lab]:
-    """The laptop has what the page asks for: a checkout in which ``scripts/setup`` has run."""
+    """Five hosts, and a laptop with the guide's prerequisite: a checkout in which ``scripts/setup`` has run."""
     with Lab(RENTED) as lab:
         listed = subprocess.check_output([*GIT, "ls-files", "-z", "--cached", "--others", "--exclude-standard"])
         names = [name for name in listed.decode().split("\0") if (ROOT / name).is_file()]
@@ -43,7 +43,7 @@ def test_fleet_page_then_training_page_then_tls(rented):
     with Page("docs/how-to/fleet.md") as page:
         hosts, _ = page.take("yaml")  # tests/cluster/test_fleet.py runs the blocks about hosts without internet
         login, up, tunnel, use, _ = page.take("bash")
-    hosts = hosts.replace("defaults:\n", "defaults:\n  extras: [examples]\n")  # as the training page asks
+    hosts = hosts.replace("defaults:\n", "defaults:\n  extras: [examples]\n")  # needed by the training page
     rented.laptop.write({"checkout/config/hosts.yaml": hosts})
     run(login)
     assert len(re.findall(r"^(box|gpu)-\d +ok +nohup .* yes ", run(up), re.MULTILINE)) == 5

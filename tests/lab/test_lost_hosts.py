@@ -86,7 +86,7 @@ def test_the_tunnel_moves_to_another_host_when_its_own_loses_power(lab):
         lab.laptop.run(f"kill {tunnel}")
 
 
-def test_the_result_of_a_setup_is_whole_after_a_power_cut(lab, project):
+def test_the_result_of_a_setup_is_intact_after_a_power_cut(lab, project):
     """`sync other` commits the file system's journal, and with it the names of the files, but not their content."""
     host = lab["box-2"]
     project.write({"code": "any"})

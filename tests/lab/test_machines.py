@@ -1,4 +1,4 @@
-"""The lab is what it claims to be. If it were kinder than real machines, the other tests would prove little."""
+"""The lab's machines are isolated and fail like real ones. Otherwise the other lab tests would prove little."""
 
 from __future__ import annotations
 

@@ -61,7 +61,7 @@ def test_engines_page(project):
 
 
 def test_python_page(lab, project):
-    """The user has made the same environment on every machine, each in a home of another name."""
+    """The user has created the same environment on every machine, each under a different home directory."""
     libraries = (*LIBRARIES, "submitit", "hydra-core")
     packages.download(*libraries)
     install = f"pip install --python venv {' '.join(libraries)}"

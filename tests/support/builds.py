@@ -1,4 +1,4 @@
-"""Earlier builds of the project, for tests of what has to stay as it was."""
+"""Earlier builds of the project, for compatibility tests."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ FIRST_RELEASE, SECOND_RELEASE = "0afae84", "cbc1c88c"
 
 
 def unpack(commit: str, into: Path) -> Path:
-    """The project as it was at a commit. Skips the test where the clone does not have that."""
+    """Extract the project at a commit. Skips the test if the clone lacks that commit."""
     if not unpacked(commit, into):
         pytest.skip(f"this clone does not have {commit}")
     return into
@@ -33,7 +33,7 @@ def node_prefix(commit: str, into: Path) -> list[str]:
 
 
 def unpacked(commit: str, into: Path) -> bool:
-    """Whether the clone has that commit; if so, the project as it was then is in the folder."""
+    """Extract the project at a commit into a folder. Returns False if the clone lacks that commit."""
     packed = subprocess.run([*GIT, "archive", commit], capture_output=True, check=False)
     if packed.returncode:
         return False

@@ -1,4 +1,4 @@
-"""Certificates for tests, made by openssl's library through `cryptography`, which asyncssh brings along."""
+"""Test certificates, created with `cryptography` (a dependency of asyncssh)."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ DAY = datetime.timedelta(days=1)
 
 
 class Authority:
-    """A CA in `folder`: `ca` is its certificate's file."""
+    """A CA in `folder`. `ca` is the path of its certificate."""
 
     def __init__(self, folder: Path, name: str = "our CA") -> None:
         folder.mkdir(parents=True, exist_ok=True)
@@ -29,7 +29,7 @@ class Authority:
         self._key = ec.generate_private_key(ec.SECP256R1())
         builder = self._builder(self._name, self._key, -DAY, 3650 * DAY)
         builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-        uses = dict.fromkeys(USES, False) | {"key_cert_sign": True}  # without it Python 3.13 trusts no such CA
+        uses = dict.fromkeys(USES, False) | {"key_cert_sign": True}  # Python 3.13 requires this of a CA
         builder = builder.add_extension(x509.KeyUsage(**uses), critical=True)
         self.ca.write_bytes(builder.sign(self._key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
 
@@ -58,7 +58,7 @@ class Authority:
         uses: tuple[x509.ObjectIdentifier, ...] = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH),
         into: Path | None = None,
     ) -> tuple[Path, Path]:
-        """(certificate, key) files of a node, replacing those of that name."""
+        """Write a node's (certificate, key) files, replacing any of that name."""
         folder = into or self.folder
         cert, key_file = folder / f"{name}.pem", folder / f"{name}.key"
         key = ec.generate_private_key(ec.SECP256R1())
@@ -79,6 +79,6 @@ class Authority:
         return cert, key_file
 
     def flags(self, name: str, **how: Any) -> list[str]:
-        """What a node with a certificate of this CA is started with."""
+        """Issue a certificate and return the flags that start a node with it."""
         cert, key = self.issue(name, **how)
         return ["--tls-cert", str(cert), "--tls-key", str(key), "--tls-ca", str(self.ca)]

@@ -1,4 +1,4 @@
-"""A file that some program writes to while its folder travels."""
+"""Simulates a program that writes to a file while its folder is uploaded."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""A checkout of its own for whoever follows a page from its first line: `scripts/` work there, and what they start ends
-with the test.
+"""A separate checkout for tests that follow a docs page from its first line. `scripts/` work there, and the processes
+that they start are killed at teardown.
 
-Three things are not the reader's: the environment is the one that runs the tests (`scripts/setup` has nothing to do),
-its Python has started already (`tests.runbook.interpreter`), and the ports are free ones, for 8770 may be taken here.
+It differs from a reader's checkout in three ways. It uses the test run's environment, so `scripts/setup` does nothing.
+Its Python is already started (`tests.runbook.interpreter`). It uses free ports, because 8770 may be taken.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ TREE = ("p2p", "coordination", "config", "tests", "app.py", "pyproject.toml")
 
 @contextmanager
 def checkout(folder: Path) -> Iterator[Path]:
-    """The tree as links, so that its data and logs are its own."""
+    """Create a checkout from symlinks, with its own data and logs."""
     for name in TREE:
         (folder / name).symlink_to(ROOT / name)
-    shutil.copytree(ROOT / "examples", folder / "examples")  # the demo keeps its data beside itself
+    shutil.copytree(ROOT / "examples", folder / "examples")  # the demo stores its data beside its source
     (folder / "scripts").mkdir()
     for script in (ROOT / "scripts").iterdir():
         if script.name != "setup":
@@ -44,7 +44,7 @@ def checkout(folder: Path) -> Iterator[Path]:
 
 
 def end(home: Path) -> list[int]:
-    """Kills every process that works in the checkout or in its nodes' job folders; answers which there were."""
+    """Kill every process that runs in the checkout or in its nodes' job folders, and return their pids."""
     found = []
     links = (Path(folder, "jobs") for folder, _, _ in os.walk(home / "data"))
     folders = (f"{home}/", *(f"{link.readlink().parent}/" for link in links if link.is_symlink()))
@@ -52,7 +52,7 @@ def end(home: Path) -> list[int]:
         try:
             here = str((process / "cwd").readlink())
         except OSError:
-            continue  # it has gone, or is somebody else's
+            continue  # it has exited or belongs to another user
         if f"{here}/".startswith(folders):
             found.append(int(process.name))
             os.kill(found[-1], signal.SIGKILL)
@@ -60,7 +60,7 @@ def end(home: Path) -> list[int]:
 
 
 def on_free_ports(script: str) -> tuple[str, str]:
-    """The script with other ports, and the URL of the node that would be at 8770."""
+    """Return the script with free ports substituted, and the URL of the node that would be at 8770."""
     free = {port: str(free_port()) for port in PORTS}
     for port, other in free.items():
         script = re.sub(rf"\b{port}\b", other, script)

@@ -1,5 +1,5 @@
-"""``p2pctl`` as people call it: a process of its own, whose exit code and words are looked at. Most are forks of one
-that has started already (`tests.support.forked`)."""
+"""Runs ``p2pctl`` as a separate process and captures its exit code and output. Most runs are forks of a preloaded
+interpreter (`tests.support.forked`)."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ DONE, REFUSED, USAGE, UNREACHABLE, UNKNOWN = range(5)
 
 
 class Said:
-    """How an order ended."""
+    """The exit code and output of a command."""
 
     def __init__(self, process: subprocess.CompletedProcess[str]) -> None:
         self.code, self.out, self.err = process.returncode, process.stdout, process.stderr
@@ -33,13 +33,13 @@ class Said:
 
     @property
     def id(self) -> str:
-        """Of the one job that was submitted."""
+        """The id of the single submitted job."""
         assert self.code == DONE, (self.code, self.err)
         (line,) = self.out.split()
         return line
 
     def refused(self, code: int, *words: str) -> None:
-        """One sentence, and perhaps a hint. That a node does not answer yet may have been said before."""
+        """Assert an error of one line and an optional hint. Earlier notices about retries are ignored."""
         assert self.code == code, (self.code, self.out, self.err)
         lines = [line for line in self.err.splitlines() if not line.endswith("; asking on")]
         assert lines[0].startswith("p2pctl: ")
@@ -49,7 +49,7 @@ class Said:
 
 
 def environment(via: NodeProcess | None = None, **more: str) -> dict[str, str]:
-    """This one's without settings of ours, but for `more`, and with `via` as the node to ask."""
+    """This process's environment without the project's variables, plus `more`, with `via` as P2P_URL."""
     env = {k: v for k, v in os.environ.items() if not k.startswith(("P2P_", "RINGRIFT_"))} | more
     return env | ({"P2P_URL": via.url} if via is not None else {})
 
@@ -67,8 +67,11 @@ def p2pctl(
     patience: float | None = None,
     **more: str,
 ) -> Said:
-    """An order, to its end. `started`: by an interpreter of its own, as a person's is; so is one with variables that an
-    interpreter reads when it starts. `patience`: how long what may be asked again is, instead of half a minute."""
+    """Run a command to completion.
+
+    `started` uses a fresh interpreter instead of a fork, as do variables that Python reads at startup. `patience`
+    replaces the default of 30 seconds for retrying requests.
+    """
     env = environment(via, PYTHONPATH=str(ROOT), **more)
     if not started and not any(name.startswith(READ_AT_START) for name in more):
         return Said(forked.run([*map(str, words)], env=env, cwd=cwd, stdin=stdin, seconds=SECONDS, patience=patience))
@@ -83,8 +86,8 @@ def p2pctl(
 def begin(
     *words: object, via: NodeProcess, cwd: Path = ROOT, more: Mapping[str, str] | None = None, **options: Any
 ) -> subprocess.Popen[bytes]:
-    """An order that goes on; its stdout and stderr are pipes, without a buffer, so that lines and the rest may both be
-    read."""
+    """Start a command in the background. Its stdout and stderr are unbuffered pipes, so that `readline` and
+    `communicate` can be mixed."""
     pipes = {"bufsize": 0, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE} | options
     return subprocess.Popen(
         command(words), env=environment(via, PYTHONPATH=str(ROOT), **(more or {})), cwd=cwd, **pipes

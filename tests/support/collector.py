@@ -1,4 +1,4 @@
-"""A collector as far as OTLP over HTTP goes: decodes what it is posted with OpenTelemetry's own schema."""
+"""A mock OTLP/HTTP collector that decodes posted spans with OpenTelemetry's own schema."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Received(NamedTuple):
 
 
 class Collector:
-    """Answers what `status` was when the request came; hangs until `go_on` is set."""
+    """Blocks until `go_on` is set, then responds with the value that `status` had when the request arrived."""
 
     def __init__(self) -> None:
         self.spans: list[Received] = []
@@ -63,7 +63,7 @@ class Collector:
         self._server.server_close()
 
     def of_job(self, job: str) -> list[Received]:
-        """The spans of a job's traces, by time; empty until its whole trace is there."""
+        """The spans of a job's traces, ordered by time. Empty until the root span has arrived."""
         roots = [
             span
             for span in self.spans

@@ -1,5 +1,5 @@
-"""Asks a node and holds what it answers to what its own ``/openapi.json`` says of it, to the letter: no field, status,
-content type or header of ours that is not described, none missing that is."""
+"""Checks a node's responses strictly against its own ``/openapi.json``. Undocumented or missing fields, statuses,
+content types and project headers are errors."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.support.nodes import NodeProcess
 
 
 class Described:
-    """A node and its description. `asked` gathers what was asked, as (method, path) of the description."""
+    """A node and its OpenAPI document. `asked` collects the (method, path template) of each request."""
 
     def __init__(self, node: NodeProcess) -> None:
         self.node = node
@@ -27,7 +27,7 @@ class Described:
         return {(method.upper(), path) for path, methods in self.told["paths"].items() for method in methods}
 
     def ask(self, method: str, path: str, body: Any = None, *, status: int = 200, **more: Any) -> Any:
-        """The body of an answer that has been held to its description. `more` may have `headers`."""
+        """Send a request, validate the response and return its body. `more` may have `headers`."""
         got, headers, answer = self.node.exchange(method, path, body, **more)
         assert got == status, (method, path, got, answer)
         template = self._template(method, path.partition("?")[0])
@@ -50,7 +50,7 @@ class Described:
         self._check_headers(where, described.get("headers", {}), headers)
 
     def _problems(self, schema: dict[str, Any], answer: Any) -> list[list[str]]:
-        """What is wrong by each of the shapes that it may have."""
+        """The validation errors for each alternative of the schema."""
         shapes = schema.get("anyOf", [schema])
         return [
             [
@@ -79,8 +79,8 @@ class Described:
         return found
 
     def _template(self, method: str, path: str) -> str:
-        """The path of the description; of several that fit, the one with the fewest parameters. The last parameter of
-        a path that leads to files may have slashes in it."""
+        """The matching path template with the fewest parameters. In file paths, the last parameter may contain
+        slashes."""
         fitting = []
         for known, template in self.operations:
             pattern = re.sub(r"\\\{\w+\\\}", "[^/]+", re.escape(template))
@@ -93,7 +93,7 @@ class Described:
 
 
 def closed(schema: Any) -> Any:
-    """Objects have the properties that are described and no others."""
+    """A copy of the schema in which objects allow no additional properties."""
     if isinstance(schema, list):
         return [closed(item) for item in schema]
     if not isinstance(schema, dict):

@@ -1,10 +1,10 @@
-"""A page's fenced blocks, for the test that runs them. Whoever opens a page has to take every block of it that is
-somebody's to run, else the test fails: no command of the documentation is one that nobody has tried.
+"""A docs page's fenced blocks, for the test that runs them. The test fails unless it takes every runnable block, so no
+documented command goes untested.
 
     with Page("docs/how-to/tls.md") as page:
         make, use = page.take("bash")
 
-The runbooks have machinery of their own (`tests.runbook`), which holds them to the same.
+`tests.runbook` enforces the same rule for the runbooks.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from tests.support.nodes import ROOT
 from tests.support.patience import HUNG
 
 FENCE = re.compile(r"^( *)```(\w*)\n(.*?)^\1```$", re.MULTILINE | re.DOTALL)
-SECONDS = 60 * HUNG  # only for a script that hangs: each has many orders, and they wait for one another
-RUN = ("bash", "python", "yaml", "console")  # the others show output, or a picture
+SECONDS = 60 * HUNG  # only catches hangs; a script runs many commands in sequence
+RUN = ("bash", "python", "yaml", "console")  # other blocks show output or diagrams
 
 
 class Page:
@@ -42,17 +42,17 @@ class Page:
         return self
 
     def __exit__(self, error: object, *_: object) -> None:
-        assert error or not self.left, f"{self.name}: nobody runs this {self.left[0][0]} block:\n{self.left[0][1]}"
+        assert error or not self.left, f"{self.name}: untested {self.left[0][0]} block:\n{self.left[0][1]}"
 
 
 def activated(**more: str) -> dict[str, str]:
-    """The environment of a reader's shell that has activated the one of these tests."""
+    """The environment of a shell in which the test run's virtual environment is activated."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith(("P2P_", "RINGRIFT_"))}
     return {**kept, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", **more}
 
 
 def run(script: str, folder: Path, **more: str) -> str:
-    """What a reader's shell prints; fails the test unless it ends well."""
+    """Run a script in such a shell and return its output. Fails the test on a non-zero exit code."""
     done = subprocess.run(
         ["bash", "-euo", "pipefail", "-c", script],
         cwd=folder,

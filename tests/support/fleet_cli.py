@@ -1,5 +1,5 @@
-"""``p2pctl fleet`` as a fork of a process that has loaded ssh already, for that takes longer than most of what an order
-does. Otherwise as `tests.support.forked` has it."""
+"""Runs ``p2pctl fleet`` as a fork of a process that has already imported the ssh library, because that import takes
+longer than most commands. See `tests.support.forked`."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from tests.support import forked
 from tests.support.nodes import wait_until
 from tests.support.patience import HUNG
 
-ENDS_SECONDS = 1_200.0  # an order that takes longer never ends: it has limits of its own, which add up
+ENDS_SECONDS = 1_200.0  # longer than the sum of a command's own timeouts
 
 
 class Order:
-    """One that was given, and goes on by itself. Ends with the test that gave it, if not before."""
+    """A command running in the background. It is terminated when its ``with`` block exits."""
 
     def __init__(self, words: list[str]) -> None:
         env = {k: v for k, v in os.environ.items() if not k.startswith(("P2P_", "RINGRIFT_", "SSH_"))}
@@ -35,14 +35,14 @@ class Order:
         return _text(self._err)
 
     def says(self, words: str) -> None:
-        """Waits until it has."""
+        """Wait until the command has printed `words` to stderr."""
         wait_until(lambda: words in self.err or self.process.poll() is not None)
         assert words in self.err, self.err
 
     def end(self, code: int = 0) -> str:
-        """What it has printed, both streams; fails the test unless it ends with `code`."""
+        """Wait for the command and return both output streams. Fails the test unless it exits with `code`."""
         ended = self.process.wait(ENDS_SECONDS)
-        assert ended == code, f"{self.words} ended with {ended}:\n{self.out}\n{self.err}"
+        assert ended == code, f"{self.words} exited with {ended}:\n{self.out}\n{self.err}"
         return self.out + self.err
 
     def __enter__(self) -> Order:
@@ -56,5 +56,5 @@ class Order:
 
 
 def _text(file: IO[bytes]) -> str:
-    """All that is in it. The process that writes it has the same place in it as this one, which is not to move."""
+    """Read the whole file without moving its offset, which the writing process shares."""
     return os.pread(file.fileno(), 1 << 24, 0).decode()

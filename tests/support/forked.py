@@ -1,12 +1,11 @@
-"""``p2pctl`` and nodes without the start of an interpreter, which takes longer than most of what they are asked.
+"""Runs ``p2pctl`` and nodes as forks, because starting an interpreter takes longer than most of their work.
 
-One process for each (``python -m tests.support.forked NAME orders|fleet|nodes``) imports what every order, every order
-to a fleet, or every node imports, and no more; each one is a fork of it with streams, a folder and an environment of
-its own, which ends as any process ends. So a test sees what it would see of ``python -m p2p`` or
-``scripts/p2p_orchestrator.py``: the exit code, signals, what is said while the interpreter is taken down, and in ``ps``
-the words that it was started with; and each order's own module is imported anew. What depends on the start (variables
-that Python reads, closed streams, terminals) is started as people start it: `tests.support.cli` and
-`tests.support.nodes` say when.
+There is one parent process per kind (``python -m tests.support.forked NAME orders|fleet|nodes``). It imports only what
+every CLI command, every fleet command or every node imports. Each fork gets its own streams, directory and environment,
+and exits normally. A test therefore sees the same as with ``python -m p2p`` or ``scripts/p2p_orchestrator.py``: the
+exit code, signals, output during interpreter shutdown, and a node's arguments in ``ps``. Each command's own module is
+imported in the fork. Anything that depends on startup (variables that Python reads, closed streams, terminals) needs a
+real process; `tests.support.cli` and `tests.support.nodes` decide when.
 """
 
 from __future__ import annotations
@@ -32,20 +31,20 @@ from typing import Any
 from tests.support.patience import HUNG
 
 ROOT = Path(__file__).resolve().parents[2]
-MOST_BYTES = 128 << 10  # of words and environment: what does not fit is refused
-START_SECONDS = 6 * HUNG  # an interpreter that has not started by then never does
-ROOM = "-" * 4_000  # an argument whose place the words of a fork take
+MOST_BYTES = 128 << 10  # limit for the arguments and environment
+START_SECONDS = 6 * HUNG  # only a hung interpreter takes this long to start
+ROOM = "-" * 4_000  # a placeholder argument that a fork overwrites with its own
 RUN = os.environ.get("PYTEST_XDIST_TESTRUNUID", str(os.getpid()))
 
 
 class Fork:
-    """A process, as `subprocess.Popen` would have it."""
+    """A forked process with the interface of `subprocess.Popen`."""
 
     def __init__(self, words: Sequence[str], told: int) -> None:
         self.args = list(words)
         self.returncode: int | None = None
         self._told, self._said, self._lock = told, b"", threading.Lock()
-        assert self._hear(1, START_SECONDS), "it has not started"
+        assert self._hear(1, START_SECONDS), "the fork did not start"
         self.pid = int(self._said.split()[0])
 
     def _hear(self, lines: int, seconds: float | None) -> bool:
@@ -55,7 +54,7 @@ class Fork:
             if not select.select([self._told], [], [], left)[0]:
                 return False
             more = os.read(self._told, 100)
-            assert more, "whoever starts the forks has ended"
+            assert more, "the parent of the forks has exited"
             self._said += more
         return True
 
@@ -81,7 +80,7 @@ class Fork:
 
     def send_signal(self, number: int) -> None:
         if self.poll() is None:
-            with contextlib.suppress(ProcessLookupError):  # it ends at this moment
+            with contextlib.suppress(ProcessLookupError):  # it has just exited
                 os.kill(self.pid, number)
 
     def terminate(self) -> None:
@@ -92,8 +91,8 @@ class Fork:
 
 
 class Parent:
-    """The process that all of a kind are forks of, for all processes that run tests together. Whoever wants the first
-    fork starts it, and it ends once nobody is connected to it."""
+    """The parent process of all forks of one kind, shared by all pytest workers. The first request for a fork starts
+    it, and it exits when no client is connected."""
 
     def __init__(self, kind: str, number: int = 0) -> None:
         self._kind, self._number, self._lock = kind, number, threading.Lock()
@@ -102,7 +101,7 @@ class Parent:
     def begin(
         self, words: Sequence[str], streams: Sequence[int], *, env: Mapping[str, str], cwd: Path, **more: Any
     ) -> Fork:
-        """A fork with these words behind its name and these as stdin, stdout and stderr."""
+        """Start a fork with these arguments and with `streams` as stdin, stdout and stderr."""
         asked = json.dumps({"words": list(words), "env": dict(env), "cwd": str(cwd), **more}).encode()
         assert len(asked) < MOST_BYTES
         told, says = os.pipe()
@@ -125,7 +124,7 @@ class Parent:
         return f"p2p-tests-{RUN}-{self._kind}-{self._number}"
 
     def _connected(self) -> socket.socket | None:
-        """None: there is no such process, or it is about to end."""
+        """Connect to the parent. Returns None if there is none or it is about to exit."""
         door = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         door.settimeout(START_SECONDS)
         with contextlib.suppress(ConnectionError):
@@ -137,7 +136,7 @@ class Parent:
         return None
 
     def _started(self) -> None:
-        """Returns once there is one, which another process may have started at the same moment."""
+        """Start the parent and wait until one listens. Another worker may start it concurrently."""
         env = {name: value for name, value in os.environ.items() if not name.startswith(("P2P_", "RINGRIFT_"))}
         command = [sys.executable, "-m", "tests.support.forked", self._name, self._kind, ROOM]
         subprocess.run(command, cwd=ROOT, env=env, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, check=True)
@@ -145,7 +144,7 @@ class Parent:
 
 orders = Parent("orders")
 fleet = Parent("fleet")
-nodes = (Parent("nodes"), Parent("nodes", 1))  # sets have another order in each: copies must agree all the same
+nodes = (Parent("nodes"), Parent("nodes", 1))  # different hash seeds: replicas must agree regardless of set order
 
 
 def run(
@@ -157,8 +156,8 @@ def run(
     seconds: float,
     patience: float | None = None,
 ) -> subprocess.CompletedProcess[str]:
-    """An order, to its end. `patience`: how long it asks again, if not as long as it does for a person. Raises
-    subprocess.TimeoutExpired, as `subprocess.run` does."""
+    """Run a command to completion. `patience` overrides how long it retries requests. Raises subprocess.TimeoutExpired,
+    as `subprocess.run` does."""
     with tempfile.TemporaryFile() as given, tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as err:
         given.write((stdin or "").encode())
         given.seek(0)
@@ -175,12 +174,12 @@ def run(
         return subprocess.CompletedProcess(list(words), code, out.read().decode(), err.read().decode())
 
 
-# -- the other side ----------------------------------------------------------------------------------------------------
+# -- the parent process ------------------------------------------------------------------------------------------------
 
 
 def listen(name: str) -> socket.socket | None:
-    """Goes on in the background, for whoever has started this process waits until it is listened to. None: another one
-    has just been started."""
+    """Bind the socket and daemonize, which signals the caller that it can connect. Returns None if another parent
+    already has the name."""
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     try:
         listener.bind(f"\0{name}")
@@ -194,8 +193,9 @@ def listen(name: str) -> socket.socket | None:
 
 
 def serve(listener: socket.socket) -> dict[str, Any] | None:
-    """What is asked of this process, which is a fork now; None: nobody asks any more."""
-    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # nobody waits for those who wait for the forks
+    """Serve fork requests. Returns the request in each fork, and None in the parent once all clients have
+    disconnected."""
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # reap the intermediate processes automatically
     doors = [listener]
     while True:
         for door in select.select(doors, [], [])[0]:
@@ -219,12 +219,12 @@ def serve(listener: socket.socket) -> dict[str, Any] | None:
 
 
 def _begun(asked: dict[str, Any], streams: list[int]) -> dict[str, Any]:
-    """Returns in a process of its own, whose number and end this one tells."""
+    """Fork again and return in the child. This process reports the child's pid and exit code."""
     told = streams.pop()
     process = os.fork()
     if process:
         for stream in streams:
-            os.close(stream)  # whoever reads the other end waits for the last to close it
+            os.close(stream)  # a pipe's reader gets EOF only when all writers have closed it
         os.write(told, b"%d\n" % process)
         os.write(told, b"%d\n" % os.waitstatus_to_exitcode(os.waitpid(process, 0)[1]))
         os._exit(0)
@@ -239,16 +239,16 @@ def _begun(asked: dict[str, Any], streams: list[int]) -> dict[str, Any]:
 
 
 def _say(command: Sequence[str]) -> None:
-    """What ``ps`` and ``/proc`` have for this process: the words go where the kernel keeps those of its start."""
+    """Set the command line that ``ps`` and ``/proc`` show, by overwriting the original arguments in memory."""
     of_it = Path("/proc/self/stat").read_text().rpartition(")")[2].split()
     first, end = int(of_it[45]), int(of_it[46])  # arg_start and arg_end of proc(5)
     text = b"\0".join(word.encode() for word in command)
-    assert len(text) < end - first, "more words than room"
+    assert len(text) < end - first, "the command line is too long"
     ctypes.memmove(first, text.ljust(end - first, b"\0"), end - first)
 
 
 def main() -> int:
-    """One of this kind, as its own program would have it."""
+    """Run the parent process. Each fork continues as the real program of its kind."""
     name, kind = sys.argv[1:3]
     listener = listen(name)
     if listener is None:

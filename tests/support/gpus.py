@@ -1,4 +1,4 @@
-"""Whether this machine has a GPU that tests may use; most have none, and run recordings instead."""
+"""Whether this machine has a GPU that tests may use. Most have none and use recordings instead."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from p2p.worker.gpu.sampler import GpuSampler
 
 
 def _has_gpu() -> bool:
-    """A driver that hangs is none, and must not hang the tests."""
+    """A hung driver counts as no GPU and must not hang the tests."""
     sampler = GpuSampler(NvmlReader(Library()).read, deadline_seconds=20)
     sampler.start()
     sampler.stop()

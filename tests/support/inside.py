@@ -1,5 +1,5 @@
-"""``p2pctl`` in this very process: what it says and how it ends, for a tenth of what a process costs. Whatever needs a
-process (signals, terminals, closed streams, variables that an interpreter reads) is for `tests.support.cli`."""
+"""Runs ``p2pctl`` in this process, at a tenth of the cost of a subprocess. Use `tests.support.cli` for anything that
+needs a real process: signals, terminals, closed streams, or variables that the interpreter reads."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def p2pctl(
     patience: float | None = None,
     **more: str,
 ) -> Said:
-    """An order, to its end; as `tests.support.cli.p2pctl` has it."""
+    """Run a command to completion, like `tests.support.cli.p2pctl`."""
     said = [str(word) for word in words]
     with pytest.MonkeyPatch.context() as patch, _stream(stdin) as typed, _stream() as out, _stream() as err:
         if patience is not None:
@@ -50,8 +50,8 @@ def p2pctl(
 
 @contextlib.contextmanager
 def _stream(text: str = "") -> Iterator[io.TextIOWrapper]:
-    """A file, as a stream of a process is, which begins with this text."""
-    with tempfile.TemporaryFile("a+b") as file:  # what is written past its buffer comes behind the rest
+    """A real file with this initial text, to stand in for a standard stream."""
+    with tempfile.TemporaryFile("a+b") as file:  # append mode keeps unbuffered writes in order
         file.write(text.encode())
         file.seek(0)
         with io.TextIOWrapper(file, encoding="utf-8", newline="") as stream:

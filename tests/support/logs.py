@@ -1,4 +1,4 @@
-"""Reading a job's log as a program does: bytes, counted, over as many answers as it takes."""
+"""Reads a job's log as a program would: by byte offset, across as many responses as needed."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from tests.support.patience import HUNG
 
 
 def numbered(begin: int, end: int) -> bytes:
-    """What `NUMBERS` has written from one offset to another: eight digits and a line's end at each multiple of nine."""
+    """The output of `NUMBERS` between two offsets. Each line is eight digits and a newline."""
     whole = b"".join(b"%08d\n" % n for n in range(begin // 9, end // 9 + 1))
     return whole[begin % 9 :][: end - begin]
 
 
-# Writes numbered lines until a file is there: argv is the file, the lines at once, and the seconds between.
+# Writes numbered lines until a file exists. Arguments: the file, lines per write, and seconds between writes.
 NUMBERS = (
     "import os, sys, time\n"
     "gate, at_once, pause, n = sys.argv[1], int(sys.argv[2]), float(sys.argv[3]), 0\n"
@@ -29,7 +29,7 @@ NUMBERS = (
 
 
 class Reader:
-    """Follows a stream; may be cut off, and comes back with the offset it counted."""
+    """Follows a log stream, and resumes from its offset after a disconnection."""
 
     def __init__(self, node: NodeProcess, job: str, **query: object) -> None:
         self.node, self.job, self.query = node, job, query
@@ -37,7 +37,7 @@ class Reader:
         self.skipped = 0  # bytes that were dropped before it could read them
 
     def pieces(self, **more: object) -> Iterator[bytes]:
-        """Of one answer, as they come. Raises what breaks it off."""
+        """Yield the chunks of one response as they arrive. Connection errors propagate."""
         query = urlencode({"offset": self.at, **self.query, **more})
         connection = http.client.HTTPConnection(self.node.host, self.node.port, timeout=HUNG)
         try:
@@ -55,7 +55,7 @@ class Reader:
             connection.close()
 
     def all(self) -> Iterator[tuple[int, bytes]]:
-        """(offset, bytes) until the log is over, through whatever happens."""
+        """Yield (offset, bytes) until the log is complete, reconnecting after errors."""
         began = time.monotonic()
         while True:
             try:

@@ -1,4 +1,4 @@
-"""A job that ends when a test tells it to, and not before."""
+"""A job that runs until the test lets it exit."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ import psutil
 
 from tests.support.nodes import wait_until
 
-# Reads a pipe that nobody has opened yet, so it costs nothing while it waits.
+# Blocks on a FIFO that has no writer yet, so it uses no CPU while it waits.
 PROGRAM = "import sys; open(sys.argv[1] + '.began', 'w').close(); open(sys.argv[1]).read()"
 
 
 class LongJob:
-    """Given to a node by way of `ask`, which takes a method, a path and a body and answers status and JSON."""
+    """Submitted through `ask`, which takes a method, a path and a body and returns the status and JSON."""
 
     def __init__(self, ask: Callable[..., tuple[int, Any]], folder: Path) -> None:
         self._ask, self._go = ask, folder / "go"
@@ -27,11 +27,11 @@ class LongJob:
         assert status == 201, told
         self.id = told["id"]
         wait_until(Path(f"{self._go}.began").exists)
-        # By its words: in a container of its own it has another number than here.
+        # Find it by its command line, because it has a different pid inside a container.
         self.process = next(p for p in psutil.process_iter(["cmdline"]) if p.info["cmdline"] == command)
 
     def end(self) -> dict[str, Any]:
-        """Its record, once it is completed."""
+        """Let the job exit, and return its record once it has completed."""
         assert self.process.is_running(), "the job's process is gone"
         with self._go.open("w"):
             pass

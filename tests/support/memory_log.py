@@ -1,7 +1,7 @@
-"""A `LogStore` in memory, for tests: it can lose unsynced writes, tear the last one and damage entries.
+"""An in-memory `LogStore` for tests. It can lose unsynced writes, tear the last one and corrupt entries.
 
-It keeps the same bytes and applies the same rule for damage as `disk.DiskLog`; tests/conformance checks both. A write
-is *staged* until it is synced: it can be read, as from a disk's cache. A crash keeps the first few of the staged
+It stores the same bytes and applies the same corruption rule as `disk.DiskLog`; tests/conformance checks both. A write
+is *staged* until it is synced, and can be read meanwhile, as from a disk cache. A crash keeps a prefix of the staged
 writes. Nothing is copied: a staged write records how to undo it.
 """
 
@@ -35,7 +35,7 @@ Record = tuple[Entry, int, bytes]  # entry, checksum, chain
 
 
 class PowerCut(Exception):
-    """The power went in the middle of an append."""
+    """The power failed during an append."""
 
 
 class Staged(NamedTuple):
@@ -50,9 +50,12 @@ class Staged(NamedTuple):
 
 
 class MemoryLog:
-    """A disk in memory. `fail_next_append` makes the next fsync fail, as a dying disk does. `full` makes every write
-    raise DiskFull. `cut_next_append` is the number of entries of the next append that reach the disk before the power
-    goes, the last of them torn if `tear`. `new_disk` names disks; a simulator gives its own, to be repeatable."""
+    """An in-memory disk.
+
+    `fail_next_append` makes the next fsync fail, as on a dying disk. `full` makes every write raise DiskFull.
+    `cut_next_append` is the number of entries of the next append that reach the disk before the power fails; the last
+    of them is torn if `tear` is set. `new_disk` generates disk ids, so that a simulation can be deterministic.
+    """
 
     def __init__(self, node: NodeId, *, new_disk: Callable[[], DiskId] = new_disk_id) -> None:
         self.new_disk = new_disk
@@ -76,7 +79,7 @@ class MemoryLog:
     # -- opening -----------------------------------------------------------------------------------------------------
 
     def reopened(self, node: NodeId, *, adopt: bool = False, check_copy: bool = True) -> MemoryLog:
-        """The store as a start after a stop or a crash finds it. Raises WrongStore and CopiedStore."""
+        """The store as it is found on a restart after a stop or a crash. Raises WrongStore and CopiedStore."""
         if node != self.identity.node:
             raise WrongStore(f"this store belongs to node {self.identity.node!r}, not to {node!r}")
         if self.copied and check_copy and not adopt:
@@ -91,7 +94,7 @@ class MemoryLog:
 
     def copy(self) -> MemoryLog:
         """A backup, or the store of a cloned machine: the synced writes, in another place."""
-        assert not self.staged, "a copy of a disk holds what is on the disk"
+        assert not self.staged, "sync() before copying a disk"
         twin = MemoryLog(self.identity.node, new_disk=lambda: self.identity.disk)
         twin.new_disk, twin.copied = self.new_disk, True
         twin.identity, twin.records, twin.hard_state = self.identity, list(self.records), self.hard_state
@@ -101,7 +104,7 @@ class MemoryLog:
 
     def load(self, *, applied: Index) -> Loaded:
         """See `p2p.raft.storage.LogStore.load`."""
-        assert not self.staged, "a start finds what a crash left: say crash() or sync() first"
+        assert not self.staged, "call crash() or sync() before load()"
         floor = max(self.acked_floor, applied)
         rows = ((e.index, e.term, crc, link, e.body, e.kind) for e, crc, link in self.records)
         end = self.records[-1][0].index if self.records else self.base
@@ -154,7 +157,7 @@ class MemoryLog:
         truncate: Index | None = None,
     ) -> None:
         """Appends without syncing: the entries can be read, and are durable after the next `sync`. The arguments are
-        those of a Persist without its number. Raises what `append` does; then nothing was staged."""
+        those of a Persist without its number. Raises the same errors as `append`, in which case nothing is staged."""
         self._check_can_write()
         end = self.base + len(self.records)
         if truncate is not None:
@@ -173,9 +176,8 @@ class MemoryLog:
         self.staged.clear()
 
     def crash(self, keep: int | None = None, *, torn: bool = False) -> None:
-        """Cuts the power. The first `keep` of the staged writes reached the disk, all of them if it is not given. If
-        `torn`, the last entry of the last of them is damaged; if that write has no entries, it did not reach the disk.
-        """
+        """Cuts the power. The first `keep` staged writes (default: all) reach the disk. If `torn`, the last entry of
+        the last such write is corrupted; if that write has no entries, it is lost."""
         keep = len(self.staged) if keep is None else keep
         while len(self.staged) > keep:
             self._undo(self.staged.pop())
@@ -206,8 +208,8 @@ class MemoryLog:
         self.hard_state, self.acked_floor = write.hard_state, write.acked_floor
 
     def _keep_part(self, write: Staged, reached: int, *, torn: bool) -> None:
-        """Keeps a part of a write. It reaches the disk in this order: term and vote, deletion, entries, acked floor.
-        (SQLite writes all or nothing; the rule for damage must hold for this worse disk too.)"""
+        """Keeps a part of a write, which reaches the disk in this order: term and vote, deletion, entries, acked floor.
+        SQLite writes atomically, but the corruption rule must also hold for this worse disk."""
         self._undo(write)
         self.hard_state = write.new_hard_state or self.hard_state
         self._write(write.end, write.entries[:reached])
@@ -215,8 +217,8 @@ class MemoryLog:
             self.flip(self.records[-1][0].index)
 
     def compact(self, upto: Index) -> int:
-        """See `p2p.raft.storage.LogStore.compact`. Like every change but an append, it first syncs the staged writes:
-        one thread does one after the other."""
+        """See `p2p.raft.storage.LogStore.compact`. Like every change except an append, it first syncs the staged
+        writes, because one thread performs them in order."""
         end = min(self.base + COMPACT_SLICE, upto)
         if end <= self.base:
             return 0
@@ -301,7 +303,7 @@ class MemoryLog:
     def close(self) -> None: ...
 
     def flip(self, index: Index) -> None:
-        """Damages the body of one stored entry."""
+        """Corrupts the body of one stored entry."""
         at = index - self.base - 1
         entry, crc, link = self.records[at]
         self.records[at] = (entry._replace(body=entry.body + b"!"), crc, link)

@@ -1,7 +1,8 @@
-"""`Transport` without sockets, for tests: endpoints on one event loop, joined by a hub that loses and cuts.
+"""A `Transport` without sockets, for tests: endpoints on one event loop, joined by a hub that can drop payloads and cut
+links.
 
-It gives the same guarantees as `links.Links` and has the same limits; tests/conformance checks both. A cut is not
-reported, like a real partition. An endpoint that stops is reported to the others, like a process that dies.
+It has the same guarantees and limits as `links.Links`; tests/conformance checks both. Like a real partition, a cut is
+not reported. Like a process that dies, a stopped endpoint is reported to the others.
 """
 
 from __future__ import annotations
@@ -26,22 +27,22 @@ class Hub:
         self._cuts: set[tuple[NodeId, NodeId]] = set()
 
     def join(self, voter: VoterId) -> MemoryTransport:
-        """An endpoint for this voter; it is on the network from `start` to `stop`."""
+        """Creates an endpoint for this voter, which is connected from `start` to `stop`."""
         return MemoryTransport(self, voter)
 
     def cut(self, sender: NodeId, receiver: NodeId) -> None:
-        """One way only."""
+        """Blocks payloads in one direction."""
         self._cuts.add((sender, receiver))
 
     def partition(self, *groups: Collection[NodeId]) -> None:
-        """Nothing passes between the groups, either way."""
+        """Blocks payloads between the groups in both directions."""
         for group in groups:
             for other in groups:
                 if group is not other:
                     self._cuts.update((a, b) for a in group for b in other)
 
     def heal(self) -> None:
-        """Everything passes again."""
+        """Removes all cuts and loss."""
         self._cuts.clear()
         self.loss = 0.0
 
@@ -53,11 +54,11 @@ class Hub:
         return True
 
     def at(self, node: NodeId) -> MemoryTransport | None:
-        """The endpoint that is on the network as this node, whatever its disk."""
+        """The connected endpoint of this node, regardless of its disk id."""
         return self._endpoints.get(node)
 
     def plug(self, endpoint: MemoryTransport) -> None:
-        """Connects an endpoint, in place of one that an earlier start of the node has left."""
+        """Connects an endpoint, replacing any from an earlier start of the node."""
         self._endpoints[node_of(endpoint.voter)] = endpoint
 
     def unplug(self, endpoint: MemoryTransport) -> None:
@@ -124,7 +125,7 @@ class MemoryTransport:
             return
         endpoint = self._hub.at(receiver)
         if endpoint is None:
-            self._reported.setdefault(receiver, True)  # a refused connection is news even of an unknown node
+            self._reported.setdefault(receiver, True)  # a refused connection is reported even for an unknown node
             self.report_link(receiver, False)
             return
         if endpoint.voter != to:

@@ -1,4 +1,4 @@
-"""What the files in config/monitoring/ ask Prometheus for."""
+"""The Prometheus queries in the files of config/monitoring/."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ def rule_queries() -> list[str]:
 
 
 def recorded() -> set[str]:
-    """The names that rules give to sums of their own."""
+    """The names of the recording rules."""
     return {rule["record"] for rule in _rules() if "record" in rule}
 
 
 def dashboard_queries() -> list[str]:
-    """Each query of each panel, with Grafana's variables filled in as it would."""
+    """The queries of all panels, with Grafana's variables substituted."""
     board = json.loads((MONITORING / "grafana-dashboard.json").read_text(encoding="utf-8"))
     queries = [target["expr"] for panel in board["panels"] for target in panel.get("targets", ())]
     filled = [
@@ -41,7 +41,7 @@ def dashboard_queries() -> list[str]:
 
 
 def metrics_in(query: str) -> set[str]:
-    """The names of metrics in PromQL; of a histogram's series, the histogram's."""
+    """The metric names in a PromQL query. A ``_bucket`` series counts as its histogram."""
     bare = re.sub(r'"[^"]*"', "", query)
     bare = re.sub(r"\{[^}]*\}", "", bare)  # labels
     bare = re.sub(r"\b(by|on|without|ignoring)\s*\([^)]*\)", "", bare)

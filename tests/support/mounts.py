@@ -1,5 +1,5 @@
-"""Small file systems of their own. None outlives the process that asked for it, however that ends: the next run of the
-tests could not clear its folder."""
+"""Small temporary file systems. Each is unmounted when the requesting process exits, even if it is killed, because a
+leftover mount would stop the next test run from clearing its folder."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
-SCRIPT = 'mount "$@" && echo made && { read -r _; umount --lazy "$0"; }'  # lazily: a failed test may have left it open
+SCRIPT = 'mount "$@" && echo made && { read -r _; umount --lazy "$0"; }'  # lazy: a failed test may leave it busy
 
 
 @contextlib.contextmanager
 def mounted(folder: Path, *what: str) -> Iterator[str]:
-    """Mounts `what` (arguments of mount) on the folder, and gives why it could not; nothing if it could."""
+    """Mounts `what` (arguments of mount) on the folder. Yields the error, or an empty string on success."""
     command = ["sh", "-c", SCRIPT, str(folder), *what, str(folder)]
     pipe = subprocess.PIPE
     with subprocess.Popen(command, cwd="/", stdin=pipe, stdout=pipe, stderr=pipe, start_new_session=True) as keeper:
@@ -23,4 +23,4 @@ def mounted(folder: Path, *what: str) -> Iterator[str]:
             yield "" if made else keeper.stderr.read().decode().strip() or "there is no mount"
         finally:
             if made:
-                keeper.stdin.write(b"\n")  # processes forked meanwhile may hold the other end
+                keeper.stdin.write(b"\n")  # EOF is not enough: later forks may hold the pipe open

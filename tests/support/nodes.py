@@ -1,5 +1,5 @@
-"""Real nodes for tests: processes of their own, spoken to by HTTP, killed without mercy. In benchmarks they are started
-as people start them; tests save the interpreter's start (`tests.support.forked`)."""
+"""Real node processes that tests control over HTTP and with signals. Benchmarks start them as users do, and tests fork
+them to save the interpreter's startup (`tests.support.forked`)."""
 
 from __future__ import annotations
 
@@ -30,20 +30,19 @@ from tests.support.processes import kill_all
 ROOT = forked.ROOT
 PROGRAM = ROOT / "scripts/p2p_orchestrator.py"
 START_SECONDS = 30.0
-NEVER = 2 * HUNG  # what has not come by then does not come: nodes wait for one another, and each may be held up
-# What a request meets while its node is down, or goes down under it.
+NEVER = 2 * HUNG  # timeout for cluster events: nodes wait for one another, and each may be delayed
+# The errors of a request to a node that is down or goes down during it.
 UNKNOWN = (ConnectionError, http.client.HTTPException, TimeoutError, OSError)
-# Below the ports that the kernel gives to outgoing connections: one of those must not sit on the port of a node that
-# is about to be started again.
+# Below the ephemeral range, so that no outgoing connection takes the port of a node that is about to restart.
 PORTS = range(11_000, 32_000)
-QUICK = {"cluster": {"young_steady_seconds": 0.3}}  # a member is made a voter as soon as it is there
-# What a record says beside what the journal says: nothing that other nodes must agree with.
+QUICK = {"cluster": {"young_steady_seconds": 0.3}}  # promote a member to voter as soon as it joins
+# Record fields that do not come from the journal, so nodes need not agree on them.
 SOFT = frozenset({"as_of", "why_pending", "progress", "how_far", "last_sign_of_life_seconds"})
 _given: set[int] = set()
 
 
 def free_port() -> int:
-    """A port that nobody listens on, and that this process has not given away before."""
+    """A port that is not in use and that this process has not returned before."""
     while True:
         port = random.SystemRandom().choice(PORTS)
         with socket.socket() as probe:
@@ -57,9 +56,10 @@ def free_port() -> int:
 
 
 def wait_until(what: Callable[[], Any], *, seconds: float = NEVER, every: float = 0.02) -> Any:
-    """The first true value of `what`; fails the test if there never is one. For conditions that give no signal.
+    """Poll `what` and return its first true value. Fails the test on timeout. For conditions that have no event.
 
-    What takes long is looked at less often, up to ten times a second: most tests wait, and asking costs as well."""
+    The interval grows to 0.1 s during a long wait, because most tests are waiting and polling costs CPU time.
+    """
     began = time.monotonic()
     while True:
         value = what()
@@ -72,7 +72,7 @@ def wait_until(what: Callable[[], Any], *, seconds: float = NEVER, every: float 
 
 @contextlib.contextmanager
 def node_offering(folder: Path, resources: dict[str, Any]) -> Iterator[NodeProcess]:
-    """A ready node with these resources, whatever this machine has, that does not fill its queue by itself."""
+    """A ready node with these resources, regardless of this machine's hardware, and with the populator disabled."""
     file = folder / "resources.yaml"
     file.write_text(yaml.safe_dump(resources))
     with NodeProcess(folder, ["--no-populate", "--resources", str(file)]) as node:
@@ -80,13 +80,14 @@ def node_offering(folder: Path, resources: dict[str, Any]) -> Iterator[NodeProce
 
 
 class NodeProcess:
-    """A node in `folder`. `settings` become its cluster.yaml (nested dicts for sections). `host` is where tests reach
-    it, and `prefix` what its command begins with (``ip netns exec …``).
+    """A node in `folder`. `settings` become its cluster.yaml (nested dicts for sections). `host` is the address at
+    which tests reach it, and `prefix` is prepended to its command (``ip netns exec …``).
 
-    With `fork` it is a fork of an interpreter that has started, unless it has a prefix or an environment of its own.
-    In a ``with`` it has been started, and nothing of it is left behind."""
+    With `fork`, the node is forked from a preloaded interpreter, unless it has a prefix or its own environment. As a
+    context manager, it starts the node and destroys it on exit.
+    """
 
-    fork = False  # tests/conftest.py says otherwise
+    fork = False  # tests/conftest.py enables it
 
     def __init__(
         self,
@@ -108,9 +109,9 @@ class NodeProcess:
         self.settings = settings or {}
         self.process: subprocess.Popen[bytes] | forked.Fork | None = None
         self.environment: dict[str, str] = {}
-        self.program = PROGRAM  # another checkout has its own
+        self.program = PROGRAM  # can point to another checkout
         self.token: str | None = None
-        self.tls: ssl.SSLContext | None = None  # how tests speak to a node that speaks TLS
+        self.tls: ssl.SSLContext | None = None  # the client context for a node with TLS
 
     def __enter__(self) -> Self:
         try:
@@ -136,7 +137,7 @@ class NodeProcess:
 
     @property
     def running(self) -> bool:
-        """Whether its process lives, frozen or not."""
+        """Whether the process is alive, even if frozen."""
         return self.process is not None and self.process.poll() is None
 
     @property
@@ -178,7 +179,7 @@ class NodeProcess:
     def wait_ready(self) -> None:
         def ready() -> bool:
             assert self.process is not None
-            assert self.process.poll() is None, f"the node ended with {self.process.returncode}:\n{self.log_text}"
+            assert self.process.poll() is None, f"the node exited with {self.process.returncode}:\n{self.log_text}"
             with contextlib.suppress(OSError):
                 return self.request("GET", "/ready")[0] == 200
             return False
@@ -186,13 +187,13 @@ class NodeProcess:
         wait_until(ready, seconds=START_SECONDS)
 
     def kill(self, number: int = signal.SIGKILL) -> int:
-        """Ends the orchestrator (not the runner, not the jobs) and answers its exit code."""
+        """Signals the node process (not its runner or jobs) and returns its exit code."""
         assert self.process is not None
         self.process.send_signal(number)
         return self.process.wait(HUNG)
 
     def freeze(self) -> None:
-        """SIGSTOP to the orchestrator: its connections stay open, and nothing is answered."""
+        """Sends SIGSTOP to the node. Its connections stay open, but it does not respond."""
         assert self.process is not None
         self.process.send_signal(signal.SIGSTOP)
 
@@ -207,7 +208,7 @@ class NodeProcess:
         return {row["node"]: row for row in told["voters"]}
 
     def destroy(self) -> None:
-        """Ends the orchestrator, its runner and every job, whatever state they are in."""
+        """Kills the node, its runner and all of its jobs."""
         destroy([self])
 
     @property
@@ -262,7 +263,7 @@ class NodeProcess:
             return response.status, told, text.decode(errors="replace")
 
     def submit(self, **job: Any) -> str:
-        """The id of a job that was accepted."""
+        """Submits a job and returns its id."""
         status, answer = self._led("POST", "/jobs", job, headers={"Idempotency-Key": secrets.token_hex(8)})
         assert status in (200, 201), answer
         return str(answer["id"])
@@ -274,8 +275,8 @@ class NodeProcess:
         return answer
 
     def _led(self, *what: Any, **more: Any) -> tuple[int, Any]:
-        """As every client does, asks again while nobody leads: where ten processes want every core, a leader may lose
-        its seat in the middle of any test."""
+        """Sends a request and, like a real client, retries while there is no leader. On an overloaded machine the
+        leader may change during any test."""
 
         def answered() -> tuple[int, Any] | None:
             with contextlib.suppress(TimeoutError):
@@ -288,13 +289,14 @@ class NodeProcess:
         return status, answer
 
     def job_stale(self, job_id: str) -> dict[str, Any]:
-        """The job as this node's own copy has it."""
+        """The job's record from this node's own replica."""
         status, answer = self.request("GET", f"/jobs/{job_id}?consistency=stale")
         assert status == 200, answer
         return dict(answer)
 
     def wait_for(self, job_id: str, *states: str, seconds: float = NEVER) -> dict[str, Any]:
-        """The job's record once it is in one of these states: looked at whenever this node tells of the job."""
+        """Waits until the job is in one of these states and returns its record. Checks after each event about the
+        job."""
         record = self.job(job_id)
         until = time.monotonic() + max(seconds, NEVER)
         while record["state"] not in states:
@@ -305,7 +307,7 @@ class NodeProcess:
         return record
 
     def status(self, *, timeout: float = 5.0) -> dict[str, Any]:
-        """``/status`` from its own copy, whoever leads; empty if it does not answer."""
+        """``/status`` from the node's own replica, or an empty dict if the node does not respond."""
         with contextlib.suppress(*UNKNOWN):
             code, told = self.request("GET", "/status?consistency=stale", timeout=timeout)
             if code == 200:
@@ -314,7 +316,7 @@ class NodeProcess:
 
 
 def destroy(nodes: Iterable[NodeProcess]) -> None:
-    """Ends orchestrators, their runners and every job of theirs, whatever state they are in; none is left behind."""
+    """Kills these nodes, their runners and all of their jobs."""
     nodes = list(nodes)
     folders = tuple(f"{folder}/" for node in nodes for folder in (node.data, os.path.realpath(node.data / "jobs")))
     for node in nodes:
@@ -328,7 +330,7 @@ def destroy(nodes: Iterable[NodeProcess]) -> None:
 
 
 def _processes_in(folders: tuple[str, ...]) -> list[psutil.Process]:
-    """Runners and jobs whose folders lie in one of these."""
+    """The runners and jobs whose folders are inside one of these."""
     found = []
     for process in psutil.process_iter():
         with contextlib.suppress(psutil.Error):
@@ -340,8 +342,8 @@ def _processes_in(folders: tuple[str, ...]) -> list[psutil.Process]:
 
 
 class ClusterProcesses:
-    """Nodes that are told of each other, started as an operator would start them on `n` boxes. `each` gives further
-    flags by node id. Nothing of it outlives `destroy`."""
+    """`n` nodes that list each other as peers, started as an operator would start them on separate hosts. `each` gives
+    extra flags by node id. `destroy` kills all of their processes."""
 
     def __init__(
         self,
@@ -369,7 +371,7 @@ class ClusterProcesses:
         self.destroy()
 
     def make(self, name: str, *flags: str, settings: Mapping[str, Any] | None = None, **more: Any) -> NodeProcess:
-        """One more node, not started, told of nobody yet."""
+        """Adds a node that is not started and has no peers yet."""
         own = dict(settings if settings is not None else self.settings)
         node = NodeProcess(self.folder / name, [*self.flags, *flags], own, node_id=name, **more)
         node.token = self.token
@@ -387,7 +389,8 @@ class ClusterProcesses:
         return list(self.nodes.values())
 
     def start(self, *names: str, voters: int | None = None) -> ClusterProcesses:
-        """Starts these (or all) at once, and waits until they are ready; with `voters`, until there are so many."""
+        """Starts these nodes (default: all) concurrently and waits until they are ready. With `voters`, also waits for
+        that number of voters."""
         chosen = [self.nodes[name] for name in names] or self.all
         for node in chosen:
             node.start(wait=False)
@@ -398,7 +401,7 @@ class ClusterProcesses:
         return self
 
     def mend(self, voters: int = 3) -> None:
-        """Thaws what is frozen and starts what is down, as a test that shares these nodes leaves them to the next."""
+        """Thaws frozen nodes and starts stopped ones, to restore a shared cluster for the next test."""
         for node in self.all:
             if node.running:
                 node.thaw()
@@ -409,10 +412,10 @@ class ClusterProcesses:
     def destroy(self) -> None:
         destroy(self.all)
 
-    # -- who leads ---------------------------------------------------------------------------------------------------
+    # -- leadership ----------------------------------------------------------------------------------------------------
 
     def leads(self) -> NodeProcess | None:
-        """The node that holds the office now, by its own word; the one of the latest term if two say so."""
+        """The node that reports itself as leader. If two do, the one with the higher term."""
         said = [(node.status(timeout=patient(1.0)), node) for node in self.all if node.running]
         leading = [(status["term"], node) for status, node in said if status.get("role") == "leader"]
         return max(leading, key=lambda pair: pair[0])[1] if leading else None
@@ -434,7 +437,8 @@ class ClusterProcesses:
         return [node for node in self.all if node is not leader and node.running]
 
     def wait_voters(self, count: int, *, seconds: float = START_SECONDS) -> NodeProcess:
-        """Waits until every running voter knows of `count` voters and all running nodes of one leader; answers it."""
+        """Waits until every running voter knows of `count` voters and all running nodes agree on a leader, and returns
+        the leader."""
         said: list[dict[str, Any]] = []
 
         def agreed() -> NodeProcess | None:
@@ -456,8 +460,8 @@ class ClusterProcesses:
         return found
 
     def wait_equal(self, *, seconds: float = 15.0) -> dict[str, dict[str, Any]]:
-        """Waits until every running voter and learner has applied the same entries, and fails unless their queues are
-        the same then; answers it."""
+        """Waits until all running voters and learners have applied the same entries, asserts that their queues are
+        equal, and returns the queue."""
         differing: list[str] = []
 
         def equal() -> dict[str, dict[str, Any]] | None:
@@ -481,7 +485,7 @@ class ClusterProcesses:
 
 
 def queue_of(node: NodeProcess, *, consistency: str = "stale") -> dict[str, dict[str, Any]]:
-    """Every job by id, from the node's own copy unless asked otherwise."""
+    """All jobs by id, by default from the node's own replica."""
     jobs: dict[str, dict[str, Any]] = {}
     cursor = ""
     while True:

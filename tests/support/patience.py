@@ -1,21 +1,21 @@
-"""How long something may take on the machine as it is now.
+"""Timeouts that allow for the machine's current load.
 
-Tests say how soon a thing must be on an idle machine: that an order does not wait for a node that hangs, say. Where ten
-processes want every core, soon is ten times later, and a test that does not know that fails for no fault of the code.
-Figures proper are not the business of tests but of bench/.
+Tests state how fast something must be on an idle machine, for example to show that a command does not wait for a hung
+node. With ten runnable processes per core it takes ten times as long, and a fixed limit would fail correct code.
+Performance itself is measured in bench/.
 """
 
 from __future__ import annotations
 
 import os
 
-# Seconds after which what must come never will. It fails a test that hangs and says nothing of speed, and is less than
-# the minute or more that tests give to what nobody may wait for.
+# Seconds after which a test counts as hung. It is not a speed requirement, and is shorter than the delays of a minute
+# or more that tests use for things that must not be waited for.
 HUNG = 50.0
 
 
 def patient(seconds: float) -> float:
-    """So many seconds of an idle machine, as long as they take now."""
-    # Processes that want a core, for each core, over the last minute.
+    """Scale a duration on an idle machine by the current load."""
+    # Runnable processes per core over the last minute.
     wanting = os.getloadavg()[0] / (os.cpu_count() or 1)
     return seconds * max(1.0, wanting)

@@ -1,4 +1,4 @@
-"""The end of processes that are not this one's children, as the kernel tells it."""
+"""Waiting for and killing processes that are not children of this one."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ from tests.support.patience import HUNG
 
 
 def wait_ended(processes: Iterable[psutil.Process], *, seconds: float = HUNG) -> None:
-    """Returns once none of them runs. That somebody has collected them is not waited for: the first process of a
-    container may take seconds for that, or never do it."""
+    """Waits until all of the processes have exited. It does not wait for them to be reaped, which a container's init
+    may do late or never."""
     until = time.monotonic() + seconds
     for process in processes:
         with contextlib.suppress(ProcessLookupError, psutil.NoSuchProcess), ProcessHandle(process.pid) as handle:
-            if process.is_running():  # and the number is not another's by now
-                assert handle.wait(max(until - time.monotonic(), 0)), f"it still runs: {process}"
+            if process.is_running():  # also checks that the pid was not reused
+                assert handle.wait(max(until - time.monotonic(), 0)), f"still running: {process}"
 
 
 def words_of(pid: int | str) -> bytes:
-    """What a process was started with; nothing of one that has ended, also while it is looked at."""
+    """A process's command line, or empty bytes if it has exited."""
     try:
         return Path(f"/proc/{pid}/cmdline").read_bytes()
     except OSError:
@@ -32,7 +32,7 @@ def words_of(pid: int | str) -> bytes:
 
 
 def kill_all(find: Callable[[], Sequence[psutil.Process]]) -> None:
-    """Until `find` finds none: what is killed may have started another meanwhile."""
+    """Kills processes until `find` returns none, since a killed process may have just started another."""
     while doomed := find():
         for process in doomed:
             with contextlib.suppress(psutil.Error):

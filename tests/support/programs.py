@@ -1,5 +1,5 @@
-"""What some tests need beside this project: programs that pip cannot install (a browser, an ssh server, promtool), and
-packages that only they use."""
+"""Optional test dependencies: programs that pip cannot install (a browser, an ssh server, promtool), and packages that
+only some tests use."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ PACKAGES = {
     "promtool": "prometheus",
     "sshd": "openssh-server",
     "ssh-keygen": "openssh-client",
-}  # where it is not the name
+}  # Debian packages whose names differ from the program's
 
 
 def needs(program: str) -> str:
-    """The path of a program. Without it the test is skipped, saying what to install; under CI it fails: there a
-    promise that nobody looked at must not pass for one that held."""
+    """The path of a program. If it is missing, the test is skipped with an installation hint. In CI it fails instead,
+    so that an untested feature cannot pass unnoticed."""
     found = shutil.which(program, path=f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin")
     if found is not None:
         return found
@@ -28,7 +28,7 @@ def needs(program: str) -> str:
 
 
 def needs_packages(*names: str) -> None:
-    """Has uv download them, so that the test finds them in its cache. Without them: as without a program."""
+    """Downloads packages into uv's cache for the test. A failure is treated like a missing program."""
     wanted = [word for name in names for word in ("--with", name)]
     command = [uv.find_uv_bin(), "run", "--quiet", "--no-project", *wanted, "python", "-c", ""]
     done = subprocess.run(command, capture_output=True, text=True)

@@ -1,4 +1,4 @@
-"""A server on loopback that plays a node: it gives scripted responses over real sockets and records the requests."""
+"""A fake node on loopback that sends scripted responses over real sockets and records the requests."""
 
 from __future__ import annotations
 

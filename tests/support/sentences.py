@@ -1,7 +1,7 @@
-"""All sentences that users read, out of the source: of errors, alerts, findings and reasons, and of the dashboard.
+"""Extracts user-facing messages from the source: errors, alerts, findings, reasons and dashboard text.
 
-A string counts if it reads like a sentence and is no docstring, no log line, no SQL, and no description for the
-reference pages. What is filled in at run time stands in braces, as in the source.
+A string counts if it reads like a sentence and is not a docstring, a log line, SQL or a description for the reference
+pages. Values that are substituted at run time appear in braces, as in the source.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from tests.tools.campaigns import ROOT
 
 FOLDERS = ("coordination", "p2p/alerting", "p2p/api", "p2p/cli", "p2p/cluster", "p2p/deploy", "p2p/loops", "p2p/runner",
            "p2p/node", "p2p/startup", "p2p/status", "p2p/worker")  # fmt: skip
-NOT_IN = ("p2p/cluster/transport", "p2p/cluster/membership")  # what nodes say to each other
+NOT_IN = ("p2p/cluster/transport", "p2p/cluster/membership")  # messages between nodes
 LEAST_WORDS = 3
 NOT_FOR_USERS = frozenset(
     {"Field", "says", "Option", "Argument", "Typer", "operation", "flag", "Param", "query", "execute", "_family", "add",
@@ -34,12 +34,12 @@ class Sentence(NamedTuple):
 
 
 def sentences() -> list[Sentence]:
-    """In the order of the source."""
+    """All messages, in source order."""
     return [*_of_python(), *_of_javascript()]
 
 
 def classes() -> frozenset[str]:
-    """The names of our classes that are no words: ``JobReaperLoop``."""
+    """Our class names that are not plain words, such as ``JobReaperLoop``."""
     found = {
         node.name
         for folder in FOLDERS
@@ -73,7 +73,7 @@ def _docstrings(tree: ast.Module) -> set[int]:
 
 
 def _strings(node: ast.AST, skipped: set[int]) -> Iterator[tuple[ast.expr, str]]:
-    """The strings of a tree but for those that nobody reads."""
+    """The strings in a syntax tree, except those that users do not see."""
     if id(node) in skipped and isinstance(node, ast.Constant):
         return
     if isinstance(node, ast.Call) and _name(node.func) in NOT_FOR_USERS and not _is_finding(node):
@@ -90,7 +90,7 @@ def _strings(node: ast.AST, skipped: set[int]) -> Iterator[tuple[ast.expr, str]]
 
 
 def _is_finding(node: ast.Call) -> bool:
-    """``warning(check, says, fix)`` of the doctor is no log line."""
+    """The doctor's ``warning(check, says, fix)`` is not a log call."""
     return isinstance(node.func, ast.Name) and node.func.id == "warning"
 
 

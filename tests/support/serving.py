@@ -1,4 +1,4 @@
-"""aiohttp's server on loopback, without a node behind it, and an end of it that leaves no connection open."""
+"""An aiohttp server on loopback, without a node, whose shutdown leaves no connection open."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ class Served:
         self.port = self._listener.getsockname()[1]
 
     async def stop(self) -> None:
-        """May be repeated."""
+        """Idempotent."""
         if self._runner is None or self._listener is None:
             return
-        # Python 3.11 leaks a connection that is accepted in the turn in which its server closes (CPython gh-109564), so
-        # the accepting ends first.
+        # Python 3.11 leaks a connection that is accepted in the loop iteration in which its server closes (CPython
+        # gh-109564), so stop accepting first.
         asyncio.get_running_loop().remove_reader(self._listener.fileno())
         for _ in range(3):
             await asyncio.sleep(0)

@@ -1,8 +1,8 @@
-"""Many cores on one virtual clock: the simulated twin of `p2p.cluster.transport.gossip`, for tests and `bench.gossip`.
+"""Many membership cores on one virtual clock: a simulation of `p2p.cluster.transport.gossip` for tests and
+`bench.gossip`.
 
-It decides when a message arrives, is lost, or waits for a process that stands still; nothing about membership. All
-randomness comes from the one `draw` it is given, so a run repeats exactly. An exchange is a request and its reply, as
-over HTTP.
+It decides only when a message arrives, is lost, or waits for a paused process, and contains no membership logic. All
+randomness comes from the given `draw`, so runs are deterministic. An exchange is a request and its reply, as over HTTP.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ class Host:
 
     core: MembershipCore
     alive: bool = True
-    clock_ms: int = 0  # how far its wall clock is off
+    clock_ms: int = 0  # offset of its wall clock
     asleep_until: float = 0.0
     slept: bool = False
-    nap: float = 0.0  # it stands still for this long after the next request it sends
-    naps: Callable[[], tuple[float, float]] | None = None  # draws how long it goes on, then how long it stands still
-    backlog: deque[Event] = field(default_factory=deque)  # what came while it slept
+    nap: float = 0.0  # it pauses for this long after the next request that it sends
+    naps: Callable[[], tuple[float, float]] | None = None  # draws the seconds awake and the seconds paused
+    backlog: deque[Event] = field(default_factory=deque)  # events that arrived during a pause
     tick_at: float | None = None
 
 
@@ -55,7 +55,7 @@ class Network:
         self.loss, self.late = loss, late
         self.counted: Counter[str] = Counter()
         self.count_bytes = False
-        self.check_every = 0  # a core's invariants are checked after each so-manieth step; 0 = never
+        self.check_every = 0  # check a core's invariants every N steps; 0 = never
         self.cut: Callable[[NodeId, NodeId], bool] = lambda _from, _to: False
         self._draw = draw
         self._delay = delay
@@ -64,7 +64,7 @@ class Network:
         self._count = 0
         self._steps = 0
         self._at: dict[str, NodeId] = {}
-        # ticket -> who asked, its id of the exchange, and until when it waits
+        # ticket -> the requester, its id for the exchange, and its deadline
         self._open: dict[int, tuple[NodeId, int, float]] = {}
 
     def add(self, core: MembershipCore, *, clock_ms: int = 0, name: NodeId | None = None) -> Host:
@@ -79,20 +79,20 @@ class Network:
         return host
 
     def kill(self, node: NodeId) -> None:
-        """Its machine is gone: nothing answers, nothing even refuses."""
+        """Simulates a lost machine, which neither responds nor refuses connections."""
         self.hosts[node].alive = False
 
     def sleep(self, node: NodeId, seconds: float) -> None:
-        """The process stands still; messages to it wait."""
+        """Pauses the process. Messages to it are queued."""
         host = self.hosts[node]
         host.asleep_until = max(host.asleep_until, self.now + seconds)
         self._push(host.asleep_until, node, None)
 
     def disturb(self, node: NodeId, naps: Callable[[], tuple[float, float]]) -> None:
-        """Again and again the process goes on for a while and stands still for another: `naps` draws both, in seconds.
+        """Makes the process alternate between running and pausing. `naps` draws both durations, in seconds.
 
-        It stops as it sends a request, as blocked processes do (Dadgar et al. 2017, §V-C): the worst moment, since the
-        reply then waits unread.
+        It pauses just after sending a request, as blocked processes do (Dadgar et al. 2017, §V-C). That is the worst
+        case, because the reply then waits unread.
         """
         self.hosts[node].naps = naps
         self._nap_later(node, naps)
@@ -114,7 +114,7 @@ class Network:
         self._step(node, self.hosts[node], event)
 
     def run(self, until: float) -> None:
-        """Everything that happens up to that virtual time."""
+        """Runs the simulation up to that virtual time."""
         heap = self._heap
         while heap and heap[0][0] <= until:
             self.now, _, node, what = heappop(heap)
@@ -128,13 +128,13 @@ class Network:
                 self._happen(node, host, what)
         self.now = until
 
-    # --- inside ---------------------------------------------------------------------------------------------------
+    # -- internals -----------------------------------------------------------------------------------------------------
 
     def _happen(self, node: NodeId, host: Host, event: Event | None) -> None:
-        """None is a deadline of the core or the end of a sleep.
+        """An event of None is a deadline of the core or the end of a pause.
 
-        A process that wakes runs its timers first, and reads the messages that came afterwards: so does an event loop,
-        whose timers run before a reply has passed through HTTP.
+        A process that wakes runs its timers first and then reads the queued messages. A real event loop does the same,
+        because its timers run before a reply has passed through HTTP.
         """
         if host.asleep_until > self.now:
             host.slept = True

@@ -1,8 +1,8 @@
-"""Real ssh servers on loopback, each a "host" of a fleet: its own port, its own host key, its own folder.
+"""Real ssh servers on loopback. Each acts as a fleet host, with its own port, host key and folder.
 
-They run as whoever runs the tests, root or not, without PAM and without an sftp subsystem. They read nothing of the
-machine's own ssh configuration, and their shells nothing of anybody's, for the home is empty. What fleet starts through
-them is found by the folder it lives in, and ended.
+They run as the current user, with or without root, and have no PAM or sftp subsystem. They ignore the machine's ssh
+configuration, and their empty home directories keep shells from reading any profile. Processes started through them are
+found by their folder and killed at teardown.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ PYTHON = sys.executable
 
 
 class Sshd:
-    """One server. `folder` is where its host's node will live, `prefix` what its command begins with."""
+    """One server. Its host's node is installed in `folder`, and `prefix` is prepended to its command."""
 
     def __init__(self, folder: Path, authorized: Path, prefix: Sequence[str] = ()) -> None:
         self._prefix = list(prefix)
@@ -81,7 +81,7 @@ def keygen(path: Path) -> Path:
 
 
 class FleetOfHosts:
-    """`n` servers and the inventory that names them. ``fleet("up")`` is ``p2pctl fleet up`` in a process of its own."""
+    """`n` servers and their inventory. ``fleet("up")`` runs ``p2pctl fleet up`` in a separate process."""
 
     def __init__(self, folder: Path, n: int = 3, *, prefix: Sequence[str] = ()) -> None:
         self.folder = folder
@@ -124,12 +124,12 @@ class FleetOfHosts:
         self.file.write_text(yaml.safe_dump(self.body))
 
     def start(self, *words: str) -> Order:
-        """Given, and not waited for."""
+        """Starts a command without waiting for it."""
         self.write()
         return Order([words[0], "--inventory", str(self.file), *words[1:]])
 
     def __call__(self, *words: str, code: int = 0) -> str:
-        """What the order printed, both streams; fails the test unless it ended with `code`."""
+        """Runs a command and returns both output streams. Fails the test unless it exits with `code`."""
         with self.start(*words) as order:
             return order.end(code)
 
@@ -139,7 +139,7 @@ class FleetOfHosts:
             return dict(json.loads(order.out))
 
     def ask(self, method: str, path: str, body: Any = None, *, host: str = "h1", key: str = "") -> tuple[int, Any]:
-        """What the node of a host answers: status and JSON."""
+        """Sends a request to a host's node and returns the status and JSON."""
         headers = {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"}
         if key:
             headers["Idempotency-Key"] = key
@@ -152,16 +152,16 @@ class FleetOfHosts:
         if not self.body.get("tls"):
             return http.client.HTTPConnection("127.0.0.1", port, timeout=HUNG)
         trust = ssl.create_default_context(cafile=str(self.ca))
-        trust.verify_flags |= ssl.VERIFY_X509_STRICT  # as Python does by itself from 3.13 on
+        trust.verify_flags |= ssl.VERIFY_X509_STRICT  # the default since Python 3.13
         return http.client.HTTPSConnection("127.0.0.1", port, timeout=HUNG, context=trust)
 
     def pids(self) -> dict[str, int]:
-        """Of the nodes, from their locks."""
+        """The nodes' pids, from their lock files."""
         return {host: int((s.folder / f"data/{host}/node.lock").read_text() or 0) for host, s in self.servers.items()}
 
     @property
     def ca(self) -> Path:
-        """Of a fleet with TLS."""
+        """The CA certificate of a fleet with TLS."""
         return self.folder / "tls/ca.pem"
 
     @property
@@ -169,7 +169,7 @@ class FleetOfHosts:
         return self.token_file.read_text().strip()
 
     def processes(self) -> list[psutil.Process]:
-        """Whatever runs in one of the hosts' folders: keepers, nodes, runners, jobs."""
+        """All processes in the hosts' folders: keepers, nodes, runners and jobs."""
         folders = tuple(f"{server.folder}/" for server in self.servers.values())
         found = []
         for process in psutil.process_iter():

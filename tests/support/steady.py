@@ -1,7 +1,7 @@
-"""A clock for the event loops of tests that does not count the time in which their process stands still.
+"""A clock for the event loops of tests that excludes time during which the process is stalled.
 
-Both ends of a test's sockets live in one process. After a second in which it got no core, a time limit of one end would
-run out before the other end has had its turn. By this clock that second was a moment.
+Both ends of a test's sockets are in one process. After a second without CPU time, one end would time out before the
+other could respond. This clock counts such a second as a few milliseconds.
 """
 
 from __future__ import annotations
@@ -11,13 +11,13 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-TICK_SECONDS = 0.02  # an idle loop reads its clock so often
-MOST_SECONDS = 0.03  # pass between two readings
+TICK_SECONDS = 0.02  # how often an idle loop reads the clock
+MOST_SECONDS = 0.03  # maximum advance between two readings
 
 
 @contextmanager
 def steady_clock() -> Iterator[None]:
-    """For the running loop."""
+    """Install the clock in the running loop."""
     loop = asyncio.get_running_loop()
     last, lost = time.monotonic(), 0.0
 

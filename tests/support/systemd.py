@@ -1,8 +1,8 @@
-"""A real systemd as process 1 of namespaces of its own, for root on a Linux with cgroup v2 somewhere: its units, its
-/run and its tree of control groups are nobody else's; files and the network are this machine's. Nothing of it outlives
-the test, and the machine's own systemd, if it has one, does not notice.
+"""A real systemd as process 1 in its own namespaces. Needs root and cgroup v2.
 
-Only a few empty targets are known to it: nothing of this machine is started a second time.
+Its units, /run and cgroup tree are private, while files and the network are shared with this machine. It is removed
+after the test and does not affect the machine's own systemd. It knows only a few empty targets, so it starts none of
+this machine's services.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ exec env -i PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin container=unshare 
 
 
 class Systemd:
-    """Process 1 of its own little machine. Skips the test where that cannot be had."""
+    """A private systemd instance. Skips the test if one cannot be started."""
 
     def __init__(self, folder: Path) -> None:
         if os.geteuid() != 0:
@@ -68,13 +68,13 @@ class Systemd:
         except OSError as error:
             pytest.skip(f"no control group can be made here: {error}")
         flags = ["--pid", "--mount", "--cgroup", "--uts", "--ipc", "--fork", "--kill-child", "--mount-proc"]
-        # The shell is in the group before the namespace is made, whose root the group then is.
+        # The shell joins the cgroup before the namespace is created, so that the cgroup becomes its root.
         script = f"echo $$ > {self._group}/cgroup.procs && exec {self._programs[0]} {' '.join(flags)} sh {self._boot}"
         with self._log.open("ab") as log:
             self._outside = subprocess.Popen(["sh", "-c", script], stdout=log, stderr=log, stdin=subprocess.DEVNULL)
         try:
             wait_until(self._is_up)
-            # A group that hands out controllers holds no processes: whoever waits outside is moved outside.
+            # A cgroup that delegates controllers cannot hold processes, so move the outer process out.
             (self._root / "cgroup.procs").write_text(str(self._outside.pid))
         except BaseException:
             self.__exit__()
@@ -84,7 +84,7 @@ class Systemd:
     def __exit__(self, *_: object) -> None:
         assert self._outside is not None
         with contextlib.suppress(psutil.Error):
-            psutil.Process(self.pid).kill()  # the kernel ends all of its namespace
+            psutil.Process(self.pid).kill()  # the kernel kills the rest of its namespace
         self._outside.kill()
         self._outside.wait(HUNG)
         for folder in sorted(self._group.rglob("*/"), reverse=True):
@@ -94,7 +94,7 @@ class Systemd:
             (self._root / "cgroup.subtree_control").write_text(f"-{self._lent}")
 
     def _lend(self) -> None:
-        """Where nobody uses the controllers of cgroup v2, one of them, for as long as this lasts."""
+        """If no cgroup v2 controller is in use, enable one for the duration of the test."""
         control = self._root / "cgroup.subtree_control"
         free = (self._root / "cgroup.controllers").read_text().split()
         if free and not control.read_text().split():
@@ -116,7 +116,7 @@ class Systemd:
         return bool(self.pid) and self("systemctl", "is-system-running") in ("running", "degraded")
 
     def command(self, *words: str) -> list[str]:
-        """To be run inside."""
+        """The command that runs `words` inside the namespaces."""
         return [self._programs[1], "-t", str(self.pid), "-p", "-m", "-C", "-u", "-i", "--", *words]
 
     def __call__(self, *words: str) -> str:

@@ -1,4 +1,4 @@
-"""A terminal for tests: a program on a real pty, what it shows, and whether it left the terminal as it was."""
+"""Runs a program on a real pty, to check what it displays and whether it restores the terminal."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ ALTERNATE, BACK = "\x1b[?1049h", "\x1b[?1049l"
 
 
 class OnTerminal:
-    """A program that believes that a person sits before it. As a context manager it ends with the block."""
+    """A program on an interactive terminal. As a context manager, it is killed on exit."""
 
     def __init__(
         self, command: Sequence[str], *, width: int = 100, height: int = 30, cwd: Path, env: Mapping[str, str]
@@ -77,9 +77,9 @@ class OnTerminal:
                 self._raw += chunk
 
     def resize(self, width: int, height: int, *, tell: bool = True) -> None:
-        """As a person who drags the window: the kernel tells the program."""
+        """Resizes the window and, with `tell`, sends SIGWINCH to the program."""
         if tell:
-            self.clear()  # before anything else: what never changes is drawn once, and perhaps at once
+            self.clear()  # first, because static content is drawn once, possibly immediately
         fcntl.ioctl(self._ours, termios.TIOCSWINSZ, struct.pack("HHHH", height, width, 0, 0))
         if tell:
             os.killpg(self.process.pid, signal.SIGWINCH)
@@ -95,7 +95,7 @@ class OnTerminal:
             return self._raw.decode(errors="replace")
 
     def lines(self, *, newest: bool = False) -> dict[int, str]:
-        """What stands on each line now, by its number from 1 on; with `newest` what was drawn last, from the top."""
+        """The current text of each line, by line number from 1. With `newest`, only the most recently drawn frame."""
         found: dict[int, str] = {}
         row = 1
         parts = _MOVES.split(self.raw)
@@ -116,26 +116,26 @@ class OnTerminal:
         os.write(self._ours, typed.encode() if isinstance(typed, str) else typed)
 
     def wait_for(self, *words: str, gone: str = "") -> str:
-        """The screen once it has all of these words (and not `gone`); fails the test if that does not come."""
+        """Waits until the screen has all of these words (and not `gone`) and returns it. Fails the test on timeout."""
         began = time.monotonic()
         while True:
             text = self.text
             if all(word in text for word in words) and not (gone and gone in text):
                 return text
-            assert time.monotonic() - began < 2 * HUNG, f"it never comes: {words} (without {gone!r}) in\n{text}"
+            assert time.monotonic() - began < 2 * HUNG, f"timed out on {words} (without {gone!r}) in\n{text}"
             time.sleep(0.02)
 
     def end(self) -> int:
-        """The exit code, once it has ended and all that it wrote was read."""
+        """Waits until the program has exited and all its output is read, and returns the exit code."""
         code = self.process.wait(HUNG)
-        for _ in range(2):  # the first may be a look from before the end
+        for _ in range(2):  # the first poll may have started before the exit
             self._idle.clear()
             assert self._idle.wait(HUNG)
         return code
 
     @property
     def restored(self) -> bool:
-        """Whether the modes are those from before, the cursor is shown, and the first screen is back."""
+        """Whether the terminal modes, the cursor and the main screen are restored."""
         last = self.raw.rfind(BACK)
         back = last > self.raw.rfind(ALTERNATE) and self.raw.rfind("\x1b[?25h") > self.raw.rfind("\x1b[?25l")
         return back and termios.tcgetattr(self._theirs) == self.modes

@@ -1,7 +1,7 @@
-"""What tests cost, by file and one by one: processor time, with every process that it started, whoever collects them.
+"""Measures the CPU time of each test and file, including all descendant processes, even orphaned ones.
 
-``scripts/test -p tests.tools.costs`` ends with the table. A control group counts, so it needs root. Wall time would
-say little of tests that run side by side.
+``scripts/test -p tests.tools.costs`` prints the table at the end. It uses a cgroup, so it needs root. Wall time would
+mean little for tests that run in parallel.
 """
 
 from __future__ import annotations
@@ -17,23 +17,23 @@ from tests.support import forked
 
 GROUPS = Path("/sys/fs/cgroup")
 MOST_NAMED = 40
-_spent: Counter[str] = Counter()  # seconds by test, where the reports of all workers arrive
+_spent: Counter[str] = Counter()  # seconds by test, collected from the reports of all workers
 
 
 class Meter:
-    """The processor time of this process and of all that come from it, from now on."""
+    """Measures the CPU time of this process and its future descendants."""
 
     def __init__(self) -> None:
-        second = (GROUPS / "cgroup.controllers").exists()  # version 2 of control groups
+        second = (GROUPS / "cgroup.controllers").exists()  # cgroup v2
         group = (GROUPS if second else GROUPS / "cpuacct") / f"tests-{os.getpid()}"
         group.mkdir()
         (group / "cgroup.procs").write_text(str(os.getpid()))
         self._file, self._second = group / ("cpu.stat" if second else "cpuacct.usage"), second
         self._seen = 0.0
-        forked.RUN = str(os.getpid())  # what another process has started would count there
+        forked.RUN = str(os.getpid())  # a shared fork parent would be charged to another worker
 
     def lap(self) -> float:
-        """Seconds since the last one."""
+        """CPU seconds since the previous call."""
         text = self._file.read_text()
         seconds = int(text.split()[1]) / 1e6 if self._second else int(text) / 1e9
         spent, self._seen = seconds - self._seen, seconds
@@ -41,7 +41,7 @@ class Meter:
 
 
 class Costs:
-    """In the process that runs tests."""
+    """The plugin for a process that runs tests."""
 
     def __init__(self) -> None:
         self._meter = Meter()
@@ -55,7 +55,7 @@ class Costs:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    if not config.getoption("numprocesses", None):  # not the one that only hands out tests
+    if not config.getoption("numprocesses", None):  # not in the xdist controller
         config.pluginmanager.register(Costs())
 
 

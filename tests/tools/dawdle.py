@@ -1,6 +1,9 @@
-"""``-p tests.tools.dawdle`` finds tests that are red by chance. It makes their own code slow, by a pause now and then
-between two lines, so that what runs beside a test gets ahead of it; and it freezes their nodes for moments, so that it
-falls behind. Runners in their own tests learn late that a process has begun. ``P2P_DAWDLE`` is the seed."""
+"""``-p tests.tools.dawdle`` finds flaky tests.
+
+It inserts random pauses between the lines of a test, so that concurrent work gets ahead of it, and briefly freezes the
+test's nodes, so that they fall behind. In the runner's tests, it delays the notification that a process has started.
+``P2P_DAWDLE`` is the seed.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ from tests.support.nodes import NodeProcess
 from tests.unit.p2p.runner.starting import LATE_VARIABLE
 
 HERE = str(Path(__file__).parent)
-SHARE, LONGEST_SECONDS, PATIENCE_SECONDS = 0.2, 0.06, 2.0  # of the lines; of one pause; of all in one test
+SHARE, LONGEST_SECONDS, PATIENCE_SECONDS = 0.2, 0.06, 2.0  # share of lines; per pause; total per test
 AWAKE_SECONDS, FROZEN_SECONDS = 0.5, 0.4
 SEED = os.environ.get("P2P_DAWDLE", "")
 
@@ -64,7 +67,7 @@ def pytest_sessionstart() -> None:
 
     def left_alone(node: NodeProcess) -> None:
         nodes.discard(node)
-        sleep(2 * FROZEN_SECONDS)  # until it has been thawed here
+        sleep(2 * FROZEN_SECONDS)  # until the plugin has thawed it
         freeze(node)
 
     NodeProcess.start, NodeProcess.freeze = noted, left_alone  # type: ignore[method-assign]
@@ -78,7 +81,7 @@ def _freeze(nodes: WeakSet[NodeProcess]) -> None:
         there = [node for node in list(nodes) if node.running]
         if there and (process := dice.choice(there).process) is not None:
             with contextlib.suppress(psutil.Error, ProcessLookupError):
-                if psutil.Process(process.pid).status() != psutil.STATUS_STOPPED:  # else a test wants it so
+                if psutil.Process(process.pid).status() != psutil.STATUS_STOPPED:  # otherwise a test has frozen it
                     os.kill(process.pid, signal.SIGSTOP)
                     sleep(dice.random() * FROZEN_SECONDS)
                     os.kill(process.pid, signal.SIGCONT)

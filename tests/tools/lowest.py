@@ -1,7 +1,7 @@
 """Tests against the lowest versions that pyproject.toml allows: ``python -m tests.tools.lowest [pytest arguments]``.
 
-uv puts them into a virtual environment of their own, ``.venv/lowest``, anew whenever pyproject.toml has changed. Newer
-versions are what every other run of the tests has.
+uv installs them into a separate virtual environment, ``.venv/lowest``, which is rebuilt when pyproject.toml changes.
+All other test runs use newer versions.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ ROOT = Path(__file__).resolve().parents[2]
 HOME = ROOT / ".venv/lowest"
 MARK = HOME / "made-for"
 PYTHON = HOME / "bin/python"
-TOOLS = ("pytest", "pytest-asyncio", "pytest-xdist", "hypothesis")  # of any version: no user has them
+TOOLS = ("pytest", "pytest-asyncio", "pytest-xdist", "hypothesis")  # any version, since users do not need them
 TESTS = (
     "tests/unit/test_packages.py",
     "tests/cluster/test_one_node.py::test_process_gets_its_exact_arguments_and_its_result_and_logs_are_kept",
@@ -27,23 +27,23 @@ TESTS = (
 
 
 def make() -> None:
-    """The environment, where it is not there already. Raises CalledProcessError."""
+    """Create the environment unless it is up to date. Raises CalledProcessError."""
     wanted = (ROOT / "pyproject.toml").read_text(encoding="utf-8")
     if MARK.exists() and MARK.read_text(encoding="utf-8") == wanted:
         return
     uv = shutil.which("uv") or str(ROOT / ".venv/bin/uv")
     if mirror := os.environ.get("PIP_INDEX_URL"):
-        os.environ.setdefault("UV_DEFAULT_INDEX", mirror)  # it does not read what pip was told
+        os.environ.setdefault("UV_DEFAULT_INDEX", mirror)  # uv ignores pip's settings
     subprocess.run([uv, "venv", "--quiet", "--clear", "--python", sys.executable, HOME], check=True)
     install = [uv, "pip", "install", "--quiet", "--python", PYTHON, "--only-binary", ":all:"]
     subprocess.run([*install, "--resolution", "lowest-direct", "-e", f"{ROOT}[traces]"], check=True)
-    subprocess.run([*install, *TOOLS], check=True)  # leaves what is there as it is
+    subprocess.run([*install, *TOOLS], check=True)  # keeps the installed versions
     MARK.write_text(wanted, encoding="utf-8")
 
 
 def main(arguments: list[str]) -> int:
     make()
-    calm = ("-W", "ignore::DeprecationWarning")  # old packages say it of each other
+    calm = ("-W", "ignore::DeprecationWarning")  # old packages trigger these in each other
     run = [PYTHON, "-m", "pytest", "-q", "-p", "no:cacheprovider", *calm, *(arguments or TESTS)]
     return subprocess.run(run, cwd=ROOT, env=os.environ | {"PYTHONDONTWRITEBYTECODE": ""}, check=False).returncode
 

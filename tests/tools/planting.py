@@ -1,9 +1,8 @@
-"""Plants the faults of `tests.tools.regressions` into copies of the project, one at a time, and runs the test that
-finds each.
+"""Injects the faults of `tests.tools.regressions` into copies of the project, one at a time, and runs the test that
+detects each.
 
-A copy has what git has and what has changed here since, and no .venv: this interpreter runs its tests, and PYTHONPATH
-leads whatever they start to the copy as well. The tests run once without any fault first, for one that is red anyway
-finds nothing.
+A copy has the tracked files and local changes, but no .venv. This interpreter runs its tests, and PYTHONPATH points
+their subprocesses at the copy. The tests first run without any fault, because a test that already fails proves nothing.
 """
 
 from __future__ import annotations
@@ -28,21 +27,21 @@ from tests.tools.regressions import FAULTS, Fault
 
 ROOT = Path(__file__).resolve().parents[2]
 LONGEST_SECONDS = 600.0  # for one run of pytest
-GREEN, RED = 0, 1  # how pytest ends if tests have run
+GREEN, RED = 0, 1  # pytest's exit codes when tests have run
 
 
 class Verdict(NamedTuple):
     name: str
     found: bool
     seconds: float
-    why: str  # what the test said, or why it said nothing
+    why: str  # the test's failure message, or why there was none
 
     def __str__(self) -> str:
         return f"{'found' if self.found else 'NOT FOUND':9}  {self.name}"
 
 
 def exam(names: Sequence[str], *, jobs: int = 1) -> Iterator[Verdict]:
-    """Each of these faults, as soon as it is known whether it is found."""
+    """Yield the verdict for each of these faults as soon as it is known."""
     with tempfile.TemporaryDirectory(prefix="mended-") as folder:
         first = Path(folder, "0")
         _copy(first)
@@ -57,7 +56,7 @@ def exam(names: Sequence[str], *, jobs: int = 1) -> Iterator[Verdict]:
 
         def judge(name: str) -> Verdict:
             if FAULTS[name].test in red:
-                return Verdict(name, found=False, seconds=0.0, why="its test is red without it")
+                return Verdict(name, found=False, seconds=0.0, why="its test fails even without the fault")
             copy = copies.get()
             try:
                 return _judge(copy, name)
@@ -78,31 +77,31 @@ def _judge(copy: Path, name: str) -> Verdict:
 
 @contextmanager
 def planted(copy: Path, fault: Fault) -> Iterator[None]:
-    """The fault is there inside, and gone outside."""
+    """Apply the fault for the duration of the block."""
     path = copy / fault.file
     right, about = path.read_text(encoding="utf-8"), path.stat()
     if right.count(fault.right) != 1:
-        raise LookupError(f"{fault.file} has {fault.right!r} not once any more: mend tests/tools/regressions.py")
+        raise LookupError(f"{fault.file} must contain {fault.right!r} exactly once: update tests/tools/regressions.py")
     path.write_text(right.replace(fault.right, fault.wrong), encoding="utf-8")
     try:
         yield
     finally:
         path.write_text(right, encoding="utf-8")
-        os.utime(path, ns=(about.st_atime_ns, about.st_mtime_ns))  # what was compiled of it before is good again
+        os.utime(path, ns=(about.st_atime_ns, about.st_mtime_ns))  # keeps the cached bytecode valid
 
 
 def _copy(to: Path) -> None:
     listed = [*GIT, "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
     for name in subprocess.run(listed, check=True, capture_output=True, text=True).stdout.split("\0"):
-        if name and (ROOT / name).is_file():  # or it was removed and that is not committed yet
+        if name and (ROOT / name).is_file():  # skips uncommitted deletions
             (to / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy2(ROOT / name, to / name, follow_symlinks=False)
 
 
 def _pytest(copy: Path, *words: str) -> tuple[int | None, str]:
-    """(how it ended, None if it had to be ended; what it said)."""
+    """Run pytest and return (exit code or None on timeout, output)."""
     env = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
-    env |= {"PYTHONPATH": str(copy), "COLUMNS": "400"}  # in a narrow terminal pytest does not say why
+    env |= {"PYTHONPATH": str(copy), "COLUMNS": "400"}  # pytest omits failure messages in a narrow terminal
     env.pop("PYTHONDONTWRITEBYTECODE", None)
     command = [sys.executable, "-m", "pytest", "-q", "--tb=short", "-p", "no:schemathesis", *words]
     with tempfile.TemporaryFile("w+", encoding="utf-8", errors="replace") as said:
@@ -122,18 +121,20 @@ def _pytest(copy: Path, *words: str) -> tuple[int | None, str]:
 
 
 def _summary(said: str) -> list[str]:
-    """A line for each test that went red: ``FAILED file::test[…] - why``."""
+    """A line for each failed test: ``FAILED file::test[…] - why``."""
     return [line for line in said.splitlines() if line.startswith(("FAILED ", "ERROR "))]
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(
-        prog="python -m tests.tools.regressions", description="Are the faults of old still found?"
+        prog="python -m tests.tools.regressions", description="Check that the tests still detect past bugs."
     )
     parser.add_argument(
-        "names", nargs="*", metavar="name", help="a fault, as tests/tools/regressions.py calls it; else all"
+        "names", nargs="*", metavar="name", help="a fault's title in tests/tools/regressions.py (default: all)"
     )
-    parser.add_argument("--jobs", type=int, default=1, metavar="N", help="so many at once")
+    parser.add_argument(
+        "--jobs", type=int, default=1, metavar="N", help="number of faults to check in parallel (default: 1)"
+    )
     asked = parser.parse_args()
     if unknown := sorted(set(asked.names) - FAULTS.keys()):
         parser.error(f"there is no fault called {unknown[0]!r}")

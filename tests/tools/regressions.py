@@ -1,8 +1,7 @@
-"""Faults that users once had and that were mended, to be planted again: a suite that finds them no more has lost
-something, however green and fast it is.
+"""Fixed bugs that can be injected again, to check that the test suite still detects them.
 
-A fault is a replacement of one piece of a file's text, which stands there exactly once. Each names the cheapest test
-that goes red. `python -m tests.tools.regressions` plants them in a copy of the project (`tests.tools.planting`).
+A fault replaces a piece of text that occurs exactly once in a file. Each names the cheapest test that fails with it.
+`python -m tests.tools.regressions` injects them into a copy of the project (`tests.tools.planting`).
 """
 
 from __future__ import annotations
@@ -12,45 +11,45 @@ from typing import NamedTuple
 
 
 class Fault(NamedTuple):
-    commit: str  # that mended it
+    commit: str  # the commit that fixed it
     file: str
     right: str
     wrong: str
     test: str
-    only_in_a_campaign: bool = False  # the default run does not find it
+    only_in_a_campaign: bool = False  # the default run does not detect it
 
 
 FAULTS: dict[str, Fault] = {
     # The queue
-    "a clock that is put right stops the queue's time": Fault(
+    "a clock correction stops the queue's time": Fault(
         "badc694",
         "coordination/queue/state_machine.py",
         "if at_ms >= self.now_ms - CLOCK_STEP_MS:",
         "if True:",
         "tests/unit/coordination/queue/test_queue_rules.py::test_a_clock_put_right_takes_the_queue_back_with_it",
     ),
-    "an attempt that never began is spent": Fault(
+    "an attempt that never started counts as a failure": Fault(
         "badc694",
         "coordination/queue/state_machine.py",
         "if row.state == S.CLAIMED and not item.may_have_started:\n                # It never ran",
         "if False:\n                # It never ran",
         "tests/unit/coordination/queue/test_queue_rules.py::test_an_attempt_that_never_began_is_given_up_unspent",
     ),
-    "a thousand jobs that need a thousand others are a million rows": Fault(
+    "a thousand jobs that depend on a thousand others take a million rows": Fault(
         "6bcbe3e",
         "coordination/leader/submission.py",
         "if lists and len(ids) >= LISTED else []",
         "if lists and len(ids) >= 1_000_000 else []",
         "tests/unit/coordination/queue/test_dependencies.py::test_a_barrier_is_one_thing_not_the_product_of_its_sides",
     ),
-    "one entry tells all who wait for a job that it has ended": Fault(
+    "a single entry releases all dependents of a job": Fault(
         "6bcbe3e",
         "coordination/queue/dependencies.py",
         "self._may_release -= 1",
         "self._may_release -= 0",
         "tests/unit/coordination/queue/test_dependencies.py::test_an_end_that_many_wait_for_reaches_them_over_several_entries",
     ),
-    "a copy answers before it has what was asked for": Fault(
+    "a replica responds before the requested entry is visible": Fault(
         "e4e9b72",
         "coordination/queue/state_machine.py",
         "self._index, self._term = index, term\n",
@@ -65,14 +64,14 @@ FAULTS: dict[str, Fault] = {
         "        except OSError:\n            if True:\n",
         "tests/unit/p2p/filestore/test_store.py::test_two_that_take_the_same_file_do_not_disturb_each_other",
     ),
-    "the data of a node travel with the folder that they lie in": Fault(
+    "a node's data directory is uploaded with the folder around it": Fault(
         "8c4f1cd",
         "p2p/files/choose.py",
         "if path and entries.keys() >= OF_A_NODE:",
         "if False:",
         "tests/unit/p2p/files/test_choose.py::test_the_data_of_a_node_never_travel",
     ),
-    "p2pctl gives up on a folder of which a file changes on its way": Fault(
+    "p2pctl gives up on a folder when a file changes during the upload": Fault(
         "45ba8c3",
         "p2p/files/sender.py",
         "for _ in range(READS - 1):",
@@ -80,14 +79,14 @@ FAULTS: dict[str, Fault] = {
         "tests/cluster/test_working_folder.py::test_file_that_changes_during_upload_is_read_again",
     ),
     # Leases
-    "a leader that was frozen gives up everybody's jobs": Fault(
+    "a leader that was frozen expires every lease": Fault(
         "badc694",
         "p2p/loops/job_reaper.py",
         "if self._last_turn_ms is not None and now - self._last_turn_ms >= self._longest_gap_ms:",
         "if False:",
         "tests/unit/p2p/loops/test_reaper.py::test_a_leader_that_was_frozen_gives_up_nobodys_job",
     ),
-    "a gang's failure is held against the wrong node": Fault(
+    "a gang's failure is counted against the wrong node": Fault(
         "d40a689",
         "coordination/queue/state_machine.py",
         "worker=item.worker,\n                gpu_memory_mb",
@@ -95,14 +94,14 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/coordination/leader/test_gangs.py::test_what_fails_with_one_member_is_held_against_its_node_and_no_other",
     ),
     # Placement
-    "a sick node that ate the queue first is never found out": Fault(
+    "a faulty node that drained the queue first is never detected": Fault(
         "4d1c53a",
         "coordination/leader/node_maintenance.py",
         "self._black_holes.union(found)",
         "self._black_holes",
         "tests/unit/coordination/leader/test_black_holes.py::test_a_node_that_ate_the_queue_first_is_cordoned_later",
     ),
-    "a node that comes back lifts an operator's cordon": Fault(
+    "a node that restarts lifts an operator's cordon": Fault(
         "ff31d65",
         "coordination/leader/node_maintenance.py",
         "worker, bool(known.cordoned), False, 0, reason",
@@ -118,14 +117,14 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/p2p/api/test_forward.py::test_the_log_of_an_arrays_member_is_found_by_its_name",
     ),
     # Schedules
-    "anybody can read the credentials of a recurring job": Fault(
+    "any client can read the credentials of a recurring job": Fault(
         "903a1be",
         "coordination/operations.py",
         '_hide_secrets({**body["job"]})',
         'body["job"]',
         "tests/unit/coordination/reads/test_page_costs.py::test_the_credentials_of_a_recurring_job_are_not_shown",
     ),
-    "one bad schedule of jobs.yaml stops all others": Fault(
+    "one bad schedule in jobs.yaml stops all others": Fault(
         "70d6235",
         "coordination/leader/recurring.py",
         "if isinstance(error, Refused) and error.status >= 500:",
@@ -133,14 +132,14 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/coordination/jobs/test_schedules.py::test_a_schedule_of_jobs_yaml_that_cannot_be_taken_stops_no_other",
     ),
     # The journal and its disk
-    "a full disk ends the node": Fault(
+    "a full disk stops the node": Fault(
         "d730226",
         "p2p/raft/log_writer.py",
         'self.trouble = "its disk is full"',
         "raise",
         "tests/unit/p2p/raft/test_log_writer.py::test_a_full_disk_acknowledges_nothing_and_goes_on_when_there_is_room",
     ),
-    "a copy of the queue is called wrong where nobody can know which one is": Fault(
+    "a replica is reported as diverged without a majority against it": Fault(
         "aed9693",
         "p2p/cluster/voter_alerts.py",
         "if 2 * len(same) > len(copies) + 1:",
@@ -148,7 +147,7 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/p2p/cluster/test_roles.py::test_nobody_is_called_wrong_but_by_more_than_half_of_the_copies",
     ),
     # Election
-    "a leader that is held up for a moment gives up its seat": Fault(
+    "a briefly delayed leader steps down": Fault(
         "aed9693",
         "p2p/raft/replica.py",
         "self._check_leadership(arrived_at)",
@@ -156,14 +155,14 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/p2p/raft/test_replica_replication.py::"
         "test_an_answer_that_lay_here_while_the_leader_was_held_up_keeps_it_in_its_seat",
     ),
-    "a deposed leader calls its copy as old as its office": Fault(
+    "a deposed leader dates its replica from the start of its term": Fault(
         "503d1e8",
         "p2p/raft/replica.py",
         "self.confirmed = self._quorum_contact(now)",
         "pass",
         "tests/unit/p2p/raft/test_replica_election.py::test_a_deposed_leader_knows_when_a_majority_last_followed_it",
     ),
-    "a voter that was removed while it was down asks for votes for ever": Fault(
+    "a voter that was removed while it was down campaigns forever": Fault(
         "4b5c7b5",
         "p2p/raft/replica.py",
         "if state is None or voter in (*self.config.everyone, *state.progress, self.me):",
@@ -171,14 +170,14 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/p2p/raft/test_replica_config.py::test_a_voter_removed_while_it_was_down_is_told_when_it_is_heard_of",
     ),
     # Membership
-    "the last node left shows the dead as alive": Fault(
+    "the last remaining node shows dead nodes as alive": Fault(
         "b004333",
         "p2p/cluster/membership/core.py",
         "elif refused := probe.refused and not self._spoke_lately(target.node):",
         "elif False:",
         "tests/unit/p2p/cluster/membership/test_probing.py::test_the_last_one_left_learns_so_however_much_it_doubts_itself",
     ),
-    "a node behind NAT hears of a new leader half a minute late": Fault(
+    "a node behind NAT learns of a new leader half a minute late": Fault(
         "3559b65",
         "p2p/cluster/membership/core.py",
         "for node in self._feed.again(peer):",
@@ -186,7 +185,7 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/p2p/cluster/membership/test_state.py::"
         "test_news_comes_to_an_outbound_only_member_in_three_replies_for_one_may_be_lost",
     ),
-    "a dead fourth voter stays until somebody takes its place": Fault(
+    "a dead fourth voter stays until it is replaced": Fault(
         "b004333",
         "p2p/cluster/autopilot.py",
         "len(self.config.voters) % 2 == 0 or replaceable",
@@ -194,21 +193,21 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/p2p/cluster/test_autopilot.py::test_what_is_due",
     ),
     # Transport
-    "a node behind NAT cannot be asked while one of its tunnels is down": Fault(
+    "a node behind NAT is unreachable while one of its tunnels is down": Fault(
         "a513b85",
         "p2p/api/server/relay.py",
         "if NO_TUNNEL not in response.headers:",
         "if True:",
         "tests/unit/p2p/api/test_relay.py::test_an_anchor_without_the_tunnel_is_not_the_last_word",
     ),
-    "silent connections keep everybody else out of a node with TLS": Fault(
+    "idle connections lock other clients out of a node with TLS": Fault(
         "7f79995",
         "p2p/api/server/tls_listener.py",
         "next(iter(self._handshakes)).cancel()",
         "connection.close()\n                continue",
         "tests/unit/p2p/api/test_secure_door.py::test_the_oldest_silent_connection_gives_way_to_the_newest",
     ),
-    "the commonest refusal hides every other in the log": Fault(
+    "the most common rejection hides all others in the log": Fault(
         "09160a1",
         "p2p/api/server/listener.py",
         '_refusals.log(logging.INFO, cause, "%s", sentence)',
@@ -216,28 +215,28 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/p2p/api/test_secure_door.py::test_one_cause_of_refusals_keeps_no_other_out_of_the_log",
     ),
     # Jobs and their runner
-    "a job that ends while its node restarts is forgotten": Fault(
+    "a job that exits while its node restarts is forgotten": Fault(
         "badc694",
         "p2p/loops/worker_pull.py",
         "self._early[report.key] = report",
         "pass",
         "tests/unit/p2p/loops/test_worker_pull.py::test_a_job_that_ends_while_it_is_taken_up_is_not_forgotten",
     ),
-    "a finished training fails for a NaN in its result": Fault(
+    "a finished training job fails because of a NaN in its result": Fault(
         "badc694",
         "p2p/worker/allocations.py",
         "json.loads(raw, parse_constant=finite, parse_float=finite)",
         "json.loads(raw)",
         "tests/unit/p2p/worker/test_allocations.py::test_a_jobs_file_is_read_as_json",
     ),
-    "a runner that nobody needs stays for ever": Fault(
+    "an unused runner never exits": Fault(
         "5b92c57",
         "p2p/runner/daemon.py",
         "if alone and not self._supervisor.attempts and not self._ending:",
         "if False:",
         "tests/unit/p2p/runner/test_alone.py::test_a_runner_to_which_nobody_comes_ends",
     ),
-    "jobs lose their work when a machine goes while nobody leads": Fault(
+    "jobs lose their work when a machine is reclaimed while there is no leader": Fault(
         "96c23b4",
         "p2p/loops/worker_pull.py",
         'await self.end_attempt(job.key, "drained", "its machine is being taken away")',
@@ -245,7 +244,7 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/p2p/loops/test_worker_pull.py::test_jobs_are_asked_to_end_in_time_though_nobody_leads",
     ),
     # Logs
-    "the log of a running job ends when its node restarts": Fault(
+    "the log stream of a running job closes when its node restarts": Fault(
         "2fdb2d2",
         "p2p/status/node_status.py",
         "elif self.settings.worker:",
@@ -253,7 +252,7 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/p2p/status/test_node_status.py::test_a_node_that_is_starting_does_not_know_yet_what_it_runs",
     ),
     # The HTTP API
-    "what was acknowledged is denied by a leader that was deposed": Fault(
+    "a deposed leader denies an acknowledged write": Fault(
         "03f5825",
         "p2p/api/server/context.py",
         'return int(status["journal"]["commit_index"]) if confirmed else None',
@@ -267,15 +266,15 @@ FAULTS: dict[str, Fault] = {
         "if kind == LOCAL:",
         "tests/unit/p2p/api/test_forward.py::test_what_there_is_not_is_refused_without_the_leader",
     ),
-    # Who may ask
-    "any user of a machine can ask what is for nodes only": Fault(
+    # Authorization
+    "any local user can call the peer endpoints": Fault(
         "d730226",
         "p2p/api/server/security.py",
         "request.method in SAFE_METHODS and not is_private(request.path)",
         "request.method in SAFE_METHODS",
         "tests/unit/p2p/api/test_security.py::test_what_is_for_nodes_needs_the_token_on_the_same_machine_too",
     ),
-    "the cluster's token is sent to whoever listens in a stopped node's place": Fault(
+    "the token is sent to any process that listens on a stopped node's port": Fault(
         "978cf96",
         "p2p/deploy/onhost/node_client.py",
         'if processes.lock_holder(host.data / "node.lock") is None:\n        raise OrderError("its node does not run")',
@@ -283,14 +282,14 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/p2p/deploy/test_onhost.py::test_who_listens_in_the_place_of_a_node_that_is_stopped_is_not_asked",
     ),
     # The command line
-    "an order whose answer is cut short is called refused": Fault(
+    "a truncated response is reported as a rejection": Fault(
         "a74d2c4",
         "coordination/http/endpoint.py",
         "if response.length and len(raw) < MAX_RESPONSE_BYTES:",
         "if False:",
         "tests/cluster/test_cli_hostile.py::test_truncated_response_to_a_write_means_an_unknown_outcome",
     ),
-    "a whole line in quotes costs three attempts": Fault(
+    "a quoted command line costs three attempts": Fault(
         "aef0717",
         "p2p/cli/commands/submit.py",
         "        submission.check_not_quoted(command)\n",
@@ -298,7 +297,7 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/p2p/cli/test_submission.py::test_a_whole_line_in_quotes_is_refused_with_what_was_meant",
     ),
     # The doctor
-    "the doctor does not say what to correct about a closed port": Fault(
+    "the doctor suggests no fix for a closed port": Fault(
         "8179c75",
         "p2p/cli/doctor/judge_cluster.py",
         "    if m.visit.outcome is Outcome.HANGS:\n        return see(DAEMONS",
@@ -306,15 +305,15 @@ FAULTS: dict[str, Fault] = {
         "    if m.visit.outcome is Outcome.HANGS:\n        return see(DAEMONS",
         "tests/unit/p2p/cli/test_doctor_judges.py::test_what_to_do_about_an_address_is_told_by_what_was_met_there",
     ),
-    # The web page
-    "the page calls a copy of unknown age new": Fault(
+    # The dashboard
+    "the dashboard shows a replica of unknown age as fresh": Fault(
         "4c48b7e",
         "p2p/api/dashboard/format.js",
         "Number.isFinite(age_seconds) ?",
         "true ?",
         "tests/browser/test_dashboard_words.py::test_a_copy_whose_age_nobody_knows_is_not_called_new",
     ),
-    "the page says that an order was not done though it may have been": Fault(
+    "the dashboard reports an unknown outcome as a failure": Fault(
         "c66d8ff",
         "p2p/api/dashboard/api.js",
         "return this.status === 0 || this.status === 504 || this.status < 300;",
@@ -322,21 +321,21 @@ FAULTS: dict[str, Fault] = {
         "tests/browser/test_dashboard_words.py::test_an_order_without_a_whole_answer_may_have_been_done",
     ),
     # Alerts
-    "a leader whose clock jumps blames the first node that it hears": Fault(
+    "a leader whose clock jumps blames the first node that it hears from": Fault(
         "df6d1d4",
         "p2p/cluster/clocks.py",
         "            self._ahead.clear()\n",
         "            pass\n",
         "tests/unit/p2p/alerting/test_repair_lines.py::test_when_the_leaders_own_clock_jumps_nobody_else_is_blamed",
     ),
-    "an alert that is over stands for ever after a change of leaders": Fault(
+    "a cleared alert stays active after a leader change": Fault(
         "8f39899",
         "p2p/alerting/delivery/channel.py",
         "if notice.void:  # since the last try",
         "if False:  # since the last try",
         "tests/unit/p2p/alerting/test_webhook.py::test_who_is_deposed_between_two_tries_does_not_try_again",
     ),
-    "a stack that is too long keeps the node waiting for ever": Fault(
+    "an oversized stack dump blocks the node forever": Fault(
         "0a06ab8",
         "p2p/worker/inspection/python_stack.py",
         "await process.communicate()",
@@ -344,7 +343,7 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/p2p/worker/inspection/test_python_stack.py::test_what_nobody_reads_any_more_keeps_nobody_waiting",
     ),
     # Metrics
-    "somebody is woken for a leader that Prometheus alone cannot reach": Fault(
+    "an alert fires for a leader that only Prometheus cannot reach": Fault(
         "7ce82e8",
         "config/monitoring/p2p.rules.yml",
         "(p2p_has_leader and on (cluster, instance) (p2p_is_voter == 1)) == 1",
@@ -352,7 +351,7 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/p2p/metrics/test_monitoring_files.py::test_every_alert_fires_when_it_should_and_only_then",
     ),
     # Fleets
-    "a restart that goes wrong leaves the node stopped": Fault(
+    "a failed restart leaves the node stopped": Fault(
         "bb5d4a0",
         "p2p/deploy/onhost/lifecycle.py",
         "            switch(host, release)\n    finally:\n        start(host)",
@@ -367,29 +366,29 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/p2p/deploy/test_package.py::test_what_is_no_package_is_refused",
     ),
     # GPUs
-    "a stranger's GPU memory is taken for our own job's": Fault(
+    "a foreign process's GPU memory is attributed to a job": Fault(
         "be60bca",
         "p2p/worker/gpu/devices.py",
         "min(max(unattributed - before, 0), unmet)",
         "min(unattributed, unmet)",
         "tests/unit/p2p/worker/gpu/test_devices.py::test_what_was_there_before_our_jobs_is_a_strangers",
     ),
-    # Found while the tests were made quick
-    "a node whose runner dies while it is asked takes no more jobs": Fault(
+    # Found while speeding up the tests
+    "a node whose runner dies during a request claims no more jobs": Fault(
         "296acbc",
         "p2p/loops/worker_pull.py",
         "group.create_task(self._until_lost(work), name",
         "group.create_task(work, name",
         "tests/unit/p2p/loops/test_worker_lost_runner.py::test_a_runner_that_dies_while_it_is_asked_is_followed_by_another",
     ),
-    "a leader whose disk hangs before anybody writes keeps its seat": Fault(
+    "an idle leader whose disk hangs does not step down": Fault(
         "c7fcdfe",
         "p2p/raft/driver.py",
         "Persist(self._replica.journal.write(self._clock()), (), None, floor)",
         "Persist(0, (), None, floor)",
         "tests/unit/p2p/raft/test_driver_idle.py::test_a_leader_whose_disk_hangs_while_nobody_writes_leads_no_more",
     ),
-    "a hidden node that came back is ended by an anchor that was frozen": Fault(
+    "a restarted node without an address is stopped by an anchor that was frozen": Fault(
         "f794f09",
         "p2p/cluster/cluster.py",
         "self._refused_since.clear()",
@@ -397,14 +396,14 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/p2p/cluster/test_roles.py::"
         "test_a_node_that_came_back_outlives_an_anchor_that_still_hears_its_earlier_life",
     ),
-    "the request after one that cannot be read fails": Fault(
+    "the request after an unreadable one fails": Fault(
         "24f4655",
         "p2p/api/app.py",
         "response.force_close()",
         "pass",
         "tests/unit/p2p/api/test_connections.py::test_a_connection_that_ends_after_a_body_that_cannot_be_read_says_so",
     ),
-    "the doctor ends with a traceback when a node closes its events": Fault(
+    "the doctor crashes when a node closes its event stream": Fault(
         "9bdf662",
         "coordination/http/connection.py",
         "sock.settimeout(silence)\n                except",
@@ -412,15 +411,15 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/p2p/cli/test_doctor_facts.py::"
         "test_every_member_is_asked_for_itself_and_one_that_hangs_hides_no_other",
     ),
-    # Outages, and what others promise
-    "p2pctl gives each try of an order another name": Fault(
+    # Outages and guarantees
+    "p2pctl gives each retry of a request a different name": Fault(
         "f207d4d",
         "coordination/http/connection.py",
         ', "X-P2P-Asked-As": new_key()}',
         "}",
         "tests/unit/p2p/api/test_forward.py::test_p2pctl_calls_an_order_by_one_name_however_often_it_asks",
     ),
-    "a node that has nobody to ask forgets what it refused": Fault(
+    "a node that forwards to no other forgets the requests that it rejected": Fault(
         "f207d4d",
         "p2p/api/server/forward.py",
         "REQUEST_NAME.set(RequestName(forwarded.name, forwarded.at_ms))\n            return",
@@ -434,7 +433,7 @@ FAULTS: dict[str, Fault] = {
         '{**os.environ, "PYTHONPATH": str(job_environment.ROOT)}',
         "tests/cluster/test_job_surroundings.py::test_job_imports_the_same_modules_as_in_the_shell",
     ),
-    "a runner ends when its log finds no room": Fault(
+    "a runner exits when the disk has no space for its log": Fault(
         "110ff31",
         "p2p/runner/daemon.py",
         "with contextlib.suppress(OSError):\n        os.write(2",
@@ -448,21 +447,21 @@ FAULTS: dict[str, Fault] = {
         "if False:",
         "tests/unit/p2p/test_full_disk.py::test_a_disk_that_becomes_full_leaves_no_half_line_in_a_log",
     ),
-    "a request that was refused is carried out later": Fault(
+    "a rejected request is carried out later": Fault(
         "5f082f5",
         "coordination/queue/state_machine.py",
         'ask, asked_ms = getattr(command, "ask", "")',
         'ask, asked_ms = ""',
         "tests/unit/coordination/queue/test_keys.py::test_a_request_that_was_refused_is_refused_again_however_things_have_changed",
     ),
-    "who asked before with the key of a refused request has it done": Fault(
+    "an earlier request with the key of a rejected one is carried out": Fault(
         "01e4a34",
         "coordination/queue/state_machine.py",
         "asked_ms < asked_again_ms[0]",
         "False",
         "tests/unit/coordination/queue/test_keys.py::test_who_asked_with_a_key_before_it_was_refused_is_refused_too",
     ),
-    "a node that was stopped takes what lay in its socket for new": Fault(
+    "a node that was frozen treats requests queued in its socket as new": Fault(
         "01e4a34",
         "p2p/api/server/forward.py",
         "time.time() - self._context.seconds_in_socket()",
@@ -476,28 +475,28 @@ FAULTS: dict[str, Fault] = {
         "and",
         "tests/unit/p2p/api/test_forward.py::test_a_leader_that_is_cut_off_denies_no_entry",
     ),
-    "a submit gives up while its leader falls": Fault(
+    "a submission fails while its leader is being deposed": Fault(
         "fb612aa",
         "p2p/api/server/forward.py",
         "if problem.status not in (503, 504) or isinstance(problem, Defect):",
         "if True:",
         "tests/unit/p2p/api/test_forward.py::test_a_desk_that_has_not_heard_of_its_fall_yet_does_not_give_up",
     ),
-    "a healthy job is ended because its node was away for a moment": Fault(
+    "a healthy job is killed because its node was briefly unreachable": Fault(
         "0efac96",
         "coordination/leader/dispatcher.py",
         "if not attempts or (level := self.level()) < 2:",
         "if True:",
         "tests/unit/coordination/leader/test_away.py::test_a_job_goes_on_when_its_node_is_back_in_time",
     ),
-    "a day's training begins anew after half a minute of silence": Fault(
+    "a day of training restarts after half a minute of silence": Fault(
         "0efac96",
         "coordination/leader/leases.py",
         "return max(self.lease_ms, wanted)",
         "return self.lease_ms",
         "tests/unit/coordination/leader/test_away.py::test_the_more_a_job_has_invested_the_longer_its_node_is_waited_for",
     ),
-    "the only voter refuses what waits for its slow disk": Fault(
+    "the only voter rejects writes that wait for its slow disk": Fault(
         "95646c6",
         "p2p/raft/replica.py",
         "if self._leader_state is None or self.config.voters == (self.me,):",
@@ -518,14 +517,14 @@ FAULTS: dict[str, Fault] = {
         "found",
         "tests/unit/p2p/deploy/test_inventory.py::test_a_fleet_may_have_hundreds_of_hosts",
     ),
-    "everybody reads jobs through a proxy on the same machine": Fault(
+    "any client can read jobs through a proxy on the same machine": Fault(
         "3992194",
         "p2p/api/server/security.py",
         " and not _came_through_proxy(request)):",
         "):",
         "tests/unit/p2p/api/test_security.py::test_who_comes_through_a_proxy_on_the_same_machine_needs_the_token",
     ),
-    "a GPU without memory of its own is never offered": Fault(
+    "a GPU without dedicated memory is never offered": Fault(
         "dce013c",
         "p2p/worker/gpu/nvml.py",
         "if error.code != NOT_SUPPORTED or not whole:",
@@ -539,43 +538,43 @@ FAULTS: dict[str, Fault] = {
         "and True",
         "tests/unit/coordination/scheduling/test_reasons.py::test_gpus_of_which_a_process_sees_one_are_never_given_to_it_together",
     ),
-    "whoever connects to the events again hears all of them again": Fault(
+    "a client that reconnects to the event stream gets all events again": Fault(
         "8be570c",
         "p2p/api/routes/events.py",
         "if last:  # an",
         "if after is None and last:  # an",
         "tests/unit/p2p/api/test_event_relay.py::test_whoever_connects_again_to_the_same_address_hears_only_the_rest",
     ),
-    "groups of jobs escape the unit of their node": Fault(
+    "job cgroups escape the systemd unit of their node": Fault(
         "867ecec",
         "p2p/runner/groups.py",
         "if _is_delegated(path) or path.suffix in _UNITS)",
         "if _is_delegated(path))",
         "tests/unit/p2p/runner/test_groups.py::test_what_was_delegated_to_a_manager_of_units_is_not_ours",
     ),
-    # Blame
-    "one user's typo takes the only GPU node away from everybody": Fault(
+    # Failing nodes
+    "one user's typo cordons the only GPU node": Fault(
         "41a2b0d",
         "coordination/leader/node_maintenance.py",
         "if not is_the_nodes_fault(node, tried, elsewhere, fits_another=fits_another, now_ms=now_ms):",
         "if False:",
         "tests/unit/coordination/scheduling/test_blame.py::test_a_typo_takes_no_node_away",
     ),
-    "a node that was cordoned by itself stays so for ever": Fault(
+    "an automatically cordoned node stays cordoned forever": Fault(
         "41a2b0d",
         "coordination/leader/node_maintenance.py",
         "if _is_own(mark) and now_ms >= _until_ms(mark)",
         "if False",
         "tests/unit/coordination/scheduling/test_blame.py::test_a_node_that_was_cordoned_by_itself_gets_work_again_after_a_while",
     ),
-    "a node dies and nobody is told": Fault(
+    "a node dies without an alert": Fault(
         "0084336",
         "p2p/alerting/detectors/dead_nodes.py",
         "if member.state is State.DEAD:",
         "if False:",
         "tests/unit/p2p/alerting/test_dead_nodes.py::test_a_dead_worker_is_told_with_what_it_took_along",
     ),
-    "a job that was killed for its own limit of memory is tried again": Fault(
+    "a job that was killed for its own memory limit is retried": Fault(
         "ca10bb6",
         "coordination/leader/dispatcher.py",
         "items = await decide_retries(self, items)",
@@ -590,7 +589,7 @@ FAULTS: dict[str, Fault] = {
         "self.log_bytes += 512",
         "tests/unit/p2p/raft/journal/test_checkpoints.py::test_what_counts_is_what_the_log_holds_and_not_what_the_entries_weigh",
     ),
-    "a full disk ends the node whose queue meets it first": Fault(
+    "a full disk stops the node if the queue database hits it first": Fault(
         "4f61b82",
         "coordination/queue/state_machine.py",
         "if isinstance(error, OSError):\n                self._restore()",
@@ -611,64 +610,64 @@ FAULTS: dict[str, Fault] = {
         "return max(",
         "tests/unit/p2p/worker/test_allocations.py::test_a_worker_whose_disk_is_full_takes_no_more_jobs_until_there_is_room",
     ),
-    "the folders of ended jobs fill the disk": Fault(
+    "the folders of finished jobs fill the disk": Fault(
         "7a0a667",
         "p2p/worker/job_folders.py",
         "if too_much <= 0:",
         "if True:",
         "tests/unit/p2p/worker/test_job_folders.py::test_folders_may_take_a_share_of_their_disk_and_the_oldest_go_first",
     ),
-    "a long job loses its logs minutes after its end": Fault(
+    "a long job loses its logs minutes after it finishes": Fault(
         "7a0a667",
         "p2p/worker/job_folders.py",
         "os.utime(folder)",
         "folder.stat()",
         "tests/unit/p2p/worker/test_job_folders.py::test_an_end_is_noted_on_the_folder",
     ),
-    "restored voters never lead again and do not say why": Fault(
+    "restored voters never elect a leader and do not report why": Fault(
         "dcc3230",
         "p2p/cluster/voter_alerts.py",
         "if not lost or len(voters) - len(lost) >= majority(len(voters)):",
         "if True:",
         "tests/unit/p2p/cluster/test_roles.py::test_voters_whose_disks_are_gone_for_good_are_an_alert_that_says_what_to_do",
     ),
-    "a voter takes its own disk for a copy after a reboot": Fault(
+    "a voter mistakes its own disk for a copy after a reboot": Fault(
         "3eb7664",
         "p2p/raft/storage/identity.py",
         "return same_boot and not anonymous and",
         "return not anonymous and",
         "tests/conformance/test_disk_log_opening.py::test_a_device_is_compared_with_the_one_since_the_last_reboot",
     ),
-    "an SQLite that is too old calls the journal damaged": Fault(
+    "an outdated SQLite is reported as a corrupt journal": Fault(
         "c8aa1cd",
         "p2p/raft/storage/disk.py",
         "except apsw.MisuseError as error:",
         "except apsw.AbortError as error:",
         "tests/conformance/test_disk_log_opening.py::test_an_sqlite_that_is_too_old_is_no_damage",
     ),
-    # Ends of jobs
-    "a job begins again at 0 when its machine has died": Fault(
+    # Stopping jobs
+    "a job restarts from step 0 after its machine dies": Fault(
         "c09f931",
         "coordination/queue/state_machine.py",
         "if item.checkpoint is not None and member[0] <= 0:",
         "if False:",
         "tests/unit/coordination/queue/test_checkpoints.py::test_what_a_running_job_has_saved_survives_its_machine",
     ),
-    "SIGTERM ends the workers that a main process saves with": Fault(
+    "SIGTERM kills the workers that a main process needs to save": Fault(
         "6bb4846",
         "p2p/runner/supervisor.py",
         "if not attempt.signal_group and not attempt.reaped and attempt.pid is not None:",
         "if False:",
         "tests/unit/p2p/runner/test_stopping.py::test_a_main_process_can_save_with_the_help_of_its_workers",
     ),
-    "what a job leaves behind before its start is known runs on for ever": Fault(
+    "a process orphaned before its job's start is recorded runs forever": Fault(
         "8502b44",
         "p2p/runner/supervisor.py",
         "if owner is None and self._starts.under_way:",
         "if False:",
         "tests/unit/p2p/runner/test_starts.py::test_what_a_job_left_behind_before_its_start_was_known_ends_with_it",
     ),
-    "a runner misses SIGTERM while hundreds of jobs end": Fault(
+    "a runner misses SIGTERM while hundreds of jobs exit": Fault(
         "8c23816",
         "p2p/runner/signals.py",
         "    set_listening(True)",
@@ -677,35 +676,35 @@ FAULTS: dict[str, Fault] = {
         "    signal.pthread_sigmask(signal.SIG_SETMASK, [])",
         "tests/unit/p2p/runner/test_signals.py::test_sigterm_is_heard_among_the_ends_of_thousands_of_processes",
     ),
-    "a silent job is ended within its own time limit": Fault(
+    "a silent job is killed within its own time limit": Fault(
         "02d9936",
         "coordination/leader/leases.py",
         "not lease.own_limit and ",
         "",
         "tests/unit/p2p/loops/test_reaper.py::test_a_silent_job_has_the_time_that_it_was_given",
     ),
-    "a gang loses what its first member has saved": Fault(
+    "a gang loses the checkpoint of its first member": Fault(
         "c62d368",
         "coordination/queue/state_machine.py",
         " and (rank <= 0 or not command.inherits):",
         ":",
         "tests/unit/coordination/queue/test_checkpoints.py::test_what_another_member_saves_never_takes_the_place_of_what_the_first_has",
     ),
-    "what a job saves on being released is lost": Fault(
+    "the checkpoint that a job saves on release is lost": Fault(
         "c62d368",
         "coordination/queue/state_machine.py",
         "if command.inherits and item.attempt == row.attempt and (item.checkpoint, item.saved) != (None, None):",
         "if False:",
         "tests/unit/coordination/queue/test_checkpoints.py::test_what_a_job_saves_when_it_is_taken_away_is_not_lost",
     ),
-    "a gang begins again while its last attempt is saving": Fault(
+    "a gang restarts while its previous attempt is saving": Fault(
         "c62d368",
         "coordination/leader/rounds.py",
         "heads = tuple(head for head in lane.heads if head.seq not in self.endings) if self.endings else lane.heads",
         "heads = lane.heads",
         "tests/unit/coordination/leader/test_endings.py::test_a_gang_begins_again_when_its_first_member_has_saved",
     ),
-    "gangs meet at a port that is taken": Fault(
+    "a gang gets a master port that is in use": Fault(
         "bf36ecf",
         "coordination/leader/rounds.py",
         "if capacity is None or not capacity.ports:",
@@ -713,50 +712,50 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/coordination/leader/test_rounds.py::test_gangs_meet_at_ports_that_are_free_where_their_first_member_is",
     ),
     # Logs, upgrades
-    "a log's first lines are taken for dropped while they are written": Fault(
+    "a log's first lines are reported as dropped while they are written": Fault(
         "2a78d52",
         "p2p/runner/stream.py",
         "return max(at, size)",
         "return max(at, _size(fd))",
         "tests/unit/p2p/runner/test_logs.py::test_what_is_written_while_one_looks_is_not_taken_for_dropped",
     ),
-    "an earlier build gets a vote and halts at an entry that it cannot read": Fault(
+    "an older build becomes a voter and halts at an entry that it cannot read": Fault(
         "d53d803",
         "p2p/cluster/voter_admin.py",
         ">= written else False",
         ">= 0 else False",
         "tests/unit/p2p/cluster/test_roles.py::test_an_earlier_build_that_could_not_read_the_journal_gets_no_vote",
     ),
-    "nodes that share a folder for logs write each event again": Fault(
+    "nodes that share a log directory write each event repeatedly": Fault(
         "b18c3ff",
         "coordination/shared_log.py",
         "if event.entry <= entry and event.at_ms <= at_ms:",
         "if False:",
         "tests/unit/coordination/test_shared_logs.py::test_what_every_node_tells_stands_there_once",
     ),
-    # Who has his turn
-    "whose jobs always make way for others never gets one done": Fault(
+    # Fairness
+    "a user whose jobs are always preempted never completes one": Fault(
         "0f443e5",
         "coordination/scheduling/planner.py",
         "and attempt.spared_ms <= this.now",
         "",
         "tests/unit/coordination/scheduling/test_planner.py::test_who_has_made_way_again_and_again_is_left_alone_for_a_while",
     ),
-    "a new leader begins a job anew while its last attempt still saves": Fault(
+    "a new leader restarts a job while its previous attempt is saving": Fault(
         "6001ac4",
         "coordination/leader/dispatcher.py",
         "found = sum(map(self._still_ends, given_up))",
         "found = 0",
         "tests/unit/coordination/leader/test_endings.py::test_a_job_that_is_released_begins_again_with_what_it_saves",
     ),
-    "a node that never trusts itself holds the dead for alive": Fault(
+    "a node that always doubts its own health shows dead nodes as alive": Fault(
         "e858307",
         "p2p/cluster/membership/core.py",
         "and self._suspicions[node].hold_back()",
         "",
         "tests/unit/p2p/cluster/membership/test_probing.py::test_a_node_that_always_doubts_itself_declares_the_dead_in_the_end",
     ),
-    "among busy nodes one that hangs is alive for ever": Fault(
+    "among busy nodes, a hung one stays alive forever": Fault(
         "7adb81d",
         "p2p/cluster/membership/core.py",
         "if refused or probe.nacks or self.health.may_accuse:",
@@ -764,36 +763,36 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/p2p/cluster/membership/test_probing.py::"
         "test_a_node_that_doubts_itself_believes_helpers_who_got_no_answer_either",
     ),
-    "a batch of thousands of jobs is one step, for which all other writes wait": Fault(
+    "a batch of thousands of jobs blocks all other writes": Fault(
         "8d0400c",
         "coordination/leader/dispatcher.py",
         "self._submit_large(command) if len(parts_of(jobs, lists)) > 1",
         "self._submit_large(command) if False",
         "tests/unit/coordination/queue/test_parts.py::test_who_submits_is_answered_when_all_jobs_are_there",
     ),
-    "a job of a large batch that is still to be made cannot be cancelled": Fault(
+    "a job of a large batch cannot be cancelled before it is created": Fault(
         "8d0400c",
         "coordination/queue/state_machine.py",
         "                if is_blind(command):",
         "                if command:",
         "tests/unit/coordination/queue/test_parts.py::test_whoever_might_miss_a_job_finds_all",
     ),
-    "an installed package hides the modules of others": Fault(
+    "the installed package shadows the modules of other packages": Fault(
         "072f13c",
         "p2p/installed.py",
         "sys.meta_path.append(_Last)",
         "sys.path.append(_HERE)",
         "tests/cluster/test_installed.py::test_conflicting_package_is_installed_after_ours",
     ),
-    # What costs more than it should
-    "a batch of large arrays has every voter go through all their members": Fault(
+    # Performance
+    "a batch of large arrays makes every voter iterate over all members": Fault(
         "ee406d5",
         "coordination/jobs/indexes.py",
         "if any(before[-1] >= span[0] for before, span in pairwise(ordered)):",
         "if spans:",
         "tests/unit/coordination/queue/test_arrays.py::test_members_that_cannot_repeat_are_not_gone_through",
     ),
-    "thousands of attempts that end together hold up all other writes": Fault(
+    "thousands of attempts that finish together block all other writes": Fault(
         "87770d9",
         "coordination/leader/batches.py",
         "return (items[at : at + most] for at in range(0, len(items), most))",
@@ -807,29 +806,29 @@ FAULTS: dict[str, Fault] = {
         "ROWS = (1,)",
         "tests/unit/coordination/queue/test_query_plans.py::test_jobs_of_a_batch_are_written_together",
     ),
-    # What people type and save
-    "a node is known by a loosely typed name only once it has asked for work": Fault(
+    # User input
+    "a loosely typed node name resolves only after the node has claimed": Fault(
         "19e2e54",
         "coordination/leader/dispatcher.py",
         "yield from self.members()",
         "yield from ()",
         "tests/unit/coordination/leader/test_new_leader.py::test_a_new_leader_knows_the_nodes_that_have_not_asked_it_for_work",
     ),
-    "a key that stands twice in a JSON text is dropped without a word": Fault(
+    "a duplicate JSON key is silently dropped": Fault(
         "f535e3b",
         "config/json_text.py",
         "if len(found) < len(pairs):",
         "if False:",
         "tests/unit/config/test_json_text.py::test_a_key_is_there_once",
     ),
-    "a mistake that came by an anchor is told without its line": Fault(
+    "an error in a YAML anchor is reported without its line": Fault(
         "f535e3b",
         "config/documents.py",
         'if key.value == "<<" and _is_plain(key)]\n    bases',
         "if False]\n    bases",
         "tests/unit/config/test_documents.py::test_what_an_anchor_brought_has_its_own_line",
     ),
-    "a GPU is found by its exact name alone": Fault(
+    "a GPU is found only by its exact name": Fault(
         "f6ec99d",
         "coordination/jobs/names.py",
         "return re.compile(loose, re.IGNORECASE)",
@@ -837,7 +836,7 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/coordination/jobs/test_names.py::test_a_gpu_is_found_by_the_name_that_people_give_it",
     ),
     # Settings
-    "heartbeats rarer than leases end every job": Fault(
+    "a heartbeat interval longer than the lease kills every job": Fault(
         "badc694",
         "config/settings.py",
         "if self.heartbeat_seconds * 2 > self.lease_seconds:",

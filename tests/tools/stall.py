@@ -1,5 +1,5 @@
-"""``-p tests.tools.stall`` finds tests that are red by chance. Once in each test all threads of its process stand still
-for long, as they do while garbage is collected or the host has taken the machine away. ``P2P_STALL`` is the seed."""
+"""``-p tests.tools.stall`` finds flaky tests. Once in each test it stalls all threads of the process, as garbage
+collection or a paused virtual machine does. ``P2P_STALL`` is the seed."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from collections.abc import Iterator
 import pytest
 
 STILL_SECONDS = 1.5
-EARLIEST_SECONDS, LATEST_SECONDS = 0.001, 0.5  # after the test began; one that has ended by then is spared
+EARLIEST_SECONDS, LATEST_SECONDS = 0.001, 0.5  # after the test starts; a faster test is not stalled
 SEED = os.environ.get("P2P_STALL", "")
-LIBC = ctypes.PyDLL(None)  # whose functions keep the interpreter's lock
+LIBC = ctypes.PyDLL(None)  # its functions hold the GIL
 
 
 @pytest.hookimpl(wrapper=True)

@@ -1,5 +1,5 @@
-"""Property tests try the same few examples in every run of `scripts/test`, and many in the campaign of scale. Only
-``--all`` draws others each time: what decides about a change must not be red by chance."""
+"""Property tests use the same few examples in every run of `scripts/test`, and many in the scale campaign. Only
+``--all`` draws new ones each time, so that the run that gates a change cannot fail by chance."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Waiting for a job ends, whatever its node tells."""
+"""`NodeProcess.wait_for` times out, regardless of the node's events."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ import pytest
 from tests.support import nodes
 
 
-def test_a_job_that_never_gets_there_fails_its_test(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wait_for_fails_if_the_job_never_reaches_the_state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     looks: list[str] = []
 
     def pending(_: nodes.NodeProcess, job: str) -> dict[str, Any]:
         looks.append(job)
         if len(looks) > 50:
-            pytest.fail("it is waited for without an end")
+            pytest.fail("wait_for never timed out")
         return {"state": "pending"}
 
     monkeypatch.setattr(nodes, "NEVER", 0.0)

@@ -1,4 +1,4 @@
-"""A run of the tests that was killed leaves nothing mounted."""
+"""A killed test run leaves nothing mounted."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.nodes import ROOT, wait_until
 TMPFS = ("-t", "tmpfs", "-o", "size=1m", "none")
 
 
-def test_a_mount_ends_with_the_block_and_with_a_killed_process(tmp_path: Path) -> None:
+def test_mount_is_removed_after_the_block_and_after_a_kill(tmp_path: Path) -> None:
     with mounted(tmp_path, *TMPFS) as why:
         if why:
             pytest.skip(f"needs a file system of its own: {why}")
@@ -35,7 +35,7 @@ def test_a_mount_ends_with_the_block_and_with_a_killed_process(tmp_path: Path) -
     wait_until(lambda: not tmp_path.is_mount())
 
 
-def test_what_cannot_be_mounted_is_said(tmp_path: Path) -> None:
+def test_failed_mount_yields_the_reason(tmp_path: Path) -> None:
     with mounted(tmp_path, "-t", "no_such_kind", "none") as why:
         assert why
     assert not tmp_path.is_mount()

@@ -1,4 +1,4 @@
-"""What is installed is enough: every module can be imported, and the command line draws all of its help.
+"""The installed dependencies are sufficient: every module can be imported, and the CLI renders all of its help.
 
 ``python -m tests.tools.lowest`` runs this with the lowest versions that pyproject.toml allows.
 """
@@ -21,7 +21,7 @@ from p2p.cli.main import main
 from tests.support.nodes import ROOT
 from tests.support.patience import HUNG
 
-# Modules that are of use only where somebody has these packages; `test_python_page` has them.
+# Modules that need an optional package. `test_python_page` installs these packages.
 FOR_OTHERS = {
     "p2p.client.hydra_launcher": "hydra",
     "p2p.client.integrations.hydra_launcher": "hydra",
@@ -41,8 +41,8 @@ def test_every_module_can_be_imported(package: ModuleType) -> None:
             importlib.import_module(name)
 
 
-def test_help_is_told_into_a_pipe() -> None:
-    """By a process that has not imported anything else."""
+def test_help_is_printed_to_a_pipe() -> None:
+    """Uses a fresh process that has imported nothing else."""
     done = subprocess.run(
         [sys.executable, "-m", "p2p", "--help"], cwd=ROOT, capture_output=True, text=True, timeout=HUNG
     )
@@ -50,7 +50,7 @@ def test_help_is_told_into_a_pipe() -> None:
     assert "submit" in done.stdout
 
 
-def test_help_is_drawn_on_a_terminal(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_is_rendered_on_a_terminal(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     for words in ([], *([name] for name in COMMANDS)):
         code = main([*words, "--help"])
@@ -74,5 +74,5 @@ def test_help_is_drawn_on_a_terminal(monkeypatch: pytest.MonkeyPatch, capsys: py
         "from scripts.p2p.loops.job_loops import JobReaperLoop",
     ],
 )
-def test_what_the_manual_imports_is_there(line: str) -> None:
+def test_documented_imports_work(line: str) -> None:
     exec(line, {})

@@ -1,4 +1,4 @@
-"""Nobody takes away the test that finds an old fault without being told."""
+"""Every fault in tests/tools/regressions.py still applies, and the test that detects it still exists."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.tools.regressions import FAULTS
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 MOST_LEFT_TO_CAMPAIGNS = 2
-MEND = "mend tests/tools/regressions.py, and see that `python -m tests.tools.regressions` still finds it"
+MEND = "update tests/tools/regressions.py, and check that `python -m tests.tools.regressions` still detects the fault"
 
 
 @cache
@@ -30,22 +30,22 @@ def known_in(file: str) -> dict[str, bool]:
 
 
 def _is_one(mark: ast.expr) -> bool:
-    """One of `pytestmark`'s list is one too."""
+    """Whether this is a campaign mark, or a list that starts with one."""
     return ast.unparse(mark).lstrip("[(").startswith("pytest.mark.campaign(")
 
 
-def test_there_are_many_and_the_default_run_finds_nearly_all() -> None:
+def test_default_run_covers_nearly_all_faults() -> None:
     assert len(FAULTS) >= 40
     assert sum(fault.only_in_a_campaign for fault in FAULTS.values()) <= MOST_LEFT_TO_CAMPAIGNS
 
 
 @pytest.mark.parametrize("name", FAULTS)
-def test_a_fault_of_old_can_come_back_and_the_test_that_finds_it_is_there(name: str) -> None:
+def test_fault_still_applies_and_its_test_exists(name: str) -> None:
     fault = FAULTS[name]
     assert (ROOT / fault.file).read_text(encoding="utf-8").count(fault.right) == 1, f"{fault.file} has changed: {MEND}"
     file, _, test = fault.test.partition("::")
     known = known_in(file)
-    assert test in known, f"{fault.test} was the test that finds it, and is gone: {MEND}"
+    assert test in known, f"{fault.test} detected this fault and is missing: {MEND}"
     if known[test]:
         assert fault.only_in_a_campaign, f"{fault.test} is left out of the default run: {MEND}"
 

@@ -1,5 +1,5 @@
-"""What users read is written as coordination/wording.py says, as far as a machine can tell. With -s all of it is
-printed, for people to read."""
+"""User-facing messages follow the rules of coordination/wording.py, as far as a program can check. Run with -s to print
+them all for review."""
 
 from __future__ import annotations
 
@@ -7,18 +7,18 @@ import re
 
 from tests.support.sentences import Sentence, classes, sentences
 
-# What is wrong with a sentence, and how that looks.
+# Style problems and the patterns that detect them.
 FAULTS = {
     "two spaces": re.compile(r"[a-z]  +[a-z]"),
-    "a space before a mark": re.compile(r"[a-z] [,;!?](\s|$)"),
+    "a space before punctuation": re.compile(r"[a-z] [,;!?](\s|$)"),
     "a large number with %g": re.compile(r":[.\d]*g\} ?([kMGT]i?B|bytes|jobs)\b"),
     "seconds that are minutes": re.compile(r"/ ?1_?000:\.0f\} s\b"),
     "a duration with its unit written out": re.compile(r"\d\} ?(secs?|seconds|msecs?|milliseconds)\b"),
-    "a number of bytes that nobody can read": re.compile(r"MAX_\w*BYTES\} bytes"),
+    "an unformatted number of bytes": re.compile(r"MAX_\w*BYTES\} bytes"),
     "an apology or a shout": re.compile(r"!$|\b([Ss]orry|[Oo]ops|[Pp]lease|[Uu]nfortunately)\b"),
 }
 MOST_CHARACTERS = 420
-LAID_OUT = ("p2p/cli/top/", "p2p/cli/commands/fleet.py")  # keys and commands beside each other
+LAID_OUT = ("p2p/cli/top/", "p2p/cli/commands/fleet.py")  # these align keys and commands in columns
 
 
 def wrong(sentence: Sentence, names: frozenset[str]) -> list[str]:
@@ -32,9 +32,9 @@ def wrong(sentence: Sentence, names: frozenset[str]) -> list[str]:
     return found
 
 
-def test_what_users_read_is_written_for_them() -> None:
+def test_user_facing_messages_follow_the_style_rules() -> None:
     told, names = sentences(), classes()
     for sentence in told:
         print(f"{sentence.where}: {sentence.text}")
-    assert len(told) > 1_000, "most of them are not found any more"
+    assert len(told) > 1_000, "most messages were not extracted"
     assert [f"{one.where}: {'; '.join(found)}: {one.text}" for one in told if (found := wrong(one, names))] == []

@@ -1,4 +1,4 @@
-"""scripts/setup: what it asks of uv, and when it has nothing to do. The uv here only writes down how it was called."""
+"""scripts/setup: how it calls uv, and when it does nothing. A fake uv records its arguments."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.nodes import ROOT
 
 @pytest.fixture
 def project(tmp_path: Path) -> Path:
-    """A project with nothing in it but what setup looks at."""
+    """A project with only the files that setup reads."""
     for name in ("p2p/main.py", "p2p/cli/main.py", "pyproject.toml"):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).touch()
@@ -29,7 +29,7 @@ def project(tmp_path: Path) -> Path:
 
 
 def setup(project: Path, *extras: str) -> str:
-    """What was installed by it: the last word to uv, or nothing."""
+    """Run setup and return the last argument that it passed to uv, or an empty string."""
     path = f"{project}/bin:{os.environ['PATH']}"
     env = {"PATH": path, "P2P_PYTHON": sys.executable, "HOME": str(project), "PIP_INDEX_URL": "https://mirror.invalid"}
     subprocess.run([project / "scripts/setup", *extras], env=env, check=True, capture_output=True)
@@ -46,23 +46,23 @@ def test_setup_installs_each_extra_once(project: Path) -> None:
     assert (setup(project, "examples"), setup(project, "test"), setup(project)) == ("", "", "")
 
 
-def test_setup_installs_anew_when_the_project_asks_for_other_packages(project: Path) -> None:
+def test_setup_reinstalls_when_pyproject_changes(project: Path) -> None:
     setup(project, "examples")
     (project / "pyproject.toml").write_text("[project]\n")
     assert setup(project) == "."
     assert setup(project, "examples") == ".[examples]", "it was installed for other versions"
 
 
-def test_what_could_not_be_installed_is_not_taken_for_installed(project: Path) -> None:
+def test_failed_installation_is_not_recorded_as_installed(project: Path) -> None:
     setup(project)
     (project / "bin/uv").write_text("#!/bin/sh\nexit 1\n")
-    (project / "pip.py").write_text("import sys\nsys.exit('install' in sys.argv)\n")  # what -m pip finds first
+    (project / "pip.py").write_text("import sys\nsys.exit('install' in sys.argv)\n")  # shadows the real pip
     with pytest.raises(subprocess.CalledProcessError):
         setup(project, "examples")
     assert "examples" not in (project / ".venv/.made-for").read_text()
 
 
-def test_a_python_without_optimisations_gives_way_to_another_build_of_its_version(project: Path) -> None:
+def test_optimised_build_of_the_same_python_version_is_preferred(project: Path) -> None:
     version = f"python3.{sys.version_info.minor}"
     for name, optimised in ("bin/python3", False), (f"more/{version}", True):
         build = project / name

@@ -1,4 +1,4 @@
-"""The clock that tests with an event loop have."""
+"""The stall-tolerant clock that async tests use."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ async def test_a_stall_does_not_use_up_a_time_limit() -> None:
             assert await loop.sock_recv(one, 1) == b"x"
 
 
-async def test_a_time_limit_runs_out_all_the_same_and_not_early() -> None:
+async def test_a_time_limit_still_expires_and_not_early() -> None:
     began = time.monotonic()
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(asyncio.Event().wait(), 0.1)
@@ -33,7 +33,7 @@ async def test_a_time_limit_runs_out_all_the_same_and_not_early() -> None:
 
 
 @pytest.mark.wall_clock
-async def test_who_stalls_on_purpose_asks_for_the_real_clock() -> None:
+async def test_wall_clock_marker_selects_the_real_clock() -> None:
     loop = asyncio.get_running_loop()
     began = loop.time()
     stand_still(0.1)

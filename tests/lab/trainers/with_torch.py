@@ -35,7 +35,7 @@ with (out / "loss.csv").open("a", buffering=1) as log:
         if (step + 1) % pace.STEPS_PER_SAVE == 0:
             torch.save({"step": step + 1, "model": model.state_dict()}, out / "model.pt")
             if not pace.HURRY.exists():
-                time.sleep(0.5)  # stands for copying a large optimizer state from the GPU
+                time.sleep(0.5)  # simulates copying a large optimizer state from the GPU
             torch.save(optimizer.state_dict(), out / "optimizer.pt")
 
 torch.save(model.state_dict(), out / "final.pt")

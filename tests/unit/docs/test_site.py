@@ -1,4 +1,4 @@
-"""The documentation as a whole: it builds strictly, its links lead somewhere, what is generated is up to date."""
+"""The documentation builds in strict mode, its links resolve, and its generated pages are up to date."""
 
 from __future__ import annotations
 
@@ -40,15 +40,15 @@ def test_the_site_builds_without_a_warning(tmp_path: Path) -> None:
 
 
 def _loads(page: Path) -> str:
-    """What a browser loads by itself for a page."""
+    """The URLs that a browser loads automatically for a page."""
     found = re.findall(r'<(?:script|link|img)[^>]*(?:src|href)="([^"]+)"', page.read_text(encoding="utf-8"))
     assert found
     return " ".join(found)
 
 
 @pytest.mark.parametrize("name", PAGES)
-def test_links_lead_somewhere(name: str) -> None:
-    """mkdocs looks at those between pages of docs/ only."""
+def test_links_resolve(name: str) -> None:
+    """mkdocs checks only the links between pages in docs/."""
     page = ROOT / name
     for target, anchor in LINK.findall(page.read_text(encoding="utf-8")):
         there = page.parent / target if target else page
@@ -58,7 +58,7 @@ def test_links_lead_somewhere(name: str) -> None:
 
 @functools.cache
 def _anchors(page: Path) -> set[str]:
-    """Of its headings, as GitHub and mkdocs make them."""
+    """The anchors of a page's headings, as GitHub and mkdocs generate them."""
     headings = re.findall(r"^#+ +(.*)$", page.read_text(encoding="utf-8"), re.MULTILINE)
     return {re.sub(r"[-\s]+", "-", re.sub(r"[^\w\s-]", "", heading).strip().lower()) for heading in headings}
 
@@ -69,7 +69,7 @@ def test_every_page_is_in_the_menu() -> None:
         assert name.removeprefix("docs/") in menu, f"{name} is in no menu"
 
 
-def test_the_reference_of_p2pctl_is_what_p2pctl_says() -> None:
+def test_cli_reference_is_up_to_date() -> None:
     from p2p.cli.reference import page
 
     written = (ROOT / "docs/reference/cli.md").read_text(encoding="utf-8")
@@ -77,7 +77,7 @@ def test_the_reference_of_p2pctl_is_what_p2pctl_says() -> None:
 
 
 def test_every_page_with_commands_has_a_test_that_runs_them() -> None:
-    """`Page` holds that test to every one of them."""
+    """`Page` makes that test take every block."""
     runners = [
         text
         for file in (ROOT / "tests").rglob("test_*.py")
@@ -85,16 +85,16 @@ def test_every_page_with_commands_has_a_test_that_runs_them() -> None:
     ]
     for name in PAGES:
         if Page(name).left:
-            assert any(f'"{name}"' in text for text in runners), f"nobody runs the commands of {name}"
+            assert any(f'"{name}"' in text for text in runners), f"no test runs the commands of {name}"
 
 
-def test_a_command_that_its_test_leaves_out_is_told() -> None:
-    told = r"docs/how-to/tls\.md: nobody runs this yaml block:\ntls: true"
+def test_untested_block_fails_the_test_of_its_page() -> None:
+    told = r"docs/how-to/tls\.md: untested yaml block:\ntls: true"
     with pytest.raises(AssertionError, match=told), Page("docs/how-to/tls.md") as page:
         page.take("bash")
 
 
-def test_no_word_of_the_glossary_has_two_meanings() -> None:
+def test_no_glossary_term_is_defined_twice() -> None:
     words = [
         word
         for row in (ROOT / "docs/glossary.md").read_text(encoding="utf-8").splitlines()
@@ -105,8 +105,8 @@ def test_no_word_of_the_glossary_has_two_meanings() -> None:
     assert not {word for word in words if words.count(word) > 1}
 
 
-def test_every_order_that_is_named_exists() -> None:
-    """In the text and its tables; what stands in blocks is run."""
+def test_every_mentioned_command_exists() -> None:
+    """Checks text and tables. Commands in blocks are run by other tests."""
     from typer.main import get_command
 
     from p2p.cli.app import app
@@ -124,7 +124,7 @@ def _wrong(order: Any, words: list[str]) -> str | None:
         if word == "--":
             break
         if value or not re.match(r"-*[a-z]", word):
-            value = False  # an option's own, or a placeholder
+            value = False  # an option's value, or a placeholder
         elif word.startswith("-"):
             if word not in options:
                 return word
@@ -138,12 +138,12 @@ def _wrong(order: Any, words: list[str]) -> str | None:
 
 
 def _options(order: Any) -> dict[str, bool]:
-    """Each option's names: whether it is a switch."""
+    """Map each option name to whether it is a switch."""
     names = {name: getattr(one, "is_flag", False) for one in order.params for name in (*one.opts, *one.secondary_opts)}
     return {"--help": True, **names}
 
 
-def test_every_page_of_a_node_that_is_named_exists() -> None:
+def test_every_mentioned_endpoint_exists() -> None:
     there = [(one.method, one.path.split("/")) for one in declared(routes())]
     for name in PAGES:
         for method, path in re.findall(r"`(GET|POST|DELETE) (/(?!peer/)[^`?\s]*)", Page(name).text):
