@@ -1,4 +1,4 @@
-"""Real gossip shells on real HTTP servers on loopback, and waiting for what they come to believe."""
+"""Real Gossip instances on loopback HTTP servers, with helpers that wait for their views to converge."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from p2p.ids import ClusterId, DiskId, NodeId
 from tests.support.patience import HUNG
 from tests.support.serving import Served
 
-# The proportions of the defaults, five times as fast: a death takes about a second.
+# The default timings, five times as fast. A dead node is detected in about a second.
 FAST = MembershipConfig(
     probe_interval_seconds=0.2,
     probe_timeout_seconds=0.1,
@@ -29,13 +29,13 @@ FAST = MembershipConfig(
     push_pull_seconds=2.0,
     reconnect_seconds=2.0,
     anchor_fresh_seconds=0.7,
-    anchor_retry_seconds=2.0,  # on a busy machine anchors are late, and a node that has given up two has too few
+    anchor_retry_seconds=2.0,  # anchors are late on a busy machine, and dropping two leaves too few
 )
 
 
 @dataclass
 class Peer:
-    """One node: a shell, and the server that a real node would have."""
+    """One node: a Gossip instance and its HTTP server."""
 
     name: str
     gossip: Gossip
@@ -76,7 +76,7 @@ class Peer:
         await self.served.start()
 
     async def kill(self) -> None:
-        """Gone without a word."""
+        """Stop without announcing the departure."""
         if self.served is not None:
             await self.served.stop()
         await self.gossip.stop(leave=False)
@@ -92,7 +92,7 @@ class Peer:
 
 
 class Cluster:
-    """Makes peers and ends them all."""
+    """Starts peers and stops them at the end of a test."""
 
     def __init__(self) -> None:
         self.peers: dict[str, Peer] = {}
@@ -140,7 +140,7 @@ class Cluster:
         self._news.set()
 
     async def until(self, true: Callable[[], bool]) -> None:
-        """Waits for it: looks whenever a peer has reported something, and every second for what is not reported."""
+        """Wait for a condition, checking it after every event from a peer and at least once a second."""
         async with asyncio.timeout(HUNG):
             while not true():
                 self._news.clear()

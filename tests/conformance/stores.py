@@ -1,4 +1,4 @@
-"""Both stores behind one small bench, so that every test is written once and asked of each."""
+"""A common interface to the disk and memory log stores, so that each test runs against both."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from p2p.raft.storage.disk import DiskLog
 from tests.support.memory_log import MemoryLog
 
 NODE = NodeId("n1")
-VOTER = VoterId("n2@d2")  # somebody to vote for
+VOTER = VoterId("n2@d2")  # a candidate to vote for
 
 
 def entry(index: int, term: int = 1, body: bytes | None = None) -> Entry:
@@ -47,26 +47,26 @@ def load(store: LogStore, applied: int = 0) -> Loaded:
 
 
 class Bench(Protocol):
-    """A store's place: open it, open it again, damage what lies there."""
+    """The location of a store, which tests can open, reopen and corrupt."""
 
     def open(self, node: str = NODE, *, adopt: bool = False, check_copy: bool = True) -> LogStore: ...
     def damage(self, index: int) -> None:
-        """Changes the body of one stored entry behind the store's back; the store is closed."""
+        """Corrupt the body of one entry in the closed store."""
 
     def lose(self, index: int) -> None:
-        """Removes one stored entry behind the store's back; the store is closed."""
+        """Delete one entry from the closed store."""
 
     def content(self) -> object:
-        """Everything stored, for a comparison; the store is closed."""
+        """Return the contents of the closed store, for comparison."""
 
     def power_cut(self, store: LogStore) -> None:
-        """Everything that was not durable is gone, with the process."""
+        """Simulate a power failure, which discards all unsynced data."""
 
     def copied(self) -> None:
-        """From now on the place holds a copy of what it held; the store is closed."""
+        """Replace the closed store with a copy of itself."""
 
     def fill(self, store: LogStore) -> Callable[[], None]:
-        """The disk is full; the answer makes room."""
+        """Fill the disk and return a function that frees the space."""
 
 
 class MemoryBench:
@@ -133,9 +133,9 @@ class DiskBench:
         assert isinstance(store, DiskLog)
         disk = {side: Path(f"{self.path}{side}").read_bytes() for side in ("", "-wal")}
         store._db.close(True)
-        Path(f"{self.path}-shm").unlink(missing_ok=True)  # memory, not disk
+        Path(f"{self.path}-shm").unlink(missing_ok=True)  # shared memory does not survive
         for side, body in disk.items():
-            Path(f"{self.path}{side}").write_bytes(body)  # into the same file: no copy
+            Path(f"{self.path}{side}").write_bytes(body)  # keep the inode, so that this is not detected as a copy
 
     def copied(self) -> None:
         copy = self.path.with_suffix(".copy")

@@ -1,7 +1,7 @@
-"""The journal's file under power cuts and bad disks: copies of a real ``raft.db`` are cut, torn and flipped.
+"""Power failures and disk corruption, simulated by truncating, tearing and flipping bits in copies of ``raft.db``.
 
-A power cut may take any part of the write that was under way, and nothing that was synced before. A bad disk may change
-any byte. After the first every acknowledged entry is there; after the second it is there or the start is refused.
+A power failure may lose any part of the write in progress, but no synced data, so every acknowledged entry must
+survive. A bad disk may change any byte. Then either every acknowledged entry survives or the store fails to open.
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ ROUNDS = [
 
 
 def copy(source: Path, target: Path) -> Path:
-    """What is on the disk now, as a crash would leave it."""
+    """Copy the files as a crash would leave them."""
     shutil.rmtree(target, ignore_errors=True)
     shutil.copytree(source, target)
-    (target / "raft.db-shm").unlink(missing_ok=True)  # memory, not disk
+    (target / "raft.db-shm").unlink(missing_ok=True)  # shared memory does not survive
     return target
 
 
@@ -44,7 +44,7 @@ def wal_of(folder: Path) -> Path:
 
 
 def acked_log(folder: Path, seed: int = 0, floor: int | None = None) -> tuple[DiskLog, list[Entry]]:
-    """A log of several appends of several sizes, still open, and what was acknowledged in it."""
+    """Return an open log with appends of various sizes, and its acknowledged entries."""
     rng = random.Random(seed)
     folder.mkdir()
     log = DiskLog(folder / "raft.db", NODE)
@@ -86,7 +86,7 @@ def test_a_power_cut_at_any_sector_of_the_last_append_loses_only_that_append(tmp
 
 
 def test_a_power_cut_that_lost_any_of_the_last_appends_sectors_loses_only_that_append(tmp_path: Path) -> None:
-    """Disks write in the order they like: any subset of the unsynced sectors may be what they held before."""
+    """Disks reorder writes, so any subset of the unsynced sectors may keep its old contents."""
     log, acked = acked_log(tmp_path / "data")
     before = wal_of(tmp_path / "data").stat().st_size
     batch = tuple(entry(len(acked) + 1 + n, body=bytes([n]) * 5_000) for n in range(8))
@@ -147,7 +147,7 @@ def test_a_power_cut_at_any_sector_of_a_reset_leaves_the_old_log_or_the_new_base
     assert found == {True, False}
 
 
-def test_leftovers_of_two_crashes_are_not_taken_for_damage(tmp_path: Path) -> None:
+def test_leftovers_of_two_crashes_are_not_reported_as_corruption(tmp_path: Path) -> None:
     log, acked = acked_log(tmp_path / "data")
     folder = tmp_path / "data"
     for crash in range(4):
@@ -175,7 +175,7 @@ def flipped(folder: Path, name: str, rng: random.Random) -> str:
 
 
 def check_flips(original: Path, acked: list[Entry], name: str, scratch: Path, rounds: int) -> tuple[int, int]:
-    """(loads that gave everything, refusals); anything else fails."""
+    """Return the numbers of complete loads and of rejections. Any other outcome fails the test."""
     whole = refused = 0
     for seed in range(rounds):
         folder = copy(original, scratch)
@@ -190,7 +190,7 @@ def check_flips(original: Path, acked: list[Entry], name: str, scratch: Path, ro
                 assert kept == acked, f"seed {seed}, {where}: {len(kept)} of {len(acked)} entries"
             finally:
                 log.close()
-        except StorageError as error:  # a bit of the header makes the file one that may only be read
+        except StorageError as error:  # one header bit makes the file read-only
             assert ("Nothing was changed" if isinstance(error, CorruptLog) else "cannot be used") in str(error)
             for path, content in sides.items():
                 assert (folder / path).read_bytes() == content, f"seed {seed}, {where}: {path} was changed"
@@ -201,8 +201,8 @@ def check_flips(original: Path, acked: list[Entry], name: str, scratch: Path, ro
 
 
 @pytest.mark.parametrize("rounds", ROUNDS)
-def test_a_flipped_bit_in_the_write_ahead_log_is_harmless_or_refused(tmp_path: Path, rounds: int) -> None:
-    """At rest the newest transaction is the floor's own, so that no entry is in the one that could pass for torn."""
+def test_flipped_bit_in_the_wal_is_harmless_or_detected(tmp_path: Path, rounds: int) -> None:
+    """In an idle log the last transaction only raises the floor, so no entry can be mistaken for a torn write."""
     log, acked = acked_log(tmp_path / "data")
     log.append((), None, Index(len(acked)))
     _, refused = check_flips(tmp_path / "data", acked, "raft.db-wal", tmp_path / "flip", rounds)
@@ -210,7 +210,7 @@ def test_a_flipped_bit_in_the_write_ahead_log_is_harmless_or_refused(tmp_path: P
 
 
 @pytest.mark.parametrize("rounds", ROUNDS)
-def test_a_flipped_bit_in_the_main_file_is_harmless_or_refused(tmp_path: Path, rounds: int) -> None:
+def test_flipped_bit_in_the_main_file_is_harmless_or_detected(tmp_path: Path, rounds: int) -> None:
     log, acked = acked_log(tmp_path / "data", seed=1)
     log.append((), None, Index(len(acked)))
     log.close()
@@ -218,8 +218,8 @@ def test_a_flipped_bit_in_the_main_file_is_harmless_or_refused(tmp_path: Path, r
     assert whole and refused
 
 
-def test_a_page_that_forgot_its_last_row_is_refused(tmp_path: Path) -> None:
-    """The rows that are left would all be sound, and the newest entries of all are above the floor."""
+def test_page_missing_its_last_row_is_rejected(tmp_path: Path) -> None:
+    """The remaining rows are valid, and the newest entries are above the floor."""
     log, acked = acked_log(tmp_path / "data")
     log.close()
     body = (tmp_path / "data/raft.db").read_bytes()
@@ -236,8 +236,8 @@ def test_a_page_that_forgot_its_last_row_is_refused(tmp_path: Path) -> None:
     assert refused
 
 
-def test_a_write_ahead_log_damaged_before_its_last_transaction_is_refused(tmp_path: Path) -> None:
-    """SQLite alone would drop the synced transactions behind the damage without a word."""
+def test_wal_corrupt_before_its_last_transaction_is_rejected(tmp_path: Path) -> None:
+    """SQLite alone would silently drop the synced transactions after the corruption."""
     _, acked = acked_log(tmp_path / "data")
     folder = copy(tmp_path / "data", tmp_path / "flip")
     body = bytearray(wal_of(folder).read_bytes())
@@ -267,7 +267,7 @@ def test_a_write_ahead_log_damaged_before_its_last_transaction_is_refused(tmp_pa
         "UPDATE log SET body = NULL WHERE idx = 1",
     ],
 )
-def test_a_changed_term_vote_floor_base_or_table_is_refused(tmp_path: Path, sql: str) -> None:
+def test_changed_term_vote_floor_base_or_table_is_rejected(tmp_path: Path, sql: str) -> None:
     log, _ = acked_log(tmp_path / "data")
     log.close()
     connection = apsw.Connection(str(tmp_path / "data/raft.db"))
@@ -283,20 +283,20 @@ def test_a_changed_term_vote_floor_base_or_table_is_refused(tmp_path: Path, sql:
 
 
 @pytest.mark.parametrize("body", [b"not a database at all, but long enough" * 20, b"SQLite format 3\0" + bytes(4_080)])
-def test_a_file_that_is_no_journal_is_refused_with_a_sentence(tmp_path: Path, body: bytes) -> None:
+def test_file_that_is_not_a_journal_is_rejected_with_a_message(tmp_path: Path, body: bytes) -> None:
     (tmp_path / "raft.db").write_bytes(body)
     with pytest.raises(StorageError, match=r"raft\.db"):
         load(DiskLog(tmp_path / "raft.db", NODE))
     assert (tmp_path / "raft.db").read_bytes() == body
 
 
-def test_an_unreadable_place_is_refused_with_a_sentence(tmp_path: Path) -> None:
+def test_unreadable_path_is_rejected_with_a_message(tmp_path: Path) -> None:
     (tmp_path / "raft.db").mkdir()
     with pytest.raises(StorageError, match="cannot be used"):
         DiskLog(tmp_path / "raft.db", NODE)
 
 
-def test_somebody_reading_the_file_does_not_stop_the_journal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_external_reader_does_not_block_the_journal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     log, acked = acked_log(tmp_path / "data")
     reader = apsw.Connection(str(tmp_path / "data/raft.db"), flags=apsw.SQLITE_OPEN_READONLY)
     reader.execute("BEGIN")
@@ -320,7 +320,7 @@ def test_checkpoints_keep_the_write_ahead_log_short(tmp_path: Path, monkeypatch:
     assert opened(copy(tmp_path, tmp_path.parent / "copy"))[1] == log.read(Index(1), Index(400))
 
 
-def test_appends_beside_a_reader_wait_for_nothing_and_try_seldom(tmp_path: Path) -> None:
+def test_appends_never_wait_for_a_reader_and_rarely_retry_the_checkpoint(tmp_path: Path) -> None:
     log, acked = acked_log(tmp_path / "data")
     reader = apsw.Connection(str(tmp_path / "data/raft.db"), flags=apsw.SQLITE_OPEN_READONLY)
     reader.execute("BEGIN; SELECT count(*) FROM log").fetchall()
@@ -335,11 +335,11 @@ def test_appends_beside_a_reader_wait_for_nothing_and_try_seldom(tmp_path: Path)
     append(log, last + 1, last + 1)
     log.append((entry(last + 2, body=bytes(4096 * CHECKPOINT_PAGES)),), None, Index(0))
     append(log, last + 3, last + 3)
-    assert log._pages < 10, "it has begun anew"
+    assert log._pages < 10, "the WAL has restarted"
 
 
 def written_over(folder: Path) -> tuple[DiskLog, list[Entry]]:
-    """As `acked_log`, with a write-ahead log that has begun anew, and has hundreds of old frames behind its end."""
+    """Like `acked_log`, but the write-ahead log has restarted and has hundreds of stale frames past its end."""
     log, acked = acked_log(folder)
     size = 0
     while size < (size := wal_of(folder).stat().st_size):
@@ -348,22 +348,22 @@ def written_over(folder: Path) -> tuple[DiskLog, list[Entry]]:
     return log, acked
 
 
-def test_small_appends_come_to_write_over_the_file_instead_of_adding_to_it(tmp_path: Path) -> None:
+def test_small_appends_reuse_the_wal_instead_of_growing_it(tmp_path: Path) -> None:
     log, acked = written_over(tmp_path / "data")
     size = wal_of(tmp_path / "data").stat().st_size
     append(log, len(acked) + 1, len(acked) + 20)
     assert wal_of(tmp_path / "data").stat().st_size == size > 1 << 20
 
 
-def test_what_a_large_append_has_added_to_the_file_is_given_back(tmp_path: Path) -> None:
+def test_wal_shrinks_after_a_large_append(tmp_path: Path) -> None:
     log, acked = acked_log(tmp_path / "data")
     log.append((entry(len(acked) + 1, body=bytes(3 * KEPT_LOG_BYTES)),), None, Index(0))
     append(log, len(acked) + 2, len(acked) + 2)
     assert wal_of(tmp_path / "data").stat().st_size <= KEPT_LOG_BYTES
 
 
-def test_old_frames_that_a_power_cut_has_left_among_new_ones_are_not_taken_for_damage(tmp_path: Path) -> None:
-    """The header of a frame may lie in two sectors, of which only one was written."""
+def test_stale_frames_left_by_a_power_cut_are_not_reported_as_corruption(tmp_path: Path) -> None:
+    """A frame header may span two sectors, of which only one was written."""
     log, acked = written_over(tmp_path / "data")
     old = wal_of(tmp_path / "data").read_bytes()
     last = entry(len(acked) + 1, body=random.Random(0).randbytes(600_000))
@@ -384,7 +384,7 @@ def test_old_frames_that_a_power_cut_has_left_among_new_ones_are_not_taken_for_d
         assert opened(folder)[1] == acked, f"without the sectors at {lost[:5]}"
 
 
-def test_damage_is_found_in_every_frame_of_a_file_that_is_written_over(tmp_path: Path) -> None:
+def test_corruption_is_detected_in_every_frame_of_a_reused_wal(tmp_path: Path) -> None:
     log, acked = written_over(tmp_path / "data")
     for _ in range(40):
         acked.append(entry(len(acked) + 1))
@@ -400,7 +400,7 @@ def test_damage_is_found_in_every_frame_of_a_file_that_is_written_over(tmp_path:
             opened(folder)
 
 
-def test_an_append_that_fails_is_told_and_leaves_nothing(tmp_path: Path) -> None:
+def test_failed_append_raises_and_writes_nothing(tmp_path: Path) -> None:
     log = DiskLog(tmp_path / "raft.db", NodeId("n1"))
     load(log)
     append(log, 1, 2)
@@ -411,7 +411,7 @@ def test_an_append_that_fails_is_told_and_leaves_nothing(tmp_path: Path) -> None
     assert opened(copy(tmp_path, tmp_path.parent / "copy"))[1] == [*entries(1, 3)]
 
 
-# -- no room ---------------------------------------------------------------------------------------------------------
+# -- full disk ---------------------------------------------------------------------------------------------------------
 
 
 @pytest.fixture
@@ -426,7 +426,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 
 
 def fill(folder: Path, leave: int) -> Path:
-    """A file that takes all the room but `leave` bytes."""
+    """Create a file that leaves only `leave` bytes free."""
     ballast = folder / "ballast"
     with ballast.open("wb", buffering=0) as file:
         try:
@@ -439,7 +439,7 @@ def fill(folder: Path, leave: int) -> Path:
 
 
 @pytest.mark.parametrize("leave", [0, 4_096, 16_384, 65_536])
-def test_a_disk_without_room_takes_all_of_a_batch_or_nothing_and_says_so(small_disk: Path, leave: int) -> None:
+def test_full_disk_stores_a_whole_batch_or_raises_disk_full(small_disk: Path, leave: int) -> None:
     log = DiskLog(small_disk / "raft.db", NODE)
     load(log)
     append(log, 1, 3, floor=3)
@@ -479,8 +479,8 @@ def test_closing_on_a_full_disk_loses_nothing(small_disk: Path) -> None:
     assert opened(small_disk)[1] == [*entries(1, 200)]
 
 
-def test_a_torn_write_some_time_after_one_without_room_is_not_taken_for_damage(small_disk: Path) -> None:
-    """What had been written of that one before the room ended must not lie behind the torn one's."""
+def test_torn_write_after_a_disk_full_error_is_not_reported_as_corruption(small_disk: Path) -> None:
+    """The frames of the failed write must not remain after those of the torn write."""
     log = DiskLog(small_disk / "raft.db", NODE)
     load(log)
     append(log, 1, 3)
@@ -513,7 +513,5 @@ def test_a_torn_write_some_time_after_one_without_room_is_not_taken_for_damage(s
         (apsw.SQLITE_CORRUPT, errno.ENOSPC, False),
     ],
 )
-def test_want_of_room_is_told_from_a_failing_disk_and_a_failed_fsync_is_never_it(
-    code: int, system: int, full: bool
-) -> None:
+def test_only_space_errors_outside_fsync_count_as_a_full_disk(code: int, system: int, full: bool) -> None:
     assert found_no_room(apsw.exception_for(code), system) is full

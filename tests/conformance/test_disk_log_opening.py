@@ -1,4 +1,4 @@
-"""What opening ``raft.db`` makes of a file of an older format, and of one that is not where it was made."""
+"""Opening a ``raft.db`` that has an older format or was copied or moved."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ CREATE TABLE log (idx INTEGER PRIMARY KEY, term INTEGER NOT NULL, crc INTEGER NO
 
 
 def format_1(path: Path, last: int = 6, base: int = 0, floor: int = 4, voted: str | None = "n1") -> None:
-    """A file as the build before wrote it, sums and all."""
+    """Write a file in format 1, including its checksums."""
     db = apsw.Connection(str(path))
     db.execute("PRAGMA journal_mode = WAL").fetchall()
     with db:
@@ -56,9 +56,7 @@ def kept(base: int, last: int = 6) -> list[Any]:
 
 
 @pytest.mark.parametrize(("base", "voted"), [(0, "n1"), (0, None), (2, "n1"), (5, "n1"), (6, None)])
-def test_a_store_of_format_1_goes_on_as_the_only_voter_of_its_cluster(
-    tmp_path: Path, base: int, voted: str | None
-) -> None:
+def test_format_1_store_migrates_to_a_single_voter_cluster(tmp_path: Path, base: int, voted: str | None) -> None:
     format_1(tmp_path / "raft.db", base=base, voted=voted)
     for _ in range(2):
         log = DiskLog(tmp_path / "raft.db", NODE)
@@ -81,7 +79,7 @@ def test_a_store_of_format_1_goes_on_as_the_only_voter_of_its_cluster(
     assert (load(log).base_term, load(log).base_config) == (6, voters(SELF, "n2@x"))
 
 
-def test_a_migrated_store_is_looked_for_where_it_was_migrated(tmp_path: Path) -> None:
+def test_migration_records_the_location_of_the_store(tmp_path: Path) -> None:
     format_1(tmp_path / "raft.db")
     log = DiskLog(tmp_path / "raft.db", NODE)
     load(log)
@@ -91,7 +89,7 @@ def test_a_migrated_store_is_looked_for_where_it_was_migrated(tmp_path: Path) ->
         DiskLog(tmp_path / "copy.db", NODE)
 
 
-def test_a_torn_end_of_format_1_is_cut_off_with_the_migration(tmp_path: Path) -> None:
+def test_migration_truncates_a_torn_tail(tmp_path: Path) -> None:
     format_1(tmp_path / "raft.db")
     db = apsw.Connection(str(tmp_path / "raft.db"))
     db.execute("UPDATE log SET body = x'00' WHERE idx = 6")
@@ -103,7 +101,7 @@ def test_a_torn_end_of_format_1_is_cut_off_with_the_migration(tmp_path: Path) ->
     assert load(DiskLog(tmp_path / "raft.db", NODE)).last == 5
 
 
-def test_a_damaged_store_of_format_1_is_refused_and_stays_of_format_1(tmp_path: Path) -> None:
+def test_corrupt_format_1_store_is_rejected_and_not_migrated(tmp_path: Path) -> None:
     format_1(tmp_path / "raft.db")
     db = apsw.Connection(str(tmp_path / "raft.db"))
     db.execute("UPDATE log SET body = x'00' WHERE idx = 3")
@@ -155,7 +153,7 @@ def test_a_store_of_format_1_can_be_reset_before_it_is_loaded(tmp_path: Path) ->
     assert (loaded.base, loaded.last, loaded.base_config) == (9, 11, voters("n2@x"))
 
 
-def test_a_format_of_the_future_is_refused(tmp_path: Path) -> None:
+def test_newer_format_is_rejected(tmp_path: Path) -> None:
     log = DiskLog(tmp_path / "raft.db", NODE)
     load(log)
     with log._transaction() as changes:
@@ -166,7 +164,7 @@ def test_a_format_of_the_future_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("column", ["kind = 1", "kind = 'x'", "term = 1.5", "term = 9", "crc = 0", "chain = 'x'"])
-def test_a_changed_column_of_an_entry_is_refused(tmp_path: Path, column: str) -> None:
+def test_changed_entry_column_is_rejected(tmp_path: Path, column: str) -> None:
     log = DiskLog(tmp_path / "raft.db", NODE)
     load(log)
     append(log, 1, 3)
@@ -178,11 +176,9 @@ def test_a_changed_column_of_an_entry_is_refused(tmp_path: Path, column: str) ->
         load(DiskLog(tmp_path / "raft.db", NODE))
 
 
-def test_an_sqlite_that_is_too_old_is_no_damage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_outdated_sqlite_is_not_reported_as_corruption(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     load(DiskLog(tmp_path / "raft.db", NODE))
-    monkeypatch.setattr(
-        apsw, "SQLITE_CHECKPOINT_NOOP", -2
-    )  # a mode that SQLite does not know, as 3.51 did not this one
+    monkeypatch.setattr(apsw, "SQLITE_CHECKPOINT_NOOP", -2)  # an unknown mode, as NOOP is to SQLite 3.51
     with pytest.raises(StorageError, match="needs 3") as refused:
         DiskLog(tmp_path / "raft.db", NODE)
     assert not isinstance(refused.value, CorruptLog)
@@ -207,7 +203,7 @@ PLACES = {
 
 
 @pytest.mark.parametrize(("now", "copied", "moved"), PLACES.values(), ids=PLACES)
-def test_a_copy_is_told_by_its_inode_and_device_and_a_move_by_the_machine(
+def test_copy_is_detected_by_inode_and_device_and_move_by_machine_id(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, now: FileLocation, copied: bool, moved: bool
 ) -> None:
     monkeypatch.setattr("p2p.raft.storage.disk.place_of", lambda path: MADE)
@@ -246,9 +242,7 @@ def test_a_device_is_compared_with_the_one_since_the_last_reboot(
     start(MADE._replace(device="8:1", boot="boot3"))
 
 
-def test_a_store_of_a_build_that_knew_no_boot_is_none_the_worse(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_store_without_a_boot_id_opens(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def blank(node: NodeId, place: FileLocation) -> meta.Meta:
         rows = real(node, place)
         del rows["boot"]
@@ -265,9 +259,7 @@ def test_a_store_of_a_build_that_knew_no_boot_is_none_the_worse(
     log.close()
 
 
-def test_a_numbers_place_that_does_not_fit_into_sqlites_integers_is_kept(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_inode_number_beyond_sqlite_integer_range_is_stored(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("p2p.raft.storage.disk.place_of", lambda path: MADE._replace(inode=str(2**64 - 1)))
     for _ in range(2):
         log = DiskLog(tmp_path / "raft.db", NODE)
@@ -275,9 +267,7 @@ def test_a_numbers_place_that_does_not_fit_into_sqlites_integers_is_kept(
         log.close()
 
 
-def test_where_a_file_lies_is_read_from_the_file_and_the_machine(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_place_of_reads_the_file_location_and_machine_id(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "file"
     path.touch()
     monkeypatch.setattr(identity, "MACHINE_ID", tmp_path / "machine-id")
@@ -296,8 +286,8 @@ def test_where_a_file_lies_is_read_from_the_file_and_the_machine(
     assert place_of(path).is_copy_of(place_of(tmp_path / "renamed"))
 
 
-def test_an_adopted_identity_is_in_the_main_file_before_it_is_told(tmp_path: Path) -> None:
-    """Not in the newest transaction of the write-ahead log: damage there passes for a torn write, and the copy would
+def test_adopted_identity_is_checkpointed_before_it_is_returned(tmp_path: Path) -> None:
+    """Corruption in the last WAL transaction looks like a torn write. If the identity were stored there, the copy could
     vote as the original again."""
     log = DiskLog(tmp_path / "raft.db", NODE)
     load(log)
@@ -319,7 +309,7 @@ def test_an_adopted_identity_is_in_the_main_file_before_it_is_told(tmp_path: Pat
 
 
 @pytest.mark.parametrize("how", ["found", "join", "reset"])
-def test_a_new_cluster_or_base_is_in_the_main_file_before_it_is_told(tmp_path: Path, how: str) -> None:
+def test_new_cluster_or_base_is_checkpointed_immediately(tmp_path: Path, how: str) -> None:
     log = DiskLog(tmp_path / "raft.db", NODE)
     load(log)
     log.append((), HardState(Term(2), VOTER), Index(0))

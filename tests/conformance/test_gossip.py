@@ -1,5 +1,4 @@
-"""The real shell over real HTTP on loopback keeps what the core promises (the simulated twin is held to the same in
-tests/unit/p2p/cluster/membership)."""
+"""Gossip over real loopback HTTP. tests/unit/p2p/cluster/membership checks the same guarantees in simulation."""
 
 from __future__ import annotations
 
@@ -29,7 +28,7 @@ async def cluster() -> AsyncIterator[Cluster]:
 
 
 async def five(cluster: Cluster, figures: MembershipConfig = FAST, n2: MembershipConfig = FAST) -> list[Peer]:
-    """n1 to n4 dialable, n5 outbound-only; all know all. `n2` has figures of its own."""
+    """Start and join n1 to n4 (dialable) and n5 (outbound-only). `n2` is the configuration of node n2."""
     first = await cluster.start("n1", cluster="c1", token="secret", figures=figures)
     others = [
         await cluster.start(f"n{n}", token="secret", dialable=n < 5, figures=n2 if n == 2 else figures)
@@ -47,18 +46,18 @@ def alive(peer: Peer) -> set[str]:
     return {member.node for member in peer.gossip.members().values() if member.state is State.ALIVE}
 
 
-async def test_five_nodes_one_outbound_only_know_each_other_and_one_that_is_killed(cluster: Cluster) -> None:
+async def test_five_nodes_discover_each_other_and_detect_a_killed_node(cluster: Cluster) -> None:
     peers = await five(cluster)
-    assert {peer.gossip.cluster for peer in peers} == {"c1"}, "blank nodes take the cluster that lets them in"
+    assert {peer.gossip.cluster for peer in peers} == {"c1"}, "blank nodes adopt the cluster that they join"
     survivors = [peer for peer in peers if peer.name != "n3"]
     await cluster.peers["n3"].kill()
     await cluster.until(lambda: all(peer.state_of("n3") is State.DEAD for peer in survivors))
-    # One that was held up meanwhile may be suspected, and says that it lives.
+    # A delayed node may be suspected in the meantime, and refutes the suspicion.
     await cluster.until(lambda: all(alive(peer) == {"n1", "n2", "n4", "n5"} for peer in survivors))
     assert cluster.peers["n1"].gossip.gone_age(NodeId("n3")) is not None
 
 
-async def test_an_outbound_only_node_is_seen_to_die_and_never_dialled(cluster: Cluster) -> None:
+async def test_outbound_only_node_is_never_dialled_and_its_death_is_detected(cluster: Cluster) -> None:
     peers = await five(cluster)
     outbound = cluster.peers["n5"]
     await cluster.until(lambda: len(cluster.peers["n1"].gossip.members()[NodeId("n5")].via) == 3)
@@ -67,8 +66,8 @@ async def test_an_outbound_only_node_is_seen_to_die_and_never_dialled(cluster: C
     await cluster.until(lambda: all(peer.state_of("n5") is State.DEAD for peer in peers if peer is not outbound))
 
 
-async def test_a_node_that_stops_has_left_and_is_not_dead(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    # On a busy machine nobody may be given up for being late, nor a farewell, which waits for one probe interval.
+async def test_stopped_node_is_marked_left_not_dead(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    # On a busy machine, neither a late node nor the leave message (which waits one probe interval) may time out.
     monkeypatch.setattr("p2p.cluster.transport.gossip.FAREWELL_SECONDS", HUNG)
     patient = replace(FAST, suspicion_mult=1_000.0)
     peers = await five(cluster, patient, n2=replace(patient, probe_interval_seconds=HUNG))
@@ -93,15 +92,15 @@ async def test_a_restarted_node_is_one_member_with_a_new_boot_id(cluster: Cluste
 
 
 async def test_a_new_leader_is_known_everywhere(cluster: Cluster) -> None:
-    """How soon is for `bench.gossip` to say."""
+    """`bench.gossip` measures how long this takes."""
     peers = await five(cluster)
     peers[1].gossip.set_leader(7, NodeId("n2"), peers[1].address)
     await cluster.until(lambda: all(peer.gossip.leader_hint.leader == "n2" for peer in peers))
     peers[2].gossip.set_leader(6, NodeId("n3"), None)
-    assert peers[2].gossip.leader_hint.leader == "n2", "an older term is no news"
+    assert peers[2].gossip.leader_hint.leader == "n2", "an older term is ignored"
 
 
-async def test_meta_and_capabilities_reach_everybody(cluster: Cluster) -> None:
+async def test_meta_and_capabilities_reach_all_nodes(cluster: Cluster) -> None:
     peers = await five(cluster)
     cluster.peers["n2"].description = {"cpus": 64}
     cluster.peers["n2"].gossip.set_meta({"role": "worker", "caps": 1})
@@ -109,7 +108,7 @@ async def test_meta_and_capabilities_reach_everybody(cluster: Cluster) -> None:
     reader = cluster.peers["n3"]
     await cluster.until(lambda: len(reader.gossip.capabilities) == 2)
     assert reader.gossip.capabilities_of(NodeId("n2")) == {"cpus": 64}
-    assert reader.gossip.capabilities_of(NodeId("n5")) == {"asked_for": "n5"}, "an anchor answers for who cannot"
+    assert reader.gossip.capabilities_of(NodeId("n5")) == {"asked_for": "n5"}, "an anchor responds on its behalf"
     assert all(peer.gossip.members()[NodeId("n2")].meta["role"] == "worker" for peer in peers[:3])
     assert await reader.gossip._capabilities.fetch(NodeId("n2")) == {"cpus": 64}
     with pytest.raises(ExchangeFailed, match="no member"):
@@ -125,7 +124,7 @@ async def test_meta_and_capabilities_reach_everybody(cluster: Cluster) -> None:
     ],
     ids=["token", "cluster", "clock"],
 )
-async def test_a_join_is_refused_with_reason_and_fix(
+async def test_rejected_join_reports_the_reason_and_a_fix(
     cluster: Cluster, code: str, mine: dict[str, object], reason: str, fix: str
 ) -> None:
     first = await cluster.start("n1", cluster="c1", token="secret")
@@ -141,10 +140,10 @@ async def test_a_join_is_refused_with_reason_and_fix(
     assert alive(first) == {"n1"} and alive(second) == {"n2"}
 
 
-async def test_a_taken_node_id_is_refused_and_told_to_both(cluster: Cluster) -> None:
+async def test_duplicate_node_id_is_rejected_and_reported_on_both_sides(cluster: Cluster) -> None:
     patient = replace(
         FAST, probe_interval_seconds=2 * HUNG, probe_timeout_seconds=HUNG
-    )  # with a holder that must show a sign of life
+    )  # the holder of the id must be seen to be alive
     first = await cluster.start("n1", cluster="c1", figures=patient)
     holder = await cluster.start("n2")
     await holder.gossip.join([first.address])
@@ -156,13 +155,13 @@ async def test_a_taken_node_id_is_refused_and_told_to_both(cluster: Cluster) -> 
     assert first.gossip.members()[NodeId("n2")].disk == "disk-n2"
 
 
-async def test_another_protocol_version_is_refused_with_the_reason(cluster: Cluster) -> None:
+async def test_other_protocol_version_is_rejected_with_the_reason(cluster: Cluster) -> None:
     first = await cluster.start("n1", cluster="c1")
     answer = decode(await first.gossip.handle(msgpack.packb({"v": 99})))
     assert isinstance(answer.body, Refuse) and answer.body.code == "version" and "99" in answer.body.detail
 
 
-async def test_a_malformed_body_is_refused_counted_and_changes_nothing(cluster: Cluster) -> None:
+async def test_malformed_body_is_rejected_counted_and_changes_nothing(cluster: Cluster) -> None:
     first = await cluster.start("n1", cluster="c1")
     before = dict(first.gossip.members())
     for body in (b"", b"\xc1", msgpack.packb([]), msgpack.packb({"v": 1})):
@@ -176,7 +175,7 @@ async def test_a_malformed_body_is_refused_counted_and_changes_nothing(cluster: 
     assert first.gossip.stats["malformed"] == 5 and dict(first.gossip.members()) == before
 
 
-async def test_a_join_goes_on_until_somebody_is_there(cluster: Cluster) -> None:
+async def test_join_retries_until_a_peer_is_reachable(cluster: Cluster) -> None:
     second = await cluster.start("n2")
     port = free_port()
     joining = asyncio.create_task(second.gossip.join([f"127.0.0.1:{port}"]))
@@ -188,7 +187,7 @@ async def test_a_join_goes_on_until_somebody_is_there(cluster: Cluster) -> None:
     assert (joined.cluster, joined.node) == ("c1", "n1") and not second.gossip.unreachable
 
 
-async def test_more_addresses_than_one_round_asks_are_all_asked_in_turn(cluster: Cluster) -> None:
+async def test_join_tries_all_addresses_over_several_rounds(cluster: Cluster) -> None:
     first = await cluster.start("n1", cluster="c1")
     second = await cluster.start("n2")
     nobody = [f"127.0.0.1:{free_port()}" for _ in range(20)]
@@ -212,7 +211,7 @@ async def test_blank_nodes_know_each_other_before_any_has_a_cluster(cluster: Clu
     await cluster.until(lambda: second.gossip.cluster == "c1")
 
 
-async def test_without_adoption_the_node_itself_says_which_cluster_it_belongs_to(cluster: Cluster) -> None:
+async def test_without_adoption_the_cluster_id_is_set_explicitly(cluster: Cluster) -> None:
     first = await cluster.start("n1", cluster="c1")
     second = await cluster.start("n2", adopt=False)
     joined = await second.gossip.join([first.address])
@@ -233,8 +232,8 @@ async def test_own_address_among_the_peers_does_no_harm(cluster: Cluster) -> Non
     assert not first.gossip.refusals
 
 
-async def test_a_slow_first_connection_gets_a_second_beside_it(cluster: Cluster) -> None:
-    """The first connection of every ping is swallowed by a server that never answers; the second is answered."""
+async def test_slow_connection_is_hedged_with_a_second_one(cluster: Cluster) -> None:
+    """The proxy never responds on the first connection and forwards the second."""
     first = await cluster.start("n1", cluster="c1")
     real = int(first.address.rpartition(":")[2])
     opened: list[asyncio.StreamWriter] = []
@@ -272,21 +271,22 @@ def _belongs(task: asyncio.Task[object], gossip: Gossip) -> bool:
     return frame is not None and frame.f_locals.get("self") is gossip
 
 
-async def test_stop_ends_every_task_at_once_and_may_be_repeated(cluster: Cluster) -> None:
+async def test_stop_cancels_every_task_and_is_idempotent(cluster: Cluster) -> None:
     peers = await five(cluster)
     before = asyncio.all_tasks()
     stopped = peers[1]
     await stopped.gossip.stop()
     await stopped.gossip.stop()
     assert not stopped.gossip._tasks
-    assert not [task for task in asyncio.all_tasks() - before if _belongs(task, stopped.gossip)]  # the others go on
+    # other peers keep running
+    assert not [task for task in asyncio.all_tasks() - before if _belongs(task, stopped.gossip)]
     with pytest.raises(GossipStopped):
         await stopped.gossip.handle(b"")
     with pytest.raises(GossipStopped):
         stopped.gossip.set_meta({})
 
 
-async def test_a_join_under_way_ends_when_gossip_stops(cluster: Cluster) -> None:
+async def test_pending_join_raises_when_gossip_stops(cluster: Cluster) -> None:
     second = await cluster.start("n2")
     joining = asyncio.create_task(second.gossip.join([f"127.0.0.1:{free_port()}"]))
     await asyncio.sleep(0)
@@ -296,7 +296,7 @@ async def test_a_join_under_way_ends_when_gossip_stops(cluster: Cluster) -> None
             await joining
 
 
-async def test_what_is_set_before_the_start_is_announced_after_it() -> None:
+async def test_meta_and_leader_set_before_start_are_announced() -> None:
     gossip = Gossip(NodeId("n1"), DiskId("d"), address=None, figures=FAST)
     gossip.set_meta({"zone": "a"})
     gossip.set_leader(3, NodeId("n9"), None)
@@ -321,7 +321,7 @@ async def test_a_listener_that_raises_does_not_stop_gossip(cluster: Cluster) -> 
     assert first.state_of("n2") is State.ALIVE
 
 
-async def test_a_core_that_contradicts_itself_stops_gossip_and_says_so(cluster: Cluster) -> None:
+async def test_core_assertion_failure_stops_gossip_and_calls_on_broken(cluster: Cluster) -> None:
     first = await cluster.start("n1", cluster="c1")
     told: list[BaseException] = []
     first.gossip.on_broken = told.append

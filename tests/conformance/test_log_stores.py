@@ -1,7 +1,7 @@
-"""What every store of the journal must do, asked of the one on a disk and of its twin in memory.
+"""The contract of a journal store, tested against the disk and memory implementations.
 
-The rule for damage: a bad last entry above the acknowledged floor is a torn write and is cut off;
-anything else is refused, and nothing is changed.
+A corrupt last entry above the acknowledged floor is a torn write and is truncated. Any other corruption makes loading
+fail and leaves the store unchanged.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ def test_a_blank_store_has_no_entries_no_term_no_cluster_and_a_random_disk(bench
     assert (loaded.runs, loaded.configs, loaded.moved) == ((), (), False)
 
 
-def test_what_was_appended_is_there_after_a_restart(bench: Bench) -> None:
+def test_appended_entries_survive_a_restart(bench: Bench) -> None:
     store = bench.open()
     identity = load(store).identity
     append(store, 1, 3)
@@ -83,7 +83,7 @@ def test_what_was_appended_is_there_after_a_restart(bench: Bench) -> None:
     assert store.read(Index(2), Index(3)) == [*entries(2, 3)]
 
 
-def test_appending_goes_on_after_a_reload(bench: Bench) -> None:
+def test_appending_continues_after_a_reload(bench: Bench) -> None:
     store = bench.open()
     load(store)
     for n in range(1, 6):
@@ -113,7 +113,7 @@ def test_a_vote_alone_is_kept(bench: Bench) -> None:
     assert load(bench.open()).hard_state == HardState(Term(7), VOTER)
 
 
-def test_the_floor_alone_is_kept_and_never_goes_back(bench: Bench) -> None:
+def test_floor_is_persisted_without_entries_and_never_decreases(bench: Bench) -> None:
     store = bench.open()
     load(store)
     append(store, 1, 5, floor=0)
@@ -132,7 +132,7 @@ def test_an_append_without_a_hard_state_keeps_the_old_one(bench: Bench) -> None:
     assert load(bench.open()).hard_state == HardState(Term(3), VOTER)
 
 
-def test_another_nodes_store_is_refused_with_its_name(bench: Bench) -> None:
+def test_store_of_another_node_is_rejected_with_its_name(bench: Bench) -> None:
     store = bench.open()
     load(store)
     store.close()
@@ -140,10 +140,10 @@ def test_another_nodes_store_is_refused_with_its_name(bench: Bench) -> None:
         bench.open("n2")
 
 
-# -- damage ----------------------------------------------------------------------------------------------------------
+# -- corruption --------------------------------------------------------------------------------------------------------
 
 
-def test_a_torn_last_entry_is_cut_off_and_nothing_else(bench: Bench) -> None:
+def test_only_the_torn_last_entry_is_truncated(bench: Bench) -> None:
     store = bench.open()
     load(store)
     append(store, 1, 5, floor=0)
@@ -172,14 +172,16 @@ REFUSED = {
 
 
 @pytest.mark.parametrize(("bad", "floor", "applied"), REFUSED.values(), ids=REFUSED)
-def test_damage_that_may_have_been_acknowledged_is_refused(bench: Bench, bad: int, floor: int, applied: int) -> None:
+def test_corruption_of_possibly_acknowledged_entries_is_rejected(
+    bench: Bench, bad: int, floor: int, applied: int
+) -> None:
     store = bench.open()
     load(store)
     append(store, 1, 6, floor=floor)
     store.close()
     bench.damage(bad)
     before = bench.content()
-    for _ in range(2):  # a second start is told the same
+    for _ in range(2):  # a second start gets the same error
         store = bench.open()
         with pytest.raises(CorruptLog, match=r"Nothing was changed"):
             load(store, applied)
@@ -198,7 +200,7 @@ MISSING = {
 
 
 @pytest.mark.parametrize(("lost", "floor", "applied"), MISSING.values(), ids=MISSING)
-def test_missing_entries_that_may_have_been_acknowledged_are_refused(
+def test_loss_of_possibly_acknowledged_entries_is_rejected(
     bench: Bench, lost: list[int], floor: int, applied: int
 ) -> None:
     store = bench.open()
@@ -218,7 +220,7 @@ def test_missing_entries_that_may_have_been_acknowledged_are_refused(
 # -- compaction ------------------------------------------------------------------------------------------------------
 
 
-def test_compaction_forgets_what_it_was_told_to_and_keeps_the_chain(bench: Bench) -> None:
+def test_compaction_deletes_the_prefix_and_keeps_the_chain(bench: Bench) -> None:
     store = bench.open()
     load(store)
     append(store, 1, 10, floor=10)
@@ -231,7 +233,7 @@ def test_compaction_forgets_what_it_was_told_to_and_keeps_the_chain(bench: Bench
     assert store.read(Index(1), Index(12)) == [*entries(5, 12)]
 
 
-def test_damage_is_found_behind_a_compaction_too(bench: Bench) -> None:
+def test_corruption_is_detected_after_compaction(bench: Bench) -> None:
     store = bench.open()
     load(store)
     append(store, 1, 10, floor=10)
@@ -242,7 +244,7 @@ def test_damage_is_found_behind_a_compaction_too(bench: Bench) -> None:
         load(bench.open())
 
 
-def test_a_wholly_compacted_log_goes_on_where_it_ended(bench: Bench) -> None:
+def test_fully_compacted_log_continues_at_the_next_index(bench: Bench) -> None:
     store = bench.open()
     load(store)
     append(store, 1, 3, floor=3)
@@ -256,7 +258,7 @@ def test_a_wholly_compacted_log_goes_on_where_it_ended(bench: Bench) -> None:
     assert (load(store).first, load(store).last) == (4, 5)
 
 
-def test_compaction_goes_in_slices_and_says_what_is_left(bench: Bench) -> None:
+def test_compaction_works_in_slices_and_returns_the_remaining_count(bench: Bench) -> None:
     store = bench.open()
     load(store)
     total = 2 * COMPACT_SLICE + 5
@@ -291,9 +293,7 @@ HOW = pytest.mark.parametrize("how", ["closed", "power cut"])
 
 @HOW
 @pytest.mark.parametrize(("truncate", "upto"), [(4, 8), (6, 6), (3, 3), (7, 8), (9, 8)])
-def test_a_truncation_forgets_from_there_on_and_the_new_entries_follow(
-    bench: Bench, truncate: int, upto: int, how: str
-) -> None:
+def test_truncation_replaces_the_suffix_with_the_new_entries(bench: Bench, truncate: int, upto: int, how: str) -> None:
     store = bench.open()
     load(store)
     append(store, 1, 6, floor=2)
@@ -331,7 +331,7 @@ ACKED = {
 
 
 @pytest.mark.parametrize(("floor", "applied", "base", "truncate"), ACKED.values(), ids=ACKED)
-def test_to_truncate_what_was_acknowledged_is_our_own_bug_and_changes_nothing(
+def test_truncating_acknowledged_entries_asserts_and_changes_nothing(
     bench: Bench, floor: int, applied: int, base: int, truncate: int
 ) -> None:
     store = bench.open()
@@ -342,7 +342,7 @@ def test_to_truncate_what_was_acknowledged_is_our_own_bug_and_changes_nothing(
     with pytest.raises(AssertionError, match="acknowledged"):
         store.append((entry(truncate, 2),), None, Index(0), Index(truncate))
     assert store.read(Index(base + 1), Index(9)) == [*entries(base + 1, 6)]
-    append(store, 4, 4, term=2, truncate=4)  # one above it may go
+    append(store, 4, 4, term=2, truncate=4)  # the next entry may be truncated
     assert load(store).last == 4
 
 
@@ -358,7 +358,7 @@ def test_the_floor_of_the_truncating_write_itself_may_cover_its_new_entries(benc
     assert load(bench.open()).acked_floor == 5
 
 
-def test_entries_that_leave_a_gap_or_come_twice_are_our_own_bug(bench: Bench) -> None:
+def test_gap_or_duplicate_index_raises_an_assertion_error(bench: Bench) -> None:
     store = bench.open()
     load(store)
     append(store, 1, 3)
@@ -368,7 +368,7 @@ def test_entries_that_leave_a_gap_or_come_twice_are_our_own_bug(bench: Bench) ->
     assert store.read(Index(1), Index(9)) == [*entries(1, 3)]
 
 
-def test_a_torn_end_behind_a_truncation_is_cut_off_and_damage_before_it_is_refused(bench: Bench) -> None:
+def test_after_truncation_torn_tail_is_dropped_and_earlier_corruption_rejected(bench: Bench) -> None:
     store = bench.open()
     load(store)
     append(store, 1, 6, floor=2)
@@ -392,7 +392,7 @@ def test_a_torn_end_behind_a_truncation_is_cut_off_and_damage_before_it_is_refus
 # -- terms, kinds and configurations ---------------------------------------------------------------------------------
 
 
-def test_the_runs_of_equal_terms_are_those_of_what_is_kept(bench: Bench) -> None:
+def test_term_runs_match_the_retained_entries(bench: Bench) -> None:
     store = bench.open()
     load(store)
     append(store, 1, 3)
@@ -408,7 +408,7 @@ def test_the_runs_of_equal_terms_are_those_of_what_is_kept(bench: Bench) -> None
     assert (load(store).base, load(store).base_term) == (5, 5)
 
 
-def test_a_configuration_is_kept_as_one_and_told_at_the_next_start(bench: Bench) -> None:
+def test_configuration_entries_are_returned_after_a_restart(bench: Bench) -> None:
     store = bench.open()
     load(store)
     store.append((entry(1), config_entry(2, OLD), entry(3), config_entry(4, NEW)), None, Index(2))
@@ -448,7 +448,7 @@ def test_compaction_keeps_the_term_the_chain_and_the_configuration_of_its_end(
         assert store.term_at(Index(upto)) == term
 
 
-def test_a_configuration_that_cannot_be_read_refuses_the_start(bench: Bench) -> None:
+def test_unreadable_configuration_fails_the_load(bench: Bench) -> None:
     store = bench.open()
     load(store)
     store.append((Entry(Index(1), Term(1), b"no semicolon", CONFIG), entry(2)), None, Index(2))
@@ -461,13 +461,13 @@ def test_an_entrys_kind_is_part_of_its_checksum_and_of_the_chain(bench: Bench) -
     one = entry(1, body=b"a@1;")
     assert checksum(one) != checksum(one._replace(kind=CONFIG))
     assert chain(bytes(16), one) != chain(bytes(16), one._replace(kind=CONFIG))
-    # No command says with its body what another kind says with its head.
+    # No command body can imitate the header of another kind of entry.
     for body in (b"1:a@1;", b":1:a@1;", b"/1:1:a@1;"):
         assert chain(bytes(16), one._replace(body=body)) != chain(bytes(16), one._replace(kind=CONFIG))
 
 
 def test_a_commands_checksum_and_chain_are_those_of_format_1() -> None:
-    """Numbers that the build before wrote: what it stored must still be found sound."""
+    """These values come from format 1, whose stored entries must remain valid."""
     one = entry(7, 3, b"body")
     assert checksum(one) == 1227126417
     assert chain(bytes(range(16)), one).hex() == "bf002162dbb0580407966a357e35e25a"
@@ -489,7 +489,7 @@ def test_a_commands_checksum_and_chain_are_those_of_format_1() -> None:
         (1, 5, 500, (1, 5)),
     ],
 )
-def test_a_read_stops_before_too_many_bytes_but_not_before_one_entry(
+def test_read_respects_the_byte_limit_but_returns_at_least_one_entry(
     bench: Bench, first: int, last: int, most: int, want: tuple[int, int]
 ) -> None:
     store = bench.open()
@@ -499,7 +499,7 @@ def test_a_read_stops_before_too_many_bytes_but_not_before_one_entry(
     assert store.read(Index(first), Index(last), most) == log[want[0] - 1 : want[1]]
 
 
-def test_a_read_of_what_is_compacted_begins_with_what_is_kept(bench: Bench) -> None:
+def test_read_of_a_compacted_range_starts_at_the_first_retained_entry(bench: Bench) -> None:
     store = bench.open()
     load(store)
     append(store, 1, 6, floor=6)
@@ -508,7 +508,7 @@ def test_a_read_of_what_is_compacted_begins_with_what_is_kept(bench: Bench) -> N
     assert store.read(Index(1), Index(3)) == []
 
 
-def test_chain_and_term_are_known_for_what_is_kept_and_for_the_base(bench: Bench) -> None:
+def test_chain_and_term_are_available_for_retained_entries_and_the_base(bench: Bench) -> None:
     store = bench.open()
     load(store)
     assert (store.chain_at(Index(0)), store.term_at(Index(0))) == (bytes(16), 0)
@@ -528,7 +528,7 @@ def test_chain_and_term_are_known_for_what_is_kept_and_for_the_base(bench: Bench
 
 @HOW
 @pytest.mark.parametrize("index", [6, 4, 1_000])
-def test_a_reset_log_begins_behind_the_snapshot_with_nothing_in_it(bench: Bench, index: int, how: str) -> None:
+def test_reset_log_is_empty_and_starts_after_the_snapshot(bench: Bench, index: int, how: str) -> None:
     store = bench.open()
     load(store)
     append(store, 1, 6, term=3, floor=4)
@@ -547,8 +547,8 @@ def test_a_reset_log_begins_behind_the_snapshot_with_nothing_in_it(bench: Bench,
     assert (load(store).last, load(store).runs) == (index + 2, ((index + 1, 9),))
 
 
-def test_a_reset_may_be_done_again_and_before_the_log_is_loaded(bench: Bench) -> None:
-    """A crash between the new state and the new log: the state is ahead of the log, which would be refused."""
+def test_reset_is_idempotent_and_works_before_load(bench: Bench) -> None:
+    """A crash between installing the state and resetting the log leaves the state ahead, so loading would fail."""
     store = bench.open()
     load(store)
     append(store, 1, 6, floor=4)
@@ -564,7 +564,7 @@ def test_a_reset_may_be_done_again_and_before_the_log_is_loaded(bench: Bench) ->
         store.close()
 
 
-def test_a_reset_to_before_what_was_acknowledged_is_our_own_bug(bench: Bench) -> None:
+def test_reset_below_the_acknowledged_index_raises_an_assertion_error(bench: Bench) -> None:
     store = bench.open()
     load(store)
     append(store, 1, 6, floor=4)
@@ -576,7 +576,7 @@ def test_a_reset_to_before_what_was_acknowledged_is_our_own_bug(bench: Bench) ->
     assert store.read(Index(1), Index(9)) == [*entries(1, 6)]
 
 
-def test_damage_behind_a_reset_is_judged_by_the_same_rule(bench: Bench) -> None:
+def test_corruption_after_a_reset_follows_the_same_rule(bench: Bench) -> None:
     store = bench.open()
     load(store)
     store.reset(Index(10), Term(1), b"c" * 16, OLD)
@@ -592,7 +592,7 @@ def test_damage_behind_a_reset_is_judged_by_the_same_rule(bench: Bench) -> None:
         load(bench.open())
 
 
-# -- whose it is -----------------------------------------------------------------------------------------------------
+# -- identity ----------------------------------------------------------------------------------------------------------
 
 
 @HOW
@@ -610,7 +610,7 @@ def test_a_founded_store_belongs_to_its_cluster_with_its_first_configuration(ben
 
 
 @HOW
-def test_a_store_joins_one_cluster_and_may_say_so_twice(bench: Bench, how: str) -> None:
+def test_join_is_idempotent_and_limited_to_one_cluster(bench: Bench, how: str) -> None:
     store = bench.open()
     load(store)
     store.join(ClusterId("c1"))
@@ -626,7 +626,7 @@ def test_a_store_joins_one_cluster_and_may_say_so_twice(bench: Bench, how: str) 
 
 
 def filled(bench: Bench, config: Config | None = None, *log: Entry) -> None:
-    """A store of cluster c1 with three entries; `config` None: its own voter is the only one."""
+    """Create a store of cluster c1 with three entries. Without `config`, its own voter is the only one."""
     store = bench.open()
     mine = voters(load(store).identity.voter)
     store.found(ClusterId("c1"), mine if config is None else config)
@@ -634,7 +634,7 @@ def filled(bench: Bench, config: Config | None = None, *log: Entry) -> None:
     store.close()
 
 
-def test_a_copy_of_a_store_is_refused_and_left_alone(bench: Bench) -> None:
+def test_copied_store_is_rejected_and_unchanged(bench: Bench) -> None:
     filled(bench, NEW)
     load(bench.open())
     bench.copied()
@@ -670,7 +670,7 @@ def test_the_adopted_copy_of_a_clusters_only_voter_is_its_only_voter(bench: Benc
     assert loaded.base_config == voters(loaded.identity.voter)
 
 
-def test_an_adopted_copy_of_one_of_several_voters_is_none(bench: Bench) -> None:
+def test_adopted_copy_of_one_of_several_voters_is_not_a_voter(bench: Bench) -> None:
     store = bench.open()
     several = Config((*voters(load(store).identity.voter).voters, *NEW.voters))
     store.found(ClusterId("c1"), several)
@@ -696,7 +696,7 @@ def test_adopting_does_not_rewrite_a_configuration_that_is_in_the_log(bench: Ben
     assert (loaded.base_config, loaded.configs) == (mine, ((2, mine),))
 
 
-def test_an_unchecked_copy_is_taken_for_the_original_from_then_on(bench: Bench) -> None:
+def test_unchecked_copy_becomes_the_original(bench: Bench) -> None:
     filled(bench)
     old = load(bench.open()).identity
     bench.copied()
@@ -706,7 +706,7 @@ def test_an_unchecked_copy_is_taken_for_the_original_from_then_on(bench: Bench) 
     assert load(bench.open()).identity == old
 
 
-def test_a_damaged_copy_is_refused_before_it_is_adopted(bench: Bench) -> None:
+def test_corrupt_copy_is_rejected_before_adoption(bench: Bench) -> None:
     filled(bench)
     bench.copied()
     bench.damage(1)
@@ -721,7 +721,7 @@ def test_a_damaged_copy_is_refused_before_it_is_adopted(bench: Bench) -> None:
 # -- a full disk -----------------------------------------------------------------------------------------------------
 
 
-def test_a_full_disk_takes_nothing_of_a_write_and_the_store_goes_on_when_there_is_room(bench: Bench) -> None:
+def test_full_disk_rejects_the_whole_write_and_recovers_when_space_is_freed(bench: Bench) -> None:
     store = bench.open()
     load(store)
     append(store, 1, 3, floor=2)

@@ -1,4 +1,4 @@
-"""What only the store in memory can do: stage writes, lose them, and tear the last."""
+"""Fault injection in the memory store: staged, lost and torn writes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.support.memory_log import MemoryLog, PowerCut
 
 
 def staged() -> MemoryLog:
-    """Three durable entries of term 1, and on their way: 4 and 5, a vote, 4 to 6 anew, the floor."""
+    """Three durable entries of term 1, and four staged writes: 4 and 5, a vote, new entries 4 to 6, and the floor."""
     log = MemoryLog(NODE, new_disk=lambda: DiskId("d1"))
     load(log)
     append(log, 1, 3, floor=2)
@@ -35,7 +35,7 @@ AFTER = {
 @pytest.mark.parametrize("keep", [0, 1, 2, 3, 4, None])
 def test_a_crash_keeps_the_first_staged_writes_and_nothing_of_the_others(keep: int | None) -> None:
     log = staged()
-    assert log.read(Index(1), Index(9)) == AFTER[4][0], "what is staged is read"
+    assert log.read(Index(1), Index(9)) == AFTER[4][0], "staged entries are readable"
     log.crash(keep)
     loaded = load(log)
     want, state, floor = AFTER[4 if keep is None else keep]
@@ -43,7 +43,7 @@ def test_a_crash_keeps_the_first_staged_writes_and_nothing_of_the_others(keep: i
     assert (loaded.last, loaded.torn) == (len(want), 0)
 
 
-def test_what_is_synced_survives_a_crash_that_keeps_nothing() -> None:
+def test_synced_writes_survive_a_crash() -> None:
     log = staged()
     log.sync()
     log.crash(0)
@@ -59,7 +59,7 @@ def test_the_last_write_of_a_crash_may_be_torn(keep: int, last: int, term: int, 
     assert loaded.torn == (keep in (1, 3))
 
 
-def test_a_torn_truncation_has_forgotten_the_old_entries_and_not_raised_the_floor() -> None:
+def test_torn_truncation_drops_the_old_entries_and_keeps_the_floor() -> None:
     log = MemoryLog(NODE)
     load(log)
     append(log, 1, 5, floor=1)
@@ -71,7 +71,7 @@ def test_a_torn_truncation_has_forgotten_the_old_entries_and_not_raised_the_floo
 
 
 @pytest.mark.parametrize("tear", [False, True])
-def test_the_power_may_go_in_the_middle_of_an_append(tear: bool) -> None:
+def test_power_can_fail_during_an_append(tear: bool) -> None:
     for reached in range(4):
         log = MemoryLog(NODE)
         load(log)
@@ -85,7 +85,7 @@ def test_the_power_may_go_in_the_middle_of_an_append(tear: bool) -> None:
         assert load(log).last == 9
 
 
-def test_a_failing_disk_fails_until_it_is_mended_and_writes_nothing() -> None:
+def test_failing_disk_writes_nothing_until_it_is_repaired() -> None:
     log = staged()
     log.fail_next_append = OSError(5, "Input/output error")
     for write in (log.append, log.stage):
@@ -103,7 +103,7 @@ def test_a_failing_disk_fails_until_it_is_mended_and_writes_nothing() -> None:
     assert (load(log).last, load(log).acked_floor) == (8, 7)
 
 
-def test_a_compaction_comes_after_what_was_staged_before_it() -> None:
+def test_compaction_is_ordered_after_staged_writes() -> None:
     log = staged()
     log.compact(Index(5))
     log.crash(0)
@@ -111,12 +111,12 @@ def test_a_compaction_comes_after_what_was_staged_before_it() -> None:
     assert (loaded.base, loaded.base_term, loaded.last) == (5, 2, 7)
 
 
-def test_a_start_comes_after_a_crash() -> None:
+def test_load_with_staged_writes_requires_a_crash_first() -> None:
     with pytest.raises(AssertionError, match="crash"):
         load(staged())
 
 
-def test_a_copy_goes_its_own_way() -> None:
+def test_copy_is_independent_of_the_original() -> None:
     disks = iter(["d1", "d2"])
     log = MemoryLog(NODE, new_disk=lambda: DiskId(next(disks)))
     load(log)

@@ -1,4 +1,4 @@
-"""A cluster whose majority is lost for good goes on, by a person's decision, as a new one of a single voter."""
+"""Manual recovery into a new single-voter cluster after permanent loss of quorum."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def bench(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Bench]:
 
 
 def follower(bench: Bench, *, floor: int = 4) -> LogStore:
-    """A store of one voter of three that holds entries 1 to 6, and knows those up to `floor` to be committed."""
+    """Return the store of one of three voters, with entries 1 to 6 that are committed up to `floor`."""
     store = bench.open()
     me = load(store).identity.voter
     store.join(OLD)
@@ -50,7 +50,7 @@ def reopened(bench: Bench, store: LogStore, **how: bool) -> LogStore:
 
 
 def recovered(bench: Bench, store: LogStore) -> VoterId:
-    """As `p2pctl recover` does it: a new disk, then a new cluster."""
+    """Recover as `p2pctl recover` does: take a new disk id, then a new cluster id."""
     store = reopened(bench, store, adopt=True)
     me = load(store).identity.voter
     store.recover(NEW, voters(me))
@@ -58,7 +58,7 @@ def recovered(bench: Bench, store: LogStore) -> VoterId:
     return me
 
 
-def test_the_whole_log_is_kept_and_the_only_voter_comes_behind_it_in_a_new_term(bench: Bench) -> None:
+def test_recovery_keeps_the_log_and_appends_a_single_voter_config_in_a_new_term(bench: Bench) -> None:
     me = recovered(bench, follower(bench))
     store = bench.open()
     loaded = load(store)
@@ -70,7 +70,7 @@ def test_the_whole_log_is_kept_and_the_only_voter_comes_behind_it_in_a_new_term(
     assert loaded.runs[-1] == (7, 5)
 
 
-def test_the_disk_is_another_one_so_that_the_lost_voters_do_not_count_it(bench: Bench) -> None:
+def test_recovery_changes_the_disk_id(bench: Bench) -> None:
     store = follower(bench)
     before = load(reopened(bench, store)).identity
     after = recovered(bench, bench.open())
@@ -78,7 +78,7 @@ def test_the_disk_is_another_one_so_that_the_lost_voters_do_not_count_it(bench: 
     assert after != before.voter
 
 
-def test_everything_counts_as_acknowledged_from_then_on(bench: Bench) -> None:
+def test_recovery_marks_all_entries_acknowledged(bench: Bench) -> None:
     recovered(bench, follower(bench))
     store = bench.open()
     assert load(store).acked_floor == 7
@@ -91,7 +91,7 @@ def test_everything_counts_as_acknowledged_from_then_on(bench: Bench) -> None:
         load(store)
 
 
-def test_it_goes_on_from_there(bench: Bench) -> None:
+def test_recovered_store_supports_append_and_compaction(bench: Bench) -> None:
     me = recovered(bench, follower(bench))
     store = bench.open()
     load(store)
@@ -104,7 +104,7 @@ def test_it_goes_on_from_there(bench: Bench) -> None:
     assert (loaded.base, loaded.base_config, loaded.configs) == (8, voters(me), ())
 
 
-def test_a_log_that_begins_behind_a_snapshot_and_holds_nothing_else_is_recovered(bench: Bench) -> None:
+def test_empty_log_after_a_snapshot_is_recovered(bench: Bench) -> None:
     store = bench.open()
     load(store)
     store.join(OLD)
@@ -126,7 +126,7 @@ def test_a_copy_is_recovered_too(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize("clustered", [False, True], ids=["blank", "joined and empty"])
-def test_a_store_that_holds_nothing_is_not_recovered(bench: Bench, clustered: bool) -> None:
+def test_empty_store_is_not_recovered(bench: Bench, clustered: bool) -> None:
     store = bench.open()
     me = load(store).identity.voter
     if clustered:
@@ -140,7 +140,7 @@ def test_a_store_that_holds_nothing_is_not_recovered(bench: Bench, clustered: bo
     [(OLD, ("n1@d1",)), (ClusterId(""), ("n1@d1",)), (NEW, ("n1@d1", "n2@d2")), (NEW, ("n2@d2",)), (NEW, ())],
     ids=["the same cluster", "no cluster", "two voters", "another node", "nobody"],
 )
-def test_only_a_new_cluster_of_this_node_alone_can_be_made(
+def test_recovery_requires_a_new_cluster_with_only_this_node(
     bench: Bench, cluster: ClusterId, names: tuple[str, ...]
 ) -> None:
     store = follower(bench)
@@ -163,7 +163,7 @@ def test_a_full_disk_changes_nothing(bench: Bench) -> None:
     store.recover(NEW, voters(me))
 
 
-def test_a_power_cut_after_it_returned_takes_nothing_back(bench: Bench) -> None:
+def test_completed_recovery_survives_a_power_cut(bench: Bench) -> None:
     store = reopened(bench, follower(bench), adopt=True)
     me = load(store).identity.voter
     store.recover(NEW, voters(me))
@@ -171,10 +171,10 @@ def test_a_power_cut_after_it_returned_takes_nothing_back(bench: Bench) -> None:
     assert load(bench.open()).configs[-1] == (7, voters(me))
 
 
-# -- looking first ---------------------------------------------------------------------------------------------------
+# -- inspection --------------------------------------------------------------------------------------------------------
 
 
-def test_a_glance_tells_what_is_there_and_changes_nothing(tmp_path: Path) -> None:
+def test_inspect_store_reports_the_contents_and_changes_nothing(tmp_path: Path) -> None:
     bench = DiskBench(tmp_path)
     store = follower(bench)
     me = load(reopened(bench, store)).identity
@@ -191,4 +191,4 @@ def test_a_glance_tells_what_is_there_and_changes_nothing(tmp_path: Path) -> Non
     seen = inspect_store(bench.path)
     assert (seen.identity.cluster, seen.last, seen.acked_floor) == (NEW, 7, 7)
     assert seen.config.voters == (seen.identity.voter,)
-    assert seen.newest == b"body 6", "a configuration is no command"
+    assert seen.newest == b"body 6", "a configuration is not a command"

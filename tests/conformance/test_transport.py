@@ -1,7 +1,7 @@
-"""What every transport must do, asked of the one on sockets and of its twin in memory.
+"""The contract of a transport, tested against the socket and memory implementations.
 
-A payload may be lost by promise, so what is asked for again and again (`persist`) is only what a start or an end of a
-peer may have swallowed; between two endpoints that have heard each other nothing is lost.
+Delivery is not guaranteed, so tests resend (`persist`) payloads that a starting or stopping peer may drop. Nothing is
+lost between two connected endpoints.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ async def network(request: pytest.FixtureRequest) -> AsyncIterator[Network]:
 
 @pytest.fixture
 async def two(network: Network) -> tuple[Endpoint, Endpoint]:
-    """Two endpoints that have heard each other on both channels."""
+    """Two endpoints that have exchanged messages on both channels."""
     a, b = await network.start("a@1"), await network.start("b@1")
     for channel in ("control", "log"):
         hello = f"hello on {channel}".encode()
@@ -45,7 +45,7 @@ async def test_the_first_payload_to_a_peer_arrives_with_its_senders_name(network
     assert b.ears.received == [("a@1", b"vote for me")]
 
 
-async def test_peers_answer_each_other(two: tuple[Endpoint, Endpoint]) -> None:
+async def test_peers_can_reply_to_each_other(two: tuple[Endpoint, Endpoint]) -> None:
     a, b = two
     a.send(b, b"ping", "log")
     await b.ears.hears(b"ping")
@@ -54,7 +54,7 @@ async def test_peers_answer_each_other(two: tuple[Endpoint, Endpoint]) -> None:
 
 
 @pytest.mark.parametrize("channel", ["control", "log"])
-async def test_what_is_sent_on_a_channel_arrives_in_order(two: tuple[Endpoint, Endpoint], channel: str) -> None:
+async def test_payloads_on_a_channel_arrive_in_order(two: tuple[Endpoint, Endpoint], channel: str) -> None:
     a, b = two
     wanted = [b"%d" % n for n in range(1000)]
     for n, payload in enumerate(wanted):
@@ -75,7 +75,7 @@ async def test_payloads_of_any_size_arrive_whole(two: tuple[Endpoint, Endpoint],
     assert b.ears.payloads == [payload, b"after"]
 
 
-async def test_a_payload_that_no_link_can_carry_is_an_error_of_its_sender(two: tuple[Endpoint, Endpoint]) -> None:
+async def test_oversized_payload_raises_in_the_sender(two: tuple[Endpoint, Endpoint]) -> None:
     a, b = two
     with pytest.raises(PayloadTooLarge):
         a.send(b, bytes(MAX_PAYLOAD_BYTES + 1), "log")
@@ -84,7 +84,7 @@ async def test_a_payload_that_no_link_can_carry_is_an_error_of_its_sender(two: t
     assert b.ears.payloads == [b"next"]
 
 
-async def test_nothing_reaches_another_disk_of_the_node_it_was_meant_for(two: tuple[Endpoint, Endpoint]) -> None:
+async def test_payload_for_another_disk_id_is_not_delivered(two: tuple[Endpoint, Endpoint]) -> None:
     a, b = two
     for _ in range(20):
         a.send("b@emptied", b"not for you")
@@ -94,7 +94,7 @@ async def test_nothing_reaches_another_disk_of_the_node_it_was_meant_for(two: tu
     assert b.ears.payloads == [b"for you"]
 
 
-async def test_a_payload_for_nobody_is_dropped(two: tuple[Endpoint, Endpoint]) -> None:
+async def test_payload_for_an_unknown_peer_is_dropped(two: tuple[Endpoint, Endpoint]) -> None:
     a, b = two
     a.send("nobody@1", b"lost")
     a.send(b, b"kept")
@@ -110,7 +110,7 @@ async def test_a_payload_to_oneself_is_dropped(two: tuple[Endpoint, Endpoint]) -
     assert a.ears.payloads == [b"kept"]
 
 
-async def test_send_calls_nobody_back(two: tuple[Endpoint, Endpoint]) -> None:
+async def test_send_does_not_deliver_synchronously(two: tuple[Endpoint, Endpoint]) -> None:
     a, b = two
     a.send(b, b"later")
     assert b.ears.received == []
@@ -149,7 +149,7 @@ async def test_a_burst_of_large_payloads_is_bounded_by_its_bytes(two: tuple[Endp
     assert [payload[:1] for payload in b.ears.payloads] == [*(b"%d" % n for n in range(fit)), b"e"]
 
 
-async def test_a_peer_that_comes_and_goes_is_told_once_each(network: Network) -> None:
+async def test_peer_up_and_down_are_each_reported_once(network: Network) -> None:
     a, b = await network.start("a@1"), await network.start("b@1")
     a.send(b, b"hello")
     await b.ears.hears(b"hello")
@@ -158,7 +158,7 @@ async def test_a_peer_that_comes_and_goes_is_told_once_each(network: Network) ->
     await a.ears.until(lambda: a.ears.hints == [("b", True), ("b", False)])
 
 
-async def test_a_peer_that_starts_again_is_heard_and_hears_again(network: Network) -> None:
+async def test_restarted_peer_sends_and_receives_again(network: Network) -> None:
     a, b = await network.start("a@1"), await network.start("b@1")
     a.send(b, b"one")
     await b.ears.hears(b"one")
@@ -170,7 +170,7 @@ async def test_a_peer_that_starts_again_is_heard_and_hears_again(network: Networ
     await persist(lambda: again.send(a, b"two"), lambda: b"two" in a.ears.payloads)
 
 
-async def test_a_peer_on_a_new_disk_hears_only_what_is_for_that_disk(network: Network) -> None:
+async def test_peer_on_a_new_disk_receives_only_payloads_for_that_disk(network: Network) -> None:
     a, b = await network.start("a@1"), await network.start("b@1")
     a.send(b, b"one")
     await b.ears.hears(b"one")
@@ -180,7 +180,7 @@ async def test_a_peer_on_a_new_disk_hears_only_what_is_for_that_disk(network: Ne
     assert set(again.ears.payloads) == {b"new"}
 
 
-async def test_an_endpoint_that_has_stopped_sends_and_hears_nothing(two: tuple[Endpoint, Endpoint]) -> None:
+async def test_stopped_endpoint_neither_sends_nor_receives(two: tuple[Endpoint, Endpoint]) -> None:
     a, b = two
     await b.transport.stop()
     b.send(a, b"from beyond")
@@ -189,20 +189,20 @@ async def test_an_endpoint_that_has_stopped_sends_and_hears_nothing(two: tuple[E
     assert (a.ears.payloads, b.ears.payloads) == ([], [])
 
 
-async def test_what_was_sent_just_before_a_stop_arrives(two: tuple[Endpoint, Endpoint]) -> None:
+async def test_payload_sent_just_before_stop_arrives(two: tuple[Endpoint, Endpoint]) -> None:
     a, b = two
     a.send(b, b"stand for election now")
     await a.transport.stop()
     await b.ears.hears(b"stand for election now")
 
 
-async def test_stopping_twice_or_unstarted_is_nothing_special(network: Network) -> None:
+async def test_stop_is_idempotent(network: Network) -> None:
     a = await network.start("a@1")
     await a.transport.stop()
     await a.transport.stop()
 
 
-async def test_start_and_stop_under_fire(network: Network) -> None:
+async def test_start_and_stop_under_load(network: Network) -> None:
     a = await network.start("a@1")
     for _ in range(10):
         b = await network.start("b@1")

@@ -1,22 +1,22 @@
-"""A whole cluster in one thread and virtual time: the real cores on disks, a network and clocks that fail.
+"""Deterministic simulation of a cluster: the real cores in one thread, with faulty disks, network and clocks.
 
 ::
 
-    profile.py    which faults, how hard, how many voters: drawn from the seed (swarm testing)
-    schedule.py   one seed: start, faults, healing, an exam, what must then be true     <- run_seed() is the way in
-    world.py      the one heap of (time, number), random streams, the network
-    node.py       one process: a real Replica, and the four duties that p2p.raft.driver has
-    desk.py       what only a leader does: claims, leases, mending the voter set
-    disk.py       its disk; model.py: its state machine, or real.py: the real queue and the real leases
-    requests.py   clients and workers, and what they ask
-    forward.py    what a node does with an order of theirs: p2p.api.server.forward in small
-    nemesis.py    the faults; exams.py: one exact disturbance of a healthy cluster, with a bound for its end
-    checkers.py   what must never be true: each a small class that is told what happened, knows no simulator
-    watch.py      tells the checkers, from the true disks
-    bugs.py       classic mistakes, planted in the real classes: each must be found
-    churn.py      machines that come and go, with real gossip and the real autopilot; scenarios in test_churn.py
-    campaign.py   many seeds on all cores; shrink.py makes a failing one short and readable
+    profile.py     the faults, their intensity and the number of voters, drawn from the seed (swarm testing)
+    schedule.py    one run: start, faults, healing, an exam and final checks. The entry point is run_seed()
+    world.py       the event heap, virtual time, random streams and the network
+    node.py        one process: a real Replica and the four duties of p2p.raft.driver
+    dispatcher.py  the leader's work: claims, leases and repair of the voter set
+    disk.py        a node's disk. Its state machine is model.py, or real.py for the real queue and leases
+    requests.py    clients, workers and their requests
+    forward.py     request forwarding, a small model of p2p.api.server.forward
+    nemesis.py     random faults. exams.py has scripted faults in a healthy cluster, with recovery deadlines
+    checkers.py    safety invariants, as small classes that receive events and do not depend on the simulator
+    watch.py       feeds the checkers from the actual disk contents
+    bugs.py        classic bugs that are injected into the real classes and must be detected
+    churn.py       nodes that join and leave, with real gossip and autopilot. The scenarios are in test_churn.py
+    campaign.py    runs many seeds on all cores. shrink.py minimizes a failing one
 
-A schedule is its seed and its profile; the same two give the same events, whatever PYTHONHASHSEED is. The command is
-scripts/simulate; what it once found is replayed from tests/seeds, and in as few steps as show it in test_found.py.
+A schedule is a seed and a profile, and always produces the same events regardless of PYTHONHASHSEED. Run it with
+scripts/simulate. Failing seeds are replayed from tests/seeds, and test_found.py has minimal reproductions.
 """

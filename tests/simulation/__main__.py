@@ -41,17 +41,21 @@ def main() -> int:
 
 
 def _arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="scripts/simulate", description="Runs simulated clusters, a seed each.")
-    parser.add_argument("--seeds", type=int, default=1_000, help="how many (1000)")
-    parser.add_argument("--start", type=int, default=0, help="the first one (0)")
-    parser.add_argument("--minutes", type=float, default=0.0, help="run for so long instead")
-    parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="processes (one a core)")
-    parser.add_argument("--bug", default="", choices=["", *BUGS], metavar="NAME", help="plant this bug")
-    parser.add_argument("--bugs", action="store_true", help="measure how many seeds each planted bug takes")
+    parser = argparse.ArgumentParser(prog="scripts/simulate", description="Run one simulated cluster per seed.")
+    parser.add_argument("--seeds", type=int, default=1_000, help="number of seeds (default: 1000)")
+    parser.add_argument("--start", type=int, default=0, help="first seed (default: 0)")
+    parser.add_argument("--minutes", type=float, default=0.0, help="duration in minutes, instead of --seeds")
+    parser.add_argument(
+        "--jobs", type=int, default=os.cpu_count() or 1, help="number of processes (default: one per core)"
+    )
+    parser.add_argument("--bug", default="", choices=["", *BUGS], metavar="NAME", help="bug to inject")
+    parser.add_argument("--bugs", action="store_true", help="measure how many seeds it takes to detect each bug")
     parser.add_argument("--store", action="store_true", help="with --bugs: keep the seeds in tests/seeds/bugs.json")
-    parser.add_argument("--ranges", type=int, default=5, help="with --bugs: disjoint ranges of seeds (5)")
+    parser.add_argument(
+        "--ranges", type=int, default=5, help="with --bugs: number of disjoint seed ranges (default: 5)"
+    )
     parser.add_argument("--keep-going", action="store_true", help="do not stop at the first violation")
-    parser.add_argument("--show", type=int, metavar="SEED", help="tell the story of one seed")
+    parser.add_argument("--show", type=int, metavar="SEED", help="print the transcript of one seed")
     return parser.parse_args()
 
 
@@ -60,7 +64,7 @@ def _progress(tally: campaign.Tally) -> None:
 
 
 def _explain(failure: tuple[int, str, str], asked: argparse.Namespace) -> None:
-    """Shrinks the first failing seed, tells its story and, unless the bug was planted, keeps it for ever."""
+    """Shrink the first failing seed and print its transcript. Store the seed unless the bug was injected."""
     seed, kind, _ = failure
     with planted(asked.bug):
         profile, outcome = shrink(seed, campaign.profile_for(asked.bug, seed), kind)

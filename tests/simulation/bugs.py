@@ -1,7 +1,7 @@
-"""Classic mistakes, planted into the real classes one at a time: a simulator that does not find them proves nothing.
+"""Classic bugs, injected into the real classes one at a time to show that the simulator detects them.
 
-A bug is a replacement in the source of one method or more, so that each is as small as the slip of the pen that it
-stands for. If the code has changed so that the place is not found any more, that is an error, not a bug found.
+Each bug is a minimal text replacement in the source of one or more methods. If the text is missing because the code has
+changed, injection raises an error, which does not count as a detection.
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ class Slip(NamedTuple):
 
 
 class Bug(NamedTuple):
-    """`why` it is one. `faults` are those under which it shows soonest, `profile` what else helps. A `rare` one takes
-    thousands of seeds, so that only its stored seed in tests/seeds is tried."""
+    """`why` describes the consequence. `faults` and `profile` are the conditions that expose the bug soonest. A `rare`
+    bug takes thousands of seeds to detect, so only its stored seed in tests/seeds is run."""
 
     why: str
     slips: tuple[Slip, ...]
@@ -60,7 +60,7 @@ BUGS: dict[str, Bug] = {
         ),
     ),
     "repeated vote told before fsync": Bug(
-        "the second answer overtakes the write that the first one waits for",
+        "the second response overtakes the write that the first one waits for",
         (_replica("_on_vote", "elif self.journal.write_began is not None:", "elif False:"),),
         ("duplicate", "reorder", "disk_slow", "transfer", "kill"),
     ),
@@ -76,11 +76,11 @@ BUGS: dict[str, Bug] = {
         rare=True,
     ),
     "ack before fsync": Bug(
-        "what is acknowledged is lost with the power",
+        "acknowledged entries are lost in a power failure",
         (_replica("_acknowledgement", "min(journal.verified, journal.stable_index)", "journal.verified"),),
     ),
     "priority refuses a real vote": Bug(
-        "whoever is highest and mute keeps everybody from leading",
+        "a silent node with the highest priority prevents any election",
         (
             _replica(
                 "_on_vote",
@@ -115,7 +115,7 @@ BUGS: dict[str, Bug] = {
         {"spares": 2},
     ),
     "removed voter never told": Bug(
-        "it was down when it was removed, and believes for ever that it votes",
+        "a voter that was removed while down never learns of its removal",
         (_replica("_notify_removed", "if state is None or", "if True or"),),
         ("members", "kill"),
     ),
@@ -125,13 +125,13 @@ BUGS: dict[str, Bug] = {
         ("members", "isolate", "split"),
     ),
     "read without a round": Bug(
-        "a leader that is none any more answers from the past",
+        "a deposed leader serves stale reads",
         (_replica("_on_read", "if not others:", "if True:"),),
         (),
         {"exam": "stale"},
     ),
     "read confirmed by an earlier round": Bug(
-        "what was sent before the read came proves nothing about it",
+        "a heartbeat sent before the read does not confirm leadership",
         (_replica("_on_read", "self.journal.commit_index, self._round)", "self.journal.commit_index, 0)"),),
         (),
         {"exam": "stale"},
@@ -147,7 +147,7 @@ BUGS: dict[str, Bug] = {
         ("wipe", "kill"),
     ),
     "every append truncates": Bug(
-        "a late one cuts off what was acknowledged since",
+        "a delayed append truncates entries that were acknowledged since",
         (Slip(JournalCore, "accept", "while known < len(new) and", "while False and"),),
         ("reorder", "duplicate"),
     ),
@@ -157,7 +157,7 @@ BUGS: dict[str, Bug] = {
         ("isolate", "split"),
     ),
     "commit beyond what is verified": Bug(
-        "it commits its own entries on another's word",
+        "a follower commits entries that it has not matched with the leader's",
         (Slip(JournalCore, "commit_upto", "min(leader_commit, self.verified)", "min(leader_commit, self.log.last)"),),
         ("isolate", "split"),
     ),
@@ -169,7 +169,7 @@ BUGS: dict[str, Bug] = {
         rare=True,
     ),
     "votes asked for in step": Bug(
-        "two that have split the votes split them again, for ever (found by this simulator)",
+        "two candidates split the vote repeatedly",
         (Slip(ElectionCore, "asked", " * (1 + 0.25 * self._draw())", ""),),
         ("members", "isolate", "split"),
         {"voters": 3, "spares": 0, "ranks": False, "exam": "", "jitter": 0.0005},
@@ -206,7 +206,7 @@ BUGS: dict[str, Bug] = {
         {"ranks": False},
     ),
     "no lease for votes": Bug(
-        "whoever was cut off for a while deposes a leader that everybody hears",
+        "a node that was partitioned deposes a healthy leader",
         (
             _replica("_on_vote", "not request.transfer and request.term > self.term", "False"),
             Slip(ElectionCore, "judge", "if self.in_lease(now):", "if False:"),
@@ -215,11 +215,11 @@ BUGS: dict[str, Bug] = {
         {"voters": 3, "spares": 0, "exam": "partial"},
     ),
     "no pre-vote": Bug(
-        "whoever was cut off comes back with a later term",
+        "a node that was partitioned returns with a higher term",
         (_replica("_on_tick", "self._start_pre_vote(now)", "self._campaign(now, transfer=False)"),),
     ),
     "no check of the quorum": Bug(
-        "a leader that nobody answers leads on",
+        "a leader without a quorum does not step down",
         (
             _replica(
                 "_check_leadership",
@@ -252,13 +252,13 @@ BUGS: dict[str, Bug] = {
         ("kill", "power", "disk_slow"),
     ),
     "voters left out of the snapshot": Bug(
-        "whoever installs it goes by voters of long ago",
+        "a node that installs the snapshot uses an outdated voter set",
         (_replica("_on_installed", "snapshot.config)", "journal.log.config)"),),
         ("members", "kill", "isolate"),
         {"small": True, "snapshot_every": 8, "trailing": 0, "spares": 1},
     ),
     "keys left out of the snapshot": Bug(
-        "whoever installs it does again what a client repeats",
+        "a node that installs the snapshot executes retried requests again",
         (Slip(Model, "copy", "self.jobs.copy(), self.keys.copy()", "self.jobs.copy(), {}"),),
         ("kill", "isolate"),
         {"snapshot_every": 15, "trailing": 0},
@@ -273,7 +273,7 @@ BUGS: dict[str, Bug] = {
         {"snapshot_every": 15},
     ),
     "regressed follower counts": Bug(
-        "what it has lost is taken for a copy",
+        "entries that the follower has lost count as replicated",
         (_replica("_on_append_reply", "p.regressed = True", "pass"),),
         ("restore", "restore"),
         {"voters": 5, "chaos": 12.0},
@@ -299,7 +299,7 @@ BUGS: dict[str, Bug] = {
         {"workers": 2},
     ),
     "stale attempt accepted": Bug(
-        "a worker that was given up finishes what another one does",
+        "a worker whose lease expired finishes another worker's attempt",
         (
             Slip(
                 Model,
@@ -312,7 +312,7 @@ BUGS: dict[str, Bug] = {
         {"workers": 2},
     ),
     "expiry without the log": Bug(
-        "the leader gives up an attempt and tells only itself",
+        "the leader expires an attempt only in its own state",
         (
             Slip(
                 Desk,
@@ -325,7 +325,7 @@ BUGS: dict[str, Bug] = {
         {"workers": 2, "chaos": 12.0},
     ),
     "refusal forgotten": Bug(
-        "a copy of the request that lay in TCP for a leader that was cut off is carried out when it arrives",
+        "a rejected request that was delayed in TCP on its way to a partitioned leader is executed on arrival",
         (Slip(QueueState, "_answer", 'ask, asked_ms = getattr(command, "ask", "")', 'ask, asked_ms = ""'),),
         ("isolate",),
         {
@@ -340,7 +340,7 @@ BUGS: dict[str, Bug] = {
         },
     ),
     "refusal forgotten by its key": Bug(
-        "the same, of a caller who has asked again since with the same key, and without a name",
+        "the same, for a request without an id that the caller has since retried with the same key",
         (Slip(QueueState, "_answer", "asked_ms < asked_again_ms[0]", "False"),),
         ("isolate", "freeze", "kill"),
         {
@@ -356,7 +356,7 @@ BUGS: dict[str, Bug] = {
         },
     ),
     "no grace from a new leader": Bug(
-        "every attempt is given up at a change of leaders",
+        "every attempt expires when the leader changes",
         (
             Slip(
                 Desk,
@@ -378,7 +378,7 @@ def _mutated(owner: type[Any], method: str, slips: list[Slip]) -> Any:
     for slip in slips:
         if slip.right not in source:
             raise LookupError(
-                f"{owner.__name__}.{method} has no {slip.right!r} any more: mend tests/simulation/bugs.py"
+                f"{owner.__name__}.{method} does not contain {slip.right!r}: update tests/simulation/bugs.py"
             )
         source = source.replace(slip.right, slip.wrong)
     made: dict[str, Any] = {}
@@ -388,7 +388,7 @@ def _mutated(owner: type[Any], method: str, slips: list[Slip]) -> Any:
 
 @contextmanager
 def planted(name: str) -> Iterator[None]:
-    """The bug is there inside, and gone outside. An empty name plants nothing."""
+    """Inject the bug for the duration of the block. An empty name injects nothing."""
     by_method: dict[tuple[type[Any], str], list[Slip]] = {}
     for slip in BUGS[name].slips if name else ():
         by_method.setdefault((slip.owner, slip.method), []).append(slip)

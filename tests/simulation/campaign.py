@@ -1,4 +1,4 @@
-"""Many seeds on all cores: how many, how fast, what was met, what was found. Also how soon a planted bug is found."""
+"""Run many seeds on all cores and report speed, coverage and violations, or how soon an injected bug is detected."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ MOST_SEEDS_FOR_A_BUG = 2_000
 
 
 def profile_for(bug: str, seed: int) -> Profile:
-    """The profile of a seed, leaning towards what a bug shows under."""
+    """Return the profile of a seed, biased towards the conditions that expose `bug`."""
     drawn = profiles.draw(seed)
     if not bug:
         return drawn
@@ -35,7 +35,7 @@ def profile_for(bug: str, seed: int) -> Profile:
 
 @dataclass
 class Tally:
-    """What a campaign has seen."""
+    """The totals of a campaign."""
 
     schedules: int = 0
     events: int = 0
@@ -82,7 +82,7 @@ class Tally:
         }
 
     def table(self) -> str:
-        """Fault x role: how often each was met."""
+        """Format the number of faults by kind and by the role of the affected node."""
         roles = sorted({role for _, role in self.coverage})
         lines = [f"{'':<20}" + "".join(f"{role:>11}" for role in roles)]
         for fault in sorted({fault for fault, _ in self.coverage}):
@@ -118,7 +118,7 @@ def run_campaign(
     stop_at_first: bool = True,
     progress: Callable[[Tally], None] | None = None,
 ) -> Tally:
-    """Seeds start.. (as many as fit into `minutes`, if that is given)."""
+    """Run `count` seeds from `start`, or as many as fit into `minutes` if that is given."""
     began = time.monotonic()
     total = Tally()
 
@@ -149,7 +149,7 @@ def run_campaign(
 
 
 def first_catch(bug: str, start: int, most: int = MOST_SEEDS_FOR_A_BUG) -> Outcome | None:
-    """The first seed from `start` on that finds a planted bug; None within `most`."""
+    """Return the outcome of the first seed from `start` that detects the bug, or None after `most` seeds."""
     with planted(bug):
         for seed in range(start, start + most):
             outcome = run_seed(seed, profile_for(bug, seed))
@@ -160,7 +160,7 @@ def first_catch(bug: str, start: int, most: int = MOST_SEEDS_FOR_A_BUG) -> Outco
 
 class Found(NamedTuple):
     bug: str
-    tries: list[int]  # seeds it took, by range; more than MOST_SEEDS_FOR_A_BUG: not found
+    tries: list[int]  # seeds needed in each range; above MOST_SEEDS_FOR_A_BUG if not detected
     seed: int
     violation: str
 
@@ -170,7 +170,7 @@ class Found(NamedTuple):
 
 
 def measure(bug: str, ranges: int = 5) -> Found:
-    """How many seeds it takes to find a bug, from several disjoint starts."""
+    """Measure how many seeds it takes to detect a bug, in several disjoint ranges."""
     tries: list[int] = []
     best: Outcome | None = None
     for n in range(ranges):
@@ -183,7 +183,7 @@ def measure(bug: str, ranges: int = 5) -> Found:
 
 
 def stored_bugs() -> dict[str, Any]:
-    """What tests/seeds/bugs.json knows: bug -> the seed that catches it, and the median it took."""
+    """Read tests/seeds/bugs.json, which maps each bug to a seed that detects it and the median number of tries."""
     path = SEEDS / "bugs.json"
     found: dict[str, Any] = json.loads(path.read_text()) if path.exists() else {}
     return found
@@ -196,8 +196,8 @@ def store_bug(found: Found) -> None:
 
 
 def store_failure(outcome: Outcome, profile: Profile, note: str = "", bug: str = "") -> Path:
-    """Keeps a failing seed for ever: tests/seeds/*.json are replayed by the tests. `bug` is what made it fail, as it
-    can be planted again, to see that the seed still would."""
+    """Store a failing seed in tests/seeds, from where the tests replay it. `bug` names an injectable bug that
+    reproduces the failure, to check that the seed still detects it."""
     SEEDS.mkdir(exist_ok=True)
     path = SEEDS / f"{outcome.kind.replace(' ', '-')}-{outcome.seed}.json"
     kept = {"seed": outcome.seed, "was": outcome.violation, "note": note, "bug": bug, "profile": profile.to_json()}

@@ -1,6 +1,7 @@
-"""What must never be true, each a small class that is told plain facts and raises Violation. They know no simulator, so
-hand-made histories can be fed to them (test_checkers.py), and none trusts the core's own counting. `I1` to `I14` and
-`L1` to `L5` are the invariants of docs/internals/consensus.md.
+"""Invariant checkers: small classes that receive events and raise Violation.
+
+They do not depend on the simulator, so test_checkers.py can feed them scripted histories, and none trusts the core's
+own bookkeeping. `I1` to `I14` and `L1` to `L5` are the invariants of docs/internals/consensus.md.
 """
 
 from __future__ import annotations
@@ -19,13 +20,13 @@ def majority_of(holders: int, voters: int) -> bool:
 
 
 class ElectionSafety:
-    """I1: at most one leader a term; and it was elected by the disks of a majority."""
+    """I1: each term has at most one leader, elected by durable votes from a majority."""
 
     def __init__(self) -> None:
         self.leaders: dict[int, str] = {}
 
     def elected(self, voter: str, term: int, voted: int, voters: int) -> None:
-        """`voted`: how many of `voters` have, on disk, voted for it in this term, or are in a later one."""
+        """`voted` counts the voters whose disk records a vote for `voter` in this term, or a later term."""
         first = self.leaders.setdefault(term, voter)
         if first != voter:
             raise Violation("election safety", f"{first} and {voter} both lead term {term}")
@@ -34,7 +35,7 @@ class ElectionSafety:
 
 
 class OneVote:
-    """I1, I6, I13: one vote a term, durable before it is told, never for a shorter log."""
+    """I1, I6, I13: a voter votes once per term, persists the vote before sending it, and rejects shorter logs."""
 
     def __init__(self) -> None:
         self._told: dict[tuple[str, int], str] = {}
@@ -44,13 +45,14 @@ class OneVote:
         if first != candidate:
             raise Violation("one vote", f"{voter} votes for {first} and {candidate} in term {term}")
         if disk.term < term or (disk.term == term and disk.voted_for != candidate):
-            raise Violation("durable vote", f"{voter} tells its vote in term {term}; its disk knows {disk}")
+            raise Violation("durable vote", f"{voter} sends its vote in term {term}, but its disk has {disk}")
 
     @staticmethod
     def judged(
         voter: str, candidate: str, theirs: tuple[int, int], mine: tuple[int, int], granted: bool, free: bool
     ) -> None:
-        """`theirs` and `mine` are (last term, last index). `free`: no vote, no lease and no seat forbids the vote."""
+        """`theirs` and `mine` are (last term, last index). `free` means that no vote, lease or leadership forbids
+        it."""
         if granted and theirs < mine:
             raise Violation("up to date", f"{voter} at {mine} votes for {candidate} at {theirs}")
         if free and theirs >= mine and not granted:
@@ -58,7 +60,7 @@ class OneVote:
 
 
 class LogMatching:
-    """I2, I3: entries of equal index and term are equal, and so is everything before them; a leader cuts nothing."""
+    """I2, I3: logs that share an entry's index and term are equal up to that entry. A leader never truncates."""
 
     def __init__(self) -> None:
         self._known: dict[tuple[int, int], tuple[int | None, bytes, int]] = {}
@@ -66,7 +68,7 @@ class LogMatching:
     def wrote(
         self, voter: str, leads: bool, truncate: int | None, entries: Sequence[Entry], before: int | None
     ) -> None:
-        """`before` is the term of the entry before the first; None if it is no longer known."""
+        """`before` is the term of the entry preceding `entries`, or None if it is unknown."""
         if leads and truncate is not None:
             raise Violation("leader append-only", f"{voter} leads and cuts off its log at {truncate}")
         for entry in entries:
@@ -80,19 +82,18 @@ class LogMatching:
 
 
 class Commits:
-    """I4, I8 and the heart of it all: what is committed, by whoever was first; a majority's disks had it then; nobody
-    commits anything else; every later leader has it."""
+    """I4, I8: a committed entry is on a majority of disks, is never replaced, and is in every later leader's log."""
 
     def __init__(self) -> None:
         self.terms: list[int] = [0]  # by index
-        self._in: list[int] = [0]  # by index: the term in which it became committed, which may be a later one
+        self._in: list[int] = [0]  # by index: the term in which the entry was committed
 
     @property
     def index(self) -> int:
         return len(self.terms) - 1
 
     def committed(self, voter: str, leads: bool, in_term: int, old: int, new: int, term_at: TermAt) -> None:
-        """The commit index of `voter`, which is in `in_term`, rose from `old` to `new`."""
+        """Record that the commit index of `voter`, which is in `in_term`, rose from `old` to `new`."""
         if new < old:
             raise Violation("monotonic", f"the commit index of {voter} went from {old} back to {new}")
         terms = self.terms
@@ -111,7 +112,7 @@ class Commits:
                 self._in.append(in_term)
 
     def holders(self, index: int, term: int, held: int, voters: int) -> None:
-        """`held`: how many of the voters' disks hold the newly committed entry."""
+        """`held` is the number of voters' disks that hold the newly committed entry."""
         if not majority_of(held, voters):
             raise Violation("durability", f"entry {index} of term {term} is committed on {held} disks of {voters}")
 
@@ -130,7 +131,7 @@ class Commits:
 
 
 class StateMachineSafety:
-    """I5: the same index, the same operation and the same state, everywhere."""
+    """I5: all voters apply the same operation and reach the same state at each index."""
 
     def __init__(self) -> None:
         self._applied: dict[int, tuple[int, bytes, int]] = {}
@@ -143,7 +144,7 @@ class StateMachineSafety:
             raise Violation("state machine safety", f"{voter} applies {mine} as {entry.index}; another {known}")
 
     def adopted(self, voter: str, index: int, digest: int, content: int) -> None:
-        """A snapshot was made or installed: `content` is a hash of all that the state holds."""
+        """Check a snapshot that was taken or installed. `content` is a hash of the whole state."""
         known = self._applied.get(index)
         if known is not None and known[2] != digest:
             raise Violation("state machine safety", f"{voter}: the snapshot of {index} is another state")
@@ -153,7 +154,7 @@ class StateMachineSafety:
 
 
 class Acknowledgements:
-    """I8: a follower says only what its disk holds."""
+    """I8: a follower acknowledges only entries that are on its disk."""
 
     @staticmethod
     def told(voter: str, match: int, last_on_disk: int) -> None:
@@ -162,7 +163,7 @@ class Acknowledgements:
 
 
 class Monotonic:
-    """I6: by disk, term and vote only go forward."""
+    """I6: the term and vote on a disk never go back."""
 
     def __init__(self) -> None:
         self._seen: dict[str, HardState] = {}
@@ -177,20 +178,20 @@ class Monotonic:
         self._seen[voter] = state
 
     def forgive(self, voter: str) -> None:
-        """It starts again: from what its disk holds, which `started` judges."""
+        """Reset the voter's record after a restart. `started` checks the state that it loaded."""
         self._seen.pop(voter, None)
 
     @staticmethod
     def started(voter: str, term: int, told_term: int, log_term: int) -> None:
-        """`told_term`: the highest term in which it has voted; `log_term`: that of its last entry."""
+        """`told_term` is the highest term in which the voter has voted, and `log_term` the term of its last entry."""
         if term < log_term:
             raise Violation("monotonic", f"{voter} starts in term {term} with an entry of term {log_term}")
         if term < told_term:
-            raise Violation("monotonic", f"{voter} starts in term {term}, but has spoken in term {told_term}")
+            raise Violation("monotonic", f"{voter} starts in term {term}, but has voted in term {told_term}")
 
 
 class Keys:
-    """I7: an acknowledged key is done, once, by the answer that was given first, for ever."""
+    """I7: an acknowledged key is executed exactly once and always returns the same result."""
 
     def __init__(self) -> None:
         self.acked: dict[int, int] = {}
@@ -201,7 +202,7 @@ class Keys:
             raise Violation("exactly once", f"key {key} was answered with job {first} and with {job}")
 
     def state(self, voter: str, jobs_by_key: dict[int, list[int]], keys: Iterable[int] | None = None) -> None:
-        """The state of a voter that has applied everything."""
+        """Check the state of a voter that has applied every entry."""
         for key, job in self.acked.items():
             found = jobs_by_key.get(key, [])
             if job not in found:
@@ -212,15 +213,14 @@ class Keys:
 
 
 class Attempts:
-    """I9: told every command once, in order, it keeps its own books: tokens increase, one attempt is current, only that
-    one finishes, and once."""
+    """I9: tokens increase, a job has one current attempt, and only that attempt finishes, once."""
 
     def __init__(self) -> None:
         self._current: dict[int, tuple[int, int]] = {}  # job -> attempt, worker
         self._token: dict[int, int] = {}
         self._attempt: dict[int, int] = {}
         self.finished: dict[int, int] = {}
-        self._ended: set[int] = set()  # keys of the orders that took a job from its worker
+        self._ended: set[int] = set()  # keys of the commands that took a job from its worker
 
     def applied(self, index: int, command: model.Command, result: tuple[int, ...]) -> None:
         done = result not in (model.REFUSED, ())
@@ -250,18 +250,18 @@ class Attempts:
             self._current.pop(command.job, None)
 
     def began(self, job: int, attempt: int, worker: int) -> None:
-        """A worker was told that it holds this attempt."""
+        """Record that a worker was given this attempt."""
         if self._attempt.get(job, 0) < attempt:
             raise Violation(
-                "one claim", f"worker {worker} was given attempt {attempt} of job {job}, which nobody logged"
+                "one claim", f"worker {worker} was given attempt {attempt} of job {job}, which is not in the log"
             )
 
 
 class Refusals:
-    """What a client was told to be refused is not done: not before, and not by a copy of it that comes later."""
+    """A request reported as rejected is never executed, neither earlier nor through a delayed duplicate."""
 
     def __init__(self) -> None:
-        self._done: dict[int, int] = {}  # key -> the entry that did it
+        self._done: dict[int, int] = {}  # key -> index of the entry that executed it
         self._refused: set[int] = set()
 
     def applied(self, index: int, command: model.Command, result: tuple[int, ...]) -> None:
@@ -270,20 +270,20 @@ class Refusals:
             self._judge(command.key)
 
     def told(self, key: int) -> None:
-        """A client has heard that its order was refused."""
+        """Record that a client received a rejection."""
         self._refused.add(key)
         self._judge(key)
 
     def _judge(self, key: int) -> None:
         if key in self._refused and key in self._done:
-            raise Violation("refused", f"the order of key {key} was refused, and is done by entry {self._done[key]}")
+            raise Violation("refused", f"request {key} was rejected, but entry {self._done[key]} executed it")
 
 
 TOLD_IN_SECONDS = 0.001  # the real lease table counts whole milliseconds
 
 
 class Grace:
-    """A new leader gives every attempt a whole lease from when it began to lead."""
+    """A new leader gives every attempt a full lease, counted from the start of its leadership."""
 
     @staticmethod
     def gave_up(voter: str, job: int, led_for: float, lease: float) -> None:
@@ -292,7 +292,7 @@ class Grace:
 
 
 class Reads:
-    """I12: a linearizable read sees everything that was committed when it was asked."""
+    """I12: a linearizable read sees every entry that was committed when it was requested."""
 
     @staticmethod
     def ready(voter: str, index: int, floor: int) -> None:
@@ -301,7 +301,7 @@ class Reads:
 
 
 class Configurations:
-    """I10: one voter at a time, one uncommitted change at a time, none before the term has committed an entry."""
+    """I10: voters change one at a time, and only after the previous change and an entry of this term are committed."""
 
     @staticmethod
     def appended(voter: str, old: Config, new: Config, old_index: int, commit: int, own_term_committed: bool) -> None:
@@ -314,19 +314,19 @@ class Configurations:
 
     @staticmethod
     def active(voter: str, believed: Config, in_log: Config) -> None:
-        """What a voter counts by must be the newest configuration in its log."""
+        """A voter must use the newest configuration in its log."""
         if believed != in_log:
             raise Violation("configuration", f"{voter} counts by {believed}, but its log says {in_log}")
 
     @staticmethod
     def promoted(voter: str, new: str, held: int, commit: int, close: int) -> None:
-        """A voter is added only when its disk holds nearly all that is committed."""
+        """A voter is added only when its disk holds nearly all committed entries."""
         if held + close < commit:
             raise Violation("catching up", f"{voter} makes {new} a voter at {held}; {commit} is committed")
 
 
 class Compaction:
-    """I14: what is forgotten is in a durable state."""
+    """I14: compacted entries are covered by durable state."""
 
     @staticmethod
     def compacted(voter: str, upto: int, durable: int) -> None:
@@ -335,13 +335,13 @@ class Compaction:
 
 
 class Frozen:
-    """A leader that slept through its lease commits and answers nothing more in that term."""
+    """A leader that was frozen past its lease neither commits nor serves reads in that term."""
 
     def __init__(self) -> None:
         self._over: dict[str, int] = {}
 
     def thawed(self, voter: str, term: int) -> None:
-        """It led `term` and was frozen for longer than an election timeout."""
+        """Record that the leader of `term` was frozen for longer than an election timeout."""
         self._over[voter] = term
 
     def acted(self, voter: str, term: int, what: str) -> None:
@@ -350,7 +350,7 @@ class Frozen:
 
 
 class Changes:
-    """L3, L4: how often the leader changed, and whether anything excuses it."""
+    """L3, L4: the leader does not change without cause."""
 
     def __init__(self) -> None:
         self.at: list[tuple[float, str, int]] = []
@@ -369,7 +369,7 @@ class Changes:
 
 
 class Deadlines:
-    """L1, L2: what must come, comes in time."""
+    """L1, L2: required events happen within their deadlines."""
 
     @staticmethod
     def within(what: str, took: float | None, bound: float) -> None:

@@ -38,7 +38,7 @@ class Machine:
     node: Node
     meta: dict[str, Any]
     durations: StateDurations = field(default_factory=StateDurations)
-    changes_left: int = 0  # in the current turn of its autopilot
+    changes_left: int = 0  # in the current autopilot iteration
 
 
 class Churn:
@@ -72,7 +72,7 @@ class Churn:
         self.run(20.0)
         self.voter_changes, self.longest_pause = 0, 0.0
 
-    # -- what happens to machines --------------------------------------------------------------------------------
+    # -- machine events ------------------------------------------------------------------------------------------------
 
     def add(self, **meta: Any) -> str:
         """Starts a new machine and returns its name."""
@@ -120,7 +120,7 @@ class Churn:
         self.world.net.block(links)
         return links
 
-    # -- what can be seen ----------------------------------------------------------------------------------------
+    # -- observations --------------------------------------------------------------------------------------------------
 
     def running(self) -> list[str]:
         """Oldest first."""

@@ -1,7 +1,7 @@
-"""A voter's disk: a queue of writes, fsyncs that take time, and crashes that keep what they like of the rest.
+"""A voter's disk: a write queue, fsyncs that take time, and crashes that lose some of the unsynced writes.
 
-Knows no time of its own: `node.py` says when the write under way is done. What `durable` holds survives everything but
-`wipe`; the checkers look at it and nowhere else.
+The disk has no clock: `node.py` decides when a write completes. Durable data survives every fault except a wipe, and
+the checkers read nothing else.
 """
 
 from __future__ import annotations
@@ -16,15 +16,15 @@ from p2p.raft.journal.log import LogStart
 
 
 class Reset(NamedTuple):
-    """The log is to begin behind an installed snapshot."""
+    """A request to restart the log after an installed snapshot."""
 
     source: VoterId
     meta: SnapshotMeta
 
 
 class Disk:
-    """`queue` holds what was asked for and is not durable, oldest first; `writing` of them are in the fsync under
-    way. `number` tells a completion whether its write is still that one."""
+    """`queue` holds the unsynced writes, oldest first, and the first `writing` of them are in the current fsync.
+    `number` identifies that fsync, so that stale completions can be ignored."""
 
     def __init__(self, disk: DiskId, config: Config) -> None:
         self.id = disk
@@ -39,7 +39,7 @@ class Disk:
         self.hung_until = 0.0
         self.slow = 1.0
 
-    # -- what is durable -----------------------------------------------------------------------------------------
+    # -- durable state -------------------------------------------------------------------------------------------------
 
     @property
     def last(self) -> int:
@@ -67,7 +67,7 @@ class Disk:
         return found
 
     def start(self) -> LogStart:
-        """What a start finds."""
+        """Return the log as a starting node loads it."""
         runs: list[tuple[Index, Term]] = []
         configs: list[tuple[Index, Config]] = []
         for entry in self.entries:
@@ -87,7 +87,7 @@ class Disk:
     # -- writing -------------------------------------------------------------------------------------------------
 
     def next_batch(self, most: int) -> int:
-        """How many of the queue go into the next fsync: writes share one, but not with what cuts something off."""
+        """Return how many queued writes share the next fsync. A truncation or reset starts a new batch."""
         n = 0
         for item in self.queue:
             if n and (n >= most or isinstance(item, Reset) or item.truncate is not None):
@@ -98,7 +98,7 @@ class Disk:
         return n
 
     def done(self) -> list[Persist | Reset]:
-        """The fsync under way is over: what it wrote is durable now."""
+        """Complete the current fsync, which makes its writes durable."""
         finished = [self.queue.popleft() for _ in range(self.writing)]
         self.writing = 0
         for item in finished:
@@ -135,11 +135,11 @@ class Disk:
         del self.entries[: upto - self.base]
         self.base = Index(upto)
 
-    # -- dying ---------------------------------------------------------------------------------------------------
+    # -- crashes -------------------------------------------------------------------------------------------------------
 
     def crash(self, keep: int, tear: random.Random | None) -> None:
-        """Of the writes that were not durable the first `keep` are; of the next one perhaps a part: its term and vote,
-        and the entries before the torn one."""
+        """Keep the first `keep` unsynced writes. With `tear`, also keep the term, the vote and some entries of the next
+        write."""
         pending = list(self.queue)
         self.queue.clear()
         self.writing = 0
@@ -152,7 +152,7 @@ class Disk:
             self._write(Persist(item.seq, item.entries[:whole], item.hard_state, floor, item.truncate))
 
     def copy(self) -> Disk:
-        """A backup of what is durable."""
+        """Return a backup of the durable state."""
         twin = Disk(self.id, self.base_config)
         twin.hard_state, twin.base, twin.base_term = self.hard_state, self.base, self.base_term
         twin.entries, twin.floor = list(self.entries), self.floor

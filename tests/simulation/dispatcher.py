@@ -1,5 +1,7 @@
-"""What only a leader does for clients and workers: places claims, keeps leases, gives up the silent, mends the voter
-set. Soft state: gone with the leadership (`coordination.leader.dispatcher` and `p2p.cluster.autopilot` in small).
+"""The leader's work: granting claims, tracking and expiring leases, and repairing the voter set.
+
+This is a small model of `coordination.leader.dispatcher` and `p2p.cluster.autopilot`. Its state is lost with the
+leadership.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ ROUND_SECONDS = 0.25
 
 
 class Desk:
-    """Opens once everything up to this term's first entry is applied, and gives every attempt a whole lease then."""
+    """Opens when the first entry of the term has been applied, and then gives every attempt a full lease."""
 
     def __init__(self, node: Node) -> None:
         self.node = node
@@ -46,7 +48,7 @@ class Desk:
         self._later.clear()
 
     def applied(self, entry: Entry, result: tuple[int, ...]) -> None:
-        """An entry that may concern leases was applied."""
+        """Update the leases after an entry was applied."""
         self._open()
         command = self.node.machine.decode(entry.body)
         if isinstance(command, model.Claim):
@@ -80,7 +82,7 @@ class Desk:
         else:
             node.propose(request)
 
-    # -- now and then --------------------------------------------------------------------------------------------
+    # -- periodic work -------------------------------------------------------------------------------------------------
 
     def _round(self) -> None:
         node = self.node
@@ -98,9 +100,9 @@ class Desk:
             self._mend()
 
     def _mend(self) -> None:
-        """Who was removed and does not know is told; voters whose disk is gone or has forgotten are removed; learners
-        that have caught up are promoted; whoever runs and belongs to nothing becomes a learner. One change at a time,
-        never one that costs a majority."""
+        """Notify removed voters, remove voters whose disk is lost or has regressed, promote learners that have caught
+        up, and add running non-members as learners. Make one change at a time, and never one that loses the
+        majority."""
         node, world = self.node, self.node.world
         replica = node.replica
         config = replica.config
@@ -110,7 +112,7 @@ class Desk:
             if voter not in config.everyone and other.up and voter in other.replica.config.everyone:
                 node.order(NotifyRemoved(voter))
         if node.dispatcher is not self:
-            return  # it leads no more
+            return  # leadership was lost
         for voter in config.everyone:
             p = replica.progress.get(voter)
             gone = voter not in alive or (p is not None and p.regressed)

@@ -1,5 +1,6 @@
-"""What a healthy cluster must survive without a fuss: one small, exact disturbance after the healing, with a bound for
-each answer (L1 and L3 to L5 of docs/internals/consensus.md).
+"""Exams: single scripted faults in a healed cluster, each with a deadline for recovery.
+
+They check L1 and L3 to L5 of docs/internals/consensus.md.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ class Exam:
         self.rng: random.Random = self.world.stream("exam")
 
     def take(self) -> str:
-        """Answers which exam it was; raises Violation."""
+        """Run one exam and return its name. Raises Violation if the cluster fails it."""
         leader = self._leader()
         config = leader.replica.config
         voters = [n for n in self.world.nodes.values() if n.voter in config.voters]
@@ -41,7 +42,7 @@ class Exam:
         ):
             name = "calm"
         if len(voters) < len(config.voters) or not self._steady(voters):
-            return ""  # somebody is still to be replaced
+            return ""  # a voter still has to be replaced
         self.world.note("", f"exam: {name}")
         getattr(self, f"_{name}")(leader, voters)
         return name
@@ -51,7 +52,7 @@ class Exam:
         return max(found, key=lambda n: n.replica.term)
 
     def _steady(self, voters: list[Node]) -> bool:
-        """Waits until every voter has followed one leader for a while and nothing is under way."""
+        """Wait until all voters have followed one leader for a while and no change is in progress."""
         until = self.world.now + 6.0 + self.schedule.slack()
         calm = 0
         while self.world.now < until:
@@ -98,7 +99,7 @@ class Exam:
         self.watch.changes.terms_still(term, self._terms())
 
     def _return(self, leader: Node, voters: list[Node]) -> None:
-        """A follower that was cut off comes back and disturbs nobody, even if it has missed nothing."""
+        """A partitioned follower returns without causing an election, even if its log is up to date."""
         self.schedule.pause(self.rng.random() < 0.5)
         self.world.run(self.world.now + 1.0)
         leader = self._leader()
@@ -114,7 +115,7 @@ class Exam:
         self.schedule.pause(False)
 
     def _partial(self, leader: Node, voters: list[Node]) -> None:
-        """L5: some links break, but somebody reaches everybody: then somebody leads, and stays."""
+        """L5: if some links break but one node reaches all others, a stable leader is elected."""
         self.schedule.pause(self.rng.random() < 0.5)
         hub = self.rng.choice(voters)
         pairs = [p for p in combinations([n.name for n in voters], 2) if hub.name not in p]
@@ -125,7 +126,7 @@ class Exam:
         cut = sum((leader.name, n.name) in links for n in voters)
         self.world.net.block(links)
         began = self.world.now
-        if 2 * (len(voters) - cut) <= len(voters):  # else it reaches a majority and is not to be disturbed at all
+        if 2 * (len(voters) - cut) <= len(voters):  # a leader that reaches a majority must stay
             self.world.run(began + 4.0 + self.schedule.slack())
             self._led_again("partial", None)
             began = self.world.now
@@ -135,7 +136,7 @@ class Exam:
         self.schedule.pause(False)
 
     def _deaf(self, leader: Node, voters: list[Node]) -> None:
-        """The leader is heard but hears nobody."""
+        """The leader can send but not receive."""
         leader = self._leader()
         links = [(n, leader.name) for n in self.world.nodes if n != leader.name]
         self.world.net.block(links)
@@ -143,7 +144,7 @@ class Exam:
         self.world.net.unblock(links)
 
     def _mute(self, leader: Node, voters: list[Node]) -> None:
-        """Whoever leads hears everybody, and nobody hears it."""
+        """The leader can receive but not send."""
         leader = self._leader()
         links = [(leader.name, n) for n in self.world.nodes if n != leader.name]
         self.world.net.block(links)
@@ -151,14 +152,14 @@ class Exam:
         self.world.net.unblock(links)
 
     def _dead(self, leader: Node, voters: list[Node]) -> None:
-        """§1, failover."""
+        """Failover after the leader crashes."""
         leader = self._leader()
         leader.crash(power=False)
         self._led_again("dead leader", leader)
         leader.boot()
 
     def _hung(self, leader: Node, voters: list[Node]) -> None:
-        """The leader's disk does not answer. Only who writes can notice: the bound counts from a write."""
+        """The leader's disk hangs. Only a write can detect this, so the deadline counts from a write."""
         leader = self._leader()
         leader.disk.hung_until = self.world.now + 60.0
         self._submit(leader)
@@ -167,7 +168,7 @@ class Exam:
         leader.hurry()
 
     def _frozen(self, leader: Node, voters: list[Node]) -> None:
-        """A leader that was stopped says nothing as a leader when it goes on."""
+        """A frozen leader does not act as the leader when it resumes."""
         leader = self._leader()
         term = leader.replica.term
         leader.freeze()
@@ -178,8 +179,8 @@ class Exam:
         self.world.run(self.world.now + 0.5)
 
     def _stale(self, leader: Node, voters: list[Node]) -> None:
-        """A leader that is cut off and whose clock is slow leads on for a moment beside the next one. It may
-        say what it likes but what it has not confirmed."""
+        """A partitioned leader with a slow clock briefly overlaps with its successor. It must not serve unconfirmed
+        reads."""
         leader = self._leader()
         for node in voters:
             node.set_rate(0.8 if node is leader else 1.2)
@@ -194,8 +195,7 @@ class Exam:
         self.world.net.unblock(links)
 
     def _suffix(self, leader: Node, voters: list[Node]) -> None:
-        """A deposed leader has the longest log of all, of entries that nobody else has, and stands again when its
-        successor dies."""
+        """A deposed leader has the longest log, with unreplicated entries, and campaigns when its successor dies."""
         leader = self._leader()
         links = [link for n in self.world.nodes if n != leader.name for link in ((leader.name, n), (n, leader.name))]
         self.world.net.block(links)
@@ -221,13 +221,13 @@ class Exam:
         return max(found, key=lambda n: n.replica.term)
 
     def _handover(self, leader: Node, voters: list[Node]) -> None:
-        """§1, handoff: the seat goes to whom it is given."""
+        """A leadership transfer makes the chosen voter the leader."""
         leader = self._leader()
         to = self.rng.choice([n for n in voters if n is not leader])
-        for _ in range(5):  # a batch that was lost delays the first try for longer than it lasts
+        for _ in range(5):  # a lost batch can make the first transfer time out
             if leader.replica.role == "leader" and not leader.order(Transfer(to.voter)):
                 return
             self.world.run(self.world.now + 0.7)
             if to.replica.established:
                 return
-        raise Violation("liveness", f"{to.name} was handed the seat and does not lead {5 * 0.7:.1f} s later")
+        raise Violation("liveness", f"{to.name} does not lead {5 * 0.7:.1f} s after the transfer")

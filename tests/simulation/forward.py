@@ -1,7 +1,8 @@
-"""What a node does with an order that a client gives it: `p2p.api.server.forward` in small.
+"""A small model of `p2p.api.server.forward`, which routes a client's request to the leader.
 
-It asks its own desk if it leads, else whom it believes to lead, and asks again, with the same key and name, when
-another leads or nothing was done. What it has given up may still arrive: TCP keeps what a cut link does not carry.
+A node uses its own dispatcher if it leads, and otherwise forwards the request. It retries with the same key and request
+id if the leader changes or nothing was done. An abandoned attempt may still arrive, because TCP buffers data while a
+link is down.
 """
 
 from __future__ import annotations
@@ -17,11 +18,11 @@ if TYPE_CHECKING:
 
 MAX_HOPS = 2
 DEADLINE_SECONDS = 3.0
-LOOK_SECONDS = 0.05  # between two looks at who leads
+LOOK_SECONDS = 0.05  # interval between checks for a new leader
 
 
 class Forward:
-    """One order at one node; gone if the process dies. `unknown`: an attempt may have been done."""
+    """One request on one node, lost if the process dies. `_unknown` is set if an attempt may have been executed."""
 
     def __init__(self, node: Node, request: Request, hops: int = 0) -> None:
         self._node, self._request, self._hops = node, request, hops
@@ -49,7 +50,7 @@ class Forward:
         node.later(LOOK_SECONDS, self._look, self._attempt)
 
     def _leader(self) -> VoterId | None:
-        """Whom this node believes to lead. One that is no voter hears of it by gossip."""
+        """Return the leader as this node knows it. A non-voter learns it through gossip."""
         node, world = self._node, self._node.world
         if node.replica.established:
             return node.voter
@@ -70,11 +71,11 @@ class Forward:
 
     @staticmethod
     def _arrived(leader: Node, boots: int, attempt: Request, hops: int) -> None:
-        if leader.boots == boots:  # else nobody there knows the connection
+        if leader.boots == boots:  # a restart drops the connection
             leader.enter(Forward, leader, attempt, hops)
 
     def _look(self, attempt: Request | None) -> None:
-        """Whoever was asked and leads no more is not waited for."""
+        """Stop waiting for a node that has lost the leadership."""
         if attempt is not self._attempt:
             return
         if attempt is not None and self._leader() in (None, self._asked) and self._node.world.now < self._until:
@@ -89,7 +90,7 @@ class Forward:
 
     def _heard(self, attempt: Request, outcome: str, value: Any) -> None:
         if attempt is not self._attempt:
-            return  # another has been asked since
+            return  # superseded by a later attempt
         self._attempt = None
         if outcome == "ok":
             self._request.answer(self._node, outcome, value)

@@ -1,6 +1,8 @@
-"""A job queue as small as can be that keeps the rules which consensus must not break: submit once a key, claim, finish
-fenced by attempt, expire, refuse for good. In the spirit of `coordination.queue.state_machine`, a hundred times as
-fast. Everything is an int, so that the running hash does not depend on PYTHONHASHSEED.
+"""A minimal job queue with the rules that consensus must preserve.
+
+A key submits once, results are fenced by attempt, leases expire and rejections are final. It models
+`coordination.queue.state_machine` and is a hundred times faster. All values are ints, so that the running hash does not
+depend on PYTHONHASHSEED.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ NO_WORKER = -1
 
 
 class Submit(NamedTuple):
-    """`job` is the id that the proposing leader gave; `key` makes a repetition answer with the first one's job."""
+    """`job` is the id assigned by the proposing leader. A retry with the same `key` returns the first job."""
 
     at_ms: int
     key: int
@@ -42,9 +44,11 @@ class Expire(NamedTuple):
 
 
 class Release(NamedTuple):
-    """An operator gives a job back. `ask`, here and below: the request's name, by which its refusal is known.
-    `asked_ms`: when its caller asked, who has given a key and no name; what was asked before a refusal of the key is
-    refused too."""
+    """An operator returns a job to the queue.
+
+    Here and below, `ask` is the request id under which a rejection is recorded. `asked_ms` is the time of a request
+    that has a key but no id. Such a request is rejected if it was sent before a rejection of its key.
+    """
 
     at_ms: int
     job: int
@@ -62,7 +66,7 @@ class Cancel(NamedTuple):
 
 
 class Retry(NamedTuple):
-    """A cancelled job begins anew."""
+    """Requeue a cancelled job."""
 
     at_ms: int
     job: int
@@ -74,13 +78,13 @@ class Retry(NamedTuple):
 Order = Release | Cancel | Retry
 Command = Submit | Claim | Finish | Expire | Order
 REFUSED = (0,)
-BY_KEY = 1 << 40  # refusals by key stand below this, negated
+BY_KEY = 1 << 40  # rejections by key are stored under -BY_KEY - key
 ORDERS = {"release": Release, "cancel": Cancel, "retry": Retry}
 LEASE_SECONDS = 2.0
 
 
 class Job(NamedTuple):
-    """`token` is the index of the entry that began the attempt."""
+    """`token` is the index of the entry that started the attempt."""
 
     state: int
     attempt: int
@@ -90,8 +94,7 @@ class Job(NamedTuple):
 
 
 class Leases:
-    """Who holds which attempt and when it was last heard of, by the leader's clock: `coordination.leader.leases` in
-    small."""
+    """A small model of `coordination.leader.leases`: each job's attempt and last renewal, by the leader's clock."""
 
     def __init__(self) -> None:
         self._held: dict[int, tuple[int, float]] = {}
@@ -103,7 +106,7 @@ class Leases:
         self._held.pop(job, None)
 
     def renew(self, worker: int, held: list[tuple[int, int]], now: float) -> list[int]:
-        """Answers the jobs of which the worker holds no current attempt."""
+        """Renew the leases and return the jobs for which the worker holds a stale attempt."""
         stale = []
         for job, attempt in held:
             known = self._held.get(job)
@@ -118,7 +121,7 @@ class Leases:
 
 
 class Model:
-    """`apply(entry)` answers a tuple of ints; (0,) means that a rule was broken and nothing changed."""
+    """`apply(entry)` returns a tuple of ints. (0,) means that the command was rejected and nothing changed."""
 
     def __init__(self) -> None:
         self.applied_index = 0
@@ -139,7 +142,7 @@ class Model:
         self.applied_index = index
         result: tuple[int, ...] = ()
         touched: tuple[int, ...] = ()
-        if entry.body and entry.kind == COMMAND:  # the rest is the journal's own business
+        if entry.body and entry.kind == COMMAND:  # other entries are internal to the journal
             command = decode(entry.body)
             self.now_ms = max(self.now_ms, command.at_ms)
             result = self._handle(index, command)
@@ -179,7 +182,7 @@ class Model:
             return REFUSED
         if job.state == CLAIMED:
             self.jobs[command.job] = job._replace(state=DONE)
-        return (1,)  # the answer to the first report may have been lost; this is the same one again
+        return (1,)  # also for a repeated report, whose first response may have been lost
 
     def _expire(self, job: Job, command: Expire) -> tuple[int, ...]:
         if job.state != CLAIMED or job.attempt != command.attempt:
@@ -188,8 +191,8 @@ class Model:
         return (1,)
 
     def _order(self, job: Job, command: Order) -> tuple[int, ...]:
-        """What was done is known by its key, what was refused by its name (if it has one) or by its key and the time:
-        below 0, where no key is."""
+        """Executed commands are recorded by key. Rejections are recorded under negative numbers, either by request id
+        or by key and time."""
         if command.ask and -command.ask in self.keys:
             return REFUSED
         if command.asked_ms and command.asked_ms < self.keys.get(-BY_KEY - command.key, (0,))[0]:
@@ -214,10 +217,10 @@ class Model:
 
     @staticmethod
     def body(command: Command) -> bytes:
-        """What the journal is to carry."""
+        """Encode a command for the journal."""
         return encode(command)
 
-    # -- what a leader's desk looks up ---------------------------------------------------------------------------
+    # -- queries for the dispatcher ------------------------------------------------------------------------------------
 
     def pending(self) -> list[int]:
         return [job for job, row in self.jobs.items() if row.state == PENDING]
@@ -231,7 +234,7 @@ class Model:
         return Leases()
 
     def content(self) -> int:
-        """A hash of everything held."""
+        """Return a hash of the whole state."""
         return hash((self.now_ms, tuple(self.jobs.items()), tuple(self.keys.items())))
 
     def jobs_by_key(self) -> dict[int, list[int]]:

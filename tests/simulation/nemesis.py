@@ -1,8 +1,10 @@
-"""The faults. Each kind has its own random numbers and its own rhythm, so that leaving one out of a profile leaves the
-others as they were. What a fault does, it takes back after a while; `heal` takes back everything at once.
+"""Fault injection.
 
-What no protocol survives is not done: a majority of the voters keeps its disks, and a disk is restored from an old copy
-only in a quiet moment in which nothing is lost by it (the leader must live to notice).
+Each kind of fault has its own random stream and rate, so removing one from a profile does not affect the others. Each
+fault is reverted after a while, and `heal` reverts all of them immediately.
+
+Faults that no protocol survives are excluded. A majority of the voters keeps its disks, and a disk is restored from an
+old copy only in a quiet period, when no committed entry is lost and the leader survives to detect it.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ MAX_FREEZE = 6.0
 
 
 class Nemesis:
-    """`start` lets the profile's faults loose; `heal` ends them for good."""
+    """`start` begins injecting the profile's faults, and `heal` stops them permanently."""
 
     def __init__(self, world: World, watch: Watch, blank: Callable[[], object]) -> None:
         self.world, self.watch, self._blank = world, watch, blank
@@ -56,7 +58,7 @@ class Nemesis:
             self._acts[kind](self._rngs[kind])
 
     def heal(self) -> None:
-        """Everything is well from now on, but for clocks, which keep what they have become."""
+        """Revert all faults and inject no more. Clocks keep their accumulated offsets."""
         world = self.world
         self.over = True
         world.net.heal()
@@ -73,10 +75,10 @@ class Nemesis:
             if node.up and node.replica.unfit:
                 node.step(SetFitness(node.priority))
 
-    # -- whom ----------------------------------------------------------------------------------------------------
+    # -- targets -------------------------------------------------------------------------------------------------------
 
     def _some(self, rng: random.Random, kind: str) -> Node | None:
-        """A node that runs: the leader half of the time."""
+        """Choose a running node, the leader half of the time."""
         running = [node for node in self.world.nodes.values() if node.up and not node.frozen]
         leading = [node for node in running if node.replica.role == "leader"]
         if not running:
@@ -153,7 +155,7 @@ class Nemesis:
             node.wall_ms += rng.choice((-1, 1)) * rng.choice((50, 2_000, 90_000, 10_000_000))
 
     def _unfit(self, rng: random.Random) -> None:
-        """It says that it cannot lead, or its priority is changed."""
+        """Make a node unfit to lead, or change its priority."""
         node = self._some(rng, "unfit")
         if node is None:
             return
@@ -186,7 +188,7 @@ class Nemesis:
             self.world.note(node.name, f"its disk hangs until {node.disk.hung_until:.3f}")
 
     def _disk_full(self, rng: random.Random) -> None:
-        """The next write fails, and the node stops there; it comes back when there is room."""
+        """The next write fails and stops the node, which restarts when space is freed."""
         node = self._some(rng, "disk_full")
         if node is not None:
             node.disk.full = True
@@ -204,7 +206,7 @@ class Nemesis:
         node.hurry()
 
     def _configs(self) -> set[Config]:
-        """Every configuration that anybody may count by from now on: the newest committed one, and later ones."""
+        """Return every configuration that a node may still use: the newest committed one and all later ones."""
         watch = self.watch
         found = {watch.config}
         for node in self.world.nodes.values():
@@ -214,7 +216,7 @@ class Nemesis:
         return found
 
     def _may_lose(self, voter: VoterId) -> bool:
-        """Whether a majority of every configuration in use still has its disk without this voter's."""
+        """Return whether every configuration in use keeps a majority of its disks without this voter's."""
         lost = {v for v, disk in self.watch.disks.items() if self._owner(v) is None} | {voter}
         return all(2 * len(lost & set(config.voters)) < len(config.voters) for config in self._configs())
 
@@ -222,7 +224,7 @@ class Nemesis:
         return next((node for node in self.world.nodes.values() if node.voter == voter), None)
 
     def _wipe(self, rng: random.Random) -> None:
-        """The machine comes back with an empty disk, and so under another identity; it belongs to nothing."""
+        """Restart a machine with an empty disk, which gives it a new identity outside the configuration."""
         node = rng.choice(list(self.world.nodes.values()))
         if not self._may_lose(node.voter) or node.voter in self.watch.believed:
             return
@@ -244,7 +246,7 @@ class Nemesis:
         return DiskId(f"{self._disks}d")
 
     def _restore(self, rng: random.Random) -> None:
-        """Takes a copy of a disk, or puts an old one back."""
+        """Back up a disk, or restore an earlier backup."""
         names = self._names()
         name = rng.choice(names)
         node = self.world.nodes[name]
@@ -277,9 +279,9 @@ class Nemesis:
         node.boot()
 
     def _may_restore(self, node: Node, copy: Disk, leader: Node) -> bool:
-        """Nothing is lost if a majority of the others holds all that is committed, leads, and has heard of nothing
-        later; if the leader has just heard so many that it goes on leading; and a copy that begins at nothing can be
-        replayed."""
+        """Return whether restoring `copy` is safe. A majority of the other voters must hold all committed entries, the
+        term must be unchanged, the leader must have recent contact with a majority, and the copy must be replayable
+        from the first entry."""
         replica = leader.replica
         others = [v for v in replica.config.voters if v != node.voter]
         log = replica.journal
@@ -304,7 +306,7 @@ class Nemesis:
         )
 
     def _pause(self) -> None:
-        """Nothing else goes wrong for a moment."""
+        """Suspend all other faults."""
         self.world.net.heal()
         for node in self.world.nodes.values():
             self._mend_disk(node)
@@ -336,7 +338,7 @@ class Nemesis:
         self._cut(rng, links, "split")
 
     def _one_way(self, rng: random.Random) -> None:
-        """A node is not heard, or hears nothing, or by some only."""
+        """Drop a node's traffic in one direction, to or from some of its peers."""
         node = self._some(rng, "one_way")
         if node is None:
             return
@@ -346,7 +348,7 @@ class Nemesis:
         self._cut(rng, [(name, node.name) if heard else (node.name, name) for name in some], "one way")
 
     def _bridge(self, rng: random.Random) -> None:
-        """Two halves that reach each other through one node only."""
+        """Split the nodes into two halves that are connected only through one node."""
         names = self._names()
         if len(names) < 3:
             return
@@ -405,7 +407,7 @@ class Nemesis:
             node.bad_install = True
             self._later(rng.uniform(0.5, 3.0), setattr, node, "bad_install", False)
 
-    # -- orders --------------------------------------------------------------------------------------------------
+    # -- operator commands ---------------------------------------------------------------------------------------------
 
     def _transfer(self, rng: random.Random) -> None:
         leader = self._leader()
@@ -414,7 +416,7 @@ class Nemesis:
             leader.order(Transfer(rng.choice(leader.replica.config.voters)))
 
     def _members(self, rng: random.Random) -> None:
-        """An operator changes voters: anybody in, out, up or down, one at a time."""
+        """An operator adds, removes, promotes or demotes one node."""
         leader = self._leader()
         if leader is None:
             return
@@ -441,7 +443,7 @@ class Nemesis:
             leader.order(Reconfigure(new))
 
     def _too_early(self, node: Node) -> None:
-        """An operator who does not wait until the new leader knows what the last one had committed."""
+        """An operator removes a voter before the new leader has committed an entry in its term."""
         if not self.over and node.up and not node.frozen and node.replica.role == "leader":
             config = node.replica.config
             others = [voter for voter in config.voters if voter != node.voter]
@@ -449,7 +451,7 @@ class Nemesis:
                 node.order(Reconfigure(without(config, others[0])))
 
     def _illegal(self, rng: random.Random, config: Config) -> Config:
-        """What must be refused: two voters more or less at once, or one that nobody has brought up to date."""
+        """Return an invalid configuration, which changes two voters at once or adds one that has not caught up."""
         outside = [n.voter for n in self.world.nodes.values() if n.voter not in config.voters]
         if len(config.voters) >= 4 and rng.random() < 0.3:
             return Config(config.voters[2:], config.learners)

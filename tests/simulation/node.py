@@ -1,5 +1,6 @@
-"""One process of the simulated cluster: a real Replica, and what `p2p.raft.driver` does for it (persist, send, apply,
-answer, catch up) in a form that can be stopped between any two events. What only a leader's desk does is `desk.py`.
+"""One simulated process: a real Replica and a model of `p2p.raft.driver` that can be stopped between any two events.
+
+The driver's duties are to persist, send, apply, respond and catch up. The leader's work is in `dispatcher.py`.
 """
 
 from __future__ import annotations
@@ -63,7 +64,7 @@ class Snapshot(NamedTuple):
 
 
 class Node:
-    """`up` and not `frozen`: it runs. `kept` is what a power cut leaves of the state machine."""
+    """A node runs while it is `up` and not `frozen`. `kept` is the state machine that survives a power failure."""
 
     def __init__(self, world: World, watch: Watch, name: NodeId, disk: Disk, machine: Any, priority: int) -> None:
         self.world, self.watch, self.name, self.priority = world, watch, name, priority
@@ -71,16 +72,16 @@ class Node:
         self.machine = machine
         self.kept = machine.copy()
         self.snapshots: list[Snapshot] = []
-        self.marker: SnapshotMeta | None = None  # the state is installed, the log does not begin behind it yet
+        self.marker: SnapshotMeta | None = None  # the state is installed but the log is not reset yet
         self.rate, self.offset = (
             1.0,
             1000.0 * (1 + len(world.nodes)),
         )  # the monotonic clock: local = now * rate + offset
-        self.wall_ms = 0  # how wrong the wall clock is
+        self.wall_ms = 0  # error of the wall clock
         self.rng = world.stream(f"disk {name}")
         self.up = self.frozen = False
         self._armed = float("inf")
-        self.lag = 0.0  # how long the event loop takes for one event, at most
+        self.lag = 0.0  # maximum time that the event loop takes per event
         self.bad_install = False
         self.unfit = ""
         self.timers = Timers()
@@ -115,7 +116,7 @@ class Node:
 
     @property
     def role(self) -> str:
-        """For coverage: what a fault meets."""
+        """The node's role, for the fault coverage table."""
         if not self.up:
             return "down"
         config = self.replica.config
@@ -123,7 +124,7 @@ class Node:
             return "learner" if self.voter in config.learners else "outsider"
         return self.replica.role
 
-    # -- life ----------------------------------------------------------------------------------------------------
+    # -- lifecycle -----------------------------------------------------------------------------------------------------
 
     def boot(self) -> None:
         self.boots += 1
@@ -163,8 +164,8 @@ class Node:
         self._arm()
 
     def crash(self, *, power: bool, keep: int | None = None) -> None:
-        """Killed: what was written stays, synced or not. Without power: a prefix of it, and the state machine's file
-        is as of its last checkpoint."""
+        """Kill the process, which keeps all or none of its unsynced writes. A power failure keeps a prefix of them and
+        reverts the state machine to its last checkpoint."""
         pending = len(self.disk.queue)
         if keep is None:
             keep = self.rng.randint(0, pending) if power else pending if self.rng.random() < 0.5 else 0
@@ -181,7 +182,7 @@ class Node:
         self.world.note(self.name, "freezes")
 
     def thaw(self) -> None:
-        """Goes on where it stood: what came meanwhile lies in its sockets, and its timers are late."""
+        """Resume a frozen node, which then handles its buffered events and overdue timers."""
         if not self.up or not self.frozen:
             return
         self.frozen = False
@@ -198,7 +199,7 @@ class Node:
                 self._start_write()
 
     def enter(self, act: Callable[..., None], *args: Any) -> None:
-        """Everything that comes from outside comes through here: lost if the node is down, late if it is slow."""
+        """Deliver an external event. It is lost if the node is down, and delayed if the node is slow or frozen."""
         if not self.up:
             return
         if self.frozen:
@@ -223,7 +224,7 @@ class Node:
             self.enter(self.step, event)
 
     def later(self, delay: float, act: Callable[..., None], *args: Any) -> None:
-        """Something this process has under way: gone if it dies."""
+        """Schedule a callback, which is dropped if the process dies."""
         self.world.after(delay, self._due, self.boots, act, args)
 
     def _due(self, boots: int, act: Callable[..., None], args: tuple[Any, ...]) -> None:
@@ -233,7 +234,7 @@ class Node:
     # -- time ----------------------------------------------------------------------------------------------------
 
     def _arm(self) -> None:
-        """One timer, which is never late; it may be early and is then set again."""
+        """Set the single timer. It never fires late, and is set again if it fires early."""
         deadline = self.replica.next_deadline()
         if deadline is None:
             return
@@ -260,8 +261,8 @@ class Node:
     # -- the four duties -----------------------------------------------------------------------------------------
 
     def step(self, event: ReplicaEvent) -> None:
-        """As `p2p.raft.driver` does: agreeing answers to a calm leader lie until something else is due, and are heard
-        before that. Lets NotLeader and ConfigRefused through."""
+        """Step the replica. As in `p2p.raft.driver`, successful replies to a calm leader are deferred until just before
+        the next other event. Propagates NotLeader and ConfigRefused."""
         if type(event) is Received and can_wait(event.message) and self.replica.calm:
             self._lain.append(replace(event, came=self.clock()))
             return
@@ -354,7 +355,7 @@ class Node:
         self.world.after(delay, self._wrote, disk, disk.number)
 
     def hurry(self) -> None:
-        """The disk is well again: a write that hung is done at once."""
+        """Complete a hung write after the disk has recovered."""
         if self.disk.writing:
             self.world.after(self.world.profile.fsync, self._wrote, self.disk, self.disk.number)
 
@@ -425,7 +426,7 @@ class Node:
             self.take_snapshot()
 
     def take_snapshot(self) -> None:
-        """A checkpoint of the state, then a copy, which takes its time; then the log behind it is forgotten."""
+        """Checkpoint the state, copy it after a delay, and then compact the log."""
         at = self.machine.applied_index
         if self._snapshotting or (self.snapshots and self.snapshots[-1].meta.index >= at):
             return
@@ -490,16 +491,16 @@ class Node:
         self.step(Installed(reset.source, reset.meta))
         self.watch.installed(self, reset.meta)
 
-    # -- asked by clients ------------------------------------------------------------------------------------------
+    # -- client requests -----------------------------------------------------------------------------------------------
 
     def ask(self, request: Request, hops: int = 1) -> None:
-        """Answers, or forwards to whom it believes to lead; one hop, as the API does."""
+        """Handle a request or forward it to the known leader, at most one hop, as the API does."""
         replica = self.replica
         if replica.established:
             assert self.dispatcher is not None
             self.dispatcher.ask(request)
         elif request.what == "read" and replica.role == "leader":
-            self.read(request)  # to be refused: it does not know yet what was acknowledged before it
+            self.read(request)  # must be rejected, because the commit index is not known yet
         elif hops and replica.leader is not None and replica.leader != self.voter:
             leader = self.world.nodes.get(NodeId(replica.leader.partition("@")[0]))
             net = self.world.net
@@ -514,11 +515,11 @@ class Node:
             leader.enter(leader.ask, request, 0)
 
     def take(self, request: Request) -> None:
-        """A client's order, with all that `p2p.api.server.forward` does for it."""
+        """Handle a client's request with the retries of `p2p.api.server.forward`."""
         Forward(self, request)
 
     def propose(self, request: Request) -> None:
-        """Waits for the write under way, as the driver's group commit does."""
+        """Propose after the current write completes, like the driver's group commit."""
         self.waiting.append(request)
         if not self.writing:
             self._propose()
@@ -559,7 +560,7 @@ class Node:
             self.ready_reads.append((effect.index, request))
 
     def order(self, event: ReplicaEvent) -> bool:
-        """Reconfigure or Transfer: whether it was taken."""
+        """Step a Reconfigure or Transfer event and return whether it was accepted."""
         try:
             self.step(event)
         except (NotLeader, ConfigRefused) as refused:

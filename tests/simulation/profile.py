@@ -1,5 +1,7 @@
-"""What one schedule is made of: drawn from its seed, each fault in or out by the toss of a coin (Groce et al., "Swarm
-Testing", ISSTA 2012: a random subset of features finds more than all of them at once).
+"""The parameters of a schedule, drawn from its seed.
+
+Each profile enables a random subset of the faults, which finds more bugs than enabling all of them (Groce et al.,
+"Swarm Testing", ISSTA 2012).
 """
 
 from __future__ import annotations
@@ -8,7 +10,7 @@ import random
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
-# kind -> (mean seconds between two of them, at intensity 1). See nemesis.py for what each does.
+# Mean seconds between faults of each kind, at intensity 1. nemesis.py implements them.
 FAULTS: dict[str, float] = {
     "kill": 2.5,
     "power": 3.0,
@@ -43,27 +45,27 @@ class Profile:
     """Times are virtual seconds. `faults` gives the intensity by kind."""
 
     voters: int = 3
-    spares: int = 0  # nodes that are no voters at first
-    chaos: float = 8.0  # how long faults happen
+    spares: int = 0  # nodes that start as non-voters
+    chaos: float = 8.0  # duration of fault injection
     faults: dict[str, float] = field(default_factory=dict)
     clients: int = 2
     workers: int = 2
     think: float = 0.05  # mean seconds between a client's requests
-    reads: float = 0.3  # the share of them that are reads
-    delay: float = 0.001  # one way, at least
+    reads: float = 0.3  # fraction of requests that are reads
+    delay: float = 0.001  # minimum one-way latency
     jitter: float = 0.002
     fsync: float = 0.002
-    apply: float = 0.0  # how long the state machine takes, at most
+    apply: float = 0.0  # maximum time to apply entries
     snapshot_every: int = 60
     trailing: int = 10
-    small: bool = False  # tiny buffers and batches, so that their edges are met
+    small: bool = False  # tiny buffers and batches, to exercise their limits
     ranks: bool = True  # priorities differ
     real_queue: bool = False
-    exam: str = "any"  # one exact disturbance after the healing, see exams.py; empty: none
+    exam: str = "any"  # the scripted fault after healing (see exams.py), or empty for none
     torn: bool = True
     autopilot: bool = False  # the real autopilot changes the voters, see churn.py
-    forwards: bool = False  # clients cancel and retry too, and nodes pass orders on as the API does, see forward.py
-    bare: float = 0.25  # the share of those orders that are asked again by their key alone
+    forwards: bool = False  # clients also cancel and retry, and nodes forward requests (see forward.py)
+    bare: float = 0.25  # fraction of forwarded requests that are retried with only their key
 
     def to_json(self) -> dict[str, Any]:
         return asdict(self)
@@ -77,7 +79,6 @@ class Profile:
 
 
 def draw(seed: int) -> Profile:
-    """The profile of a seed."""
     rng = random.Random(f"profile {seed}")
     voters = rng.choice((1, 2, 3, 3, 3, 3, 3, 4, 5, 5, 5, 7))
     kinds = sorted(FAULTS)
@@ -103,5 +104,5 @@ def draw(seed: int) -> Profile:
         ranks=rng.random() < 0.7,
         real_queue=seed % 25 == 24,
         torn=rng.random() < 0.7,
-        forwards=random.Random(f"forwards {seed}").random() < 0.3,  # drawn apart: the rest stays what it was
+        forwards=random.Random(f"forwards {seed}").random() < 0.3,  # its own stream, so other draws are unaffected
     )

@@ -1,5 +1,6 @@
-"""The real queue and the real leases in the place of `model`: `coordination.queue.state_machine` on SQLite in memory,
-and `coordination.leader.leases`. A share of the seeds runs on them; they speak the model's commands, translated.
+"""Adapters that replace `model` with the real `coordination.queue.state_machine` and `coordination.leader.leases`.
+
+A fraction of the seeds uses them. They translate the model's commands and use SQLite in memory.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ LEASE_MS = int(model.LEASE_SECONDS * 1000)
 
 
 class RealQueue:
-    """What `node` and `desk` need of a state machine."""
+    """The real queue, with the interface that `node` and `dispatcher` use."""
 
     def __init__(self, saved: bytes | None = None) -> None:
         connection = _connect(":memory:")
@@ -106,7 +107,7 @@ class RealQueue:
 
 
 class RealLeases:
-    """`coordination.leader.leases` behind the model's questions."""
+    """The real lease table, with the interface of `model.Leases`."""
 
     def __init__(self) -> None:
         self._table = LeaseTable(lease_ms=LEASE_MS)
@@ -160,7 +161,7 @@ def _decode(body: bytes) -> model.Command:
 
 
 def _plain(answer: Any, command: c.Command) -> tuple[int, ...]:
-    """The model's answer to the same command."""
+    """Convert a result of the real queue to the model's format."""
     if isinstance(answer, Refused) or answer == []:
         return model.REFUSED
     if isinstance(command, c.Submit):

@@ -1,5 +1,6 @@
-"""What clients and workers ask, and the clients and workers themselves. They reach every node that runs, whatever the
-nodes reach of each other: the worst a client can do is to ask a leader that is none any more.
+"""Simulated clients and workers, and their requests.
+
+They can reach every running node regardless of partitions, because the worst case is a request to a deposed leader.
 """
 
 from __future__ import annotations
@@ -14,14 +15,14 @@ if TYPE_CHECKING:
     from tests.simulation.node import Node
     from tests.simulation.world import World
 
-PATIENCE = 0.8  # seconds until an answer that has not come counts as unknown
-LONG_PATIENCE = 4.0  # of whoever leaves it to the node that was asked to find the next leader
-NEWEST = 3  # of a client's jobs: those it changes its mind about
-INSTEAD = {"retry": "cancel", "cancel": "retry"}  # what a client asks for next when it is refused
+PATIENCE = 0.8  # seconds without a response until the outcome counts as unknown
+LONG_PATIENCE = 4.0  # for clients that rely on the node to find the next leader
+NEWEST = 3  # number of a client's newest jobs that it may cancel, release or retry
+INSTEAD = {"retry": "cancel", "cancel": "retry"}  # a client's next request after a rejection
 
 
 class Request:
-    """One question on its way. `answered` is called once, with the outcome; never, if the answer is lost."""
+    """A request in flight. `answered` is called once with the outcome, or never if the response is lost."""
 
     __slots__ = (
         "_world", "answered", "ask", "asked_ms", "bare", "done", "floor", "held", "job", "key", "made", "number", "via",
@@ -31,7 +32,7 @@ class Request:
     def __init__(self, world: World, what: str, answered: Callable[[Request, str, Any], None]) -> None:
         self._world, self.what, self.answered = world, what, answered
         self.key = self.ask = self.asked_ms = self.job = self.worker = self.number = 0
-        self.bare = False  # whether its caller asks again with the key alone
+        self.bare = False  # whether the caller retries with only the key
         self.held: list[tuple[int, int]] = []
         self.made: model.Command | None = None
         self.via: NodeId | None = None
@@ -39,13 +40,13 @@ class Request:
         self.done = False
 
     def again(self, ask: int, answered: Callable[[Request, str, Any], None]) -> Request:
-        """The same order, asked once more by the name `ask`."""
+        """Return a retry of this request with the request id `ask`."""
         twin = Request(self._world, self.what, answered)
         twin.key, twin.ask, twin.job, twin.asked_ms = self.key, ask, self.job, self.asked_ms
         return twin
 
     def body(self, node: Node) -> bytes:
-        """The command, with what the proposing leader stamps into it."""
+        """Encode the command, with the fields that the proposing leader fills in."""
         at, what = node.wall(), self.what
         if what == "submit":
             self._world.jobs += 1
@@ -59,7 +60,7 @@ class Request:
         return node.machine.body(self.made)
 
     def answer(self, node: Node, outcome: str, value: Any) -> None:
-        """The way back: through whoever forwarded it."""
+        """Send the response, through the forwarding node if there is one."""
         if self.done:
             return
         self.done = True
@@ -70,7 +71,7 @@ class Request:
 
 
 class Order(Request):
-    """The leader's own: nobody waits for the answer."""
+    """A command from the leader itself, which needs no response."""
 
     __slots__ = ()
 
@@ -87,11 +88,12 @@ class Order(Request):
 
 
 class Client:
-    """Submits, reads, now and then releases; repeats with the same key, through any node, what it has no answer to.
+    """Submits, reads and occasionally releases. Retries unanswered requests through any node with the same key.
 
-    Where nodes pass orders on (`profile.forwards`) it also cancels and retries, and half of its orders are not
-    p2pctl's: they have no name of the client's and wait for longer. Those of the web page are not asked again, those of
-    `curl` are, with the same key."""
+    With `profile.forwards` it also cancels and retries jobs, and half of its requests imitate clients other than
+    p2pctl, which send no request id and wait longer. The dashboard does not retry those, and `curl` retries with the
+    same key.
+    """
 
     def __init__(self, world: World, name: str) -> None:
         self.world, self.name = world, name
@@ -124,14 +126,14 @@ class Client:
         if passed_on and self.again is None and (toss := rng.random()) < max(world.profile.bare, 0.5):
             request.ask, request.bare = 0, toss < world.profile.bare
         if request.bare:
-            request.asked_ms = int(world.now * 1000) + 1  # by the node that is asked: its clock agrees with the others'
+            request.asked_ms = int(world.now * 1000) + 1  # set by the receiving node; the clocks agree
         world.after(PATIENCE if request.ask or request.bare else LONG_PATIENCE, self._timeout, request)
         if up:
             node = rng.choice(up)
             world.after(0.001, node.enter, node.take if passed_on else node.ask, request)
 
     def _choose(self) -> tuple[str, int]:
-        """What to ask, and of which job."""
+        """Choose the next request and its job."""
         rng, profile = self.rng, self.world.profile
         toss = rng.random()
         if toss < profile.reads:
@@ -171,12 +173,12 @@ class Client:
 
 
 class Worker:
-    """Claims, renews, finishes. Kills what it holds when it has not been renewed for too long, by its own clock."""
+    """Claims jobs, renews their leases and finishes them. Drops attempts that the leader reports as stale."""
 
     def __init__(self, world: World, number: int) -> None:
         self.world, self.number = world, number
         self.rng = world.stream(f"worker {number}")
-        self.held: dict[int, tuple[int, float]] = {}  # job -> attempt, when it will be done
+        self.held: dict[int, tuple[int, float]] = {}  # job -> (attempt, finish time)
         self.stopped = self.paused = False
         self._claiming: Request | None = None
         world.after(self.rng.random() * 0.5, self._claim)

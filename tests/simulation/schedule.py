@@ -1,4 +1,4 @@
-"""One seed: a cluster starts, things go wrong, everything is healed, and then what must be true is looked for."""
+"""Run one seed: start a cluster, inject faults, heal them and check the invariants."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ START_BOUND = 2.5
 
 
 class Outcome(NamedTuple):
-    """What became of a seed. `violation` is empty if all was well."""
+    """The result of a seed. `violation` is empty if it passed."""
 
     seed: int
     violation: str
@@ -98,17 +98,17 @@ class Schedule:
         self._check_end(began)
 
     def _read_too_early(self, node: Node) -> None:
-        """A client that asks a leader before it can know what the last one has committed."""
+        """Send a read to a new leader before it has committed an entry in its term."""
         node.enter(node.ask, Request(self.world, "read", lambda *answer: None), 0)
 
     def pause(self, wanted: bool) -> None:
-        """Clients and workers ask nothing for a while, or go on."""
+        """Pause or resume all clients and workers."""
         for one in (*self.clients, *self.workers):
             one.paused = wanted
 
     def slack(self) -> float:
-        """What the bounds grow by where an election timeout has adapted itself to slow answers: deposing a leader that
-        hears nobody takes two of them, and so does each round of votes that fails."""
+        """Return the extra time allowed when election timeouts have adapted to slow responses. Deposing an isolated
+        leader takes two timeouts, and so does each failed election round."""
         nodes = [node for node in self.world.nodes.values() if node.up]
         return 4 * max(node.replica.election.timeout - node.timers.election for node in nodes)
 
@@ -134,7 +134,7 @@ class Schedule:
         upto = self.watch.commits.index
         config = leader.replica.config
         if any(n.up and n.voter in n.replica.config.everyone and n.voter not in config.everyone for n in nodes):
-            return False  # it was removed, and does not know
+            return False  # a removed voter has not been notified yet
         return all(node.machine.applied_index >= upto for node in nodes if node.voter in config.everyone)
 
     def _check_end(self, began: float) -> None:
@@ -150,7 +150,7 @@ class Schedule:
 
 @contextmanager
 def small_limits(wanted: bool) -> Iterator[None]:
-    """Tiny buffers and batches: followers are read back from the store and given snapshots all the time."""
+    """Use tiny buffers and batches, so that followers constantly need entries from the store or snapshots."""
     if not wanted:
         yield
         return
@@ -166,19 +166,19 @@ def small_limits(wanted: bool) -> Iterator[None]:
 
 
 def run_seed(seed: int, profile: Profile | None = None, *, story: bool = False) -> Outcome:
-    """Never raises for what the cores do wrong: the outcome tells it."""
+    """Run a seed. Failures are reported in the outcome and not raised."""
     profile = profile or profiles.draw(seed)
     lines: list[str] | None = [] if story else None
     with small_limits(profile.small):
         schedule = Schedule(seed, profile, lines)
         world = schedule.world
         violation = kind = ""
-        gc.disable()  # a schedule is short, and what it leaves behind is found when the next one begins
+        gc.disable()  # a schedule is short, and its garbage is collected afterwards
         try:
             schedule.run()
         except Violation as found:
             violation, kind = str(found), found.kind
-        except Exception as error:  # of the cores, or of the simulator: either way the seed must be told
+        except Exception as error:  # report the seed, whether the cores or the simulator failed
             violation, kind = f"core: {error!r}", "core"
         finally:
             gc.enable()

@@ -1,4 +1,4 @@
-"""Runs seeds and planted bugs as the tests ask for them. P2P_CAMPAIGN=N runs N seeds."""
+"""Test helpers that run seeds and injected bugs. P2P_CAMPAIGN=N runs N seeds."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ from tests.simulation.campaign import profile_for, stored_bugs
 from tests.simulation.schedule import run_seed
 
 SEEDS = int(os.environ.get("P2P_CAMPAIGN", "0")) or 30
-TRIES = 60  # beyond the stored seed: the cores' timing may have moved since it was stored
+TRIES = 60  # seeds to try after the stored one, in case the cores' timing has changed
 
 
 def run_seeds(seeds: Iterable[int]) -> None:
-    """A failing one is told with the command that tells its story."""
+    """Run seeds. A failure message includes the command that prints the transcript."""
     for seed in seeds:
         outcome = run_seed(seed)
         assert not outcome.violation, f"{outcome.violation}\n  scripts/simulate --show {seed}"
 
 
 def catch(bug: str) -> int:
-    """The seed that finds the bug: the stored one, or one soon after."""
+    """Return a seed that detects the bug, trying the stored one first."""
     stored = stored_bugs().get(bug, {}).get("seed", 0)
     with planted(bug):
         for seed in (stored, *range(TRIES)):

@@ -1,4 +1,4 @@
-"""Makes a failing schedule short and readable: leaves out whatever it fails without."""
+"""Minimize a failing schedule by removing everything that the failure does not need."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ STORY_LINES = 400
 
 
 def shrink(seed: int, profile: Profile, kind: str) -> tuple[Profile, Outcome]:
-    """The least profile found under which the seed still fails in this way, and its outcome with the story."""
+    """Return the smallest profile found that still causes a `kind` violation, and its outcome with the transcript."""
     shorter = True
     while shorter:
         shorter = False
@@ -47,7 +47,7 @@ def _smaller(profile: Profile) -> Iterator[Profile]:
 
 
 def transcript(outcome: Outcome, lines: int = STORY_LINES) -> str:
-    """The end of the story, which is where it goes wrong."""
+    """Return the last lines of the transcript, which show the failure."""
     left_out = max(len(outcome.story) - lines, 0)
     head = [f"... {left_out} lines before this"] if left_out else []
     return "\n".join([*head, *outcome.story[-lines:]])

@@ -1,4 +1,4 @@
-"""Each planted bug must be found: a simulator that has gone blind is noticed. See bugs.py."""
+"""The simulator must detect every injected bug of bugs.py."""
 
 from __future__ import annotations
 
@@ -19,8 +19,7 @@ def test_planted_bug_is_found(bug: str) -> None:
 
 @pytest.mark.campaign("simulator")
 @pytest.mark.parametrize("bug", COMMON)
-def test_it_is_the_bug_that_is_found(bug: str) -> None:
-    """Without it that seed passes."""
+def test_detecting_seed_passes_without_the_bug(bug: str) -> None:
     seed = catch(bug)
     clean = run_seed(seed, profile_for(bug, seed))
     assert not clean.violation, f"seed {seed} fails without the bug too: {clean.violation}"

@@ -1,4 +1,4 @@
-"""The checkers against hand-made histories: each bad one must be flagged by its checker, each good one by none."""
+"""Each checker must flag the scripted histories that violate its invariant, and accept valid ones."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def config(voters: str, learners: str = "") -> Config:
 
 
 def commits(*terms: int, in_term: int) -> c.Commits:
-    """A leader of `in_term` has committed entries 1.. of these terms."""
+    """Return a checker in which the leader of `in_term` has committed entries of these terms, from index 1."""
     made = c.Commits()
     made.committed("a", True, in_term, 0, len(terms), lambda index: terms[index - 1])
     return made
@@ -366,7 +366,7 @@ def test_a_good_election_is_not_flagged() -> None:
     votes.judged("c", "a", (2, 5), (2, 6), False, True)  # its log is longer
     votes.judged("d", "a", (2, 5), (2, 5), False, False)  # it has voted
     votes.granted("b", 3, "a", state(3, "a"))
-    votes.granted("b", 3, "a", state(4))  # the answer is late, and it has moved on
+    votes.granted("b", 3, "a", state(4))  # a late reply, after the term has advanced
     elections.elected("a", 3, 2, 3)
     elections.elected("a", 3, 2, 3)
     elections.elected("b", 4, 3, 5)
@@ -378,24 +378,24 @@ def test_a_good_log_is_not_flagged() -> None:
     logs.wrote("b", False, None, [entry(1, 1), entry(2, 1)], 0)
     logs.wrote("c", True, None, [entry(2, 2, b"y")], 1)
     logs.wrote("b", False, 2, [entry(2, 2, b"y")], 1)
-    logs.wrote("d", False, None, [entry(2, 2, b"y")], None)  # behind a snapshot
+    logs.wrote("d", False, None, [entry(2, 2, b"y")], None)  # after a snapshot
 
 
 def test_a_late_leader_of_an_earlier_term_may_lack_what_a_later_one_committed() -> None:
-    """It was elected by a majority of the old voters before; it will never commit anything."""
+    """A majority of the old voters elected it earlier. It can never commit anything."""
     commits(1, 1, 2, in_term=4).elected("b", 3, 0, lambda index: 1 if index <= 2 else None)
 
 
-def test_good_books_are_not_flagged() -> None:
+def test_valid_attempts_rejections_and_keys_are_not_flagged() -> None:
     books = attempts()
     books.began(7, 2, 2)
     books.applied(10, model.Finish(0, 7, 1, 1), model.REFUSED)
     books.applied(11, model.Finish(0, 7, 2, 2), (1,))
-    books.applied(12, model.Finish(0, 7, 2, 2), (1,))  # told again
+    books.applied(12, model.Finish(0, 7, 2, 2), (1,))  # a repeated report
     books.applied(13, model.Release(0, 8, 99, 99), model.REFUSED)
     refusals = c.Refusals()
     refusals.told(99)
-    refusals.applied(14, model.Release(0, 8, 99, 99), model.REFUSED)  # it came once more
+    refusals.applied(14, model.Release(0, 8, 99, 99), model.REFUSED)  # a duplicate
     refusals.applied(15, model.Release(0, 7, 100, 100), (1,))
     keys = c.Keys()
     keys.told(1, 10)

@@ -1,4 +1,4 @@
-"""Votes follow the machines: continuous churn loses nothing, and a healthy cluster keeps its voters."""
+"""The voter set under churn: replacing machines loses no data, and a healthy cluster keeps its voters."""
 
 from __future__ import annotations
 

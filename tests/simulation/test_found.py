@@ -1,4 +1,4 @@
-"""What the simulator has found in the cores, in as few steps as show it. How each showed itself is in tests/seeds."""
+"""Minimal reproductions of bugs that the simulator found in the cores. The original seeds are in tests/seeds."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def replica(start: LogStart | None = None, state: HardState | None = None, appli
 
 
 def go(one: Replica, event: Any, now: float) -> list[Any]:
-    """The effects of an event on a voter whose disk answers at once."""
+    """Return the effects of an event on a voter whose writes complete immediately."""
     effects = one.step(event, now)
     for effect in list(effects):
         if isinstance(effect, Persist):
@@ -30,12 +30,12 @@ def go(one: Replica, event: Any, now: float) -> list[Any]:
 
 
 def stand(one: Replica, now: float = 0.0) -> float:
-    """Ticks until it asks for votes or pre-votes; answers when."""
+    """Tick until the voter requests votes or pre-votes, and return that time."""
     for _ in range(3):
         now = max(now, one.next_deadline() or 0.0) + 0.001
         if any(isinstance(effect, Send) for effect in go(one, Tick(), now)):
             return now
-    raise AssertionError("it does not stand")
+    raise AssertionError("the voter does not campaign")
 
 
 def append(term: int, prev: int, prev_term: int, bodies: list[bytes], commit: int, round: int) -> Append:
@@ -43,7 +43,7 @@ def append(term: int, prev: int, prev_term: int, bodies: list[bytes], commit: in
     return Append(Term(term), Index(prev), Term(prev_term), entries, Index(commit), round, (), 0)
 
 
-def test_candidate_whose_round_failed_does_not_acknowledge_to_the_next_leader_what_the_last_one_had() -> None:
+def test_failed_candidate_does_not_acknowledge_old_entries_to_the_next_leader() -> None:
     one = replica()
     go(one, Received(B, append(1, 0, 0, [b"", b"x", b"y"], 0, 1)), 1_000.1)
     now = stand(one)
@@ -52,7 +52,7 @@ def test_candidate_whose_round_failed_does_not_acknowledge_to_the_next_leader_wh
     assert (one.role, one.term) == (CANDIDATE, 2)
     now = stand(one, now)
     assert (one.role, one.term) == (FOLLOWER, 2)
-    # C leads term 2, without y; its heartbeat says that it has committed an entry of its own where x is here.
+    # C leads term 2 and lacks y. Its heartbeat commits an entry of its own at the index of x.
     effects = go(one, Received(C, append(2, 0, 0, [], 2, 2)), now)
     told = [effect.message for effect in effects if isinstance(effect, Send)]
     assert [(reply.ok, reply.match) for reply in told if isinstance(reply, AppendReply)] == [(True, 0)]
@@ -66,7 +66,7 @@ def test_voter_is_never_in_an_earlier_term_than_its_log() -> None:
     assert (one.term, one.voted_for) == (3, None)
 
 
-def test_unasked_word_of_an_installed_snapshot_is_no_slow_answer() -> None:
+def test_unsolicited_snapshot_acknowledgement_is_not_counted_as_a_slow_reply() -> None:
     one = replica()
     now = stand(one)
     for voter in (B, C):
@@ -79,7 +79,7 @@ def test_unasked_word_of_an_installed_snapshot_is_no_slow_answer() -> None:
     assert not one.progress[B].answers
 
 
-def test_follower_tells_of_an_installed_snapshot() -> None:
+def test_follower_acknowledges_an_installed_snapshot() -> None:
     one = replica()
     go(one, Received(B, append(1, 0, 0, [b""], 0, 1)), 1_000.1)
     meta = SnapshotMeta(Index(9), Term(1), Config(FIVE), b"", "s", 1, "")
@@ -88,7 +88,7 @@ def test_follower_tells_of_an_installed_snapshot() -> None:
 
 
 def test_two_voters_wait_for_different_times_after_a_failed_round() -> None:
-    """Those that split the votes once would split them for ever."""
+    """Otherwise candidates that split the vote once would split it forever."""
     deadlines = set()
     for draw in (0.0, 0.5, 0.9):
         one = Replica(

@@ -1,4 +1,4 @@
-"""L3: the preferred voter gets its seat back, once it has been well for long enough, and not more often than that."""
+"""L3: the preferred voter regains leadership only after it has been healthy for long enough."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.simulation.profile import Profile
 from tests.simulation.schedule import Schedule
 
 MORE = pytest.mark.campaign("simulator")
-# A tenth of the real ones, so that a test sees what takes hours.
+# A tenth of the real timers, to cover long periods quickly.
 QUICK = Timers(preempt_steady=3.0, preempt_longest=60.0, preempt_since_change=6.0)
 
 
@@ -29,7 +29,7 @@ def _leader(schedule: Schedule) -> str:
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=MORE) for seed in range(1, 8))])
-def test_preferred_voter_regains_its_seat(seed: int) -> None:
+def test_preferred_voter_regains_leadership(seed: int) -> None:
     schedule = _cluster(seed)
     world, best = schedule.world, list(schedule.world.nodes.values())[-1]
     world.run(world.now + 30.0)
@@ -44,11 +44,11 @@ def test_preferred_voter_regains_its_seat(seed: int) -> None:
         world.run(world.now + 0.5)
         assert world.now - back <= max(hold_down, QUICK.preempt_since_change) + 5.0
     world.run(world.now + 30.0)
-    assert len(schedule.watch.changes.at) == changes + 1  # the seat changed once more, and then no more
+    assert len(schedule.watch.changes.at) == changes + 1  # exactly one more change of leader
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=MORE) for seed in range(1, 4))])
-def test_flapping_favourite_forces_fewer_and_fewer_changes(seed: int) -> None:
+def test_flapping_preferred_voter_regains_leadership_less_and_less_often(seed: int) -> None:
     schedule = _cluster(seed)
     world, best = schedule.world, list(schedule.world.nodes.values())[-1]
     regained: list[float] = []

@@ -1,4 +1,4 @@
-"""A seed is a story that can be told again, in this process and in another one with other hashes; stored seeds pass."""
+"""Seeds are reproducible within a process and across hash seeds, and the stored seeds pass."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ from tests.simulation.shrink import shrink, transcript
 STORED = sorted(path for path in SEEDS.glob("*.json") if path.name != "bugs.json")
 
 
-def test_a_seed_gives_the_same_events_when_its_story_is_told() -> None:
+def test_recording_a_transcript_does_not_change_the_events() -> None:
     first, second = run_seed(3), run_seed(3, story=True)
     assert first._replace(story=[]) == second._replace(story=[])
 
 
-def test_a_seed_gives_the_same_events_under_other_hashes() -> None:
+def test_events_do_not_depend_on_the_hash_seed() -> None:
     program = "from tests.simulation.schedule import run_seed; print(*(run_seed(s).trace for s in (6, 24)))"
     traces = {
         subprocess.run(
@@ -46,7 +46,7 @@ def test_a_seed_that_once_failed_passes(path: Path) -> None:
     assert not outcome.violation, outcome.violation
 
 
-def test_profiles_are_swarms() -> None:
+def test_profiles_cover_all_sizes_and_faults_and_survive_json() -> None:
     drawn = [draw(seed) for seed in range(400)]
     assert {profile.voters for profile in drawn} == {1, 2, 3, 4, 5, 7}
     assert {kind for profile in drawn for kind in profile.faults} == set(FAULTS)
@@ -54,7 +54,7 @@ def test_profiles_are_swarms() -> None:
     assert all(Profile.from_json(json.loads(json.dumps(p.to_json()))) == p for p in drawn)
 
 
-def test_a_failing_seed_is_shrunk_to_a_story() -> None:
+def test_failing_seed_is_shrunk_and_has_a_transcript() -> None:
     with planted("ack before fsync"):
         full = draw(0)
         less, outcome = shrink(0, full, "durability")
@@ -62,8 +62,8 @@ def test_a_failing_seed_is_shrunk_to_a_story() -> None:
     assert "VIOLATION durability" in transcript(outcome)
 
 
-def test_a_bug_that_cannot_be_planted_any_more_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bug_whose_source_text_is_missing_raises(monkeypatch: pytest.MonkeyPatch) -> None:
     bug = BUGS["no pre-vote"]
     monkeypatch.setitem(BUGS, "gone", bug._replace(slips=(bug.slips[0]._replace(right="no such code"),)))
-    with pytest.raises(LookupError, match="any more"), planted("gone"):
+    with pytest.raises(LookupError, match="does not contain"), planted("gone"):
         pass

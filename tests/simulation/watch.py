@@ -1,6 +1,4 @@
-"""Tells the checkers what happens. The only place that knows both them and the simulator; what it tells is taken from
-the true disks wherever that is possible.
-"""
+"""Connects the simulator to the checkers, taking facts from the actual disk contents wherever possible."""
 
 from __future__ import annotations
 
@@ -21,12 +19,12 @@ if TYPE_CHECKING:
 
 
 class Watch:
-    """`disks` is the truth by voter: a disk that is lost stays here as it was when it was lost."""
+    """`disks` holds each voter's actual disk. A lost disk stays here in its last state."""
 
     def __init__(self, world: World) -> None:
         self.world = world
         self.disks: dict[VoterId, Disk] = {}
-        self.believed: dict[VoterId, tuple[Disk, int]] = {}  # restored from an old copy, and nobody can know yet
+        self.believed: dict[VoterId, tuple[Disk, int]] = {}  # restored from an old copy, not yet detectable
         self.elections, self.votes, self.logs = c.ElectionSafety(), c.OneVote(), c.LogMatching()
         self.commits, self.states, self.monotonic = c.Commits(), c.StateMachineSafety(), c.Monotonic()
         self.keys, self.attempts, self.refusals = c.Keys(), c.Attempts(), c.Refusals()
@@ -56,15 +54,15 @@ class Watch:
         elif self.believed and type(event) is Received and type(event.message) is AppendReply:
             known = self.believed.get(event.sender)
             if known is not None and event.message.round > known[1]:
-                del self.believed[event.sender]  # whoever leads has been told how little is left
+                del self.believed[event.sender]  # the leader has now seen the regression
 
     def restored(self, node: Node, lost: Disk, leader: Node) -> None:
-        """Its disk is an old copy from now on. Until the leader has heard from it, it cannot know."""
+        """Record that the node's disk was replaced by an old copy, which the leader cannot know until it replies."""
         self.believed[node.voter] = (lost, leader.replica._round)
 
     def booted(self, node: Node) -> None:
         self.disks[node.voter] = node.disk
-        self.monotonic.forgive(node.voter)  # what had not reached the disk was never said
+        self.monotonic.forgive(node.voter)  # unsynced state was never sent
         self.monotonic.started(node.voter, node.replica.term, self.spoke.get(node.voter, 0), self._last_term(node.disk))
         applied = node.machine.applied_index
         if applied > node.disk.last or applied < node.disk.base:
@@ -135,7 +133,7 @@ class Watch:
         self.commits.elected(voter, change.term, log.base, log.term_at)
 
     def committed(self, node: Node, led: bool, old: int, new: int) -> None:
-        """`led`: it did when the step began; a leader that removes itself does not any more."""
+        """`led` is whether the node led before the step. A leader that removes itself has stepped down since."""
         replica, commits = node.replica, self.commits
         known = commits.index
         log = replica.journal.log
@@ -194,7 +192,7 @@ class Watch:
         c.Grace.gave_up(node.voter, job, led_for, LEASE_SECONDS)
 
     def told(self, request: Request, value: Any) -> None:
-        """A client or worker got an answer."""
+        """Record a response to a client or worker."""
         if request.what == "submit":
             self.keys.told(request.key, value[0])
         elif request.what == "claim" and len(value) == 3:

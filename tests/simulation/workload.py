@@ -1,4 +1,4 @@
-"""Seeded random commands for a real queue, and looks into it that the checks need. Knows nothing of the journal."""
+"""Seeded random commands for a real queue, and helpers that dump its state. Independent of the journal."""
 
 from __future__ import annotations
 
@@ -32,8 +32,8 @@ def new_job(job_id: str, group: str = "g", *, max_attempts: int = 2, depends_on:
 
 
 class Workload:
-    """Chooses the next command by what the queue looked like when it was last seen, as clients and workers do: much of
-    it is late, repeated or refused. Ids come from a counter, so a seed is a whole story."""
+    """Chooses commands from the last observed state of the queue, as clients and workers do, so many are late, repeated
+    or rejected. Ids come from a counter, so the seed determines the whole run."""
 
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
@@ -45,7 +45,7 @@ class Workload:
     def next(self, state: QueueState) -> c.Command:
         self._now_ms += self._rng.randint(0, 2_000)
         if self._repeatable and self._rng.random() < 0.15:
-            return self._rng.choice(self._repeatable)  # a client that never heard the answer asks again
+            return self._rng.choice(self._repeatable)  # a client retries after a lost response
         rows = list(state._run("SELECT id, seq, state, attempt, worker FROM jobs ORDER BY seq"))
         held = [row for row in rows if row[2] in ("claimed", "running")]
         makers: list[Any] = [self._submit, self._submit]
@@ -97,7 +97,7 @@ class Workload:
             cause="exit",
         )
         command = c.Finish(self._now_ms, (done,))
-        self._repeatable.append(command)  # a worker reports an end until it is taken
+        self._repeatable.append(command)  # a worker repeats a result until it is acknowledged
         return command
 
     def _release(self, rows: list[Any], held: list[Any]) -> c.Command:
@@ -119,7 +119,7 @@ class Workload:
 
 
 def dump(connection: apsw.Connection) -> dict[str, list[Any]]:
-    """Every row of every table: two equal dumps are the same queue."""
+    """Return every row of every table. Queues with equal dumps are equal."""
     tables = [row[0] for row in connection.execute("SELECT name FROM sqlite_master WHERE type = 'table' ORDER BY name")]
     return {str(table): sorted(connection.execute(f"SELECT * FROM {table}"), key=repr) for table in tables}
 
@@ -133,7 +133,7 @@ def dump_file(path: Path) -> dict[str, list[Any]]:
 
 
 def replayed(entries: list[tuple[int, int, bytes]]) -> dict[str, list[Any]]:
-    """What the queue must be after these entries, from nothing, one by one."""
+    """Return the dump of an empty queue after applying these entries one by one."""
     state = QueueState(":memory:")
     for entry in entries:
         state.apply_batch([entry])

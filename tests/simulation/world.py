@@ -1,4 +1,4 @@
-"""Virtual time, chance, and the network. One heap of (time, number): nothing happens but what is popped from it."""
+"""Virtual time, randomness and the network. Every event comes from a single heap ordered by (time, number)."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from tests.simulation.profile import Profile
 if TYPE_CHECKING:
     from tests.simulation.node import Node
 
-RESENT_SECONDS = 1.5  # until TCP sends once more what a link that is whole again did not carry, at most
-RESET_SECONDS = 0.001  # until both ends of a broken connection know
+RESENT_SECONDS = 1.5  # maximum delay until TCP retransmits after a link is restored
+RESET_SECONDS = 0.001  # delay until both ends detect a broken connection
 
 
 class Violation(AssertionError):
-    """Something happened that must never happen. `kind` is the checker's name."""
+    """An invariant was violated. `kind` is the checker's name."""
 
     def __init__(self, kind: str, what: str) -> None:
         super().__init__(f"{kind}: {what}")
@@ -29,25 +29,25 @@ class Violation(AssertionError):
 
 
 class World:
-    """`run` pops events until a time. `note` writes the story, if anybody wants to read it."""
+    """`run` processes events up to a given time. `note` adds to the transcript, if one is recorded."""
 
     def __init__(self, seed: int, profile: Profile, story: list[str] | None = None) -> None:
         self.seed, self.profile, self.story = seed, profile, story
         self.now = 0.0
         self.events = 0
-        self.trace = 0  # a running hash of everything that happened
+        self.trace = 0  # a running hash of all events
         self._heap: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
         self._number = 0
         self.nodes: dict[NodeId, Node] = {}
         self.coverage: Counter[tuple[str, str]] = Counter()
-        self.jobs = self.keys = 0  # numbers given to jobs and to requests' keys
-        self.told: Callable[[Any, Any], None] = lambda request, value: None  # a client got its answer
-        self.elected: list[Callable[[Any], None]] = []  # told of a node that has just begun to lead
+        self.jobs = self.keys = 0  # counters for job ids and request keys
+        self.told: Callable[[Any, Any], None] = lambda request, value: None  # called when a client gets a response
+        self.elected: list[Callable[[Any], None]] = []  # called with each newly elected leader
         self.net = Network(self)
         self.draws = self.stream("draws")
 
     def stream(self, name: str) -> random.Random:
-        """Random numbers of their own for every purpose: what one uses up does not change another's."""
+        """Return an independent random stream, so that draws for one purpose do not affect another."""
         return random.Random(f"{name} {self.seed}")
 
     def at(self, when: float, act: Callable[..., None], *args: Any) -> None:
@@ -72,13 +72,13 @@ class World:
             self.story.append(f"{self.now:9.4f}  {who:<6} {what}")
 
     def cover(self, fault: str, role: str) -> None:
-        """A fault has met a node in this role."""
+        """Count a fault that hit a node in this role."""
         self.coverage[(fault, role)] += 1
 
 
 class Network:
-    """Directed links between nodes. `cut` holds those that carry nothing, `slow` the extra delay of those that do;
-    `loss`, `duplicates` and `disorder` are for all of them."""
+    """Directed links between nodes. `cut` holds the blocked links and `slow` the extra delay per link. `loss`,
+    `duplicates` and `disorder` apply to all links."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -87,14 +87,14 @@ class Network:
         self.cut: dict[tuple[NodeId, NodeId], int] = {}
         self.slow: dict[tuple[NodeId, NodeId], float] = {}
         self._links: dict[tuple[NodeId, VoterId], tuple[NodeId, NodeId]] = {}
-        self._connection: dict[tuple[NodeId, NodeId], int] = {}  # broken so many times
+        self._connection: dict[tuple[NodeId, NodeId], int] = {}  # number of resets per link
         self.loss = self.duplicates = self.disorder = 0.0
         self.sent = self.delivered = 0
         self._held: dict[tuple[NodeId, NodeId], list[tuple[Callable[..., None], tuple[Any, ...]]]] = {}
         self._resent = world.stream("tcp")
 
     def open(self, a: NodeId, b: NodeId) -> bool:
-        """Whether something sent now from a to b would arrive."""
+        """Return whether a message sent now from a to b would arrive."""
         return (a, b) not in self.cut
 
     def send(self, name: NodeId, sender: VoterId, to: VoterId, message: Message) -> None:
@@ -120,12 +120,12 @@ class Network:
         if link in self.cut or self._connection.get(link, 0) != broken:
             return
         node = self._world.nodes.get(link[1])
-        if node is not None and node.voter == to:  # the transport drops what is for another disk
+        if node is not None and node.voter == to:  # the transport drops messages for another disk
             self.delivered += 1
             node.receive(event)
 
     def carry(self, a: NodeId, b: NodeId, arrive: Callable[..., None], *args: Any) -> None:
-        """What a follower passes on to a leader: TCP keeps what a cut link does not carry until it does."""
+        """Send a forwarded request. Like TCP, buffer it while the link is cut."""
         link = (a, b)
         if link in self.cut:
             self._held.setdefault(link, []).append((arrive, args))
@@ -143,14 +143,14 @@ class Network:
             arrive(*args)
 
     def _release(self, link: tuple[NodeId, NodeId]) -> None:
-        """The link is whole again."""
+        """Retransmit the buffered data of a restored link."""
         for arrive, args in self._held.pop(link, ()):
             delay = RESENT_SECONDS * self._resent.random()
             self._world.note("net", f"{link[0]}>{link[1]} sends again, in {delay:.3f} s, what it had kept")
             self._world.after(delay, self._carried, link, self._connection.get(link, 0), arrive, args)
 
     def reset(self, a: NodeId, b: NodeId) -> None:
-        """The connection breaks: what is under way in it is lost, and both ends are told."""
+        """Break the connection, which loses the data in flight and notifies both ends."""
         for link in ((a, b), (b, a)):
             self._connection[link] = self._connection.get(link, 0) + 1
             self._held.pop(link, None)

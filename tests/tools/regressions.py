@@ -129,7 +129,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/leader/recurring.py",
         "if isinstance(error, Refused) and error.status >= 500:",
         "if True:",
-        "tests/unit/coordination/jobs/test_schedules.py::test_a_schedule_of_jobs_yaml_that_cannot_be_taken_stops_no_other",
+        "tests/unit/coordination/jobs/test_schedules.py::test_invalid_schedule_in_jobs_yaml_does_not_block_the_others",
     ),
     # The journal and its disk
     "a full disk stops the node": Fault(
@@ -643,7 +643,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/raft/storage/disk.py",
         "except apsw.MisuseError as error:",
         "except apsw.AbortError as error:",
-        "tests/conformance/test_disk_log_opening.py::test_an_sqlite_that_is_too_old_is_no_damage",
+        "tests/conformance/test_disk_log_opening.py::test_outdated_sqlite_is_not_reported_as_corruption",
     ),
     # Stopping jobs
     "a job restarts from step 0 after its machine dies": Fault(
@@ -833,7 +833,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/jobs/names.py",
         "return re.compile(loose, re.IGNORECASE)",
         "return re.compile(model)",
-        "tests/unit/coordination/jobs/test_names.py::test_a_gpu_is_found_by_the_name_that_people_give_it",
+        "tests/unit/coordination/jobs/test_names.py::test_gpu_model_matches_informal_names",
     ),
     # Settings
     "a heartbeat interval longer than the lease kills every job": Fault(

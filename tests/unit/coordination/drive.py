@@ -1,4 +1,4 @@
-"""Drives a QueueState as the journal does: encoded commands, numbered one after the other."""
+"""Drives a QueueState with encoded, consecutively numbered commands, as the journal does."""
 
 from __future__ import annotations
 

@@ -66,7 +66,7 @@ def dead_url() -> str:
         pytest.param([TIMED_OUT, reply(429, detail="full")], "unknown", id="504, then 429"),
         pytest.param([HANG_UP, reply(401, detail="wrong token")], "unknown", id="lost, then 401"),
         pytest.param([HANG_UP, b"HTTP/1.1 404 X\r\nContent-Length: 2\r\n\r\nno"], "unknown", id="lost, then no node"),
-        pytest.param([HANG_UP, reply(409, detail="no")], "refused", id="lost, then the queue's verdict"),
+        pytest.param([HANG_UP, reply(409, detail="no")], "refused", id="lost, then 409"),
         pytest.param([reply(507, detail="the disk is full")], "refused", id="507"),
     ],
 )

@@ -85,7 +85,7 @@ def test_every_field_has_a_feature_or_works_on_every_release() -> None:
     assert {name for name, field in declared.items() if field.feature is None} == WITHOUT_FEATURE
 
 
-def test_every_feature_has_an_example_and_a_level_that_tells_it_from_the_releases() -> None:
+def test_every_feature_has_an_example_and_a_level_that_separates_the_releases() -> None:
     assert EXAMPLES.keys() == FEATURES.keys()
     assert all(feature.level <= c.LEVEL for feature in FEATURES.values())
     assert features.beyond(c.FILES, FEATURES) == sorted(FEATURES.keys() - SECOND_RELEASE)

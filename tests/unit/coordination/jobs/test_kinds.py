@@ -1,4 +1,4 @@
-"""Kinds of jobs: templates, defaults, what a bad jobs.yaml is told, and the ones that ship."""
+"""Job kinds: templates, defaults, errors in jobs.yaml, and the bundled kinds."""
 
 from __future__ import annotations
 
@@ -60,14 +60,14 @@ def test_own_command_keeps_braces_it_gives_no_param_for() -> None:
         ({"kind": "bare"}, "command", "'bare' has no command of its own"),
     ],
 )
-def test_refusal_names_the_param_and_the_nearest(spec: dict[str, Any], field: str, words: str) -> None:
+def test_error_names_the_field_and_suggests_the_closest_name(spec: dict[str, Any], field: str, words: str) -> None:
     with pytest.raises(InvalidInput) as refused:
         filled(**spec)
     assert refused.value.field == field
     assert words in refused.value.detail
 
 
-def test_alias_is_the_kind() -> None:
+def test_alias_resolves_to_its_kind() -> None:
     assert kinds().canonical("games") == "play"
 
 
@@ -77,7 +77,7 @@ def test_command_is_always_a_kind() -> None:
 
 
 @pytest.mark.parametrize("alias", ["bare", "command"])
-def test_alias_that_is_another_kinds_name_is_refused(alias: str) -> None:
+def test_alias_that_is_another_kinds_name_is_rejected(alias: str) -> None:
     clash = PLAY.model_copy(update={"aliases": [alias]})
     with pytest.raises(InvalidInput, match="already the name of a kind") as refused:
         Kinds({"play": clash, "bare": Kind()}, {})
@@ -96,7 +96,7 @@ def test_environment_overrides_a_kinds_timeout() -> None:
     assert kinds({"RINGRIFT_PLAY_TIMEOUT": "1h30m"}).timeout_seconds("play") == 5400
 
 
-def test_override_may_name_an_alias_and_the_kinds_own_name_goes_first() -> None:
+def test_override_may_use_an_alias_but_the_kind_name_takes_precedence() -> None:
     assert kinds({"RINGRIFT_GAMES_TIMEOUT": "8"}).timeout_seconds("play") == 8
     both = {"RINGRIFT_GAMES_TIMEOUT": "8", "RINGRIFT_PLAY_TIMEOUT": "7"}
     assert kinds(both).timeout_seconds("play") == 7
@@ -116,7 +116,7 @@ def test_override_may_name_an_alias_and_the_kinds_own_name_goes_first() -> None:
         ("tournament", "RINGRIFT_TOURNAMENT_TIMEOUT", 3_600),
     ],
 )
-def test_timeouts_of_the_kinds_that_ship_can_be_overridden(kind: str, variable: str, default: int) -> None:
+def test_timeouts_of_bundled_kinds_can_be_overridden(kind: str, variable: str, default: int) -> None:
     def timeout_ms(environment: dict[str, str], **job: Any) -> int:
         submission = Submission(Kinds.load(ROOT / "config/jobs.yaml", environment), 0, batch=False)
         submission.add({"kind": kind, "command": ["true"], **job})
@@ -124,12 +124,12 @@ def test_timeouts_of_the_kinds_that_ship_can_be_overridden(kind: str, variable: 
 
     assert timeout_ms({}) == default * 1_000
     assert timeout_ms({variable: "77"}) == 77_000
-    assert timeout_ms({variable: "77"}, timeout_seconds=5) == 5_000, "what the job itself says wins"
+    assert timeout_ms({variable: "77"}, timeout_seconds=5) == 5_000, "the job's own timeout takes precedence"
 
 
 @pytest.mark.parametrize("text", ["", "soon", "0", "-1", "inf", "nan", "1e16"])
-def test_override_that_is_no_timeout_is_told_at_start(text: str) -> None:
-    """1e16 s is more milliseconds than a database integer holds: applied, it would have stopped every voter."""
+def test_invalid_timeout_override_is_rejected_at_startup(text: str) -> None:
+    """1e16 s overflows a database integer in milliseconds, which would stop every voter that applied it."""
     with pytest.raises(InvalidInput, match="positive number of seconds") as refused:
         kinds({"RINGRIFT_PLAY_TIMEOUT": text})
     assert refused.value.field == "RINGRIFT_PLAY_TIMEOUT"
@@ -160,7 +160,7 @@ def test_override_that_is_no_timeout_is_told_at_start(text: str) -> None:
         ("kinds:\n  a: {}\n  a: {}", 3, "a is there twice, first in line 2"),
     ],
 )
-def test_bad_catalogue_is_told_by_file_line_and_field(tmp_path: Path, text: str, line: int, words: str) -> None:
+def test_catalogue_error_names_the_file_line_and_field(tmp_path: Path, text: str, line: int, words: str) -> None:
     path = tmp_path / "jobs.yaml"
     path.write_text(text)
     with pytest.raises(InvalidInput) as refused:
@@ -168,7 +168,7 @@ def test_bad_catalogue_is_told_by_file_line_and_field(tmp_path: Path, text: str,
     assert str(refused.value).startswith(f"{path}:{line}: {words}")
 
 
-def test_what_people_write_in_a_catalogue_is_what_they_mean(tmp_path: Path) -> None:
+def test_catalogue_scalars_keep_their_written_form_and_accept_units(tmp_path: Path) -> None:
     path = tmp_path / "jobs.yaml"
     path.write_text("""
 x-box: &box {cpus: 2, memory_mb: 16G, labels: {rack: 07, country: NO}}
@@ -193,7 +193,7 @@ kinds:
     assert kinds.by_name["b"] == Kind()
 
 
-def test_a_catalogue_in_a_code_page_is_told_by_line_and_one_in_any_unicode_is_read(tmp_path: Path) -> None:
+def test_catalogue_accepts_unicode_encodings_and_reports_others_by_line(tmp_path: Path) -> None:
     path, text = tmp_path / "jobs.yaml", "kinds:\n  a: {description: für alle}\n"
     path.write_bytes(text.encode("cp1252"))
     with pytest.raises(InvalidInput, match=r"jobs.yaml:2: is not UTF-8 \(byte 0xfc\): save it as UTF-8"):
@@ -203,7 +203,7 @@ def test_a_catalogue_in_a_code_page_is_told_by_line_and_one_in_any_unicode_is_re
         assert Kinds.load(path, {}).by_name["a"].description == "für alle"
 
 
-def test_file_that_cannot_be_read_is_told(tmp_path: Path) -> None:
+def test_unreadable_file_is_reported(tmp_path: Path) -> None:
     with pytest.raises(InvalidInput, match="cannot be read: No such file"):
         Kinds.load(tmp_path / "none.yaml", {})
     broken = tmp_path / "jobs.yaml"
@@ -222,7 +222,7 @@ def test_file_that_cannot_be_read_is_told(tmp_path: Path) -> None:
         ("command", 50, None),
     ],
 )
-def test_shipped_kinds_are_those_of_the_design(name: str, priority: int, timeout: float | None) -> None:
+def test_bundled_kinds_have_the_expected_priority_and_timeout(name: str, priority: int, timeout: float | None) -> None:
     shipped = Kinds.load(ROOT / "config/jobs.yaml", {})
     assert shipped.by_name[name].priority == priority
     assert shipped.timeout_seconds(name) == timeout
@@ -236,7 +236,7 @@ def test_shipped_catalogue_as_a_whole() -> None:
     assert shipped.by_name["training"].requires.memory_mb > others, "training goes to high-memory nodes"
 
 
-def test_whatever_the_shipped_populator_adds_is_accepted() -> None:
+def test_jobs_from_the_bundled_populator_are_accepted() -> None:
     from coordination.leader.population import wanted
     from coordination.leader.submission import Submission
 

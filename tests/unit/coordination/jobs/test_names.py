@@ -1,4 +1,4 @@
-"""GPU models and nodes by the names that people give them."""
+"""Matching GPU models and nodes by informal names."""
 
 from __future__ import annotations
 
@@ -31,17 +31,17 @@ GPUS = [
         ("B200", []),
     ],
 )
-def test_a_gpu_is_found_by_the_name_that_people_give_it(asked: str, found: list[str]) -> None:
+def test_gpu_model_matches_informal_names(asked: str, found: list[str]) -> None:
     assert [gpu for gpu in GPUS if model_pattern(asked).search(gpu)] == found
 
 
-def test_a_node_is_meant_where_exactly_one_fits() -> None:
+def test_node_name_resolves_only_if_the_match_is_unique() -> None:
     known = NameIndex(["gpu-01", "GPU_02", "gpu.02", "box"])
     assert [known[name] for name in ("GPU01", "Gpu-01", "gpu-02", "gpu.02", "BOX", "other")] == [
         "gpu-01", "gpu-01", "gpu-02", "gpu.02", "box", "other",
     ]  # fmt: skip
 
 
-def test_of_many_names_some_are_told() -> None:
+def test_long_name_list_is_shortened() -> None:
     assert shortened_list(["b", "a", "b", ""]) == "a, b"
     assert shortened_list(map(str, range(12))).endswith(" and 4 more")

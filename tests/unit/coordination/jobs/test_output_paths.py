@@ -1,4 +1,4 @@
-"""The `outputs` field of a job: validation, and its way to the record and the worker."""
+"""The `outputs` field of a job: its validation, and how it reaches the record and the worker."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Recurring jobs: when they are due, that each due time makes one job whoever leads, and what jobs.yaml has to say."""
+"""Recurring jobs: due times, one job per due time across leader changes, and schedules in jobs.yaml."""
 
 from __future__ import annotations
 
@@ -74,12 +74,12 @@ def finish_all(desk: LocalLeader) -> None:
         ("0 0 29 2 *", "UTC", "2026-01-01T00:00:00+00:00", "2028-02-29T00:00:00+00:00"),
     ],
 )
-def test_next_due_time_is_debians(cron: str, zone: str, after: str, due: str) -> None:
+def test_next_due_time_matches_debian_cron(cron: str, zone: str, after: str, due: str) -> None:
     schedule = Schedule.model_validate({**HOURLY, "cron": cron, "timezone": zone})
     assert schedule.due_after(ms(after)) == ms(due)
 
 
-def test_schedule_that_is_switched_off_is_never_due() -> None:
+def test_disabled_schedule_is_never_due() -> None:
     assert Schedule.model_validate({**HOURLY, "enabled": False}).due_after(T0) == 0
 
 
@@ -104,7 +104,7 @@ def test_schedule_that_is_switched_off_is_never_due() -> None:
         ({"crom": "x"}, "crom", "did you mean `cron`"),
     ],
 )
-async def test_bad_schedule_is_refused_by_field(
+async def test_invalid_schedule_is_rejected_with_the_field(
     scheduler: Scheduler, body: dict[str, Any], field: str, words: str
 ) -> None:
     with pytest.raises(InvalidInput) as refused:
@@ -131,7 +131,7 @@ async def test_job_is_made_when_it_is_due_and_not_before(desk: LocalLeader, sche
     assert desk.reader.job(row["last_job"])
 
 
-async def test_runs_do_not_overlap_unless_they_may(desk: LocalLeader, scheduler: Scheduler) -> None:
+async def test_runs_overlap_only_if_allowed(desk: LocalLeader, scheduler: Scheduler) -> None:
     await scheduler.put("alone", HOURLY)
     await scheduler.put("many", {**HOURLY, "overlap": True})
     for n in range(3):
@@ -166,7 +166,7 @@ async def test_array_may_recur_and_does_not_overlap_either(desk: LocalLeader, sc
     assert summary is not None and summary["unique_key"] == "schedule:s"
 
 
-async def test_runs_missed_in_an_outage_are_made_up_for_by_one(desk: LocalLeader, scheduler: Scheduler) -> None:
+async def test_runs_missed_in_an_outage_are_coalesced_into_one(desk: LocalLeader, scheduler: Scheduler) -> None:
     await scheduler.put("catches", HOURLY)
     await scheduler.put("skips", {**HOURLY, "catch_up": False})
     desk.dispatcher.end_term()
@@ -183,7 +183,7 @@ async def test_runs_missed_in_an_outage_are_made_up_for_by_one(desk: LocalLeader
 
 
 async def test_due_time_makes_one_job_though_two_leaders_run_it(desk: LocalLeader, scheduler: Scheduler) -> None:
-    """The one before proposed it, and the new one had read that it was due before that was applied."""
+    """The old leader proposed the run, and the new leader read the due time before that entry was applied."""
     await scheduler.put("s", {**HOURLY, "overlap": True})
     desk.clock.now = FIRST
     due = desk.reader.due_schedules(FIRST)
@@ -193,7 +193,7 @@ async def test_due_time_makes_one_job_though_two_leaders_run_it(desk: LocalLeade
     assert len(jobs(desk)) == 1
 
 
-async def test_schedule_whose_kind_has_gone_says_so_and_goes_on_being_due(
+async def test_schedule_with_a_missing_kind_gets_a_note_and_stays_enabled(
     desk: LocalLeader, scheduler: Scheduler
 ) -> None:
     await scheduler.put("s", {"cron": "0 * * * *", "job": {"kind": "play"}})
@@ -207,11 +207,11 @@ async def test_schedule_whose_kind_has_gone_says_so_and_goes_on_being_due(
     assert await scheduler.run_due() == 1
 
 
-# -- changing them ---------------------------------------------------------------------------------------------------
+# -- changing schedules ------------------------------------------------------------------------------------------------
 
 
-async def test_other_job_under_the_same_times_keeps_its_next_due_time(desk: LocalLeader, scheduler: Scheduler) -> None:
-    """Else whoever puts an hourly schedule every 50 minutes would never see it run."""
+async def test_replacing_only_the_job_keeps_the_next_due_time(desk: LocalLeader, scheduler: Scheduler) -> None:
+    """Otherwise an hourly schedule that is updated every 50 minutes would never run."""
     await scheduler.put("s", HOURLY)
     desk.clock.now = FIRST + 5_000
     row = await scheduler.put("s", {**HOURLY, "job": {"command": ["other"]}})
@@ -221,7 +221,7 @@ async def test_other_job_under_the_same_times_keeps_its_next_due_time(desk: Loca
     assert row["next_due_at"] == (FIRST + HOUR / 2) / 1000
 
 
-async def test_schedule_can_be_switched_off_and_on_and_dropped(desk: LocalLeader, scheduler: Scheduler) -> None:
+async def test_schedule_can_be_disabled_enabled_and_dropped(desk: LocalLeader, scheduler: Scheduler) -> None:
     await scheduler.put("s", {**HOURLY, "enabled": False})
     desk.clock.now = FIRST + 2 * HOUR
     assert await scheduler.run_due() == 0
@@ -235,7 +235,7 @@ async def test_schedule_can_be_switched_off_and_on_and_dropped(desk: LocalLeader
     assert (refused.value.status, refused.value.field) == (404, "name")
 
 
-async def test_a_paused_schedule_keeps_all_else_it_has_and_its_secrets(desk: LocalLeader, scheduler: Scheduler) -> None:
+async def test_paused_schedule_keeps_its_definition_and_secrets(desk: LocalLeader, scheduler: Scheduler) -> None:
     body = {**HOURLY, "timezone": "Europe/Berlin", "job": {"command": ["true"], "env": {"A_TOKEN": "secret"}}}
     await scheduler.put("s", body)
     row = await scheduler.switch("s", enabled=False)
@@ -251,7 +251,7 @@ async def test_a_paused_schedule_keeps_all_else_it_has_and_its_secrets(desk: Loc
         assert (refused.value.status, refused.value.field) == (status, "name")
 
 
-async def test_what_became_of_the_last_job_is_told(desk: LocalLeader, scheduler: Scheduler) -> None:
+async def test_schedule_reports_the_state_of_its_last_job(desk: LocalLeader, scheduler: Scheduler) -> None:
     assert (await scheduler.put("one", HOURLY))["last_state"] is None
     await scheduler.put("many", {**HOURLY, "job": {"command": ["x", "{array_index}"], "array": "1-2"}})
     desk.clock.now = FIRST
@@ -260,12 +260,10 @@ async def test_what_became_of_the_last_job_is_told(desk: LocalLeader, scheduler:
     finish_all(desk)
     assert [row["last_state"] for row in await scheduler.rows()] == ["completed", "completed"]
     desk.apply(c.Prune(desk.clock.now, ("completed",), desk.clock.now + 1, -1, 100))
-    assert (await scheduler.row("one"))["last_state"] is None, "it is forgotten"
+    assert (await scheduler.row("one"))["last_state"] is None, "the job was pruned"
 
 
-async def test_there_is_an_end_to_the_number_of_schedules(
-    scheduler: Scheduler, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_number_of_schedules_is_limited(scheduler: Scheduler, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coordination.queue.schedule_table.MAX_SCHEDULES", 2)
     for name in ("a", "b", "a"):
         await scheduler.put(name, HOURLY)
@@ -281,20 +279,20 @@ def from_file(**bodies: Any) -> dict[str, Schedule]:
     return {name: Schedule.model_validate(body) for name, body in bodies.items()}
 
 
-async def test_new_term_takes_up_what_jobs_yaml_says(desk: LocalLeader, scheduler: Scheduler) -> None:
+async def test_sync_applies_the_schedules_of_jobs_yaml(desk: LocalLeader, scheduler: Scheduler) -> None:
     await scheduler.put("by-hand", HOURLY)
     await scheduler.sync(from_file(a=HOURLY, b=HOURLY))
     assert {row["name"]: row["origin"] for row in await scheduler.rows()} == {"a": FILE, "b": FILE, "by-hand": "api"}
     index = desk.state.applied_index
     await scheduler.sync(from_file(a=HOURLY, b=HOURLY))
-    assert desk.state.applied_index == index, "what is as it should be costs no entry"
+    assert desk.state.applied_index == index, "an unchanged schedule writes no entry"
     desk.clock.now = FIRST + 5_000
     await scheduler.sync(from_file(a={**HOURLY, "overlap": True}))
     assert [row["name"] for row in await scheduler.rows()] == ["a", "by-hand"]
     assert await scheduler.run_due() == 2, "it was due while the leader changed, and still is"
 
 
-async def test_schedule_of_jobs_yaml_is_changed_there(scheduler: Scheduler) -> None:
+async def test_schedule_from_jobs_yaml_cannot_be_changed_through_the_api(scheduler: Scheduler) -> None:
     await scheduler.sync(from_file(a=HOURLY))
     for order in (scheduler.put("a", HOURLY), scheduler.drop("a")):
         with pytest.raises(Refused, match=r"one of jobs\.yaml") as refused:
@@ -302,14 +300,14 @@ async def test_schedule_of_jobs_yaml_is_changed_there(scheduler: Scheduler) -> N
         assert refused.value.status == 409
 
 
-async def test_jobs_yaml_takes_over_a_name_that_was_put_by_hand(scheduler: Scheduler) -> None:
+async def test_jobs_yaml_overrides_an_api_schedule_of_the_same_name(scheduler: Scheduler) -> None:
     await scheduler.put("a", {**HOURLY, "cron": "5 5 * * *"})
     await scheduler.sync(from_file(a=HOURLY))
     row = await scheduler.row("a")
     assert (row["origin"], row["schedule"]["cron"], row["next_due_at"]) == (FILE, "0 * * * *", FIRST / 1000)
 
 
-async def test_a_schedule_of_jobs_yaml_that_cannot_be_taken_stops_no_other(
+async def test_invalid_schedule_in_jobs_yaml_does_not_block_the_others(
     desk: LocalLeader, scheduler: Scheduler, caplog: pytest.LogCaptureFixture
 ) -> None:
     bad = {"cron": "0 * * * *", "job": {"kind": "nowhere"}}
@@ -321,7 +319,7 @@ async def test_a_schedule_of_jobs_yaml_that_cannot_be_taken_stops_no_other(
     assert "schedule a of jobs.yaml is left out" in caplog.text
 
 
-def test_jobs_yaml_has_a_section_for_them(tmp_path: Path) -> None:
+def test_schedules_are_loaded_from_jobs_yaml(tmp_path: Path) -> None:
     path = tmp_path / "jobs.yaml"
     path.write_text("kinds: {}\nschedules:\n  nightly:\n    cron: '0 3 * * *'\n    job: {command: [x]}\n")
     assert Kinds.load(path, {}).schedules["nightly"].cron == "0 3 * * *"
@@ -343,11 +341,11 @@ def test_jobs_yaml_has_a_section_for_them(tmp_path: Path) -> None:
         (" @Yearly ", "0 0 1 1 *"),
     ],
 )
-def test_the_words_of_crontabs_are_written_out(word: str, cron: str) -> None:
+def test_cron_aliases_are_expanded(word: str, cron: str) -> None:
     assert Schedule.model_validate({**HOURLY, "cron": word}).cron == cron
 
 
-def test_a_word_that_is_no_time_is_told_with_those_that_are() -> None:
+def test_unsupported_cron_alias_error_lists_the_supported_ones() -> None:
     with pytest.raises(ValueError, match="@hourly, @daily"):
         Schedule.model_validate({**HOURLY, "cron": "@reboot"})
 
@@ -355,7 +353,9 @@ def test_a_word_that_is_no_time_is_told_with_those_that_are() -> None:
 # -- the loop --------------------------------------------------------------------------------------------------------
 
 
-async def test_loop_takes_the_file_up_once_a_term_and_runs_what_is_due(desk: LocalLeader, scheduler: Scheduler) -> None:
+async def test_loop_syncs_the_file_once_per_term_and_runs_due_schedules(
+    desk: LocalLeader, scheduler: Scheduler
+) -> None:
     loop = SchedulerLoop(scheduler, from_file(a=HOURLY))
     await loop.run_once()
     assert [row["name"] for row in await scheduler.rows()] == ["a"]
@@ -364,19 +364,19 @@ async def test_loop_takes_the_file_up_once_a_term_and_runs_what_is_due(desk: Loc
     assert loop.stats == {"jobs_submitted": 1}
     desk.dispatcher.end_term()
     await loop.run_once()
-    assert loop.errors == 0, "who does not lead does nothing"
+    assert loop.errors == 0, "a follower does nothing"
     await desk.dispatcher.begin_term()
     desk.apply(c.DropSchedule(desk.clock.now, "a", FILE))
     await loop.run_once()
     assert [row["name"] for row in await scheduler.rows()] == ["a"], "a new term reads the file again"
 
 
-def test_body_is_kept_as_its_author_wrote_it() -> None:
+def test_schedule_body_is_stored_without_defaults() -> None:
     schedule = Schedule.model_validate({**HOURLY, "cron": "0  *   * * *"})
     assert json.loads(json.dumps(schedule.model_dump(mode="json", exclude_unset=True))) == HOURLY
 
 
-async def test_a_queue_at_rest_is_not_read_again_and_a_new_schedule_is_seen(
+async def test_idle_queue_is_not_reread_but_a_new_schedule_is_seen(
     desk: LocalLeader, scheduler: Scheduler, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked, read = [], desk.dispatcher._read
