@@ -10,9 +10,9 @@ from tests.support.nodes import NodeProcess, node_offering
 
 
 @pytest.fixture(scope="module")
-def desk(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
+def idle_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
     """A node that accepts jobs and runs none, so that queued jobs stay as the test left them."""
-    with NodeProcess(tmp_path_factory.mktemp("desk"), ["--no-populate", "--no-worker"]) as node:
+    with NodeProcess(tmp_path_factory.mktemp("idle"), ["--no-populate", "--no-worker"]) as node:
         yield node
 
 

@@ -76,14 +76,14 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
 
 
 @needs_root
-def test_without_a_token_any_local_user_reads_and_only_the_owner_writes(desk: NodeProcess) -> None:
-    assert as_user(NOBODY, lambda: ask(desk.port, "GET", "/status", {}))[0] == 200
+def test_without_a_token_any_local_user_reads_and_only_the_owner_writes(idle_node: NodeProcess) -> None:
+    assert as_user(NOBODY, lambda: ask(idle_node.port, "GET", "/status", {}))[0] == 200
     for path in ("/jobs", "/work_queue/clear", "/worker/claim", "/admin/shutdown"):
-        status, body, asked = as_user(NOBODY, lambda path=path: ask(desk.port, "POST", path, JSON))
+        status, body, asked = as_user(NOBODY, lambda path=path: ask(idle_node.port, "POST", path, JSON))
         assert (status, asked) == (401, "Bearer"), path
         assert f"uid {os.getuid()}" in json.loads(body)["detail"]
-    assert ask(desk.port, "POST", "/jobs", JSON)[0] == 201
-    assert desk.request("GET", "/health")[0] == 200
+    assert ask(idle_node.port, "POST", "/jobs", JSON)[0] == 201
+    assert idle_node.request("GET", "/health")[0] == 200
 
 
 @needs_root
@@ -140,9 +140,9 @@ def test_socket_owner_is_detected_and_is_none_for_an_orphaned_socket(host: str) 
 
 
 @needs_root
-def test_socket_closed_right_after_sending_is_not_attributed_to_root(desk: NodeProcess) -> None:
+def test_socket_closed_right_after_sending_is_not_attributed_to_root(idle_node: NodeProcess) -> None:
     def send_and_vanish() -> int:
-        connection = socket.create_connection(("127.0.0.1", desk.port), timeout=HUNG)
+        connection = socket.create_connection(("127.0.0.1", idle_node.port), timeout=HUNG)
         # Large enough to be still in flight when the node looks up the sender. The kernel delivers it anyway.
         body = b'{"command": ["true"], "unique_key": "orphan"}' + b" " * (1 << 20)
         head = "POST /jobs HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Type: application/json\r\n"
@@ -152,19 +152,19 @@ def test_socket_closed_right_after_sending_is_not_attributed_to_root(desk: NodeP
         return port
 
     def handled() -> bool:
-        mine = [c for c in psutil.net_connections("tcp") if c.laddr and c.laddr.port == desk.port and c.raddr]
+        mine = [c for c in psutil.net_connections("tcp") if c.laddr and c.laddr.port == idle_node.port and c.raddr]
         return all(c.raddr.port != port for c in mine)
 
-    assert desk.process is not None
-    known = {job["id"] for job in desk.request("GET", "/jobs")[1]["jobs"]}
-    desk.process.send_signal(signal.SIGSTOP)  # so that the node looks up the sender after it has exited
+    assert idle_node.process is not None
+    known = {job["id"] for job in idle_node.request("GET", "/jobs")[1]["jobs"]}
+    idle_node.process.send_signal(signal.SIGSTOP)  # so that the node looks up the sender after it has exited
     try:
         port = as_user(NOBODY, send_and_vanish)
     finally:
-        desk.process.send_signal(signal.SIGCONT)
+        idle_node.process.send_signal(signal.SIGCONT)
     wait_until(handled)
-    after = desk.submit(command=["true"])
-    assert {job["id"] for job in desk.request("GET", "/jobs")[1]["jobs"]} == known | {after}
+    after = idle_node.submit(command=["true"])
+    assert {job["id"] for job in idle_node.request("GET", "/jobs")[1]["jobs"]} == known | {after}
 
 
 def test_without_a_token_a_node_refuses_to_listen_beyond_loopback(tmp_path: Path) -> None:
@@ -298,8 +298,10 @@ FOREIGN = {
 
 
 @pytest.mark.parametrize("token", [False, True], ids=["open", "token"])
-def test_cross_site_request_can_neither_read_nor_write(desk: NodeProcess, guarded: NodeProcess, token: bool) -> None:
-    node = guarded if token else desk
+def test_cross_site_request_can_neither_read_nor_write(
+    idle_node: NodeProcess, guarded: NodeProcess, token: bool
+) -> None:
+    node = guarded if token else idle_node
     for name, (field, headers) in FOREIGN.items():
         foreign = {name: value.format(port=node.port) for name, value in headers.items()} | (BEARER if token else {})
         for method, path in (("GET", "/events"), ("POST", "/jobs")):
@@ -317,17 +319,17 @@ OWN = {
 }
 
 
-def test_same_origin_request_can_read_and_write(desk: NodeProcess) -> None:
+def test_same_origin_request_can_read_and_write(idle_node: NodeProcess) -> None:
     for name, headers in OWN.items():
-        own = {name: value.format(port=desk.port) for name, value in headers.items()}
-        assert ask(desk.port, "GET", "/status", own)[0] == 200, name
-        assert ask(desk.port, "POST", "/jobs", JSON | own)[0] == 201, name
+        own = {name: value.format(port=idle_node.port) for name, value in headers.items()}
+        assert ask(idle_node.port, "GET", "/status", own)[0] == 200, name
+        assert ask(idle_node.port, "POST", "/jobs", JSON | own)[0] == 201, name
 
 
 @pytest.mark.parametrize("kind", ["text/plain", "application/x-www-form-urlencoded", "multipart/form-data; boundary=b"])
 @pytest.mark.parametrize("token", [False, True], ids=["open", "token"])
-def test_form_content_types_are_rejected(desk: NodeProcess, guarded: NodeProcess, token: bool, kind: str) -> None:
-    node, known = (guarded, BEARER) if token else (desk, {})
+def test_form_content_types_are_rejected(idle_node: NodeProcess, guarded: NodeProcess, token: bool, kind: str) -> None:
+    node, known = (guarded, BEARER) if token else (idle_node, {})
     for path in ("/jobs", "/work_queue/clear", "/admin/shutdown"):
         status, body, _ = ask(node.port, "POST", path, {**known, "Content-Type": kind})
         assert (status, json.loads(body)["field"]) == (415, "Content-Type"), path

@@ -632,9 +632,9 @@ def refusal(connection: http.client.HTTPConnection, bad: Bad) -> tuple[int, dict
 
 
 @pytest.mark.parametrize("table", TABLES)
-def test_malformed_request_gets_a_specific_error_and_changes_nothing(desk: NodeProcess, table: str) -> None:
-    before = standing(desk)
-    connection = http.client.HTTPConnection("127.0.0.1", desk.port, timeout=HUNG)
+def test_malformed_request_gets_a_specific_error_and_changes_nothing(idle_node: NodeProcess, table: str) -> None:
+    before = standing(idle_node)
+    connection = http.client.HTTPConnection("127.0.0.1", idle_node.port, timeout=HUNG)
     wrong = []
     for bad in TABLES[table]:
         status, problem = refusal(connection, bad)
@@ -642,8 +642,8 @@ def test_malformed_request_gets_a_specific_error_and_changes_nothing(desk: NodeP
             wrong.append(f"{bad.id}: {problem}")
     connection.close()
     assert not wrong, "\n".join(wrong)
-    assert standing(desk) == before
-    assert "Traceback" not in desk.log_text
+    assert standing(idle_node) == before
+    assert "Traceback" not in idle_node.log_text
 
 
 # -- malformed HTTP ----------------------------------------------------------------------------------------------------
@@ -739,22 +739,22 @@ def check_refusal(name: str, answer: bytes) -> None:
 
 
 @pytest.mark.parametrize("table", [NOT_HTTP, BROKEN_OFF], ids=["not HTTP", "broken off"])
-def test_malformed_http_is_rejected_and_changes_nothing(desk: NodeProcess, table: dict[str, bytes]) -> None:
-    before = standing(desk)
+def test_malformed_http_is_rejected_and_changes_nothing(idle_node: NodeProcess, table: dict[str, bytes]) -> None:
+    before = standing(idle_node)
     for name, sent in table.items():
-        check_refusal(name, converse(desk, sent, hang_up=table is BROKEN_OFF or name == "empty-line"))
-    assert standing(desk) == before
-    assert "Traceback" not in desk.log_text
+        check_refusal(name, converse(idle_node, sent, hang_up=table is BROKEN_OFF or name == "empty-line"))
+    assert standing(idle_node) == before
+    assert "Traceback" not in idle_node.log_text
 
 
-def test_connection_reset_during_a_body_logs_no_traceback(desk: NodeProcess) -> None:
+def test_connection_reset_during_a_body_logs_no_traceback(idle_node: NodeProcess) -> None:
     for sent in BROKEN_OFF.values():
-        connection = socket.create_connection(("127.0.0.1", desk.port), timeout=HUNG)
+        connection = socket.create_connection(("127.0.0.1", idle_node.port), timeout=HUNG)
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")  # close() sends a reset
         connection.sendall(sent)
         connection.close()
-    assert desk.request("GET", "/health") == (200, {"status": "ok"})
-    assert "Traceback" not in desk.log_text
+    assert idle_node.request("GET", "/health") == (200, {"status": "ok"})
+    assert "Traceback" not in idle_node.log_text
 
 
 # -- fuzz ------------------------------------------------------------------------------------------------------------
@@ -825,9 +825,9 @@ def scramble(text: bytes, dice: random.Random) -> bytes:
 
 
 @pytest.mark.parametrize("rounds", [200, pytest.param(5_000, marks=pytest.mark.campaign("openapi"))])
-def test_no_mutation_of_a_valid_request_gets_a_server_error(desk: NodeProcess, rounds: int) -> None:
+def test_no_mutation_of_a_valid_request_gets_a_server_error(idle_node: NodeProcess, rounds: int) -> None:
     dice = random.Random(SEED)
-    connection = http.client.HTTPConnection("127.0.0.1", desk.port, timeout=HUNG)
+    connection = http.client.HTTPConnection("127.0.0.1", idle_node.port, timeout=HUNG)
     statuses: dict[int, int] = {}
     for n in range(rounds):
         path, valid = dice.choice(VALID)
@@ -858,4 +858,4 @@ def test_no_mutation_of_a_valid_request_gets_a_server_error(desk: NodeProcess, r
         assert (json.loads if content_type == "application/json" else msgpack.unpackb)(told)["jobs"]
     connection.close()
     assert statuses[422] > rounds / 3 and 400 in statuses and (200 in statuses or 201 in statuses), statuses
-    assert "Traceback" not in desk.log_text
+    assert "Traceback" not in idle_node.log_text

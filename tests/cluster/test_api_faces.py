@@ -35,7 +35,7 @@ def sh(script: str, **more: Any) -> dict[str, Any]:
     return {"command": ["sh", "-c", script], "requires": {"cpus": 0}, **more}
 
 
-class Face(Described):
+class RetryingChecker(Described):
     """Checks any node's responses against the schema. Like a real client, it retries while there is no leader."""
 
     def of(self, node: NodeProcess, method: str, path: str, body: Any = None) -> Any:
@@ -51,7 +51,7 @@ class Watched(ClusterProcesses):
     """Three voters that run no jobs, and a worker `w` with two recorded GPUs and permanently low disk space. Alerts go
     to a mock channel and traces to a mock collector."""
 
-    face: Face  # set after the cluster starts
+    checker: RetryingChecker  # set after the cluster starts
 
     def __init__(self, folder: Path) -> None:
         self.ours, self.channel, self.collector = Authority(folder / "ours"), Channel(), Collector()
@@ -85,7 +85,7 @@ class Watched(ClusterProcesses):
 
     def ask(self, node: NodeProcess, method: str, path: str, body: Any = None) -> Any:
         """Send a request and check the response against the schema."""
-        return self.face.of(node, method, path, body)
+        return self.checker.of(node, method, path, body)
 
     def of_each(self, path: str) -> dict[str, Any]:
         """Send the same request to every node."""
@@ -96,7 +96,7 @@ class Watched(ClusterProcesses):
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Watched]:
     with Watched(tmp_path_factory.mktemp("faces")) as made:
         made.start(voters=3)
-        made.face = Face(made["n1"])
+        made.checker = RetryingChecker(made["n1"])
         yield made
 
 
@@ -250,10 +250,10 @@ def test_monitoring_continues_when_leaders_die(cluster: Watched, tmp_path: Path)
         before = {node.node_id: samples(node) for node in others}
 
         leader.kill()
-        heir = cluster.leader(other_than=leader)
+        successor = cluster.leader(other_than=leader)
         wait_until(lambda: "drill" in [row["alert"] for row in cluster.ask(w, "GET", "/work_queue_status")["alerts"]])
-        turns = heir.status()["loops"]["HealthMonitorLoop"]["runs"]
-        wait_until(lambda: heir.status()["loops"]["HealthMonitorLoop"]["runs"] >= turns + 3)
+        turns = successor.status()["loops"]["HealthMonitorLoop"]["runs"]
+        wait_until(lambda: successor.status()["loops"]["HealthMonitorLoop"]["runs"] >= turns + 3)
         assert channel.told("drill") == ["raised"], "the same alert is not sent again"
         cluster.ask(w, "POST", "/alerts/clear", {"name": "drill"})
         wait_until(lambda: channel.told("drill")[1:])
@@ -271,7 +271,7 @@ def test_monitoring_continues_when_leaders_die(cluster: Watched, tmp_path: Path)
     assert sorted({(span.name, span.id) for span in spans}) == sorted({span.name: span.id for span in spans}.items())
     assert {span.name for span in spans} == {"job command", "submit", "queue", "attempt 1", "start", "run"}
     (run,) = {span.id for span in spans if span.name == "run"}
-    assert cluster.ask(heir, "GET", f"/jobs/{job}/logs") == f"00-{spans[0].trace}-{run}-01\n"
+    assert cluster.ask(successor, "GET", f"/jobs/{job}/logs") == f"00-{spans[0].trace}-{run}-01\n"
 
     last, second = others
     second.kill()

@@ -21,93 +21,96 @@ def key(value: str) -> dict[str, str]:
 # -- submitting --------------------------------------------------------------------------------------------------------
 
 
-def test_submit_returns_201_with_id_location_and_idempotency_key(desk: NodeProcess) -> None:
-    status, headers, told = desk.exchange("POST", "/jobs", sh("true", priority=7, group="g1"))
+def test_submit_returns_201_with_id_location_and_idempotency_key(idle_node: NodeProcess) -> None:
+    status, headers, told = idle_node.exchange("POST", "/jobs", sh("true", priority=7, group="g1"))
     assert (status, set(told)) == (201, {"id", "created"})
     assert told["created"] is True
     assert headers["location"] == f"/jobs/{told['id']}"
     assert len(headers["idempotency-key"]) >= 16
     assert int(headers["x-p2p-index"]) > 0
-    record = desk.job(told["id"])
+    record = idle_node.job(told["id"])
     assert (record["state"], record["priority"], record["group"], record["kind"]) == ("pending", 7, "g1", "command")
     assert (record["attempt"], record["worker"], record["max_attempts"]) == (0, None, 3)
     assert abs(record["created_at"] - time.time()) < 3_600
 
 
-def test_a_batch_gets_its_ids_in_order(desk: NodeProcess) -> None:
-    status, _, told = desk.exchange("POST", "/jobs", {"jobs": [sh("true", priority=n) for n in range(5)]})
+def test_a_batch_gets_its_ids_in_order(idle_node: NodeProcess) -> None:
+    status, _, told = idle_node.exchange("POST", "/jobs", {"jobs": [sh("true", priority=n) for n in range(5)]})
     assert (status, told["created"]) == (201, [True] * 5)
-    assert [desk.job(job)["priority"] for job in told["ids"]] == [0, 1, 2, 3, 4]
+    assert [idle_node.job(job)["priority"] for job in told["ids"]] == [0, 1, 2, 3, 4]
 
 
-def test_large_batch_is_atomic(desk: NodeProcess) -> None:
+def test_large_batch_is_atomic(idle_node: NodeProcess) -> None:
     """A batch larger than 64 KiB is parsed one job at a time."""
-    before = desk.request("GET", "/work_queue_status")[1]["pending"]
+    before = idle_node.request("GET", "/work_queue_status")[1]["pending"]
     jobs = [sh("true", env={"LONG": "x" * 2_000}) for _ in range(50)]
-    status, told = desk.request("POST", "/jobs", {"jobs": [*jobs, sh("true", priority=101)]})
+    status, told = idle_node.request("POST", "/jobs", {"jobs": [*jobs, sh("true", priority=101)]})
     assert (status, told["field"]) == (422, "jobs[50].priority")
-    assert desk.request("GET", "/work_queue_status")[1]["pending"] == before
-    status, told = desk.request("POST", "/jobs", {"jobs": jobs})
+    assert idle_node.request("GET", "/work_queue_status")[1]["pending"] == before
+    status, told = idle_node.request("POST", "/jobs", {"jobs": jobs})
     assert (status, len(set(told["ids"]))) == (201, 50)
-    assert desk.request("GET", "/work_queue_status")[1]["pending"] == before + 50
+    assert idle_node.request("GET", "/work_queue_status")[1]["pending"] == before + 50
 
 
-def test_same_key_and_body_return_the_first_response_with_200(desk: NodeProcess) -> None:
+def test_same_key_and_body_return_the_first_response_with_200(idle_node: NodeProcess) -> None:
     for body, name in ((sh("true"), "id"), ({"jobs": [sh("true"), sh("false")]}, "ids")):
-        status, headers, first = desk.exchange("POST", "/jobs", body, headers=key(f"again-{name}"))
+        status, headers, first = idle_node.exchange("POST", "/jobs", body, headers=key(f"again-{name}"))
         assert (status, headers["idempotency-key"]) == (201, f"again-{name}")
         for _ in range(3):
-            status, _, again = desk.exchange("POST", "/jobs", body, headers=key(f"again-{name}"))
+            status, _, again = idle_node.exchange("POST", "/jobs", body, headers=key(f"again-{name}"))
             assert (status, again[name]) == (200, first[name])
             assert not any(again["created"]) if name == "ids" else again["created"] is False
 
 
-def test_key_generated_by_the_node_is_idempotent_too(desk: NodeProcess) -> None:
-    _, headers, first = desk.exchange("POST", "/jobs", sh("true"))
-    status, told = desk.request("POST", "/jobs", sh("true"), headers=key(headers["idempotency-key"]))
+def test_key_generated_by_the_node_is_idempotent_too(idle_node: NodeProcess) -> None:
+    _, headers, first = idle_node.exchange("POST", "/jobs", sh("true"))
+    status, told = idle_node.request("POST", "/jobs", sh("true"), headers=key(headers["idempotency-key"]))
     assert (status, told["id"]) == (200, first["id"])
-    assert desk.request("POST", "/jobs", sh("true"))[1]["id"] != first["id"]
+    assert idle_node.request("POST", "/jobs", sh("true"))[1]["id"] != first["id"]
 
 
-def test_same_key_with_another_body_is_rejected_and_adds_nothing(desk: NodeProcess) -> None:
-    assert desk.request("POST", "/jobs", sh("true"), headers=key("two-faced"))[0] == 201
-    before = desk.request("GET", "/work_queue_status")[1]["totals"]
-    status, headers, told = desk.exchange("POST", "/jobs", sh("false"), headers=key("two-faced"))
+def test_same_key_with_another_body_is_rejected_and_adds_nothing(idle_node: NodeProcess) -> None:
+    assert idle_node.request("POST", "/jobs", sh("true"), headers=key("two-faced"))[0] == 201
+    before = idle_node.request("GET", "/work_queue_status")[1]["totals"]
+    status, headers, told = idle_node.exchange("POST", "/jobs", sh("false"), headers=key("two-faced"))
     assert (status, told["field"]) == (422, "Idempotency-Key")
     assert headers["content-type"] == "application/problem+json"
-    assert desk.request("GET", "/work_queue_status")[1]["totals"] == before
+    assert idle_node.request("GET", "/work_queue_status")[1]["totals"] == before
 
 
-def test_key_cannot_be_reused_for_another_job(desk: NodeProcess) -> None:
-    first, second = desk.submit(**sh("true")), desk.submit(**sh("true"))
+def test_key_cannot_be_reused_for_another_job(idle_node: NodeProcess) -> None:
+    first, second = idle_node.submit(**sh("true")), idle_node.submit(**sh("true"))
     for _ in range(2):
-        assert desk.request("POST", f"/jobs/{first}/cancel", {}, headers=key("cancel-it"))[0] == 200
-    status, told = desk.request("POST", f"/jobs/{second}/cancel", {}, headers=key("cancel-it"))
+        assert idle_node.request("POST", f"/jobs/{first}/cancel", {}, headers=key("cancel-it"))[0] == 200
+    status, told = idle_node.request("POST", f"/jobs/{second}/cancel", {}, headers=key("cancel-it"))
     assert (status, told["field"]) == (422, "Idempotency-Key")
-    assert desk.job(second)["state"] == "pending"
+    assert idle_node.job(second)["state"] == "pending"
 
 
-def test_a_unique_key_has_one_unfinished_job(desk: NodeProcess) -> None:
-    status, told = desk.request("POST", "/jobs", sh("true", unique_key="only"))
+def test_a_unique_key_has_one_unfinished_job(idle_node: NodeProcess) -> None:
+    status, told = idle_node.request("POST", "/jobs", sh("true", unique_key="only"))
     assert status == 201
-    assert desk.request("POST", "/jobs", sh("false", unique_key="only")) == (200, {"id": told["id"], "created": False})
-    status, batch = desk.request("POST", "/jobs", {"jobs": [sh("true"), sh("true", unique_key="only")]})
+    assert idle_node.request("POST", "/jobs", sh("false", unique_key="only")) == (
+        200,
+        {"id": told["id"], "created": False},
+    )
+    status, batch = idle_node.request("POST", "/jobs", {"jobs": [sh("true"), sh("true", unique_key="only")]})
     assert (status, batch["created"], batch["ids"][1]) == (201, [True, False], told["id"])
-    desk.request("POST", f"/jobs/{told['id']}/cancel", {})
-    status, after = desk.request("POST", "/jobs", sh("true", unique_key="only"))
+    idle_node.request("POST", f"/jobs/{told['id']}/cancel", {})
+    status, after = idle_node.request("POST", "/jobs", sh("true", unique_key="only"))
     assert status == 201 and after["id"] != told["id"]
-    status, refused = desk.request("POST", f"/jobs/{told['id']}/retry", {})
+    status, refused = idle_node.request("POST", f"/jobs/{told['id']}/retry", {})
     assert (status, refused["field"]) == (409, "unique_key")
 
 
 # -- reading -----------------------------------------------------------------------------------------------------------
 
 
-def test_cursor_pagination_lists_every_job_once_during_submissions(desk: NodeProcess) -> None:
+def test_cursor_pagination_lists_every_job_once_during_submissions(idle_node: NodeProcess) -> None:
     made: list[str] = []
     for n in range(3):
         jobs = [sh("true", group=f"page{n}") for _ in range(20)]
-        made += desk.request("POST", "/jobs", {"jobs": jobs})[1]["ids"]
+        made += idle_node.request("POST", "/jobs", {"jobs": jobs})[1]["ids"]
     for query, wanted in (
         ("", None),
         ("group=page1&", made[20:40]),
@@ -119,41 +122,41 @@ def test_cursor_pagination_lists_every_job_once_during_submissions(desk: NodePro
         seen: list[str] = []
         cursor: str | None = ""
         while cursor is not None:
-            status, page = desk.request("GET", f"/jobs?{query}limit=7" + (f"&cursor={cursor}" if cursor else ""))
+            status, page = idle_node.request("GET", f"/jobs?{query}limit=7" + (f"&cursor={cursor}" if cursor else ""))
             assert status == 200 and len(page["jobs"]) <= 7
             seen += [job["id"] for job in page["jobs"]]
             cursor = page["cursor"]
             if query == "":
-                desk.submit(**sh("true", group="late"))
+                idle_node.submit(**sh("true", group="late"))
         assert len(seen) == len(set(seen))
         if wanted is None:
             assert [job for job in seen if job in set(made)] == made[::-1]
         else:
             assert seen == wanted[::-1]
-    desk.request("POST", "/work_queue/clear", {})
+    idle_node.request("POST", "/work_queue/clear", {})
 
 
-def test_a_listing_filters_by_kind_alias_and_state(desk: NodeProcess) -> None:
-    one = desk.submit(kind="gauntlet")
-    assert desk.job(one)["kind"] == "evaluation"
+def test_a_listing_filters_by_kind_alias_and_state(idle_node: NodeProcess) -> None:
+    one = idle_node.submit(kind="gauntlet")
+    assert idle_node.job(one)["kind"] == "evaluation"
     for query in ("kind=gauntlet", "kind=evaluation", "kind=evaluation&state=pending"):
-        assert [job["id"] for job in desk.request("GET", f"/jobs?{query}")[1]["jobs"]] == [one]
-    assert desk.request("GET", "/jobs?kind=evaluation&state=failed")[1]["jobs"] == []
-    desk.request("POST", f"/jobs/{one}/cancel", {})
+        assert [job["id"] for job in idle_node.request("GET", f"/jobs?{query}")[1]["jobs"]] == [one]
+    assert idle_node.request("GET", "/jobs?kind=evaluation&state=failed")[1]["jobs"] == []
+    idle_node.request("POST", f"/jobs/{one}/cancel", {})
 
 
-def test_pending_reason_reports_that_no_worker_has_claimed(desk: NodeProcess) -> None:
-    assert desk.job(desk.submit(**sh("true")))["why_pending"] == "no worker has asked for work yet"
+def test_pending_reason_reports_that_no_worker_has_claimed(idle_node: NodeProcess) -> None:
+    assert idle_node.job(idle_node.submit(**sh("true")))["why_pending"] == "no worker has asked for work yet"
 
 
 # -- changing ----------------------------------------------------------------------------------------------------------
 
 
-def test_allowed_actions_depend_on_the_job_state(desk: NodeProcess) -> None:
-    job = desk.submit(**sh("true"))
+def test_allowed_actions_depend_on_the_job_state(idle_node: NodeProcess) -> None:
+    job = idle_node.submit(**sh("true"))
 
     def ask(verb: str) -> tuple[int, Any]:
-        return desk.request("POST", f"/jobs/{job}/{verb}", {"reason": "a whim"} if verb != "retry" else {})
+        return idle_node.request("POST", f"/jobs/{job}/{verb}", {"reason": "a whim"} if verb != "retry" else {})
 
     for verb in ("release", "retry"):
         status, told = ask(verb)
@@ -166,6 +169,6 @@ def test_allowed_actions_depend_on_the_job_state(desk: NodeProcess) -> None:
     status, told = ask("retry")
     assert (status, told["state"], told["failed_attempts"]) == (200, "pending", 0)
     assert ask("retry")[0] == 409
-    assert [step["state"] for step in desk.job(job)["history"]] == ["pending", "cancelled", "pending"]
+    assert [step["state"] for step in idle_node.job(job)["history"]] == ["pending", "cancelled", "pending"]
     for verb in ("cancel", "release", "retry"):
-        assert desk.request("POST", f"/jobs/{NO_JOB}/{verb}", {})[0] == 404
+        assert idle_node.request("POST", f"/jobs/{NO_JOB}/{verb}", {})[0] == 404

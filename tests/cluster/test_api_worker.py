@@ -97,8 +97,8 @@ both = pytest.mark.parametrize("worker", ["application/json", MSGPACK], ids=["js
 
 
 @pytest.fixture
-def worker(request: pytest.FixtureRequest, desk: NodeProcess) -> Worker:
-    return Worker(desk, next(_names), getattr(request, "param", "application/json"))
+def worker(request: pytest.FixtureRequest, idle_node: NodeProcess) -> Worker:
+    return Worker(idle_node, next(_names), getattr(request, "param", "application/json"))
 
 
 def ids(jobs: list[dict[str, Any]]) -> list[str]:
@@ -285,14 +285,14 @@ def test_parked_claim_returns_the_attempts_to_kill(worker: Worker, verb: str) ->
     assert answer()["cancel"] == [{"id": job["id"], "attempt": 1, "reason": "cancelled"}]
 
 
-def test_disconnected_claim_is_granted_no_job(desk: NodeProcess) -> None:
-    worker = Worker(desk, "w-hangs-up")
+def test_disconnected_claim_is_granted_no_job(idle_node: NodeProcess) -> None:
+    worker = Worker(idle_node, "w-hangs-up")
     body = {"worker": worker.name, "resources": ROOM | {"labels": {"only": worker.name}}, "wait_seconds": 60}
     text = json.dumps(body).encode()
     head = "POST /worker/claim HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
     head += f"Content-Length: {len(text)}\r\n\r\n"
     before = worker.last_heard()
-    connection = socket.create_connection(("127.0.0.1", desk.port))
+    connection = socket.create_connection(("127.0.0.1", idle_node.port))
     connection.sendall(head.encode() + text)
     wait_until(lambda: worker.last_heard() != before)
     connection.close()
@@ -337,8 +337,8 @@ def test_expired_lease_requeues_the_job_and_a_late_report_is_rejected(
     assert (again["id"], again["attempt"]) == (lost["id"], lost["attempt"] + 1)
 
 
-def test_gpus_are_granted_by_uuid_over_http(desk: NodeProcess) -> None:
-    worker = Worker(desk, "w-gpus")
+def test_gpus_are_granted_by_uuid_over_http(idle_node: NodeProcess) -> None:
+    worker = Worker(idle_node, "w-gpus")
     gpus = [
         {"uuid": "GPU-1", "model": "A100", "memory_mb": 40_000, "share_free": 0.5},
         {"uuid": "GPU-2", "model": "A100", "memory_mb": 40_000, "memory_free_mb": 10_000},
@@ -350,7 +350,7 @@ def test_gpus_are_granted_by_uuid_over_http(desk: NodeProcess) -> None:
     granted = {job["id"]: job["gpus"] for job in worker.claim(**room)["jobs"]}
     assert big not in granted
     assert granted[small] == ["GPU-2"] and ["GPU-1"] in granted.values()
-    assert "needs 1 GPU, whole; the most free of one is 0" in desk.job(big)["why_pending"]
+    assert "needs 1 GPU, whole; the most free of one is 0" in idle_node.job(big)["why_pending"]
 
 
 # -- data in failure reports -------------------------------------------------------------------------------------------

@@ -126,10 +126,10 @@ def test_training_resumes_on_another_node_from_its_checkpoint(cluster: ClusterPr
         training.wait_kept(step)
     training.save(doomed, 3)
     doomed.destroy()
-    heir, begun = training.begun(2)
-    assert heir is not doomed
+    successor, begun = training.begun(2)
+    assert successor is not doomed
     assert begun in (2, 3)
-    assert training.end(heir)["result"] == {"begun": begun, "step": begun}
+    assert training.end(successor)["result"] == {"begun": begun, "step": begun}
     cluster.mend()
 
 
@@ -137,9 +137,9 @@ def test_checkpoint_saved_on_preemption_reaches_the_next_attempt(cluster: Cluste
     training = Training(cluster)
     node, _ = training.begun(1)
     assert node.request("POST", f"/nodes/{node.node_id}/drain", {"deadline_seconds": 0})[0] == 200
-    heir, begun = training.begun(2)
-    assert (heir is not node, begun) == (True, 1)
-    training.end(heir)
+    successor, begun = training.begun(2)
+    assert (successor is not node, begun) == (True, 1)
+    training.end(successor)
     assert node.request("POST", f"/nodes/{node.node_id}/undrain")[0] == 200
 
 

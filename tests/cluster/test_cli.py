@@ -79,13 +79,13 @@ def test_status_lists_every_node(three: ClusterProcesses) -> None:
 
 def test_transfer_moves_the_leadership(three: ClusterProcesses) -> None:
     before = three.leader()
-    heir = three.followers()[0] if three.followers()[0].node_id != "n4" else three.followers()[1]
-    told = p2pctl("transfer", "--to", heir.node_id, "--json", via=three["n4"]).json
-    assert told["leader"] == heir.node_id
-    assert three.wait_voters(3) is heir
+    successor = three.followers()[0] if three.followers()[0].node_id != "n4" else three.followers()[1]
+    told = p2pctl("transfer", "--to", successor.node_id, "--json", via=three["n4"]).json
+    assert told["leader"] == successor.node_id
+    assert three.wait_voters(3) is successor
     told = p2pctl("transfer", via=before)
     assert told.code == DONE
-    assert three.wait_voters(3) is not heir
+    assert three.wait_voters(3) is not successor
     p2pctl("transfer", "--to", "n4", via=before).refused(REFUSED, "n4 is not a voter")
 
 

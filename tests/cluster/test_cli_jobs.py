@@ -174,8 +174,8 @@ def _quoted(word: str) -> str:
 # -- flags of submit ---------------------------------------------------------------------------------------------------
 
 
-def test_every_flag_reaches_the_record(desk: NodeProcess) -> None:
-    first = p2pctl("submit", "--", "true", via=desk).id
+def test_every_flag_reaches_the_record(idle_node: NodeProcess) -> None:
+    first = p2pctl("submit", "--", "true", via=idle_node).id
     flags = {
         "name": "[red]one[/red]", "group": "team", "priority": "7", "cpus": "1.5", "memory": "2G", "disk": "1500M",
         "gpus": "1", "gpu-memory": "16G", "gpu-model": "A100|H100", "gpu-share": "0.5", "min-compute-capability": "8.0",
@@ -189,8 +189,10 @@ def test_every_flag_reaches_the_record(desk: NodeProcess) -> None:
         *("--depends-on", first, "--env", "A=b c", "--env", "TAKEN", "--no-retry-on", "2,64-78", "--not-preemptible"),
         *("--not-before", "+1h"),
     ]
-    job = p2pctl("submit", *words, *more, "--", "run", "{board}", "{other}", "--flag", via=desk, TAKEN="from here").id
-    record = desk.job(job)
+    job = p2pctl(
+        "submit", *words, *more, "--", "run", "{board}", "{other}", "--flag", via=idle_node, TAKEN="from here"
+    ).id
+    record = idle_node.job(job)
     assert record["requires"] == {
         "cpus": 1.5, "memory_mb": 2048, "disk_mb": 1500, "gpus": 1, "gpu_memory_mb": 16_384, "gpu_share": 0.5,
         "gpu_model": "A100|H100", "min_compute_capability": "8.0", "labels": {"zone": "eu"},
@@ -208,7 +210,7 @@ def test_every_flag_reaches_the_record(desk: NodeProcess) -> None:
     assert (record["retry_backoff_seconds"], record["no_retry_exit_codes"]) == (20, ["2", "64-78"])
     assert (record["preemptible"], record["signal"]) == (False, "group")
     assert 3_500 < record["not_before"] - time.time() < 3_700
-    assert "[red]one[/red]" in p2pctl("jobs", "--search", "[red]", via=desk).out
+    assert "[red]one[/red]" in p2pctl("jobs", "--search", "[red]", via=idle_node).out
 
 
 def test_job_runs_in_the_current_directory_by_default(running_node: NodeProcess, tmp_path: Path) -> None:
@@ -265,10 +267,10 @@ def test_invalid_flag_is_reported_before_any_request(words: list[str], names: st
     ],
     ids=lambda value: " ".join(value) if isinstance(value, list) else "",
 )
-def test_validation_error_from_the_node_names_the_flag(desk: NodeProcess, words: list[str], names: str) -> None:
-    before = len(p2pctl("jobs", "--limit", 0, "--json", via=desk).json["jobs"])
-    p2pctl("submit", *words, "--", "true", via=desk).refused(REFUSED, names)
-    assert len(p2pctl("jobs", "--limit", 0, "--json", via=desk).json["jobs"]) == before, "nothing was changed"
+def test_validation_error_from_the_node_names_the_flag(idle_node: NodeProcess, words: list[str], names: str) -> None:
+    before = len(p2pctl("jobs", "--limit", 0, "--json", via=idle_node).json["jobs"])
+    p2pctl("submit", *words, "--", "true", via=idle_node).refused(REFUSED, names)
+    assert len(p2pctl("jobs", "--limit", 0, "--json", via=idle_node).json["jobs"]) == before, "nothing was changed"
 
 
 # -- arrays and files of jobs ------------------------------------------------------------------------------------------
@@ -313,10 +315,10 @@ def test_a_file_of_jobs_is_submitted_and_waited_for(running_node: NodeProcess, t
     assert [p2pctl("logs", job, via=running_node).out for job in ids] == ["one\n", "two\n"]
 
 
-def test_yaml_timestamp_in_a_jobs_file_is_converted(desk: NodeProcess, tmp_path: Path) -> None:
+def test_yaml_timestamp_in_a_jobs_file_is_converted(idle_node: NodeProcess, tmp_path: Path) -> None:
     (tmp_path / "one.yaml").write_text("command: [echo]\nnot_before: 2031-01-31T08:00:00+00:00\n")
-    job = p2pctl("submit", "--file", tmp_path / "one.yaml", via=desk).id
-    assert desk.job(job)["not_before"] == 1_927_612_800
+    job = p2pctl("submit", "--file", tmp_path / "one.yaml", via=idle_node).id
+    assert idle_node.job(job)["not_before"] == 1_927_612_800
 
 
 @pytest.mark.parametrize(
@@ -333,26 +335,26 @@ def test_yaml_timestamp_in_a_jobs_file_is_converted(desk: NodeProcess, tmp_path:
     ids=["no YAML", "a wrong value", "a misspelt field", "no job", "twice", "a cycle", "rejected by the node"],
 )
 def test_error_in_a_jobs_file_names_its_line_and_nothing_is_submitted(
-    desk: NodeProcess, tmp_path: Path, text: str, line: int, words: str
+    idle_node: NodeProcess, tmp_path: Path, text: str, line: int, words: str
 ) -> None:
     file = tmp_path / "jobs.yaml"
     file.write_text(text)
-    before = len(p2pctl("jobs", "--limit", 0, "--json", via=desk).json["jobs"])
-    said = p2pctl("submit", "--file", file, via=desk)
+    before = len(p2pctl("jobs", "--limit", 0, "--json", via=idle_node).json["jobs"])
+    said = p2pctl("submit", "--file", file, via=idle_node)
     said.refused(REFUSED if "kind" in words else USAGE, f"{file}:{line}: ", words)
-    assert len(p2pctl("jobs", "--limit", 0, "--json", via=desk).json["jobs"]) == before
+    assert len(p2pctl("jobs", "--limit", 0, "--json", via=idle_node).json["jobs"]) == before
 
 
 def test_large_jobs_file_is_sent_in_batches_that_keep_dependencies(
-    desk: NodeProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    idle_node: NodeProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(jobs_file, "BATCH_JOBS", 10)
     jobs = [{"command": ["true"], "priority": n} for n in range(25)]
     jobs[24] = {"command": ["true"], "depends_on": ["#3", "#23"]}
     (tmp_path / "many.json").write_text(json.dumps(jobs))
-    told = p2pctl("submit", "--file", tmp_path / "many.json", "--json", via=desk).json
+    told = p2pctl("submit", "--file", tmp_path / "many.json", "--json", via=idle_node).json
     assert len(set(told["ids"])) == len(jobs)
-    assert desk.job(told["ids"][24])["depends_on"] == [told["ids"][3], told["ids"][23]]
+    assert idle_node.job(told["ids"][24])["depends_on"] == [told["ids"][3], told["ids"][23]]
 
 
 # -- logs --------------------------------------------------------------------------------------------------------------
@@ -455,52 +457,54 @@ def test_job_command_shows_the_history(running_node: NodeProcess) -> None:
     assert p2pctl("wait", job, via=running_node).code == 3
 
 
-def test_pending_reason_is_shown_by_why_logs_and_jobs(desk: NodeProcess) -> None:
-    job = p2pctl("submit", "--gpus", 64, "--", "true", via=desk).id
-    said = p2pctl("why", job, via=desk)
+def test_pending_reason_is_shown_by_why_logs_and_jobs(idle_node: NodeProcess) -> None:
+    job = p2pctl("submit", "--gpus", 64, "--", "true", via=idle_node).id
+    said = p2pctl("why", job, via=idle_node)
     assert said.out == f"{job} is pending: no worker has asked for work yet\n"
-    assert p2pctl("why", job, "--json", via=desk).json["state"] == "pending"
-    said = p2pctl("logs", job, via=desk)
+    assert p2pctl("why", job, "--json", via=idle_node).json["state"] == "pending"
+    said = p2pctl("logs", job, via=idle_node)
     assert (said.code, said.out) == (DONE, "")
     assert said.err == f"p2pctl: {job} has no output because it has not started: no worker has asked for work yet\n"
-    assert "no worker has asked for work yet" in p2pctl("jobs", "--limit", 1, via=desk).out
-    said = p2pctl("cancel", job, "0" * 21, via=desk)
+    assert "no worker has asked for work yet" in p2pctl("jobs", "--limit", 1, via=idle_node).out
+    said = p2pctl("cancel", job, "0" * 21, via=idle_node)
     said.refused(REFUSED, f"there is no job '{'0' * 21}'", f"already done: {job}")
-    p2pctl("cancel", job, via=desk).refused(REFUSED, "is cancelled; only unfinished jobs can be cancelled")
-    p2pctl("release", job, via=desk).refused(REFUSED, job)
+    p2pctl("cancel", job, via=idle_node).refused(REFUSED, "is cancelled; only unfinished jobs can be cancelled")
+    p2pctl("release", job, via=idle_node).refused(REFUSED, job)
 
 
-def test_unique_id_prefix_is_accepted(desk: NodeProcess) -> None:
-    ids = [p2pctl("submit", "--gpus", 64, "--name", "one", "--", "true", via=desk).id for _ in range(2)]
+def test_unique_id_prefix_is_accepted(idle_node: NodeProcess) -> None:
+    ids = [p2pctl("submit", "--gpus", 64, "--name", "one", "--", "true", via=idle_node).id for _ in range(2)]
     same = os.path.commonprefix(ids)  # noqa: RUF071 - ids are no paths
     one, other = (id[:-1] for id in ids)
-    array = p2pctl("submit", "--gpus", 64, "--array", "1-12", "--name", one, "--", "true", via=desk).out.split()[0]
-    assert p2pctl("job", one, "--json", via=desk).json["id"] == ids[0], "and no job of that name"
-    assert p2pctl("why", one, via=desk).out.startswith(f"{ids[0]} is pending")
-    assert p2pctl("logs", one, via=desk).code == DONE
-    assert p2pctl("wait", one, "--within", "0.1s", via=desk).out == f"{ids[0]} is still pending\n"
-    assert p2pctl("job", f"{array[:-1]}.1", "--json", via=desk).json["id"] == f"{array}.1", "and not member 12"
-    told = p2pctl("jobs", "--array", array[:-1], "--json", via=desk).json
+    array = p2pctl("submit", "--gpus", 64, "--array", "1-12", "--name", one, "--", "true", via=idle_node).out.split()[0]
+    assert p2pctl("job", one, "--json", via=idle_node).json["id"] == ids[0], "and no job of that name"
+    assert p2pctl("why", one, via=idle_node).out.startswith(f"{ids[0]} is pending")
+    assert p2pctl("logs", one, via=idle_node).code == DONE
+    assert p2pctl("wait", one, "--within", "0.1s", via=idle_node).out == f"{ids[0]} is still pending\n"
+    assert p2pctl("job", f"{array[:-1]}.1", "--json", via=idle_node).json["id"] == f"{array}.1", "and not member 12"
+    told = p2pctl("jobs", "--array", array[:-1], "--json", via=idle_node).json
     assert {job["array"]["id"] for job in told["jobs"]} == {array}
-    then = p2pctl("submit", "--gpus", 64, "--depends-on", one, "--", "true", via=desk).id
-    assert desk.job(then)["depends_on"] == [ids[0]]
+    then = p2pctl("submit", "--gpus", 64, "--depends-on", one, "--", "true", via=idle_node).id
+    assert idle_node.job(then)["depends_on"] == [ids[0]]
 
     for order in ("job", "why", "logs", "cancel", "retry", "release", "wait"):
-        p2pctl(order, same, via=desk).refused(
+        p2pctl(order, same, via=idle_node).refused(
             REFUSED, f"'{same}' is the beginning of", f"{ids[1]} (pending 'one')", "give more of the one that you mean"
         )
-        p2pctl(order, f"{same}zzz", via=desk).refused(REFUSED, f"there is no job '{same}zzz'", "p2pctl jobs")
-        p2pctl(order, "", via=desk).refused(USAGE, "ID: '' is none")
-    p2pctl("cancel", ids[0], same, via=desk).refused(REFUSED, "is the beginning of")
-    p2pctl("cancel", ids[0], "", via=desk).refused(USAGE)
-    p2pctl("submit", "--depends-on", same, "--", "true", via=desk).refused(REFUSED, "--depends-on: ", ids[0])
-    assert [desk.job(id)["state"] for id in ids] == ["pending"] * 2, "no job is cancelled until all ids are resolved"
-    assert p2pctl("cancel", one, other, array[:-1], via=desk).code == DONE
-    assert [desk.job(id)["state"] for id in (*ids, array, then)] == ["cancelled"] * 4
-    assert p2pctl("retry", one, via=desk).code == DONE
+        p2pctl(order, f"{same}zzz", via=idle_node).refused(REFUSED, f"there is no job '{same}zzz'", "p2pctl jobs")
+        p2pctl(order, "", via=idle_node).refused(USAGE, "ID: '' is none")
+    p2pctl("cancel", ids[0], same, via=idle_node).refused(REFUSED, "is the beginning of")
+    p2pctl("cancel", ids[0], "", via=idle_node).refused(USAGE)
+    p2pctl("submit", "--depends-on", same, "--", "true", via=idle_node).refused(REFUSED, "--depends-on: ", ids[0])
+    assert [idle_node.job(id)["state"] for id in ids] == ["pending"] * 2, (
+        "no job is cancelled until all ids are resolved"
+    )
+    assert p2pctl("cancel", one, other, array[:-1], via=idle_node).code == DONE
+    assert [idle_node.job(id)["state"] for id in (*ids, array, then)] == ["cancelled"] * 4
+    assert p2pctl("retry", one, via=idle_node).code == DONE
 
-    many = [p2pctl("submit", "--", "true", via=desk).id for _ in range(6)]
-    said = p2pctl("job", many[0][:1], via=desk)
+    many = [p2pctl("submit", "--", "true", via=idle_node).id for _ in range(6)]
+    said = p2pctl("job", many[0][:1], via=idle_node)
     said.refused(REFUSED, "is the beginning of more than 5 ids: ")
     assert sum(id in said.err for id in many) == 5
 
@@ -512,32 +516,34 @@ def test_full_id_needs_no_prefix_lookup() -> None:
     assert [request.split()[1] for request in asked] == [f"/jobs/{'0' * 21}".encode()]
 
 
-def test_wait_times_out_with_within(desk: NodeProcess) -> None:
-    job = p2pctl("submit", "--gpus", 64, "--", "true", via=desk).id
-    said = p2pctl("wait", job, "--within", "0.5s", via=desk)
+def test_wait_times_out_with_within(idle_node: NodeProcess) -> None:
+    job = p2pctl("submit", "--gpus", 64, "--", "true", via=idle_node).id
+    said = p2pctl("wait", job, "--within", "0.5s", via=idle_node)
     assert (said.code, said.out) == (TOO_LATE, f"{job} is still pending\n")
-    p2pctl("wait", job, "--within", "soon", via=desk).refused(USAGE, "--within: must be a time")
+    p2pctl("wait", job, "--within", "soon", via=idle_node).refused(USAGE, "--within: must be a time")
 
 
 def test_jobs_are_listed_page_by_page_and_not_truncated_in_a_pipe(
-    desk: NodeProcess, monkeypatch: pytest.MonkeyPatch
+    idle_node: NodeProcess, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(pages, "PAGE", 10)
     long = "x" * 300
-    desk.request("POST", "/jobs", {"jobs": [{"command": ["echo", long], "group": "pages"}] * 23})
-    lines = p2pctl("jobs", "--group", "pages", "--limit", 0, via=desk).out.splitlines()
+    idle_node.request("POST", "/jobs", {"jobs": [{"command": ["echo", long], "group": "pages"}] * 23})
+    lines = p2pctl("jobs", "--group", "pages", "--limit", 0, via=idle_node).out.splitlines()
     assert len(lines) == 24
     assert all(f"  echo {long}  " in line for line in lines[1:])
-    lines = p2pctl("jobs", "--group", "pages", "--limit", 5, via=desk).out.splitlines()
+    lines = p2pctl("jobs", "--group", "pages", "--limit", 5, via=idle_node).out.splitlines()
     assert len(lines) == 7
     assert lines[-1] == "these are the first 5; there are more: --limit N"
-    told = p2pctl("jobs", "--group", "pages", "--limit", 21, "--json", via=desk).json
+    told = p2pctl("jobs", "--group", "pages", "--limit", 21, "--json", via=idle_node).json
     assert (len(told["jobs"]), told["more"]) == (21, True)
-    assert p2pctl("jobs", "--state", "failed", "--group", "pages", via=desk).out == "there are no such jobs\n"
-    p2pctl("jobs", "--state", "done", via=desk).refused(REFUSED, "state: must be one of")
+    assert p2pctl("jobs", "--state", "failed", "--group", "pages", via=idle_node).out == "there are no such jobs\n"
+    p2pctl("jobs", "--state", "done", via=idle_node).refused(REFUSED, "state: must be one of")
     words = " ".join(map(_quoted, command(["jobs", "--group", "pages", "--limit", "0"])))
     line = f"{words} | head -2; echo ${{PIPESTATUS[0]}}"
-    done = subprocess.run(["bash", "-c", line], env=environment(desk), capture_output=True, text=True, timeout=HUNG)
+    done = subprocess.run(
+        ["bash", "-c", line], env=environment(idle_node), capture_output=True, text=True, timeout=HUNG
+    )
     assert (len(done.stdout.splitlines()), done.stdout.splitlines()[-1], done.stderr) == (3, "0", "")
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import cli as orders
+from tests.support import cli as cli_process
 from tests.support.cli import DONE, REFUSED, begin, environment
 from tests.support.inside import p2pctl
 from tests.support.nodes import ROOT, NodeProcess, wait_until
@@ -107,46 +107,46 @@ def test_nodes_are_drained_and_cordoned(start_node: Callable[..., NodeProcess]) 
     p2pctl("drain", "nobody", via=node).refused(REFUSED, "there is no node 'nobody'", "p2pctl nodes")
 
 
-def test_alerts_daemons_and_the_populator(desk: NodeProcess) -> None:
-    assert p2pctl("alerts", "raise", "fan", "it is\x1b[2J loud", "--severity", "critical", via=desk).code in (0, 1)
-    assert p2pctl("alerts", "raise", "fan", "it is loud", "--severity", "critical", via=desk).code == DONE
-    assert [row["alert"] for row in p2pctl("alerts", "--json", via=desk).json["alerts"]] == ["fan"]
-    first, second, *_ = p2pctl("alerts", via=desk).out.splitlines()
+def test_alerts_daemons_and_the_populator(idle_node: NodeProcess) -> None:
+    assert p2pctl("alerts", "raise", "fan", "it is\x1b[2J loud", "--severity", "critical", via=idle_node).code in (0, 1)
+    assert p2pctl("alerts", "raise", "fan", "it is loud", "--severity", "critical", via=idle_node).code == DONE
+    assert [row["alert"] for row in p2pctl("alerts", "--json", via=idle_node).json["alerts"]] == ["fan"]
+    first, second, *_ = p2pctl("alerts", via=idle_node).out.splitlines()
     assert (first.partition(", since")[0], second) == ("critical: fan, on n1", "  it is loud")
-    assert p2pctl("alerts", "clear", "fan", via=desk).out == "cleared\n"
-    assert p2pctl("alerts", "clear", "fan", via=desk).out == "no such alert is active\n"
-    assert p2pctl("alerts", via=desk).out == "no alert stands\n"
-    p2pctl("alerts", "raise", "fan", "--severity", "loud", via=desk).refused(REFUSED, "severity: ")
+    assert p2pctl("alerts", "clear", "fan", via=idle_node).out == "cleared\n"
+    assert p2pctl("alerts", "clear", "fan", via=idle_node).out == "no such alert is active\n"
+    assert p2pctl("alerts", via=idle_node).out == "no alert stands\n"
+    p2pctl("alerts", "raise", "fan", "--severity", "loud", via=idle_node).refused(REFUSED, "severity: ")
 
-    assert p2pctl("daemons", "--json", via=desk).json["job_reaper"]["restarts"] == 0
-    assert p2pctl("daemons", "restart", "job_reaper", via=desk).out == "job_reaper is running\n"
-    assert p2pctl("daemons", "--json", via=desk).json["job_reaper"]["restarts"] == 1
-    assert p2pctl("daemons", "stop", "job_reaper", via=desk).code == DONE
-    assert p2pctl("daemons", "start", "job_reaper", via=desk).code == DONE
-    p2pctl("daemons", "restart", "nope", via=desk).refused(REFUSED, "there is no daemon 'nope'")
+    assert p2pctl("daemons", "--json", via=idle_node).json["job_reaper"]["restarts"] == 0
+    assert p2pctl("daemons", "restart", "job_reaper", via=idle_node).out == "job_reaper is running\n"
+    assert p2pctl("daemons", "--json", via=idle_node).json["job_reaper"]["restarts"] == 1
+    assert p2pctl("daemons", "stop", "job_reaper", via=idle_node).code == DONE
+    assert p2pctl("daemons", "start", "job_reaper", via=idle_node).code == DONE
+    p2pctl("daemons", "restart", "nope", via=idle_node).refused(REFUSED, "there is no daemon 'nope'")
 
-    assert p2pctl("populator", via=desk).out.startswith("switched off")
-    assert p2pctl("populate", "--force", via=desk).out == "12 jobs added\n"
-    assert p2pctl("clear", "--yes", via=desk).code == DONE
+    assert p2pctl("populator", via=idle_node).out.startswith("switched off")
+    assert p2pctl("populate", "--force", via=idle_node).out == "12 jobs added\n"
+    assert p2pctl("clear", "--yes", via=idle_node).code == DONE
 
 
-def test_recurring_jobs_are_put_listed_and_dropped(desk: NodeProcess, tmp_path: Path) -> None:
-    assert p2pctl("schedules", via=desk).out == "there are no schedules\n"
+def test_recurring_jobs_are_put_listed_and_dropped(idle_node: NodeProcess, tmp_path: Path) -> None:
+    assert p2pctl("schedules", via=idle_node).out == "there are no schedules\n"
     put = ("schedules", "put", "nightly", "--cron", "30 3 * * *", "--timezone", "Europe/Berlin")
-    assert p2pctl(*put, "--", "python", "report.py", "--all", via=desk).code == DONE
+    assert p2pctl(*put, "--", "python", "report.py", "--all", via=idle_node).code == DONE
     (tmp_path / "job.yaml").write_text("{command: [echo, hi], priority: 3, working_dir: .}")
     file = ("schedules", "put", "filed", "--cron", "* * * * *", "--disabled", "--file", tmp_path / "job.yaml")
-    assert p2pctl(*file, via=desk).code == DONE
-    rows = {row["name"]: row for row in p2pctl("schedules", "--json", via=desk).json["schedules"]}
+    assert p2pctl(*file, via=idle_node).code == DONE
+    rows = {row["name"]: row for row in p2pctl("schedules", "--json", via=idle_node).json["schedules"]}
     assert rows["nightly"]["schedule"]["job"] == {"command": ["python", "report.py", "--all"]}
     assert rows["filed"]["schedule"]["job"]["priority"] == 3
-    assert desk.request("GET", f"/trees/{rows['filed']['schedule']['job']['working_dir']}/parts?parts=0")[0] == 200
+    assert idle_node.request("GET", f"/trees/{rows['filed']['schedule']['job']['working_dir']}/parts?parts=0")[0] == 200
     assert rows["filed"]["next_due_at"] is None
-    assert "nightly  30 3 * * *  Europe/Berlin" in p2pctl("schedules", "list", via=desk).out
-    p2pctl("schedules", "put", "x", "--cron", "99 * * * *", "--", "true", via=desk).refused(REFUSED, "cron: ")
+    assert "nightly  30 3 * * *  Europe/Berlin" in p2pctl("schedules", "list", via=idle_node).out
+    p2pctl("schedules", "put", "x", "--cron", "99 * * * *", "--", "true", via=idle_node).refused(REFUSED, "cron: ")
     for name in rows:
-        assert p2pctl("schedules", "drop", name, via=desk).out == f"{name} is dropped\n"
-    p2pctl("schedules", "drop", "nightly", via=desk).refused(REFUSED, "nightly", "p2pctl schedules list")
+        assert p2pctl("schedules", "drop", name, via=idle_node).out == f"{name} is dropped\n"
+    p2pctl("schedules", "drop", "nightly", via=idle_node).refused(REFUSED, "nightly", "p2pctl schedules list")
 
 
 def test_events_are_replayed_filtered_and_followed(start_node: Callable[..., NodeProcess]) -> None:
@@ -195,36 +195,40 @@ def test_events_are_replayed_filtered_and_followed(start_node: Callable[..., Nod
 # -- shell completion --------------------------------------------------------------------------------------------------
 
 
-def test_completion_offers_commands_flags_and_values_from_the_node(desk: NodeProcess) -> None:
+def test_completion_offers_commands_flags_and_values_from_the_node(idle_node: NodeProcess) -> None:
     """Makes the calls that the script from `completion` makes. Real shells are tested below."""
-    job = p2pctl("submit", "--kind", "command", "--", "true", via=desk).id
+    job = p2pctl("submit", "--kind", "command", "--", "true", via=idle_node).id
 
     def offered(*words: str) -> list[str]:
         line = " ".join(f"'{word}'" if word == "" else word for word in ("p2pctl", *words))
-        said = orders.p2pctl(via=desk, _P2PCTL_COMPLETE="complete_bash", COMP_WORDS=line, COMP_CWORD=str(len(words)))
+        said = cli_process.p2pctl(
+            via=idle_node, _P2PCTL_COMPLETE="complete_bash", COMP_WORDS=line, COMP_CWORD=str(len(words))
+        )
         assert said.err == ""
         return said.out.split()
 
     assert offered("re") == ["retry", "release", "retry-failed", "release-stuck", "recover", "restore"]
     assert offered("job", job[:-3]) == [job]
-    array = p2pctl("submit", "--array", "1-3", "--", "true", via=desk).out.split()[0]
+    array = p2pctl("submit", "--array", "1-3", "--", "true", via=idle_node).out.split()[0]
     assert offered("job", array[:-3]) == [array]
     assert offered("job", f"{array}.2") == [f"{array}.2"]
     assert offered("drain", "n") == ["n1"]
     assert offered("jobs", "--state", "c") == ["claimed", "completed", "cancelled"]
     assert "--memory" in offered("submit", "--mem")
     assert offered("daemons", "restart", "job") == ["job_reaper"]
-    assert p2pctl("cancel", job, via=desk).code == DONE
+    assert p2pctl("cancel", job, via=idle_node).code == DONE
 
 
 @pytest.mark.parametrize("shell", ["bash --norc", "zsh -f"])
-def test_tab_completion_in_a_real_shell(desk: NodeProcess, tmp_path: Path, shell: str) -> None:
+def test_tab_completion_in_a_real_shell(idle_node: NodeProcess, tmp_path: Path, shell: str) -> None:
     """The shell has no completion configured."""
     needs(shell.split()[0])
     program = tmp_path / "p2pctl"
     program.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m p2p "$@"\n')
     program.chmod(0o755)
-    env = environment(desk, PATH=f"{tmp_path}:{os.environ['PATH']}", PYTHONPATH=str(ROOT), HOME=str(tmp_path), PS1="> ")
+    env = environment(
+        idle_node, PATH=f"{tmp_path}:{os.environ['PATH']}", PYTHONPATH=str(ROOT), HOME=str(tmp_path), PS1="> "
+    )
     with OnTerminal(shell.split(), cwd=tmp_path, env=env) as seen:
         seen.press(f'eval "$(p2pctl completion {shell.split()[0]})"; echo "lo""aded"\r')
         wait_until(lambda: "loaded" in seen.raw)
@@ -241,10 +245,12 @@ def test_other_shells_have_a_script_too() -> None:
     assert (said.code, "_P2PCTL_COMPLETE" in said.out) == (DONE, True)
 
 
-def test_completion_does_not_wait_for_an_unresponsive_node(desk: NodeProcess) -> None:
-    desk.freeze()
+def test_completion_does_not_wait_for_an_unresponsive_node(idle_node: NodeProcess) -> None:
+    idle_node.freeze()
     try:
-        said = orders.p2pctl(via=desk, _P2PCTL_COMPLETE="complete_bash", COMP_WORDS="p2pctl job 1", COMP_CWORD="2")
+        said = cli_process.p2pctl(
+            via=idle_node, _P2PCTL_COMPLETE="complete_bash", COMP_WORDS="p2pctl job 1", COMP_CWORD="2"
+        )
         assert (said.out.strip(), said.err) == ("", "")
     finally:
-        desk.thaw()
+        idle_node.thaw()

@@ -20,7 +20,7 @@ import psutil
 import pytest
 
 from p2p.cli import client
-from tests.support import cli as orders
+from tests.support import cli as cli_process
 from tests.support.cli import DONE, REFUSED, UNKNOWN, UNREACHABLE, USAGE, begin, environment
 from tests.support.inside import p2pctl
 from tests.support.nodes import ROOT, NodeProcess, free_port, wait_until
@@ -138,7 +138,7 @@ def test_escape_sequences_in_an_error_response_are_escaped() -> None:
 # -- retries -----------------------------------------------------------------------------------------------------------
 
 
-def test_submit_with_a_lost_response_is_resent_with_the_same_key(desk: NodeProcess) -> None:
+def test_submit_with_a_lost_response_is_resent_with_the_same_key(idle_node: NodeProcess) -> None:
     """A proxy forwards the first request and drops its response."""
     keys: list[str] = []
     with socket.create_server(("127.0.0.1", 0)) as server:
@@ -146,7 +146,7 @@ def test_submit_with_a_lost_response_is_resent_with_the_same_key(desk: NodeProce
         def serve() -> None:
             for number in range(2):
                 connection, _ = server.accept()
-                with connection, socket.create_connection(("127.0.0.1", desk.port)) as node:
+                with connection, socket.create_connection(("127.0.0.1", idle_node.port)) as node:
                     request = connection.recv(65_536)
                     while b"\r\n\r\n" not in request or not request.rstrip().endswith(b"}"):
                         request += connection.recv(65_536)
@@ -165,7 +165,7 @@ def test_submit_with_a_lost_response_is_resent_with_the_same_key(desk: NodeProce
         thread.join(20)
     assert len(keys) == 2
     assert keys[0] == keys[1]
-    told = p2pctl("jobs", "--search", "only one", "--json", via=desk).json
+    told = p2pctl("jobs", "--search", "only one", "--json", via=idle_node).json
     assert [job["id"] for job in told["jobs"]] == [said.id], "one job, and the id of that one"
 
 
@@ -183,8 +183,8 @@ def test_submit_with_a_lost_response_is_resent_with_the_same_key(desk: NodeProce
 def test_in_process_and_forked_commands_behave_like_a_subprocess(words: list[str], answer: bytes | None) -> None:
     """Most tests run commands in-process, and some in a fork."""
     with answering(answer) as (url, _):
-        inside, forked = p2pctl(*words, P2P_URL=url), orders.p2pctl(*words, P2P_URL=url)
-        started = orders.p2pctl(*words, P2P_URL=url, started=True)
+        inside, forked = p2pctl(*words, P2P_URL=url), cli_process.p2pctl(*words, P2P_URL=url)
+        started = cli_process.p2pctl(*words, P2P_URL=url, started=True)
     for said in (inside, forked):
         assert (said.code, said.out, said.err) == (started.code, started.out, started.err)
 
@@ -228,37 +228,39 @@ def test_followed_events_resume_after_the_node_is_killed(start_node: Callable[..
     following.communicate(timeout=HUNG)
 
 
-def test_frozen_node_times_out_and_a_waiting_notice_is_shown(desk: NodeProcess) -> None:
+def test_frozen_node_times_out_and_a_waiting_notice_is_shown(idle_node: NodeProcess) -> None:
     main, side = pty.openpty()
-    desk.freeze()
+    idle_node.freeze()
     try:
-        asking = begin("--timeout", 0.5, "jobs", via=desk, stderr=side, more={"TERM": "xterm"})
-        p2pctl("--timeout", 0.5, "jobs", via=desk).refused(UNREACHABLE, "no answer in time")
-        p2pctl("--timeout", 0.5, "clear", "--yes", via=desk).refused(UNKNOWN, "it may have been done")
+        asking = begin("--timeout", 0.5, "jobs", via=idle_node, stderr=side, more={"TERM": "xterm"})
+        p2pctl("--timeout", 0.5, "jobs", via=idle_node).refused(UNREACHABLE, "no answer in time")
+        p2pctl("--timeout", 0.5, "clear", "--yes", via=idle_node).refused(UNKNOWN, "it may have been done")
         asking.communicate(timeout=HUNG)
         os.close(side)
         told = os.read(main, 65_536).decode()
     finally:
-        desk.thaw()
+        idle_node.thaw()
         os.close(main)
     assert asking.returncode == UNREACHABLE
-    assert f"waiting for {desk.url}" in told
+    assert f"waiting for {idle_node.url}" in told
     assert "no answer in time" in told
 
 
-def test_closed_stdout_and_stderr_cause_no_error(desk: NodeProcess) -> None:
+def test_closed_stdout_and_stderr_cause_no_error(idle_node: NodeProcess) -> None:
     for closing in (">&-", "2>&-", ">&- 2>&-"):
         line = f'"{sys.executable}" -m p2p jobs {closing}'
-        done = subprocess.run(["bash", "-c", line], env=environment(desk), cwd=ROOT, capture_output=True, timeout=HUNG)
+        done = subprocess.run(
+            ["bash", "-c", line], env=environment(idle_node), cwd=ROOT, capture_output=True, timeout=HUNG
+        )
         assert (done.returncode, done.stderr) == (DONE, b"")
 
 
-def test_unencodable_characters_cause_no_error(desk: NodeProcess) -> None:
-    job = p2pctl("submit", "--name", "训练 …", "--gpus", 64, "--", "true", via=desk).id
+def test_unencodable_characters_cause_no_error(idle_node: NodeProcess) -> None:
+    job = p2pctl("submit", "--name", "训练 …", "--gpus", 64, "--", "true", via=idle_node).id
     for words in (["--help"], ["jobs"], ["top"]):
-        said = orders.p2pctl(*words, via=desk, PYTHONIOENCODING="latin-1:strict")
+        said = cli_process.p2pctl(*words, via=idle_node, PYTHONIOENCODING="latin-1:strict")
         assert (said.code, said.err) == (DONE, "")
-    assert p2pctl("cancel", job, via=desk).code == DONE
+    assert p2pctl("cancel", job, via=idle_node).code == DONE
 
 
 # -- secrets and usage errors ------------------------------------------------------------------------------------------
@@ -316,9 +318,9 @@ def test_the_token_is_in_no_process_list_and_in_no_message(tmp_path: Path) -> No
     ],
     ids=lambda value: " ".join(value) if isinstance(value, list) else "",
 )
-def test_usage_error_prints_one_line_and_a_hint(desk: NodeProcess, words: list[str], says: str) -> None:
-    p2pctl(*words, via=desk).refused(USAGE, says)
-    said = p2pctl("--json", *words, via=desk)
+def test_usage_error_prints_one_line_and_a_hint(idle_node: NodeProcess, words: list[str], says: str) -> None:
+    p2pctl(*words, via=idle_node).refused(USAGE, says)
+    said = p2pctl("--json", *words, via=idle_node)
     told = json.loads(said.out)
     assert told["exit_code"] == USAGE
     assert says in told["error"]

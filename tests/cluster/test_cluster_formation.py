@@ -40,7 +40,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcess
 
 
 @pytest.fixture
-def stranger(cluster: ClusterProcesses, tmp_path: Path) -> Iterator[Callable[..., NodeProcess]]:
+def extra_node(cluster: ClusterProcesses, tmp_path: Path) -> Iterator[Callable[..., NodeProcess]]:
     """A factory for an extra node, not yet started, that lists the cluster as its peers. Destroyed at teardown."""
     made: list[NodeProcess] = []
 
@@ -86,8 +86,8 @@ def test_three_nodes_found_one_cluster_once_all_are_up(cluster: ClusterProcesses
     wait_until(lambda: cluster.leads() is cluster["n2"])  # its priority is the highest
 
 
-def test_wrong_token_is_rejected_with_a_hint(cluster: ClusterProcesses, stranger: Callable[..., NodeProcess]) -> None:
-    other = stranger("n5", token="the-secret-of-somebody-else")
+def test_wrong_token_is_rejected_with_a_hint(cluster: ClusterProcesses, extra_node: Callable[..., NodeProcess]) -> None:
+    other = extra_node("n5", token="the-secret-of-somebody-else")
     other.start(wait=False)
     wait_until(lambda: "refuses this node's token: give all nodes the same --auth-token-file" in reason(other))
     assert "n5" not in cluster["n1"].request("GET", "/nodes")[1]["nodes"]
@@ -95,8 +95,8 @@ def test_wrong_token_is_rejected_with_a_hint(cluster: ClusterProcesses, stranger
         assert "the-secret-of" not in node.log_text
 
 
-def test_skewed_clock_is_rejected_with_a_hint(stranger: Callable[..., NodeProcess], tmp_path: Path) -> None:
-    late = stranger("n6")
+def test_skewed_clock_is_rejected_with_a_hint(extra_node: Callable[..., NodeProcess], tmp_path: Path) -> None:
+    late = extra_node("n6")
     (tmp_path / "sitecustomize.py").write_text(SHIFTED.format(seconds=90))
     late.environment["PYTHONPATH"] = os.pathsep.join([str(tmp_path), os.environ.get("PYTHONPATH", "")])
     late.start(wait=False)
@@ -104,9 +104,9 @@ def test_skewed_clock_is_rejected_with_a_hint(stranger: Callable[..., NodeProces
 
 
 def test_node_with_a_duplicate_id_exits_with_an_error(
-    cluster: ClusterProcesses, stranger: Callable[..., NodeProcess]
+    cluster: ClusterProcesses, extra_node: Callable[..., NodeProcess]
 ) -> None:
-    twin = stranger("n1")
+    twin = extra_node("n1")
     twin.start(wait=False)
     assert twin.process is not None
     assert twin.process.wait(NEVER) != 0, "a supervisor must see that it failed"

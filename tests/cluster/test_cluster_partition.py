@@ -22,7 +22,7 @@ JOB = {"command": ["true"], "requires": {"cpus": 900}}
 
 
 @pytest.fixture(scope="module")
-def boxes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[ClusterProcesses, netns.Net]]:
+def namespaces(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[ClusterProcesses, netns.Net]]:
     if why := netns.why_not():
         pytest.skip(why)
     with netns.networked(tmp_path_factory.mktemp("net"), 3) as (cluster, net):
@@ -31,17 +31,17 @@ def boxes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[ClusterPro
 
 
 @pytest.fixture
-def cluster(boxes: tuple[ClusterProcesses, netns.Net]) -> ClusterProcesses:
+def cluster(namespaces: tuple[ClusterProcesses, netns.Net]) -> ClusterProcesses:
     """Three voters, each in its own namespace."""
-    boxes[0].wait_voters(3)
-    return boxes[0]
+    namespaces[0].wait_voters(3)
+    return namespaces[0]
 
 
 @pytest.fixture
-def net(boxes: tuple[ClusterProcesses, netns.Net]) -> Iterator[netns.Net]:
+def net(namespaces: tuple[ClusterProcesses, netns.Net]) -> Iterator[netns.Net]:
     """The network, which is healed after each test."""
-    yield boxes[1]
-    boxes[1].heal()
+    yield namespaces[1]
+    namespaces[1].heal()
 
 
 def test_minority_leader_acknowledges_nothing_and_the_majority_continues(

@@ -124,13 +124,13 @@ def test_leadership_is_transferred_on_request(cluster: ClusterProcesses) -> None
     leader = cluster.leader()
     shown = voters(leader)
     assert (len(shown), sum(shown.values())) == (3, 1)
-    heir = next(name for name in shown if name != leader.node_id)
+    successor = next(name for name in shown if name != leader.node_id)
     spare = next(node for node in cluster.all if node.node_id not in shown)
-    status, told = order(spare, "leadership/transfer", to=heir)
-    assert (status, told["leader"]) == (200, heir), told
+    status, told = order(spare, "leadership/transfer", to=successor)
+    assert (status, told["leader"]) == (200, successor), told
     assert order(leader, "leadership/transfer", to=spare.node_id)[0] == 409
     status, told = order(spare, "election/start")
-    assert (status, told["leader"] != heir) == (200, True), told
+    assert (status, told["leader"] != successor) == (200, True), told
 
 
 def test_voters_are_removed_and_added_through_any_node(cluster: ClusterProcesses) -> None:

@@ -258,16 +258,16 @@ def test_missing_gpu_driver_is_reported(tmp_path: Path) -> None:
 
 
 @pytest.fixture(scope="module")
-def box(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
+def healthy_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
     """A healthy node. Tests must undo their changes to it."""
     with node_offering(tmp_path_factory.mktemp("box"), {"cpus": 4, "memory_mb": 4_000, "gpus": []}) as node:
         yield node
 
 
-def test_terminal_output_fits_ends_with_problems_and_restores_the_cursor(box: NodeProcess) -> None:
-    job = box.submit(command=["true"], requires={"gpus": 64})
-    wait_until(lambda: "even when idle" in box.job(job).get("why_pending", ""))
-    command = [sys.executable, "-m", "p2p", "doctor", "--url", box.url]
+def test_terminal_output_fits_ends_with_problems_and_restores_the_cursor(healthy_node: NodeProcess) -> None:
+    job = healthy_node.submit(command=["true"], requires={"gpus": 64})
+    wait_until(lambda: "even when idle" in healthy_node.job(job).get("why_pending", ""))
+    command = [sys.executable, "-m", "p2p", "doctor", "--url", healthy_node.url]
     with OnTerminal(command, width=80, height=24, cwd=ROOT, env=dict(os.environ)) as seen:
         assert seen.end() == WRONG
         assert re.search("looking|asking|visiting", seen.raw), "a short step may not be shown"
@@ -277,35 +277,37 @@ def test_terminal_output_fits_ends_with_problems_and_restores_the_cursor(box: No
     problem = next(at for at, line in enumerate(shown) if "PROBLEM" in line)
     assert all("warning" not in line for line in shown[problem:-1])
     assert "problem" in shown[-1]
-    assert box.request("POST", f"/jobs/{job}/cancel")[0] == 200
+    assert healthy_node.request("POST", f"/jobs/{job}/cancel")[0] == 200
 
 
-def test_unplaceable_job_and_draining_node_are_reported(box: NodeProcess) -> None:
-    job = box.submit(command=["true"], requires={"gpus": 64})
-    assert box.request("POST", "/nodes/n1/drain", {"reason": "a new disk"})[0] == 200
-    wait_until(lambda: ("workers", "n1") in doctor(box.url).wrong("warning"), every=0.2)
-    seen = doctor(box.url)
+def test_unplaceable_job_and_draining_node_are_reported(healthy_node: NodeProcess) -> None:
+    job = healthy_node.submit(command=["true"], requires={"gpus": 64})
+    assert healthy_node.request("POST", "/nodes/n1/drain", {"reason": "a new disk"})[0] == 200
+    wait_until(lambda: ("workers", "n1") in doctor(healthy_node.url).wrong("warning"), every=0.2)
+    seen = doctor(healthy_node.url)
     assert seen.says("workers", "n1", "warning") == "it drains (a new disk): nothing new is started there"
     assert "all 1 are cordoned or drain" in seen.says("workers")
-    box.request("POST", "/nodes/n1/undrain", {})
-    wait_until(lambda: "even when idle" in box.job(job).get("why_pending", ""))
-    seen = doctor(box.url)
+    healthy_node.request("POST", "/nodes/n1/undrain", {})
+    wait_until(lambda: "even when idle" in healthy_node.job(job).get("why_pending", ""))
+    seen = doctor(healthy_node.url)
     assert f"job {job} fits on no node" in seen.says("pending")
     assert seen.code == WRONG
-    assert box.request("POST", f"/jobs/{job}/cancel")[0] == 200
+    assert healthy_node.request("POST", f"/jobs/{job}/cancel")[0] == 200
 
 
-def test_stopped_daemon_and_active_alert_are_reported(box: NodeProcess) -> None:
-    assert box.request("POST", "/daemons/scheduler/stop", {})[0] == 200
-    box.request("POST", "/alerts", {"name": "night\x1b[2J", "message": "look\x07 here", "severity": "critical"})
-    box.request("POST", "/alerts", {"name": "night", "message": "look here", "severity": "critical"})
-    seen = doctor(box.url)
+def test_stopped_daemon_and_active_alert_are_reported(healthy_node: NodeProcess) -> None:
+    assert healthy_node.request("POST", "/daemons/scheduler/stop", {})[0] == 200
+    healthy_node.request(
+        "POST", "/alerts", {"name": "night\x1b[2J", "message": "look\x07 here", "severity": "critical"}
+    )
+    healthy_node.request("POST", "/alerts", {"name": "night", "message": "look here", "severity": "critical"})
+    seen = doctor(healthy_node.url)
     assert seen.says("daemons", "n1") == "its daemon scheduler was stopped"
     found = [row["says"] for key, row in seen.wrong().items() if key[0] == "alerts"]
     assert any("look here" in says for says in found)
     assert "\x1b" not in seen.out
-    assert box.request("POST", "/daemons/scheduler/start", {})[0] == 200
-    box.request("POST", "/alerts/clear", {"name": "night"})
+    assert healthy_node.request("POST", "/daemons/scheduler/start", {})[0] == 200
+    healthy_node.request("POST", "/alerts/clear", {"name": "night"})
 
 
 # -- without a node ----------------------------------------------------------------------------------------------------

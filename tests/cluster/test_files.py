@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from p2p.files.scan import scan
-from tests.support import cli as orders
+from tests.support import cli as cli_process
 from tests.support.cli import DONE, REFUSED, USAGE, begin
 from tests.support.documents import Page, run
 from tests.support.inside import p2pctl
@@ -243,7 +243,7 @@ def test_files_commands_accept_common_spellings_of_names(cluster: ClusterProcess
     assert [line.split()[0] for line in shown] == ["VERSION", "models/best@2", "models/best@1"]
     for line, offered in (("files get mod", "models/best"), ("files get models/best@", "models/best@2\nmodels/best@1")):
         words = {"COMP_WORDS": f"p2pctl {line}", "COMP_CWORD": "3", "_P2PCTL_COMPLETE": "complete_bash"}
-        assert orders.p2pctl(via=asked, **words).out.strip() == offered
+        assert cli_process.p2pctl(via=asked, **words).out.strip() == offered
     assert files("drop", "models/best@latest").startswith("dropped version 2 of models/best; freed ")
     assert files("drop", "models/best").startswith("dropped 1 version of models/best; freed ")
     assert "p2pctl files" in files("get", "models/best", code=REFUSED)

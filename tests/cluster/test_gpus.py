@@ -28,7 +28,7 @@ SETTINGS = {
 }
 
 
-class Rig(NodeProcess):
+class GpuNode(NodeProcess):
     """A node with a recording of two H100s. A foreign process holds 20,000 MB of the second."""
 
     def __init__(self, folder: Path) -> None:
@@ -66,8 +66,8 @@ class Rig(NodeProcess):
 
 
 @pytest.fixture(scope="module")
-def rig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Rig]:
-    made = Rig(tmp_path_factory.mktemp("rig"))
+def gpu_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GpuNode]:
+    made = GpuNode(tmp_path_factory.mktemp("rig"))
     try:
         made.start()
         yield made
@@ -76,12 +76,12 @@ def rig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Rig]:
 
 
 @pytest.fixture
-def node(rig: Rig) -> Iterator[Rig]:
+def node(gpu_node: GpuNode) -> Iterator[GpuNode]:
     """The node. Its queue and GPUs are reset at teardown."""
-    yield rig
-    assert rig.request("POST", "/work_queue/clear", {"include_running": True})[0] == 200
-    rig.reset()
-    wait_until(lambda: [gpu["free_mb"] for gpu in gpus(rig)] == [81_008, 61_008])
+    yield gpu_node
+    assert gpu_node.request("POST", "/work_queue/clear", {"include_running": True})[0] == 200
+    gpu_node.reset()
+    wait_until(lambda: [gpu["free_mb"] for gpu in gpus(gpu_node)] == [81_008, 61_008])
 
 
 def gpus(node: NodeProcess) -> list[dict[str, Any]]:
@@ -104,7 +104,7 @@ def log(node: NodeProcess) -> str:
     return (node.logs / "coordination.log").read_text()
 
 
-def test_every_node_shows_the_current_state_of_each_gpu(node: Rig, tmp_path: Path) -> None:
+def test_every_node_shows_the_current_state_of_each_gpu(node: GpuNode, tmp_path: Path) -> None:
     first, second = gpus(node)
     assert first["uuid"] == FIRST
     assert (first["free_mb"], first["utilization"], first["temperature"], first["processes"]) == (81_008, 0.0, 44, 0)
@@ -126,7 +126,7 @@ def test_every_node_shows_the_current_state_of_each_gpu(node: Rig, tmp_path: Pat
         other.destroy()
 
 
-def test_memory_held_by_foreign_processes_is_not_granted(node: Rig) -> None:
+def test_memory_held_by_foreign_processes_is_not_granted(node: GpuNode) -> None:
     needs = {"gpus": 1, "gpu_memory_mb": 70_000, "cpus": 1}
     jobs = [node.submit(command=["sleep", "600"], requires=needs) for _ in range(2)]
     node.wait_for(jobs[0], "running")
@@ -135,7 +135,7 @@ def test_memory_held_by_foreign_processes_is_not_granted(node: Rig) -> None:
     assert node.wait_for(jobs[1], "running")["attempt"] == 1
 
 
-def test_job_that_exceeds_its_memory_on_a_shared_gpu_is_killed(node: Rig) -> None:
+def test_job_that_exceeds_its_memory_on_a_shared_gpu_is_killed(node: GpuNode) -> None:
     requires = {"gpus": 1, "gpu_memory_mb": 10_000, "gpu_share": 0.5}
     greedy = node.submit(command=["sleep", "600"], requires=requires, max_attempts=1)
     node.wait_for(greedy, "running")
@@ -153,7 +153,7 @@ def test_job_that_exceeds_its_memory_on_a_shared_gpu_is_killed(node: Rig) -> Non
     assert f"ALERT_RAISED alert=gpu_memory_{greedy}.1" in log(node)
 
 
-def test_hung_nvml_blocks_nothing_and_gpus_recover(node: Rig) -> None:
+def test_hung_nvml_blocks_nothing_and_gpus_recover(node: GpuNode) -> None:
     """While NVML hangs, the node stops, starts and runs jobs that need no GPU."""
     threads = threads_of(node)
     node.change(lambda body: body.update(hangs=True))
@@ -173,15 +173,15 @@ def test_hung_nvml_blocks_nothing_and_gpus_recover(node: Rig) -> None:
     wait_until(lambda: "ALERT_CLEARED alert=gpu_error" in log(node))
 
 
-def test_gpu_with_a_fatal_xid_gets_no_job_and_reports_the_reason(rig: Rig) -> None:
+def test_gpu_with_a_fatal_xid_gets_no_job_and_reports_the_reason(gpu_node: GpuNode) -> None:
     """Must be the last test on this node, because the Xid is remembered until a restart."""
-    rig.change(lambda body: body["devices"][0].update(xids=[79]))
-    wait_until(lambda: not gpus(rig)[0]["healthy"])
-    assert gpus(rig)[0]["why"] == "Xid 79: it has fallen off the bus"
-    job = rig.submit(command=["sh", "-c", "echo $CUDA_VISIBLE_DEVICES > gpu"], requires={"gpus": 1})
-    rig.wait_for(job, "completed")
-    assert (rig.data / f"jobs/{job}.1/gpu").read_text().strip() == SECOND
-    wait_until(lambda: f"ALERT_RAISED alert=gpu_unhealthy_{FIRST}" in log(rig))
+    gpu_node.change(lambda body: body["devices"][0].update(xids=[79]))
+    wait_until(lambda: not gpus(gpu_node)[0]["healthy"])
+    assert gpus(gpu_node)[0]["why"] == "Xid 79: it has fallen off the bus"
+    job = gpu_node.submit(command=["sh", "-c", "echo $CUDA_VISIBLE_DEVICES > gpu"], requires={"gpus": 1})
+    gpu_node.wait_for(job, "completed")
+    assert (gpu_node.data / f"jobs/{job}.1/gpu").read_text().strip() == SECOND
+    wait_until(lambda: f"ALERT_RAISED alert=gpu_unhealthy_{FIRST}" in log(gpu_node))
 
 
 # -- with a real GPU ---------------------------------------------------------------------------------------------------

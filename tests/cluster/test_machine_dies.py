@@ -22,22 +22,22 @@ def test_jobs_of_a_dead_machine_run_again_elsewhere_from_their_last_checkpoint(t
     settings = {**QUICK, "queue": {"lease_seconds": 3, "heartbeat_seconds": 0.5}, "health": {"interval_seconds": 0.5}}
     with ClusterProcesses(tmp_path, 3, flags=["--no-populate"], settings=settings) as cluster:
         doomed = cluster.start(voters=3).wait_voters(3)
-        heirs = cluster.followers()
-        for heir in heirs:
-            assert heir.request("POST", f"/nodes/{heir.node_id}/cordon")[0] == 200
+        survivors = cluster.followers()
+        for successor in survivors:
+            assert successor.request("POST", f"/nodes/{successor.node_id}/cordon")[0] == 200
         command = ["/bin/sh", "-c", SCRIPT]
-        job = heirs[0].submit(command=command, requires={"cpus": 0.1}, max_attempts=50, retry_backoff_seconds=0)
-        wait_until(lambda: heirs[0].job(job)["checkpoint"] == {"step": 10})
-        for heir in heirs:
-            assert heir.request("POST", f"/nodes/{heir.node_id}/uncordon")[0] == 200
+        job = survivors[0].submit(command=command, requires={"cpus": 0.1}, max_attempts=50, retry_backoff_seconds=0)
+        wait_until(lambda: survivors[0].job(job)["checkpoint"] == {"step": 10})
+        for successor in survivors:
+            assert successor.request("POST", f"/nodes/{successor.node_id}/uncordon")[0] == 200
         doomed.destroy()
-        record = heirs[0].wait_for(job, "completed")
+        record = survivors[0].wait_for(job, "completed")
         assert record["worker"] != doomed.node_id
         assert record["result"] == {"step": 10}
         said = f"node {doomed.node_id} is dead"
 
         def alerted() -> dict[str, Any] | None:
-            queue = heirs[0].request("GET", "/work_queue_status")[1]
+            queue = survivors[0].request("GET", "/work_queue_status")[1]
             alerts = {alert["alert"]: alert for alert in queue.get("alerts", ())}
             return queue if f"node_dead:{doomed.node_id}" in alerts else None
 

@@ -54,7 +54,7 @@ def one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
 
 
 @pytest.fixture
-def box(one: NodeProcess) -> NodeProcess:
+def node(one: NodeProcess) -> NodeProcess:
     """The same node, with an empty queue."""
     assert one.request("POST", "/work_queue/clear", {"include_running": True})[0] == 200
     wait_until(lambda: one.status()["peers"]["n1"]["running_jobs"] == 0)
@@ -67,9 +67,9 @@ def running(node: NodeProcess, name: str) -> str:
     return job
 
 
-def test_top_shows_the_cluster_and_responds_to_keys(box: NodeProcess, top: Top) -> None:
-    job = running(box, "a long training")
-    seen = top(box.url)
+def test_top_shows_the_cluster_and_responds_to_keys(node: NodeProcess, top: Top) -> None:
+    job = running(node, "a long training")
+    seen = top(node.url)
     seen.wait_for("n1 leads term", "voters 1/1", "running 1", "2 H100", "a long training", "step 3 of 12", "40%")
     seen.press("s")
     seen.wait_for("by jobs")
@@ -95,56 +95,56 @@ def test_top_shows_the_cluster_and_responds_to_keys(box: NodeProcess, top: Top) 
     assert "Traceback" not in seen.raw
 
 
-def test_job_is_cancelled_only_after_confirmation(box: NodeProcess, top: Top) -> None:
-    job = running(box, "to be cancelled")
-    seen = top(box.url)
+def test_job_is_cancelled_only_after_confirmation(node: NodeProcess, top: Top) -> None:
+    job = running(node, "to be cancelled")
+    seen = top(node.url)
     seen.wait_for("to be cancelled")
     seen.press("\tc")
     seen.wait_for(f"cancel {job}? y: yes")
     seen.press("n")
     seen.wait_for("q quit", gone="y: yes")
-    assert box.job(job)["state"] == "running"
+    assert node.job(job)["state"] == "running"
     seen.press("c")
     seen.wait_for(f"cancel {job}? y: yes")
     seen.press("y")
     seen.wait_for(f"{job} is cancelled")
-    assert box.wait_for(job, "cancelled")["state"] == "cancelled"
+    assert node.wait_for(job, "cancelled")["state"] == "cancelled"
     seen.wait_for("unfinished jobs (0")
     seen.press("q")
     assert seen.end() == 0
 
 
-def test_last_frame_is_shown_with_its_age_when_the_node_dies(box: NodeProcess, top: Top) -> None:
-    running(box, "the last job")
-    seen = top(box.url)
+def test_last_frame_is_shown_with_its_age_when_the_node_dies(node: NodeProcess, top: Top) -> None:
+    running(node, "the last job")
+    seen = top(node.url)
     seen.wait_for("the last job")
-    box.kill()
+    node.kill()
     seen.wait_for("NO RESPONSE, ", "s old", "the last job", "showing the last data received")
     seen.press("\t")
     seen.wait_for("▶unfinished jobs")  # keys work while the node is down
-    box.start()
+    node.start()
     seen.wait_for("the last job", gone="NO RESPONSE")
     seen.press("q")
     assert seen.end() == 0
     assert seen.restored
 
 
-def test_frozen_node_does_not_block_keys(box: NodeProcess, top: Top) -> None:
-    seen = top(box.url)
+def test_frozen_node_does_not_block_keys(node: NodeProcess, top: Top) -> None:
+    seen = top(node.url)
     seen.wait_for("n1 leads")
-    box.freeze()
+    node.freeze()
     try:
         seen.wait_for("NO RESPONSE")
         seen.press("q")
         assert seen.end() == 0  # while the node is still frozen
         assert seen.restored
     finally:
-        box.thaw()
+        node.thaw()
 
 
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGTERM, 143), (signal.SIGHUP, 129), (signal.SIGINT, 130)])
-def test_terminal_is_restored_after_a_signal(box: NodeProcess, top: Top, number: int, code: int) -> None:
-    seen = top(box.url)
+def test_terminal_is_restored_after_a_signal(node: NodeProcess, top: Top, number: int, code: int) -> None:
+    seen = top(node.url)
     seen.wait_for("n1 leads")
     seen.process.send_signal(number)
     assert seen.end() == code
@@ -152,8 +152,8 @@ def test_terminal_is_restored_after_a_signal(box: NodeProcess, top: Top, number:
     assert "Traceback" not in seen.raw
 
 
-def test_top_can_be_suspended_and_resumed(box: NodeProcess, top: Top) -> None:
-    seen = top(box.url)
+def test_top_can_be_suspended_and_resumed(node: NodeProcess, top: Top) -> None:
+    seen = top(node.url)
     seen.wait_for("n1 leads")
 
     def state() -> str:
@@ -170,9 +170,9 @@ def test_top_can_be_suspended_and_resumed(box: NodeProcess, top: Top) -> None:
     assert seen.restored
 
 
-def test_top_adapts_to_the_window_size(box: NodeProcess, top: Top) -> None:
-    running(box, "a job with a name")
-    seen = top(box.url, width=120, height=40)
+def test_top_adapts_to_the_window_size(node: NodeProcess, top: Top) -> None:
+    running(node, "a job with a name")
+    seen = top(node.url, width=120, height=40)
     seen.wait_for("GPU MEMORY", "a job with a name")
     for width, height in ((80, 24), (60, 24), (60, 12), (100, 30), (10, 3), (80, 24)):
         seen.resize(width, height)
@@ -190,12 +190,12 @@ def test_top_adapts_to_the_window_size(box: NodeProcess, top: Top) -> None:
     assert seen.end() == 0
 
 
-def test_top_prints_one_frame_to_a_pipe(box: NodeProcess) -> None:
-    job = running(box, "piped")
-    wait_until(lambda: box.job(job).get("progress"))  # progress arrives with a heartbeat
-    box.wait_for(box.submit(command=["sh", "-c", "# \x1b[31mred\nsleep 600"]), "running")
+def test_top_prints_one_frame_to_a_pipe(node: NodeProcess) -> None:
+    job = running(node, "piped")
+    wait_until(lambda: node.job(job).get("progress"))  # progress arrives with a heartbeat
+    node.wait_for(node.submit(command=["sh", "-c", "# \x1b[31mred\nsleep 600"]), "running")
 
-    def once(*flags: str, url: str = box.url) -> Said:
+    def once(*flags: str, url: str = node.url) -> Said:
         return p2pctl("top", "--url", url, *flags, COLUMNS="", LINES="")
 
     for flags in ((), ("--once",)):
@@ -213,8 +213,8 @@ def test_top_prints_one_frame_to_a_pipe(box: NodeProcess) -> None:
     assert once("--interval", "0").code == 2
 
 
-def test_once_does_not_use_the_alternate_screen(box: NodeProcess, top: Top) -> None:
-    seen = top(box.url, "--once")
+def test_once_does_not_use_the_alternate_screen(node: NodeProcess, top: Top) -> None:
+    seen = top(node.url, "--once")
     assert seen.end() == 0
     assert "n1 leads term" in seen.raw
     assert "\x1b[?1049h" not in seen.raw

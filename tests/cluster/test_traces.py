@@ -171,12 +171,12 @@ def test_new_leader_exports_traces_that_the_old_one_may_have_missed(node: NodePr
     whole(collector, job)
     leads = threading.Event()
     settings = TracingSettings(otlp_endpoint=collector.url)
-    heir = Tracer(settings, "heir", "1.2", leads=leads.is_set, records=lambda jobs: [record] * len(jobs))
-    heir.on_events([(1, Event(EventType.WORK_COMPLETED, 1, {"job": job}))])
-    heir.start()
+    successor = Tracer(settings, "heir", "1.2", leads=leads.is_set, records=lambda jobs: [record] * len(jobs))
+    successor.on_events([(1, Event(EventType.WORK_COMPLETED, 1, {"job": job}))])
+    successor.start()
     leads.set()
     wait_until(lambda: {span.node for span in collector.of_job(job)} == {"n1", "heir"})
-    heir.stop()
+    successor.stop()
     by_node = [{(s.id, s.name) for s in collector.of_job(job) if s.node == name} for name in ("n1", "heir")]
     assert by_node[0] == by_node[1], "both leaders export the same spans"
 

@@ -15,7 +15,7 @@ from tests.support.patience import HUNG
 ENDS_SECONDS = 1_200.0  # longer than the sum of a command's own timeouts
 
 
-class Order:
+class FleetCommand:
     """A command running in the background. It is terminated when its ``with`` block exits."""
 
     def __init__(self, words: list[str]) -> None:
@@ -45,7 +45,7 @@ class Order:
         assert ended == code, f"{self.words} exited with {ended}:\n{self.out}\n{self.err}"
         return self.out + self.err
 
-    def __enter__(self) -> Order:
+    def __enter__(self) -> FleetCommand:
         return self
 
     def __exit__(self, *_: object) -> None:

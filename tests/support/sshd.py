@@ -23,7 +23,7 @@ from typing import Any, Self
 import psutil
 import yaml
 
-from tests.support.fleet_cli import Order
+from tests.support.fleet_cli import FleetCommand
 from tests.support.nodes import free_port, wait_until
 from tests.support.patience import HUNG
 from tests.support.processes import kill_all
@@ -123,10 +123,10 @@ class FleetOfHosts:
     def write(self) -> None:
         self.file.write_text(yaml.safe_dump(self.body))
 
-    def start(self, *words: str) -> Order:
+    def start(self, *words: str) -> FleetCommand:
         """Starts a command without waiting for it."""
         self.write()
-        return Order([words[0], "--inventory", str(self.file), *words[1:]])
+        return FleetCommand([words[0], "--inventory", str(self.file), *words[1:]])
 
     def __call__(self, *words: str, code: int = 0) -> str:
         """Runs a command and returns both output streams. Fails the test unless it exits with `code`."""
