@@ -19,7 +19,7 @@ from pathlib import Path
 import pytest
 
 from p2p.cli import jobs_file, pages
-from tests.cluster.test_cli_trouble import answering, http_answer
+from tests.cluster.test_cli_errors import answering, http_answer
 from tests.support.cli import DONE, REFUSED, USAGE, begin, command, environment
 from tests.support.inside import p2pctl
 from tests.support.nodes import NEVER, ClusterProcesses, NodeProcess, node_offering, wait_until

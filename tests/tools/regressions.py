@@ -76,7 +76,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/files/sender.py",
         "for _ in range(READS - 1):",
         "for _ in range(0):",
-        "tests/cluster/test_working_folder.py::test_file_that_changes_during_upload_is_read_again",
+        "tests/cluster/test_working_dir.py::test_file_that_changes_during_upload_is_read_again",
     ),
     # Leases
     "a leader that was frozen expires every lease": Fault(
@@ -287,7 +287,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/http/endpoint.py",
         "if response.length and len(raw) < MAX_RESPONSE_BYTES:",
         "if False:",
-        "tests/cluster/test_cli_hostile.py::test_truncated_response_to_a_write_means_an_unknown_outcome",
+        "tests/cluster/test_cli_bad_responses.py::test_truncated_response_to_a_write_means_an_unknown_outcome",
     ),
     "a quoted command line costs three attempts": Fault(
         "aef0717",
@@ -431,7 +431,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/worker/allocations.py",
         "job_environment.environment(os.environ, commands)",
         '{**os.environ, "PYTHONPATH": str(job_environment.ROOT)}',
-        "tests/cluster/test_job_surroundings.py::test_job_imports_the_same_modules_as_in_the_shell",
+        "tests/cluster/test_job_environment.py::test_job_imports_the_same_modules_as_in_the_shell",
     ),
     "a runner exits when the disk has no space for its log": Fault(
         "110ff31",

@@ -1,8 +1,8 @@
 """The types of the API's responses, one module per topic.
 
 They only feed the OpenAPI description, and a running node does not validate against them.
-`tests/cluster/test_api_answers.py` checks every type against the responses of a real node. A field needs no description
-if its name, which ends with the unit, explains it.
+`tests/cluster/test_api_responses.py` checks every type against the responses of a real node. A field needs no
+description if its name, which ends with the unit, explains it.
 """
 
 from __future__ import annotations
