@@ -91,7 +91,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/queue/state_machine.py",
         "worker=item.worker,\n                gpu_memory_mb",
         'worker=row.worker or "",\n                gpu_memory_mb',
-        "tests/unit/coordination/leader/test_gangs.py::test_what_fails_with_one_member_is_held_against_its_node_and_no_other",
+        "tests/unit/coordination/leader/test_gangs.py::test_member_failure_counts_only_against_its_node",
     ),
     # Placement
     "a faulty node that drained the queue first is never detected": Fault(
@@ -99,7 +99,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/leader/node_maintenance.py",
         "self._black_holes.union(found)",
         "self._black_holes",
-        "tests/unit/coordination/leader/test_black_holes.py::test_a_node_that_ate_the_queue_first_is_cordoned_later",
+        "tests/unit/coordination/leader/test_black_holes.py::test_failing_node_is_cordoned_only_after_another_node_succeeds",
     ),
     "a node that restarts lifts an operator's cordon": Fault(
         "ff31d65",
@@ -487,14 +487,14 @@ FAULTS: dict[str, Fault] = {
         "coordination/leader/dispatcher.py",
         "if not attempts or (level := self.level()) < 2:",
         "if True:",
-        "tests/unit/coordination/leader/test_away.py::test_a_job_goes_on_when_its_node_is_back_in_time",
+        "tests/unit/coordination/leader/test_away.py::test_job_resumes_if_its_node_returns_in_time",
     ),
     "a day of training restarts after half a minute of silence": Fault(
         "0efac96",
         "coordination/leader/leases.py",
         "return max(self.lease_ms, wanted)",
         "return self.lease_ms",
-        "tests/unit/coordination/leader/test_away.py::test_the_more_a_job_has_invested_the_longer_its_node_is_waited_for",
+        "tests/unit/coordination/leader/test_away.py::test_leader_waits_longer_for_a_job_that_has_run_longer",
     ),
     "the only voter rejects writes that wait for its slow disk": Fault(
         "95646c6",
@@ -579,7 +579,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/leader/dispatcher.py",
         "items = await decide_retries(self, items)",
         "pass",
-        "tests/unit/coordination/leader/test_another_try.py::test_a_job_that_was_killed_for_its_own_limit_of_memory_has_failed",
+        "tests/unit/coordination/leader/test_another_try.py::test_job_killed_for_its_memory_limit_is_not_retried",
     ),
     # Disks
     "the queue's write-ahead log grows to gigabytes": Fault(
@@ -702,14 +702,14 @@ FAULTS: dict[str, Fault] = {
         "coordination/leader/rounds.py",
         "heads = tuple(head for head in lane.heads if head.seq not in self.endings) if self.endings else lane.heads",
         "heads = lane.heads",
-        "tests/unit/coordination/leader/test_endings.py::test_a_gang_begins_again_when_its_first_member_has_saved",
+        "tests/unit/coordination/leader/test_endings.py::test_gang_restarts_after_its_first_member_has_checkpointed",
     ),
     "a gang gets a master port that is in use": Fault(
         "bf36ecf",
         "coordination/leader/rounds.py",
         "if capacity is None or not capacity.ports:",
         "if True:",
-        "tests/unit/coordination/leader/test_rounds.py::test_gangs_meet_at_ports_that_are_free_where_their_first_member_is",
+        "tests/unit/coordination/leader/test_rounds.py::test_gang_gets_a_port_that_is_free_on_its_first_member",
     ),
     # Logs, upgrades
     "a log's first lines are reported as dropped while they are written": Fault(
@@ -746,7 +746,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/leader/dispatcher.py",
         "found = sum(map(self._still_ends, given_up))",
         "found = 0",
-        "tests/unit/coordination/leader/test_endings.py::test_a_job_that_is_released_begins_again_with_what_it_saves",
+        "tests/unit/coordination/leader/test_endings.py::test_released_job_restarts_from_its_final_checkpoint",
     ),
     "a node that always doubts its own health shows dead nodes as alive": Fault(
         "e858307",
@@ -797,7 +797,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/leader/batches.py",
         "return (items[at : at + most] for at in range(0, len(items), most))",
         "return iter((items,))",
-        "tests/unit/coordination/leader/test_new_leader.py::test_many_attempts_end_in_several_entries",
+        "tests/unit/coordination/leader/test_new_leader.py::test_large_finish_request_is_split_into_several_entries",
     ),
     "the jobs of a batch are written one by one": Fault(
         "c946a03",
@@ -812,7 +812,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/leader/dispatcher.py",
         "yield from self.members()",
         "yield from ()",
-        "tests/unit/coordination/leader/test_new_leader.py::test_a_new_leader_knows_the_nodes_that_have_not_asked_it_for_work",
+        "tests/unit/coordination/leader/test_new_leader.py::test_new_leader_resolves_names_of_nodes_that_have_not_claimed_yet",
     ),
     "a duplicate JSON key is silently dropped": Fault(
         "f535e3b",

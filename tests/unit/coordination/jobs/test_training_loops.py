@@ -1,4 +1,4 @@
-"""Training loops: what comes next in one, what its jobs are, and what a mistake in jobs.yaml is told by."""
+"""Training loops: the next step, the jobs of an iteration, and errors in jobs.yaml."""
 
 from __future__ import annotations
 
@@ -59,12 +59,12 @@ def last(state: str = "running", *, iteration: int = 3, root: str = A, result: A
         pytest.param("iteration-5 done", last("completed", iteration=5), Step.START, id="until was raised since"),
     ],
 )
-def test_what_comes_next(tags: str | None, newest: LastJob | None, step: Step) -> None:
+def test_next_step_depends_on_the_state_and_the_last_job(tags: str | None, newest: LastJob | None, step: Step) -> None:
     made = loop(until={"iteration": 9, "accuracy": 0.9})
     assert next_step(made, Progress.of(made, None if tags is None else state(tags)), newest) is step
 
 
-def test_the_first_state_that_was_kept_and_dropped_is_not_kept_again() -> None:
+def test_dropped_first_state_is_not_stored_again() -> None:
     assert next_step(loop(), Progress(), last("completed", iteration=1, root=""), kept="j") is Step.START
 
 
@@ -81,19 +81,19 @@ def test_the_first_state_that_was_kept_and_dropped_is_not_kept_again() -> None:
         (None, ("iteration-3",)),
     ],
 )
-def test_tags_say_how_far_it_is(result: Any, tags: tuple[str, ...]) -> None:
+def test_tags_record_the_progress(result: Any, tags: tuple[str, ...]) -> None:
     made = loop(until={"accuracy": 0.95})
     assert tags_of(made, last("completed", result=result)) == tags
     progress = Progress.of(made, state(" ".join(tags)))
     assert (progress.iteration, progress.is_enough(made)) == (3, "done" in tags)
 
 
-def test_names_that_begin_alike_are_told_apart() -> None:
+def test_metric_names_with_a_common_prefix_are_distinguished() -> None:
     made = loop(until={"loss": 9, "loss-of-value": 9})
     assert Progress.of(made, state("loss-of-value-2 loss-1")).numbers == {"loss": 1.0, "loss-of-value": 2.0}
 
 
-def test_jobs_of_an_iteration_find_the_state_and_their_number() -> None:
+def test_iteration_jobs_get_the_state_input_and_the_iteration_number() -> None:
     play = {"command": ["play", "{iteration}"], "array": "1-4", "inputs": {"code": "code/mine"}}
     learn = {"command": ["learn"], "name": "after {iteration}", "depends_on": ["#0"], "env": {"N": "{iteration}"}}
     made = loop(play, learn)
@@ -111,7 +111,9 @@ def test_jobs_of_an_iteration_find_the_state_and_their_number() -> None:
     ("reached", "weights"),
     [({}, {}), ({"a": 9}, {"a": 1}), ({"a": 3, "b": 3}, {"a": 1, "b": 1}), ({"a": 99, "b": 0}, {"a": 0.4, "b": 1.6})],
 )
-def test_loops_share_what_groups_of_weight_one_have(reached: dict[str, int], weights: dict[str, float]) -> None:
+def test_loop_weights_average_one_and_favour_the_loop_that_is_behind(
+    reached: dict[str, int], weights: dict[str, float]
+) -> None:
     assert weights_of(reached) == pytest.approx(weights)
 
 
@@ -131,7 +133,7 @@ def test_loops_share_what_groups_of_weight_one_have(reached: dict[str, int], wei
         ("{x: {jobs: [{command: [a]}], until: {accuracy: high}}}", 2, "loops.x.until.accuracy: must be a number"),
     ],
 )
-def test_a_mistake_is_told_by_line_and_field(tmp_path: Path, text: str, line: int, words: str) -> None:
+def test_loop_error_names_the_line_and_field(tmp_path: Path, text: str, line: int, words: str) -> None:
     path = tmp_path / "jobs.yaml"
     path.write_text(f"kinds: {{}}\nloops: {text}\n")
     with pytest.raises(InvalidInput) as told:
@@ -144,7 +146,7 @@ def test_a_file_without_loops_has_none() -> None:
     assert Kinds.load(ROOT / "config/jobs.yaml", {}).loops == {}
 
 
-def test_the_loop_that_ships_is_one_once_its_marks_are_taken_away(tmp_path: Path) -> None:
+def test_bundled_example_loop_is_valid_when_uncommented(tmp_path: Path) -> None:
     shipped = (ROOT / "config/jobs.yaml").read_text()
     kinds, example = shipped[shipped.index("\nkinds:") :], shipped.partition("\n# loops:\n")[2].partition("\n\n")[0]
     lines = "\n".join(line.removeprefix("# ") for line in example.splitlines())

@@ -1,4 +1,4 @@
-"""The field and the sentence of the first problem, as the person who wrote the input would name it."""
+"""`first_problem` reports the field and message of a validation error in terms of the user's input."""
 
 from __future__ import annotations
 
@@ -52,11 +52,11 @@ def test_unknown_field_comes_first_since_it_explains_the_others() -> None:
     assert problem({"comand": ["a"], "priority": 500}) == ("comand", "unknown key `comand`; did you mean `command`?")
 
 
-def test_unknown_field_near_nothing_has_no_guess() -> None:
+def test_unknown_field_without_a_close_match_has_no_suggestion() -> None:
     assert problem({"command": ["a"], "zzzzzz": 1}) == ("zzzzzz", "unknown key `zzzzzz`")
 
 
-def test_nearest_is_looked_for_where_the_field_stands() -> None:
+def test_suggestion_comes_from_the_fields_of_the_nested_model() -> None:
     body = {"kinds": {"a": {"populate": {"pendin": 1, "pending": 1}}}}
     assert problem(body, Catalogue) == (
         "kinds.a.populate.pendin",
@@ -68,13 +68,13 @@ def test_missing_field_is_required() -> None:
     assert problem({}, Catalogue) == ("kinds", "is required")
 
 
-def test_check_of_the_whole_names_its_field() -> None:
+def test_model_validator_error_names_its_field() -> None:
     assert problem({"command": ["a"], "cwd": "x"}, prefix="jobs[4]") == (
         "jobs[4].cwd",
         "must be an absolute path, or begin with ~/, the home of its node's user",
     )
 
 
-def test_problem_of_no_field_is_of_the_body() -> None:
+def test_error_without_a_field_is_attributed_to_the_body() -> None:
     assert problem(5)[0] == "(body)"
     assert problem(5, prefix="jobs[1]")[0] == "jobs[1]"

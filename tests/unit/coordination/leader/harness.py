@@ -1,4 +1,4 @@
-"""A leader with workers, for tests of what it does about nodes."""
+"""A leader with simulated workers, for tests of node handling."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.unit.coordination.leader.test_new_leader import LEASE, LocalLeader
 
 
 class LeaderWithWorkers(LocalLeader):
-    """Jobs are numbered as they come. `reported` has what the leader has reported of nodes in trouble."""
+    """Numbers jobs in submission order. `reported` collects the leader's reports of troubled nodes."""
 
     def __init__(self, path: str) -> None:
         super().__init__(path)
@@ -25,7 +25,7 @@ class LeaderWithWorkers(LocalLeader):
         self.dispatcher.maintenance.on_trouble = lambda node, why: self.reported.append((node, why))
 
     def successor(self) -> Dispatcher:
-        """The dispatcher of another node, over the same queue."""
+        """Return the dispatcher of another node, on the same queue."""
         return Dispatcher(
             journal=self,
             state=self.state,
@@ -42,27 +42,27 @@ class LeaderWithWorkers(LocalLeader):
         self.state.close()
 
     def hire(self, *workers: str, cpus: float = 4) -> None:
-        """These workers ask for work, and have room."""
+        """Register these workers with free capacity."""
         for worker in workers:
             offer = Offer(node=worker, cpus=cpus)
             self.dispatcher.update_capacity(WorkerCapacity(offer, offer, 8))
 
     def submit(self, *jobs: str, **changes: Any) -> None:
-        """Together, and at another time than any others."""
+        """Submit the jobs as one batch, with a timestamp that no other batch has."""
         made = tuple(new_job(job, **{"max_attempts": 20, **changes}) for job in jobs)
         self.apply(c.Submit(self.clock.now + len(self.seqs), made, "", ""))
         for job in jobs:
             self.seqs[job] = len(self.seqs) + 1
 
     def submit_array(self, id: str, size: int, **changes: Any) -> list[str]:
-        """Its members."""
+        """Submit an array and return the ids of its members."""
         self.submit(id, array=f"1-{size}", **changes)
         members = [f"{id}.{n}" for n in range(1, size + 1)]
         self.seqs.update((member, self.seqs[id] + n) for n, member in enumerate(members, 1))
         return members
 
     def give(self, job: str, *workers: str) -> None:
-        """The job's next attempt is on this worker; with several it is a gang."""
+        """Claim the job's next attempt for a worker, or as a gang for several."""
         if job not in self.seqs:
             self.submit(job)
         if len(workers) > 1:
@@ -72,20 +72,20 @@ class LeaderWithWorkers(LocalLeader):
         self.attempts[job] = self.attempts.get(job, 0) + 1
 
     def end(self, job: str, worker: str, *, ok: bool, cause: str = "exit") -> None:
-        """Its attempt ends."""
+        """Finish the job's current attempt."""
         code = 0 if ok else 1
         done = c.AttemptDone(job, self.attempts[job], worker, ok, None, None if ok else "boom", code, True, 0, cause)
         assert self.apply(c.Finish(self.clock.now, (done,))) == [None]
 
     async def run(self, worker: str, *jobs: str, ok: bool, cause: str = "exit") -> None:
-        """Each job has an attempt on the worker that ends so. The leader learns of it, and does its periodic work."""
+        """Run one attempt of each job on the worker with the given outcome, then tick the leader."""
         for job in jobs:
             self.give(job, worker)
             self.end(job, worker, ok=ok, cause=cause)
         await self.turn()
 
     async def turn(self, ms: int = 0) -> None:
-        """Time passes; the leader receives the events of it, and does its periodic work."""
+        """Advance the clock, deliver pending events and run the leader's periodic work."""
         self.clock.advance(ms)
         await asyncio.sleep(0)
         await self.dispatcher.tick()

@@ -1,4 +1,4 @@
-"""A job that is made from the one before it is the job that it would be alone, and is refused where that would be."""
+"""Reusing the previous job's validation gives the same job, or the same error, as validating from scratch."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ VALUES: dict[str, list[Any]] = {
 
 
 def made(bodies: list[Any]) -> list[Any]:
-    """Of each body the job, or why there is none."""
+    """Return the job or the validation error for each body."""
     submission, found = Submission(KINDS, NOW, batch=True), []
     for body in bodies:
         try:
@@ -49,7 +49,7 @@ def made(bodies: list[Any]) -> list[Any]:
     return found
 
 
-def test_no_job_is_another_for_the_one_before_it() -> None:
+def test_job_is_independent_of_the_previous_job_in_the_batch() -> None:
     dice = Random(4)
     for _ in range(150):
         names = dice.sample(sorted(VALUES), dice.choice([1, 2, 3]))
@@ -72,7 +72,7 @@ def one_by_one(requests: list[tuple[Any, dict[str, Any]]], *, follows: bool) -> 
     return found
 
 
-def test_no_job_is_another_for_the_request_before_it() -> None:
+def test_job_is_independent_of_the_previous_request() -> None:
     dice = Random(5)
     values = VALUES | {"not_before": ["+1h"], "depends_on": [["a"], ["#0"]], "requires": [{"node": "BOX"}, {"cpus": 2}]}
     slow = Kinds({}, {"RINGRIFT_COMMAND_TIMEOUT": "77"})
@@ -96,7 +96,7 @@ def test_a_loop_of_single_submits_is_validated_once(monkeypatch: pytest.MonkeyPa
     assert second.finish()[0][0].priority == 7
 
 
-def test_each_has_an_id_of_its_own() -> None:
+def test_similar_jobs_get_distinct_ids_and_specs() -> None:
     submission = Submission(KINDS, NOW, batch=True)
     for n in range(100):
         submission.add({"command": ["play", str(n)]})

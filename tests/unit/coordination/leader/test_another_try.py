@@ -1,4 +1,4 @@
-"""A job is tried again where something can be different, and only there; it says what and why."""
+"""A failed job is retried only where the outcome can differ, and its record explains why."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ LIMIT = "killed: used more than its memory limit of 100 MB"
 
 @pytest.fixture
 async def leader(tmp_path: Path) -> AsyncIterator[LeaderWithWorkers]:
-    """Three workers, and a leader that knows them."""
+    """A leader with three known workers."""
     leader = LeaderWithWorkers(str(tmp_path / "state.db"))
     await leader.dispatcher.begin_term()
     leader.clock.advance(LEASE)
@@ -41,7 +41,7 @@ async def hire(leader: LeaderWithWorkers, *workers: str) -> None:
 
 
 async def fail(leader: LeaderWithWorkers, job: str, worker: str, **how: Any) -> dict[str, Any]:
-    """One attempt there ends so; what is known of the job then."""
+    """Fail one attempt on the worker and return the job's record."""
     leader.give(job, worker)
     done = c.AttemptDone(job, leader.attempts[job], worker, False, None, "boom", 1, True, 0, "exit")
     assert await leader.dispatcher.finish((done._replace(**how),)) == [None]
@@ -61,7 +61,7 @@ async def fail(leader: LeaderWithWorkers, job: str, worker: str, **how: Any) -> 
     ],
     ids=["module", "program", "folder", "memory", "command of a shell"],
 )  # fmt: skip
-async def test_what_another_node_may_have_is_looked_for_on_each_once(
+async def test_job_missing_a_node_resource_is_tried_once_on_each_node(
     leader: LeaderWithWorkers, how: dict[str, Any], lacks: str
 ) -> None:
     for worker in ("n1", "n2"):
@@ -82,21 +82,21 @@ async def test_a_setup_that_fails_is_tried_once_more_elsewhere(leader: LeaderWit
     assert record["error"] == f"{how['error']} (not tried again: it failed so on two nodes: n1, n3)"
 
 
-async def test_where_there_is_no_other_node_it_has_failed(leader: LeaderWithWorkers) -> None:
+async def test_job_fails_if_no_other_node_fits(leader: LeaderWithWorkers) -> None:
     leader.submit("a", requires='{"cpus":1.0,"node":"n2"}')
     record = await fail(leader, "a", "n2", error=MODULE)
     assert record["state"] == "failed"
     assert record["error"].endswith("(not tried again: it fits no other node than n2 now)")
 
 
-async def test_a_job_that_lacks_another_thing_there_goes_on(leader: LeaderWithWorkers) -> None:
-    """Somebody is installing it."""
+async def test_job_is_retried_if_the_missing_module_changes(leader: LeaderWithWorkers) -> None:
+    """The dependencies may be in the middle of being installed."""
     for worker, module in (("n1", "a"), ("n2", "a"), ("n3", "b")):
         record = await fail(leader, "a", worker, error=f"ModuleNotFoundError: No module named {module!r}")
     assert record["state"] == "pending"
 
 
-async def test_a_leader_that_does_not_know_all_workers_yet_gives_no_job_up(tmp_path: Path) -> None:
+async def test_job_is_retried_until_a_new_leader_knows_all_workers(tmp_path: Path) -> None:
     leader = LeaderWithWorkers(str(tmp_path / "state.db"))
     for worker in ("n1", "n2"):
         await leader.dispatcher.begin_term()
@@ -111,7 +111,7 @@ async def test_a_leader_that_does_not_know_all_workers_yet_gives_no_job_up(tmp_p
     leader.close()
 
 
-async def test_a_job_that_was_killed_for_its_own_limit_of_memory_has_failed(leader: LeaderWithWorkers) -> None:
+async def test_job_killed_for_its_memory_limit_is_not_retried(leader: LeaderWithWorkers) -> None:
     record = await fail(leader, "a", "n1", error=LIMIT, exit_code=-9, cause="memory_limit")
     assert (record["state"], record["reason"]) == ("failed", "memory_limit")
     assert (
@@ -119,7 +119,7 @@ async def test_a_job_that_was_killed_for_its_own_limit_of_memory_has_failed(lead
     )
 
 
-async def test_but_not_if_the_next_attempt_gets_further(leader: LeaderWithWorkers) -> None:
+async def test_memory_limit_kill_is_retried_if_the_checkpoint_advanced(leader: LeaderWithWorkers) -> None:
     over = {"error": LIMIT, "exit_code": -9, "cause": "memory_limit"}
     assert (await fail(leader, "a", "n1", **over, checkpoint=b'{"step":1}'))["state"] == "pending"
     assert (await fail(leader, "a", "n1", **over, checkpoint=b'{"step":2}'))["state"] == "pending"
@@ -127,9 +127,7 @@ async def test_but_not_if_the_next_attempt_gets_further(leader: LeaderWithWorker
 
 
 @pytest.mark.parametrize("cause", ["memory_limit", "out_of_memory"])
-async def test_nor_if_it_ran_for_so_long_that_it_may_have_kept_something_itself(
-    leader: LeaderWithWorkers, cause: str
-) -> None:
+async def test_memory_kill_is_retried_after_a_long_run(leader: LeaderWithWorkers, cause: str) -> None:
     started = leader.clock.now
     leader.clock.advance(LONG_MS)
     await hire(leader, "n1")
@@ -138,7 +136,7 @@ async def test_nor_if_it_ran_for_so_long_that_it_may_have_kept_something_itself(
         assert (record["state"], record["reason"]) == ("pending", f"retry: {cause}")
 
 
-async def test_nor_if_the_memory_of_the_node_was_full_of_others(leader: LeaderWithWorkers) -> None:
+async def test_oom_kill_is_retried_if_other_jobs_shared_the_node(leader: LeaderWithWorkers) -> None:
     leader.give("neighbour", "n1")
     await asyncio.sleep(0)
     for _ in range(3):
@@ -147,7 +145,7 @@ async def test_nor_if_the_memory_of_the_node_was_full_of_others(leader: LeaderWi
 
 
 @pytest.mark.parametrize("how", [{}, {"exit_code": -11}, {"cause": "cuda_oom"}, {"cause": "runner_lost"}], ids=str)
-async def test_who_ends_for_a_reason_that_nobody_knows_is_tried_again_as_ever(
+async def test_failure_with_an_unrecognized_cause_is_retried_normally(
     leader: LeaderWithWorkers, how: dict[str, Any]
 ) -> None:
     for _ in range(5):
@@ -159,7 +157,7 @@ async def test_who_ends_for_a_reason_that_nobody_knows_is_tried_again_as_ever(
         )
 
 
-async def test_the_authors_word_on_exit_codes_goes_before(leader: LeaderWithWorkers) -> None:
+async def test_no_retry_exit_codes_take_precedence(leader: LeaderWithWorkers) -> None:
     leader.submit("a", no_retry="1")
     record = await fail(leader, "a", "n1", error=MODULE)
     assert (record["state"], record["reason"]) == ("failed", "exit: code 1 is not retried")
@@ -175,7 +173,7 @@ async def test_the_authors_word_on_exit_codes_goes_before(leader: LeaderWithWork
     ],
     ids=["crash", "time limit", "time limit, and it ended well", "memory"],
 )
-async def test_signals_have_the_exit_codes_of_shells_there(
+async def test_no_retry_exit_codes_match_signals_by_their_shell_codes(
     leader: LeaderWithWorkers, how: dict[str, Any], code: int
 ) -> None:
     leader.submit("a", no_retry=f"2,{code}")
@@ -186,6 +184,6 @@ async def test_signals_have_the_exit_codes_of_shells_there(
     )
 
 
-async def test_a_range_that_begins_with_exit_codes_means_no_signals(leader: LeaderWithWorkers) -> None:
+async def test_no_retry_range_starting_below_the_signal_codes_matches_no_signal(leader: LeaderWithWorkers) -> None:
     leader.submit("a", no_retry="1-255")
     assert (await fail(leader, "a", "n1", exit_code=-11))["state"] == "pending"

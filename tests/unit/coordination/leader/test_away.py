@@ -1,4 +1,4 @@
-"""Attempts whose node was not heard of for a while: how long they are waited for, and how they go on."""
+"""Attempts on an unresponsive node: how long the leader waits, and how they resume."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ async def begin(leader: LeaderWithWorkers, job: str, worker: str = "w", **change
 async def beat(
     leader: LeaderWithWorkers, job: str, worker: str = "w", attempt: int = 1
 ) -> tuple[list[AttemptId], list[AttemptId]]:
-    """The worker lists the job, whose process has run since T0."""
+    """Send a heartbeat that lists the job as running since T0."""
     answer = await leader.dispatcher.heartbeat(
         worker, [Beat(ActivityReport(job, attempt), T0)], first=False, whole=True
     )
@@ -50,7 +50,7 @@ async def beat(
 
 
 async def lose(leader: LeaderWithWorkers, silent: int = LEASE) -> int:
-    """So long nobody hears of anybody; how many attempts are given up then."""
+    """Let `silent` ms pass without heartbeats and return the number of attempts that expire."""
     leader.clock.advance(silent)
     given_up = await leader.dispatcher.expire(leader.dispatcher.leases.lapsed(leader.clock.mono))
     await leader.turn()
@@ -59,9 +59,7 @@ async def lose(leader: LeaderWithWorkers, silent: int = LEASE) -> int:
 
 @pytest.mark.parametrize("attempts", [3, 1], ids=["it waits for another attempt", "it has failed for good"])
 @pytest.mark.parametrize("which", ["the same leader", "the next leader"])
-async def test_a_job_goes_on_when_its_node_is_back_in_time(
-    leader: LeaderWithWorkers, attempts: int, which: str
-) -> None:
+async def test_job_resumes_if_its_node_returns_in_time(leader: LeaderWithWorkers, attempts: int, which: str) -> None:
     await begin(leader, "a", max_attempts=attempts, backoff_ms=10_000)
     assert await lose(leader) == 1
     assert state(leader, "a")[0] == ("waiting" if attempts > 1 else "failed")
@@ -71,10 +69,10 @@ async def test_a_job_goes_on_when_its_node_is_back_in_time(
         await leader.dispatcher.begin_term()
     assert await beat(leader, "a") == ([], [])
     assert state(leader, "a") == ("running", "w", 1, 0)
-    assert await lose(leader) == 1, "it is watched as before"
+    assert await lose(leader) == 1, "the resumed attempt has a lease again"
 
 
-async def test_a_job_that_begins_anew_elsewhere_is_ended_on_the_node_that_is_back(leader: LeaderWithWorkers) -> None:
+async def test_returning_node_must_kill_a_job_that_restarted_elsewhere(leader: LeaderWithWorkers) -> None:
     await begin(leader, "a")
     await lose(leader)
     leader.give("a", "v")
@@ -84,7 +82,7 @@ async def test_a_job_that_begins_anew_elsewhere_is_ended_on_the_node_that_is_bac
 
 
 @pytest.mark.parametrize("how", ["cancelled", "released", "another worker's"])
-async def test_only_what_was_lost_by_silence_goes_on(leader: LeaderWithWorkers, how: str) -> None:
+async def test_only_the_workers_own_lapsed_attempt_resumes(leader: LeaderWithWorkers, how: str) -> None:
     await begin(leader, "a")
     if how == "released":
         leader.apply(c.Release(T0, ("a",), "by hand"))
@@ -99,10 +97,10 @@ async def test_only_what_was_lost_by_silence_goes_on(leader: LeaderWithWorkers, 
         stale, cancelled = await beat(leader, "a", worker)
         assert stale + cancelled == [("a", 1)]
     assert state(leader, "a") == before
-    assert leader.state.applied_index <= entries + 1, "the queue is asked once, however long it takes to end"
+    assert leader.state.applied_index <= entries + 1, "repeated heartbeats write at most one entry"
 
 
-async def test_gpus_are_known_to_the_next_leader_too(leader: LeaderWithWorkers) -> None:
+async def test_resumed_attempt_keeps_its_gpus_in_the_queue(leader: LeaderWithWorkers) -> None:
     leader.submit("a")
     leader.apply(c.Claim(T0, "w", (c.Pick(1, '["GPU-1"]'),)))
     await leader.turn()
@@ -117,7 +115,7 @@ async def test_gpus_are_known_to_the_next_leader_too(leader: LeaderWithWorkers) 
     ("ran", "patience"),
     [(0, LEASE), (10 * LEASE, LEASE), (HOUR, HOUR // 10), (100 * HOUR, MOST_PATIENCE_MS)],
 )
-async def test_the_more_a_job_has_invested_the_longer_its_node_is_waited_for(
+async def test_leader_waits_longer_for_a_job_that_has_run_longer(
     leader: LeaderWithWorkers, ran: int, patience: int
 ) -> None:
     await begin(leader, "a")
@@ -127,7 +125,7 @@ async def test_the_more_a_job_has_invested_the_longer_its_node_is_waited_for(
     assert await lose(leader, 1) == 1
 
 
-async def test_its_author_may_say_how_long(leader: LeaderWithWorkers) -> None:
+async def test_lost_after_seconds_overrides_the_wait(leader: LeaderWithWorkers) -> None:
     await begin(leader, "a", spec=b'{"command":["true"],"lost_after_seconds":120}')
     leader.dispatcher.end_term()
     await leader.dispatcher.begin_term()
@@ -137,7 +135,7 @@ async def test_its_author_may_say_how_long(leader: LeaderWithWorkers) -> None:
     assert await lose(leader, 1) == 1
 
 
-async def test_a_machine_that_was_to_be_taken_away_is_not_waited_for(leader: LeaderWithWorkers) -> None:
+async def test_leaving_node_gets_no_extra_wait(leader: LeaderWithWorkers) -> None:
     await begin(leader, "a")
     leader.clock.advance(HOUR)
     await beat(leader, "a")

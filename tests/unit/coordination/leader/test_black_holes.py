@@ -1,4 +1,4 @@
-"""A node that eats the queue is cordoned by the leader, once and with its reason; bad jobs and bad days cordon none."""
+"""The leader cordons a node on which every job fails, once and with a reason. Faulty jobs cordon no node."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ WHY = f"everything failed on it in a row that succeeds on others, mostly with: b
 
 @pytest.fixture
 async def leader(tmp_path: Path) -> AsyncIterator[LeaderWithWorkers]:
-    """Six workers; on one of them two jobs have gone well."""
+    """Six workers, one of which has completed two jobs."""
     leader = LeaderWithWorkers(str(tmp_path / "state.db"))
     await leader.dispatcher.begin_term()
     leader.hire("bad", "good", "n3", "n4", "n5", "n6")
@@ -29,31 +29,31 @@ async def leader(tmp_path: Path) -> AsyncIterator[LeaderWithWorkers]:
     leader.close()
 
 
-async def test_a_node_on_which_five_jobs_failed_is_cordoned_once_and_told_of(leader: LeaderWithWorkers) -> None:
+async def test_node_with_five_failed_jobs_is_cordoned_and_reported_once(leader: LeaderWithWorkers) -> None:
     await leader.run("bad", *"abcd", ok=False)
     assert (leader.dispatcher.maintenance.marks, leader.reported) == ({}, [])
     await leader.run("bad", "e", ok=False)
     mark = leader.dispatcher.maintenance.marks["bad"]
     assert (mark.cordoned, mark.draining, mark.reason) == (1, 0, f"by itself: {WHY}")
     assert leader.dispatcher.rounds.unschedulable == {"bad": "cordoned"}
-    await leader.run("bad", *"fghijk", ok=False)  # what it had still got
+    await leader.run("bad", *"fghijk", ok=False)  # jobs that it had already claimed
     await leader.turn()
     assert leader.reported == [("bad", WHY)]
     assert [mark.since_ms for mark in leader.reader.nodes()] == [mark.since_ms]
 
 
-async def test_one_job_that_fails_five_times_is_its_own_fault(leader: LeaderWithWorkers) -> None:
+async def test_repeated_failures_of_one_job_cordon_no_node(leader: LeaderWithWorkers) -> None:
     await leader.run("bad", *"aaaaaaaa", ok=False)
     assert leader.dispatcher.maintenance.marks == {}
 
 
-async def test_jobs_that_fail_everywhere_are_the_jobs_fault(leader: LeaderWithWorkers) -> None:
+async def test_jobs_that_fail_everywhere_cordon_no_node(leader: LeaderWithWorkers) -> None:
     await leader.run("n3", "x1", "x2", "x3", ok=False)
     await leader.run("bad", *"abcde", ok=False)
     assert leader.dispatcher.maintenance.marks == {}
 
 
-async def test_a_success_in_between_begins_anew(leader: LeaderWithWorkers) -> None:
+async def test_success_resets_the_failure_count(leader: LeaderWithWorkers) -> None:
     await leader.run("bad", *"abcd", ok=False)
     await leader.run("bad", "fine", ok=True)
     await leader.run("bad", *"efgh", ok=False)
@@ -62,7 +62,7 @@ async def test_a_success_in_between_begins_anew(leader: LeaderWithWorkers) -> No
     assert set(leader.dispatcher.maintenance.marks) == {"bad"}
 
 
-async def test_never_more_than_a_third_of_the_nodes(leader: LeaderWithWorkers) -> None:
+async def test_at_most_a_third_of_the_nodes_are_cordoned(leader: LeaderWithWorkers) -> None:
     await leader.run("good", *(f"g{n}" for n in range(3, 40)), ok=True)
     for node in ("n3", "n4", "n5"):
         for n in range(5):
@@ -77,8 +77,8 @@ async def test_never_more_than_a_third_of_the_nodes(leader: LeaderWithWorkers) -
     assert set(leader.dispatcher.maintenance.marks) == {"n4", "n5"}
 
 
-async def test_a_node_that_ate_the_queue_first_is_cordoned_later(tmp_path: Path) -> None:
-    """Until another node has ended something it may be the jobs."""
+async def test_failing_node_is_cordoned_only_after_another_node_succeeds(tmp_path: Path) -> None:
+    """Until a job succeeds on another node, the jobs themselves may be at fault."""
     leader = LeaderWithWorkers(str(tmp_path / "state.db"))
     await leader.dispatcher.begin_term()
     leader.hire("bad", "good", "n3", "n4")
@@ -99,10 +99,10 @@ async def test_of_two_nodes_neither_is_cordoned(tmp_path: Path) -> None:
     leader.close()
 
 
-async def test_who_uncordons_it_gives_it_another_chance(leader: LeaderWithWorkers) -> None:
+async def test_uncordon_resets_the_failure_count(leader: LeaderWithWorkers) -> None:
     await leader.run("bad", *"abcde", ok=False)
     await leader.dispatcher.maintenance.mark("bad", cordoned=False, reason="mended")
-    assert leader.reported == [("bad", WHY), ("bad", "")], "the alert is over"
+    assert leader.reported == [("bad", WHY), ("bad", "")], "the alert is cleared"
     await leader.run("bad", *"fghi", ok=False)
     assert leader.dispatcher.maintenance.marks == {}
     await leader.run("bad", "j", ok=False)
@@ -110,7 +110,7 @@ async def test_who_uncordons_it_gives_it_another_chance(leader: LeaderWithWorker
     assert leader.reported == [("bad", WHY), ("bad", ""), ("bad", WHY)]
 
 
-async def test_what_an_operator_has_said_of_a_node_stays(leader: LeaderWithWorkers) -> None:
+async def test_operators_mark_is_not_overwritten(leader: LeaderWithWorkers) -> None:
     await leader.dispatcher.maintenance.mark("bad", draining=True, reason="maintenance")
     await leader.run("bad", *"abcdef", ok=False)
     mark = leader.dispatcher.maintenance.marks["bad"]
@@ -125,16 +125,18 @@ async def test_what_an_operator_has_said_of_a_node_stays(leader: LeaderWithWorke
         ("timeout", False),
         ("preempted", False),
         ("drained", False),
-        ("cuda_oom", False),  # its GPUs are small, which is no fault
+        ("cuda_oom", False),  # small GPUs are not a fault
         ("memory_limit", False),
     ],
 )
-async def test_only_ends_that_may_be_the_nodes_fault_count(leader: LeaderWithWorkers, cause: str, counts: bool) -> None:
+async def test_only_failures_that_the_node_may_have_caused_count(
+    leader: LeaderWithWorkers, cause: str, counts: bool
+) -> None:
     await leader.run("bad", *"abcdefg", ok=False, cause=cause)
     assert set(leader.dispatcher.maintenance.marks) == ({"bad"} if counts else set())
 
 
-async def test_jobs_that_were_cancelled_or_given_up_do_not_count(leader: LeaderWithWorkers) -> None:
+async def test_cancelled_expired_and_released_jobs_do_not_count(leader: LeaderWithWorkers) -> None:
     for n in range(6):
         leader.give(f"c{n}", "bad")
         leader.apply(c.Cancel(T0, (f"c{n}",), "by hand"))
@@ -146,7 +148,7 @@ async def test_jobs_that_were_cancelled_or_given_up_do_not_count(leader: LeaderW
     assert leader.dispatcher.maintenance.marks == {}
 
 
-async def test_of_a_gang_the_node_of_the_member_that_failed_is_to_blame(leader: LeaderWithWorkers) -> None:
+async def test_gang_failure_counts_against_the_node_of_the_failed_member(leader: LeaderWithWorkers) -> None:
     for n in range(5):
         leader.submit(f"gang{n}", requires='{"cpus":1.0,"nodes":2}')
         leader.give(f"gang{n}", "n3", "bad")
@@ -155,10 +157,10 @@ async def test_of_a_gang_the_node_of_the_member_that_failed_is_to_blame(leader: 
     assert set(leader.dispatcher.maintenance.marks) == {"bad"}
     record = leader.reader.job("gang0")
     assert record is not None
-    assert record["placement_hints"]["avoid"] == ["bad"], "and the next attempt keeps away from it"
+    assert record["placement_hints"]["avoid"] == ["bad"], "the next attempt avoids that node"
 
 
-async def test_a_new_leader_tells_of_it_too_and_the_old_one_no_longer(leader: LeaderWithWorkers) -> None:
+async def test_new_leader_raises_the_alert_and_the_old_leader_clears_it(leader: LeaderWithWorkers) -> None:
     await leader.run("bad", *"abcde", ok=False)
     successor = leader.successor()
     reported: list[tuple[str, str]] = []
@@ -170,12 +172,12 @@ async def test_a_new_leader_tells_of_it_too_and_the_old_one_no_longer(leader: Le
     successor.end_term()
 
 
-async def test_what_was_seen_in_an_earlier_term_does_not_count(leader: LeaderWithWorkers) -> None:
-    """Jobs may have gone well there meanwhile, under another leader."""
+async def test_failures_from_an_earlier_term_do_not_count(leader: LeaderWithWorkers) -> None:
+    """Jobs may have succeeded on the node in the meantime, under another leader."""
     for job in "abcde":
         leader.give(job, "bad")
         leader.end(job, "bad", ok=False)
-    await asyncio.sleep(0)  # the fifth is heard of, and nothing is done about it yet
+    await asyncio.sleep(0)  # the fifth failure is received but not acted on yet
     leader.dispatcher.end_term()
     await leader.dispatcher.begin_term()
     leader.hire("bad", "good", "n3")

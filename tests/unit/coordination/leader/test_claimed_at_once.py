@@ -27,7 +27,7 @@ class Leader(LocalLeader):
         super().__init__(path)
         self.proposed: list[tuple[str, bool]] = []
         self.holds, self.waiting = False, list[tuple[bytes, Future[Any]]]()
-        self.refuses = ""  # a kind of command
+        self.refuses = ""  # the command type to reject
 
     def propose(self, body: bytes, *, more: bool = False) -> Future[Any]:
         kind = type(c.decode(body)).__name__
@@ -62,7 +62,7 @@ class Leader(LocalLeader):
         return asyncio.ensure_future(given())
 
     async def held(self) -> tuple[asyncio.Task[list[str]], asyncio.Task[list[str]]]:
-        """The claim of a worker and the submit of a job for it, whose two entries wait."""
+        """Start a claim and a matching submit, and hold both of their entries."""
         claiming = self.claim("w")
         await self.settled(parked=1)
         self.holds = True
@@ -72,7 +72,7 @@ class Leader(LocalLeader):
         return claiming, submitting
 
     async def settled(self, parked: int) -> None:
-        """So many workers wait, and every round is over."""
+        """Wait until `parked` claims are parked and no round is running."""
         async with asyncio.timeout(HUNG):
             while self.dispatcher.rounds.parked_claims() != parked or self.dispatcher.rounds._rounds_task is not None:
                 await asyncio.sleep(0)
@@ -80,7 +80,7 @@ class Leader(LocalLeader):
 
 
 async def turns() -> None:
-    """Lets the event loop do all that it can without a timer or another thread."""
+    """Run all event loop callbacks that need no timer or other thread."""
     for _ in range(50):
         await asyncio.sleep(0)
 
@@ -110,7 +110,7 @@ async def test_both_entries_are_written_together(leader: Leader) -> None:
     ],
     ids=["two", "waits", "unique", "array", "fits nowhere"],
 )
-async def test_others_are_placed_once_they_are_in_the_queue(leader: Leader, bodies: list[dict[str, Any]]) -> None:
+async def test_other_submits_are_placed_after_they_are_committed(leader: Leader, bodies: list[dict[str, Any]]) -> None:
     claiming = leader.claim("w")
     await leader.settled(parked=1)
     await leader.submit(*bodies)
@@ -118,7 +118,7 @@ async def test_others_are_placed_once_they_are_in_the_queue(leader: Leader, bodi
     claiming.cancel()
 
 
-async def test_a_job_goes_behind_those_that_wait(leader: Leader) -> None:
+async def test_new_job_does_not_overtake_pending_jobs(leader: Leader) -> None:
     (large,) = await leader.submit({"requires": {"cpus": 8}})
     claiming = leader.claim("w", cpus=8)
     leader.proposed.clear()
@@ -127,8 +127,8 @@ async def test_a_job_goes_behind_those_that_wait(leader: Leader) -> None:
     assert (await claiming)[0] == large
 
 
-async def test_a_request_that_comes_again_takes_no_other_job(leader: Leader) -> None:
-    """What the claim was for is not made, and the next new job gets the number it named."""
+async def test_claim_of_a_repeated_request_takes_no_other_job(leader: Leader) -> None:
+    """The claimed job is never created, and the next new job gets the number that the claim referred to."""
     first = await leader.submit({}, key="k")
     assert await leader.claim("v") == first
     claiming = leader.claim("w")
@@ -140,7 +140,7 @@ async def test_a_request_that_comes_again_takes_no_other_job(leader: Leader) -> 
     assert await claiming == ids
 
 
-async def test_a_refused_job_leaves_its_worker_free(leader: Leader) -> None:
+async def test_rejected_job_leaves_its_worker_free(leader: Leader) -> None:
     await leader.submit({}, key="k", digest="a")
     await leader.claim("v")
     claiming = leader.claim("w")
@@ -152,7 +152,7 @@ async def test_a_refused_job_leaves_its_worker_free(leader: Leader) -> None:
     assert await claiming == ids
 
 
-async def test_a_job_whose_claim_is_not_taken_is_claimed_later(leader: Leader) -> None:
+async def test_job_is_claimed_later_if_the_claim_proposal_fails(leader: Leader) -> None:
     claiming = leader.claim("w")
     await leader.settled(parked=1)
     leader.refuses = "Claim"
@@ -163,7 +163,7 @@ async def test_a_job_whose_claim_is_not_taken_is_claimed_later(leader: Leader) -
     assert await leader.claim("w") == ids
 
 
-async def test_a_worker_is_free_if_the_journal_takes_nothing(leader: Leader) -> None:
+async def test_worker_is_free_if_the_submit_proposal_fails(leader: Leader) -> None:
     claiming = leader.claim("w")
     await leader.settled(parked=1)
     leader.refuses = "Submit"
@@ -220,8 +220,8 @@ async def test_a_deposed_leader_grants_no_lease(leader: Leader) -> None:
 
 @pytest.mark.parametrize("seed", range(20))
 async def test_no_worker_ever_gets_a_job_that_was_meant_for_another(leader: Leader, seed: int) -> None:
-    """Entries are written late, in pieces; requests come again, others come between. A large job fits one worker only,
-    and a job that got another's number would end up on the wrong one."""
+    """Entries are applied late and in pieces, and requests are repeated and interleaved. A large job fits only one
+    worker, so a job that got another job's number would land on the wrong worker."""
     draw = random.Random(seed)
     sizes: dict[str, int] = {}
     got: dict[str, str] = {}
@@ -243,7 +243,7 @@ async def test_no_worker_ever_gets_a_job_that_was_meant_for_another(leader: Lead
     submits = []
     for n in range(80):
         if draw.random() < 0.5:
-            number = draw.randrange(n + 1)  # perhaps one of before: the same request comes again
+            number = draw.randrange(n + 1)  # may repeat an earlier request
             submits.append(asyncio.create_task(submit(f"k{number}", 16 if number % 3 == 0 else 1)))
         for _ in range(draw.randrange(30)):
             await asyncio.sleep(0)

@@ -1,4 +1,4 @@
-"""Many failed jobs at once: which are retried, in slices, and which stay."""
+"""Bulk retry of failed jobs: filters, slices, and jobs that cannot be retried."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ async def leader(tmp_path: Path) -> AsyncIterator[LocalLeader]:
 
 
 def dead(leader: LocalLeader, *jobs: c.NewJob, error: str = "boom") -> None:
-    """Submits these and lets each fail for good."""
+    """Submit the jobs and make each fail permanently."""
     leader.apply(c.Submit(leader.clock.now, tuple(job._replace(max_attempts=1) for job in jobs), "", ""))
     for job in jobs:
         (seq,) = leader.state._db.execute("SELECT seq FROM jobs WHERE id = ?", (job.id,)).fetchone() or (0,)
@@ -45,7 +45,7 @@ async def retry(leader: LocalLeader, **asked: Any) -> int:
     return await leader.dispatcher.retry_failed(**some)
 
 
-async def test_all_of_them_are_retried_in_slices(leader: LocalLeader, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_all_failed_jobs_are_retried_in_slices(leader: LocalLeader, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(operator_orders, "RETRY_SLICE", 3)
     dead(leader, *(new_job(f"j{n}") for n in range(10)))
     before = leader.state.applied_index
@@ -67,7 +67,7 @@ async def test_all_of_them_are_retried_in_slices(leader: LocalLeader, monkeypatc
     ],
     ids=str,
 )
-async def test_only_those_that_are_asked_for_and_the_newest_first(
+async def test_only_matching_jobs_are_retried_newest_first(
     leader: LocalLeader, asked: dict[str, Any], left: list[str]
 ) -> None:
     dead(leader, new_job("a"), new_job("b", kind="training"), new_job("c", group="team"))
@@ -75,7 +75,7 @@ async def test_only_those_that_are_asked_for_and_the_newest_first(
     assert failed(leader) == left
 
 
-async def test_those_that_ran_out_of_gpu_memory_are_retried_together(leader: LocalLeader) -> None:
+async def test_error_filter_matches_gpu_oom_errors_with_different_numbers(leader: LocalLeader) -> None:
     errors = out_of_memory("2.00", "9.50", 77), out_of_memory("1024.00", "140.62", 4_123_456)
     for name, error in zip(("a", "b"), errors, strict=True):
         dead(leader, new_job(name), error=error)
@@ -94,7 +94,7 @@ async def test_members_of_one_array_can_be_retried(leader: LocalLeader) -> None:
     assert await retry(leader, array="nobody") == 0
 
 
-async def test_what_cannot_be_retried_stays_and_does_not_stop_the_others(
+async def test_job_that_cannot_be_retried_does_not_block_the_others(
     leader: LocalLeader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(operator_orders, "RETRY_SLICE", 1)
@@ -108,7 +108,7 @@ async def test_what_cannot_be_retried_stays_and_does_not_stop_the_others(
 async def test_job_that_fails_again_meanwhile_is_not_retried_twice(
     leader: LocalLeader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It ended after the order was given."""
+    """The second failure happens after the command was issued."""
     monkeypatch.setattr(operator_orders, "RETRY_SLICE", 1)
     dead(leader, new_job("a"), new_job("b"))
     given = leader.clock.now

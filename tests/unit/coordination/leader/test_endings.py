@@ -1,4 +1,4 @@
-"""The next attempt of a job begins when the last one has ended, on each of its workers."""
+"""A job's next attempt starts only after the previous one has stopped on all its workers."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ SAME_OR_NEXT = pytest.mark.parametrize("which", ["the same leader", "the next le
 
 
 class Crew(Workers):
-    """Two workers, and a job of both that runs."""
+    """A leader with workers that claim, run and finish one job."""
 
     def hire(self, *workers: str) -> dict[str, asyncio.Task[Any]]:
         return {worker: self.claim(box(worker, cpus=1)) for worker in workers}
@@ -48,13 +48,13 @@ class Crew(Workers):
         await self.dispatcher.finish((done,))
 
     async def release(self, which: str) -> None:
-        """The job is taken from its worker, and then this one leads."""
+        """Release the job from its worker, then start a new term if `which` is the next leader."""
         await self.dispatcher.release(["job"], "by hand", key="")
         if which == "the next leader":
             await self.dispatcher.begin_term()
 
     async def waits(self, *workers: str) -> dict[str, asyncio.Task[Any]]:
-        """The job is pending, and workers that ask get nothing."""
+        """Assert that the job is pending and that these workers' claims get nothing."""
         claims = self.hire(*workers)
         await self.parked(len(workers))
         record = self.reader.job("job")
@@ -77,7 +77,7 @@ async def first_rank(claims: dict[str, asyncio.Task[Any]]) -> dict[str, Any]:
     return dict(min(jobs, key=lambda job: job["gang"]["rank"] if "gang" in job else 0))
 
 
-async def test_a_gang_begins_again_when_its_first_member_has_saved(crew: Crew) -> None:
+async def test_gang_restarts_after_its_first_member_has_checkpointed(crew: Crew) -> None:
     crew.submit("job", requires='{"cpus":1,"nodes":2}')
     gang = (await crew.run("w0", "w1"))["gang"]["members"]
     await crew.end(gang[1], b"1")
@@ -87,8 +87,8 @@ async def test_a_gang_begins_again_when_its_first_member_has_saved(crew: Crew) -
     assert (again["attempt"], again["checkpoint"]) == (2, 0)
 
 
-async def test_the_next_leader_waits_as_well(crew: Crew) -> None:
-    """Such as when the node of a member is drained, led, and stops as soon as its own member has ended."""
+async def test_new_leader_also_waits_for_the_old_attempt(crew: Crew) -> None:
+    """This happens when a drained member's node was the leader and stops as soon as its own member has exited."""
     crew.submit("job", requires='{"cpus":1,"nodes":2}')
     gang = (await crew.run("w0", "w1"))["gang"]["members"]
     await crew.end(gang[1])
@@ -103,7 +103,7 @@ async def test_the_next_leader_waits_as_well(crew: Crew) -> None:
     assert (again["attempt"], again["checkpoint"]) == (2, 0)
 
 
-async def test_the_machine_of_a_member_dies_and_what_the_first_member_saves_then_counts(crew: Crew) -> None:
+async def test_checkpoint_of_the_first_member_counts_after_another_member_is_lost(crew: Crew) -> None:
     crew.submit("job", requires='{"cpus":1,"nodes":2}')
     alive, dead = (await crew.run("w0", "w1"))["gang"]["members"]
     crew.clock.advance(LEASE - 1)
@@ -119,7 +119,7 @@ async def test_the_machine_of_a_member_dies_and_what_the_first_member_saves_then
 
 
 @SAME_OR_NEXT
-async def test_a_job_that_is_released_begins_again_with_what_it_saves(crew: Crew, which: str) -> None:
+async def test_released_job_restarts_from_its_final_checkpoint(crew: Crew, which: str) -> None:
     crew.submit("job")
     await crew.run("w0")
     await crew.release(which)
@@ -129,7 +129,7 @@ async def test_a_job_that_is_released_begins_again_with_what_it_saves(crew: Crew
     assert (again["attempt"], again["checkpoint"]) == (2, 0)
 
 
-async def test_the_next_leader_does_not_wait_for_what_its_worker_has_ended(crew: Crew) -> None:
+async def test_new_leader_does_not_wait_for_an_attempt_reported_as_finished(crew: Crew) -> None:
     crew.submit("job")
     await crew.run("w0")
     await crew.dispatcher.finish((c.AttemptDone("job", 1, "w0", False, None, "SIGTERM", 143, True, T0, "drained"),))
@@ -137,7 +137,7 @@ async def test_the_next_leader_does_not_wait_for_what_its_worker_has_ended(crew:
     assert (await first_rank(crew.hire("w1")))["attempt"] == 2
 
 
-async def test_a_job_behind_many_that_still_end_has_its_turn(crew: Crew) -> None:
+async def test_job_behind_many_stopping_jobs_is_placed(crew: Crew) -> None:
     many = [f"j{n}" for n in range(2 * LEAST_HEADS)]
     crew.submit(*many, "behind")
     claim = crew.claim(box("w0", cpus=len(many)), places=len(many))
@@ -149,7 +149,7 @@ async def test_a_job_behind_many_that_still_end_has_its_turn(crew: Crew) -> None
 
 
 @SAME_OR_NEXT
-async def test_nobody_waits_longer_than_the_grace(crew: Crew, which: str) -> None:
+async def test_wait_for_the_old_attempt_is_limited_to_the_grace_period(crew: Crew, which: str) -> None:
     crew.submit("job")
     await crew.run("w0")
     await crew.release(which)
@@ -164,7 +164,7 @@ async def test_nobody_waits_longer_than_the_grace(crew: Crew, which: str) -> Non
 
 
 @pytest.mark.parametrize("how", ["it is silent", "it has the job no more", "it restarted without the job"])
-async def test_nobody_waits_for_a_worker_that_does_not_run_it(crew: Crew, how: str) -> None:
+async def test_no_wait_for_a_worker_that_is_not_running_the_attempt(crew: Crew, how: str) -> None:
     crew.submit("job")
     await crew.run("w0")
     if how == "it restarted without the job":
@@ -196,7 +196,9 @@ def lapses(cause: str) -> Callable[[Queue], object]:
         pytest.param(lambda queue: queue.finish("job", ok=False, cause="preempted"), False, id="made way"),
     ],
 )
-def test_what_the_queue_tells_the_next_leader(gives_up: Callable[[Queue], object], may_still_end: bool) -> None:
+def test_queue_lists_abandoned_attempts_that_may_still_be_stopping(
+    gives_up: Callable[[Queue], object], may_still_end: bool
+) -> None:
     queue = Queue()
     queue.submit(new_job("job"))
     queue.claim("job", worker="w")

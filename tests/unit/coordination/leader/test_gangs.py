@@ -1,4 +1,4 @@
-"""Gangs at the desk: each member is its own to start, to be blamed and to be forgotten."""
+"""Gangs in the dispatcher: each member starts, fails and is forgotten individually."""
 
 from __future__ import annotations
 
@@ -38,9 +38,7 @@ def beat(*, attempt: int = 1) -> list[Beat]:
 
 
 @pytest.mark.parametrize("then", ["the same leader", "another leader"])
-async def test_a_member_that_was_never_told_of_its_gang_is_missed_though_another_has_started(
-    desk: LocalLeader, then: str
-) -> None:
+async def test_undelivered_gang_member_is_detected_after_another_has_started(desk: LocalLeader, then: str) -> None:
     await desk.dispatcher.begin_term()
     await desk.dispatcher.propose(GANG)
     await desk.dispatcher.heartbeat("w1", beat(), first=False, whole=True)
@@ -53,7 +51,7 @@ async def test_a_member_that_was_never_told_of_its_gang_is_missed_though_another
     assert (column(desk, "state"), column(desk, "failed_attempts")) == ("pending", 0)
 
 
-async def test_every_member_that_starts_is_told_to_the_queue(desk: LocalLeader) -> None:
+async def test_start_of_every_member_is_recorded_in_the_queue(desk: LocalLeader) -> None:
     await desk.dispatcher.begin_term()
     await desk.dispatcher.propose(GANG)
     await desk.dispatcher.heartbeat("w1", beat(), first=False)
@@ -61,8 +59,8 @@ async def test_every_member_that_starts_is_told_to_the_queue(desk: LocalLeader) 
     assert [member["state"] for member in column(desk, "members")] == ["running", "running"]
 
 
-async def test_a_ghost_of_a_gang_is_given_up_once_and_then_forgotten(desk: LocalLeader) -> None:
-    """Whichever of its members lapses first."""
+async def test_stale_gang_leases_are_expired_once_and_dropped(desk: LocalLeader) -> None:
+    """This holds regardless of which member lapses first."""
     await desk.dispatcher.begin_term()
     await desk.dispatcher.propose(GANG)
     unheard = c.encode(c.Cancel(T0, ("g",), "why"))
@@ -76,7 +74,7 @@ async def test_a_ghost_of_a_gang_is_given_up_once_and_then_forgotten(desk: Local
     assert not desk.dispatcher.leases.by_worker
 
 
-async def test_a_gang_that_is_told_of_by_rows_and_by_events_is_held_once(desk: LocalLeader) -> None:
+async def test_gang_seen_in_both_rows_and_events_has_one_lease_per_member(desk: LocalLeader) -> None:
     desk.before_reading = lambda: desk.apply(GANG)
     await desk.dispatcher.begin_term()
     desk.before_reading = lambda: None
@@ -86,7 +84,7 @@ async def test_a_gang_that_is_told_of_by_rows_and_by_events_is_held_once(desk: L
     assert [held.worker for held in desk.dispatcher.leases.gangs["g"]] == ["w0", "w1"]
 
 
-def test_what_fails_with_one_member_is_held_against_its_node_and_no_other(tmp_path: Path) -> None:
+def test_member_failure_counts_only_against_its_node(tmp_path: Path) -> None:
     queue = Queue(str(tmp_path / "state.db"))
     gang = new_job("g", spec=b'{"command":["true"],"nodes":2}', requires='{"cpus":1.0,"nodes":2}')
     queue.submit(gang)
@@ -97,7 +95,7 @@ def test_what_fails_with_one_member_is_held_against_its_node_and_no_other(tmp_pa
     assert queue.events[-1].fields["worker"] == "w1"
 
 
-def test_the_silence_of_one_member_is_held_against_its_node_and_no_other(tmp_path: Path) -> None:
+def test_member_lease_lapse_counts_only_against_its_node(tmp_path: Path) -> None:
     queue = Queue(str(tmp_path / "state.db"))
     queue.submit(new_job("g", spec=b'{"command":["true"],"nodes":2}', requires='{"cpus":1.0,"nodes":2}'))
     queue.apply(GANG)
@@ -107,7 +105,7 @@ def test_the_silence_of_one_member_is_held_against_its_node_and_no_other(tmp_pat
     assert "worker w1 stopped" in queue.column("g", "error")
 
 
-def test_a_worker_whose_member_has_ended_well_may_go(tmp_path: Path) -> None:
+def test_worker_whose_member_succeeded_can_be_forgotten(tmp_path: Path) -> None:
     queue = Queue(str(tmp_path / "state.db"))
     gang = new_job("g", spec=b'{"command":["true"],"nodes":2}', requires='{"cpus":1.0,"nodes":2}')
     queue.submit(gang)
@@ -120,7 +118,7 @@ def test_a_worker_whose_member_has_ended_well_may_go(tmp_path: Path) -> None:
     assert queue.column("g", "state") == "completed"
 
 
-async def test_the_books_of_each_worker_count_its_member(desk: LocalLeader) -> None:
+async def test_each_workers_assigned_count_includes_its_member(desk: LocalLeader) -> None:
     desk.apply(GANG)
     assert {book.worker: book.assigned for book in desk.reader.workers()} == {"w0": 1, "w1": 1}
     done = c.AttemptDone("g", 1, "w0", True, None, None, 0, True, T0, "exit")
@@ -128,7 +126,7 @@ async def test_the_books_of_each_worker_count_its_member(desk: LocalLeader) -> N
     assert {book.worker: book.assigned for book in desk.reader.workers()} == {"w0": 0, "w1": 1}
 
 
-def test_of_the_results_of_a_gang_only_the_first_is_kept(tmp_path: Path) -> None:
+def test_only_the_result_of_rank_zero_is_kept(tmp_path: Path) -> None:
     queue = Queue(str(tmp_path / "state.db"))
     queue.submit(new_job("g", spec=b'{"command":["true"],"nodes":2}', requires='{"cpus":1.0,"nodes":2}'))
     queue.apply(GANG)

@@ -1,4 +1,4 @@
-"""What only the leader says: each once on every node, whoever leads, and known before it is answered for."""
+"""Leader events reach every node exactly once, across leader changes, and are shared before they are acknowledged."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from coordination.leader import leader_events as module
 from coordination.leader.leader_events import KEPT, KNOWN, HeardUpTo, LeaderEvents
 from tests.support.patience import HUNG
 
-SECONDS = 600.0  # who waits for that is taken for hung
+SECONDS = 600.0  # a test that waits this long counts as hung
 
 
 class Copy:
-    """A node with a copy of the queue: what it says and has heard."""
+    """A node with a copy of the queue, which publishes and receives leader events."""
 
     def __init__(self, name: str, *, floor_ms: int = 0) -> None:
         self.name, self.bus, self.mark = name, EventBus(), HeardUpTo()
@@ -43,10 +43,10 @@ def stalled(job: str, at_ms: int, leader: str) -> Event:
     return Event(E.WORK_STALLED, at_ms, {"job": job, "kind": "k", "attempt": 1, "worker": "w", "leader": leader})
 
 
-async def test_a_follower_says_what_the_leader_says_once_and_nothing_else() -> None:
+async def test_follower_republishes_only_leader_events_and_each_once() -> None:
     a, b = Copy("a"), Copy("b")
     a.alerts.raise_alert("one", "…", 1)
-    a.alerts.reconcile("disk", {"disk_low": "…"}, 1)  # of that node, which tells it itself
+    a.alerts.reconcile("disk", {"disk_low": "…"}, 1)  # a local alert, which the node reports itself
     a.bus.publish([stalled("j1", 2, "a"), Event(E.WORK_COMPLETED, 3, {"job": "j0"})])
     for _ in range(3):
         await b.hear(a)
@@ -57,8 +57,8 @@ async def test_a_follower_says_what_the_leader_says_once_and_nothing_else() -> N
     assert b.told == [event for event in a.told if "leader" in event.fields]
 
 
-async def test_over_a_change_of_leaders_nothing_is_said_twice_or_lost() -> None:
-    """c hears through b what a had said last."""
+async def test_leader_change_neither_duplicates_nor_loses_events() -> None:
+    """c receives the last event of a through b."""
     a, b, c = Copy("a"), Copy("b"), Copy("c")
     a.bus.publish([stalled("j1", 1, "a")])
     await b.hear(a)
@@ -69,13 +69,13 @@ async def test_over_a_change_of_leaders_nothing_is_said_twice_or_lost() -> None:
     for _ in range(2):
         await c.hear(b)
         await a.hear(b)
-    a.bus.publish([stalled("j4", 4, "a")])  # it leads again
+    a.bus.publish([stalled("j4", 4, "a")])  # a leads again
     for node in (b, c, b, c):
         await node.hear(a)
     assert a.heard == b.heard == c.heard == ["j1", "j2", "j3", "j4"]
 
 
-async def test_the_next_life_of_a_node_says_what_was_said_meanwhile() -> None:
+async def test_restarted_node_publishes_the_events_that_it_missed() -> None:
     a, b = Copy("a"), Copy("b")
     a.bus.publish([stalled("j1", 1, "a"), stalled("j2", 2, "a")])
     await b.hear(a)
@@ -85,17 +85,17 @@ async def test_the_next_life_of_a_node_says_what_was_said_meanwhile() -> None:
     assert again.heard == ["j3"]
 
 
-async def test_what_it_said_in_an_earlier_life_a_node_neither_says_nor_tells_again() -> None:
+async def test_restarted_node_does_not_republish_its_own_events() -> None:
     a, b = Copy("a"), Copy("b")
     a.bus.publish([stalled("j1", 1, "a")])
     await b.hear(a)
-    again = Copy("a")  # killed before it had noted how far it was
+    again = Copy("a")  # killed before it had saved its position
     b.bus.publish([stalled("j2", 2, "b")])
     await again.hear(b)
     assert again.heard == ["j2"]
 
 
-async def test_the_next_life_of_a_leader_is_heard_from_its_beginning() -> None:
+async def test_events_of_a_restarted_leader_are_read_from_the_start() -> None:
     a, b = Copy("a"), Copy("b")
     a.bus.publish(stalled(f"j{n}", n, "a") for n in range(1, 6))
     await b.hear(a)
@@ -105,7 +105,7 @@ async def test_the_next_life_of_a_leader_is_heard_from_its_beginning() -> None:
     assert b.heard[-2:] == ["j5", "later"]
 
 
-async def test_who_asks_is_answered_as_soon_as_there_is_something() -> None:
+async def test_long_poll_returns_as_soon_as_there_is_a_change() -> None:
     a, b = Copy("a"), Copy("b")
     await b.hear(a)
     async with asyncio.timeout(HUNG):
@@ -117,15 +117,15 @@ async def test_who_asks_is_answered_as_soon_as_there_is_something() -> None:
         await b.hear(a)  # the event, if the alert was seen before it
         asking = asyncio.create_task(b.hear(a, seconds=SECONDS))
         await asyncio.sleep(0)
-        a.alerts.mark_notified("one", 0.001, "warning")  # no event, but the next leader is to know
+        a.alerts.mark_notified("one", 0.001, "warning")  # no event, but the next leader needs to know
         assert (await asking)["alerts"][0]["told"] is True
     assert (await b.hear(a, seconds=0.01))["events"] == []
     assert not a.said._waiting
 
 
-async def test_it_is_shared_once_everybody_who_asks_has_it(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_event_is_shared_once_every_polling_node_has_it(monkeypatch: pytest.MonkeyPatch) -> None:
     a, b, c = Copy("a"), Copy("b"), Copy("c")
-    assert await a.said.is_shared(0.0), "there is nobody to wait for"
+    assert await a.said.is_shared(0.0), "there is no node to wait for"
     await b.hear(a)
     await c.hear(a)
     a.alerts.raise_alert("one", "…", 1)
@@ -134,14 +134,14 @@ async def test_it_is_shared_once_everybody_who_asks_has_it(monkeypatch: pytest.M
     for node in (b, c, b):
         await node.hear(a)
         assert not waiting.done()
-    await c.hear(a)  # asks for what is behind the alert: it has it
+    await c.hear(a)  # this poll acknowledges the alert
     assert await waiting
     a.alerts.raise_alert("two", "…", 1)
     monkeypatch.setattr(module, "GONE_SECONDS", -1.0)
-    assert await a.said.is_shared(0.0), "who has not asked for long is dead"
+    assert await a.said.is_shared(0.0), "a node that stopped polling counts as dead"
 
 
-async def test_it_is_bounded() -> None:
+async def test_stored_events_are_bounded() -> None:
     a, b = Copy("a"), Copy("b")
     a.bus.publish(stalled(f"j{n}", n, "a") for n in range(1, KNOWN + 100))
     assert (len(a.said._kept), len(a.said._known)) == (KEPT, KNOWN)

@@ -60,7 +60,7 @@ def test_heartbeat_of_another_worker_renews_nothing() -> None:
     assert leases.by_job["j"].renewed_at == BEGAN
 
 
-def test_cancelled_attempt_is_told_apart_from_a_stale_one() -> None:
+def test_cancelled_attempt_is_distinguished_from_a_stale_one() -> None:
     leases = table()
     leases.drop("j", tell=True)
     assert leases.renew("w", [ActivityReport("j", 1)], BEGAN + 1) == ([], [("j", 1)])
@@ -75,20 +75,20 @@ def test_notice_is_given_once_and_repeated_as_stale_while_the_worker_lists_it() 
     assert leases.renew("w", [ActivityReport("a", 1)], BEGAN + 1) == ([("a", 1)], [])
 
 
-def test_attempt_that_ended_by_itself_makes_no_notice() -> None:
+def test_attempt_that_finished_normally_produces_no_notice() -> None:
     leases = table()
     leases.drop("j")
     assert leases.take_notices("w", BEGAN) == []
 
 
-def test_new_attempt_takes_the_place_of_the_old_on_both_sides() -> None:
+def test_new_attempt_replaces_the_old_one_in_both_indexes() -> None:
     leases = table()
     leases.grant(held(attempt=2, worker="v"))
     assert leases.by_job["j"].attempt == 2
     assert {worker: list(jobs) for worker, jobs in leases.by_worker.items()} == {"v": ["j"]}
 
 
-def test_nothing_is_kept_of_what_is_over() -> None:
+def test_forgotten_worker_leaves_no_state() -> None:
     leases = table()
     leases.note_contact("w", BEGAN, CLAIMED)
     leases.drop("j", tell=True)
@@ -103,19 +103,19 @@ def test_attempt_is_overdue_after_its_timeout_and_the_slack(past: int, overdue: 
     assert causes(leases.overdue(now_ms, 60_000)) == ([("j", "timeout")] if overdue else [])
 
 
-def test_timeout_is_of_running_time_and_may_be_absent() -> None:
+def test_timeout_counts_only_running_time_and_is_optional() -> None:
     leases = table(held("waits", timeout_ms=1_000, started_ms=None), held("endless", timeout_ms=0))
     assert leases.overdue(CLAIMED + 99 * HOUR, 0) == []
 
 
 @pytest.mark.parametrize(("age", "given_up"), [(1_799_999, False), (1_800_000, True)])
-def test_attempt_that_never_started_is_given_up_after_the_threshold(age: int, given_up: bool) -> None:
+def test_attempt_that_never_started_expires_after_the_threshold(age: int, given_up: bool) -> None:
     leases = table(held("claimed", started_ms=None), held("running"))
     expected = [("claimed", "never_started")] if given_up else []
     assert causes(leases.never_started(CLAIMED + age, 1_800_000)) == expected
 
 
-def test_start_that_is_reported_counts() -> None:
+def test_start_is_recorded_only_for_the_current_attempt() -> None:
     leases = table(held(started_ms=None))
     leases.started("j", 9, CLAIMED, BEGAN)
     assert leases.by_job["j"].started_ms is None, "another attempt's start"
@@ -123,8 +123,8 @@ def test_start_that_is_reported_counts() -> None:
     assert (leases.by_job["j"].started_ms, leases.by_job["j"].alive_at) == (CLAIMED + 5, BEGAN + 5)
 
 
-def test_new_leader_gives_up_nothing_it_has_known_for_less_than_a_lease() -> None:
-    """After an hour without a leader everything looks overdue; the workers have not had a chance to speak yet."""
+def test_new_leader_expires_nothing_during_the_first_lease_period() -> None:
+    """After an hour without a leader everything looks overdue, but the workers have had no chance to report."""
     leases = table(
         held("long", timeout_ms=1_000, grace_until_ms=CLAIMED + HOUR + LEASE),
         held("new", started_ms=None, grace_until_ms=CLAIMED + HOUR + LEASE),
@@ -143,7 +143,7 @@ def test_new_leader_gives_up_nothing_it_has_known_for_less_than_a_lease() -> Non
 
 
 def run(leases: LeaseTable, seconds: int, signs: Any, *, every: int = 5) -> tuple[int, int]:
-    """Heartbeats for that long, each made by ``signs(second)``; answers the (monotonic, unix) ms of the end."""
+    """Send heartbeats built by ``signs(second)`` for `seconds`, and return the final (monotonic, unix) ms."""
     for second in range(every, seconds + 1, every):
         leases.renew("w", [signs(second)], BEGAN + second * 1_000)
     return BEGAN + seconds * 1_000, CLAIMED + seconds * 1_000
@@ -167,25 +167,25 @@ def test_healthy_twenty_hour_run_is_never_stuck(signs: Any) -> None:
             assert leases.stuck(BEGAN + second * 1_000, CLAIMED + second * 1_000, HOUR) == []
 
 
-def test_run_without_any_sign_of_life_is_stuck_after_the_threshold() -> None:
+def test_run_without_activity_is_stuck_after_the_threshold() -> None:
     leases = table()
     now, now_ms = run(leases, 3_604, lambda s: ActivityReport("j", 1, cpu_seconds=0.0, output_bytes=0))
-    assert leases.stuck(now, now_ms, HOUR) == [], "its first heartbeat, at 5 s, is a sign: there was output to count"
+    assert leases.stuck(now, now_ms, HOUR) == [], "the first heartbeat, at 5 s, counts as activity"
     now, now_ms = run(leases, 3_605, lambda s: ActivityReport("j", 1, cpu_seconds=0.0, output_bytes=0))
     (verdict,) = leases.stuck(now, now_ms, HOUR)
     assert verdict.cause == "no_sign_of_life"
     assert verdict.reason == "no output, progress, CPU or GPU use for 60 min"
 
 
-def test_polling_is_not_a_sign_of_life() -> None:
-    """A hung process that wakes to look at a lock burns a few milliseconds a second."""
+def test_polling_does_not_count_as_activity() -> None:
+    """A hung process that polls a lock uses a few milliseconds of CPU per second."""
     leases = table()
     now, now_ms = run(leases, 4_000, lambda s: ActivityReport("j", 1, cpu_seconds=s * 0.005, output_bytes=0))
     assert causes(leases.stuck(now, now_ms, HOUR)) == [("j", "no_sign_of_life")]
 
 
 def test_cpu_counts_again_after_its_counter_fell() -> None:
-    """A helper process that ended took its CPU time out of the sum; what is left works on."""
+    """A helper process exited and its CPU time left the total, while the other processes keep working."""
     leases = table()
     leases.renew("w", [ActivityReport("j", 1, cpu_seconds=10_000.0)], BEGAN + 5_000)
     now, now_ms = run(leases, 8_000, lambda s: ActivityReport("j", 1, cpu_seconds=float(s)))
@@ -202,7 +202,7 @@ def test_old_attempt_past_its_timeout_is_stuck_for_that_reason() -> None:
     assert causes(leases.stuck(BEGAN + HOUR, CLAIMED + HOUR, HOUR)) == [("j", "timeout")]
 
 
-def test_reason_without_age_is_not_stuck() -> None:
+def test_attempt_younger_than_the_threshold_is_not_stuck() -> None:
     leases = table(held(timeout_ms=1_000))
     assert leases.stuck(BEGAN + HOUR - 1, CLAIMED + HOUR - 1, HOUR) == []
 
@@ -212,7 +212,7 @@ def test_stuck_are_listed_longest_in_progress_first() -> None:
     assert [v.lease.job for v in leases.stuck(BEGAN + HOUR, CLAIMED + HOUR, HOUR)] == ["c", "a", "b"]
 
 
-def test_sign_of_life_ends_a_stall() -> None:
+def test_activity_clears_a_stall() -> None:
     leases = table(held(stalled=True, output_bytes=5))
     leases.renew("w", [ActivityReport("j", 1, output_bytes=5)], BEGAN + 5_000)
     assert leases.by_job["j"].stalled
@@ -220,8 +220,8 @@ def test_sign_of_life_ends_a_stall() -> None:
     assert not leases.by_job["j"].stalled
 
 
-def test_verdicts_can_be_asked_for_while_attempts_come_and_go() -> None:
-    """The operators' API asks from threads of its own."""
+def test_stuck_can_be_called_while_another_thread_changes_leases() -> None:
+    """The operators' API calls it from its own threads."""
     leases = table(*(held(f"j{n}") for n in range(500)))
     failures: list[BaseException] = []
     done = threading.Event()
@@ -243,7 +243,7 @@ def test_verdicts_can_be_asked_for_while_attempts_come_and_go() -> None:
     assert failures == []
 
 
-def test_a_leader_that_was_deaf_holds_nobodys_silence_against_them() -> None:
+def test_leases_are_extended_after_the_leader_was_paused() -> None:
     leases = table(held("a"), held("b"))
     woke = BEGAN + 2 * HOUR
     assert len(leases.lapsed(woke)) == 2

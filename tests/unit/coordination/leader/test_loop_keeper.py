@@ -1,4 +1,4 @@
-"""The leader keeps training loops going: no iteration twice, none lost, whenever a leader dies."""
+"""The leader advances training loops without repeating or losing an iteration, whenever leadership changes."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ LOOP: dict[str, Any] = {
 
 
 class Site(LeaderWithWorkers):
-    """A cluster with loops, and leaders that come and go over the same queue."""
+    """A cluster with training loops, and successive leaders on the same queue."""
 
     def __init__(self, path: str, loops: dict[str, Any]) -> None:
         super().__init__(path)
@@ -36,7 +36,7 @@ class Site(LeaderWithWorkers):
         self.keeper = LoopKeeper(self.dispatcher)
 
     async def lead(self) -> None:
-        """Another node leads. Of what the one before knew, only the queue is left."""
+        """Start a new leader, which inherits only the queue."""
         self.dispatcher.end_term()
         self.dispatcher = self.successor()
         self.dispatcher.kinds = Kinds({}, {}, loops=self.loops)
@@ -45,11 +45,11 @@ class Site(LeaderWithWorkers):
         self.report()
 
     def report(self) -> None:
-        """The node says which files it has."""
+        """Report the files that the node has."""
         self.dispatcher.report_files(FilesReport("w", "life", 1, tuple(self.roots), whole=True))
 
     def jobs(self, *states: str) -> list[dict[str, Any]]:
-        """In the order in which they were submitted."""
+        """Return the jobs in submission order."""
         page, _ = self.reader.jobs(filters={}, limit=1_000, before=None)
         return [job for job in reversed(page) if not states or job["state"] in states]
 
@@ -57,7 +57,7 @@ class Site(LeaderWithWorkers):
         return [" ".join(job["command"]) for job in self.jobs(*states)]
 
     def run_one(self, *, ok: bool = True, result: Any = None, leaves: bool = True, root: str = "") -> str:
-        """The oldest pending job has its attempt, and leaves a tree that is new unless it is given."""
+        """Run the oldest pending job, which outputs the tree `root` (by default a new one)."""
         job = self.jobs("pending")[0]
         (claimed,) = self.apply(c.Claim(self.clock.now, "w", (c.Pick(job["number"], None),)))
         root = root or f"{len(self.roots) + 1:064x}"
@@ -72,7 +72,7 @@ class Site(LeaderWithWorkers):
         return str(job["id"])
 
     def run_all(self, **last: Any) -> str:
-        """An iteration with two jobs; what the last one left."""
+        """Run both jobs of an iteration and return the root of the last job's output."""
         self.run_one()
         self.run_one(**last)
         return self.roots[-1]
@@ -94,7 +94,7 @@ async def site(tmp_path: Path) -> AsyncIterator[Site]:
     site.close()
 
 
-async def test_each_iteration_goes_on_from_the_one_before_until_it_is_enough(site: Site) -> None:
+async def test_each_iteration_continues_from_the_previous_one_until_the_limit(site: Site) -> None:
     roots = []
     for number in range(1, 5):
         assert await site.keeper.turn() == 2
@@ -114,7 +114,7 @@ async def test_each_iteration_goes_on_from_the_one_before_until_it_is_enough(sit
     assert (site.keeper.paused, {job["group"] for job in site.jobs()}) == ([], {"loops/x"})
 
 
-async def test_a_number_in_the_result_ends_it(site: Site) -> None:
+async def test_loop_stops_when_a_result_reaches_its_target(site: Site) -> None:
     await site.keeper.turn()
     site.run_all(result={"accuracy": 0.93})
     assert await site.keeper.turn() == 0
@@ -131,11 +131,11 @@ async def test_only_a_few_versions_are_kept(site: Site) -> None:
     assert [version.version for version in site.versions] == [7, 6, 5, 4, 3]
 
 
-# -- leaders that die --------------------------------------------------------------------------------------------------
+# -- leader failures ---------------------------------------------------------------------------------------------------
 
 
-async def test_whenever_a_leader_dies_the_next_one_goes_on(site: Site) -> None:
-    """After every entry of the journal: each time the loop had got that far, and what follows was never asked for."""
+async def test_next_leader_continues_the_loop_after_a_failure_at_any_entry(site: Site) -> None:
+    """The leader dies after each journal entry, before it can propose the next one."""
     turns = 0
     while site.tags[:1] != ["iteration-4 done"]:
         proposed, propose = [], site.propose
@@ -161,10 +161,10 @@ async def test_whenever_a_leader_dies_the_next_one_goes_on(site: Site) -> None:
     assert {job["state"] for job in site.jobs()} == {"completed"}
 
 
-async def test_a_submission_of_unknown_outcome_is_repeated_as_the_same(
+async def test_submission_with_an_unknown_outcome_is_retried_idempotently(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It is applied late, and the first of its jobs has ended before the leader looks again."""
+    """The submission is applied late, and its first job finishes before the leader checks again."""
     submit, look = site.dispatcher.submit, site.reader.last_of_loop
 
     async def without_an_answer(*args: Any, **more: Any) -> Any:
@@ -183,8 +183,8 @@ async def test_a_submission_of_unknown_outcome_is_repeated_as_the_same(
     assert site.commands() == ["play", "learn 1"]
 
 
-async def test_a_state_that_is_kept_late_is_kept_once(site: Site) -> None:
-    """The leader did not learn that it had kept it, and looked again before the entry was applied."""
+async def test_state_that_is_stored_late_is_stored_once(site: Site) -> None:
+    """The leader missed the outcome of storing the state and checked again before the entry was applied."""
     await site.keeper.turn()
     site.run_all()
     (left,) = site.jobs()[-1]["outputs"]
@@ -198,7 +198,7 @@ async def test_a_state_that_is_kept_late_is_kept_once(site: Site) -> None:
     assert (site.commands("pending", "waiting"), site.tags) == (["play", "learn 2"], ["iteration-1"])
 
 
-async def test_jobs_that_are_forgotten_while_their_key_is_known_are_made_again(site: Site) -> None:
+async def test_pruned_jobs_are_resubmitted_although_their_key_is_still_stored(site: Site) -> None:
     await site.keeper.turn()
     site.run_one(ok=False)
     site.apply(c.Prune(site.clock.now, ("failed", "cancelled", "completed"), site.clock.now + 1, 0, 100))
@@ -206,7 +206,7 @@ async def test_jobs_that_are_forgotten_while_their_key_is_known_are_made_again(s
     assert await site.keeper.turn() == 2
 
 
-async def test_a_new_leader_waits_for_word_of_the_files(site: Site) -> None:
+async def test_new_leader_waits_for_file_reports(site: Site) -> None:
     await site.keeper.turn()
     site.run_all()
     site.roots.clear()
@@ -220,7 +220,7 @@ async def test_a_new_leader_waits_for_word_of_the_files(site: Site) -> None:
     assert await site.keeper.turn(force=True) == 2
 
 
-async def test_nothing_begins_before_every_voter_knows_files(site: Site) -> None:
+async def test_loop_waits_until_every_voter_supports_files(site: Site) -> None:
     site.dispatcher.level = lambda: c.FILES - 1
     assert await site.keeper.turn() == 0
     assert site.keeper.why["loops/x"].startswith("waits: a voter of an earlier version")
@@ -247,7 +247,7 @@ async def test_a_failed_iteration_pauses_until_it_is_forced(site: Site) -> None:
     assert site.tags == ["iteration-1"]
 
 
-async def test_a_retry_of_the_last_job_makes_it_go_on(site: Site) -> None:
+async def test_retrying_the_last_job_resumes_the_loop(site: Site) -> None:
     await site.keeper.turn()
     site.run_one()
     failed = site.run_one(ok=False)
@@ -258,7 +258,7 @@ async def test_a_retry_of_the_last_job_makes_it_go_on(site: Site) -> None:
     assert await site.keeper.turn() == 2
 
 
-async def test_a_retry_of_the_job_that_failed_brings_back_those_that_depend_on_it(site: Site) -> None:
+async def test_retrying_the_failed_job_restores_its_dependents(site: Site) -> None:
     await site.keeper.turn()
     failed = site.run_one(ok=False)
     assert await site.keeper.turn() == 0
@@ -270,7 +270,7 @@ async def test_a_retry_of_the_job_that_failed_brings_back_those_that_depend_on_i
     assert await site.keeper.turn() == 2
 
 
-async def test_of_an_array_the_member_that_failed_is_named(site: Site) -> None:
+async def test_pause_message_names_the_failed_array_member(site: Site) -> None:
     play, learn = LOOP["jobs"]
     site.loops["x"] = TrainingLoop.model_validate({"jobs": [{**play, "array": "1-2", "max_attempts": 1}, learn]})
     await site.lead()
@@ -286,7 +286,7 @@ async def test_of_an_array_the_member_that_failed_is_named(site: Site) -> None:
     assert await site.keeper.turn() == 2
 
 
-async def test_what_a_person_has_cancelled_stays_so(site: Site) -> None:
+async def test_cancelled_job_pauses_the_loop(site: Site) -> None:
     await site.keeper.turn()
     site.run_one()
     (learn,) = site.jobs("pending")
@@ -295,7 +295,7 @@ async def test_what_a_person_has_cancelled_stays_so(site: Site) -> None:
     assert f"{learn['id']} has been cancelled: enough" in site.keeper.paused[0]
 
 
-async def test_a_last_job_that_leaves_nothing_is_told(site: Site) -> None:
+async def test_last_job_without_outputs_pauses_the_loop(site: Site) -> None:
     await site.keeper.turn()
     site.run_all(leaves=False)
     assert await site.keeper.turn() == 0
@@ -310,21 +310,21 @@ async def test_a_loop_that_cannot_be_submitted_stops_no_other(site: Site) -> Non
     assert told.startswith("loop a cannot go on: jobs[0].kind: there is no kind 'unheard-of'")
 
 
-async def test_the_loop_that_is_behind_weighs_more(site: Site) -> None:
+async def test_loop_that_is_behind_gets_more_weight(site: Site) -> None:
     site.loops |= {"y": site.loops["x"], "z": site.loops["x"]}
     await site.lead()
-    site.dispatcher._group_weights["loops/z"] = 7.0  # as the settings say
+    site.dispatcher._group_weights["loops/z"] = 7.0  # set by the configuration
     site.apply(c.PutFiles(site.clock.now, "loops/x", "f" * 64, 5, 1, "data", ("iteration-2",), 0, 0))
     await site.keeper.turn()
     weights = site.dispatcher.rounds.planner.shares.weights
     assert (weights["loops/x"] < 1 < weights["loops/y"], weights["loops/z"]) == (True, 7.0)
 
 
-# -- what people do with the state -------------------------------------------------------------------------------------
+# -- manual changes to the state ---------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("moment", ["under way", "done", "done at once"])
-async def test_a_dropped_state_begins_the_loop_anew(site: Site, moment: str) -> None:
+async def test_dropping_the_state_restarts_the_loop(site: Site, moment: str) -> None:
     for _ in range({"under way": 2, "done": 3, "done at once": 0}[moment]):
         await site.keeper.turn()
         site.run_all()
@@ -341,7 +341,7 @@ async def test_a_dropped_state_begins_the_loop_anew(site: Site, moment: str) -> 
     assert len(site.jobs()) == before + 6
 
 
-async def test_a_state_from_elsewhere_is_gone_on_from(site: Site) -> None:
+async def test_loop_continues_from_an_uploaded_state(site: Site) -> None:
     root = "f" * 64
     site.apply(c.PutFiles(site.clock.now, "loops/x", root, 5, 1, "data", ("iteration-2",), 0, 0))
     assert await site.keeper.turn() == 2
@@ -350,7 +350,7 @@ async def test_a_state_from_elsewhere_is_gone_on_from(site: Site) -> None:
 
 
 @pytest.mark.parametrize(("at", "begins_with"), [(1, "put"), (3, "put"), (3, "dropped")])
-async def test_what_a_person_does_while_the_leader_looks_counts(site: Site, at: int, begins_with: str) -> None:
+async def test_concurrent_manual_change_of_the_state_is_respected(site: Site, at: int, begins_with: str) -> None:
     for _ in range(at):
         await site.keeper.turn()
         site.run_all()
@@ -381,7 +381,7 @@ async def test_equal_states_of_two_iterations_are_two_iterations(site: Site) -> 
 # -- the populator -----------------------------------------------------------------------------------------------------
 
 
-async def test_the_populators_health_says_which_loop_is_paused(site: Site) -> None:
+async def test_populator_health_names_the_paused_loop(site: Site) -> None:
     populator = Populator(site.dispatcher)
     assert await populator.populate_by_itself() == 2
     health = await populator.health()
@@ -396,15 +396,15 @@ async def test_the_populators_health_says_which_loop_is_paused(site: Site) -> No
     assert (await populator.health())["is_healthy"]
 
 
-async def test_loops_go_on_where_the_kinds_cannot_run(site: Site) -> None:
+async def test_loops_run_when_automatic_stocking_of_kinds_is_off(site: Site) -> None:
     games = Kind.model_validate({"command": ["play"], "populate": {"pending": 3}})
     site.dispatcher.kinds = Kinds({"games": games}, {}, loops=site.loops)
     populator = Populator(site.dispatcher, stocks_kinds=False)
     assert await populator.populate_by_itself() == 2
-    assert await populator.populate() == 3  # a person wants them
+    assert await populator.populate() == 3  # an explicit request
 
 
-async def test_the_end_of_an_iteration_calls_for_the_next(site: Site) -> None:
+async def test_finished_iteration_triggers_on_ready(site: Site) -> None:
     told: list[str] = []
     site.keeper.on_ready = lambda: told.append("ready")
     await site.keeper.turn()

@@ -1,4 +1,4 @@
-"""What a dispatcher takes up when its term begins, and that no attempt is given up twice."""
+"""The state that a dispatcher loads when its term begins. No attempt is expired twice."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def done(work: Callable[[], Any]) -> Future[Any]:
 
 
 class LocalLeader:
-    """The dispatcher of a leader, over a real queue whose journal commits at once."""
+    """A leader's dispatcher on a real queue, with a journal that commits immediately."""
 
     def __init__(self, path: str) -> None:
         self.clock, self.bus = FakeClock(), EventBus()
@@ -81,7 +81,7 @@ class LocalLeader:
 
 @asynccontextmanager
 async def leading(leader: Leads) -> AsyncIterator[Leads]:
-    """Its term lasts as long as the context."""
+    """Lead for the duration of the context."""
     await leader.dispatcher.begin_term()
     yield leader
     leader.dispatcher.end_term()
@@ -115,7 +115,7 @@ async def test_every_attempt_gets_a_full_lease_from_a_new_leader(leader: LocalLe
     assert [v.lease.job for v in leases.never_started(leader.clock.now, 1_800_000)] == ["b"]
 
 
-async def test_grant_of_the_moment_is_not_overwritten_by_an_older_reading(leader: LocalLeader) -> None:
+async def test_new_grant_is_not_overwritten_by_an_older_read(leader: LocalLeader) -> None:
     def another_worker_gets_b() -> None:
         leader.before_reading = lambda: None
         leader.apply(c.Release(T0, ("b",), "why"))
@@ -131,11 +131,12 @@ async def test_grant_of_the_moment_is_not_overwritten_by_an_older_reading(leader
     assert by_worker == {"w": ["a"], "v": ["b"]}
 
 
-async def test_attempt_that_had_ended_is_given_up_once_and_then_forgotten(leader: LocalLeader) -> None:
-    """A reading older than the events left a ghost: given up each cycle, for ever, with no event to end it."""
+async def test_stale_lease_of_a_finished_attempt_is_expired_once_and_dropped(leader: LocalLeader) -> None:
+    """A read that is older than the events leaves a stale lease, which no event will remove."""
     await leader.dispatcher.begin_term()
     ghost = leader.dispatcher.leases.by_job["b"]
-    leader.state.apply_batch([(leader.state.applied_index + 1, 1, c.encode(c.Cancel(T0, ("b",), "why")))])  # unheard of
+    # publishes no event
+    leader.state.apply_batch([(leader.state.applied_index + 1, 1, c.encode(c.Cancel(T0, ("b",), "why")))])
     leader.clock.advance(LEASE)
     verdicts = [v for v in leader.dispatcher.leases.lapsed(leader.clock.mono) if v.lease is ghost]
     assert await leader.dispatcher.expire(verdicts) == 0
@@ -153,9 +154,9 @@ async def test_lapsed_attempts_are_spent_and_their_worker_is_not_ordered_to_kill
     assert leader.state.pending_total == 3
 
 
-async def test_a_returning_worker_is_not_held_up_by_one_attempt_that_has_ended_meanwhile(leader: LocalLeader) -> None:
+async def test_stale_lease_does_not_block_a_returning_worker(leader: LocalLeader) -> None:
     await leader.dispatcher.begin_term()
-    leader.dispatcher._loop = None  # the events of what follows are lost: the lease table keeps a ghost
+    leader.dispatcher._loop = None  # drop the following events, which leaves a stale lease
     leader.apply(c.Cancel(T0, ("a",), "operator"))
     leader.apply(c.Cancel(T0, ("b",), "operator"))
     del leader.dispatcher.leases.by_worker["w"]["b"]
@@ -163,7 +164,7 @@ async def test_a_returning_worker_is_not_held_up_by_one_attempt_that_has_ended_m
     assert await leader.dispatcher.heartbeat("w", [], first=True) == ([], [])
 
 
-async def test_the_step_of_a_clock_that_is_put_right_ends_no_job(leader: LocalLeader) -> None:
+async def test_wall_clock_step_expires_no_job(leader: LocalLeader) -> None:
     await leader.dispatcher.begin_term()
     leader.clock.advance(LEASE)
     leader.clock.now += 3 * 3_600_000  # booted three hours slow, and corrected
@@ -172,12 +173,12 @@ async def test_the_step_of_a_clock_that_is_put_right_ends_no_job(leader: LocalLe
     assert [v.cause for v in leader.dispatcher.stuck(3_600_000)] == []
 
 
-async def test_a_job_that_begins_to_wait_for_its_time_is_told_of(leader: LocalLeader) -> None:
+async def test_on_waiting_is_called_when_a_job_starts_waiting_for_its_time(leader: LocalLeader) -> None:
     calls: list[str] = []
     leader.dispatcher.on_waiting = lambda: calls.append("waits")
     assert not leader.dispatcher.anything_waits
     await leader.dispatcher.begin_term()
-    assert calls.pop() == "waits"  # what waited before is a new leader's to wake
+    assert calls.pop() == "waits"  # a new leader must wake jobs that were already waiting
     failed = c.AttemptDone("a", 1, "w", False, None, "boom", 1, True, 0, "exit")
     leader.apply(c.Finish(T0, (failed,)))
     await asyncio.sleep(0)
@@ -193,11 +194,13 @@ async def test_a_job_that_begins_to_wait_for_its_time_is_told_of(leader: LocalLe
     await asyncio.sleep(0)
     assert calls == ["waits"] * 2
     leader.dispatcher.end_term()
-    assert not leader.dispatcher.anything_waits  # not this node's to wake
+    assert not leader.dispatcher.anything_waits  # only the leader wakes jobs
 
 
-async def test_many_attempts_end_in_several_entries(leader: LocalLeader, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nothing else is applied while one of them is."""
+async def test_large_finish_request_is_split_into_several_entries(
+    leader: LocalLeader, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """One large entry would block all others while it is applied."""
     monkeypatch.setattr("coordination.leader.dispatcher.MOST_ENDS", 2)
     await leader.dispatcher.begin_term()
     leader.apply(c.Claim(T0, "w", (c.Pick(3, None),)))
@@ -209,7 +212,7 @@ async def test_many_attempts_end_in_several_entries(leader: LocalLeader, monkeyp
     assert leader.dispatcher.leases.by_job == {}
 
 
-async def test_a_new_leader_knows_the_nodes_that_have_not_asked_it_for_work(leader: LocalLeader) -> None:
+async def test_new_leader_resolves_names_of_nodes_that_have_not_claimed_yet(leader: LocalLeader) -> None:
     leader.dispatcher.members = lambda: ["box-1", "box-2"]
     await leader.dispatcher.begin_term()
     body = {"command": ["true"], "requires": {"node": "BOX-1"}}

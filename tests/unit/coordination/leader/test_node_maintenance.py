@@ -1,4 +1,4 @@
-"""Cordons and drains of nodes: none is lost, and none undoes what somebody else has ordered."""
+"""Cordons and drains: no change is lost, and none undoes a change made by someone else."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ FREE = Offer(node="w", cpus=4)
 
 
 class Journal(LocalLeader):
-    """Commits at once; may keep the answer to itself."""
+    """A journal that commits immediately and can lose the response."""
 
     silent = False
 
@@ -47,7 +47,7 @@ def mark_of(leader: Journal, node: str = "w") -> tuple[bool, bool, str] | None:
     return None if mark is None else (bool(mark.cordoned), bool(mark.draining), mark.reason)
 
 
-async def test_two_operators_at_once_lose_neither_word(leader: Journal) -> None:
+async def test_concurrent_cordon_and_drain_both_apply(leader: Journal) -> None:
     await asyncio.gather(
         leader.dispatcher.maintenance.mark("w", cordoned=True, reason="odd noises"),
         leader.dispatcher.maintenance.mark("w", draining=True, reason="a new disk"),
@@ -55,7 +55,7 @@ async def test_two_operators_at_once_lose_neither_word(leader: Journal) -> None:
     assert mark_of(leader) == (True, True, "a new disk")
 
 
-async def test_what_remains_keeps_its_reason(leader: Journal) -> None:
+async def test_remaining_mark_keeps_its_reason(leader: Journal) -> None:
     await leader.dispatcher.maintenance.mark("w", draining=True, reason="a new disk")
     await leader.dispatcher.maintenance.mark("w", cordoned=False, reason="operator")
     assert mark_of(leader) == (False, True, "a new disk")
@@ -73,7 +73,7 @@ async def test_only_undrain_ends_a_drain_for_removal(leader: Journal) -> None:
     assert (maintenance.removal_ms("w"), mark_of(leader)) == (0, (True, False, "fleet down"))
 
 
-async def test_a_node_that_comes_back_gives_up_its_own_notice(leader: Journal) -> None:
+async def test_returning_node_clears_its_own_leave_notice(leader: Journal) -> None:
     await leader.dispatcher.leave("w", 10)
     assert mark_of(leader) == (False, True, "its machine is being taken away")
     await leader.dispatcher.heartbeat("w", [], first=True)
@@ -95,7 +95,7 @@ async def test_a_node_that_comes_back_does_not_lift_an_operators_drain(leader: J
     assert mark_of(leader) == (False, True, "a new disk")
 
 
-async def test_a_word_whose_answer_was_lost_binds_all_the_same(leader: Journal) -> None:
+async def test_mark_applies_even_if_its_response_was_lost(leader: Journal) -> None:
     leader.silent = True
     with pytest.raises(OutcomeUnknown):
         await leader.dispatcher.maintenance.mark("w", cordoned=True, reason="odd noises")
@@ -105,8 +105,8 @@ async def test_a_word_whose_answer_was_lost_binds_all_the_same(leader: Journal) 
     assert leader.dispatcher.rounds.unschedulable == {"w": "cordoned"}
 
 
-async def test_nothing_is_placed_on_a_node_while_a_word_against_it_is_under_way(leader: Journal) -> None:
-    """Else a job would get there after the drain was acknowledged, and after the node was reported as drained."""
+async def test_nothing_is_placed_on_a_node_while_its_mark_is_being_committed(leader: Journal) -> None:
+    """Otherwise a job could arrive after the drain was acknowledged and the node was reported as drained."""
     leader.apply(c.Submit(T0, (new_job("a"),), "", ""))
     barred = []
     propose = leader.propose
@@ -120,8 +120,8 @@ async def test_nothing_is_placed_on_a_node_while_a_word_against_it_is_under_way(
     assert barred == [{"w": "draining"}]
 
 
-async def test_a_claim_that_a_deposed_leader_dismisses_is_told_nothing_of_its_node(leader: Journal) -> None:
-    """A response that says nothing of the node reads as if it were not marked any more."""
+async def test_deposed_leader_rejects_a_parked_claim_instead_of_returning_no_jobs(leader: Journal) -> None:
+    """The worker would take a response without a mark to mean that the mark was removed."""
     await leader.dispatcher.maintenance.mark("w", draining=True, reason="a new disk")
     leader.dispatcher.update_capacity(WorkerCapacity(FREE, FREE, 1))
     claiming = asyncio.create_task(leader.dispatcher.claim("w", wait_seconds=60))
@@ -144,7 +144,7 @@ async def test_marks_of_machines_that_never_came_back_are_forgotten_with_them(le
     assert mark_of(leader, "kept") == (True, False, "odd noises")
 
 
-async def test_room_of_a_worker_that_never_claimed_is_forgotten(leader: Journal) -> None:
+async def test_capacity_of_a_worker_that_never_claimed_is_forgotten(leader: Journal) -> None:
     leader.dispatcher.update_capacity(WorkerCapacity(FREE, FREE, 1))
     leader.clock.advance(1_000)
     await leader.dispatcher.clear_inactive_workers(1_000)

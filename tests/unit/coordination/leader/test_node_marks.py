@@ -1,4 +1,4 @@
-"""Cordons and drains of nodes: journaled, sent to the workers concerned, and enforced on attempts that do not end."""
+"""Cordons and drains are journaled, sent to the affected workers, and enforced on attempts that keep running."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from coordination.leader.node_maintenance import LEAVING
 from tests.support.patience import HUNG
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 
-GRACE = 30_000  # of a job that says nothing of it
+GRACE = 30_000  # the default grace period
 
 
 @pytest.fixture
@@ -36,7 +36,7 @@ def marks(leader: LeaderWithWorkers) -> dict[str, tuple[int, int, int, str]]:
 
 
 async def parked(leader: LeaderWithWorkers, worker: str) -> asyncio.Task[Any]:
-    """A claim that waits for a minute."""
+    """Start a claim and wait until it is parked."""
     claim = asyncio.create_task(leader.dispatcher.claim(worker, wait_seconds=60))
     async with asyncio.timeout(HUNG):
         while not leader.dispatcher.rounds.parked(worker):
@@ -51,7 +51,7 @@ async def answer(claim: asyncio.Task[Any]) -> tuple[list[str], list[Notice]]:
 
 
 async def claimed(leader: LeaderWithWorkers, worker: str, *jobs: str) -> None:
-    """These jobs are given to the worker by its claim."""
+    """Submit the jobs and let the worker claim them."""
     leader.submit(*jobs)
     given: list[str] = []
     while len(given) < len(jobs):
@@ -59,10 +59,10 @@ async def claimed(leader: LeaderWithWorkers, worker: str, *jobs: str) -> None:
     assert given == list(jobs)
 
 
-# -- marks, and which nodes know of them ---------------------------------------------------------------------------
+# -- marks and their delivery ------------------------------------------------------------------------------------------
 
 
-async def test_what_is_said_is_journaled_and_a_new_leader_knows_it(leader: LeaderWithWorkers) -> None:
+async def test_marks_are_journaled_and_known_to_a_new_leader(leader: LeaderWithWorkers) -> None:
     await leader.dispatcher.maintenance.mark("w", cordoned=True, reason="loose cable")
     await leader.dispatcher.maintenance.mark(
         "v", draining=True, deadline_ms=leader.clock.now + 5_000, reason="maintenance"
@@ -79,7 +79,7 @@ async def test_what_is_said_is_journaled_and_a_new_leader_knows_it(leader: Leade
     successor.end_term()
 
 
-async def test_cordon_and_drain_are_said_and_taken_back_each_by_itself(leader: LeaderWithWorkers) -> None:
+async def test_cordon_and_drain_are_set_and_cleared_independently(leader: LeaderWithWorkers) -> None:
     deadline = leader.clock.now + 5_000
     await leader.dispatcher.maintenance.mark("w", draining=True, deadline_ms=deadline, reason="1")
     await leader.dispatcher.maintenance.mark("w", cordoned=True, reason="2")
@@ -90,19 +90,19 @@ async def test_cordon_and_drain_are_said_and_taken_back_each_by_itself(leader: L
     assert (mark, marks(leader), leader.dispatcher.rounds.unschedulable) == (None, {}, {})
 
 
-async def test_a_claim_of_a_node_that_is_cordoned_is_answered_at_once(leader: LeaderWithWorkers) -> None:
+async def test_parked_claim_returns_when_its_nodes_mark_changes(leader: LeaderWithWorkers) -> None:
     claim = await parked(leader, "w")
     await leader.dispatcher.maintenance.mark("w", cordoned=True, reason="x")
     assert await answer(claim) == ([], [])
-    assert leader.dispatcher.rounds.unschedulable["w"] == "cordoned", "which its answer says"
+    assert leader.dispatcher.rounds.unschedulable["w"] == "cordoned", "the response reports the mark"
     claim = await parked(leader, "w")
     await leader.dispatcher.maintenance.mark("v", cordoned=True, reason="x")
-    assert not claim.done(), "another's mark is none of its business"
+    assert not claim.done(), "another node's mark does not affect it"
     await leader.dispatcher.maintenance.mark("w", cordoned=False, reason="y")
     assert await answer(claim) == ([], [])
 
 
-async def test_a_cordoned_node_gets_nothing_new_and_its_fellow_gets_it(leader: LeaderWithWorkers) -> None:
+async def test_new_jobs_go_to_other_nodes_while_one_is_cordoned(leader: LeaderWithWorkers) -> None:
     await leader.dispatcher.maintenance.mark("w", cordoned=True, reason="x")
     barred, open_ = await parked(leader, "w"), await parked(leader, "v")
     leader.submit("a")
@@ -125,7 +125,7 @@ async def test_a_drain_without_a_deadline_lets_jobs_finish(leader: LeaderWithWor
     assert leader.notices("w") == []
 
 
-async def test_when_its_deadline_has_come_what_still_runs_is_asked_once_to_make_way(leader: LeaderWithWorkers) -> None:
+async def test_running_jobs_are_preempted_once_at_the_drain_deadline(leader: LeaderWithWorkers) -> None:
     leader.give("a", "w")
     leader.give("b", "w")
     leader.give("elsewhere", "v")
@@ -137,16 +137,16 @@ async def test_when_its_deadline_has_come_what_still_runs_is_asked_once_to_make_
     claim = await parked(leader, "w")
     await leader.turn(1)
     notices = [Notice("a", 1, "drained"), Notice("b", 1, "drained")]
-    assert await answer(claim) == ([], notices), "it hears of it at once"
+    assert await answer(claim) == ([], notices), "the worker is notified immediately"
     asked_at = leader.dispatcher.leases.by_job["a"].preempted_at
     for _ in range(3):
         await leader.turn(1_000)
     assert leader.notices("w") == []
-    assert leader.dispatcher.leases.by_job["a"].preempted_at == asked_at, "its grace does not begin anew"
+    assert leader.dispatcher.leases.by_job["a"].preempted_at == asked_at, "the grace period does not restart"
     assert leader.notices("v") == []
 
 
-async def test_an_order_is_told_again_after_a_while(leader: LeaderWithWorkers) -> None:
+async def test_drain_notice_is_repeated_after_an_interval(leader: LeaderWithWorkers) -> None:
     leader.give("a", "w")
     await leader.dispatcher.maintenance.mark("w", draining=True, deadline_ms=leader.clock.now, reason="maintenance")
     await leader.turn()
@@ -159,14 +159,14 @@ async def test_an_order_is_told_again_after_a_while(leader: LeaderWithWorkers) -
     assert TELL_AGAIN_MS == 5_000
 
 
-async def test_who_does_not_obey_within_its_grace_and_a_minute_is_released(leader: LeaderWithWorkers) -> None:
+async def test_job_that_ignores_the_drain_is_released_after_its_grace_and_a_minute(leader: LeaderWithWorkers) -> None:
     await claimed(leader, "w", "a", "b")
     leader.give("elsewhere", "v")
     await leader.dispatcher.maintenance.mark("w", draining=True, deadline_ms=leader.clock.now, reason="maintenance")
     await leader.turn()
     assert len(leader.notices("w")) == 2
     leader.attempts["b"] = 1
-    leader.end("b", "w", ok=False, cause="drained")  # obeys
+    leader.end("b", "w", ok=False, cause="drained")  # this job complies
     await leader.turn(GRACE + UNMOVED_SLACK_MS - 1)
     assert sorted(leader.dispatcher.leases.by_job) == ["a", "elsewhere"]
     await leader.turn(1)
@@ -176,11 +176,11 @@ async def test_who_does_not_obey_within_its_grace_and_a_minute_is_released(leade
     assert record is not None
     assert (record["state"], record["failed_attempts"]) == ("pending", 0), "no attempt is spent"
     assert record["reason"] == "released: it did not make way when it was asked to"
-    assert Notice("a", 1) in leader.notices("w"), "and its worker is told to end it"
+    assert Notice("a", 1) in leader.notices("w"), "its worker is ordered to kill it"
     assert UNMOVED_SLACK_MS == 60_000
 
 
-# -- a machine that is taken away, and comes back --------------------------------------------------------------------
+# -- a node that leaves and returns ------------------------------------------------------------------------------------
 
 
 async def back(leader: LeaderWithWorkers, worker: str, *attempts: tuple[str, int]) -> None:
@@ -188,7 +188,7 @@ async def back(leader: LeaderWithWorkers, worker: str, *attempts: tuple[str, int
     await leader.dispatcher.heartbeat(worker, beats, first=True)
 
 
-async def test_a_node_that_leaves_hands_its_jobs_on_in_time_and_is_taken_back(leader: LeaderWithWorkers) -> None:
+async def test_leaving_node_is_drained_at_its_deadline_and_undrained_on_restart(leader: LeaderWithWorkers) -> None:
     leader.give("a", "w")
     await leader.dispatcher.leave("w", 110)
     assert marks(leader) == {"w": (0, 1, leader.clock.now + 110_000, LEAVING)}
@@ -196,12 +196,12 @@ async def test_a_node_that_leaves_hands_its_jobs_on_in_time_and_is_taken_back(le
     await leader.turn(110_000)
     assert leader.notices("w") == [Notice("a", 1, "drained")]
     await leader.dispatcher.heartbeat("w", [Beat(ActivityReport("a", 1), None)], first=False)
-    assert "w" in marks(leader), "it is still on its way"
+    assert "w" in marks(leader), "the node is still leaving"
     await back(leader, "w", ("a", 1))
     assert marks(leader) == {}
 
 
-async def test_without_any_notice_its_jobs_are_asked_at_once(leader: LeaderWithWorkers) -> None:
+async def test_leave_without_notice_preempts_jobs_immediately(leader: LeaderWithWorkers) -> None:
     leader.give("a", "w")
     await leader.dispatcher.leave("w", 0)
     assert leader.notices("w") == [Notice("a", 1, "drained")]
@@ -224,7 +224,7 @@ async def test_an_operators_drain_outlives_a_leave(leader: LeaderWithWorkers) ->
     assert marks(leader)["w"][1::2] == (1, "maintenance")
 
 
-async def test_an_operators_drain_is_not_taken_back_by_a_restart(leader: LeaderWithWorkers) -> None:
+async def test_operators_drain_survives_a_restart(leader: LeaderWithWorkers) -> None:
     await leader.dispatcher.maintenance.mark("w", draining=True, reason="maintenance")
     await back(leader, "w")
     assert marks(leader)["w"][1::2] == (1, "maintenance")

@@ -1,4 +1,4 @@
-"""A parked claim misses nothing: what happens while a round looks for jobs is looked at too."""
+"""A parked claim also sees changes that happen during a scheduling round."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ FULL, FREE = Offer(node="w1", cpus=0), Offer(node="w1", cpus=4)
 
 
 class SlowLeader(LocalLeader):
-    """Its queries are answered by hand, so that a test can act while a claim looks."""
+    """A leader whose queries the test completes, so that it can act in the middle of a round."""
 
     def __init__(self, path: str) -> None:
         super().__init__(path)
@@ -50,7 +50,7 @@ class SlowLeader(LocalLeader):
 async def slow(tmp_path: Path) -> AsyncIterator[SlowLeader]:
     made = SlowLeader(str(tmp_path / "state.db"))
     await made.dispatcher.begin_term()
-    await made.answer_next()  # a new leader looks at the queue once, whoever waits
+    await made.answer_next()  # a new leader reads the queue once, even without claims
     yield made
     made.reader.close()
     made.state.close()
@@ -62,29 +62,29 @@ async def claim(slow: SlowLeader) -> Any:
     return [job["id"] for job in jobs]
 
 
-async def test_room_that_comes_free_while_a_claim_looks_is_used_at_once(slow: SlowLeader) -> None:
+async def test_capacity_freed_during_a_round_is_used_immediately(slow: SlowLeader) -> None:
     slow.submit("j1")
     slow.dispatcher.update_capacity(WorkerCapacity(FULL, FREE, 8))
     claiming = asyncio.create_task(claim(slow))
     future, question = await slow.next_query()
     slow.dispatcher.update_capacity(WorkerCapacity(FREE, FREE, 8))
-    future.set_result(question())  # made for the room there was: nothing fits
+    future.set_result(question())  # based on the old capacity, so nothing fits
     await slow.answer_next()
     assert await claiming == ["j1"]
 
 
-async def test_a_job_that_comes_in_while_a_claim_looks_is_seen_at_once(slow: SlowLeader) -> None:
+async def test_job_submitted_during_a_round_is_seen_immediately(slow: SlowLeader) -> None:
     slow.dispatcher.update_capacity(WorkerCapacity(FREE, FREE, 8))
     claiming = asyncio.create_task(claim(slow))
     future, question = await slow.next_query()
-    answer = question()  # before it came in
+    answer = question()  # before the submit
     slow.submit("late")
     future.set_result(answer)
     assert await claiming == ["late"]
-    assert slow.asked == [], "what came in has brought the lanes along"
+    assert slow.asked == [], "the submit event already carried the lanes"
 
 
-async def test_a_claim_whose_asker_has_hung_up_takes_nothing(slow: SlowLeader) -> None:
+async def test_claim_of_a_disconnected_worker_takes_nothing(slow: SlowLeader) -> None:
     slow.submit("j1")
     slow.dispatcher.update_capacity(WorkerCapacity(FREE, FREE, 8))
     assert await slow.dispatcher.claim("w1", wait_seconds=60, gone=lambda: True) == ([], [])

@@ -42,12 +42,12 @@ def test_how_many_are_added(rule: dict[str, Any], have: dict[str, Any], force: b
     assert len(plan(rule, force=force, **have).jobs) == added
 
 
-def test_settings_total_takes_the_place_of_the_kinds() -> None:
+def test_total_in_the_settings_overrides_the_kinds_total() -> None:
     assert len(plan({"pending": 8, "total": 1}, totals={"play": 5}).jobs) == 5
     assert len(plan({"pending": 8}, totals={"other": 0}).jobs) == 8
 
 
-def test_targets_are_told_of_the_kinds_that_are_stocked() -> None:
+def test_targets_lists_only_stocked_kinds() -> None:
     rule = {"pending": 8, "total": 10, "every_seconds": 60}
     play = Kind.model_validate({"command": ["play"], "populate": rule})
     kinds = Kinds({"play": play, "other": Kind.model_validate({"command": ["x"]})}, {})
@@ -57,7 +57,7 @@ def test_targets_are_told_of_the_kinds_that_are_stocked() -> None:
     assert targets(kinds, {}, totals={"play": 5})["play"] == {**told, "unfinished": 0, "submitted": 0, "total": 5}
 
 
-def test_why_is_said() -> None:
+def test_plan_explains_its_decision() -> None:
     assert plan({"pending": 8, "total": 10}, unfinished=2, submitted_ever=9).why == "2 of 8 in the queue, 9 of 10 ever"
     assert plan({"pending": 8}, failed_hour=12).why == "paused: all 12 of the last hour failed"
     assert plan({"pending": 8, "every_seconds": 60}, since_added=18.0).why.endswith("next in 42 s")
@@ -72,7 +72,7 @@ def test_varied_params_cycle_like_the_digits_of_a_counter() -> None:
     assert [p["seed"] for p in params] == [1, 2, 3, 4, 5, 6, 7]
 
 
-def test_numbering_goes_on_where_it_was() -> None:
+def test_numbering_continues_from_the_submitted_count() -> None:
     rule = {"pending": 2, "vary": {"a": ["x", "y", "z"]}, "seed_param": "seed"}
     assert [job["params"] for job in plan(rule, submitted_ever=4).jobs] == [
         {"a": "y", "seed": 5},

@@ -1,4 +1,4 @@
-"""What waiting and running times are counted, by the events of a real queue; and that what is kept stays bounded."""
+"""Wait and run time statistics from the events of a real queue, and the bounds on their storage."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ FIRST = T0 // MINUTE
 
 
 class Watched:
-    """A queue and what is observed of it."""
+    """A queue and its statistics."""
 
     def __init__(self) -> None:
         self.queue = Queue()
@@ -38,7 +38,7 @@ class Watched:
         self._heard = 0
 
     def told(self, type: E) -> dict[str, object]:
-        """The fields of the newest event of this type, once all that happened is observed."""
+        """Deliver all new events to the statistics and return the fields of the newest event of this type."""
         new = self.queue.events[self._heard :]
         self._heard = len(self.queue.events)
         self.queue_stats.on_events(list(enumerate(new)))
@@ -118,14 +118,14 @@ def test_a_wait_counts_from_when_the_job_could_have_been_placed(
     assert a_claim(watched) == 7_000
 
 
-def test_a_clock_that_was_put_right_makes_no_negative_wait(watched: Watched) -> None:
+def test_clock_correction_does_not_give_a_negative_wait(watched: Watched) -> None:
     watched.queue.submit(new_job("a"))
     after(watched, -3_600_000)
     assert a_claim(watched) == 0
 
 
 @pytest.mark.parametrize("ok", [True, False])
-def test_a_run_counts_from_its_start_to_its_end_however_it_ended(watched: Watched, ok: bool) -> None:
+def test_run_time_is_measured_for_both_success_and_failure(watched: Watched, ok: bool) -> None:
     watched.queue.submit(new_job("a"))
     watched.queue.claim("a")
     after(watched, 3_000).begin("a")
@@ -142,7 +142,7 @@ def test_a_second_attempt_is_not_counted_from_the_start_of_the_first(watched: Wa
     assert watched.told(E.WORK_FAILED)["ran_ms"] == 4_000
 
 
-def test_an_end_whose_start_nobody_reported_has_no_run(watched: Watched) -> None:
+def test_attempt_without_a_reported_start_has_no_run_time(watched: Watched) -> None:
     watched.queue.submit(new_job("a"))
     watched.queue.claim("a")
     after(watched, 5_000).finish("a")
@@ -150,14 +150,14 @@ def test_an_end_whose_start_nobody_reported_has_no_run(watched: Watched) -> None
     assert watched.queue_stats.runs() == {}
 
 
-def test_a_start_reported_with_the_end_counts(watched: Watched) -> None:
+def test_start_reported_with_the_result_counts(watched: Watched) -> None:
     watched.queue.submit(new_job("a"))
     watched.queue.claim("a")
     after(watched, 5_000).finish("a", started_ms=T0 + 2_000)
     assert watched.told(E.WORK_COMPLETED)["ran_ms"] == 3_000
 
 
-def test_sums_by_kind_are_what_prometheus_wants(watched: Watched) -> None:
+def test_histograms_by_kind_are_cumulative(watched: Watched) -> None:
     for n, wait in enumerate((100, 101, 1_000, 3_600_000, 200_000_000)):
         watched.queue.submit(new_job(f"j{n}", kind="training"))
         after(watched, wait).claim(f"j{n}")
@@ -170,7 +170,7 @@ def test_sums_by_kind_are_what_prometheus_wants(watched: Watched) -> None:
     assert told.sum_seconds == pytest.approx(203_601.201)
 
 
-def test_buckets_lie_one_behind_the_other_and_are_narrow() -> None:
+def test_buckets_are_ordered_and_narrow() -> None:
     some = sorted({*range(5_000), *(random.Random(1).randrange(LONGEST_MS) for _ in range(5_000)), LONGEST_MS})
     buckets = [bucket_of(ms) for ms in some]
     assert buckets == sorted(buckets) and buckets[0] == 0 and buckets[-1] == BUCKETS - 1
@@ -178,7 +178,7 @@ def test_buckets_lie_one_behind_the_other_and_are_narrow() -> None:
         assert abs(middle_of(bucket) - ms) <= ms / 16 + 0.5
 
 
-def test_quantiles_are_those_of_the_durations() -> None:
+def test_quantiles_approximate_the_exact_values() -> None:
     draw = random.Random(2)
     for n in (1, 2, 9, 10, 11, 5_000):
         durations = sorted(int(draw.lognormvariate(8, 2)) for _ in range(n))
@@ -191,7 +191,7 @@ def test_quantiles_are_those_of_the_durations() -> None:
     assert quantile([0] * BUCKETS, 0.5) is None
 
 
-def test_the_page_has_every_minute_once_and_in_order(watched: Watched) -> None:
+def test_history_has_every_minute_once_and_in_order(watched: Watched) -> None:
     queue = watched.queue
     queue.submit(new_job("a"), new_job("b"), new_job("c", kind="training"))
     watched.told(E.WORK_QUEUED)
@@ -210,7 +210,7 @@ def test_the_page_has_every_minute_once_and_in_order(watched: Watched) -> None:
     assert told["kinds"]["training"]["cancelled"] == [0, 0, 0, 0, 1, 0]
     assert set(told["total"]) == set(told["kinds"]["command"]) == set(WHATS)
     assert told["kinds"]["command"]["submitted"] == [0, 2, 0, 0, 0, 0]
-    assert told["pending"] == [None, 3, 2, 2, 1, 1], "nothing is known of before; a quiet minute ends as it began"
+    assert told["pending"] == [None, 3, 2, 2, 1, 1], "earlier minutes are unknown, and idle ones keep the count"
     assert told["wait_seconds"]["median"] == [None, None, pytest.approx(60, rel=0.07), None, None, None]
     assert told["run_seconds"]["p90"] == [None, None, None, None, pytest.approx(120, rel=0.07), None]
 
@@ -228,11 +228,11 @@ def test_minutes_and_kinds_are_bounded_and_the_sums_stay_right() -> None:
     assert len(observed._depths) <= MINUTES
     assert sum(told.cumulative[-1] for told in observed.waits().values()) == 3 * MINUTES
     assert observed.minutes(FIRST + 2 * MINUTES, MINUTES).run_median.count(None) == 0
-    observed.on_events([(0, Event(E.WORK_CLAIMED, T0, {"kind": "k", "waited_ms": 1}))])  # a clock far back
+    observed.on_events([(0, Event(E.WORK_CLAIMED, T0, {"kind": "k", "waited_ms": 1}))])  # a timestamp far in the past
     assert len(observed._waits.by_minute) <= MINUTES + 1
 
 
-def test_it_may_be_asked_while_it_listens() -> None:
+def test_stats_can_be_read_while_events_arrive() -> None:
     observed, stop = QueueStats(lambda: 0, lambda: T0), threading.Event()
     failures: list[BaseException] = []
 

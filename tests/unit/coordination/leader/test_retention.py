@@ -220,7 +220,7 @@ async def test_logs_of_a_short_job_that_stay_on_one_node_give_a_warning(leader):
     async def warnings():
         return await single_log_copies(leader.dispatcher, leader.reader.job("short"), leader.clock.now)
 
-    assert await warnings() == [], "the report of the second node may be on its way"
+    assert await warnings() == [], "the second node's report may still arrive"
     leader.clock.advance(60_000)
     assert "its logs are only on n" in (await warnings())[0]
     files.report(FilesReport("other", "life", 1, (root,), whole=True))

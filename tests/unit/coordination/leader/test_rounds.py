@@ -1,4 +1,4 @@
-"""From the queue to parked claims and back: what a round reads, decides and answers (`coordination.leader.rounds`)."""
+"""Scheduling rounds (`coordination.leader.rounds`): what they read, decide and return to parked claims."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tests.unit.coordination.scheduling.virtual_cluster import box
 class Workers(LocalLeader):
     """A leader, and workers that claim."""
 
-    held_up: Future[Any] | None = None  # the next proposal is answered by this instead
+    held_up: Future[Any] | None = None  # returned for the next proposal instead of its result
 
     def propose(self, body: bytes, *, more: bool = False) -> Future[Any]:
         if self.held_up is not None:
@@ -50,7 +50,7 @@ class Workers(LocalLeader):
         return [job["id"] for job in jobs]
 
     async def parked(self, n: int) -> None:
-        """So many workers wait, and every round has come to its end."""
+        """Wait until `n` claims are parked and no round is running."""
         matching = self.dispatcher.rounds
         async with asyncio.timeout(HUNG):
             while len(matching._parked) < n or matching._rounds_task is not None:
@@ -63,7 +63,7 @@ async def leader(tmp_path: Path) -> AsyncIterator[Workers]:
         yield made
 
 
-async def test_new_job_goes_to_the_best_of_those_that_wait(leader: Workers) -> None:
+async def test_new_job_goes_to_the_best_waiting_worker(leader: Workers) -> None:
     gpu, cpu = leader.claim(box("gpu", gpus=2)), leader.claim(box("cpu"))
     await leader.parked(2)
     leader.submit("job")
@@ -83,7 +83,7 @@ async def test_freed_worker_gets_the_best_job(leader: Workers) -> None:
     assert await leader.given(claim) == ["high"]
 
 
-async def test_one_claim_gets_as_many_as_it_has_room_for(leader: Workers) -> None:
+async def test_one_claim_gets_as_many_jobs_as_fit(leader: Workers) -> None:
     leader.submit(*(f"j{n:03}" for n in range(700)), requires='{"cpus":0.01}')
     assert len(await leader.given(leader.claim(box("w"), places=500))) == 500
     assert len(await leader.given(leader.claim(replace(box("v"), cpus=1.0), places=500))) == 100
@@ -98,7 +98,7 @@ async def test_each_job_goes_to_one_worker(leader: Workers) -> None:
     assert [len(jobs) for jobs in given] == [2, 2, 2]
 
 
-async def test_jobs_that_are_being_committed_are_spoken_for(leader: Workers) -> None:
+async def test_jobs_being_committed_are_reserved(leader: Workers) -> None:
     leader.submit("a", "b")
     leader.held_up = first = Future()
     slow = leader.claim(box("w", cpus=1))
@@ -106,11 +106,11 @@ async def test_jobs_that_are_being_committed_are_spoken_for(leader: Workers) -> 
         while leader.held_up is not None:
             await asyncio.sleep(0)
     assert await leader.given(leader.claim(box("v", cpus=8))) == ["b"]
-    first.set_result([])  # it was not there any more, says the queue; it is looked again
+    first.set_result([])  # the queue reports that the job is gone, so a new round runs
     assert await leader.given(slow) == ["a"]
 
 
-async def test_worker_that_hangs_up_while_it_waits_is_passed_over(leader: Workers) -> None:
+async def test_worker_that_disconnects_while_parked_is_skipped(leader: Workers) -> None:
     gone = False
     first = leader.claim(box("tight", cpus=1), gone=lambda: gone)
     second = leader.claim(box("roomy", cpus=8))
@@ -140,13 +140,13 @@ async def test_claim_that_is_cancelled_during_its_commit_gives_the_job_back(lead
     assert (job["worker"], job["attempt"]) == ("v", 2)
 
 
-async def test_worker_that_asks_only_once_is_answered_at_once(leader: Workers) -> None:
+async def test_claim_without_a_wait_returns_immediately(leader: Workers) -> None:
     assert await leader.given(leader.claim(box("w"), wait=0)) == []
     leader.submit("job")
     assert await leader.given(leader.claim(box("w"), wait=0)) == ["job"]
 
 
-async def test_question_that_fails_is_everybodys_answer_and_then_forgotten(leader: Workers) -> None:
+async def test_failed_query_fails_all_parked_claims_but_not_later_ones(leader: Workers) -> None:
     asked = leader.query
     leader.query = lambda question: desk_failed()  # type: ignore[method-assign]
 
@@ -164,27 +164,27 @@ async def test_question_that_fails_is_everybodys_answer_and_then_forgotten(leade
     assert await leader.given(leader.claim(box("w"))) == ["job"]
 
 
-async def test_node_that_is_barred_gets_nothing_until_it_is_not(leader: Workers) -> None:
+async def test_cordoned_node_gets_nothing_until_it_is_uncordoned(leader: Workers) -> None:
     await leader.dispatcher.maintenance.mark("w", cordoned=True, reason="why")
     claim = leader.claim(box("w"))
     leader.submit("job")
     await leader.parked(1)
     assert not claim.done()
     await leader.dispatcher.maintenance.mark("w", cordoned=False, reason="why")
-    assert await leader.given(claim) == [], "it hears of it with the answer"
+    assert await leader.given(claim) == [], "the response reports the change"
     assert await leader.given(leader.claim(box("w"))) == ["job"]
 
 
-# -- what runs ---------------------------------------------------------------------------------------------------------
+# -- running attempts --------------------------------------------------------------------------------------------------
 
 
 def limited(seconds: int, **requires: Any) -> dict[str, Any]:
-    """A job with a time limit, as a submission would write it; its grace is half a minute."""
+    """Return the fields of a job with a time limit and a 30 s grace period, as a submission writes them."""
     text = lane_text(requires, LaneKey("default", "command", (seconds + 30) * 1000, True))
     return {"requires": text, "timeout_ms": seconds * 1000}
 
 
-async def test_attempt_is_known_to_end_when_its_limits_end_it(leader: Workers) -> None:
+async def test_expected_end_of_an_attempt_follows_from_its_limits(leader: Workers) -> None:
     leader.submit("bounded", **limited(60))
     leader.submit("endless")
     await leader.given(leader.claim(box("w")))
@@ -193,7 +193,7 @@ async def test_attempt_is_known_to_end_when_its_limits_end_it(leader: Workers) -
     assert running["endless"].ends_ms == NEVER
 
 
-async def test_new_leader_takes_up_what_runs(leader: Workers) -> None:
+async def test_new_leader_loads_the_running_attempts(leader: Workers) -> None:
     leader.submit("a", **limited(60))
     await leader.given(leader.claim(box("w", cpus=1)))
     leader.apply(c.Begin(leader.clock.now, "w", (c.Began("a", 1, leader.clock.now),)))
@@ -204,13 +204,13 @@ async def test_new_leader_takes_up_what_runs(leader: Workers) -> None:
     assert attempt.ends_ms - leader.clock.mono == 40_000 + 30_000 + ENDS_SLACK_MS
     assert attempt.started_ms == leader.clock.mono - 20_000
     leader.submit("b")
-    claim = leader.claim(box("w", cpus=1))  # it has not heard of its own job yet: the books know
+    claim = leader.claim(box("w", cpus=1))  # the offer omits job a, but the planner accounts for it
     await leader.parked(1)
     assert not claim.done()
     claim.cancel()
 
 
-async def test_room_is_free_again_once_both_sides_say_so(leader: Workers) -> None:
+async def test_capacity_is_free_once_both_worker_and_leader_agree(leader: Workers) -> None:
     leader.submit("a", "b")
     assert await leader.given(leader.claim(box("w", cpus=1))) == ["a"]
     claim = leader.claim(box("w", cpus=1))
@@ -221,7 +221,7 @@ async def test_room_is_free_again_once_both_sides_say_so(leader: Workers) -> Non
     assert await leader.given(claim) == ["b"]
 
 
-async def test_gang_is_told_to_all_its_members_at_once(leader: Workers) -> None:
+async def test_gang_is_sent_to_all_its_members_together(leader: Workers) -> None:
     leader.submit("gang", requires='{"gpus":2,"nodes":3}')
     leader.dispatcher.address_of = lambda node: f"{node}.example"
     claims = [leader.claim(box(f"w{n}", gpus=2)) for n in range(2)]
@@ -243,7 +243,7 @@ async def test_gang_is_told_to_all_its_members_at_once(leader: Workers) -> None:
     assert sorted(leader.dispatcher.rounds.planner.running) == ["w0", "w1", "w2"]
 
 
-async def test_gangs_meet_at_ports_that_are_free_where_their_first_member_is(leader: Workers) -> None:
+async def test_gang_gets_a_port_that_is_free_on_its_first_member(leader: Workers) -> None:
     leader.submit("g", "h", requires='{"cpus":1,"nodes":2}')
     free = {"w": (1, 2), "v": (3, 4)}
     for worker, ports in free.items():
@@ -256,7 +256,7 @@ async def test_gangs_meet_at_ports_that_are_free_where_their_first_member_is(lea
     assert all(gang["master_port"] in free[gang["members"][0]] for gang in gangs.values())
 
 
-async def test_urgent_work_has_others_make_way_and_gets_their_room(leader: Workers) -> None:
+async def test_urgent_job_preempts_another_and_takes_its_place(leader: Workers) -> None:
     leader.submit("low", priority=10)
     offer = box("w", cpus=1)
     assert await leader.given(leader.claim(offer)) == ["low"]
@@ -278,7 +278,7 @@ async def test_urgent_work_has_others_make_way_and_gets_their_room(leader: Worke
     assert (job["state"], job["history"][-1]["reason"]) == ("pending", "released: preempted")
 
 
-async def test_each_leader_knows_how_often_a_job_has_made_way(leader: Workers) -> None:
+async def test_preemption_count_survives_a_leader_change(leader: Workers) -> None:
     leader.submit("low", priority=10)
     for attempt in range(1, SPARED_AFTER + 1):
         leader.apply(c.Claim(T0, "w", (c.Pick(1, None),)))

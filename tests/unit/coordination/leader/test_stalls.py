@@ -1,4 +1,4 @@
-"""Jobs with GPUs are reported as stalled after ten idle minutes, others after the hour."""
+"""Jobs with GPUs are reported as stalled after ten idle minutes, and other jobs after an hour."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ async def test_ten_idle_minutes_stall_a_job_with_gpus_and_no_other(dispatcher: F
     assert await names(stalls) == ["cpu", "gpu"]
 
 
-async def test_a_sign_of_life_ends_it(dispatcher: FakeDispatcher, stalls: Stalls) -> None:
+async def test_activity_clears_the_stall(dispatcher: FakeDispatcher, stalls: Stalls) -> None:
     dispatcher.passes(11 * MINUTE)
     assert await names(stalls) == ["gpu"]
     dispatcher.passes(MINUTE, "gpu")
@@ -83,19 +83,21 @@ async def test_each_silent_attempt_is_looked_up_once(dispatcher: FakeDispatcher,
     assert sorted(dispatcher.asked) == ["cpu", "gpu"]
 
 
-async def test_a_job_that_is_forgotten_meanwhile_is_none(dispatcher: FakeDispatcher, stalls: Stalls) -> None:
+async def test_deleted_job_is_not_reported_as_stalled(dispatcher: FakeDispatcher, stalls: Stalls) -> None:
     del dispatcher.requires["gpu"]
     dispatcher.passes(11 * MINUTE)
     assert await names(stalls) == []
 
 
-async def test_a_threshold_below_the_gpus_own_stands_as_it_is(dispatcher: FakeDispatcher, stalls: Stalls) -> None:
+async def test_threshold_below_the_gpu_threshold_applies_to_all_jobs(
+    dispatcher: FakeDispatcher, stalls: Stalls
+) -> None:
     dispatcher.passes(5 * MINUTE)
     assert len(await stalls.now(5 * MINUTE)) == 2
     assert dispatcher.asked == []
 
 
-async def test_a_silent_worker_is_no_idle_gpu(dispatcher: FakeDispatcher, stalls: Stalls) -> None:
+async def test_lapsed_lease_is_not_reported_as_an_idle_gpu(dispatcher: FakeDispatcher, stalls: Stalls) -> None:
     dispatcher.now += 11 * MINUTE
     assert all(verdict.cause == "lease_lapsed" for verdict in dispatcher.stuck(10 * MINUTE))
     assert await names(stalls) == []

@@ -1,4 +1,4 @@
-"""From the body of a request to the jobs of a command: every field, every refusal, and which field it names."""
+"""Converting a request body to jobs: every field, every validation error, and the field that it names."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def one(**body: Any) -> NewJob:
     return job
 
 
-def test_job_takes_what_it_does_not_give_from_its_kind() -> None:
+def test_job_takes_its_defaults_from_its_kind() -> None:
     job = one(kind="learn")
     assert (job.kind, job.group, job.priority, job.max_attempts) == ("train", "default", 90, 5)
     assert (job.backoff_ms, job.timeout_ms, job.not_before_ms, job.unique_key) == (7_500, 60_000, 0, None)
@@ -53,18 +53,18 @@ def test_job_takes_what_it_does_not_give_from_its_kind() -> None:
     assert carried == {"command": ["train", "hex"], "env": {"MODE": "kind", "KEEP": "1"}, "grace_seconds": 99.0}
 
 
-def test_a_name_is_carried_and_decides_nothing() -> None:
+def test_name_is_stored_and_affects_nothing_else() -> None:
     named, plain = one(name="Nightly évaluation 100%"), one()
     assert json.loads(named.spec) == {**json.loads(plain.spec), "name": "Nightly évaluation 100%"}
-    assert named._replace(id="", spec=b"") == plain._replace(id="", spec=b""), "neither its lane nor anything else"
+    assert named._replace(id="", spec=b"") == plain._replace(id="", spec=b""), "not even the lane"
 
 
-def test_a_name_may_be_copied_from_a_web_page() -> None:
+def test_name_normalizes_nonbreaking_spaces_and_keeps_emoji() -> None:
     assert json.loads(one(name="a\u00a0b \U0001f469\u200d\U0001f52c").spec)["name"] == "a b \U0001f469\u200d\U0001f52c"
 
 
-def test_a_job_without_a_name_is_written_as_it_always_was() -> None:
-    """Earlier builds apply the same entry, and an entry of theirs is applied as it was."""
+def test_job_without_a_name_is_encoded_as_in_earlier_builds() -> None:
+    """Earlier builds and this one must apply each other's entries identically."""
     job = one(requires={"cpus": 2})._replace(id="x")
     written_by_an_earlier_build = bytes.fromhex(
         "9601a65375626d6974cf0000018bcfe56800919ea178a7636f6d6d616e64a764656661756c7432d9307b2263707573223a322e302c22"
@@ -75,7 +75,7 @@ def test_a_job_without_a_name_is_written_as_it_always_was() -> None:
     assert decode(written_by_an_earlier_build) == Submit(NOW, (job,), "k", "d")
 
 
-def test_what_the_job_gives_wins() -> None:
+def test_job_fields_override_the_kind() -> None:
     job = one(
         kind="train", params={"game": "go"}, requires={"cpus": 3}, priority=0, group="team", timeout_seconds=5,
         max_attempts=1, retry_backoff_seconds=0, unique_key="u", not_before=1_800_000_000.5, nodes=2,
@@ -100,7 +100,7 @@ def test_exit_codes_that_are_not_retried_come_from_the_kind_unless_the_job_has_i
     assert (default.no_retry, own.no_retry, one().no_retry) == ("2,64-77,78", "", "")
 
 
-def test_whether_a_job_makes_way_comes_from_its_kind_unless_it_says_so() -> None:
+def test_preemptible_defaults_to_the_kinds_value() -> None:
     kinds = Kinds({"long": Kind.model_validate({"command": ["x"], "preemptible": False})}, {})
     kept, yields, default = submit(
         {"kind": "long"}, {"kind": "long", "preemptible": True}, {"command": ["x"]}, kinds=kinds
@@ -110,18 +110,18 @@ def test_whether_a_job_makes_way_comes_from_its_kind_unless_it_says_so() -> None
     assert "preemptible" not in json.loads(default.spec)
 
 
-def test_what_a_node_must_not_have_is_part_of_the_shape() -> None:
+def test_negative_constraints_are_part_of_the_shape() -> None:
     job = one(requires={"not_labels": {"zone": "us"}, "anti_affinity": "database"})
     assert shown_requires(job.requires) == {"not_labels": {"zone": "us"}, "anti_affinity": "database"}
 
 
-def test_times_are_taken_as_people_write_them() -> None:
+def test_not_before_accepts_iso_times_and_unix_seconds() -> None:
     assert one(not_before="2026-01-31T08:00:00+00:00").not_before_ms == 1_769_846_400_000
     assert one(not_before="2026-01-31T09:00:00+01:00").not_before_ms == 1_769_846_400_000
     assert one(not_before=5).not_before_ms == 5_000
 
 
-def test_a_request_takes_what_flags_take() -> None:
+def test_request_accepts_the_same_formats_as_cli_flags() -> None:
     job = one(
         timeout_seconds="2h 30m", not_before="+1h", retry_backoff_seconds="10s", no_retry_exit_codes="2,64-78",
         array=10,
@@ -141,7 +141,7 @@ def test_an_array_of_one_index_is_still_written_as_text() -> None:
     assert one(array="10").array == "10"
 
 
-def test_a_node_is_found_by_the_name_that_people_give_it() -> None:
+def test_informal_node_name_is_resolved() -> None:
     submission = Submission(KINDS, NOW, batch=True, nodes=["gpu-01", "gpu-02"])
     for name in ("GPU01", "gpu-03"):
         submission.add({"command": ["true"], "requires": {"node": name}})
@@ -149,7 +149,7 @@ def test_a_node_is_found_by_the_name_that_people_give_it() -> None:
 
 
 def test_shortest_timeout_is_still_a_timeout() -> None:
-    assert one(timeout_seconds=0.0001).timeout_ms == 1, "0 would mean: none"
+    assert one(timeout_seconds=0.0001).timeout_ms == 1, "0 would mean no timeout"
     assert one().timeout_ms == 0
 
 
@@ -229,7 +229,7 @@ def test_shortest_timeout_is_still_a_timeout() -> None:
         (None, "(body)", ""),
     ],
 )
-def test_refusal_names_the_field_alone_and_in_a_batch(body: Any, field: str, words: str) -> None:
+def test_error_names_the_field_alone_and_in_a_batch(body: Any, field: str, words: str) -> None:
     if isinstance(body, dict) and body and not {"command", "comand", "kind"} & body.keys():
         body = {"command": ["true"], **body}
     with pytest.raises(InvalidInput) as alone:
@@ -267,20 +267,20 @@ def test_batch_may_name_earlier_jobs_by_number() -> None:
         ("#99999999999", "is not a job"),
     ],
 )
-def test_reference_that_is_no_earlier_job_is_refused(dep: str, words: str) -> None:
+def test_reference_to_anything_but_an_earlier_job_is_rejected(dep: str, words: str) -> None:
     with pytest.raises(InvalidInput) as refused:
         submit({"command": ["a"]}, {"command": ["b"], "depends_on": ["#0", dep]}, {"command": ["c"]})
     assert refused.value.field == "jobs[1].depends_on[1]"
     assert words in refused.value.detail
 
 
-def test_reference_in_a_single_job_is_refused() -> None:
+def test_reference_in_a_single_job_is_rejected() -> None:
     with pytest.raises(InvalidInput) as refused:
         submit({"command": ["a"], "depends_on": ["#0"]}, batch=False)
     assert refused.value.field == "depends_on[0]"
 
 
-def test_job_of_a_mebibyte_is_taken_and_one_byte_more_is_not() -> None:
+def test_job_size_limit_is_exactly_one_mebibyte() -> None:
     argument, n = "x" * 100_000, 10
     plain = len(one(command=["", *[argument] * n]).spec)
     room = MAX_JOB_BYTES - plain
@@ -314,7 +314,7 @@ def test_ids_are_unique_and_sort_by_age() -> None:
 @pytest.mark.parametrize(
     "size", ["9" * 400, "9" * 400 + "G", "9" * 308 + "P"], ids=["a number", "with its unit", "in MiB"]
 )
-def test_a_size_without_end_is_refused(size: str) -> None:
+def test_overflowing_size_is_rejected(size: str) -> None:
     submission = Submission(KINDS, NOW, batch=False)
     with pytest.raises(InvalidInput, match="must be a size such as") as refused:
         submission.add({"command": ["x"], "requires": {"memory_mb": size}})

@@ -1,4 +1,4 @@
-"""Terms of a dispatcher: they begin and end, also in the middle of a beginning; and claims whose response was lost."""
+"""The start and end of a dispatcher's term, including interrupted starts, and claims whose response was lost."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ async def leader(tmp_path: Path) -> AsyncIterator[LocalLeader]:
     leader.state.close()
 
 
-async def test_a_desk_is_closed_until_its_term_begins_and_after_it_ended(leader: LocalLeader) -> None:
+async def test_dispatcher_rejects_requests_outside_its_term(leader: LocalLeader) -> None:
     async def refused() -> None:
         for call in (
             leader.dispatcher.submit([{"command": ["true"]}], batch=False, key="", digest=""),
@@ -66,7 +66,7 @@ async def test_nothing_of_one_term_is_left_in_the_next(leader: LocalLeader) -> N
     leader.dispatcher.update_capacity(WorkerCapacity(FREE, FREE, 1))
     await leader.dispatcher.heartbeat("v", [], first=False)
     leader.apply(c.Cancel(T0, ("b",), "why"))
-    await asyncio.sleep(0)  # its events have been noted
+    await asyncio.sleep(0)  # its events have been processed
     assert leader.dispatcher.leases.notices
     leader.dispatcher.rounds.planner.in_flight.add(7)
     leader.dispatcher.end_term()
@@ -79,7 +79,7 @@ async def test_nothing_of_one_term_is_left_in_the_next(leader: LocalLeader) -> N
     assert leader.dispatcher.leases.by_job == {}
 
 
-async def test_a_desk_that_is_closed_listens_to_nothing(leader: LocalLeader) -> None:
+async def test_dispatcher_ignores_events_outside_its_term(leader: LocalLeader) -> None:
     await leader.dispatcher.begin_term()
     leader.dispatcher.end_term()
     leader.apply(c.Claim(T0, "w", (c.Pick(3, None),)))
@@ -87,11 +87,11 @@ async def test_a_desk_that_is_closed_listens_to_nothing(leader: LocalLeader) -> 
     assert leader.dispatcher.leases.by_job == {}
 
 
-async def test_events_of_the_term_before_that_were_under_way_are_of_the_queue_all_the_same(leader: LocalLeader) -> None:
-    """`on_events` is told on the apply thread, noted on the loop: what was told before the end is noted after the
-    next beginning, which has read the same already."""
+async def test_event_delayed_from_the_previous_term_is_harmless(leader: LocalLeader) -> None:
+    """`on_events` is called on the apply thread and processed on the event loop. An event from one term can be
+    processed in the next, which has already read the same change from the queue."""
     await leader.dispatcher.begin_term()
-    leader.apply(c.Claim(T0, "w", (c.Pick(3, None),)))  # told; not noted yet
+    leader.apply(c.Claim(T0, "w", (c.Pick(3, None),)))  # published but not processed yet
     leader.dispatcher.end_term()
     await leader.dispatcher.begin_term()
     await asyncio.sleep(0)
@@ -100,7 +100,7 @@ async def test_events_of_the_term_before_that_were_under_way_are_of_the_queue_al
     assert leases.by_job["c"].attempt == 1
 
 
-async def test_whoever_waits_for_work_is_sent_to_the_next_leader_at_once(leader: LocalLeader) -> None:
+async def test_parked_claims_are_rejected_when_the_term_ends(leader: LocalLeader) -> None:
     await leader.dispatcher.begin_term()
     waiting = [asyncio.create_task(leader.dispatcher.claim(worker, wait_seconds=60)) for worker in ("v", "x")]
     while len(leader.dispatcher.rounds._parked) < 2:
@@ -113,7 +113,7 @@ async def test_whoever_waits_for_work_is_sent_to_the_next_leader_at_once(leader:
 
 
 class SlowLeader(LocalLeader):
-    """Reads and proposals wait until a test answers them."""
+    """A leader whose reads and proposals wait until the test completes them."""
 
     reading: Future[Any] | None = None
     proposing: Future[Any] | None = None
@@ -141,7 +141,7 @@ async def slow(tmp_path: Path) -> AsyncIterator[SlowLeader]:
     leader.state.close()
 
 
-async def test_an_office_that_is_cut_short_leaves_the_desk_closed(slow: SlowLeader) -> None:
+async def test_cancelled_begin_term_leaves_the_dispatcher_closed(slow: SlowLeader) -> None:
     slow.reading = Future()
     beginning = asyncio.create_task(slow.dispatcher.begin_term())
     await asyncio.sleep(0)
@@ -157,9 +157,9 @@ async def test_an_office_that_is_cut_short_leaves_the_desk_closed(slow: SlowLead
     assert sorted(slow.dispatcher.leases.by_job) == ["a", "b"]
 
 
-async def test_an_attempt_that_ends_while_the_office_is_taken_is_given_up_once(slow: SlowLeader) -> None:
-    """The rows were read before the end, the end was noted before they were taken up: a ghost. It lapses like any
-    other attempt; giving it up changes nothing in the queue, and it is gone."""
+async def test_attempt_that_finishes_during_begin_term_is_expired_once(slow: SlowLeader) -> None:
+    """The attempt finishes after the rows are read but before they are loaded, which leaves a stale lease. It lapses
+    like any other, and expiring it changes nothing in the queue."""
     rows = slow.reader.held(), slow.reader.nodes()
     slow.reading = Future()
     beginning = asyncio.create_task(slow.dispatcher.begin_term())
@@ -176,7 +176,7 @@ async def test_an_attempt_that_ends_while_the_office_is_taken_is_given_up_once(s
     assert leases.by_job == {}
 
 
-async def test_a_proposal_of_a_closed_term_still_says_how_it_ended(slow: SlowLeader) -> None:
+async def test_proposal_from_a_closed_term_still_reports_its_outcome(slow: SlowLeader) -> None:
     await slow.dispatcher.begin_term()
     slow.proposing = Future()
     slow.proposing.set_running_or_notify_cancel()
@@ -188,7 +188,7 @@ async def test_a_proposal_of_a_closed_term_still_says_how_it_ended(slow: SlowLea
         await asking
 
 
-async def test_what_was_reserved_for_a_claim_of_a_closed_term_binds_nobody(slow: SlowLeader) -> None:
+async def test_reservations_of_a_closed_term_are_dropped(slow: SlowLeader) -> None:
     await slow.dispatcher.begin_term()
     slow.dispatcher.update_capacity(WorkerCapacity(FREE, FREE, 1))
     slow.proposing = Future()
@@ -237,13 +237,13 @@ def test_which_claims_never_arrived(attempt: Lease, listed: list[str], now: int,
     assert table.undelivered("w", listed, now, PATIENCE) == lost
 
 
-async def test_a_claim_whose_answer_was_lost_goes_back_unspent_and_long_before_its_lease_ends(
+async def test_undelivered_claim_is_released_early_without_spending_an_attempt(
     leader: LocalLeader,
 ) -> None:
     await leader.dispatcher.begin_term()
     leader.clock.advance(PATIENCE)
     running = Beat(ActivityReport("a", 1), T0)
-    await leader.dispatcher.heartbeat("w", [running], first=False)  # some of what it has
+    await leader.dispatcher.heartbeat("w", [running], first=False)  # a partial list
     assert "b" in leader.dispatcher.leases.by_job
     assert await leader.dispatcher.heartbeat("w", [running], first=False, whole=True) == ([], [])
     await asyncio.sleep(0)
@@ -251,14 +251,14 @@ async def test_a_claim_whose_answer_was_lost_goes_back_unspent_and_long_before_i
     job = leader.reader.job("b")
     assert job is not None
     assert (job["state"], job["history"][-1]["reason"]) == ("pending", "released: its worker was never told of it")
-    # Should the lost answer arrive after all, its attempt is one to be killed.
+    # If the lost response arrives after all, its attempt must be killed.
     stale, cancelled = await leader.dispatcher.heartbeat(
         "w", [running, Beat(ActivityReport("b", 1), None)], first=False, whole=True
     )
     assert stale + cancelled == [("b", 1)]
 
 
-async def test_a_worker_that_lists_what_it_was_given_keeps_it(leader: LocalLeader) -> None:
+async def test_worker_keeps_the_claims_that_it_lists(leader: LocalLeader) -> None:
     await leader.dispatcher.begin_term()
     for _ in range(10):
         leader.clock.advance(PATIENCE)
@@ -267,11 +267,11 @@ async def test_a_worker_that_lists_what_it_was_given_keeps_it(leader: LocalLeade
     assert sorted(leader.dispatcher.leases.by_job) == ["a", "b"]
 
 
-# -- the reader of a node whose state is replaced --------------------------------------------------------------------
+# -- reading after the state is replaced -------------------------------------------------------------------------------
 
 
-def test_a_reader_follows_the_file_when_a_snapshot_takes_its_place(tmp_path: Path) -> None:
-    """It went on reading the file that was no longer there: a new leader took up the leases of a queue long past."""
+def test_reader_reopens_the_file_after_a_snapshot_replaces_it(tmp_path: Path) -> None:
+    """Otherwise a new leader would load its leases from the replaced file."""
     path, other = tmp_path / "state.db", tmp_path / "other.db"
     state = QueueState(str(path))
     reader = QueueReader(str(path))
@@ -297,7 +297,7 @@ def test_a_reader_follows_the_file_when_a_snapshot_takes_its_place(tmp_path: Pat
 
 
 @pytest.mark.parametrize("level", [c.LEVEL, 4], ids=["now", "while a voter of an earlier build applies it"])
-async def test_what_is_no_longer_in_progress_is_passed_over(leader: LocalLeader, level: int) -> None:
+async def test_release_in_progress_skips_jobs_that_are_not_in_progress(leader: LocalLeader, level: int) -> None:
     await leader.dispatcher.begin_term()
     leader.dispatcher.level = lambda: level
     assert await leader.dispatcher.release_in_progress(["a"], "stuck") == ["a"]

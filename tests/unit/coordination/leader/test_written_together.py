@@ -25,13 +25,13 @@ async def ends_of(leader: Leader, many: int) -> tuple[c.AttemptDone, ...]:
     return tuple(c.AttemptDone(job["id"], 1, "w", True, None, None, 0, True, 0, "exit") for job in jobs)
 
 
-async def test_the_first_parts_of_a_batch_are_made_in_the_write_that_lays_it_out(leader: Leader) -> None:
+async def test_first_parts_of_a_batch_share_a_write_with_its_lay_command(leader: Leader) -> None:
     await leader.submit(*[{}] * (2 * MOST_ITEMS + 1))
     assert leader.proposed == [("Lay", True), ("Wake", True), ("Wake", False), ("Wake", False)]
     assert leader.state.pending_total == 2 * MOST_ITEMS + 1
 
 
-async def test_a_batch_that_is_laid_out_is_not_said_to_be_refused_because_what_follows_is(leader: Leader) -> None:
+async def test_laid_out_batch_succeeds_even_if_the_next_proposal_fails(leader: Leader) -> None:
     leader.refuses, leader.holds = "Wake", True
     submitting = asyncio.ensure_future(leader.submit(*[{}] * (2 * MOST_ITEMS)))
     while not leader.waiting:
@@ -41,7 +41,7 @@ async def test_a_batch_that_is_laid_out_is_not_said_to_be_refused_because_what_f
     assert len(await submitting) == leader.state.pending_total == 2 * MOST_ITEMS
 
 
-async def test_each_end_gets_its_own_answer(leader: Leader) -> None:
+async def test_each_result_gets_its_own_response(leader: Leader) -> None:
     ends = list(await ends_of(leader, 2 * MOST_ENDS + 10))
     stale = [3, MOST_ENDS + 3, 2 * MOST_ENDS + 3]
     for at in stale:
@@ -52,7 +52,7 @@ async def test_each_end_gets_its_own_answer(leader: Leader) -> None:
     assert [at for at, refusal in enumerate(refusals) if refusal is not None] == stale
 
 
-async def test_ends_that_the_journal_does_not_take_are_an_error(leader: Leader) -> None:
+async def test_finish_raises_if_the_journal_rejects_the_entries(leader: Leader) -> None:
     ends = await ends_of(leader, 2 * MOST_ENDS)
     leader.refuses = "Finish"
     with pytest.raises(ConnectionError):

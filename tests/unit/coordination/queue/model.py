@@ -1,7 +1,7 @@
-"""The rules of the queue once more, as plainly as they can be written: dictionaries, no database, no sums.
+"""A reference model of the queue that uses plain dictionaries, without a database or counters.
 
-What the state machine keeps by bookkeeping (who is blocked, how many are pending) is computed here from scratch each
-time, so that the two can only agree if the bookkeeping is right.
+The state machine tracks blocked jobs and pending counts incrementally. The model recomputes them every time, so the two
+agree only if that bookkeeping is right.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class ModelJob:
 
     @property
     def requires(self) -> str:
-        """What its author asked for, with the hints for placement."""
+        """The job's requirements, with the placement hints."""
         hints: dict[str, Any] = {"avoid": sorted(self.failed_on)} if self.failed_on else {}
         if self.above_mb:
             hints["gpu_memory_above_mb"] = self.above_mb
@@ -69,7 +69,7 @@ class ModelArray:
     made: int = 0
     parked: set[str] = field(default_factory=set)
     pruned: int = 0
-    gone: Counter[str] = field(default_factory=Counter)  # how those ended
+    gone: Counter[str] = field(default_factory=Counter)  # final states of the pruned members
     finished_ms: int = 0
 
     @property
@@ -82,7 +82,7 @@ class ModelArray:
 
 
 class QueueModel:
-    """Every command of the queue as a method that answers what the queue should answer. After each comes `tend`."""
+    """Has a method for each queue command, which returns the expected result. Call `tend` after each."""
 
     def __init__(self, backoff: Callable[[int, int, str], int], *, ahead: int, at_once: int) -> None:
         self.arrays: dict[str, ModelArray] = {}
@@ -95,13 +95,13 @@ class QueueModel:
         self.books: dict[str, Counter[str]] = {}
         self._backoff = backoff
 
-    # -- what follows from the jobs ----------------------------------------------------------------------------------
+    # -- derived values ------------------------------------------------------------------------------------------------
 
     def known(self, id: str) -> ModelJob | ModelArray | None:
         return self.jobs.get(id) or self.arrays.get(id)
 
     def unfinished_dependencies(self, job: ModelJob | ModelArray) -> set[str]:
-        """Those it waits for; for the members of a throttled array that is their turn besides."""
+        """Return what the job waits for, including its slot if it is a member of a throttled array."""
         deps = {dep for dep in job.depends_on if (found := self.known(dep)) and found.state in ("", *UNFINISHED)}
         array = self.array_of(job) if isinstance(job, ModelJob) else None
         return deps | ({f"turn of {array.id}"} if array is not None and job.id in array.parked else set())
@@ -141,7 +141,7 @@ class QueueModel:
     # -- arrays ------------------------------------------------------------------------------------------------------
 
     def tend(self) -> None:
-        """What follows every command: arrays that are over end, and a slice of members is made or cancelled."""
+        """Run after every command: finish completed arrays, and create or cancel a slice of members."""
         left = self._at_once
         while True:
             over = [a for a in self.arrays.values() if not (a.state or a.to_come or self.members(a, *UNFINISHED))]
@@ -355,7 +355,8 @@ class QueueModel:
         return True
 
     def _each(self, ids: tuple[str, ...], states: tuple[str, ...], act: Callable[[ModelJob], None]) -> Any:
-        """One job that cannot be acted on is refused; among several it is passed over."""
+        """Apply `act` to each eligible job. An ineligible job is rejected if it is the only one, and skipped
+        otherwise."""
         done = []
         for id in ids:
             job = self.jobs.get(id)
@@ -404,7 +405,7 @@ class QueueModel:
         return len(due[:limit])
 
     def clear(self, upto: int, include_running: bool, limit: int) -> int:
-        """Answers how many jobs it took out; at most `limit` by itself, their dependents besides."""
+        """Return the number of jobs removed, which is at most `limit` plus their dependents."""
         before, own = len(self.in_state(*UNFINISHED)) + self.to_come, 0
         for array in self.arrays.values():
             if not array.state and array.seq <= upto:
