@@ -174,7 +174,7 @@ def stop_a_node(f: Fleet) -> Steps:
     f.lead("box-3")
     yield f["box-3"]
     assert not f["box-3"].running
-    assert f.leader.name != "box-3"
+    wait_until(lambda: f.leader.name != "box-3")
     wait_until(lambda: "NODE_LEFT node=box-3" in (f.here.project / "logs/coordination.log").read_text())
 
 
