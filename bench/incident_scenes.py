@@ -129,7 +129,7 @@ def full_disk(stage: Stage) -> Iterator[NodeProcess]:
     yield cluster["n1"]
 
 
-@scene("two-of-three-dead", r"\bn2\b.*\bn3\b", r"do not answer|dead")
+@scene("two-of-three-dead", r"\bn2\b.*\bn3\b", r"do not (?:answer|respond)|dead")
 def two_dead(stage: Stage) -> Iterator[NodeProcess]:
     cluster = stage.nodes()
 
@@ -210,7 +210,7 @@ def other_code(stage: Stage) -> Iterator[NodeProcess]:
     changed.write_text(before)
 
 
-@scene("silent-job", r"silent", r"no (sign of life|output)")
+@scene("silent-job", r"silent", r"no (sign of life|activity|output)")
 def silent_job(stage: Stage) -> Iterator[NodeProcess]:
     reaper = {"stuck_job_threshold_seconds": 3, "interval_seconds": 600}
     cluster = stage.nodes(1, reaper=reaper)
@@ -219,7 +219,7 @@ def silent_job(stage: Stage) -> Iterator[NodeProcess]:
     yield cluster["n1"]
 
 
-@scene("frozen-leader", r"does not answer|frozen|hangs|dead")
+@scene("frozen-leader", r"does not (?:answer|respond)|frozen|hangs|dead")
 def frozen_leader(stage: Stage) -> Iterator[NodeProcess]:
     cluster = stage.nodes()
     leader = cluster.leader()

@@ -185,12 +185,12 @@ def cli_error(error: CoordinationError, path: str = "") -> CliError:
         case NodeUnreachable():
             return Unreachable(str(error), _NO_NODE)
         case OutcomeUnknown():
-            return Unknown(str(error), f"look before you repeat it: {_where_to_look(path)}")
+            return Unknown(str(error), f"check before you repeat it: {_where_to_look(path)}")
         case NotANode():
             return Failed(str(error), "correct --url or P2P_URL")
         case Refused(status=404):
             listing = next((name for start, name in _LISTINGS.items() if path.startswith(start)), "status")
-            return Failed(error.detail, f"see what there is: p2pctl {listing}", status=404, field=error.field)
+            return Failed(error.detail, f"list them with p2pctl {listing}", status=404, field=error.field)
         case Refused() | InvalidInput():
             return Failed(error.detail, _HINTS.get(error.status, ""), status=error.status, field=error.field)
     return CliError(str(error))

@@ -1,4 +1,4 @@
-"""Names of files as people type them: as a path, with a slash at the end, with ``@v3`` or ``@latest``."""
+"""Parses file names as users type them: with extra slashes, ``@v3`` or ``@latest``."""
 
 from __future__ import annotations
 
@@ -12,25 +12,25 @@ _WINDOWS = re.compile(r"[A-Za-z]:[\\/]|.*\\")
 
 
 def read_name(text: str) -> tuple[str, int, bool]:
-    """(name, version or 0, whether the newest version was asked for by a word). Raises Usage, with the cause."""
+    """Return (name, version or 0, whether ``@latest`` or ``@newest`` was given). Raises Usage."""
     name, at, version = text.partition("@")
     if _WINDOWS.match(name):
-        raise Usage(f"NAME: {text!r} is a path of Windows", "a name is the same everywhere, such as data/images")
+        raise Usage(f"NAME: {text!r} is a Windows path", "use a cluster-wide name, such as data/images")
     if name.startswith(("/", "~")) or ".." in name.split("/"):
-        raise Usage(
-            f"NAME: {text!r} is a path of this machine", "a name is what the cluster knows it by, such as data/images"
-        )
+        raise Usage(f"NAME: {text!r} is a local path", "use a cluster-wide name, such as data/images")
     name = "/".join(step for step in name.split("/") if step not in ("", "."))
     wants_newest = version.lower() in NEWEST
     try:
         return *split_version(name if wants_newest else name + at + version), wants_newest
     except ValueError as error:
-        raise Usage(f"NAME: {error}", "see the names that there are: p2pctl files") from None
+        raise Usage(f"NAME: {error}", "list the names with p2pctl files") from None
 
 
 def new_name(text: str) -> str:
-    """A name for new files, which has no version. Raises Usage."""
+    """Parse the name for an upload, which must not have a version. Raises Usage."""
     name, version, wants_newest = read_name(text)
     if version or wants_newest:
-        raise Usage(f"NAME: {text!r} has a version, and the cluster counts them", f"p2pctl files put PATH {name}")
+        raise Usage(
+            f"NAME: {text!r} has a version, but versions are assigned automatically", f"p2pctl files put PATH {name}"
+        )
     return name

@@ -1,12 +1,9 @@
-"""Follows a job's output until the job has ended: across attempts, restarted nodes and broken connections.
+"""Follows a job's output until the job finishes, across attempts, node restarts and lost connections.
 
-One thread for each of stdout and stderr (of a gang: of each member's) copies the log of one attempt, then of the next.
-The caller's thread polls the job's record, which alone says that the job has ended. After a broken connection the copy
-continues at the next byte (`p2p.api.routes.logs` counts the bytes of an attempt), so nothing is shown twice, and
-nothing is missed that the node still keeps. Output that cannot be had is reported; a silent node is given up after
-PATIENCE_SECONDS.
-
-Changes nothing about the job: it runs on when nobody follows it any more.
+One thread per stream (and per gang member) copies the log of each attempt in turn. The caller's thread polls the job's
+record, which alone determines when the job has finished. After a lost connection, copying resumes at the next byte, so
+nothing is repeated and nothing that the node still has is missed. Unavailable output is reported, and an unresponsive
+node is abandoned after PATIENCE_SECONDS. Following never affects the job.
 """
 
 from __future__ import annotations
@@ -27,11 +24,11 @@ from p2p.cli.client import Client, cli_error
 from p2p.cli.output import jobs as show_jobs
 from p2p.errors import CliError, Failed
 
-BRIEF_SECONDS = 10.0  # the patience of `Output.copy`: long enough for an election, or a restart
+BRIEF_SECONDS = 10.0  # how long `Output.copy` retries: enough for an election or a restart
 PATIENCE_SECONDS = 120.0
 LOOK_SECONDS, QUICK_LOOK_SECONDS = 2.0, 0.15
 SLOW_AFTER_SECONDS = 5.0
-WAIT_NOTICE_SECONDS = 4.0  # a job may wait for so long before the reason is shown
+WAIT_NOTICE_SECONDS = 4.0  # delay before showing why a job has not started
 AGAIN_SECONDS = 0.3
 LAST_WORDS_SECONDS = 15.0
 NOT_FOUND = 404
@@ -47,16 +44,14 @@ class Closed(Exception):
 
 
 class WaitNotice:
-    """Tells a person why a job has not started yet, once it has waited for a while. Otherwise somebody could wait for
-    ever for a job that fits on no node. Each reason is shown once, because on a busy cluster a job often changes
-    between waiting for room and waiting for its turn."""
+    """Prints why a job has not started after a delay, so that the user notices a job that fits on no node. Each reason
+    is shown once, because on a busy cluster the reason often alternates."""
 
     def __init__(self, say: Say) -> None:
         self._say, self._since = say, time.monotonic()
         self._shown: set[str] = set()
 
     def update(self, record: JsonObject) -> None:
-        """Takes the newest record of the job."""
         if record.get("state") not in ("waiting", "pending") or "counts" in record:
             self._since = time.monotonic()
             self._shown.clear()
@@ -69,25 +64,23 @@ class WaitNotice:
 
 
 class Contact:
-    """Measures how long the node has been silent, and gives up after `patience` seconds. Shared by all threads that ask
-    it."""
+    """Tracks how long the node has been unresponsive, and gives up after `patience` seconds. Shared by all threads."""
 
     def __init__(self, say: Say, patience: float | None = None) -> None:
         self._say, self._since, self._warned = say, time.monotonic(), False
         self._patience = PATIENCE_SECONDS if patience is None else patience
 
     def answered(self) -> None:
-        """The node has answered."""
         self._since, self._warned = time.monotonic(), False
 
     def failed(self, error: CliError) -> None:
-        """The node has not answered. Raises the error if it has been silent for too long; otherwise waits a moment."""
+        """Record a failed request. Raise the error if the patience is exhausted, otherwise pause briefly."""
         silent = time.monotonic() - self._since
         if silent > self._patience:
             raise error
         if silent > 2.0 and not self._warned:
             self._warned = True
-            self._say(f"{error.sentence}; asking on")
+            self._say(f"{error.sentence}; retrying")
         time.sleep(AGAIN_SECONDS)
 
 
@@ -128,8 +121,8 @@ def wait(
     until: float | None = None,
     on_record: Callable[[JsonObject], None] = lambda record: None,
 ) -> JsonObject:
-    """The record of the job or array once it has ended, or at `until` (monotonic seconds). `on_record` is called with
-    each record on the way."""
+    """Poll a job or array until it finishes, or until `until` (monotonic seconds). Passes each record to
+    `on_record`."""
     began = time.monotonic()
     while True:
         record = job_record(client, job_id, contact, until)
@@ -153,7 +146,7 @@ class Source(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Part:
-    """Which part of a log is wanted. `attempt`: of this attempt only."""
+    """The part of a log to read. `attempt` restricts it to one attempt."""
 
     attempt: int | None = None
     tail: int | None = None
@@ -164,8 +157,8 @@ class Part:
 
 
 class Output:
-    """The output of one job. `copy` writes what there is now; `follow` writes it until the job has ended. A sink is
-    called with each piece, and with ``b""`` at the end of an attempt's log."""
+    """The output of one job. `copy` writes the current output, and `follow` continues until the job finishes. A sink
+    receives each chunk, and ``b""`` at the end of an attempt's log."""
 
     def __init__(self, client: Client, job_id: str, sinks: Mapping[Source, Sink], say: Say, part: Part) -> None:
         self._client, self._id, self._sinks, self._say, self._part = client, job_id, sinks, say, part
@@ -177,11 +170,11 @@ class Output:
         self._last_output = 0.0  # when output last came, in monotonic seconds
         self._writing: set[Source] = set()  # sources whose output is being written, which a slow reader may delay
         self._notices: set[str] = set()  # about missing output, each shown once
-        self._first = 1  # the attempt to begin with: the newest one, not those before it
+        self._first = 1  # the first attempt to copy, which is the latest one at the start
 
     def copy(self, patience: float | None = None) -> None:
-        """Writes what there is now, stdout first; for a gang, the logs that can be had. `patience`: how many seconds to
-        retry a log that is unavailable. Raises Failed, Unreachable, Closed."""
+        """Write the current output, stdout first. For a gang, write the available logs. An unavailable log is retried
+        for `patience` seconds. Raises Failed, Unreachable or Closed."""
         self._contact = Contact(self._say, BRIEF_SECONDS if patience is None else patience)
         missing: CliError | None = None
         for source in self._sinks:
@@ -197,15 +190,15 @@ class Output:
             raise missing
 
     def follow(self, *, strict: bool, until: float | None = None, record: JsonObject | None = None) -> JsonObject:
-        """Writes output until the job (or the one attempt that was asked for) has ended, or until `until` (monotonic
-        seconds). Returns the job's record. Raises Failed, Unreachable, Closed. Unless `strict`, missing output is only
-        reported, and the job is still waited for. `record`: the job's, if it has been asked for just now."""
+        """Write output until the job or the selected attempt finishes, or until `until` (monotonic seconds), and return
+        the job's record. Unless `strict`, missing output is only reported. Pass `record` if it was just fetched. Raises
+        Failed, Unreachable or Closed."""
         self._record = record or job_record(self._client, self._id, self._contact, until)
         if "counts" in self._record:
             raise Failed(f"{self._id} is an array", f"follow a member: p2pctl logs -f {self._id}.INDEX")
         self._first = max(int(self._record["attempt"]), 1)
         if not strict and not self._record.get("folder", True):
-            self._sinks = {}  # there is nothing to be had, and whoever has submitted it knows
+            self._sinks = {}  # the job was submitted without logs
         threads = [
             threading.Thread(target=self._stream, args=(source,), daemon=True, name=str(source))
             for source in self._sinks
@@ -215,25 +208,24 @@ class Output:
         self._watch(threads, strict=strict, until=until)
         if _is_past(until) and not outcome.is_over(self._record):
             return self._record
-        # The process of a cancelled job runs on during its grace period, and may print nothing while it saves.
+        # A cancelled job keeps running during its grace period, and may print nothing while it saves.
         grace = self._record.get("grace_seconds", 0) if strict and self._record["state"] == "cancelled" else 0
         self._finish_streams(threads, LAST_WORDS_SECONDS + grace)
         if self._error is not None and (strict or not isinstance(self._error, CliError)):
             raise self._error
         if self._error is not None or any(thread.is_alive() for thread in threads):
-            self._say(f"not all of its output could be had: {self._error or 'its node does not answer'}")
+            self._say(f"some of its output is unavailable: {self._error or 'its node does not respond'}")
         return self._record
 
     def _finish_streams(self, threads: list[threading.Thread], seconds: float) -> None:
-        """Waits for the rest of the output after the job has ended. It may be long, and our reader slow. Gives up after
-        so many seconds without new output."""
+        """Wait for the remaining output of a finished job. Give up after `seconds` without new output."""
         self._last_output = time.monotonic()
         for thread in threads:
             while thread.is_alive() and (self._writing or time.monotonic() - self._last_output < seconds):
                 thread.join(AGAIN_SECONDS)
 
     def _watch(self, threads: list[threading.Thread], *, strict: bool, until: float | None) -> None:
-        """Polls the record until the job has ended, or until `until`."""
+        """Poll the record until the job finishes, or until `until`."""
         began, notice = time.monotonic(), WaitNotice(self._say)
         while not outcome.is_over(self._record):
             notice.update(self._record)
@@ -259,7 +251,7 @@ class Output:
             self._changed.notify_all()
 
     def _stream(self, source: Source) -> None:
-        """Copies one log, attempt after attempt. Runs in a thread of its own."""
+        """Copy one stream of each attempt in turn. Runs in its own thread."""
         ended = (self._part.attempt or self._first) - 1
         try:
             while True:

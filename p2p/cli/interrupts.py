@@ -1,7 +1,6 @@
-"""Ctrl-C always ends an order.
+"""Ensures that Ctrl-C always stops a command.
 
-Python raises KeyboardInterrupt wherever it happens to be. Where that is a finalizer, or what a weak reference calls,
-nobody can catch it: it is printed as "ignored", and the program goes on.
+If KeyboardInterrupt is raised in a finalizer or a weak reference callback, Python ignores it and the program continues.
 """
 
 from __future__ import annotations

@@ -1,13 +1,9 @@
-"""The number of a job, for programs that know Slurm's: they calculate a port from it, or search for digits in what
-``sbatch`` prints.
+"""Numeric job ids for Slurm scripts, which derive ports from them or parse the digits that ``sbatch`` prints.
 
-An id begins with nine characters for the millisecond in which the job was submitted, and twelve random ones. The first
-ten, written as a decimal number, are its number: 14 digits until the year 2068. A member of an array has five more for
-its index, which is what 64 bits have room for, as shells calculate with them. So a number leads back to the id, and no
-queue needs to know of it. One in 32 pairs of jobs from the same millisecond share a number: an order that is given it
-says so, and names both.
-
-``injob.sh`` calculates the same on the job's node.
+An id has nine characters for the submission time in milliseconds, and twelve random ones. The job number is the first
+ten as a decimal: 14 digits until 2068. An array member has five more digits for its index, which still fits the shell's
+64-bit arithmetic. A number thus converts back to an id prefix without any stored state. One in 32 pairs of jobs from
+the same millisecond share a number, which commands report as ambiguous. ``injob.sh`` computes the same number.
 """
 
 from __future__ import annotations
@@ -30,7 +26,7 @@ def number_of(id: str) -> str:
 
 
 def id_of(text: str) -> str:
-    """The beginning of the id that has this number; an id stays, but for a ``_`` before its index."""
+    """Convert a job number to an id prefix. In an id, only a ``_`` before the index is replaced."""
     match = _NUMBER.fullmatch(text)
     if match is None:
         return _MEMBER.sub(r"\1.\2", text)

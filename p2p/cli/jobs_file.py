@@ -1,14 +1,11 @@
-"""``submit --file``: reads a file of jobs, checks all of it before anything is sent, and submits it in batches.
+"""``submit --file``: reads a job file, validates all of it before anything is sent, and submits it in batches.
 
-A file has one job, a list of jobs, or ``{"jobs": […]}``, in YAML or JSON, with the fields of ``POST /jobs``; or JSON
-Lines with a job a line; or a command a line. Errors name the file and the line. Values are sent in the form that every
-version of a node accepts: ``2h`` and ``16G`` as numbers.
+The file is YAML or JSON with one job, a list of jobs or ``{"jobs": […]}``, JSON Lines, or one command per line. Jobs
+have the fields of ``POST /jobs``. Errors name the file and line. Values such as ``2h`` and ``16G`` are sent as numbers,
+which nodes of every release accept. ``"#n"`` in `depends_on` refers to job n of the file, in any batch.
 
-A job's `working_dir` is a folder of this machine, from the file's own, or the root of a tree that the cluster has.
-`jobs_folders` sends those folders once all jobs have been found right.
-
-A batch is as large as a node accepts in one request. ``"#n"`` in `depends_on` names job n of the file, in whichever
-batch it is.
+A job's `working_dir` is a local folder, relative to the file, or the root of a tree that the cluster already has.
+`jobs_folders` uploads the folders after validation.
 """
 
 from __future__ import annotations
@@ -29,14 +26,14 @@ from p2p.cli.submission import folder_of
 from p2p.errors import CliError, Failed, Usage
 from p2p.files.tree import ROOT
 
-NOT_SENT = "0" * 64  # stands for the root of a folder until that is known
+NOT_SENT = "0" * 64  # placeholder for the root of a folder that is not uploaded yet
 MOST_BYTES = 256 << 20  # of a file: about a million jobs
 BATCH_JOBS = 10_000
-BATCH_BYTES = 8 << 20  # half of what a node takes in one request
-OF_COMMANDS = ("", ".txt", ".cmds", ".commands", ".jobs", ".list", ".lst")  # suffixes of files with a command a line
+BATCH_BYTES = 8 << 20  # half of a node's request size limit
+OF_COMMANDS = ("", ".txt", ".cmds", ".commands", ".jobs", ".list", ".lst")  # files with one command per line
 FREE = "x-"  # keys with this prefix are ignored; authors use them for anchors and notes
 _STEP = re.compile(r"\[([0-9]+)\]|([^.\[\]]+)")
-_KEY = re.compile(r"""["']?[\w.-]+["']?\s*:(\s|$)|[-?](\s|$)|---|[%&!*<{\[]""")  # how YAML may begin
+_KEY = re.compile(r"""["']?[\w.-]+["']?\s*:(\s|$)|[-?](\s|$)|---|[%&!*<{\[]""")  # the start of a YAML document
 _JOB = re.compile(r"""(?:-\s+)?["']?(?:command|kind|jobs)["']?\s*:""")
 _JSON = re.compile(r'[\[{\s]+"')
 _SHELL = re.compile(r"[|&;<>()$`*?\[~]|^\w+=|(?:^|\s)#")
@@ -46,8 +43,7 @@ _SINGLE = re.compile(r"'[^']*'")
 
 
 class FileJob(NamedTuple):
-    """A job, and a function that gives the line of each of its fields in the file. `folder` is still to be sent as its
-    `working_dir`."""
+    """A job, a function that maps its fields to line numbers, and the `folder` to upload as its `working_dir`."""
 
     body: dict[str, Any]
     line_of: Callable[..., int]
@@ -59,7 +55,7 @@ def read(path: Path) -> list[FileJob]:
     try:
         found = _jobs(documents.read(path, MOST_BYTES), path.suffix.lower())
         if not found:
-            raise Unreadable("there is no job in it")
+            raise Unreadable("contains no jobs")
         return _checked(found, Path() if path.is_relative_to("/dev") or path.is_relative_to("/proc") else path.parent)
     except Unreadable as error:
         raise Usage(f"--file: {error.at(path)}") from None
@@ -70,7 +66,7 @@ def read(path: Path) -> list[FileJob]:
 def submit(
     client: Client, jobs: Sequence[FileJob], path: Path, done: Callable[[int], None] = lambda n: None
 ) -> dict[str, Any]:
-    """``{"ids", "created"}`` of all jobs. Raises CliError, which says how many jobs were accepted before it."""
+    """Return ``{"ids", "created"}`` for all jobs. A CliError reports how many jobs were accepted before it."""
     ids: list[str] = []
     created: list[bool] = []
     for batch in batches(jobs):
@@ -101,8 +97,7 @@ def batches(jobs: Sequence[FileJob]) -> Iterator[list[FileJob]]:
 
 
 def _linked(body: dict[str, Any], ids: Sequence[str]) -> dict[str, Any]:
-    """Replaces ``"#n"`` in `depends_on`, which counts the jobs of the file. Jobs of earlier batches have ids by now;
-    for the others a node counts within its batch."""
+    """Translate ``"#n"`` in `depends_on` to an id if job n was in an earlier batch, else to an index in this batch."""
     deps = body.get("depends_on")
     if not deps:
         return body
@@ -127,7 +122,7 @@ def _located(error: CliError, batch: Sequence[FileJob], before: int, of: int, pa
             located = problem_of(batch[int(number)], before + int(number), of, rest.lstrip("."), error.sentence)
             sentence = located.at(path)
     if before:
-        sentence = f"{sentence}; the first {before} of {of} jobs were taken before"
+        sentence = f"{sentence}; the first {before} of {of} jobs were already submitted"
     made = type(error)(sentence, error.hint)
     return made
 
@@ -140,7 +135,7 @@ def problem_of(job: FileJob, number: int, of: int, field: str, sentence: str) ->
 
 
 def _steps(body: Any, field: str) -> list[str | int]:
-    """The way to a field that is named ``inputs.data/train.csv``: names may have dots."""
+    """Split a field path such as ``inputs.data/train.csv`` into keys, which may contain dots."""
     steps: list[str | int] = []
     while field:
         names = (
@@ -185,7 +180,7 @@ def _jobs(text: str, suffix: str) -> list[FileJob]:
     if not text.strip():
         return []
     if text.lstrip().startswith("```"):
-        raise Unreadable("begins with ```, as text copied from a page does; take those lines out", 1)
+        raise Unreadable("starts with a Markdown code fence (```); remove the fence lines", 1)
     why_not_json: ValueError | RecursionError | None = None
     if text.lstrip().startswith(("{", "[", "//", "/*", "#")):
         for with_comments in (False, True):
@@ -228,8 +223,8 @@ def _of_document(text: _Text) -> Iterator[FileJob]:
         for name in listed:
             if name != "jobs" and not name.startswith(FREE):
                 raise Unreadable(
-                    f"unknown key `{name}` beside `jobs`; only keys that begin with {FREE} are free, for anchors and "
-                    f"notes: {FREE}{name}",
+                    f"unknown key `{name}` beside `jobs`; keys for anchors and notes must start with "
+                    f"{FREE}, as in {FREE}{name}",
                     text.line_of(name),
                 )
         listed, at = listed["jobs"], ("jobs",)
@@ -252,7 +247,7 @@ def _job(text: _Text, at: tuple[str | int, ...], body: Any) -> FileJob:
             body[name] = "~"  # YAML reads a bare ~ as null; here it means the home directory
     if "depends_on" in body and body["depends_on"] is None:
         raise Unreadable(
-            'depends_on: is empty; # begins a comment, so "#0" is in quotes', text.line_of(*at, "depends_on")
+            'depends_on: is empty; # starts a comment, so put "#0" in quotes', text.line_of(*at, "depends_on")
         )
     for name in ("env", "params", "inputs", "outputs"):
         if name in body and body[name] is None:
@@ -261,7 +256,7 @@ def _job(text: _Text, at: tuple[str | int, ...], body: Any) -> FileJob:
 
 
 def _from_commands(text: str, suffix: str) -> list[FileJob] | None:
-    """Jobs from a file with a command a line, in shell syntax; None if the text looks like YAML."""
+    """Parse a file with one shell command per line. None if the text looks like YAML."""
     rows = [(number, row.strip()) for number, row in enumerate(re.split(r"\r\n|\r|\n", text), 1)]
     rows = [(number, row) for number, row in rows if row and (not row.startswith("#") or row.startswith("#!"))]
     if not rows or _KEY.match(rows[0][1]) or any(_JOB.match(row) for _, row in rows):
@@ -269,31 +264,31 @@ def _from_commands(text: str, suffix: str) -> list[FileJob] | None:
     line, first = rows[0]
     if first.startswith("#!"):
         raise Unreadable("is a script, not a list of jobs; submit it as one: -- sh FILE", line)
-    if first.split()[0] in ("command", "jobs"):  # they are no programs
-        raise Unreadable(f"`{first.split()[0]}` wants a colon: `{first.split()[0]}: …`", line)
+    if first.split()[0] in ("command", "jobs"):  # not program names
+        raise Unreadable(f"`{first.split()[0]}` needs a colon: `{first.split()[0]}: …`", line)
     if len(columns := re.split(r"[,;\t]", first)) > 1 and "command" in {name.strip(" \"'").lower() for name in columns}:
-        raise Unreadable("is a table; jobs are YAML, JSON, or a command a line", line)
+        raise Unreadable("is a table; a job file is YAML, JSON, or one command per line", line)
     if suffix not in OF_COMMANDS:  # otherwise each line of a program's source would become a job
-        raise Unreadable("is neither YAML nor JSON; commands, one a line, are taken from a file called .txt", line)
+        raise Unreadable("is neither YAML nor JSON; a file with one command per line must be named .txt", line)
     return [_command(number, row) for number, row in rows]
 
 
 def _command(line: int, row: str) -> FileJob:
     """One job. It starts in the current folder, as with ``submit -- COMMAND``."""
     if row.endswith("\\"):
-        raise Unreadable("goes on in the next line; a command has one line here", line)
+        raise Unreadable("continues on the next line; each command must be on one line", line)
     if _PROCESSED.search(_QUOTED.sub("", row)):
-        raise Unreadable("has a no-break space or curly quotes, which no shell knows; write plain ones", line)
+        raise Unreadable("has a no-break space or curly quotes; replace them with plain ones", line)
     try:
         command = ["sh", "-c", row] if _SHELL.search(_SINGLE.sub("", row)) else shlex.split(row)
     except ValueError as error:
-        raise Unreadable(f"is no command that a shell would take: {str(error).lower()}", line) from None
+        raise Unreadable(f"is not a valid shell command: {str(error).lower()}", line) from None
     return FileJob({"command": command, "cwd": folder_of(None, no_cwd=False, has_command=True)}, lambda *_: line)
 
 
 def _checked(jobs: Sequence[FileJob], beside: Path) -> list[FileJob]:
-    """Validates every job against `JobSpec`, so that nothing of a file with an error is sent, and converts its values
-    to what a node accepts. Folders are looked for from `beside`. Raises Unreadable."""
+    """Validate every job against `JobSpec` and normalize its values. Folders are relative to `beside`. Raises
+    Unreadable."""
     from pydantic import ValidationError
 
     from coordination.jobs.job import JobSpec
@@ -318,12 +313,12 @@ def _checked(jobs: Sequence[FileJob], beside: Path) -> list[FileJob]:
         except ValidationError as error:
             field, sentence = first_problem(error, JobSpec)
             if sentence.startswith("unknown key") and sentence.endswith("`") and "." not in field:
-                sentence += f"; only keys that begin with {FREE} are free, for anchors and notes"
+                sentence += f"; keys for anchors and notes must start with {FREE}"
             raise problem_of(job, number, len(jobs), field, sentence) from None
         for dep in spec.depends_on:
             earlier = dep[1:].partition(":")[0]
             if dep.startswith("#") and not (earlier.isdigit() and int(earlier) < number):
-                raise problem_of(job, number, len(jobs), "depends_on", f"{dep!r} is no earlier job of the file")
+                raise problem_of(job, number, len(jobs), "depends_on", f"{dep!r} is not an earlier job of the file")
         folder = folders.get(given) if isinstance(given, str) else None
         found.append(job._replace(body=spec.model_dump(exclude_unset=True), folder=folder))
     return found

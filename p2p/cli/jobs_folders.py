@@ -1,5 +1,4 @@
-"""Sends the folders that a file of jobs names as their `working_dir`, each once. Nothing is sent if one of them, or a
-place in it where a job is to start, is not right."""
+"""Uploads each `working_dir` of a job file once. Nothing is uploaded if any folder or `cwd` is invalid."""
 
 from __future__ import annotations
 
@@ -15,7 +14,7 @@ from p2p.errors import Usage
 
 
 def send_folders(client: Client, jobs: Sequence[FileJob], path: Path, *, yes: bool) -> list[FileJob]:
-    """The jobs with the roots of their folders, which are sent now. Raises CliError."""
+    """Upload the folders, and return the jobs with their tree roots. Raises CliError."""
     found: dict[Path, WorkingFolder] = {}
     sent: dict[Path, dict[str, Any]] = {}
 
@@ -32,7 +31,7 @@ def send_folders(client: Client, jobs: Sequence[FileJob], path: Path, *, yes: bo
             raise refused(number, "working_dir", error) from None
         place = posixpath.normpath(job.body.get("cwd") or ".")
         if place != "." and not found[folder].has(place):
-            raise refused(number, "cwd", Usage(f"of {place} in working_dir nothing travels"))
+            raise refused(number, "cwd", Usage(f"nothing in {place} is uploaded with working_dir"))
     for number, _, folder in travelling:
         try:
             sent[folder] = sent.get(folder) or found[folder].send(client, yes=yes)

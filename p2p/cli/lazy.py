@@ -1,8 +1,7 @@
-"""A typer group that imports an order's module only when that order is called.
+"""A typer group that imports a command's module only when the command runs.
 
-``p2pctl status`` must not wait for the import of YAML, asyncssh or SQLite, which only other orders need. The table of
-orders (`p2p.cli.app`) has the name, the module, the panel and one line of help of each; ``p2pctl --help`` is made of
-that table alone, and a test compares its lines with the modules' own help.
+This keeps ``p2pctl status`` from importing YAML, asyncssh or SQLite. ``p2pctl --help`` is built from the table in
+`p2p.cli.app` alone.
 """
 
 from __future__ import annotations
@@ -25,8 +24,8 @@ from p2p.errors import CliError, Usage
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Place:
-    """Where an order is defined: in the ``app`` of `module`, under its own name. With `whole` that app is a group of
-    orders of its own (``p2pctl fleet up``). `needs` names the operating systems that a command is limited to."""
+    """Where a command is defined: in the ``app`` of `module`, under its own name. With `whole`, that app is a command
+    group (``p2pctl fleet up``). `needs` names the operating systems that the command is limited to."""
 
     module: str
     panel: str
@@ -39,7 +38,6 @@ class Place:
         return portable.LINUX or not self.needs or (self.needs != "Linux" and not portable.WINDOWS)
 
     def load(self, name: str) -> Any:
-        """The command or group itself."""
         group = built(importlib.import_module(self.module).app)
         if self.whole:
             group.name = name
@@ -48,14 +46,13 @@ class Place:
 
 
 def built(app: typer.Typer) -> Any:
-    """The click commands of an app. Help uses rich on a terminal, and plain lines in a pipe (``| less``, ``| grep``),
-    which also takes half the time."""
+    """Build the click commands of an app. Help uses rich on a terminal, and plain text, twice as fast, in a pipe."""
     app.rich_markup_mode = "rich" if sys.stdout.isatty() else None
     return make_light(typer.main.get_group(app))
 
 
 class LazyGroup(typer.core.TyperGroup):
-    """Looks up orders in `places`, which `group_of` sets in a subclass."""
+    """Looks up commands in `places`, which `group_of` sets in a subclass."""
 
     places: Mapping[str, Place] = {}
 
@@ -97,12 +94,11 @@ class LazyGroup(typer.core.TyperGroup):
         if not ctx.resilient_parsing and args and args[0] not in self.places and not args[0].startswith("-"):
             near = difflib.get_close_matches(args[0], self.places, 1)
             guess = f"; did you mean {near[0]!r}?" if near else ""
-            raise Usage(f"there is no order {args[0][:40]!r}{guess}", "see what there is: p2pctl --help")
+            raise Usage(f"there is no command {args[0][:40]!r}{guess}", "list the commands with p2pctl --help")
         if not ctx.resilient_parsing and args and (place := self.places.get(args[0])) and not place.is_available:
             raise CliError(f"{args[0]} needs {place.needs}; run it on one of the cluster's machines")
         return super().resolve_command(ctx, args)
 
 
 def group_of(places: Mapping[str, Place]) -> type[LazyGroup]:
-    """A `LazyGroup` of these orders, in this order."""
     return type("Commands", (LazyGroup,), {"places": places})

@@ -1,4 +1,4 @@
-"""Parts of what jobs have written: the lines of all members of an array, and the last ones of a job."""
+"""Reads the output of all members of an array, and the last lines of a job."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ SinksOf = Callable[[int, int], Mapping[Source, Sink]]  # (the index of a member,
 
 
 def show(client: Client, array: JsonObject, part: Part, sinks_of: SinksOf, say: Say, *, follow: bool) -> None:
-    """Writes what each member has written, in the order of their indexes. With `follow` each comes as it ends, until
-    all have. Raises the first error of a log that could not be had, after all others."""
+    """Write each member's output in index order, or with `follow`, as each member finishes. If a log is unavailable,
+    write the others before raising the first error."""
     contact, shown = Contact(say), set[int]()
     width = max(map(len, re.findall(r"\d+", array["array"].partition("%")[0])))  # 0-9,20-100:10%4
     missing: CliError | None = None
@@ -47,7 +47,7 @@ def show(client: Client, array: JsonObject, part: Part, sinks_of: SinksOf, say: 
 
 
 def last_lines(client: Client, job: str, say: Say) -> dict[str, str]:
-    """The last line of what a job has written to stdout and stderr, as far as that can be had now."""
+    """The last line of a job's stdout and stderr, where immediately available."""
     found = {name: bytearray() for name in ("stdout", "stderr")}
     with suppress(CliError):
         sinks = {Source(name): text.extend for name, text in found.items()}

@@ -1,8 +1,6 @@
-"""The entry point of ``p2pctl``: runs the order on the command line and returns the exit code. Every error is printed
-as one sentence and a hint on stderr, never as a traceback. See `p2p.cli` for the exit codes.
+"""The entry point of ``p2pctl``. Errors are printed on stderr as a message and a hint, never as a traceback.
 
-The token comes from RINGRIFT_CLUSTER_AUTH_TOKEN_FILE, RINGRIFT_CLUSTER_AUTH_TOKEN or ``--token-file``. It is no flag,
-because everybody on the machine can read a command line.
+There is no option for the token itself, because every user of a machine can read command lines.
 """
 
 from __future__ import annotations
@@ -22,7 +20,7 @@ from p2p.errors import CliError, Failed
 INTERRUPTED = 130
 UNPROCESSABLE = 422
 COMPLETING = "_P2PCTL_COMPLETE"
-# typer brings its own click, or uses click's, by version; its public exceptions say which.
+# Some typer versions bundle their own click, so find the exception class through typer's public exceptions.
 _ClickException: type[Exception] = next(c for c in typer.BadParameter.__mro__ if c.__name__ == "ClickException")
 _SECRET_FLAGS = ("--token", "--auth-token", "--password")
 
@@ -34,13 +32,13 @@ class _BadCommandLine(CliError):
 
 
 class _OutcomeUnknown(CliError):
-    """An unexpected error: nobody knows what was done."""
+    """An unexpected error, after which the outcome is unknown."""
 
     code = 4
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Runs one order and returns the exit code."""
+    """Run one command and return the exit code."""
     argv = list(sys.argv[1:] if arguments is None else arguments)
     terminal.open_closed()
     call = Call()
@@ -64,24 +62,22 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def _interrupted(call: Call) -> int:
     if call.last_client is not None and call.last_client.under_way:
-        terminal.err("p2pctl: interrupted before the node had answered: it may have been done")
-        terminal.err("  look before you repeat it: p2pctl jobs, p2pctl nodes")
+        terminal.err("p2pctl: interrupted before the node responded: it may have been done")
+        terminal.err("  check before you repeat it: p2pctl jobs, p2pctl nodes")
     return INTERRUPTED
 
 
 def _unexpected(error: Exception, call: Call) -> CliError:
-    """The error for an unexpected exception. Most likely a node of another version sent a response of another form."""
+    """Convert an unexpected exception. The likely cause is a response from a node of another version."""
     if call.last_client is not None and isinstance(
         error, KeyError | TypeError | AttributeError | IndexError | ValueError
     ):
         failure: CliError = Failed(
-            f"what answers at {call.last_client.url} is no node of this version ({type(error).__name__}: {error})",
-            "correct --url or P2P_URL, or bring both to one version",
+            f"the server at {call.last_client.url} is not a node of this version ({type(error).__name__}: {error})",
+            "correct --url or P2P_URL, or use the same version for p2pctl and the node",
         )
         return _OutcomeUnknown(failure.sentence, failure.hint) if call.last_client.has_written else failure
-    return _OutcomeUnknown(
-        f"a defect of p2pctl: {type(error).__name__}: {error}", "report it, with P2P_TRACEBACK=1 set"
-    )
+    return _OutcomeUnknown(f"a bug in p2pctl: {type(error).__name__}: {error}", "report it, with P2P_TRACEBACK=1 set")
 
 
 def _run(argv: Sequence[str], call: Call) -> int:
@@ -101,12 +97,12 @@ def _run(argv: Sequence[str], call: Call) -> int:
 
 
 def _bad_command_line(error: Exception, argv: Sequence[str]) -> CliError:
-    """click's error about the command line, in the words of p2pctl."""
+    """Convert click's usage error to the format of p2pctl."""
     where = getattr(getattr(error, "ctx", None), "command_path", "p2pctl")
-    hint = f"see what it takes: {where} --help"
+    hint = f"for usage, see {where} --help"
     message = error.format_message() if hasattr(error, "format_message") else str(error)
     if message.startswith("Missing command"):
-        message = "name an order"
+        message = "missing command"
     option = str(getattr(error, "option_name", "") or "")
     if option in _SECRET_FLAGS:
         return _BadCommandLine("the token is never given on the command line", "use --token-file, or the environment")
@@ -120,7 +116,7 @@ def _bad_command_line(error: Exception, argv: Sequence[str]) -> CliError:
 
 
 def _name_field(error: CliError) -> None:
-    """Puts the name of the wrong field before the sentence, if the node named one."""
+    """Prefix the message with the name of the invalid field, if the node reported one."""
     if isinstance(error, Failed) and error.status == UNPROCESSABLE and error.field not in ("", "(body)"):
         error.sentence = f"{error.field}: {error.sentence}"
 

@@ -1,8 +1,8 @@
-"""Brings models to every node, and looks after their copies: what ``scripts/sync_models.py`` does.
+"""Distributes, verifies and prunes models for ``scripts/sync_models.py``.
 
-A model is a name of files of the kind ``model``. Of each the version that counts is the newest one with the tag
-``promoted``, or the newest if none has it. Nodes take their copies themselves, from whichever others have them; this
-only asks them to, few at first, and more as there are more to take it from.
+A model is a named file of kind ``model``. Its current version is the newest one tagged ``promoted``, or else the
+newest. Nodes download copies from each other. This module only requests that, from more nodes at a time as more sources
+exist.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ from p2p.errors import CliError, Usage
 
 KIND, PROMOTED = "model", "promoted"
 MOST_AT_ONCE = 16
-PATIENCE_SECONDS = 60.0  # a node that does not answer is asked again for so long
+PATIENCE_SECONDS = 60.0  # how long an unresponsive node is retried
 AGAIN_SECONDS = 1.0
-REPORT_SECONDS = 6.0  # the leader hears within seconds what a node has; a new one knows nothing before
+REPORT_SECONDS = 6.0  # time for a new leader to learn which nodes have a file
 
 JsonObject = dict[str, Any]
 
 
 class Model(NamedTuple):
-    """One version of a name. `nodes` have it."""
+    """One version of a model, and the `nodes` that store it."""
 
     name: str
     version: int
@@ -45,7 +45,7 @@ class Model(NamedTuple):
 
 @dataclass
 class Share:
-    """What a node has of the models, and what it took for this. `lacks`: why, by model."""
+    """A node's models, the bytes that it downloaded (`took`), and why each missing model is missing (`lacks`)."""
 
     state: str
     has: list[str] = field(default_factory=list)
@@ -55,7 +55,7 @@ class Share:
 
 
 def nodes_of(client: Client, named: Collection[str]) -> dict[str, str]:
-    """The state of these nodes, or of all that have not left. Raises Usage for one that there is not."""
+    """The states of the named nodes, or of all that have not left. Raises Usage for an unknown node."""
     states = {node: str(told["state"]) for node, told in client.get("/nodes")["nodes"].items()}
     if unknown := set(named) - states.keys():
         raise Usage(f"--nodes: there is no node {min(unknown)!r}", f"there are {', '.join(sorted(states))}")
@@ -63,8 +63,7 @@ def nodes_of(client: Client, named: Collection[str]) -> dict[str, str]:
 
 
 def versions_of(client: Client, names: Iterable[str]) -> Iterator[list[Model]]:
-    """All versions of each of these names, or of all models, the newest first. Raises Failed for a name that there is
-    not."""
+    """All versions of each name, or of all models, newest first. Raises Failed for an unknown name."""
     for name in names or _all_names(client):
         found = client.read(f"/files/{quote(name)}")["versions"]
         yield [
@@ -81,12 +80,12 @@ def _all_names(client: Client) -> Iterator[str]:
 
 
 def best(versions: Sequence[Model]) -> Model:
-    """The version that counts."""
+    """The current version."""
     return next((one for one in versions if PROMOTED in one.tags), versions[0])
 
 
 def promoted(client: Client, names: Sequence[str]) -> list[Model]:
-    """The version that counts of each of these names. Without names: of the promoted models, or of all if none is."""
+    """The current version of each name. Without names, select the promoted models, or all if none is promoted."""
     found = [best(versions) for versions in versions_of(client, names)]
     chosen = found if names else [model for model in found if PROMOTED in model.tags] or found
     until = time.monotonic() + REPORT_SECONDS
@@ -105,7 +104,7 @@ def _again(client: Client, model: Model) -> Model:
 def distribute(
     client: Client, models: Sequence[Model], nodes: dict[str, str], bar: Bar, *, dry: bool
 ) -> dict[str, Share]:
-    """Has every one of these nodes take every model; returns what each has then. With `dry` nobody is asked."""
+    """Make every node download every model, and return each node's result. With `dry`, send no requests."""
     shares, done = {node: Share(state) for node, state in nodes.items()}, 0
     for model in models:
         for node, why in _spread(client, model, shares, bar, dry=dry):
@@ -131,7 +130,7 @@ def _spread(
         elif not having:
             yield node, "no node that can be reached has it"
         elif dry:
-            yield node, f"would take {size_of(model.size)}"
+            yield node, f"would download {size_of(model.size)}"
         else:
             left.append(node)
     under_way: dict[Future[str], str] = {}
@@ -148,13 +147,13 @@ def _spread(
 
 
 def _take(client: Client, model: Model, node: str, share: Share, bar: Bar) -> str:
-    """Has a node take a model; returns why it does not, or ""."""
+    """Make a node download a model. Return the error, or ""."""
     began, all_of_it = time.monotonic(), 0
 
     def taken(told: JsonObject) -> bool:
         nonlocal all_of_it
         all_of_it = max(all_of_it, told["took"] + told["left"])
-        bar.say(f"{model.label} to {node}: {size_of(told['left'])} to come")
+        bar.say(f"{model.label} to {node}: {size_of(told['left'])} remaining")
         return bool(told["has"] or told["why"])
 
     try:
@@ -168,12 +167,12 @@ def _take(client: Client, model: Model, node: str, share: Share, bar: Bar) -> st
 
 
 def _until(client: Client, path: str, is_done: Callable[[JsonObject], bool]) -> JsonObject:
-    """The last answer to an order for a node. Raises CliError."""
+    """Repeat a request until `is_done` accepts the response. Raises CliError."""
     return ask_until(lambda: client.post(path, {}), is_done, patience=PATIENCE_SECONDS)
 
 
 def verify(client: Client, models: Sequence[Model], nodes: dict[str, str], bar: Bar) -> dict[str, Share]:
-    """Has every node read its copies, and get anew what is damaged. `Share.took` is what it got."""
+    """Make every node check its copies and download corrupt data again. `Share.took` counts those bytes."""
     shares, done = {node: Share(state) for node, state in nodes.items()}, 0
 
     def read(node: str) -> None:
@@ -198,7 +197,7 @@ def verify(client: Client, models: Sequence[Model], nodes: dict[str, str], bar: 
 
 
 def _read(client: Client, model: Model, node: str, share: Share, bar: Bar) -> str:
-    """Has a node read its copy; returns why it lacks the model now, or ""."""
+    """Make a node check and repair its copy. Return the error, or ""."""
     try:
         path = f"/trees/{model.root}/verify?node={quote(node, safe='')}"
         sound = _until(client, path, lambda told: told["sound"] is not None)["sound"]
@@ -208,10 +207,9 @@ def _read(client: Client, model: Model, node: str, share: Share, bar: Bar) -> st
 
 
 def old_versions(client: Client, names: Sequence[str]) -> list[Model]:
-    """The versions that are older than the one that counts."""
+    """The versions that are older than the current one."""
     return [one for versions in versions_of(client, names) for one in versions if one.version < best(versions).version]
 
 
 def drop(client: Client, model: Model) -> None:
-    """Raises CliError."""
     client.delete(f"/files/{quote(model.label)}")

@@ -1,13 +1,7 @@
-"""Lists jobs page by page, as a table or as one JSON document, because a list may be longer than memory.
+"""Lists jobs page by page, as a table or one JSON document, with at most one page in memory.
 
-For people an array is one row (``/job_list``). For programs, and where one asks for members, each of them is a job
-(``/jobs``).
-
-The first thousand of a million jobs appear at once, and never more than one page is held in memory. The table's columns
-are as wide as the widest cell so far. The document is valid JSON even after an error: then ``error``, ``hint`` and
-``exit_code`` follow the jobs that it has. No more pages are requested once the output is closed.
-
-`show_jobs` decides what is shown of a job.
+``/job_list`` has one row per array, and ``/jobs`` one per member. After an error the document is still valid JSON:
+``error``, ``hint`` and ``exit_code`` follow the jobs printed so far. Requests stop when the output is closed.
 """
 
 from __future__ import annotations
@@ -31,8 +25,7 @@ JsonObject = dict[str, Any]
 
 
 class Printer(Protocol):
-    """Prints the pages. `page` returns whether anybody still reads the output; either `end` or `fail` is called
-    last."""
+    """Prints the pages. `page` returns False once the output is closed. Either `end` or `fail` is called last."""
 
     def page(self, jobs: list[JsonObject]) -> bool: ...
     def end(self, *, more: bool) -> None: ...
@@ -40,7 +33,7 @@ class Printer(Protocol):
 
 
 def show(client: Client, filters: dict[str, str], limit: int, printer: Printer, *, path: str = JOBS) -> None:
-    """Prints at most `limit` jobs; 0: all. Raises what the requests raise."""
+    """Print at most `limit` jobs, or all if it is 0."""
     more = False
     try:
         with terminal.into_a_file("listing") as bar:
@@ -59,8 +52,7 @@ def show(client: Client, filters: dict[str, str], limit: int, printer: Printer, 
 def pages(
     ask: Callable[[str], JsonObject], filters: dict[str, str], limit: int, *, path: str = JOBS
 ) -> Iterator[tuple[list[JsonObject], bool]]:
-    """(some jobs, whether there are more) for each page. A page may be empty, and more may follow it. A cluster of an
-    earlier version has no list for people: then it is the one for programs."""
+    """Yield (jobs, whether more follow) for each page, which may be empty. Falls back to ``/jobs`` on older nodes."""
     left, cursor = limit, None
     while True:
         size = min(left, PAGE) if limit else PAGE
@@ -79,7 +71,7 @@ def pages(
 
 
 class AsTable:
-    """Prints a table, for a person and for pipes that read lines."""
+    """Prints the jobs as a table."""
 
     def __init__(self) -> None:
         self._table = terminal.StreamedTable()

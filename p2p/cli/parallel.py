@@ -1,5 +1,4 @@
-"""Runs several calls at the same time with one deadline. A call that hangs delays neither the others nor the program's
-end."""
+"""Runs calls concurrently with one deadline. A call that hangs delays neither the others nor the program's exit."""
 
 from __future__ import annotations
 
@@ -14,9 +13,7 @@ THREADS = 24
 
 
 def at_once(calls: Sequence[Callable[[], Any]], deadline: float, done: Callable[[], None] = lambda: None) -> list[Any]:
-    """The results in the order of the calls; None for a call that had not ended at the deadline. The thread of such a
-    call is left running: it ends by its own time limit, and as a daemon thread it does not keep the program from
-    ending."""
+    """The results in call order, with None for a call that missed the deadline. Its daemon thread is left running."""
     todo: queue.SimpleQueue[tuple[int, Callable[[], Any]]] = queue.SimpleQueue()
     answers: list[Any] = [None] * len(calls)
     ended: queue.SimpleQueue[int] = queue.SimpleQueue()

@@ -1,8 +1,7 @@
-"""Converts command line arguments to text, numbers and paths without pydantic.
+"""Converts command-line arguments to text, numbers and paths without pydantic.
 
-Newer versions of typer use pydantic for it, whose import takes longer than everything else that ``p2pctl status`` does.
-So the plain types are converted here, with our own error messages. Other types, and all types under a typer without
-this hook, are converted by typer. Only the import is saved: the flags are typer's.
+Newer typer versions import pydantic for this, which takes longer than the rest of ``p2pctl status``. Typer still
+converts other types, and all types in versions without this hook.
 """
 
 from __future__ import annotations
@@ -46,8 +45,7 @@ class _Plain:
 
 
 def make_light(command: Any) -> Any:
-    """Has the plain types of the flags of this command and its subcommands converted without pydantic. Returns the
-    command."""
+    """Install the converters on a command and its subcommands, and return the command."""
     for param in command.params:
         _lighten(param)
     find_help = command.get_help_option

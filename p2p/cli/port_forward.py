@@ -1,4 +1,4 @@
-"""Connections to a port on this machine, carried to a port of a job: see `p2p.api.routes.ports`."""
+"""Forwards local connections to a port of a job. See `p2p.api.routes.ports`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from p2p.cli.client import Client
 from p2p.errors import CliError
 
 CHUNK_BYTES = 64 << 10
-PASSING = (502, NOT_NOW, 504)  # a node on the way is away, or the job reads nothing now
+PASSING = (502, NOT_NOW, 504)  # a relaying node is down, or the job is not reading
 
 
 class Target(NamedTuple):
@@ -32,14 +32,14 @@ class Target(NamedTuple):
 
 
 def serve(client: Client, listener: socket.socket, find: Callable[[], Target], say: Callable[[str], None]) -> None:
-    """Carries each connection to where `find` says that the job is now. Ends with the process."""
+    """Forward each connection to the job's current location, which `find` returns. Never returns."""
     while True:
         ours, _ = listener.accept()
         threading.Thread(target=carry, args=(client, ours, find, say), daemon=True).start()
 
 
 def carry(client: Client, ours: socket.socket, find: Callable[[], Target], say: Callable[[str], None]) -> None:
-    """One connection, until one of its ends has hung up or both have nothing more to say."""
+    """Forward one connection until either side closes it."""
     with ours:
         try:
             path = find().path(secrets.token_hex(16))
@@ -51,11 +51,11 @@ def carry(client: Client, ours: socket.socket, find: Callable[[], Target], say: 
         except CliError as error:
             say(error.sentence)
         except NETWORK_ERRORS:
-            pass  # one of the two has hung up
+            pass  # one side closed the connection
 
 
 def _send(link: Link, ours: socket.socket, path: str) -> None:
-    """What comes from here, until it ends."""
+    """Send local data to the job until the end of the stream."""
     sent = 0
     try:
         while chunk := ours.recv(CHUNK_BYTES):
@@ -64,6 +64,6 @@ def _send(link: Link, ours: socket.socket, path: str) -> None:
         link.post_again(f"{path}?at={sent}&end=1", passing=PASSING, lasting=NOT_NOW)
     except (OSError, LinkBroken, LinkRefused):
         with suppress(OSError):
-            ours.shutdown(socket.SHUT_RDWR)  # what has been lost would be missed
+            ours.shutdown(socket.SHUT_RDWR)  # data was lost, so the stream cannot continue
     finally:
         link.close()

@@ -1,5 +1,4 @@
-"""What the processes of a running job do now: asked of the nodes that run it, and shown.
-`p2p.worker.inspection.summary` has the words."""
+"""Requests and formats the process state of a running job, as described by `p2p.worker.inspection.summary`."""
 
 from __future__ import annotations
 
@@ -19,11 +18,11 @@ JsonObject = dict[str, Any]
 ASK_SECONDS = 8.0
 MOST_MEMBERS = 64  # of a gang
 MOST_ROWS = 15
-RUNS_NOT = 409  # the status of what needs a running job
+RUNS_NOT = 409  # HTTP status if the job is not running
 
 
 def ask(client: Client, record: JsonObject) -> list[JsonObject]:
-    """The answer of each node that runs the job, or why there is none. Members of a gang are asked at once."""
+    """The response or error of each node that runs the job. Gang members are queried concurrently."""
     path = f"/jobs/{quote(record['id'], safe='')}/processes"
     members = [one for one in record.get("members") or () if one["state"] != "ended"][:MOST_MEMBERS]
     if not members:
@@ -41,12 +40,12 @@ def _ask(client: Client, path: str, node: str) -> JsonObject:
         return _nothing(node, error.sentence)
 
 
-def _nothing(node: str, why: str = "it tells nothing") -> JsonObject:
-    return {"node": node, "says": f"what it does is not known: {why}", "processes": []}
+def _nothing(node: str, why: str = "no response") -> JsonObject:
+    return {"node": node, "says": f"its activity is unknown: {why}", "processes": []}
 
 
 def show(job: str, answers: list[JsonObject]) -> list[str | Table]:
-    """A sentence for each node. Of a job on one node also its processes, and how to see more if they are Python."""
+    """One line per node. For a single-node job, add a table of processes and, for Python, a hint about ``stack``."""
     if len(answers) > 1:
         return [plain(f"  rank {one['rank']} on {one['node']}: {one['says']}") for one in answers]
     shown: list[str | Table] = []
@@ -61,30 +60,28 @@ def show(job: str, answers: list[JsonObject]) -> list[str | Table]:
             more = len(one["processes"]) - len(rows) + one["left_out"]
             shown += [f"and {more} more"] if more else []
             if any(process["command"].startswith("python") for process in one["processes"]):
-                shown.append(f"where in its Python code: p2pctl stack {job}")
+                shown.append(f"for its Python stack trace: p2pctl stack {job}")
             shown.append("")
     return shown
 
 
 def stack_path(id: str, *, rank: int | None = None, attempt: int | None = None) -> str:
-    """Where the stacks of a job are told, and taken."""
+    """The endpoint that reads (GET) or captures (POST) a job's stack trace."""
     query = urlencode({name: value for name, value in (("rank", rank), ("attempt", attempt)) if value is not None})
     return f"/jobs/{quote(id, safe='')}/stack{'?' * bool(query)}{query}"
 
 
 def stack_hint(client: Client, record: JsonObject) -> list[str | Table]:
-    """How to see where a job was that showed no sign of life, if that was kept. Of one that has reached its time limit
-    the error says so."""
+    """A hint about the trace saved for a job that was terminated for inactivity. A timeout's error has its own hint."""
     if all("no_sign_of_life" not in str(row["reason"]) for row in record.get("history") or ()):
         return []
     with suppress(CliError):
         attempt = client.get(stack_path(record["id"]))["attempt"]
-        return [f"  where it was in its code: p2pctl logs {record['id']} --stack --attempt {attempt}"]
+        return [f"  for its saved stack trace: p2pctl logs {record['id']} --stack --attempt {attempt}"]
     return []
 
 
 def stack(found: JsonObject) -> list[str | Table]:
-    """The stacks, line by line."""
     head, *lines = found["text"].splitlines() or [""]
     return [f"attempt {found['attempt']} on {found['node']}, {head}", *lines]
 

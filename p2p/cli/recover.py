@@ -1,12 +1,9 @@
-"""``p2pctl recover``: after a cluster has lost its majority for good, makes a new cluster of one voter that is left.
+"""``p2pctl recover``: creates a new cluster from one surviving voter after permanent loss of quorum.
 
-Raft cannot know that a silent majority will never come back, so a person decides this. It can lose acknowledged
-entries: those that had not reached this disk. The new cluster gets another id, and this store another disk id. So a
-lost voter that does come back cannot be taken for a member of the new cluster, nor this node for a member of the old
-one.
+Raft cannot know that a majority will never return, so an operator decides. Acknowledged entries that had not reached
+this disk are lost. The cluster and the disk get new ids, so that members of the old and new clusters reject each other.
 
-Works on the data directory of a stopped node, and holds its lock. Without the flag it only says what may be lost.
-`p2p.raft.storage.LogStore.recover` makes the change.
+The command locks the data directory of a stopped node, and `p2p.raft.storage.LogStore.recover` makes the change.
 """
 
 from __future__ import annotations
@@ -36,9 +33,11 @@ JsonObject = dict[str, Any]
 
 
 def recover(folder: Path, *, node: str | None, accepted: bool) -> JsonObject:
-    """What was found and, if `accepted`, what was done. Raises Usage or Failed; then nothing was changed."""
+    """Inspect the store and, if `accepted`, recover it. Raises Usage or Failed without changing anything."""
     if not (folder / "raft.db").is_file():
-        raise Usage(f"--data-dir: there is no journal in {folder}", "it is the folder with raft.db, data/<node-id>")
+        raise Usage(
+            f"--data-dir: there is no journal in {folder}", "use the folder that contains raft.db, data/<node-id>"
+        )
     held = lock.take(folder)
     if held is None:
         raise Failed(
@@ -62,13 +61,13 @@ def _check(summary: StoreSummary, folder: Path, node: str | None) -> None:
     if not owner.cluster or not summary.last:
         raise Failed(
             f"{owner.node} holds no copy of the queue: there is nothing to recover here",
-            "take the data directory of a node that was a voter",
+            "use the data directory of a node that was a voter",
         )
     if summary.config.voters == (owner.voter,):
-        raise Failed(f"{owner.node} is the only voter of cluster {owner.cluster}: it needs nobody else", "start it")
+        raise Failed(f"{owner.node} is the only voter of cluster {owner.cluster}: it needs no recovery", "start it")
     if snapshot.pending_install(folder / "snapshots") is not None:
         raise Failed(
-            f"{owner.node} was ended in the middle of taking over a snapshot",
+            f"{owner.node} was stopped while installing a snapshot",
             "start the node once, stop it, and do this again",
         )
 
@@ -90,8 +89,7 @@ def _describe(summary: StoreSummary, folder: Path) -> JsonObject:
 
 
 def _applied(state: Path) -> int:
-    """The applied index of the queue beside the journal; 0 if it cannot be read, because the node then restores the
-    queue."""
+    """The queue's applied index, or 0 if it is unreadable, in which case the node rebuilds the queue."""
     if not state.exists():
         return 0
     try:
@@ -121,33 +119,32 @@ def _carry_out(summary: StoreSummary, folder: Path, applied: int) -> JsonObject:
         store.recover(cluster, Config((me,)))
     finally:
         store.close()
-    (folder / WISH).unlink(missing_ok=True)  # the only node must vote, whatever an operator once decided
+    (folder / WISH).unlink(missing_ok=True)  # the only node must vote, even if it was demoted earlier
     return {"done": True, "cluster": cluster}
 
 
 def lines(report: JsonObject) -> list[str]:
-    """The report as sentences for a person."""
-    node, others = report["node"], ", ".join(report["others"]) or "nobody else"
+    node, others = report["node"], ", ".join(report["others"]) or "other voters"
     committed, last = report["committed_index"], report["last_index"]
     newest = report["newest_command"]
     when = f"; the newest is {show.age(time.time() - newest)} ({clock(newest)})" if newest else ""
     found = [
         f"{node} holds entries up to {last} of term {report['last_term']} of cluster {report['old_cluster']}{when}.",
-        f"Kept: up to {committed} for certain acknowledged"
-        + (f"; {committed + 1} to {last} too, of which some may never have been" if last > committed else "")
+        f"Kept: the acknowledged entries up to {committed}"
+        + (f"; also {committed + 1} to {last}, which may not all have been acknowledged" if last > committed else "")
         + ".",
-        f"Lost: whatever {others} acknowledged behind entry {last}.",
-        "Tokens (journal indexes) given out behind it will be given out again.",
+        f"Lost: whatever {others} acknowledged after entry {last}.",
+        "Tokens (journal indexes) issued after that entry will be issued again.",
     ]
     if not report["done"]:
         return [
             *found,
-            "If another voter's disk is left, look at it too: the latest term wins, and in one term the highest entry.",
-            f"Nothing was changed. To go on with {node} alone: add {FLAG}",
+            "If another voter's disk survives, inspect it too. Prefer the latest term, then the highest entry.",
+            f"Nothing was changed. To continue with {node} alone, add {FLAG}",
         ]
     return [
         *found,
-        f"Done: {node} is the only voter of the new cluster {report['cluster']}. Start it as ever.",
+        f"Done: {node} is the only voter of the new cluster {report['cluster']}. Start it as usual.",
         f"Never start {others} with the old journal: on each move raft.db*, state.db* and snapshots aside, then "
         f"start it with --peers and {node}'s address. It joins, and becomes a voter again.",
     ]

@@ -1,9 +1,7 @@
-"""Sinks for a job's output. A pipe or a file gets every byte. A terminal gets the output without control sequences. The
-output of a gang comes line by line with the member's rank before each, as docker compose shows its containers.
+"""Destinations for a job's output. A pipe or file gets every byte, and gang output is prefixed with the member's rank.
 
-A job's output is untrusted: a few bytes can set a title, clear the screen, reprogram a key, or have the terminal type
-into the shell. Colours, carriage returns and backspaces pass, because progress bars need them. ``--raw`` lets
-everything pass.
+Job output is untrusted: control sequences could set the title, clear the screen or type into the shell. On a terminal
+they are removed unless ``--raw`` is given, except for the colours, carriage returns and backspaces of progress bars.
 """
 
 from __future__ import annotations
@@ -21,7 +19,7 @@ from p2p.cli.follow import Closed, Sink, Source
 from p2p.cli.output import terminal
 from p2p.portable import is_broken_pipe
 
-# Colours are kept; every other escape sequence (ECMA-48 §5.4, §5.6: CSI, and strings such as OSC up to their end) goes.
+# Colours are kept. All other escape sequences are removed (ECMA-48 §5.4, §5.6: CSI, and strings such as OSC).
 _COLOUR = r"\x1b\[[0-9;:]*m"
 _SEQUENCE = r"\x1b\[[0-?]*[ -/]*[@-~]|\x1b[]PX^_][^\x07\x1b\x9c]*(?:\x07|\x1b\\|\x9c)|\x1b[ -/]*[0-Z\\-~]"
 _OTHER = "[\x00-\x07\x0b\x0c\x0e-\x1a\x1c-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]"
@@ -48,8 +46,8 @@ class TerminalFilter:
 
 
 class Lines:
-    """Passes on whole lines, each changed by `shape`, so that lines of several members do not mix; those for which it
-    returns None are left out. A line without an end is passed on at the log's end, or at LONGEST_LINE."""
+    """Writes whole lines, so that members' output does not mix. `shape` transforms each line, or drops it by returning
+    None. An unterminated line is written at the end of the log, or at LONGEST_LINE."""
 
     def __init__(self, write: Sink, shape: Callable[[bytes], bytes | None]) -> None:
         self._write, self._shape, self._pending = write, shape, bytearray()
@@ -98,13 +96,12 @@ def of_array_member(index: int, width: int, *, raw: bool = False) -> dict[Source
 
 
 def matching(sinks: Mapping[Source, Sink], pattern: re.Pattern[bytes]) -> dict[Source, Sink]:
-    """The same sinks for only the lines in which the pattern is found."""
+    """Wrap the sinks to pass only lines that match the pattern."""
     return {source: Lines(into, lambda line: line if pattern.search(line) else None) for source, into in sinks.items()}
 
 
 def documents(ranks: Sequence[int], **more: object) -> dict[Source, Sink]:
-    """Sinks that write every line of stdout and stderr (of a gang, of each member's) to stdout as a JSON document, in
-    which `more` stands too."""
+    """Sinks that write each line to stdout as a JSON document, with the extra fields in `more`."""
     into, lock = _writer(sys.stdout, ignore_closed=False), threading.Lock()
 
     def write(data: bytes) -> None:
@@ -167,7 +164,7 @@ def both(*, raw: bool = False, ignore_closed: bool = False) -> dict[Source, Sink
 
 
 def of_members(ranks: Sequence[int], *, raw: bool = False, ignore_closed: bool = False) -> dict[Source, Sink]:
-    """The same sinks for each of these members of a gang."""
+    """Like `both`, for each of these gang members."""
     streams = {"stdout": sys.stdout, "stderr": sys.stderr}
     return {
         Source(name, rank): into

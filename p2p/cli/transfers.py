@@ -52,7 +52,7 @@ def _errors() -> Iterator[None]:
         if reports_loss(str(error)):
             hint = "p2pctl files missing lists what is lost; p2pctl retry JOB runs a job again"
             raise Unreachable(str(error), hint) from None
-        raise Unreachable(str(error), "try again: it goes on where it was") from None
+        raise Unreachable(str(error), "run the command again to resume") from None
 
 
 def _report(message: str) -> None:
@@ -185,7 +185,6 @@ class _Way:
         return connection
 
     def check(self) -> None:
-        """Raises Stopped."""
         if self._stopped:
             raise Stopped
 

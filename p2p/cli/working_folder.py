@@ -1,5 +1,4 @@
-"""``--working-dir`` on the command line: which folder is meant, where in it a job starts, and the confirmation of a
-large upload. `p2p.files.sender` sends it."""
+"""``--working-dir``: resolves the folder and the start directory, and confirms large uploads."""
 
 from __future__ import annotations
 
@@ -23,13 +22,13 @@ from p2p.portable import with_slashes
 def find(given: str, base: Path | None = None) -> Path:
     """The folder `given`, relative to `base` or the current one. Raises Usage, without a flag's name."""
     if not given:
-        raise Usage("is empty", "for the folder you are in: .")
+        raise Usage("is empty", "use . for the current directory")
     try:
         folder = (base or Path()) / Path(given).expanduser()
     except RuntimeError:
-        raise Usage(f"nobody knows the home that {given} means") from None
+        raise Usage(f"cannot resolve the home directory in {given}") from None
     if not folder.is_dir():
-        what = "is a file, and a folder is sent" if folder.exists() else "is not there"
+        what = "is a file, not a folder" if folder.exists() else "does not exist"
         raise Usage(f"{given} {what}")
     if folder.resolve() == folder.resolve().parent:
         raise Usage("/ is the whole machine", "name the folder that the job needs")

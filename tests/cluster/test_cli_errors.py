@@ -124,7 +124,7 @@ def test_unexpected_response_causes_no_traceback(words: list[str], answer: bytes
     assert said.code in codes, (said.code, said.err)
     if said.code:
         said.refused(said.code)
-        assert "a defect of p2pctl" not in said.err
+        assert "a bug in p2pctl" not in said.err
 
 
 def test_escape_sequences_in_an_error_response_are_escaped() -> None:
@@ -204,7 +204,7 @@ def test_unknown_outcome_is_exit_code_4() -> None:
     lost = http_answer(b'{"status": 504, "detail": "the leader gave no answer"}', "504 Gateway Timeout")
     for answer in (None, lost):
         with answering(answer) as (url, asked):
-            p2pctl("clear", "--yes", P2P_URL=url).refused(UNKNOWN, "look before you repeat it")
+            p2pctl("clear", "--yes", P2P_URL=url).refused(UNKNOWN, "check before you repeat it")
         assert len(asked) == 1, "a request without an idempotency key is not resent"
 
 
@@ -300,8 +300,8 @@ def test_the_token_is_in_no_process_list_and_in_no_message(tmp_path: Path) -> No
 @pytest.mark.parametrize(
     ("words", "says"),
     [
-        ([], "name an order"),
-        (["lead"], "there is no order 'lead'; did you mean 'leader'?"),
+        ([], "missing command"),
+        (["lead"], "there is no command 'lead'; did you mean 'leader'?"),
         (["voters", "lst"], "lst"),
         (["job"], "ID is missing"),
         (["jobs", "--limit", "x"], "--limit: must be a whole number, not 'x'"),

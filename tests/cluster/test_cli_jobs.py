@@ -329,7 +329,7 @@ def test_yaml_timestamp_in_a_jobs_file_is_converted(idle_node: NodeProcess, tmp_
         ("- command: [echo]\n- comand: [echo]\n", 2, "comand"),
         ("- command: [echo]\n- 5\n", 2, "a job is a mapping"),
         ("command: [echo]\npriority: 1\npriority: 2\n", 3, "priority is there twice"),
-        ("- command: [echo]\n- command: [echo]\n  depends_on: ['#1']\n", 3, "is no earlier job of the file"),
+        ("- command: [echo]\n- command: [echo]\n  depends_on: ['#1']\n", 3, "is not an earlier job of the file"),
         ("- command: [echo]\n- command: [echo]\n  kind: nope\n", 3, "there is no kind 'nope'"),
     ],
     ids=["no YAML", "a wrong value", "a misspelt field", "no job", "twice", "a cycle", "rejected by the node"],
@@ -489,11 +489,11 @@ def test_unique_id_prefix_is_accepted(idle_node: NodeProcess) -> None:
 
     for order in ("job", "why", "logs", "cancel", "retry", "release", "wait"):
         p2pctl(order, same, via=idle_node).refused(
-            REFUSED, f"'{same}' is the beginning of", f"{ids[1]} (pending 'one')", "give more of the one that you mean"
+            REFUSED, f"'{same}' is a prefix of", f"{ids[1]} (pending 'one')", "give a longer prefix"
         )
         p2pctl(order, f"{same}zzz", via=idle_node).refused(REFUSED, f"there is no job '{same}zzz'", "p2pctl jobs")
-        p2pctl(order, "", via=idle_node).refused(USAGE, "ID: '' is none")
-    p2pctl("cancel", ids[0], same, via=idle_node).refused(REFUSED, "is the beginning of")
+        p2pctl(order, "", via=idle_node).refused(USAGE, "ID: '' is not a job id")
+    p2pctl("cancel", ids[0], same, via=idle_node).refused(REFUSED, "is a prefix of")
     p2pctl("cancel", ids[0], "", via=idle_node).refused(USAGE)
     p2pctl("submit", "--depends-on", same, "--", "true", via=idle_node).refused(REFUSED, "--depends-on: ", ids[0])
     assert [idle_node.job(id)["state"] for id in ids] == ["pending"] * 2, (
@@ -505,7 +505,7 @@ def test_unique_id_prefix_is_accepted(idle_node: NodeProcess) -> None:
 
     many = [p2pctl("submit", "--", "true", via=idle_node).id for _ in range(6)]
     said = p2pctl("job", many[0][:1], via=idle_node)
-    said.refused(REFUSED, "is the beginning of more than 5 ids: ")
+    said.refused(REFUSED, "is a prefix of more than 5 ids: ")
     assert sum(id in said.err for id in many) == 5
 
 

@@ -96,7 +96,7 @@ def test_nodes_are_drained_and_cordoned(start_node: Callable[..., NodeProcess]) 
     assert "alive, cordoned" in p2pctl("nodes", via=node).out
     assert p2pctl("uncordon", "n1", via=node).out == "n1 takes work\n"
     said = p2pctl("drain", "n1", "--wait", "--within", "0.6s", via=node)
-    assert (said.code, said.out) == (124, "n1 drains: 1 job left\n")
+    assert (said.code, said.out) == (124, "n1 is draining: 1 job left\n")
     draining = begin("drain", "n1", "--wait", via=node)
     assert p2pctl("cancel", job, via=node).code == DONE
     out, err = draining.communicate(timeout=HUNG)
@@ -115,7 +115,7 @@ def test_alerts_daemons_and_the_populator(idle_node: NodeProcess) -> None:
     assert (first.partition(", since")[0], second) == ("critical: fan, on n1", "  it is loud")
     assert p2pctl("alerts", "clear", "fan", via=idle_node).out == "cleared\n"
     assert p2pctl("alerts", "clear", "fan", via=idle_node).out == "no such alert is active\n"
-    assert p2pctl("alerts", via=idle_node).out == "no alert stands\n"
+    assert p2pctl("alerts", via=idle_node).out == "no alert is active\n"
     p2pctl("alerts", "raise", "fan", "--severity", "loud", via=idle_node).refused(REFUSED, "severity: ")
 
     assert p2pctl("daemons", "--json", via=idle_node).json["job_reaper"]["restarts"] == 0

@@ -88,7 +88,7 @@ def test_healthy_cluster_has_no_problems(cluster: ClusterProcesses) -> None:
     text = p2pctl("doctor", "--url", cluster["n2"].url, "--token-file", token_of(cluster))
     assert text.code == WELL
     assert TOKEN not in text.out + text.err
-    assert "checks well; asked" in text.out.splitlines()[-1]
+    assert "checks passed; queried" in text.out.splitlines()[-1]
 
 
 def test_wrong_token_is_reported_although_local_reads_are_open(cluster: ClusterProcesses, tmp_path: Path) -> None:
@@ -97,7 +97,7 @@ def test_wrong_token_is_reported_although_local_reads_are_open(cluster: ClusterP
     other.chmod(0o600)
     seen = doctor(cluster["n1"].url, "--token-file", str(other))
     assert seen.code == WRONG
-    assert seen.says("token", "n1") == "it refuses the token that was given here"
+    assert seen.says("token", "n1") == "it rejects the given token"
     assert "not-the-token" not in seen.out
 
 
@@ -119,11 +119,11 @@ def test_lost_quorum_is_reported(cluster: ClusterProcesses) -> None:
     try:
         cluster["n2"].kill()
         one = doctor(cluster["n1"].url, "--token-file", token_of(cluster))
-        assert "one more voter lost" in one.says("quorum", level="warning")
+        assert "losing one more voter" in one.says("quorum", level="warning")
         cluster["n3"].kill()
         seen = doctor(cluster["n1"].url, "--token-file", token_of(cluster))
         assert seen.code == WRONG
-        assert "no quorum: 1 of 3 voters are there, and 2 are needed" in seen.says("quorum")
+        assert "no quorum: 1 of 3 voters are up, and 2 are needed" in seen.says("quorum")
 
         def known() -> bool:
             last = doctor(cluster["n1"].url, "--token-file", token_of(cluster))
@@ -145,10 +145,10 @@ def test_frozen_node_is_distinguished_from_a_dead_one(
         follower.freeze()
         asked = next(node for node in cluster.all if node is not follower)
         seen = doctor(asked.url, "--token-file", token_of(cluster))
-        assert "takes connections and does not answer" in seen.says("address", follower.node_id)
+        assert "accepts connections but does not respond" in seen.says("address", follower.node_id)
         frozen = doctor(follower.url, "--token-file", token_of(cluster))
         assert frozen.code == WRONG
-        assert "does not answer" in frozen.says("port")
+        assert "does not respond" in frozen.says("port")
     finally:
         cluster.mend(3)
 
@@ -226,7 +226,7 @@ def test_closed_advertised_port_is_reported_but_advertise_none_is_not(
     add("hidden", "--advertise", "none")
     seen = doctor(alone["n1"].url)
     assert seen.code == WRONG
-    assert f"at the address it advertises (127.0.0.1:{closed}) nobody listens there" in seen.says("address", "shut")
+    assert f"at the address it advertises (127.0.0.1:{closed}) nothing is listening" in seen.says("address", "shut")
     assert "advertise" in seen.wrong()["address", "shut"]["fix"]
     assert not {key for key in seen.wrong() if key[1] == "hidden"}, seen.told
 
@@ -285,7 +285,7 @@ def test_unplaceable_job_and_draining_node_are_reported(healthy_node: NodeProces
     assert healthy_node.request("POST", "/nodes/n1/drain", {"reason": "a new disk"})[0] == 200
     wait_until(lambda: ("workers", "n1") in doctor(healthy_node.url).wrong("warning"), every=0.2)
     seen = doctor(healthy_node.url)
-    assert seen.says("workers", "n1", "warning") == "it drains (a new disk): nothing new is started there"
+    assert seen.says("workers", "n1", "warning") == "it is draining (a new disk): no new jobs start there"
     assert "all 1 are cordoned or drain" in seen.says("workers")
     healthy_node.request("POST", "/nodes/n1/undrain", {})
     wait_until(lambda: "even when idle" in healthy_node.job(job).get("why_pending", ""))
@@ -316,7 +316,7 @@ def test_stopped_daemon_and_active_alert_are_reported(healthy_node: NodeProcess)
 def test_without_a_node_doctor_suggests_starting_one(tmp_path: Path) -> None:
     seen = doctor(f"http://127.0.0.1:{free_port()}", folder=tmp_path)
     assert seen.code == WRONG
-    assert "nobody listens on port" in seen.says("port")
+    assert "nothing listens on port" in seen.says("port")
     assert seen.wrong()["port", None]["fix"]
     assert doctor("ftp://nonsense/x", folder=tmp_path).code == USAGE
 
@@ -330,7 +330,7 @@ def test_killed_node_is_reported_with_its_last_log_line(tmp_path: Path) -> None:
             "INFO fine\np2p_orchestrator: cannot start: the disk is on fire\x1b[31m\n"
         )
         seen = doctor(node.url, folder=tmp_path)
-        assert "has ended, and nobody has its data directory" in seen.says("process", "n1")
+        assert "has exited, and no process uses its data directory" in seen.says("process", "n1")
         assert seen.says("log") == (
             "logs/p2p.log ends with: p2p_orchestrator: cannot start: the disk is on fire\\x1b[31m"
         )
@@ -366,7 +366,7 @@ def test_port_used_by_another_program_is_reported(answers: bytes, tmp_path: Path
             server.close()
             thread.join(10)
     assert seen.code == WRONG
-    assert f"is taken by something that is no node: {Path(sys.executable).name[:6]}"[:40] in seen.says("port")
+    assert f"is used by another program: {Path(sys.executable).name[:6]}"[:40] in seen.says("port")
     assert f"(process {os.getpid()})" in seen.says("port")
 
 

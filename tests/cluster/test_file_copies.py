@@ -121,7 +121,7 @@ def test_sync_models_distributes_promoted_models_to_every_node(cluster: Sharing,
     assert re.search(r"models/best@2 +\S+ MB +promoted +n2\n", sync_models(n2, "--list", "models/best")[1])
     code, told = sync_models(n2, "--distribute", "--dry-run")
     assert code == 1, told
-    assert "n1 lacks models/best@2: would take 10.2 MB" in told
+    assert "n1 lacks models/best@2: would download 10.2 MB" in told
     system = Path("/usr/bin/python3")
     bare = str(system) if system.exists() and (ROOT / ".venv/bin/python").exists() else sys.executable
     code, told = sync_models(cluster["n1"], "--distribute", python=bare)

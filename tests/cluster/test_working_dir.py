@@ -87,8 +87,8 @@ def test_folder_that_cannot_be_uploaded_is_rejected_with_the_reason(
         assert (said.code, said.out) == (USAGE, "")
         assert words in said.err
 
-    refused("--working-dir", "nowhere", words="--working-dir: nowhere is not there")
-    refused("--working-dir", "train.py", words="--working-dir: train.py is a file, and a folder is sent")
+    refused("--working-dir", "nowhere", words="--working-dir: nowhere does not exist")
+    refused("--working-dir", "train.py", words="--working-dir: train.py is a file, not a folder")
     refused("--working-dir", "/", words="--working-dir: / is the whole machine")
     refused("--working-dir", "", words="--working-dir: is empty")
     refused("--working-dir", "sub", "--cwd", "..", words="--cwd: .. leads out of the folder that is sent")

@@ -158,7 +158,7 @@ class Restart:
 def before_you_begin(d: Deployment) -> Steps:
     d.start()
     done = yield RELEASED
-    assert "all is well" in done.output or " warning" in done.output.splitlines()[-1]
+    assert "no problems" in done.output or " warning" in done.output.splitlines()[-1]
 
 
 @scene("On a cluster with a token")

@@ -70,7 +70,7 @@ def promote(f: Fleet) -> Steps:
 def a_node_lacks_it(f: Fleet) -> Steps:
     made = put(f, "lacking", "--copies 1")
     done = yield
-    assert re.search(rf"^box-\d lacks models/best@{made['version']}: would take ", done.output, re.MULTILINE)
+    assert re.search(rf"^box-\d lacks models/best@{made['version']}: would download ", done.output, re.MULTILINE)
     done = yield
     assert all_have(done), done.output
 

@@ -316,7 +316,7 @@ def lost_majority(f: Fleet) -> Steps:
     f.here.kill(signal.SIGTERM)
     done = yield
     assert "box-1 holds entries up to" in done.output
-    assert "Lost: whatever box-2, box-3 acknowledged behind entry" in done.output
+    assert "Lost: whatever box-2, box-3 acknowledged after entry" in done.output
     assert "Nothing was changed" in done.output
     done = yield
     assert "box-1 is the only voter of the new cluster" in done.output

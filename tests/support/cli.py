@@ -41,7 +41,7 @@ class Said:
     def refused(self, code: int, *words: str) -> None:
         """Assert an error of one line and an optional hint. Earlier notices about retries are ignored."""
         assert self.code == code, (self.code, self.out, self.err)
-        lines = [line for line in self.err.splitlines() if not line.endswith("; asking on")]
+        lines = [line for line in self.err.splitlines() if not line.endswith("; retrying")]
         assert lines[0].startswith("p2pctl: ")
         assert len(lines) <= 2, self.err
         for word in words:

@@ -1,14 +1,8 @@
-"""``p2pctl doctor``: finds out what is wrong, and how to fix it. If a node answers, it examines the cluster and each
-member; otherwise this machine.
+"""``p2pctl doctor``: diagnoses problems and suggests fixes. It checks the cluster if a node responds, and this machine.
 
-In reading order: `findings` (the results), `facts` (the data that is judged), `asking` and `machine` (collect facts
-over the network, and on this machine), `reading` (responses -> facts), `judge_cluster`, `judge_work`, `judge_machine`
-(facts -> findings, pure), `show` (findings -> the terminal).
-
-It changes nothing anywhere. It ends within about five seconds however many nodes are dead.
-
-Exit codes: 0 all is well, or there are warnings only; 1 something is wrong, which includes that no node answers; 2 the
-command line is wrong.
+`asking` and `machine` collect `facts` over the network and locally, and `reading` parses the responses. The pure
+`judge_*` modules turn facts into `findings`, which `show` prints. Nothing is changed, and a run takes about five
+seconds at most, however many nodes are dead.
 """
 
 from __future__ import annotations
@@ -71,7 +65,7 @@ def examine(
 
 
 def judged(machine: MachineFacts | None, cluster: ClusterFacts | Visit | None) -> list[Finding]:
-    """All findings for these facts, the worst first. If no node answered, `cluster` is the failed visit."""
+    """All findings for these facts, the worst first. If no node responded, `cluster` is the failed visit."""
     findings: list[Finding] = []
     if isinstance(cluster, ClusterFacts):
         for check, (judge, all_well) in {**judge_cluster.CHECKS, **judge_work.CHECKS}.items():
@@ -91,12 +85,12 @@ def judged(machine: MachineFacts | None, cluster: ClusterFacts | Visit | None) -
 
 
 def _timed_out(what: str) -> Finding:
-    says = f"looking at {what} took longer than {MACHINE_SECONDS:g} s, and was given up"
-    return Finding("doctor", Level.PROBLEM, says, "look again; if it stays, something here hangs: a disk, or a driver")
+    says = f"checking {what} timed out after {MACHINE_SECONDS:g} s"
+    return Finding("doctor", Level.PROBLEM, says, "try again; if it persists, a disk or a driver may be hanging")
 
 
 def exit_code(result: JsonObject) -> int:
-    """0 unless something is wrong; a warning alone is not."""
+    """1 if there is a problem, otherwise 0, even with warnings."""
     return 0 if result["well"] else 1
 
 
@@ -112,7 +106,7 @@ def _first_live(url: str) -> tuple[Endpoint, list[Endpoint]]:
 
 
 def _token(token_file: Path | None, env: Mapping[str, str], folder: Path) -> str | None:
-    """The cluster's token. A token file with an error is a finding, so the examination goes on without a token."""
+    """The cluster token. An invalid token file is reported as a finding, and the checks continue without a token."""
     try:
         if (found := read_token(env, token_file)) is not None:
             return found

@@ -1,7 +1,7 @@
-"""Collects the facts of a cluster: asks one node about the cluster, then every member about itself, in parallel.
+"""Collects cluster facts: queries one node about the cluster, then every member about itself, in parallel.
 
-Each request has its own time limit, and all share one deadline; a member that has not answered by then counts as
-silent. At most `MAX_VISITS` members are visited, first the voters and those in trouble.
+Each request has a timeout, and all share one deadline, after which a member counts as silent. At most `MAX_VISITS`
+members are queried, starting with voters and unhealthy nodes.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ from p2p.cli.parallel import at_once
 
 CONNECT_SECONDS, ANSWER_SECONDS = 1.0, 1.5
 WHOLE_SECONDS = 4.0  # for all requests together
-TWO_LOOKS_SECONDS = 1.0  # at least so long between the two reads of the term
+TWO_LOOKS_SECONDS = 1.0  # minimum time between the two reads of the term
 MAX_VISITS = 250
 PENDING_LOOKED_AT = 50
-NOT_OURS = (404, 405, 503)  # an older node without the page, or no leader: neither counts as a missing answer
+NOT_OURS = (404, 405, 503)  # an older node lacks the endpoint, or there is no leader; neither is reported
 Progress = Callable[[str], None]
 
 
@@ -63,7 +63,7 @@ class Asker:
         """Returns network errors as the reply's `outcome`; never raises them. `address` is HOST:PORT."""
         left = self.deadline - time.monotonic()
         if left <= 0:
-            return Reply(Outcome.SILENT, "there was no time left to ask")
+            return Reply(Outcome.SILENT, "no time was left for the request")
         try:
             connection = Endpoint.parse(f"{self.scheme}://{address}").connect(min(CONNECT_SECONDS, left))
         except InvalidInput as error:
@@ -75,13 +75,13 @@ class Asker:
             began = time.time()
             status, body = exchange(connection, "GET", path, bearer(self.token))
         except TimeoutError:
-            return Reply(Outcome.HANGS, "it takes connections and does not answer")
+            return Reply(Outcome.HANGS, "it accepts connections but does not respond")
         except (*NETWORK_ERRORS, ValueError) as error:
             return Reply(Outcome.NOT_A_NODE, plain(error) or type(error).__name__)
         finally:
             connection.close()
         if body is None:
-            return Reply(Outcome.NOT_A_NODE, f"HTTP {status}, and no answer of a node")
+            return Reply(Outcome.NOT_A_NODE, f"HTTP {status}, and the response is not from a node")
         return Reply(Outcome.ANSWERED, "", status, body, began, time.time())
 
 
@@ -97,11 +97,11 @@ def _connection_failure(error: OSError) -> tuple[Outcome, str]:
 def ask_cluster(
     address: str, token: str | None, say: Progress = lambda words: None, *, scheme: str = "http"
 ) -> ClusterFacts | Visit:
-    """All facts that the node at `address` and the other members give. If that node cannot be asked, the failed
+    """Collect the facts from the node at `address` and the other members. If that node fails, return the failed
     visit."""
     begun = time.monotonic()
     asker = Asker(token, begun + WHOLE_SECONDS, scheme)
-    say(f"asking {address}")
+    say(f"querying {address}")
     visit, first = visit_node(asker, address)
     if visit.report is None:
         return visit
@@ -113,7 +113,7 @@ def ask_cluster(
         "/alerts",
         "/admin/archive",
     )
-    say("asking for the voters, the queue and the nodes")
+    say("querying the voters, the queue and the nodes")
     calls: list[Callable[[], Any]] = [partial(asker.get, address, path) for path in pages]
     calls.append(lambda: elections(asker, address))
     *replies, changes = at_once(calls, asker.deadline)
@@ -150,23 +150,22 @@ def _visited(asker: Asker, members: tuple[Member, ...], say: Progress) -> tuple[
     def count_visit() -> None:
         nonlocal count
         count += 1
-        say(f"visiting the members: {count} of {len(chosen)}")
+        say(f"querying the members: {count} of {len(chosen)}")
 
     calls: list[Callable[[], Any]] = [partial(visit_node, asker, str(m.address)) for m in chosen]
-    timed_out = Visit(outcome=Outcome.SILENT, why="it had not answered when the time was over")
+    timed_out = Visit(outcome=Outcome.SILENT, why="no response before the deadline")
     answers = at_once(calls, asker.deadline, count_visit)
     visits = {m.node: answer[0] if answer is not None else timed_out for m, answer in zip(chosen, answers, strict=True)}
     return tuple(replace(m, visit=visits.get(m.node)) for m in members), len(dialable) - len(chosen)
 
 
 def visit_node(asker: Asker, address: str) -> tuple[Visit, dict[str, Any]]:
-    """Asks a node for ``/health``, which needs no token, and then for its own status. Also returns the body of
-    ``/status``."""
+    """Request ``/health``, which needs no token, and then the node's status. Also returns the body of ``/status``."""
     health = asker.get(address, "/health")
     if health.outcome is not Outcome.ANSWERED:
         return Visit(outcome=health.outcome, why=health.why), {}
     if not health.well or health.body.get("status") != "ok":
-        return Visit(outcome=Outcome.NOT_A_NODE, why=f"HTTP {health.status}, and no answer of a node"), {}
+        return Visit(outcome=Outcome.NOT_A_NODE, why=f"HTTP {health.status}, and the response is not from a node"), {}
     # Requests between nodes always need the token; other reads from the same machine do not.
     hello = asker.get(address, "/peer/hello")
     status = asker.get(address, "/status?consistency=stale")
@@ -182,8 +181,7 @@ def visit_node(asker: Asker, address: str) -> tuple[Visit, dict[str, Any]]:
 
 
 def _clock(status: Reply, hello: Reply) -> Clock | None:
-    """The node's clock, from the response that tells the time most exactly. The node read its clock at some moment
-    between the request and the response."""
+    """Estimate the node's clock from the fastest response. The node read its clock between request and response."""
     found = []
     for reply, at in ((status, number(status.body.get("time"))), (hello, number(table(hello.body).get("time_ms")))):
         if reply.well and at is not None:
@@ -194,8 +192,7 @@ def _clock(status: Reply, hello: Reply) -> Clock | None:
 
 
 def elections(asker: Asker, address: str) -> int | None:
-    """The number of terms that had a leader in the last ten minutes, by the events that the node remembers; None if
-    unknown."""
+    """The number of terms with a leader in the last ten minutes, from the node's events. None if unknown."""
     seconds = min(ANSWER_SECONDS, asker.deadline - time.monotonic())
     if seconds <= 0:
         return None
@@ -212,7 +209,6 @@ def elections(asker: Asker, address: str) -> int | None:
 
 
 def is_this_machine(address: str) -> bool:
-    """Whether the address belongs to this machine."""
     try:
         found = {str(info[4][0]) for info in socket.getaddrinfo(Endpoint.parse(address).host, None)}
     except (OSError, InvalidInput):

@@ -1,7 +1,4 @@
-"""The facts that the doctor's judges read, as plain values. `asking` and `machine` collect them.
-
-A value of an unexpected type in a response counts as missing (`p2p.cli.output.shapes`).
-"""
+"""The facts that `asking` and `machine` collect for the checks. A value of an unexpected type counts as missing."""
 
 from __future__ import annotations
 
@@ -10,14 +7,14 @@ from enum import StrEnum
 
 
 class Outcome(StrEnum):
-    """How a request to a node ended."""
+    """The outcome of a request to a node."""
 
     ANSWERED = "answered"
-    REFUSED = "refused"  # the machine is there, and no program listens
+    REFUSED = "refused"  # the host is up, but nothing listens
     SILENT = "silent"  # no connection in time
     NO_ROUTE = "no route"  # no route to the address, or an unknown name
-    HANGS = "hangs"  # a program listens and does not answer
-    NOT_A_NODE = "not a node"  # another program answers
+    HANGS = "hangs"  # a program listens but does not respond
+    NOT_A_NODE = "not a node"  # another program responds
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,8 +65,7 @@ class SelfReport:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Visit:
-    """The result of a request to a member's advertised address. `token`: whether the node accepted our token; None if
-    unknown."""
+    """The result of querying a member's advertised address. `token`: whether it accepted our token, None if unknown."""
 
     outcome: Outcome
     why: str = ""
@@ -87,7 +83,7 @@ class GpuFacts:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Member:
-    """A node as the asked node sees it, and the result of the visit from here."""
+    """A node as the queried node sees it, and the result of contacting it directly."""
 
     node: str
     state: str
@@ -95,7 +91,7 @@ class Member:
     address: str | None = None
     last_seen_age: float | None = None
     version: str | None = None
-    code: str | None = None  # a digest of what it runs
+    code: str | None = None  # digest of the installed code
     works: bool = False
     gpus: tuple[GpuFacts, ...] = ()
     gpu_error: str | None = None
@@ -126,7 +122,7 @@ class VotersFacts:
     voters: tuple[VoterFacts, ...]
     target: int
     autopilot: str = ""
-    leader_for: float | None = None  # seconds by the clock here
+    leader_for: float | None = None  # seconds, by the local clock
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -169,12 +165,12 @@ class ClusterFacts:
     """All facts that were collected through the node at `url`. None: unknown."""
 
     url: str
-    on_member: bool  # asked from a machine on which one of its members runs
+    on_member: bool  # doctor runs on a member's machine
     asked: SelfReport
     members: tuple[Member, ...] = ()
     not_visited: int = 0
     token_given: bool = False
-    token: bool | None = None  # whether the asked node accepted it
+    token: bool | None = None  # whether the queried node accepted the token
     voters: VotersFacts | None = None
     queue: QueueFacts | None = None
     pending: tuple[PendingJob, ...] | None = None
@@ -182,4 +178,4 @@ class ClusterFacts:
     archive: ArchiveFacts | None = None
     elections: int | None = None  # changes of leader in the last ten minutes
     term_later: int | None = None
-    unanswered: tuple[str, ...] = ()  # pages that the node did not answer
+    unanswered: tuple[str, ...] = ()  # endpoints that did not respond

@@ -1,7 +1,4 @@
-"""The results of the doctor. A finding says that one thing is well, doubtful or wrong, and how to fix it.
-
-`see` names the section of a runbook with the commands; a test checks that each section exists.
-"""
+"""The results of the checks. `see` refers to a runbook section, and a test verifies that each section exists."""
 
 from __future__ import annotations
 
@@ -14,8 +11,7 @@ STALLS, GPUS, DAEMONS = "WORK_QUEUE_STALLS.md", "CLUSTER_GPU_STUCK.md", "DAEMON_
 
 
 class Level(StrEnum):
-    """How bad a finding is. A warning is something that may become a problem, or that somebody did on purpose; warnings
-    alone leave the exit code 0."""
+    """Severity. A warning marks a risk or a deliberate state, and does not affect the exit code."""
 
     OK = "ok"
     WARNING = "warning"
@@ -56,7 +52,7 @@ def few(names: list[str], most: int = 5) -> str:
 
 
 def ago(seconds: float) -> str:
-    """A duration in the unit that a person would use."""
+    """Format a duration in a suitable unit."""
     for unit, size in (("days", 86_400), ("h", 3_600), ("min", 60)):
         if seconds >= 2 * size:
             return f"{seconds / size:.0f} {unit}"

@@ -1,7 +1,6 @@
-"""Judges the facts of the cluster: members and their addresses, clocks, versions, token, voters, leader. Pure.
+"""Pure checks of members, addresses, clocks, versions, the token, voters and the leader.
 
-A check returns findings only for what is wrong; `CHECKS` has the sentence for the case that all is well. `judge_work`
-judges the work that the nodes do.
+A check returns findings only for problems. `CHECKS` has the message for a check that passes.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ def _reports_by_member(c: ClusterFacts) -> list[tuple[Member, SelfReport]]:
 
 
 def ready(c: ClusterFacts) -> list[Finding] | None:
-    """Whether the asked node takes requests, and if not, why."""
+    """Whether the queried node accepts requests, and if not, why."""
     why = c.asked.not_ready
     if why is None:
         return []
@@ -46,7 +45,7 @@ def ready(c: ClusterFacts) -> list[Finding] | None:
     if why == "no leader":
         return None  # the check `leader` reports it
     if why == "draining":
-        return [warning("ready", "it drains: nothing new is started there", _back_to_work(), node)]
+        return [warning("ready", "it is draining: no new jobs start there", _back_to_work(), node)]
     if "disk" in why:
         return [problem("ready", f"it is not ready: {why}", see(OPERATIONS, "A full disk"), node)]
     return [warning("ready", f"it is not ready: {why}", see(FAILOVER, "No leader"), node)]
@@ -54,11 +53,13 @@ def ready(c: ClusterFacts) -> list[Finding] | None:
 
 def _waiting(why: str, node: str) -> Finding:
     section = next((section for word, section in _WAITS_FOR.items() if word in why), "Start a cluster")
-    return problem("ready", f"it is in no cluster yet and waits: {why}", see(OPERATIONS, section), node)
+    return problem("ready", f"it is waiting to join a cluster: {why}", see(OPERATIONS, section), node)
 
 
 def _back_to_work() -> str:
-    return "p2pctl undrain NODE or p2pctl uncordon NODE has it take work again: docs/placement.md, 'Taking nodes out'"
+    return (
+        "p2pctl undrain NODE or p2pctl uncordon NODE lets it accept jobs again: docs/placement.md, 'Taking nodes out'"
+    )
 
 
 def alive(c: ClusterFacts) -> list[Finding]:
@@ -67,20 +68,20 @@ def alive(c: ClusterFacts) -> list[Finding]:
     for m in c.members:
         if m.state in ("dead", "left") and m.node in refused:
             says, _, fix = refused[m.node].partition(". ")
-            found.append(problem("alive", f"it runs, but is not let in: {says}", fix, m.node))
+            found.append(problem("alive", f"it is running, but the cluster rejects it: {says}", fix, m.node))
         elif m.state == "dead" and not _expected_to_vanish(m):
             since = f" for {ago(m.last_seen_age)}" if m.last_seen_age is not None else ""
-            says = f"it is dead: nobody has heard of it{since}"
+            says = f"it is dead: no node has heard from it{since}"
             if m.visit is not None and m.visit.report is not None:
-                says += ", though it answers from here"
+                says += ", although it responds to this machine"
             found.append(problem("alive", says, see(DAEMONS, "The node is down"), m.node))
         elif m.state == "suspect":
-            fix = f"wait some seconds; if it goes on: {see(OPERATIONS, 'Reading the log')}"
+            fix = f"wait a few seconds; if it persists: {see(OPERATIONS, 'Reading the log')}"
             found.append(
-                warning("alive", "it did not answer the other nodes, and is suspected to be dead", fix, m.node)
+                warning("alive", "it did not respond to the other nodes, and is suspected to be dead", fix, m.node)
             )
         elif m.state == "left" and m.role != "worker":
-            fix = f"start it again, or take its vote: {see(OPERATIONS, 'Remove a node permanently')}"
+            fix = f"start it again, or remove its vote: {see(OPERATIONS, 'Remove a node permanently')}"
             found.append(warning("alive", "it was stopped, and still has a vote", fix, m.node))
     return found
 
@@ -92,23 +93,23 @@ def _expected_to_vanish(m: Member) -> bool:
 
 
 def address(c: ClusterFacts) -> list[Finding]:
-    """Whether the advertised addresses can be dialled from here. Dead members are left to the check `alive`."""
+    """Whether the advertised addresses are reachable from here. Dead members are left to the check `alive`."""
     visited = [m for m in c.members if m.visit is not None and m.state in ("alive", "suspect")]
     unreachable = [m for m in visited if m.visit is not None and m.visit.outcome is not Outcome.ANSWERED]
     others = [m for m in visited if m.node != c.asked.node]
     if not c.on_member and others and all(m in unreachable for m in others) and len(others) > 1:
-        says = f"none of the {len(others)} other members can be dialled from this machine"
-        fix = f"if this machine need not reach them, it is no trouble; run p2pctl doctor on one of theirs: {_ports()}"
+        says = f"none of the {len(others)} other members is reachable from this machine"
+        fix = f"this is harmless if this machine need not reach them; run p2pctl doctor on a member: {_ports()}"
         return [warning("address", says, fix)]
     finding = problem if c.on_member else warning
     found = [finding("address", _why_unreachable(m), _address_fix(m), m.node) for m in unreachable]
     for m, report in _reports_by_member(c):
         if report.node != m.node and report.node != "?":
-            says = f"at the address it advertises ({m.address}) {report.node} answers"
-            found.append(problem("address", says, f"give each its own `advertise`: {_hidden()}", m.node))
+            says = f"{report.node} responds at the address it advertises ({m.address})"
+            found.append(problem("address", says, f"give each node its own `advertise`: {_hidden()}", m.node))
     if c.not_visited:
-        says = f"{c.not_visited} members were not visited, for there are more than a look has time for"
-        found.append(warning("address", says, "ask again through another node: p2pctl doctor --url"))
+        says = f"{c.not_visited} members were not checked, because the cluster is too large for one run"
+        found.append(warning("address", says, "run it again through another node: p2pctl doctor --url"))
     return found
 
 
@@ -123,14 +124,16 @@ def _hidden() -> str:
 def _why_unreachable(m: Member) -> str:
     assert m.visit is not None
     meaning = {
-        Outcome.REFUSED: "nobody listens there",
-        Outcome.SILENT: "no connection comes about",
-        Outcome.NO_ROUTE: "there is no way to it from here",
-        Outcome.HANGS: "it takes connections and does not answer",
-        Outcome.NOT_A_NODE: "what answers there is no node",
+        Outcome.REFUSED: "nothing is listening",
+        Outcome.SILENT: "the connection times out",
+        Outcome.NO_ROUTE: "there is no route from here",
+        Outcome.HANGS: "it accepts connections but does not respond",
+        Outcome.NOT_A_NODE: "another program responds",
         Outcome.ANSWERED: "",
     }[m.visit.outcome]
-    return f"the cluster has it as {m.state}, and at the address it advertises ({m.address}) {meaning} ({m.visit.why})"
+    return (
+        f"the cluster lists it as {m.state}, but at the address it advertises ({m.address}) {meaning} ({m.visit.why})"
+    )
 
 
 def _address_fix(m: Member) -> str:
@@ -141,7 +144,7 @@ def _address_fix(m: Member) -> str:
         gone = m.state == "suspect"
         return see(DAEMONS, "The node is down") if gone else f"open the port between the machines: {_ports()}"
     # Also for a suspect: a node that advertises a closed port is suspected again and again.
-    return f"start it if it has just gone; else correct `advertise`, or say `none` if nobody can dial it: {_hidden()}"
+    return f"start it if it has just stopped; else correct `advertise`, or set it to `none` behind NAT: {_hidden()}"
 
 
 def clock(c: ClusterFacts) -> list[Finding] | None:
@@ -164,7 +167,7 @@ def clock(c: ClusterFacts) -> list[Finding] | None:
         says = f"{whose} is {abs(offset):.1f} s {'ahead of' if offset > 0 else 'behind'} the others'"
         fix = f"set it by NTP: timedatectl set-ntp true; {see(OPERATIONS, 'Clocks')}"
         if certain > SKEW_REFUSED_SECONDS and node != THIS_MACHINE:
-            says += "; beyond 30 s a node is refused when it joins"
+            says += "; beyond 30 s a node is rejected when it joins"
             found.append(problem("clock", says, fix, node))
         else:
             found.append(warning("clock", says, fix, None if node == THIS_MACHINE else node))
@@ -184,7 +187,7 @@ def version(c: ClusterFacts) -> list[Finding]:
 
 
 def _odd_ones(installed: Mapping[str, str]) -> str:
-    """What most have, and who has something else; empty if all have the same."""
+    """Describe the most common value and the nodes that differ. Empty if all are equal."""
     counts = Counter(installed.values())
     if len(counts) < 2:
         return ""
@@ -196,11 +199,9 @@ def token(c: ClusterFacts) -> list[Finding] | None:
     fix = see(OPERATIONS, "The token")
     if c.token is False:
         if c.token_given:
-            says = "it refuses the token that was given here"
-            return [
-                problem("token", says, f"name the file with the cluster's token, --token-file: {fix}", c.asked.node)
-            ]
-        says = "it wants a token, or its own user, for orders and for what nodes ask of each other"
+            says = "it rejects the given token"
+            return [problem("token", says, f"pass the cluster's token file with --token-file: {fix}", c.asked.node)]
+        says = "it requires a token, or its own user, for writes and for requests between nodes"
         return [
             warning(
                 "token", says, f"--token-file FILE; without a token, run this as the node's user: {fix}", c.asked.node
@@ -208,7 +209,7 @@ def token(c: ClusterFacts) -> list[Finding] | None:
         ]
     if c.token is None:
         return None
-    says = "it refuses the token that the others take"
+    says = "it rejects the token that the other nodes accept"
     return [
         problem("token", says, f"give all nodes the same --auth-token-file and restart it: {fix}", m.node)
         for m in c.members
@@ -235,13 +236,11 @@ def quorum(c: ClusterFacts) -> list[Finding] | None:
     down = [f"{node} ({why})" for node, why in reasons.items() if why]
     needed = len(voters) // 2 + 1
     if len(up) < needed:
-        says = (
-            f"no quorum: {len(up)} of {len(voters)} voters are there, and {needed} are needed; not there: {few(down)}"
-        )
+        says = f"no quorum: {len(up)} of {len(voters)} voters are up, and {needed} are needed; down: {few(down)}"
         return [problem("quorum", says, f"start voters until {needed} run: {see(FAILOVER, 'No leader')}")]
     found = []
     if down and len(up) == needed:
-        says = f"one more voter lost stops the queue: {len(up)} of {len(voters)} are there; not there: {few(down)}"
+        says = f"losing one more voter stops the queue: {len(up)} of {len(voters)} are up; down: {few(down)}"
         found.append(
             warning("quorum", says, f"start it, or replace it: {see(OPERATIONS, 'Remove a node permanently')}")
         )
@@ -276,7 +275,7 @@ def _absence(c: ClusterFacts, voter: Member | None) -> str:
     if voter.state not in ("alive", "suspect"):
         return voter.state
     silent = c.on_member and voter.visit is not None and voter.visit.outcome is not Outcome.ANSWERED
-    return "does not answer" if silent else ""
+    return "does not respond" if silent else ""
 
 
 def voters(c: ClusterFacts) -> list[Finding] | None:
@@ -294,7 +293,7 @@ def voters(c: ClusterFacts) -> list[Finding] | None:
             says = f"this {kind} has lost entries that it had acknowledged; the leader replaces it"
             found.append(problem("voters", says, fix, v.node))
         elif v.state == "another disk":
-            says = f"this {kind}'s disk is gone: the node runs on another one, and nobody can cast that vote"
+            says = f"this {kind}'s disk is lost: the node runs on a new disk, so its vote cannot be cast"
             found.append(warning("voters", says, see(OPERATIONS, "A lost disk"), v.node))
         elif v.state in ("alive", "suspect") and not v.leads:
             found += _behind(v.node, kind, v.lag, v.contact_age, v.ready, fix)
@@ -305,7 +304,7 @@ def _behind(node: str, kind: str, lag: int | None, contact: float | None, ready:
     if lag is not None and lag > LAG_ENTRIES:
         return [warning("voters", f"this {kind} lacks {lag} entries of the journal", fix, node)]
     if contact is not None and contact > SILENT_SECONDS:
-        return [warning("voters", f"this {kind} has not answered the leader for {contact:.1f} s", fix, node)]
+        return [warning("voters", f"this {kind} has not responded to the leader for {contact:.1f} s", fix, node)]
     if not ready and kind == "voter":
         return [
             warning("voters", "this voter could not lead now: its disk is full, or it is being caught up", fix, node)
@@ -314,7 +313,7 @@ def _behind(node: str, kind: str, lag: int | None, contact: float | None, ready:
 
 
 def has_leader(c: ClusterFacts) -> bool:
-    """Whether there is a leader, according to the asked node."""
+    """Whether there is a leader, according to the queried node."""
     return c.asked.leader is not None and c.asked.not_ready != "no leader"
 
 
@@ -322,7 +321,7 @@ def leader(c: ClusterFacts) -> list[Finding] | None:
     if c.asked.not_ready is not None and c.asked.not_ready.startswith("waiting:"):
         return None  # it is in no cluster: the check `ready` reports it
     if not has_leader(c):
-        says = f"nobody is known to lead (term {c.asked.term}): nothing can be submitted, and running jobs run on"
+        says = f"no leader is known (term {c.asked.term}): nothing can be submitted, but running jobs continue"
         return [problem("leader", says, see(FAILOVER, "No leader"))]
     views: dict[tuple[int, str | None], list[str]] = {(c.asked.term, c.asked.leader): [c.asked.node]}
     for m, report in _reports_by_member(c):
@@ -331,11 +330,11 @@ def leader(c: ClusterFacts) -> list[Finding] | None:
     if len({who for _, who in views}) < 2:
         return []
     claims = [
-        f"{few(sorted(nodes), 3)} say{'s' * (len(nodes) == 1)} {who or 'nobody'} (term {term})"
+        f"{few(sorted(nodes), 3)} say{'s' * (len(nodes) == 1)} {who or 'no leader'} (term {term})"
         for (term, who), nodes in sorted(views.items(), key=lambda pair: -len(pair[1]))
     ]
     says = f"the nodes do not agree on who leads: {'; '.join(claims[:4])}"
-    return [problem("leader", says, f"look again in a moment; if it stays: {see(FAILOVER, 'Partitions')}")]
+    return [problem("leader", says, f"try again in a moment; if it persists: {see(FAILOVER, 'Partitions')}")]
 
 
 def leader_changes(c: ClusterFacts) -> list[Finding] | None:
@@ -343,7 +342,7 @@ def leader_changes(c: ClusterFacts) -> list[Finding] | None:
         return None
     fix = see(FAILOVER, "Frequent leader changes")
     if c.term_later is not None and c.term_later > c.asked.term:
-        says = f"the term went from {c.asked.term} to {c.term_later} while this looked: an election is going on"
+        says = f"the term went from {c.asked.term} to {c.term_later} during the check: an election is in progress"
         return [warning("leader_changes", says, fix)]
     if c.elections is not None and c.elections >= MANY_ELECTIONS:
         return [warning("leader_changes", f"{c.elections} leaders were elected within ten minutes", fix)]
@@ -351,17 +350,17 @@ def leader_changes(c: ClusterFacts) -> list[Finding] | None:
 
 
 Judge = Callable[[ClusterFacts], list[Finding] | None]  # None: the facts for this check are missing
-# check -> the function that judges, and the sentence if nothing is wrong
+# check name -> (function, message if it passes)
 CHECKS: dict[str, tuple[Judge, str]] = {
-    "ready": (ready, "the node that was asked can take work"),
+    "ready": (ready, "the queried node is ready"),
     "alive": (alive, "every member is alive"),
-    "address": (address, "every address that living members advertise can be dialled from here"),
+    "address": (address, "the advertised address of every live member is reachable"),
     "clock": (clock, "the clocks agree within 2 s"),
     "version": (version, "all nodes have the same version and run the same code"),
-    "token": (token, "the nodes take the token that was given here"),
+    "token": (token, "the nodes accept the given token"),
     "cluster": (cluster_id, "all nodes belong to the same cluster"),
-    "quorum": (quorum, "more voters are there than a majority needs, or there is only one"),
+    "quorum": (quorum, "the cluster can lose a voter, or has only one"),
     "voters": (voters, "every copy of the queue is up to date"),
-    "leader": (leader, "everybody agrees on who leads"),
-    "leader_changes": (leader_changes, "the leader does not change all the time"),
+    "leader": (leader, "all nodes agree on the leader"),
+    "leader_changes": (leader_changes, "the leader is stable"),
 }

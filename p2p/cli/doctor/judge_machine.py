@@ -1,5 +1,4 @@
-"""Judges the facts of this machine. Pure. A check returns findings only for what is wrong; `CHECKS` has the sentence
-for the case that all is well."""
+"""Pure checks of this machine. They return findings only for problems; `CHECKS` has the messages for passing checks."""
 
 from __future__ import annotations
 
@@ -13,7 +12,7 @@ from p2p.cli.doctor.machine import DataDir, MachineFacts
 START = "nohup python scripts/p2p_orchestrator.py >> logs/p2p.log 2>&1 &"
 FEW_FILES, FILES_WANTED = 1024, 4096
 NEARLY = 0.9
-LOW_TIMES = 4  # a warning is given below so many times the limit
+LOW_TIMES = 4  # warn below this multiple of the limit
 FEW_INODES = 10_000
 OLDEST_PYTHON = (3, 11)
 _TROUBLE = re.compile(r"\b(ERROR|CRITICAL)\b|cannot start:|^p2p_orchestrator: |^[A-Za-z_.]*(Error|Exception)\b")
@@ -42,15 +41,14 @@ def token_file(m: MachineFacts) -> list[Finding]:
     if m.token is None or m.token.trouble is None:
         return []
     if "can be read by others" in m.token.trouble:
-        says = f"the token file {m.token.path} can be read by others, so no node and no order takes it"
+        says = f"the token file {m.token.path} can be read by others, so nodes and clients reject it"
         return [problem("token_file", says, f"chmod 600 {m.token.path}")]
     says = f"{m.token.trouble} (named by {m.token.from_})"
     return [problem("token_file", says, f"give it the cluster's token: {see(OPERATIONS, 'The token')}")]
 
 
 def port(m: MachineFacts, visit: Visit | None) -> list[Finding]:
-    """Why no node answers at the port. `visit` is the failed visit; None if a node answered, and then nothing is
-    wrong."""
+    """Explain why no node responds on the port. `visit` is the failed visit, or None if a node responded."""
     if visit is None:
         return []
     if visit.outcome is Outcome.ANSWERED:
@@ -62,54 +60,61 @@ def port(m: MachineFacts, visit: Visit | None) -> list[Finding]:
         return _nobody_listens(m)
     who = f"{listener.process} (process {listener.pid})" if listener.process else "a process of another user"
     if visit.outcome is Outcome.HANGS:
-        says = f"port {m.port} is open, and {who} does not answer on it"
+        says = f"port {m.port} is open, but {who} does not respond on it"
         return [problem("port", says, see(DAEMONS, "The node hangs"))]
     if listener.is_node:
-        says = f"a node (process {listener.pid}) listens on port {m.port}, but not at the address that was asked"
+        says = f"a node (process {listener.pid}) listens on port {m.port}, but not at the requested address"
         return [
-            problem("port", says, "ask it where it listens, --url http://127.0.0.1:PORT; see `host` of its settings")
+            problem(
+                "port", says, "use the address that it listens on (its `host` setting): --url http://127.0.0.1:PORT"
+            )
         ]
-    says = f"port {m.port} is taken by something that is no node: {who}"
-    return [problem("port", says, "end that, or give the node another --port and ask it there: p2pctl --url")]
+    says = f"port {m.port} is used by another program: {who}"
+    return [problem("port", says, "stop that program, or start the node with another --port and use p2pctl --url")]
 
 
 def _refuses(visit: Visit) -> Finding:
     if visit.token is False:
-        fix = f"name the file with the cluster's token, --token-file: {see(OPERATIONS, 'The token')}"
-        return problem("token", "a node answers, and refuses the token that was given here, or wants one", fix)
-    return problem("port", f"a node answers, and does not tell its status: {visit.why}", see(DAEMONS, "The node hangs"))
+        fix = f"pass the cluster's token file with --token-file: {see(OPERATIONS, 'The token')}"
+        return problem("token", "a node responds, but the token is missing or rejected", fix)
+    return problem(
+        "port", f"a node responds, but does not report its status: {visit.why}", see(DAEMONS, "The node hangs")
+    )
 
 
 def _nothing_there(visit: Visit) -> Finding:
     meaning = {
-        Outcome.REFUSED: "nobody listens there: no node runs, or it runs on another port",
-        Outcome.SILENT: "the machine does not answer: it is down, or something in between drops what is sent to the "
-        "port",
-        Outcome.NO_ROUTE: "there is no way to it",
-        Outcome.HANGS: "the port is open, and nothing is answered",
-        Outcome.NOT_A_NODE: "what answers there is no node",
+        Outcome.REFUSED: "nothing is listening: no node runs there, or it uses another port",
+        Outcome.SILENT: "the connection times out: the machine is down, or a firewall blocks the port",
+        Outcome.NO_ROUTE: "there is no route to it",
+        Outcome.HANGS: "the port is open, but requests time out",
+        Outcome.NOT_A_NODE: "another program responds",
     }[visit.outcome]
     fix = see(DAEMONS, "The node hangs" if visit.outcome is Outcome.HANGS else "The node is down")
     if visit.outcome in (Outcome.SILENT, Outcome.NO_ROUTE):
-        fix = f"open the port between here and there, or ask another node with --url: {see(OPERATIONS, 'Ports')}"
-    return problem("port", f"no node answers: {meaning} ({visit.why})", fix)
+        fix = f"open the port in the firewall, or try another node with --url: {see(OPERATIONS, 'Ports')}"
+    return problem("port", f"no node responds: {meaning} ({visit.why})", fix)
 
 
 def _nobody_listens(m: MachineFacts) -> list[Finding]:
     held = [found for found in m.data_dirs if found.held]
     if held:
         names = ", ".join(f"{found.node} (process {found.pid})" for found in held)
-        says = f"nobody listens on port {m.port}, though a node runs here: {names}"
-        return [problem("port", says, "it listens elsewhere, or waits: ask it with --url; its log says where")]
+        says = f"nothing listens on port {m.port}, though a node runs here: {names}"
+        return [
+            problem(
+                "port", says, "it listens elsewhere or is still starting: find its address in its log, and use --url"
+            )
+        ]
     if m.processes:
         first = m.processes[0]
-        says = f"nobody listens on port {m.port}, though a node runs on this machine: process {first.pid}"
-        return [problem("port", says, f"ask it with --url; it was started as: {first.command}")]
-    return [problem("port", f"no node runs here: nobody listens on port {m.port}", START)]
+        says = f"nothing listens on port {m.port}, though a node runs on this machine: process {first.pid}"
+        return [problem("port", says, f"pass its address with --url; it was started as: {first.command}")]
+    return [problem("port", f"no node runs here: nothing listens on port {m.port}", START)]
 
 
 def process(m: MachineFacts, visit: Visit | None) -> list[Finding]:
-    """Nodes that were started here and whose process has ended."""
+    """Nodes that were started here and whose process has exited."""
     if visit is None or not m.local or m.listener is not None:
         return []
     gone = [found for found in m.data_dirs if found.held is False and found.pid is not None]
@@ -118,7 +123,7 @@ def process(m: MachineFacts, visit: Visit | None) -> list[Finding]:
     found += [
         warning(
             "process",
-            f"whether {data.path} is in use cannot be seen: it is another user's",
+            f"cannot check whether {data.path} is in use: it belongs to another user",
             "run p2pctl doctor as the user that runs the node",
             data.node,
         )
@@ -128,12 +133,12 @@ def process(m: MachineFacts, visit: Visit | None) -> list[Finding]:
 
 
 def _gone(data: DataDir) -> Finding:
-    says = f"its process ({data.pid}) has ended, and nobody has its data directory {data.path}"
+    says = f"its process ({data.pid}) has exited, and no process uses its data directory {data.path}"
     return problem("process", says, see(DAEMONS, "The node is down"), data.node)
 
 
 def log_end(m: MachineFacts, visit: Visit | None) -> list[Finding]:
-    """The last error at the end of the log, if no node answers."""
+    """The last error at the end of the log, if no node responds."""
     if visit is None or not m.local or m.log_path is None:
         return []
     line = next((line for line in reversed(m.log) if _TROUBLE.search(line.strip())), None)
@@ -153,13 +158,13 @@ def local_disk(m: MachineFacts) -> list[Finding]:
             says = f"only {volume.free_mb} MB are free at {volume.path}; below {m.min_free_mb} MB submits are refused"
             found.append(warning("local_disk", says, fix))
         if volume.free_inodes is not None and volume.free_inodes < FEW_INODES:
-            says = f"{volume.free_inodes} inodes are free at {volume.path}: no more files can be made soon"
+            says = f"{volume.free_inodes} inodes are free at {volume.path}: creating files will soon fail"
             found.append(problem("local_disk", says, fix))
     return found
 
 
 def gpu_driver(m: MachineFacts) -> list[Finding]:
-    """An NVIDIA driver that is only partly installed. Its GPUs are not offered, so jobs that need one wait for ever."""
+    """Detect a partly installed NVIDIA driver. Its GPUs are not offered, so jobs that need one never start."""
     d = m.driver
     if d.nvml == "" or not (d.loaded or d.tool or d.on_bus):
         return []
@@ -197,19 +202,19 @@ def ntp(m: MachineFacts) -> list[Finding]:
 
 Judge = Callable[[MachineFacts], list[Finding]]
 UnreachableJudge = Callable[[MachineFacts, Visit | None], list[Finding]]
-# check -> the function that judges, and the sentence if nothing is wrong
+# check name -> (function, message if it passes)
 CHECKS: dict[str, tuple[Judge, str]] = {
     "python": (python, "this Python is new enough"),
     "settings": (settings, "the settings file, if there is one, can be read"),
     "token_file": (token_file, "the token file, if there is one, is readable by its owner only"),
-    "local_disk": (local_disk, "there is room where nodes of this machine keep their data"),
+    "local_disk": (local_disk, "the data directories on this machine have enough free space"),
     "gpu_driver": (gpu_driver, "the NVIDIA driver works, or there is none and no GPU"),
     "open_files": (open_files, "enough files can be opened"),
-    "ntp": (ntp, "the clock of this machine is synchronised, or the kernel does not tell"),
+    "ntp": (ntp, "the clock of this machine is synchronised, or its state is unknown"),
 }
-LOCAL_ONLY = frozenset({"settings", "local_disk", "gpu_driver"})  # only if the asked node belongs on this machine
+LOCAL_ONLY = frozenset({"settings", "local_disk", "gpu_driver"})  # only if the queried address is local
 UNREACHABLE_CHECKS: dict[str, tuple[UnreachableJudge, str]] = {
-    "port": (port, "a node answers"),
+    "port": (port, "a node responds"),
     "process": (process, "no data directory was left by a node that is gone"),
     "log": (log_end, "the log does not end with an error"),
 }

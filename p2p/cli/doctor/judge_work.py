@@ -1,8 +1,5 @@
-"""Judges the facts of the work: loops, daemons, disks, workers, GPUs, the queue, alerts. Pure.
-
-A check returns findings only for what is wrong; `CHECKS` has the sentence for the case that all is well.
-`judge_cluster` judges members and the leader.
-"""
+"""Pure checks of loops, daemons, disks, workers, GPUs, the queue and alerts. See `judge_cluster` for the
+conventions."""
 
 from __future__ import annotations
 
@@ -27,17 +24,17 @@ from p2p.cli.doctor.findings import (
 )
 from p2p.cli.doctor.judge_cluster import Judge, has_leader
 
-STUCK_TURNS, STUCK_SECONDS = 10.0, 120.0  # no iteration for so many intervals, and at least so long
+STUCK_TURNS, STUCK_SECONDS = 10.0, 120.0  # stuck after this many intervals without an iteration, and this long
 STARTING_SECONDS = 10.0
 DISK_LOW_MB, DISK_SCARCE_MB = 256, 1024  # the default of queue.min_free_disk_mb, and four times that
 ARCHIVE_BEHIND_SECONDS = 600.0
 MAX_LISTED = 5
-FAILING, FAILED_SECONDS = 5, 30.0  # so many failed iterations in all, the last of them so recently
-SETTLED_SECONDS = 60.0  # after a change of leader it is normal that loops fail for a while
+FAILING, FAILED_SECONDS = 5, 30.0  # total failed iterations, and the maximum age of the last failure
+SETTLED_SECONDS = 60.0  # loops often fail briefly after a leader change
 
 
 def _reports(c: ClusterFacts) -> list[SelfReport]:
-    """The reports of all nodes that answered, each once."""
+    """The report of each node that responded."""
     by_node = {
         m.visit.report.node: m.visit.report for m in c.members if m.visit is not None and m.visit.report is not None
     }
@@ -59,7 +56,9 @@ def daemons(c: ClusterFacts) -> list[Finding]:
                     warning("daemons", f"its daemon {name} died and is started again soon{why}", fix, report.node)
                 )
             elif daemon.state == "stopped":
-                fix = f"p2pctl daemons start {name}, asked of that node; {see(DAEMONS, 'A daemon was stopped')}"
+                fix = (
+                    f"p2pctl daemons start {name}, with --url set to that node; {see(DAEMONS, 'A daemon was stopped')}"
+                )
                 found.append(problem("daemons", f"its daemon {name} was stopped", fix, report.node))
         settled = has_leader(c) and (c.voters is None or (c.voters.leader_for or 0.0) > SETTLED_SECONDS)
         known_dead = any(daemon.state != "running" for daemon in report.daemons.values())
@@ -69,7 +68,7 @@ def daemons(c: ClusterFacts) -> list[Finding]:
 
 
 def _in_words(loop: str) -> str:
-    """``job_reaper`` of ``JobReaperLoop``: as its daemon is called, which people restart by that name."""
+    """``JobReaperLoop`` -> ``job_reaper``, the daemon name that ``p2pctl daemons`` accepts."""
     return re.sub(r"(?<=[a-z])(?=[A-Z])", "_", loop.removesuffix("Loop")).lower()
 
 
@@ -81,11 +80,11 @@ def _loop(name: str, loop: LoopFacts, report: SelfReport, *, known_dead: bool, s
         return [problem("daemons", f"its loop {name} does not run", see(DAEMONS, "A daemon has failed"), report.node)]
     patience = max(STUCK_SECONDS, STUCK_TURNS * (loop.interval or 0.0))
     if loop.since_turn is not None and loop.since_turn > patience:
-        says = f"its loop {name} is stuck: its last turn began {ago(loop.since_turn)} ago"
+        says = f"its loop {name} is stuck: its last iteration started {ago(loop.since_turn)} ago"
         return [problem("daemons", says, fix, report.node)]
     fails = loop.errors >= FAILING and loop.since_error is not None and loop.since_error < FAILED_SECONDS
     if fails and settled:
-        says = f"its loop {name} fails again and again ({loop.errors} turns), the last time: {loop.last_error}"
+        says = f"its loop {name} fails repeatedly ({loop.errors} iterations); last error: {loop.last_error}"
         return [warning("daemons", says, fix, report.node)]
     return []
 
@@ -113,29 +112,29 @@ def workers(c: ClusterFacts) -> list[Finding]:
     marked = [m for m in available if m.draining or m.cordoned]
     found = []
     if not [m for m in available if m not in marked]:
-        why = f"all {len(marked)} are cordoned or drain" if marked else "no living node has something to offer"
+        why = f"all {len(marked)} are cordoned or draining" if marked else "no live node offers resources"
         says = f"there is no worker that takes jobs: {why}"
         fix = _unmark(marked[0]) if marked else "start a node without --no-worker; " + see(OPERATIONS, "Add a node")
         waiting = c.queue is not None and c.queue.pending > 0
         found.append((problem if waiting else warning)("workers", says, fix))
     elif _nobody_asks(c):
-        says = "no worker asks for jobs, though nodes are there that could"
+        says = "no worker requests jobs, although worker nodes are alive"
         found.append(problem("workers", says, see(STALLS, "Pattern 1: no worker claims")))
     for m in marked:
-        doing = "drains" if m.draining else "is cordoned"
+        doing = "is draining" if m.draining else "is cordoned"
         reason = f" ({m.mark_reason})" if m.mark_reason else ""
-        found.append(warning("workers", f"it {doing}{reason}: nothing new is started there", _unmark(m), m.node))
+        found.append(warning("workers", f"it {doing}{reason}: no new jobs start there", _unmark(m), m.node))
     return found
 
 
 def _nobody_asks(c: ClusterFacts) -> bool:
-    """Whether no worker asks for jobs. It is known only if there is a leader."""
+    """Whether no worker requests jobs. This is known only if there is a leader."""
     known = c.queue is not None and has_leader(c) and c.asked.uptime > STARTING_SECONDS
     return known and c.queue is not None and not c.queue.active_workers
 
 
 def _unmark(m: Member) -> str:
-    return f"p2pctl {'undrain' if m.draining else 'uncordon'} {m.node}, when that is over"
+    return f"p2pctl {'undrain' if m.draining else 'uncordon'} {m.node}, when it is ready for jobs"
 
 
 def gpus(c: ClusterFacts) -> list[Finding]:
@@ -144,7 +143,7 @@ def gpus(c: ClusterFacts) -> list[Finding]:
         if m.state != "alive":
             continue
         if m.gpu_error:
-            says = f"none of its GPUs is offered, for its driver does not work: {m.gpu_error}"
+            says = f"none of its GPUs is offered, because its driver does not work: {m.gpu_error}"
             found.append(problem("gpus", says, see(GPUS, "NVML does not respond"), m.node))
             continue
         unhealthy = [gpu for gpu in m.gpus if not gpu.healthy]
@@ -158,7 +157,7 @@ def gpus(c: ClusterFacts) -> list[Finding]:
 
 
 def pending(c: ClusterFacts) -> list[Finding] | None:
-    """Jobs that would not fit even if every node were idle. They wait until somebody changes something."""
+    """Jobs that would not fit even if every node were idle, and so never start."""
     if c.pending is None:
         return None
     never = [job for job in c.pending if "even when idle" in job.why]
@@ -176,7 +175,7 @@ def pending(c: ClusterFacts) -> list[Finding] | None:
 
 def queue(c: ClusterFacts) -> list[Finding]:
     if c.queue is None:
-        says = f"{c.asked.node} knows nothing of the queue: it has no copy, and reaches no node that has one"
+        says = f"{c.asked.node} cannot read the queue: it has no copy, and reaches no node that has one"
         return [problem("queue", says, see(FAILOVER, "No leader"))]
     found = []
     old = c.queue.consistency == "stale" and c.queue.age is not None and c.queue.age > STARTING_SECONDS
@@ -185,15 +184,15 @@ def queue(c: ClusterFacts) -> list[Finding]:
     if c.queue.stalled:
         jobs = f"{c.queue.stalled} jobs show" if c.queue.stalled > 1 else "one job shows"
         fix = f"p2pctl stuck, then p2pctl release-stuck: {see(STALLS, 'Pattern 2: jobs stuck in progress')}"
-        found.append(warning("queue", f"{jobs} no sign of life", fix))
+        found.append(warning("queue", f"{jobs} no activity", fix))
     if old:
-        says = f"what is known of the queue is {ago(c.queue.age or 0.0)} old"
+        says = f"the available copy of the queue is {ago(c.queue.age or 0.0)} old"
         found.append(warning("queue", says, see(FAILOVER, "No leader")))
     return found
 
 
 def alerts(c: ClusterFacts) -> list[Finding] | None:
-    """Standing alerts that no other check reports. Critical ones are problems."""
+    """Active alerts that no other check reports. Critical ones are problems."""
     if c.queue is None and not c.alerts:
         return None
     reported_elsewhere = set(c.queue.breaches) if c.queue is not None else set()
@@ -202,8 +201,8 @@ def alerts(c: ClusterFacts) -> list[Finding] | None:
         if alert.name in reported_elsewhere or alert.name in (DISK_LOW.name, GPU_ERROR.name):
             continue
         since = f", for {ago(alert.age)}" if alert.age is not None else ""
-        says = f"alert {alert.name} stands{since}: {alert.message}"
-        fix = f"mend what it says; what a person raised: p2pctl alerts clear NAME; {see(STALLS, 'Monitoring')}"
+        says = f"alert {alert.name} is active{since}: {alert.message}"
+        fix = f"fix the cause, or clear a manual alert: p2pctl alerts clear NAME; {see(STALLS, 'Monitoring')}"
         finding = problem if alert.severity == "critical" else warning
         found.append(finding("alerts", says, fix, alert.node))
     return found
@@ -220,20 +219,20 @@ def archive(c: ClusterFacts) -> list[Finding]:
 
 def unanswered(c: ClusterFacts) -> list[Finding]:
     if not c.unanswered or not has_leader(c):
-        return []  # some pages have no answer without a leader
-    says = f"it gave no answer to {few(list(c.unanswered))}, so what depends on that was not looked at"
+        return []  # some endpoints need a leader
+    says = f"it did not respond to {few(list(c.unanswered))}, so some checks were skipped"
     return [warning("answers", says, see(DAEMONS, "The node hangs"), c.asked.node)]
 
 
-# check -> the function that judges, and the sentence if nothing is wrong
+# check name -> (function, message if it passes)
 CHECKS: dict[str, tuple[Judge, str]] = {
     "daemons": (daemons, "every background loop runs"),
-    "disk": (disk, "every node that told has room on its disk"),
+    "disk": (disk, "every node that responded has enough free disk space"),
     "workers": (workers, "workers take jobs"),
     "gpus": (gpus, "every GPU is offered, or there is none"),
-    "pending": (pending, "every pending job that was looked at fits somewhere"),
+    "pending": (pending, "every sampled pending job fits on some node"),
     "queue": (queue, "the queue is healthy"),
     "archive": (archive, "no archive is reported (the setting archive.url)"),
-    "alerts": (alerts, "no other alert stands"),
-    "answers": (unanswered, "every question was answered"),
+    "alerts": (alerts, "no other alert is active"),
+    "answers": (unanswered, "every request got a response"),
 }

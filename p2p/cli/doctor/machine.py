@@ -1,7 +1,6 @@
-"""Collects the facts of this machine: port, node process, token file, disk, log, GPU driver, limits, clock.
+"""Collects facts about this machine: port, node process, token file, disk, log, GPU driver, limits and clock.
 
-Changes nothing and judges nothing. NVML may hang in a broken driver, so it is called in a process of its own, which is
-left behind if it does; a thread would keep this process from ending.
+NVML can hang in a broken driver, so it runs in a subprocess that can be abandoned. A thread would block exit.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ IS_NODE = "p2p_orchestrator.py"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DataDir:
-    """A node's data directory. `held`: whether a process has its lock; None if that cannot be seen."""
+    """A node's data directory. `held`: whether a process holds its lock, None if unknown."""
 
     path: str
     node: str
@@ -92,7 +91,7 @@ class Driver:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MachineFacts:
-    """`local`: whether the asked address is on this machine. Only then are its port, processes and files examined."""
+    """`local`: whether the queried address is on this machine. Only then are its port, processes and files checked."""
 
     local: bool
     port: int
@@ -114,12 +113,11 @@ class MachineFacts:
 def inspect_machine(
     port: int, *, local: bool, token_file: Path | None, env: Mapping[str, str], folder: Path
 ) -> MachineFacts:
-    """The facts of this machine. `folder` is where nodes are started from, usually the working directory. Takes seconds
-    at most."""
+    """Collect the facts within a few seconds. `folder` is where nodes are started, usually the working directory."""
     settings, trouble = _settings(folder, env)
     token = token_source(token_file, env, folder)
     if trouble is not None and "auth token file" in trouble:
-        trouble = None  # `token` has it
+        trouble = None  # reported with the token
     common = {
         "port": port,
         "python": (sys.version_info[0], sys.version_info[1]),
@@ -159,15 +157,14 @@ def _settings(folder: Path, env: Mapping[str, str]) -> tuple[Settings | None, st
 
 
 def token_source(token_file: Path | None, env: Mapping[str, str], folder: Path) -> TokenFile | None:
-    """The file that the token comes from, and the error if it is wrong. None: there is no token, or it comes from the
-    environment."""
+    """The token file and its error, if any. None if there is no token or it comes from the environment."""
     named = str(token_file or "") or env.get("RINGRIFT_CLUSTER_AUTH_TOKEN_FILE")
     from_ = "--token-file" if token_file else "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE"
     if not named:
         default = folder / "config/token"
         if env.get("RINGRIFT_CLUSTER_AUTH_TOKEN") or not default.exists():
             return None
-        named, from_ = str(default), "the place where nodes of this folder have it"
+        named, from_ = str(default), "the default location for nodes in this folder"
     try:
         read_token({}, named)
     except SettingsError as error:
@@ -242,7 +239,7 @@ def _data_dir(path: Path) -> DataDir:
             text = file.read(20).strip()
             pid = int(text) if text.isdigit() else None
             try:
-                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)  # released at once, for a node that starts meanwhile
+                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)  # released immediately, in case a node is starting
                 held = False
             except BlockingIOError:
                 held = True
@@ -270,7 +267,7 @@ def _volumes(paths: list[Path]) -> tuple[Volume, ...]:
 
 
 def _newest_log(folder: Path) -> Path | None:
-    """``p2p.log`` is the shell's; ``scripts/start`` writes one for each node."""
+    """``p2p.log`` is redirected output, and ``scripts/start`` writes one log per node."""
     with contextlib.suppress(OSError):
         logs = [path for path in folder.glob("p2p*.log") if path.is_file()]
         return max(logs, key=lambda path: path.stat().st_mtime, default=None)
@@ -323,16 +320,15 @@ def _ask_nvml() -> str:
     except subprocess.TimeoutExpired:
         process.kill()
         with contextlib.suppress(subprocess.TimeoutExpired):
-            process.communicate(timeout=KILLED_SECONDS)  # a process that hangs in the driver may never end
-        return f"NVML has not answered for {DRIVER_SECONDS:g} s"
+            process.communicate(timeout=KILLED_SECONDS)  # a process that hangs in the driver may never exit
+        return f"NVML has not responded for {DRIVER_SECONDS:g} s"
     if process.returncode == 0:
         return ""
-    return plain(errors.strip().splitlines()[-1]) if errors.strip() else f"it ended with {process.returncode}"
+    return plain(errors.strip().splitlines()[-1]) if errors.strip() else f"it exited with {process.returncode}"
 
 
 def clock_synchronised() -> bool | None:
-    """Whether the kernel says that the clock is synchronised (adjtimex(2), which only reads here); None if it does not
-    say."""
+    """Whether the kernel considers the clock synchronised (a read-only adjtimex(2) call). None if unknown."""
     try:
         libc = ctypes.CDLL(None, use_errno=True)
         state = int(libc.adjtimex(ctypes.create_string_buffer(512)))  # struct timex is 208 bytes; modes = 0 reads

@@ -178,7 +178,7 @@ def _queue(page: dict[str, Any]) -> QueueFacts:
 
 
 def _alerts(page: dict[str, Any] | None, queue: dict[str, Any]) -> tuple[Alert, ...]:
-    """The alerts of all nodes from ``/alerts``; without that page the leader's, from the queue's status."""
+    """The alerts of all nodes from ``/alerts``, or else the leader's alerts from the queue status."""
     found = shapes.alerts(page if page is not None else queue)
     now = time.time()
     return tuple(

@@ -17,7 +17,7 @@ _INDENT = 9
 
 
 def _rows(result: JsonObject) -> list[tuple[Level, str, str]]:
-    """(level, sentence, fix) of each finding: the worst first."""
+    """(level, message, fix) of each finding, the worst first."""
     found = []
     for row in result["findings"]:
         who = f"{row['node']}: " if row["node"] else ""
@@ -26,11 +26,11 @@ def _rows(result: JsonObject) -> list[tuple[Level, str, str]]:
 
 
 def verdict(result: JsonObject) -> str:
-    """The last line: the number of problems, warnings and checks that are well."""
+    """The summary line: the number of problems, warnings and passed checks."""
     levels = [row["level"] for row in result["findings"]]
     counts = {level: levels.count(level) for level in (Level.PROBLEM, Level.WARNING)}
-    wrong = ", ".join(f"{n} {level}{'s' * (n != 1)}" for level, n in counts.items() if n) or "all is well"
-    return f"{wrong}; {levels.count(Level.OK)} checks well; asked {result['asked']}, {result['seconds']:.1f} s"
+    wrong = ", ".join(f"{n} {level}{'s' * (n != 1)}" for level, n in counts.items() if n) or "no problems"
+    return f"{wrong}; {levels.count(Level.OK)} checks passed; queried {result['asked']}, {result['seconds']:.1f} s"
 
 
 def lines(result: JsonObject) -> list[str]:
@@ -44,8 +44,7 @@ def lines(result: JsonObject) -> list[str]:
 
 
 def in_colour(result: JsonObject) -> None:
-    """Prints the findings for a terminal. The worst come last, because the end is what a person sees. Checks that are
-    well are listed by name only; in a pipe each has a sentence."""
+    """Print the findings for a terminal, the worst last so that they stay visible. Passed checks are only named."""
     from rich.table import Table
     from rich.text import Text
 
@@ -74,5 +73,5 @@ def progress(*, wanted: bool) -> Iterator[Callable[[str], None]]:
         return
     from rich.text import Text
 
-    with terminal.console(sys.stderr).status("looking") as status:
+    with terminal.console(sys.stderr).status("checking") as status:
         yield lambda words: status.update(Text(words))

@@ -1,7 +1,7 @@
-"""An array as one row: its members by state as a bar, and in words. Pure.
+"""Summarizes an array's members as a bar and as text.
 
-``[====>>..x]``: done ``=``, in progress ``>``, still to do ``.``, cancelled ``-``, failed ``x``. If only one of nine
-hundred failed, it has a place in the bar.
+In ``[====>>..x]``, ``=`` is completed, ``>`` in progress, ``.`` queued, ``-`` cancelled and ``x`` failed. A state with
+any members gets at least one cell.
 """
 
 from __future__ import annotations
@@ -19,19 +19,19 @@ CELLS = 10
 
 @dataclass(frozen=True, slots=True)
 class Members:
-    """How many members of an array are in each of the states of `MARKS`, and how long it takes yet."""
+    """The number of array members in each state of `MARKS`, and the estimated time left."""
 
     counts: Mapping[str, int]
     size: int
     seconds_left: float | None = None
 
     def cells(self, room: int) -> list[tuple[str, int]]:
-        """The states in order, each with its share of `room` places."""
+        """Divide `room` cells among the states, in display order."""
         there = {state: n for state, n in self.counts.items() if n}
         shares = {state: max(n * room // max(self.size, 1), 1) for state, n in there.items()}
         while shares and sum(shares.values()) != room:
             step = 1 if sum(shares.values()) < room else -1
-            # The one that is furthest from its true share gives, or gets.
+            # Adjust the state that is furthest from its exact share.
             most = max(shares, key=lambda state: step * (there[state] * room / self.size - shares[state]))
             if step < 0 and shares[most] == 1:
                 most = max(shares, key=lambda state: shares[state])
@@ -42,7 +42,7 @@ class Members:
         return f"[{''.join(MARKS[state] * n for state, n in self.cells(room - 2))}]"
 
     def in_words(self, room: int = 1_000) -> str:
-        """``312 of 900 done, 4 failed, 30 running, 2 h left``, or as much of it as there is room for."""
+        """``312 of 900 done, 4 failed, 30 running, 2 h left``, with parts dropped to fit `room` characters."""
         parts = [f"{self.counts['completed']} of {self.size} done"]
         parts += [f"{n} {state}" for state in ("failed", "running", "cancelled") if (n := self.counts[state])]
         parts += [time_left(self.seconds_left)] if self.seconds_left else []
@@ -52,7 +52,7 @@ class Members:
 
 
 def members(record: Mapping[str, Any]) -> Members | None:
-    """Of the record of an array; None if it is a job."""
+    """Summarize an array's record. None for a single job."""
     if "counts" not in record:
         return None
     by = table(record["counts"])
@@ -68,7 +68,7 @@ def members(record: Mapping[str, Any]) -> Members | None:
 
 
 def name_of(record: Mapping[str, Any]) -> str:
-    """The name of a job; in that of an array its indexes stand for each member's own."""
+    """The name of a job. For an array, ``{array_index}`` is replaced by its index range."""
     return str(record.get("name") or "").replace("{array_index}", str(record.get("array")))
 
 

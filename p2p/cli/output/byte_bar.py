@@ -1,7 +1,6 @@
-"""Shows how files travel: a bar with bytes and speed on a terminal, a line now and then in a log.
+"""Shows the progress of file transfers: a bar on a terminal, and a periodic line otherwise.
 
-Whoever moves the bytes only counts them, on any thread; one thread here shows the count. What is over within a second
-shows nothing, and so does an order whose output is a JSON document.
+Any thread may count bytes, and one thread displays the count. Nothing is shown in the first second or with ``--json``.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ LINE_SECONDS = 10.0  # between two lines where there is no terminal
 
 
 class Bytes:
-    """How many bytes have come, of how many. May be told from any thread."""
+    """A thread-safe count of transferred and expected bytes."""
 
     def __init__(self, what: str) -> None:
         self.what, self.come, self.total = what, 0, 0
@@ -30,23 +29,21 @@ class Bytes:
         self._lock = threading.Lock()
 
     def expect(self, size: int) -> None:
-        """So many more will come."""
         with self._lock:
             self.total += size
 
     def add(self, size: int) -> None:
-        """So many more have come."""
         with self._lock:
             self.come += size
 
     def say(self, text: str) -> None:
-        """Sets the text that says what is being done now."""
+        """Set the description of the current step."""
         self.said = terminal.plain(text)
 
 
 @contextmanager
 def counting(what: str, *, quiet: bool = False) -> Iterator[Bytes]:
-    """Shows the count of what is moved inside the block. `quiet`: shows nothing."""
+    """Show the progress of transfers inside the block, unless `quiet`."""
     count, over = Bytes(what), threading.Event()
     if quiet:
         yield count

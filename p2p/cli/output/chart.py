@@ -1,4 +1,4 @@
-"""Draws a chart with the characters of a terminal: several lines over the same axes. Pure."""
+"""Draws a line chart with terminal characters."""
 
 from __future__ import annotations
 
@@ -17,15 +17,14 @@ LETTERS = "abcdefgh"
 
 
 class Style(NamedTuple):
-    """Without colours several lines are told apart by letters."""
+    """Without colours, lines are distinguished by letters."""
 
     coloured: bool = False
     braille: bool = True
 
 
 class Drawing(NamedTuple):
-    """`rows` are the rows of the plot, with SGR codes if it is coloured; the ends of the axes are left, right, bottom
-    and top."""
+    """The rows of the plot, with SGR codes if coloured, and the limits of the axes."""
 
     rows: list[str]
     left: float
@@ -63,7 +62,7 @@ def draw(lines: Sequence[Sequence[Point]], width: int, height: int, style: Style
 
 
 def _range(values: Sequence[float]) -> tuple[float, float]:
-    """The least and the greatest, apart from each other."""
+    """The minimum and maximum, widened if they are equal."""
     low, high = min(values), max(values)
     if high - low > abs(high) * 1e-12:
         return low, high
@@ -72,7 +71,7 @@ def _range(values: Sequence[float]) -> tuple[float, float]:
 
 
 def _dots(placed: Sequence[tuple[int, int]]) -> Iterator[tuple[int, int]]:
-    """Every dot on the way from point to point."""
+    """Interpolate the dots between the points."""
     yield placed[0]
     for (x, y), (to_x, to_y) in pairwise(placed):
         steps = max(abs(to_x - x), abs(to_y - y))
@@ -95,7 +94,7 @@ def _coloured(marks: Sequence[tuple[str, int | None]]) -> Iterator[str]:
 
 
 def figure(value: float) -> str:
-    """A number as people read it: ``12,345``, ``0.0123``, ``3.1e-05``."""
+    """Format a number as ``12,345``, ``0.0123`` or ``3.1e-05``."""
     if value == 0 or 1e-3 <= abs(value) < 1e9:
         digits = max(3 - math.floor(math.log10(abs(value))), 0) if value else 0
         text = f"{value:,.{digits}f}"

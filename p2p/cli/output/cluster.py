@@ -1,5 +1,4 @@
-"""Turns the data of ``status``, ``leader`` and ``voters`` into lines and tables. Decides what a person sees of it;
-`terminal` decides how it looks."""
+"""Formats the data of ``status``, ``leader`` and ``voters`` as lines and tables."""
 
 from __future__ import annotations
 
@@ -15,7 +14,7 @@ from p2p.cli.output.terminal import Table, plain
 
 JsonObject = dict[str, Any]
 MOST_TROUBLES = 3
-FRESH_SECONDS = 1.0  # a follower's copy that is up to date is never older
+FRESH_SECONDS = 1.0  # maximum age of an up-to-date follower's copy
 
 
 def voters(data: JsonObject) -> list[str | Table]:
@@ -106,11 +105,11 @@ def status(data: JsonObject) -> list[str | Table]:
     shown += removed_lines(data.get("removed", ()))
     shown += departures({n["node"]: n.get("departure") for n in data["nodes"]})
     shown += fault_tolerance(data)
-    return [*shown, *(_queue(data["queue"]) if data["queue"] else ["queue: nothing is known of it here"])]
+    return [*shown, *(_queue(data["queue"]) if data["queue"] else ["queue: no data on this node"])]
 
 
 def _troubles(alerts: Sequence[JsonObject]) -> list[str]:
-    """What is wrong, before all that is well."""
+    """The worst active alerts, which are printed first."""
     standing = lasting(alerts)
     lines = [plain(f"{alert['severity']}: {alert['message']}") for alert in standing[:MOST_TROUBLES]]
     more = len(standing) - len(lines)
@@ -125,7 +124,7 @@ def _queue(queue: JsonObject) -> list[str]:
         f"{queue['waiting']} waiting; last hour: {queue['completed_hour']} completed, {queue['failed_hour']} failed"
     )
     health = queue.get("health") or {}
-    return [line] if health.get("is_healthy", True) else [line, plain(f"the queue is unwell: {health['message']}")]
+    return [line] if health.get("is_healthy", True) else [line, plain(f"the queue is unhealthy: {health['message']}")]
 
 
 def copy_age(data: JsonObject) -> str:

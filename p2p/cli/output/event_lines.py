@@ -1,7 +1,6 @@
-"""Which of the remembered events a person is shown, and how. Pure.
+"""Selects and formats recent events for a terminal.
 
-Events of jobs stand apart from those of nodes, leaders, daemons and alerts: nine hundred members of an array that fail
-do not push two dead nodes off the screen. Those of one array are one line with their number.
+Job events are listed separately, and an array's events share a line, so that they do not push node events off screen.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ def is_of_jobs(body: JsonObject) -> bool:
 
 
 def apart(events: Iterable[JsonObject], most: int) -> Iterator[str]:
-    """At most `most` lines of each sort, the newest last. Those of nodes come last, where one looks first."""
+    """At most `most` lines per category, newest last. Node events come last, where they stay visible."""
     found = list(events)
     for title, of_jobs in (("jobs", True), ("nodes, leaders, alerts", False)):
         rows = _once(body for body in found if is_of_jobs(body) == of_jobs)
@@ -30,7 +29,7 @@ def apart(events: Iterable[JsonObject], most: int) -> Iterator[str]:
 
 
 def _once(events: Iterable[JsonObject]) -> list[str]:
-    """A line for each event; those of the same type of one array are one, in the place of the newest."""
+    """One line per event. An array's events of the same type are merged at the position of the newest."""
     rows: dict[Any, tuple[int, JsonObject]] = {}
     for number, body in enumerate(events):
         array, _, index = str(body.get("job", "")).rpartition(".")
@@ -41,7 +40,7 @@ def _once(events: Iterable[JsonObject]) -> list[str]:
 
 
 def _of_many(times: int, body: JsonObject) -> str:
-    """What differs between members is not told of one of them."""
+    """Format merged events, without the fields that differ between members."""
     array = str(body["job"]).rpartition(".")[0]
     shared = {name: value for name, value in body.items() if name not in OF_A_MEMBER}
     return event_line(None, {"array": array, **shared, "event": f"{body['event']} x{times}"})

@@ -1,4 +1,4 @@
-"""Turns failed attempts into lines: how many there are on each node, and whether the node is to be looked at."""
+"""Formats failed attempts by node, and points out suspect nodes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ MOST_NODES = 10
 
 
 def by_node(data: JsonObject) -> list[str | Table]:
-    """A sentence for each node on which attempts have failed in the last day."""
+    """One line for each node on which attempts failed in the last day."""
     nodes = data["nodes"]
     if not nodes:
         return []
@@ -44,9 +44,9 @@ def _sentence(node: JsonObject) -> str:
 
 
 def _not_all(data: JsonObject) -> list[str]:
-    return [] if data["whole"] else ["there are so many jobs that only the newest were looked at"]
+    return [] if data["whole"] else ["only the newest jobs were counted, because there are too many"]
 
 
 def _then(one: JsonObject) -> str:
-    """How the job is now."""
+    """The job's current state."""
     return f"{one['state']} on {one['worker']}" if one["worker"] not in (None, one["node"]) else str(one["state"])

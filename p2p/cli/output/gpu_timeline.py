@@ -1,7 +1,6 @@
-"""Draws who had the GPUs over the last hours: a line for each GPU, a letter for each job.
+"""Draws a timeline of GPU allocations, with a row per GPU and a letter per job.
 
-A capital says that the GPU worked, a small letter that the job had it and left it idle. GPUs of a node with the same
-line share it, so ninety nodes of eight GPUs that run one job each are ninety lines.
+A capital letter means busy, and a lowercase one allocated but idle. Identical rows of one node are merged.
 """
 
 from __future__ import annotations
@@ -17,15 +16,15 @@ from p2p.cli.output.gpus import indexes, unasked
 from p2p.cli.output.terminal import NOTHING, Table, plain
 
 JsonObject = dict[str, Any]
-IDLE, ABSENT, OTHERS = "·", " ", "#="  # of jobs without a letter of their own: busy, idle
+IDLE, ABSENT, OTHERS = "·", " ", "#="  # OTHERS marks jobs without a letter: busy, idle
 IDLE_BELOW = 5  # per cent
 LEAST_CELLS, MOST_CELLS = 24, 160
 
 
 def timeline(data: JsonObject, columns: int) -> list[str | Table]:
-    """The picture, and which job each letter is."""
+    """The timeline and its legend."""
     if not data["gpus"]:
-        return ["nothing has been written down of GPUs in this time", *unasked(data)]
+        return ["no GPU usage was recorded in this period", *unasked(data)]
     alike: dict[tuple[str, str], list[JsonObject]] = {}
     letters = _letters(data["gpus"])
     label = max(len(plain(gpu["node"])) for gpu in data["gpus"]) + 6
@@ -44,7 +43,7 @@ def _key(bar: JsonObject) -> str:
 
 
 def _letters(gpus: Sequence[JsonObject]) -> Mapping[str, str]:
-    """A letter for each of the jobs that had most."""
+    """Assign letters to the jobs with the most GPU hours."""
     had: Counter[str] = Counter()
     for gpu in gpus:
         for bar in gpu["bars"]:
@@ -77,7 +76,7 @@ def _line(gpu: JsonObject, data: JsonObject, cells: int, letters: Mapping[str, s
 
 
 def _axis(data: JsonObject, label: int, cells: int) -> str:
-    """When the picture begins, its middle, and now."""
+    """The time axis: start, middle and now."""
     form = "%H:%M" if data["until"] - data["since"] <= 86_400 else "%b %d %H:%M"
     first, middle = (
         time.strftime(form, time.localtime(at)) for at in (data["since"], (data["since"] + data["until"]) / 2)

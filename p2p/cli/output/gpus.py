@@ -1,4 +1,4 @@
-"""Turns the GPUs, and who has them, into lines and tables."""
+"""Formats GPU allocations and GPU hours as lines and tables."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ Shown = list[str | Table]
 HEAD = ("NODE", "GPU", "FOR", "BUSY", "MEMORY", "USER", "JOB", "NAME", "GROUP", "MODEL")
 SPARE = ("MODEL", "GROUP", "MEMORY", "USER")
 SLIGHT_SHARE = 0.05  # of a GPU's memory: a desktop, or a monitoring agent
-APART = 30.0  # per cent: GPUs of one line that differ by more show the least and the most
+APART = 30.0  # per cent: a larger spread within a row is shown as a range
 
 
 def held(data: JsonObject, now: float, *, by_node: bool) -> Shown:
-    """A line for the totals, then one for the GPUs of a node that the same jobs have."""
+    """A line of totals, then a row for each set of GPUs on a node that the same jobs hold."""
     if not data["gpus"]:
         return ["there is no GPU", *unasked(data)]
     alike: dict[Any, list[JsonObject]] = {}
@@ -35,14 +35,14 @@ def totals(totals: JsonObject) -> str:
         "free": "free",
         "stranger": "held by other programs",
         "unhealthy": "unhealthy",
-        "unknown": "not known, for their nodes do not answer",
+        "unknown": "unknown, because their nodes do not respond",
     }
     rest = [f"{totals[state]} {text}" for state, text in words.items() if totals.get(state) or state == "free"]
     return f"{totals['allocated']} of {count(totals['all'], 'GPU')} allocated; {', '.join(rest)}"
 
 
 def unasked(data: JsonObject) -> list[str]:
-    return [plain(f"did not answer: {', '.join(data['unreachable'])}")] if data.get("unreachable") else []
+    return [plain(f"did not respond: {', '.join(data['unreachable'])}")] if data.get("unreachable") else []
 
 
 def indexes(numbers: list[int]) -> str:
@@ -57,20 +57,20 @@ def indexes(numbers: list[int]) -> str:
 
 
 def _holders(gpu: JsonObject) -> tuple[Any, ...]:
-    """What GPUs of one line have in common. One with a story of its own has a line of its own."""
+    """The key that groups GPUs into a row. A GPU with a fault or a foreign process gets its own row."""
     jobs = tuple((job["id"], job["attempt"]) for job in gpu["jobs"])
     return gpu["node"], gpu["model"], gpu["state"], jobs, gpu["uuid"] if gpu["why"] or _strangers(gpu) else ""
 
 
 def _since(gpu: JsonObject, now: float) -> tuple[int, float, str]:
-    """The order of "longest held first"; then what other programs hold, what is unhealthy, what is free."""
+    """Sort key: allocated GPUs, longest first, then those held by other programs, unhealthy, unknown and free ones."""
     states = ("allocated", "stranger", "unhealthy", "unknown", "free")
     place = states.index(gpu["state"]) if gpu["state"] in states else len(states)
     return place, min((job["since"] or now for job in gpu["jobs"]), default=now), gpu["node"]
 
 
 def _rows(gpus: list[JsonObject], now: float) -> list[list[str]]:
-    """A row for each job that has these GPUs, and one for what else there is to say of them."""
+    """A row for each job that holds these GPUs, and for each fault or foreign process."""
     gpu = gpus[0]
     place = [gpu["node"], indexes([one["index"] for one in gpus])]
     figures = [_busy([one["utilization"] for one in gpus]), _memory(gpus)]
@@ -94,7 +94,7 @@ def _rows(gpus: list[JsonObject], now: float) -> list[list[str]]:
 
 
 def _strangers(gpu: JsonObject) -> list[JsonObject]:
-    """The processes of others that a job would notice."""
+    """The foreign processes that use enough memory to affect a job."""
     slight = gpu["memory_mb"] * SLIGHT_SHARE
     return [one for one in gpu["strangers"] if one["memory_mb"] is None or one["memory_mb"] > slight]
 
@@ -113,7 +113,7 @@ def _busy(figures: list[float | None]) -> str:
 
 
 def _memory(gpus: list[JsonObject]) -> str:
-    """``48/80G`` of the fullest."""
+    """The memory use of the fullest GPU, as ``48/80G``."""
     used = [gpu["used_mb"] for gpu in gpus if gpu["used_mb"] is not None]
     return f"{max(used) / 1024:.0f}/{_gib(gpus[0]['memory_mb'])}" if used else _gib(gpus[0]["memory_mb"])
 
@@ -123,11 +123,11 @@ def _gib(mb: float) -> str:
 
 
 def hours(data: JsonObject) -> Shown:
-    """GPU hours by group, kind or user; what nobody had comes last."""
+    """GPU hours by group, kind or user. Unallocated time comes last."""
     rows = [[row["of"] or "not known", _hours(row["allocated_hours"]), *_busy_hours(row)] for row in data["rows"]]
     allocated, there = sum(row["allocated_hours"] for row in data["rows"]), data["present_hours"]
     if not rows and not there:
-        return ["nothing has been written down of GPUs in this time", *unasked(data)]
+        return ["no GPU usage was recorded in this period", *unasked(data)]
     rows.append(["(no job)", _hours(max(there - allocated, 0.0)), NOTHING, NOTHING])
     days = (data["until"] - data["since"]) / 86_400
     head = f"GPU hours by {data['by']} in the last {'day' if days < 2 else f'{days:.0f} days'}"
@@ -135,8 +135,7 @@ def hours(data: JsonObject) -> Shown:
 
 
 def _busy_hours(row: JsonObject) -> tuple[str, str]:
-    """How many hours the GPUs worked, and which share. For the time that nobody watched the share is taken to be the
-    same."""
+    """Busy hours and their share. The measured share is extrapolated to time without measurements."""
     if not row["measured_hours"]:
         return NOTHING, NOTHING
     share = row["busy_hours"] / row["measured_hours"]

@@ -1,5 +1,4 @@
-"""Turns jobs into a table, and one job into its details and history. Decides what is shown of a record; `terminal`
-decides how it looks."""
+"""Formats a list of jobs as a table, and one job as its details and history."""
 
 from __future__ import annotations
 
@@ -73,7 +72,7 @@ def _attempt_details(job: JsonObject) -> str:
 
 
 def details(record: JsonObject) -> str:
-    """What a list says of a job or an array beside its state: how far it is, why it waits, why it has failed."""
+    """The DETAILS column: progress, or why the job is queued or has failed."""
     all_ = members(record)
     if all_ is None:
         warnings = [f"warning: {one}" for one in outcome.warnings(record)]
@@ -91,7 +90,7 @@ def _held(record: JsonObject) -> str:
 
 
 def far(record: JsonObject) -> str:
-    """``step 1635 of 4000, 12 min left``; empty if a job does not say."""
+    """``step 1635 of 4000, 12 min left``. Empty if the job reports no progress."""
     told = record.get("how_far")
     if not told:
         return ""
@@ -99,8 +98,7 @@ def far(record: JsonObject) -> str:
 
 
 def short_why(record: JsonObject) -> str:
-    """Why a job has not started, or has failed; for one that is tried again, the previous error. It is for lists, which
-    often show only its beginning."""
+    """A short reason why a job is queued or has failed, for lists. For a job awaiting a retry, the previous error."""
     state = record.get("state")
     if state in ("running", "claimed", "completed"):
         return ""
@@ -111,7 +109,7 @@ def short_why(record: JsonObject) -> str:
 
 
 def job(record: JsonObject, now: float, node_trouble: str = "") -> list[str | Table]:
-    """All details of a job. `node_trouble` is what is wrong with the node that has it."""
+    """All details of a job. `node_trouble` is a warning about its node."""
     over = outcome.is_over(record)
     head = f"{record['id']} is {record['state']}"
     if record.get("reason") and not over:
@@ -214,15 +212,14 @@ def _snapshot(record: JsonObject, now: float) -> str:
 
 
 def result_of(record: JsonObject) -> list[JsonObject]:
-    """What the completed attempt of a job has left; of a gang a row for each member that has left something. A member
-    that ended well in an attempt that failed is none of it."""
+    """The outputs of the completed attempt, one per gang member that has any. Failed attempts are excluded."""
     if record["state"] != "completed":
         return []
     return [one for one in record.get("outputs") or () if one["attempt"] == record["attempt"]]
 
 
 def files_left(record: JsonObject) -> Iterator[str]:
-    """A line for the result, and one for what all other attempts have left."""
+    """One line for the outputs of the completed attempt, and one for those of all other attempts."""
     if record.get("left", {}).get("files"):
         left = record["left"]
         jobs = f"by {left['jobs']:,} of {record['count']:,}"
@@ -238,7 +235,7 @@ def files_left(record: JsonObject) -> Iterator[str]:
 
 
 def _inputs(inputs: JsonObject) -> str:
-    """``data/images@3``, and where it is if that is not its name."""
+    """``data/images@3``, followed by its path if that differs from the name."""
     shown = []
     for path, one in inputs.items():
         name = one.get("url") or f"{one['name']}@{one['version']}"
@@ -263,7 +260,7 @@ def stderr_hint(record: JsonObject) -> str:
 def _why(record: JsonObject, now: float) -> str:
     match record["state"]:
         case "completed" if "counts" not in record:
-            how = "it exited with code 0, but with warnings," if outcome.warnings(record) else "it ended well"
+            how = "it exited with code 0, but with warnings," if outcome.warnings(record) else "it exited with code 0"
             return f"{how} on {record.get('worker') or 'its node'}, {age(now - (record['finished_at'] or now))}"
         case "failed" | "cancelled":
             return outcome.counts(record) if "counts" in record else outcome.why(record)
@@ -274,17 +271,16 @@ def _why(record: JsonObject, now: float) -> str:
         case "running" if "counts" not in record:
             whose = f", submitted by {record['user']}" if record.get("user") else ""
             silent = record.get("last_sign_of_life_seconds") or 0.0
-            quiet = f"; no sign of life for {span(silent)}" if silent > SILENT_SECONDS else ""
+            quiet = f"; no activity for {span(silent)}" if silent > SILENT_SECONDS else ""
             since = age(now - record["started_at"])
             return f"{record['worker']} runs attempt {record['attempt']}, started {since}{whose}{quiet}"
     if "counts" in record:
         return outcome.counts(record)
-    return str(record.get("why_pending") or record.get("reason") or "nothing is known of that")
+    return str(record.get("why_pending") or record.get("reason") or "the reason is unknown")
 
 
 def has_run(record: JsonObject) -> bool:
-    """Whether `taken` is known. A job that waits for its next attempt, or was cancelled while waiting, still has the
-    start time of its last attempt, but not the time when that ended."""
+    """Whether `taken` is known. A job that awaits a retry, or was cancelled while queued, has only a start time."""
     if record["state"] == "cancelled":
         return bool(record.get("started_at") and (record.get("worker") or record.get("nodes", 1) > 1))
     return bool(record.get("started_at")) and record["state"] not in ("waiting", "pending", "claimed")

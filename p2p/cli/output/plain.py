@@ -1,7 +1,6 @@
-"""Shortens text from other people (names, errors, alerts) and makes it safe for a terminal.
+"""Shortens untrusted text (names, errors, alerts), and escapes it with `terminal.plain`.
 
-`terminal.plain` escapes the control characters; this module only shortens lines. Callers pass the text to `rich` as
-`Text` objects, never as markup.
+Pass the result to `rich` as `Text` objects, never as markup.
 """
 
 from __future__ import annotations

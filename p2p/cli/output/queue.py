@@ -37,9 +37,9 @@ def stats(data: JsonObject) -> Shown:
 
 
 def _copy(data: JsonObject) -> list[str]:
-    """Says that the data is a copy, and how old; nothing if it is the leader's current data."""
+    """A note if the data comes from a stale copy."""
     old = copy_age(data)
-    return [f"this is {old}: no leader has answered since"] if old else []
+    return [f"this is {old}: no leader has responded since"] if old else []
 
 
 def stuck(data: JsonObject) -> Shown:
@@ -52,9 +52,9 @@ def stuck(data: JsonObject) -> Shown:
 
 
 def failures(data: JsonObject, now: float) -> Shown:
-    """Members of one array that failed alike are one row: the newest, and how many there are."""
+    """Members of one array with the same error share a row, which shows the newest and a count."""
     if not data["jobs"]:
-        return ["no job has failed for good"]
+        return ["no job has failed permanently"]
     alike: dict[tuple[str, str], list[JsonObject]] = {}
     for row in data["jobs"]:
         array, _, member = row["id"].partition(".")
@@ -79,7 +79,7 @@ def populator(data: JsonObject, now: float) -> Shown:
     details = data["details"]
     last = details.get("last_populate_time")
     shown: Shown = [
-        plain(f"{'well: ' if data['is_healthy'] else 'not well: ' * details['enabled']}{data['message']}"),
+        plain(f"{'healthy: ' if data['is_healthy'] else 'unhealthy: ' * details['enabled']}{data['message']}"),
         f"last filled {age(now - last) if last else 'never'}; {details.get('items_added_hour', 0)} added in the hour",
     ]
     rows = [[kind, str(why)] for kind, why in sorted((details.get("kinds") or {}).items())]
@@ -103,7 +103,7 @@ def workers(data: JsonObject, now: float) -> Shown:
 
 
 def alerts(data: JsonObject) -> Shown:
-    """Each alert with its whole message on a line of its own: that ends with what to do."""
+    """Each alert, with its full message on a separate line because the message ends with the remedy."""
     shown: Shown = []
     for row in worst_first({"severity": "warning", **row} for row in data["alerts"]):
         where = f", on {row['node']}" if row.get("node") else ""
@@ -113,9 +113,9 @@ def alerts(data: JsonObject) -> Shown:
             f"  {plain(row['message'])}",
         ]
     if not shown:
-        shown.append("no alert stands")
+        shown.append("no alert is active")
     if data.get("unreachable"):
-        shown.append(plain(f"could not be asked: {', '.join(data['unreachable'])}"))
+        shown.append(plain(f"did not respond: {', '.join(data['unreachable'])}"))
     return shown
 
 
@@ -180,7 +180,7 @@ def nodes(data: JsonObject) -> Shown:
 
 
 def by_number(name: str) -> list[tuple[int, str]]:
-    """The order of names in which n2 comes before n10."""
+    """A natural sort key, so that n2 comes before n10."""
     return [(int(part), "") if part.isascii() and part.isdigit() else (-1, part) for part in re.split(r"(\d+)", name)]
 
 
@@ -212,7 +212,7 @@ def _gpus(gpus: list[JsonObject]) -> str:
 
 
 def marked(data: JsonObject) -> str:
-    """The state of a node after it was drained, cordoned, or the opposite."""
+    """The state of a node after drain, undrain, cordon or uncordon."""
     name = data["node"]
     if data.get("draining") and data.get("departure"):
         return departures({name: data["departure"]})[0]
@@ -221,7 +221,7 @@ def marked(data: JsonObject) -> str:
         return plain(
             f"{name} is drained: it may be restarted. Before removing it: p2pctl drain {name} --remove"
             if data.get("drained")
-            else f"{name} drains: {count(left or 0, 'job')} left"
+            else f"{name} is draining: {count(left or 0, 'job')} left"
         )
     return plain(f"{name} is cordoned: nothing new is placed there" if data.get("cordoned") else f"{name} takes work")
 

@@ -1,5 +1,4 @@
-"""Reads values from JSON that may have any shape, because it comes over the network from programs of other versions or
-kinds. A value of an unexpected type counts as missing. Texts are made safe for a terminal."""
+"""Reads values from untrusted JSON. A value of an unexpected type counts as missing, and text is escaped."""
 
 from __future__ import annotations
 
@@ -33,7 +32,7 @@ def rows(value: Any) -> list[dict[str, Any]]:
 
 
 def alerts(page: dict[str, Any]) -> list[Mapping[str, Any]]:
-    """The alerts of a response whose condition lasts, the worst first."""
+    """The alerts in a response whose condition still holds, the worst first."""
     found = [row for row in rows(page.get("alerts")) if number(row.get("since")) is not None]
     return lasting({"alert": "", "severity": "", **row} for row in found)
 

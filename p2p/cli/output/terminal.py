@@ -1,10 +1,8 @@
-"""Writes to the terminal. Decides how tables look and when there are colours, and escapes everything that could control
-the terminal.
+"""Writes tables, colours and progress bars to the terminal, and escapes control characters.
 
-Columns are as wide as their content. On a terminal headings are bold, states have colours, and long columns (a command,
-an error) are cut to the window; in a pipe or a file nothing is cut. Colours are for terminals only, and never with
-NO_COLOR (no-color.org). Names, errors and command lines are untrusted: control characters are shown as ``\\x1b``, and
-rich's markup stays text.
+On a terminal, headings are bold, states are coloured unless NO_COLOR is set, and long columns are truncated to fit.
+Output to a pipe or file is never truncated or coloured. Names, errors and commands are untrusted: control characters
+are shown as ``\\x1b``, and rich markup is not interpreted.
 """
 
 from __future__ import annotations
@@ -33,22 +31,20 @@ STYLES = {
     "warning": _YELLOW, "waiting": _DIM, "left": _DIM,
 }  # fmt: skip
 GAP, MIN_WIDE = 2, 16
-MOST_PADDING = 60  # of a cell in a pipe, where none is cut
+MOST_PADDING = 60  # maximum padded width of a cell in a pipe
 NOTHING = "-"
-NAMES = frozenset({"NAME", "NODE", "JOB", "LABELS"})  # of these any part may be what tells two rows apart
+NAMES = frozenset({"NAME", "NODE", "JOB", "LABELS"})  # columns whose values may differ in any part
 
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """Rows of text under a heading. The cells are untrusted. Columns are named by their heading:
+    """Rows of untrusted text under a heading. These fields refer to columns by their heading:
 
-    - `states`: words in these columns have colours.
-    - `wide`: may be cut on a terminal.
-    - `least`: wide column -> how many characters of it are worth more than the spare columns; otherwise MIN_WIDE.
-    - `spare`: are left out if the terminal is still too narrow, the first of them first.
-    - `instead`: left-out column -> the column that then shows its cell, in rows where that column is empty.
-
-    In a pipe nothing is cut or left out.
+    - `states`: columns whose words are coloured.
+    - `wide`: columns that may be truncated on a terminal.
+    - `least`: wide column -> the width below which spare columns are dropped instead (default: MIN_WIDE).
+    - `spare`: columns to drop, in this order, if the terminal is still too narrow.
+    - `instead`: dropped column -> the column whose empty cells then show its values.
     """
 
     head: Sequence[str]
@@ -60,7 +56,6 @@ class Table:
     least: Mapping[str, int] = field(default_factory=dict)
 
     def without(self, names: Collection[str]) -> Table:
-        """The same table without these columns."""
         head = list(self.head)
         from_ = {head.index(into): head.index(name) for name, into in self.instead.items() if name in names}
         kept = [at for at, name in enumerate(head) if name not in names]
@@ -88,12 +83,11 @@ def open_closed() -> None:
 
 
 def out(text: str) -> bool:
-    """Writes a line to stdout. Returns whether anybody reads it (`write`)."""
+    """Write a line to stdout. Return False if the reader has closed it."""
     return write(text, sys.stdout)
 
 
 def err(text: str) -> None:
-    """A line to stderr."""
     write(text, sys.stderr)
 
 
@@ -112,15 +106,14 @@ def write(text: str, to: TextIO, *, end: str = "\n") -> bool:
 
 
 def silence(stream: TextIO) -> None:
-    """Discards all further output to this stream, because nobody reads it any more."""
+    """Discard all further output to a stream whose reader has closed it."""
     nowhere = os.open(os.devnull, os.O_WRONLY)
     os.dup2(nowhere, stream.fileno())
     os.close(nowhere)
 
 
 def show(what: Iterable[str | Table]) -> None:
-    """Writes lines and tables to stdout. Control characters in the lines are escaped here, so that no order can forget
-    it."""
+    """Write lines and tables to stdout. Control characters are escaped here, so that no command can omit that."""
     lines: list[str] = []
     room = _columns() if is_terminal(sys.stdout) else None
     for one in what:
@@ -141,7 +134,7 @@ class StreamedTable:
         self._left_out: frozenset[str] = frozenset()
 
     def show(self, piece: Table) -> bool:
-        """Writes rows to stdout. Returns whether anybody reads them."""
+        """Write rows to stdout. Return False if the reader has closed it."""
         room = _columns() if is_terminal(sys.stdout) else None
         first = not self._widths
         if first and room is not None:
@@ -173,9 +166,9 @@ def left_out(table: Table, room: int) -> frozenset[str]:
 def aligned(
     table: Table, *, room: int | None = None, coloured: bool = False, min_widths: Sequence[int] = ()
 ) -> list[str]:
-    """The lines of the table, with columns as wide as their content and at least `min_widths`. With `room`, spare
-    columns are left out and wide ones cut so that a line fits. If that is not enough, the terminal breaks the line,
-    because half an id is worse. Without `room` no cell is cut, and a very long cell shifts only its own line."""
+    """Format the table with columns as wide as their content, and at least `min_widths`. With `room`, drop spare
+    columns and truncate wide ones to fit. If that is not enough the line wraps, because ids are never truncated.
+    Without `room`, a very long cell shifts only its own line."""
     if room is not None:
         table = table.without(left_out(table, room))
     rows = [[plain(cell) for cell in line] for line in (table.head, *table.rows)]
@@ -200,13 +193,12 @@ def aligned(
 
 
 def _least(table: Table, name: str, width: int) -> int:
-    """How narrow a column may become whose content is `width` wide."""
+    """The minimum width of a column whose content is `width` wide."""
     return min(width, table.least.get(name, MIN_WIDE)) if name in table.wide else width
 
 
 def _cut(table: Table, widths: list[int], room: int) -> list[int]:
-    """Shares the remaining width between the wide columns: first each gets the least that says something, then what it
-    needs. What one does not need, the next may have."""
+    """Divide the remaining width among the wide columns: first their minimum widths, then their full widths."""
     wide = [at for at, name in enumerate(table.head) if name in table.wide]
     left = room - sum(widths) - GAP * (len(widths) - 1) + sum(widths[at] for at in wide)
     cut = [0 if at in wide else width for at, width in enumerate(widths)]
@@ -240,7 +232,7 @@ def _columns() -> int:
 
 
 def console(stream: TextIO) -> Any:
-    """A rich console that changes nothing by itself: no markup, no emoji, no highlighting."""
+    """A rich console without markup, emoji or highlighting."""
     from rich.console import Console
 
     return Console(
@@ -255,12 +247,11 @@ class Bar:
         self._bar, self._task = bar, task
 
     def done(self, count: int) -> None:
-        """Sets how many are done."""
         if self._bar is not None:
             self._bar.update(self._task, completed=count)
 
     def say(self, text: str) -> None:
-        """Sets the text that says what is being done now."""
+        """Set the description of the current step."""
         if self._bar is not None:
             self._bar.update(self._task, said=plain(text))
 
@@ -298,7 +289,7 @@ def into_a_file(what: str) -> Iterator[Bar]:
 
 @contextmanager
 def busy(what: str) -> Iterator[None]:
-    """Shows that a request is under way, if it takes longer than a second."""
+    """Show a spinner if the block takes longer than a second."""
     if not is_terminal(sys.stderr) or os.environ.get("TERM") == "dumb":
         yield
         return

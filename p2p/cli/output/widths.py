@@ -1,7 +1,7 @@
-"""Texts in so many columns of a terminal. Names are shortened where they are the same, never where they differ.
+"""Measures and shortens text for a terminal. Shortened names keep the parts in which they differ.
 
-Two nodes ``gpu-box-eu-west-17a`` and ``…-17b`` differ at the end, ``a100-17.cluster.example`` and ``a100-18.…`` in the
-middle. Who reads a table of such names must still know which is which.
+For example, ``gpu-eu-17a`` and ``gpu-eu-17b`` differ at the end, ``a100-17.example`` and ``a100-18.example`` in the
+middle.
 """
 
 from __future__ import annotations
@@ -23,8 +23,7 @@ def width(text: str) -> int:
 
 
 def beginning(text: str, room: int) -> str:
-    """The beginning of the text that fits, with an ellipsis if that is not all. A figure is not cut: it would read as
-    another one."""
+    """Truncate the text with an ellipsis. A number is dropped whole, because a part of it would mislead."""
     if width(text) <= room:
         return text
     end = max(room - 1, 0)  # only combining characters are narrower than one column
@@ -48,7 +47,7 @@ def both_ends(text: str, room: int) -> str:
 
 
 def told_apart(names: Iterable[str], room: int) -> dict[str, str]:
-    """Each of these names in at most `room` columns, such that no two read the same if that can be."""
+    """Shorten each name to at most `room` columns, keeping the names distinct if possible."""
     shown = {name: both_ends(name, room) for name in names}
     alike = defaultdict(list)
     for name, short in shown.items():
@@ -60,7 +59,7 @@ def told_apart(names: Iterable[str], room: int) -> dict[str, str]:
 
 
 def _by_difference(names: list[str], room: int) -> dict[str, str]:
-    """The names with the words in which they differ, and as much of their beginning as there is room for."""
+    """Keep the words in which the names differ, and as much of their start as fits."""
     first = len(commonprefix(names))  # noqa: RUF071 - names are no paths
     last = len(commonprefix([name[first:][::-1] for name in names]))  # noqa: RUF071
     while first and names[0][first - 1].isalnum():

@@ -1,14 +1,14 @@
-"""Which environment variables travel with a batch script.
+"""Selects the environment variables to send with a batch script.
 
-Slurm sends all that there are. A job's record can be read by many people, and PATH is another one on another machine.
-So only those go that ``--export`` names, or that the script reads.
+Slurm sends them all. Here, many people can read a job's record and PATH differs between machines, so only the variables
+that ``--export`` names or the script reads are sent.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
-# Names, and beginnings of names, that belong to the machine or the job in which the script is submitted.
+# Names and prefixes that are specific to the submitting machine or job.
 OF_THE_MACHINE = (
     "_", "DISPLAY", "HOME", "HOST", "HOSTNAME", "LD_LIBRARY_PATH", "LD_PRELOAD", "LOGNAME", "MASTER_ADDR", "NODE_RANK",
     "OLDPWD", "PATH", "PWD", "PYTHONPATH", "RANK", "SHELL", "SHLVL", "TEMP", "TERM", "TMP", "TMPDIR", "USER",
@@ -20,7 +20,7 @@ NOT_SENT = (
 
 
 def exported(text: str | None, read_by_script: set[str], environ: Mapping[str, str]) -> list[str]:
-    """The variables that travel, as ``NAME=VALUE``. `text` is the value of ``--export``, if it was given."""
+    """The variables to send, as ``NAME=VALUE``. `text` is the value of ``--export``, if it was given."""
     words = [word.strip() for word in (text if text is not None else "ALL").split(",") if word.strip()]
     names = {word for word in words if "=" not in word and word not in ("ALL", "NONE", "NIL")}
     if "ALL" in words:

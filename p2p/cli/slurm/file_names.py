@@ -1,6 +1,6 @@
-"""The names of output files, such as ``logs/%x_%A_%a.out``, as words of a shell.
+"""Converts Slurm filename patterns such as ``logs/%x_%A_%a.out`` to shell words.
 
-They are known only where the job runs, so each ``%`` becomes the variable that has its value there. All else is quoted.
+The values are known only on the job's node, so each ``%`` code becomes a shell variable. Everything else is quoted.
 """
 
 from __future__ import annotations
@@ -28,8 +28,7 @@ _NUMBERS = "AabjJnt"
 
 
 def as_shell_word(pattern: str) -> str:
-    """``%x_%3a.out`` -> ``"$SLURM_JOB_NAME"_"$(printf %03d …)".out``. A backslash in it makes every ``%`` a plain one,
-    as in Slurm."""
+    """``%x_%3a.out`` -> ``"$SLURM_JOB_NAME"_"$(printf %03d …)".out``. As in Slurm, a backslash disables all codes."""
     if "\\" in pattern:
         return shlex.quote(pattern.replace("\\", ""))
     parts: list[str] = []

@@ -1,7 +1,7 @@
-# What a job of `p2pctl sbatch` runs before its script (see prologue.py, which writes the rest around it). It makes
-# Slurm's variables out of the node's. For any POSIX shell; nothing but coreutils is needed.
+# Runs before the script of a `p2pctl sbatch` job (prologue.py adds the rest), and derives Slurm's variables from
+# the node's. Needs only a POSIX shell and coreutils.
 
-# number ID: sets n to the job's number, which the first ten characters of its id are (see job_numbers.py).
+# number ID: sets n to the job number, decoded from the first ten characters of the id (see job_numbers.py).
 number() {
     left=$1 n=0 digits=0123456789abcdefghjkmnpqrstvwxyz
     while [ ${#left} -gt $((${#1} - 10)) ]; do
@@ -11,19 +11,19 @@ number() {
     done
 }
 
-# copy FILE: passes standard input on to standard output, and writes it to FILE as well. It ends with its input only.
+# copy FILE: copies standard input to standard output and to FILE. Exits only at the end of its input.
 copy() {
     trap '' HUP INT QUIT TERM USR1 USR2
     exec tee -a -- "$1"
 }
 
-# of_node FILE: the file of a node that is not the first.
+# of_node FILE: the file name to use on a node other than the first.
 of_node() {
     case $1 in /dev/*) echo "$1" ;; *) echo "$1.$SLURM_NODEID" ;; esac
 }
 
-# in_bash: what the script's shell does before the script. A login shell has read /etc/profile by then, which may set PATH
-# anew; `module` is a function that only login shells get by themselves. Shells that these start leave all that ($$).
+# in_bash: sets up bash before the script runs. A login shell has read /etc/profile by then, which may reset PATH,
+# and only login shells define the `module` function. Child shells skip this setup ($$).
 in_bash() {
     cat >"$here/bash_env" <<END_OF_FILE
 if [ \$\$ = $$ ]; then
@@ -38,9 +38,9 @@ END_OF_FILE
     export BASH_ENV="$here/bash_env"
 }
 
-# warn SIGNAL SECONDS WHOM: sends a signal after so long, unless the job has ended: to the script, or to what runs by srun.
+# warn SIGNAL SECONDS WHOM: after SECONDS, signals the script or its srun tasks, unless the job has finished.
 warn() {
-    trap : HUP INT QUIT TERM USR1 USR2 # its children are ended by them, and so it ends well, with the job
+    trap : HUP INT QUIT TERM USR1 USR2 # these signals kill only its children, so that it exits cleanly with the job
     timeout --foreground -s KILL "$2" tail --pid=$$ -f /dev/null 2>/dev/null
     [ $? = 137 ] || return 0
     [ "$3" = script ] && kill -s "$1" $$ && return 0
@@ -66,12 +66,12 @@ if [ -n "$gpus" ]; then
 fi
 export SLURM_JOB_ID SLURM_JOBID="$SLURM_JOB_ID" SLURM_JOB_USER="${P2P_USER:-$(id -un)}"
 export SLURM_NODEID="${NODE_RANK:-0}" SLURM_PROCID="${NODE_RANK:-0}" SLURM_LOCALID=0
-nodes=${P2P_GANG_NODES:-${NODE_RANK:+$MASTER_ADDR}}  # a node of an earlier release tells the first one's address only
+nodes=${P2P_GANG_NODES:-${NODE_RANK:+$MASTER_ADDR}}  # an older node provides only the first node's address
 export SLURMD_NODENAME="$P2P_NODE_ID" SLURM_JOB_NODELIST="${nodes:-$P2P_NODE_ID}"
 export SLURM_NODELIST="$SLURM_JOB_NODELIST" SLURM_TMPDIR="$P2P_JOB_DIR/tmp" SLURM_CLUSTER_NAME=p2p
 export MASTER_ADDR="${MASTER_ADDR:-127.0.0.1}"
 programs=$here
-if [ "$SLURM_NNODES" -gt 1 ]; then  # what runs outside of srun runs on the first node in Slurm, and tells its name
+if [ "$SLURM_NNODES" -gt 1 ]; then  # in Slurm, commands outside srun run on the first node and see its hostname
     programs=$here/first:$here
     mkdir -p "$here/first"
     printf '#!/bin/sh\necho "$MASTER_ADDR"\n' >"$here/first/hostname"

@@ -1,8 +1,6 @@
-"""The options of ``sbatch`` and ``srun``, and how they are written: ``--x=y``, ``--x y``, ``-xy``, ``-x y``, and long
-ones by their beginning.
+"""Parses the options of ``sbatch`` and ``srun``: ``--x=y``, ``--x y``, ``-xy``, ``-x y`` and abbreviated long options.
 
-Each option is either taken (`request` says what it becomes), without a meaning here, which a person is told, or refused
-because the job would do something else without it.
+Each option is supported (see `request`), ignored with a warning, or rejected because ignoring it would change the job.
 """
 
 from __future__ import annotations
@@ -14,7 +12,7 @@ from dataclasses import dataclass, field
 from p2p.cli.slurm.script import Line
 from p2p.errors import Usage
 
-# Long name -> short one. `TAKEN` have a value, `SWITCHES` have none, and of `EITHER` it may be left out.
+# Long name -> short name. `TAKEN` options have a value, `SWITCHES` have none, and for `EITHER` it is optional.
 TAKEN = {
     "array": "a", "begin": "b", "chdir": "D", "comment": "", "constraint": "C", "cpus-per-gpu": "",
     "cpus-per-task": "c", "dependency": "d", "error": "e", "export": "", "gpus": "G", "gpus-per-node": "",
@@ -24,7 +22,7 @@ TAKEN = {
 }  # fmt: skip
 SWITCHES = {"no-requeue": "", "parsable": "", "requeue": "", "wait": "W", "yes": ""}
 EITHER = {"exclusive": ""}
-SHARED = ("url", "token-file", "timeout")  # options of every order; --json is a switch
+SHARED = ("url", "token-file", "timeout")  # global options; --json is a switch
 SAME = {"tasks-per-node": "ntasks-per-node", "workdir": "chdir", "gpu": "gpus"}
 NO_MEANING = {
     "account": "A", "acctg-freq": "", "bb": "", "bbf": "", "clusters": "M", "core-spec": "S", "cores-per-socket": "",
@@ -42,10 +40,10 @@ NO_MEANING_SWITCHES = {
 QUIET = {"ignore-pbs": "", "quiet": "Q", "verbose": "v", "label": "l", "unbuffered": "u", "kill-on-bad-exit": "K",
          "json": ""}  # fmt: skip
 REFUSED = {
-    "hold": ("H", "a job cannot be held back here; submit it when it may run, or give --begin"),
-    "nodefile": ("F", "a job can name one node here: --nodelist=NODE"),
-    "pty": ("", "a job has no terminal here; log in to the node by ssh"),
-    "test-only": ("", "nothing tells beforehand when a job would start; p2pctl why JOB says it once it is submitted"),
+    "hold": ("H", "holding a job is not supported; submit it when it may run, or use --begin"),
+    "nodefile": ("F", "a job can name only one node: use --nodelist=NODE"),
+    "pty": ("", "jobs have no terminal; log in to the node with ssh"),
+    "test-only": ("", "start times cannot be predicted; after submitting, p2pctl why JOB shows what the job waits for"),
 }
 _WITHOUT_VALUE = {**SWITCHES, **EITHER, **NO_MEANING_SWITCHES, **QUIET, **{name: it[0] for name, it in REFUSED.items()}}
 _WITH_VALUE = {**TAKEN, **NO_MEANING, **dict.fromkeys(SHARED, "")}
@@ -55,7 +53,7 @@ _BY_LETTER = {letter: name for name, letter in _ALL.items() if letter}
 
 @dataclass(frozen=True, slots=True)
 class Given:
-    """What was asked for by one line of a script, or by the command line. `where` is ``FILE:LINE``, or empty."""
+    """The options of one script line or of the command line. `where` is ``FILE:LINE``, or empty."""
 
     where: str
     values: dict[str, str] = field(default_factory=dict)
@@ -63,12 +61,12 @@ class Given:
     outputs: list[str] = field(default_factory=list)  # the only option that may be repeated
 
     def wrong(self, name: str, sentence: str, hint: str = "") -> Usage:
-        """The error about one of its options."""
+        """Build an error about one of these options."""
         return Usage(f"{self.where}: --{name}: {sentence}" if self.where else f"--{name}: {sentence}", hint)
 
 
 def parse(words: Sequence[str], where: str = "") -> tuple[Given, list[str]]:
-    """The options, and the words behind them: the script and its arguments. Raises Usage."""
+    """Return the options and the remaining words: the script and its arguments. Raises Usage."""
     given, left = Given(where), list(words)
     while left and left[0].startswith("-") and left[0] != "-":
         word = left.pop(0)
@@ -80,8 +78,7 @@ def parse(words: Sequence[str], where: str = "") -> tuple[Given, list[str]]:
 
 
 def _split(word: str, left: list[str], given: Given) -> Iterator[tuple[str, str | None]]:
-    """The options in one word, such as ``-Wn4``, each with its value; that may be the next word, which is then taken
-    from `left`."""
+    """Yield the options in one word, such as ``-Wn4``, with their values. A value may be popped from `left`."""
     if word.startswith("--"):
         written, equals, value = word[2:].partition("=")
         name = _full_name(written, given)
@@ -99,7 +96,7 @@ def _split(word: str, left: list[str], given: Given) -> Iterator[tuple[str, str 
         yield known, None
 
 
-_HINT = "see what is taken: p2pctl sbatch --help"
+_HINT = "for the supported options, see p2pctl sbatch --help"
 
 
 def _next(name: str, left: list[str], given: Given) -> str:
@@ -109,7 +106,7 @@ def _next(name: str, left: list[str], given: Given) -> str:
 
 
 def _full_name(written: str, given: Given) -> str:
-    """The option whose name is, or begins like, what was written."""
+    """Expand a possibly abbreviated option name."""
     name = SAME.get(written, written)
     # --outputs is not Slurm's and cannot be abbreviated, so that --out means --output, as it does there.
     found = [name] if name in _ALL else [known for known in _ALL if known.startswith(name) and known != "outputs"]
@@ -128,12 +125,12 @@ def _note(given: Given, name: str, value: str | None) -> None:
     elif name == "outputs":
         given.outputs.append(value or "")
     elif name not in QUIET or name == "json":
-        given.values.pop(name, None)  # the one given last is the last in the order, too
+        given.values.pop(name, None)  # keep the dict in order of last occurrence
         given.values[name] = value or ""
 
 
 def ignored(all_given: Iterable[Given]) -> list[str]:
-    """The options without a meaning here, each once."""
+    """The ignored options, without duplicates."""
     return list(dict.fromkeys(name for given in all_given for name in given.ignored))
 
 
@@ -141,5 +138,5 @@ def parse_line(line: Line, where: str) -> Given:
     """The options of one ``#SBATCH`` line. Raises Usage."""
     given, left = parse(line.words, where)
     if left:
-        raise Usage(f"{where}: {left[0]!r} is no option", "a value with blanks in it stands in quotes")
+        raise Usage(f"{where}: {left[0]!r} is not an option", "quote a value that contains spaces")
     return given

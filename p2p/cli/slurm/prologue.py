@@ -1,10 +1,8 @@
-"""The text that a batch job reads from its standard input: what runs first, and behind that the script as it was.
+"""Builds the standard input of a batch job: a shell prologue followed by the original script.
 
-The command is ``sh -s SCRIPT ARGUMENTS``, which is what people see in lists. The shell sets Slurm's variables and puts
-``srun`` and ``scontrol`` before the job's PATH, then the script takes its place: as a file of its own, so that ``$0``,
-its arguments, its exit code and signals are as its author knows them, and its standard input is free.
-
-Output goes where ``p2pctl logs`` finds it, and into the files that Slurm would write.
+The job's command is ``sh -s SCRIPT ARGUMENTS``. The prologue sets Slurm's variables, puts ``srun`` and ``scontrol`` on
+PATH, writes the script to a file and execs it. ``$0``, the arguments, the exit code, signals and standard input
+therefore behave as in Slurm. Output goes to the job's log and to the files that Slurm would write.
 """
 
 from __future__ import annotations
@@ -17,24 +15,24 @@ from pathlib import Path
 from p2p.cli.slurm import file_names
 from p2p.cli.slurm.values import Signal
 
-PLACEHOLDER, KEPT = "{array_index}", "{array_index\\}"  # an array fills in the first one, wherever it stands
+PLACEHOLDER, KEPT = "{array_index}", "{array_index\\}"  # arrays substitute PLACEHOLDER everywhere
 _RESTORE = r"s/\({array_index\)\\}/\1}/g"
 NOWHERE = "/dev/null"
 _FOLDER = Path(__file__).parent
 _STAND_INS = ("srun", "scontrol")
-_COMMANDS = ("sbatch", "scancel", "sinfo", "squeue")  # for scripts that submit more, or look after themselves
+_COMMANDS = ("sbatch", "scancel", "sinfo", "squeue")  # for scripts that submit or inspect jobs
 _END = "END_OF_PROGRAM"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Files:
-    """Where a job's output goes besides its log, as patterns of `file_names`. `error` is None if both go into one. An
-    empty `output`: nowhere."""
+    """Patterns (`file_names`) for the job's files. `error` is None to share `output`. An empty `output` means no
+    file."""
 
     output: str
     error: str | None = None
     input: str = NOWHERE
-    folder: str = ""  # a word of a shell before relative names
+    folder: str = ""  # shell word to prefix to relative names
     append: bool = False
 
 
@@ -48,9 +46,9 @@ def text_of(
     warning: tuple[Signal, int] | None = None,
     in_bash: bool = False,
 ) -> str:
-    """`submitted_from`: the folder that SLURM_SUBMIT_DIR names; None is the one in which the job starts. `submitted`:
-    the path of the script, which some look up. `warning`: a signal, and after how many seconds it comes. `in_bash`:
-    bash needs more than our PATH to find all programs."""
+    """`submitted_from` is the value of SLURM_SUBMIT_DIR, or None for the job's start directory. `submitted` is the
+    script's original path. `warning` is a signal and its delay in seconds. `in_bash` adds the setup that bash needs,
+    beyond PATH, to find our programs."""
     interpreter = script.partition("\n")[0].removeprefix("#!").split()[0]
     told = {**variables} | ({"SLURM_SUBMIT_DIR": submitted_from} if submitted_from is not None else {})
     lines = [
@@ -67,7 +65,7 @@ def text_of(
         '[ -x "$interpreter" ] || { echo "$1 needs $interpreter, which $P2P_NODE_ID does not have" >&2; exit 127; }',
         "shift",
     ]
-    begins = "\n".join(lines).count("\n") + 6  # the script: four more lines stand before it
+    begins = "\n".join(lines).count("\n") + 6  # the script's first line, after four more lines
     restored = f" | sed '{_RESTORE}'" if PLACEHOLDER in script else ""
     return "\n".join(
         [
@@ -82,13 +80,13 @@ def text_of(
 
 
 def _program(name: str) -> str:
-    """A program that travels, without its comments."""
+    """The text of a bundled shell script, without comments."""
     rows = (_FOLDER / f"{name}.sh").read_text(encoding="utf-8").splitlines()
     return "\n".join(row for row in rows if row.strip() and (row.startswith("#!") or not row.lstrip().startswith("#")))
 
 
 def _stand_ins() -> list[str]:
-    """The lines that make the programs which a script finds on its PATH."""
+    """Shell lines that create the Slurm programs on the script's PATH."""
     made = [f"cat >\"$here/{name}\" <<'{_END}'\n{_program(name)}\n{_END}" for name in _STAND_INS]
     return [
         *made,

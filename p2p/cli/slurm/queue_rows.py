@@ -1,6 +1,6 @@
-"""The rows of ``squeue`` and ``sinfo``: which there are, and how a format such as ``%.18i %.2t %R`` shows them. Pure.
+"""Builds the rows of ``squeue`` and ``sinfo``, and applies formats such as ``%.18i %.2t %R``.
 
-Members of an array that have not started share a row, as in Slurm: ``57532399982986_[4-99]``.
+As in Slurm, array members that have not started share a row: ``57532399982986_[4-99]``.
 """
 
 from __future__ import annotations
@@ -34,19 +34,19 @@ _NODE_HEADS = {"P": "PARTITION", "a": "AVAIL", "l": "TIMELIMIT", "D": "NODES", "
 
 
 def states_of(text: str) -> set[str]:
-    """``R,PENDING`` -> the states of our jobs. Raises ValueError with a sentence."""
+    """Convert Slurm states such as ``R,PENDING`` to job states. Raises ValueError."""
     found: set[str] = set()
     for word in text.upper().split(","):
         names = set(STATES) if word == "ALL" else {state for state, names in STATES.items() if word in names}
         if not names:
-            raise ValueError(f"{word[:20]!r} is no state; such are R, PD, CF, CD, F, CA and all")
+            raise ValueError(f"{word[:20]!r} is not a state; use R, PD, CF, CD, F, CA or all")
         found |= names
     return found
 
 
 def together(jobs: Iterable[JsonObject], arrays: Mapping[str, JsonObject]) -> list[JsonObject]:
-    """The jobs, each with its `number`; members that have not started are one. `arrays` are those that have some, also
-    ones that are still to be made."""
+    """Add each job's `number`, and merge the array members that have not started into one row. `arrays` has the arrays
+    with such members, including members that have no record yet."""
     rows: list[JsonObject] = []
     waiting: dict[str, tuple[JsonObject, list[int]]] = {}
     for job in jobs:
@@ -83,7 +83,7 @@ def _ranges(indexes: Sequence[int]) -> str:
 
 
 def lines(format: str, rows: Iterable[Mapping[str, str]], heads: Mapping[str, str], *, headed: bool) -> list[str]:
-    """Each row as the format has it, below a heading. Ids are never cut."""
+    """Format the rows and their heading. Ids are never truncated."""
 
     def shown(values: Mapping[str, str]) -> str:
         def cell(match: re.Match[str]) -> str:
@@ -100,7 +100,6 @@ def lines(format: str, rows: Iterable[Mapping[str, str]], heads: Mapping[str, st
 
 
 def jobs(format: str, rows: Iterable[JsonObject], now: float, *, headed: bool) -> list[str]:
-    """The lines of ``squeue``."""
     return lines(format, (_job(row, now) for row in rows), _JOB_HEADS, headed=headed)
 
 
@@ -150,8 +149,7 @@ def clock(seconds: float) -> str:
 
 
 def nodes(found: Mapping[str, JsonObject], *, each: bool, headed: bool) -> list[str]:
-    """The lines of ``sinfo``: a row for each state that nodes are in, or for each node. There is one partition, since
-    every group may use all nodes."""
+    """The lines of ``sinfo``, one per state or per node. There is one partition, as every group may use all nodes."""
     by_state: dict[str, list[str]] = {}
     for name, node in found.items():
         by_state.setdefault(node_state(node), []).append(name)
@@ -163,7 +161,7 @@ def nodes(found: Mapping[str, JsonObject], *, each: bool, headed: bool) -> list[
 
 
 def node_state(node: JsonObject) -> str:
-    """In Slurm's words; ``mix``: it has jobs, and perhaps room for more."""
+    """The node's state in Slurm's terms. ``mix`` means that it has jobs and may have spare capacity."""
     if node["state"] not in ("alive", "suspect"):
         return "down"
     if node["state"] == "suspect":

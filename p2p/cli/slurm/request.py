@@ -1,8 +1,7 @@
-"""What the options of a batch script ask for, as the flags of ``p2pctl submit`` and as Slurm's variables.
+"""Converts the options of a batch script to the flags of ``p2pctl submit`` and to Slurm's variables.
 
-What a script gives is overruled by the command line, option by option. Some options say the same in several ways
-(``--gres``, ``--gpus-per-node``): of these the command line's count if it has any, and of the rest the one that asks
-for most.
+The command line overrides the script, option by option. Among equivalent options (``--gres``, ``--gpus-per-node``),
+those on the command line take precedence, and then the largest request wins.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from p2p.cli.slurm.options import Given
 from p2p.errors import Usage
 
 Value = TypeVar("Value")
-ANY_CODE = ["1-128", "129-255"]  # Slurm starts a job anew when its node has died, never because it has failed
+ANY_CODE = ["1-128", "129-255"]  # Slurm requeues a job after a node failure, never after a job failure
 EXCLUSIVE = "exclusive"
 GPU_OPTIONS = ("gpus-per-node", "gres", "gpus", "gpus-per-task")
 MEMORY_OPTIONS = ("mem", "mem-per-cpu", "mem-per-gpu")
@@ -27,8 +26,7 @@ MEMORY_OPTIONS = ("mem", "mem-per-cpu", "mem-per-gpu")
 
 @dataclass(slots=True)
 class Request:
-    """The flags of the job; the variables that a script finds, as far as they are known before it has a node; and what
-    a person is to know."""
+    """The job's flags, the Slurm variables that are known before placement, and warnings for the user."""
 
     flags: dict[str, Any] = field(default_factory=dict)
     variables: dict[str, str] = field(default_factory=dict)
@@ -37,7 +35,7 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """Tasks, as Slurm calls processes that ``srun`` starts: on how many nodes, and how many on each."""
+    """The number of nodes, of tasks (the processes that ``srun`` starts) and of CPUs per task."""
 
     nodes: int
     tasks: int
@@ -55,11 +53,11 @@ class Options:
         self._given = given
 
     def text(self, name: str) -> str | None:
-        """The value that counts; empty for an option without one; None if it was not given."""
+        """The effective value: empty for a switch, None if the option was not given."""
         return next((one.values[name] for one in reversed(self._given) if name in one.values), None)
 
     def read(self, name: str, parse: Callable[[str], Value]) -> Value | None:
-        """The value as `parse` has it. Raises Usage, with the line."""
+        """The parsed value. Raises Usage, with the line number."""
         for one in reversed(self._given):
             if name in one.values:
                 try:
@@ -69,7 +67,7 @@ class Options:
         return None
 
     def among(self, names: Sequence[str]) -> list[str]:
-        """Which of these options count: those of the command line, if it has one of them."""
+        """The options among `names` that apply: those on the command line if there are any, else the script's."""
         *script, line = self._given
         here = [name for name in names if name in line.values]
         return here or [name for name in names if any(name in one.values for one in script)]
@@ -84,7 +82,7 @@ class Options:
 
 
 def request_of(given: Sequence[Given], name: str, now: datetime) -> Request:
-    """What is asked for. `name`: of a job that is given none. Raises Usage, with the line."""
+    """Convert the options. `name` is the default job name. Raises Usage, with the line number."""
     options, request = Options(given), Request()
     layout = _layout(options)
     gpus, model = _gpus(options, layout, request.notes)
@@ -128,7 +126,7 @@ def _gpus(options: Options, layout: Layout, notes: list[str]) -> tuple[int, str 
     for name in options.among(GPU_OPTIONS):
         if name == "gres":
             asked, others = options.read(name, values.gres) or (None, [])
-            notes += [f"--gres={other} has no meaning here" for other in others]
+            notes += [f"--gres={other} is ignored" for other in others]
         else:
             asked = options.read(name, values.gpus)
         if asked is not None:
@@ -156,8 +154,8 @@ def _say_size(request: Request, layout: Layout, cpus: int, gpus: int, model: str
         request.variables |= {"SLURM_GPUS": str(gpus * layout.nodes), "SLURM_GPUS_PER_NODE": str(gpus)}
     if layout.nodes > 1:
         request.notes.append(
-            f"the script runs on each of its {layout.nodes} nodes, not only on the first; what one alone should do "
-            'stands behind: [ "$SLURM_NODEID" = 0 ] &&'
+            f"the script runs on each of its {layout.nodes} nodes, not only on the first; to run a command once, "
+            'prefix it with: [ "$SLURM_NODEID" = 0 ] &&'
         )
 
 
@@ -182,17 +180,19 @@ def _say_place(request: Request, options: Options) -> None:
     request.variables["SLURM_JOB_PARTITION"] = partition or "default"
     node = options.text("nodelist")
     if node and ("," in node or "[" in node):
-        raise options.wrong("nodelist", "a job can name one node here")
+        raise options.wrong("nodelist", "a job can name only one node")
     request.flags["node"] = node or None
     if features := options.text("constraint"):
         if set(features) & set("|[]*"):
-            raise options.wrong("constraint", "only labels that must all be there can be asked for: a&b")
+            raise options.wrong("constraint", "only a list of required labels is supported: a&b")
         labels = [f"{one.strip()}=true" for one in features.replace(",", "&").split("&")]
         request.flags["label"] = labels
         request.notes.append(f"--constraint asks for a node that carries the label {' and '.join(labels)}")
     if options.text("exclusive") is not None:
         request.flags["anti-affinity"] = EXCLUSIVE
-        request.notes.append("--exclusive keeps other exclusive jobs off its node; to have it alone, ask for all CPUs")
+        request.notes.append(
+            "--exclusive only keeps other exclusive jobs off the node; for a whole node, request all its CPUs"
+        )
 
 
 def _say_life(request: Request, options: Options, now: datetime) -> None:
@@ -206,7 +206,7 @@ def _say_life(request: Request, options: Options, now: datetime) -> None:
 
 
 def _last(options: Options, *names: str) -> str | None:
-    """Which of these switches counts."""
+    """The switch that takes effect."""
     found = options.among(names)
     return found[-1] if found else None
 

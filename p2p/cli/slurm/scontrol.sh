@@ -1,6 +1,6 @@
 #!/bin/sh
-# `scontrol` inside a job of `p2pctl sbatch`: what scripts ask it for. The first node is named by the address at which the
-# others reach it, because that is what scripts do with it.
+# The subset of `scontrol` that scripts use inside a `p2pctl sbatch` job. The first node is listed by its address,
+# because scripts use that entry to connect to it.
 case "${1-} ${2-}" in
     'show hostname' | 'show hostnames')
         echo "${3:-$SLURM_JOB_NODELIST}" | tr , '\n' | sed "s|^${SLURM_JOB_NODELIST%%,*}\$|$MASTER_ADDR|" ;;

@@ -1,6 +1,6 @@
 #!/bin/sh
-# `srun` inside a job of `p2pctl sbatch`. Each node of the job runs the script, so this one starts the tasks of its own
-# node alone: as many as the job has there, or as the options say.
+# `srun` inside a `p2pctl sbatch` job. Every node runs the script, so this starts only the local node's tasks: as
+# many as the job has here, or as the options specify.
 
 on_first() { [ "$SLURM_NODEID" = 0 ]; }
 
@@ -13,7 +13,7 @@ is_here() {
     esac
 }
 
-# named PATTERN: the file that it means, as sbatch has it.
+# named PATTERN: expands a filename pattern, as sbatch does.
 named() {
     left=$1 name=''
     while [ "$left" != "${left#*%}" ]; do
@@ -77,7 +77,7 @@ done
 : "${tasks:=$((nodes * SLURM_NTASKS / SLURM_NNODES))}"
 [ "$nodes" -le "$tasks" ] || nodes=$tasks
 if [ "$SLURM_NNODES" -gt 1 ] && [ "$nodes" = 1 ] && [ "${1##*/}" = hostname ]; then
-    # So scripts ask the first node for its name or address, and all nodes must get the same answer.
+    # Scripts do this to get the first node's address, so all nodes must print the same.
     case ${list:-$MASTER_ADDR} in "$MASTER_ADDR" | "${SLURM_JOB_NODELIST%%,*}") echo "$MASTER_ADDR"; exit ;; esac
 fi
 if [ -n "$list" ]; then
@@ -91,10 +91,10 @@ else
 fi
 
 here=$P2P_JOB_DIR/slurm
-PATH=$(printf %s "$PATH" | sed "s|$here/first:||")  # what runs on each node has that node's own name
+PATH=$(printf %s "$PATH" | sed "s|$here/first:||")  # tasks see their own node's hostname
 export SLURM_STEP_ID=0 SLURM_NTASKS="$tasks" SLURM_NPROCS="$tasks"
 
-# begin INDEX COMMAND: becomes the task of this index on this node.
+# begin INDEX COMMAND: execs the task with this local index.
 begin() {
     export SLURM_LOCALID="$1" SLURM_PROCID=$((first + $1))
     shift
@@ -122,7 +122,7 @@ done
 for pid in $pids; do
     wait "$pid"
     its=$?
-    while [ $its -gt 128 ] && kill -0 "$pid" 2>/dev/null; do wait "$pid"; its=$?; done  # a signal came to this one
+    while [ $its -gt 128 ] && kill -0 "$pid" 2>/dev/null; do wait "$pid"; its=$?; done  # wait was interrupted by a signal
     [ $its -le $code ] || code=$its
 done
 exit $code

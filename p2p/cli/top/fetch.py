@@ -131,7 +131,7 @@ class Fetcher:
         """Fetch one snapshot with usage samples. Raises Unreachable or Failed if no node responds."""
         self.refresh()
         if self.state.picture is None:
-            raise Unreachable(self.state.trouble or "no node answers", "set --url or P2P_URL to a node that runs")
+            raise Unreachable(self.state.trouble or "no node responds", "set --url or P2P_URL to a node that runs")
         found = self.state.picture
         self.visible = tuple(row.node for row in found.nodes[:MAX_SAMPLED])
         self.sample()

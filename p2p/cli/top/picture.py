@@ -1,5 +1,5 @@
-"""The data that `top` shows of a cluster at one moment, made from a node's responses. Pure, and limited in size: one
-page of jobs, at most `MAX_ITEMS` nodes, an hour of minutes."""
+"""The snapshot that `top` shows, built from a node's responses: one page of jobs, at most `MAX_ITEMS` nodes, and an
+hour of history."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from p2p.cli.output.plain import plain
 from p2p.cli.output.shapes import MAX_ITEMS, name, names, number, rows, table, whole
 
 MINUTES = 60
-UNHEARD = "unheard"  # a voter that the asked node has not heard from since it started
+UNHEARD = "unheard"  # a voter that the queried node has not heard from since it started
 JsonObject = dict[str, Any]
 
 
@@ -65,7 +65,7 @@ class NodeRow:
         return sum(gpu.memory_mb for gpu in self.gpus)
 
     def gpu_utilization(self) -> float | None:
-        """The mean use of its GPUs, from the newest data there is; None if it is unknown."""
+        """The mean utilization of the node's GPUs from the latest data, or None if unknown."""
         sampled = list((self.sample.gpus if self.sample is not None else {}).values())
         known = [use for use, _ in sampled if use is not None]
         known = known or [gpu.utilization for gpu in self.gpus if gpu.utilization is not None]
@@ -89,11 +89,11 @@ class JobRow:
     node: str = ""
     attempt: int = 0
     attempts: int = 0
-    seconds: float | None = None  # since it started, or was submitted; of one that is over, until it ended
+    seconds: float | None = None  # since the start or submission, until now or the finish
     progress: float | None = None  # 0 to 1
     progress_text: str = ""
     why: str = ""
-    members: Members | None = None  # of an array, which is one row
+    members: Members | None = None  # set for an array
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -126,7 +126,7 @@ class Picture:
     message: str = ""
     stale: bool = False
     age: float | None = None  # seconds since the queue's data was current
-    ends: tuple[int, ...] = ()  # ended jobs by the minute, the oldest first
+    ends: tuple[int, ...] = ()  # finished jobs per minute, oldest first
     jobs: tuple[JobRow, ...] = ()
     jobs_state: str = "unfinished"
     more_jobs: bool = False
@@ -135,7 +135,7 @@ class Picture:
 
 
 def of_status(status: JsonObject, made: float, marks: JsonObject, samples: dict[str, Sample]) -> Picture:
-    """The part of a picture that ``/status`` has. `marks` are the rows of ``/nodes``."""
+    """Build the part of a snapshot that comes from ``/status``. `marks` are the rows of ``/nodes``."""
     queue = table(status.get("work_queue"))
     health, as_of = table(queue.get("health")), table(queue.get("as_of")) or table(status.get("as_of"))
     peers = list(table(status.get("peers")).items())
@@ -229,7 +229,7 @@ def _newest(values: Any) -> Any:
 
 
 def ends(page: JsonObject) -> tuple[int, ...]:
-    """The number of ended jobs in each minute, from ``/work_queue/history``. The last minute is still running."""
+    """Finished jobs per minute, from ``/work_queue/history``. The last minute is incomplete."""
     total = table(page.get("total"))
     columns = [total.get(what) for what in ("completed", "failed", "cancelled")]
     lists = [column[-MINUTES:] for column in columns if isinstance(column, list)]
@@ -237,15 +237,15 @@ def ends(page: JsonObject) -> tuple[int, ...]:
 
 
 def jobs(page: JsonObject, now: float, nodes: Sequence[NodeRow] = ()) -> tuple[JobRow, ...]:
-    """Rows of ``/jobs``; `now` is unix seconds. `nodes` tell which jobs are on a dead node: the queue shows them as
-    running until their lease ends."""
+    """Convert the rows of ``/jobs``. `now` is Unix seconds. `nodes` identifies jobs on dead nodes, which the queue
+    shows as running until their lease expires."""
     gone = {row.node for row in nodes if row.state in ("dead", "left")}
     return tuple(_job(row, now, gone) for row in rows(page.get("jobs")))
 
 
 def _job(row: JsonObject, now: float, gone: Set[str]) -> JobRow:
     state, node = plain(row.get("state"), 12), plain(row.get("worker"), 63)
-    waits = state in ("pending", "waiting")  # counted since it was submitted: when its last attempt ended is unknown
+    waits = state in ("pending", "waiting")  # timed from submission: the last attempt's finish time is unknown
     since = None if waits else number(row.get("started_at"))
     since = number(row.get("created_at")) if since is None else since
     all_ = members(row)
@@ -271,13 +271,12 @@ def _job(row: JsonObject, now: float, gone: Set[str]) -> JobRow:
 
 
 def _array_why(row: JsonObject) -> str:
-    """Why nothing of an array runs."""
+    """Why no member of an array is running."""
     return plain(short_why({"state": "pending", "why_pending": row.get("why_pending")}))
 
 
 def progress(row: JsonObject) -> tuple[float | None, str]:
-    """(the share that is done, 0 to 1, or None; the progress as text). Jobs report any JSON; where it says how far they
-    are, the leader has read that."""
+    """(fraction done or None, progress text). Uses the leader's interpretation of the job's JSON if there is one."""
     far = table(row.get("how_far"))
     share, left = number(far.get("share")), number(far.get("seconds_left"))
     if share is not None and 0 <= share <= 1:

@@ -1,7 +1,6 @@
-"""Runs `top` on a terminal: its modes, keys and signals. The terminal is always left as it was found.
+"""Runs `top` on a terminal, and handles its modes, keys and signals.
 
-The alternate screen and single keys are switched on for `run`, and off again however it ends: by key, by exception, by
-SIGTERM or SIGHUP (exit code 128 + its number), and while it is stopped by Ctrl-Z.
+The terminal is restored on every exit (key, exception, or SIGTERM and SIGHUP with exit code 128 + N) and on Ctrl-Z.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ from p2p.cli.top import draw
 from p2p.cli.top.fetch import Fetcher
 from p2p.cli.top.view import Action, View
 
-TICK_SECONDS = 1.0  # the screen is drawn at least so often, for ages and the clock
+TICK_SECONDS = 1.0  # maximum time between redraws, for ages and the clock
 ESCAPE_SECONDS = 0.05  # a byte that comes later after an escape is a separate key
 MAX_KEYS = 4_096
 LEAST_WIDTH, LEAST_HEIGHT = 20, 6
@@ -38,7 +37,7 @@ _SEQUENCES = {
 
 
 class Ended(SystemExit):
-    """A signal has ended this program."""
+    """A signal terminated the program."""
 
 
 def keys(typed: bytes) -> tuple[list[str], bytes]:
@@ -87,12 +86,12 @@ class Screen:
         self._seen: object = None
 
     def changed(self) -> None:
-        """Wakes the main loop, because there is something new to show. For any thread, and for signal handlers."""
+        """Wake the main loop to redraw. Safe to call from any thread or signal handler."""
         with contextlib.suppress(OSError):  # the pipe is full, so the loop will wake anyway
             os.write(self._write_end, b"x")
 
     def run(self) -> int:
-        """Runs until the person quits. Raises Ended."""
+        """Run until the user quits. Raises Ended."""
         with self._signals():
             try:
                 self._enter()
@@ -111,8 +110,7 @@ class Screen:
         self._console.show_cursor(False)
 
     def _leave(self) -> None:
-        """Restores the terminal. Each step runs even if one before it failed: a terminal that hung up accepts no
-        output."""
+        """Restore the terminal. Every step is tried, because a terminal that hung up rejects output."""
         for step in (
             lambda: self._console.show_cursor(True),
             lambda: self._console.set_alt_screen(False),
@@ -149,7 +147,7 @@ class Screen:
         self.changed()
 
     def _stop(self) -> None:
-        """Stops the process, as Ctrl-Z does. The shell has its terminal as it was, until ``fg``."""
+        """Suspend the process for Ctrl-Z, with the terminal restored until ``fg``."""
         self._stop_asked = False
         self._leave()
         os.kill(os.getpid(), signal.SIGSTOP)

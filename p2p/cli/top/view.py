@@ -1,6 +1,6 @@
-"""What the person at `top` has chosen: pane, row, sorting, and the question that is open. Turns keys into orders. Pure.
+"""The user's state in `top`: pane, row, sort order and open confirmation. Translates keys to actions, without I/O.
 
-The chosen row is remembered by its id, so that it stays selected while the table changes.
+The selected row is tracked by its id, so that it stays selected while the table changes.
 """
 
 from __future__ import annotations
@@ -28,8 +28,7 @@ def _number(value: float | None) -> float:
 
 
 def _severity(row: NodeRow) -> int:
-    """The sort key for nodes in trouble, the worst first: gone, suspected, with problems of their own, drained or
-    cordoned, well."""
+    """Sort key for nodes: dead, suspect, faulty, drained or cordoned, healthy."""
     if row.state != "alive":
         return {"dead": 0, UNHEARD: 0, "suspect": 1}.get(row.state, 4)
     if row.alerts or row.gpu_error or any(not gpu.healthy for gpu in row.gpus):
@@ -62,7 +61,7 @@ class View:
     jobs_state: str = STATES[0]
     paused: bool = False
     confirming: str = ""  # the job to be cancelled, while y or n is awaited
-    looking: tuple[str, str] | None = None  # (job or node, id): what is shown over the panes
+    looking: tuple[str, str] | None = None  # (job or node, id) of the open detail view
     scrolled: int = 0
     help: bool = False
     page: int = 10  # rows that the focused pane shows
@@ -82,7 +81,7 @@ class View:
         return [row.id for row in self.jobs(picture)]
 
     def row(self, pane: str, picture: Picture | None) -> int:
-        """The index of the chosen row; if that row has gone, its last index."""
+        """The index of the selected row, or its last known index if the row has disappeared."""
         ids = self.ids(pane, picture)
         known = self.chosen.get(pane)
         if known in ids:
@@ -91,7 +90,7 @@ class View:
         return self.at[pane]
 
     def press(self, key: str, picture: Picture | None) -> Action | None:
-        """Applies a key. Returns the order that follows from it, if any."""
+        """Apply a key, and return the resulting action, if any."""
         if self.confirming:
             return self._answer(key)
         if self.help:
@@ -161,7 +160,7 @@ class View:
         return Action("poke")
 
     def _ask(self, picture: Picture | None) -> None:
-        """Asks whether to cancel the chosen job, if it is visible and has not ended."""
+        """Ask for confirmation to cancel the selected job, if it is visible and unfinished."""
         if self.looking is not None:
             kind, id = self.looking
         else:

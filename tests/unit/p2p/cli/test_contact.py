@@ -21,7 +21,7 @@ def test_a_node_that_stays_away_is_given_up_after_a_while_and_that_is_said_befor
     with pytest.raises(Unreachable, match="no node answers"):
         follow.wait(Client(f"http://127.0.0.1:{free_port()}", None), "x", follow.Contact(said.append))
     assert len(said) == 1
-    assert said[0].endswith("; asking on")
+    assert said[0].endswith("; retrying")
 
 
 def test_a_node_that_was_heard_has_all_its_time_again(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -135,7 +135,7 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         "alive",
         PROBLEM,
         "w4",
-        "it is dead: nobody has heard of it for 5 min",
+        "it is dead: no node has heard from it for 5 min",
     ),
     "suspect": (cluster(member("n2", state="suspect")), "alive", WARNING, "n2", "suspected"),
     "stopped with a vote": (
@@ -152,44 +152,44 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         "address",
         PROBLEM,
         "w4",
-        "nobody listens there (Connection refused)",
+        "nothing is listening (Connection refused)",
     ),
     "port dropped": (
         cluster(member("w4", role="worker", visit=gone(Outcome.SILENT))),
         "address",
         PROBLEM,
         "w4",
-        "no connection comes about",
+        "the connection times out",
     ),
     "port closed, from afar": (
         cluster(member("w4", role="worker", visit=gone(Outcome.REFUSED)), on_member=False),
         "address",
         WARNING,
         "w4",
-        "nobody",
+        "nothing is listening",
     ),
     "hangs": (
         cluster(member("w4", role="worker", visit=gone(Outcome.HANGS))),
         "address",
         PROBLEM,
         "w4",
-        "does not answer",
+        "does not respond",
     ),
     "a stranger": (
         cluster(member("w4", role="worker", visit=gone(Outcome.NOT_A_NODE))),
         "address",
         PROBLEM,
         "w4",
-        "is no node",
+        "another program responds",
     ),
     "two nodes at one address": (
         cluster(member("w4", role="worker", says={"node": "n2"})),
         "address",
         PROBLEM,
         "w4",
-        "n2 answers",
+        "n2 responds",
     ),
-    "too many to visit": (cluster(not_visited=750), "address", WARNING, None, "750 members were not visited"),
+    "too many to visit": (cluster(not_visited=750), "address", WARNING, None, "750 members were not checked"),
     "clock far ahead": (
         cluster(member("n3", says={"clock": Clock(ahead=90.0, doubt=0.2)})),
         "clock",
@@ -225,14 +225,14 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         None,
         "run the same code, though they have the same version: most have aa, n2 has bb",
     ),
-    "wrong token": (cluster(token=False), "token", PROBLEM, "n1", "refuses the token that was given"),
-    "no token": (cluster(token=False, token_given=False), "token", WARNING, "n1", "wants a token"),
+    "wrong token": (cluster(token=False), "token", PROBLEM, "n1", "rejects the given token"),
+    "no token": (cluster(token=False, token_given=False), "token", WARNING, "n1", "requires a token"),
     "one node with another token": (
         cluster(member("n2", visit=Visit(outcome=Outcome.ANSWERED, report=report("n2"), token=False))),
         "token",
         PROBLEM,
         "n2",
-        "refuses the token that the others take",
+        "rejects the token that the other nodes accept",
     ),
     "another cluster": (
         cluster(member("w4", role="worker", says={"cluster": "c2"})),
@@ -293,7 +293,7 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         "voters",
         WARNING,
         "n2",
-        "disk is gone",
+        "disk is lost",
     ),
     "a voter that is not fit": (
         cluster(voters=VotersFacts(voters=(VoterFacts(node="n2", state="alive", ready=False, lag=0),), target=3)),
@@ -307,7 +307,7 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         "leader",
         PROBLEM,
         None,
-        "nobody is known to lead",
+        "no leader is known",
     ),
     "two leaders": (
         cluster(member("n3", says={"leader": "n3", "term": 5})),
@@ -325,7 +325,7 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         "ready",
         PROBLEM,
         "n1",
-        "it is in no cluster yet and waits: box-2",
+        "it is waiting to join a cluster: box-2",
     ),
     "its disk is full": (
         cluster(asked=report("n1", not_ready="its disk is full")),
@@ -367,7 +367,7 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         "daemons",
         PROBLEM,
         "n2",
-        "l is stuck: its last turn began 10 min ago",
+        "l is stuck: its last iteration started 10 min ago",
     ),
     "failing loop": (
         cluster(
@@ -376,7 +376,7 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         "daemons",
         WARNING,
         "n2",
-        "fails again and again (40 turns), the last time: Refused: no",
+        "fails repeatedly (40 iterations); last error: Refused: no",
     ),
     "disk by its alert": (
         cluster(alerts=(Alert(name="disk_low", severity="warning", message="90 MB free", node="n2"),)),
@@ -398,7 +398,7 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         "workers",
         PROBLEM,
         None,
-        "no living node has something to offer",
+        "no live node offers resources",
     ),
     "no workers, nothing waits": (
         cluster(*(member(n, works=False) for n in NODES), queue=QueueFacts()),
@@ -407,15 +407,15 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         None,
         "there is no worker",
     ),
-    "nobody asks": (cluster(queue=QueueFacts(pending=1)), "workers", PROBLEM, None, "no worker asks for jobs"),
+    "nobody asks": (cluster(queue=QueueFacts(pending=1)), "workers", PROBLEM, None, "no worker requests jobs"),
     "drains": (
         cluster(member("n2", draining=True, mark_reason="a new disk")),
         "workers",
         WARNING,
         "n2",
-        "it drains (a new disk)",
+        "it is draining (a new disk)",
     ),
-    "cordoned": (cluster(member("n2", cordoned=True)), "workers", WARNING, "n2", "it is cordoned: nothing new"),
+    "cordoned": (cluster(member("n2", cordoned=True)), "workers", WARNING, "n2", "it is cordoned: no new jobs"),
     "sick GPU": (
         cluster(member("n2", gpus=SICK)),
         "gpus",
@@ -460,7 +460,7 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         "queue",
         WARNING,
         None,
-        "2 jobs show no sign",
+        "2 jobs show no activity",
     ),
     "old news": (
         cluster(queue=QueueFacts(active_workers=3, consistency="stale", age=90.0)),
@@ -469,22 +469,22 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         None,
         "is 90 s old",
     ),
-    "no queue": (cluster(queue=None), "queue", PROBLEM, None, "knows nothing of the queue"),
+    "no queue": (cluster(queue=None), "queue", PROBLEM, None, "cannot read the queue"),
     "an alert": (
         cluster(alerts=(Alert(name="night", severity="warning", message="look", node="n3", age=7_300.0),)),
         "alerts",
         WARNING,
         "n3",
-        "alert night stands, for 2 h: look",
+        "alert night is active, for 2 h: look",
     ),
     "a critical alert": (
         cluster(alerts=(Alert(name="diverged", severity="critical", message="copies differ"),)),
         "alerts",
         PROBLEM,
         None,
-        "alert diverged stands: copies differ",
+        "alert diverged is active: copies differ",
     ),
-    "no answer": (cluster(unanswered=("/jobs",)), "answers", WARNING, "n1", "it gave no answer to /jobs"),
+    "no answer": (cluster(unanswered=("/jobs",)), "answers", WARNING, "n1", "it did not respond to /jobs"),
 }
 
 
@@ -506,7 +506,7 @@ def test_without_a_majority_the_voters_that_are_missing_are_named() -> None:
     )  # fmt: skip
     quorum = next(finding for finding in findings if finding.check == "quorum")
     assert quorum.level is PROBLEM
-    assert quorum.says == "no quorum: 1 of 3 voters are there, and 2 are needed; not there: n2 (dead), n3 (dead)"
+    assert quorum.says == "no quorum: 1 of 3 voters are up, and 2 are needed; down: n2 (dead), n3 (dead)"
 
 
 def test_a_voter_that_has_just_gone_does_not_count_though_gossip_still_has_it_alive() -> None:
@@ -519,7 +519,7 @@ def test_a_voter_that_has_just_gone_does_not_count_though_gossip_still_has_it_al
 def test_one_of_three_voters_lost_is_a_warning_and_the_last_but_one_of_five() -> None:
     three = cluster(member("n3", state="dead", visit=gone(Outcome.REFUSED)))
     (finding,) = judge_cluster.quorum(three) or []
-    assert (finding.level, "one more voter lost stops the queue" in finding.says) == (WARNING, True)
+    assert (finding.level, "losing one more voter stops the queue" in finding.says) == (WARNING, True)
     five = cluster(*(member(n) for n in ("n4", "n5")), asked=report("n1", voters=(*NODES, "n4", "n5")))
     assert judge_cluster.quorum(replace(five, members=(*five.members[:-1], member("n5", state="dead")))) == []
 
@@ -577,7 +577,7 @@ MACHINES: dict[str, tuple[MachineFacts, Visit | None, str, Level, str, str]] = {
         gone(Outcome.REFUSED),
         "port",
         PROBLEM,
-        "nobody listens on port 8770",
+        "nothing listens on port 8770",
         "nohup python",
     ),
     "another folder's node": (
@@ -601,7 +601,7 @@ MACHINES: dict[str, tuple[MachineFacts, Visit | None, str, Level, str, str]] = {
         gone(Outcome.REFUSED),
         "port",
         PROBLEM,
-        "not at the address that was asked",
+        "not at the requested address",
         "--url",
     ),
     "taken": (
@@ -609,7 +609,7 @@ MACHINES: dict[str, tuple[MachineFacts, Visit | None, str, Level, str, str]] = {
         gone(Outcome.NOT_A_NODE),
         "port",
         PROBLEM,
-        "taken by something that is no node: nginx (process 8)",
+        "used by another program: nginx (process 8)",
         "--port",
     ),
     "taken by another user's": (
@@ -625,7 +625,7 @@ MACHINES: dict[str, tuple[MachineFacts, Visit | None, str, Level, str, str]] = {
         gone(Outcome.HANGS),
         "port",
         PROBLEM,
-        "does not answer on it",
+        "does not respond on it",
         "The node hangs",
     ),
     "far away": (
@@ -633,15 +633,15 @@ MACHINES: dict[str, tuple[MachineFacts, Visit | None, str, Level, str, str]] = {
         gone(Outcome.SILENT),
         "port",
         PROBLEM,
-        "the machine does not answer",
+        "the machine is down",
         "Ports",
     ),
-    "refuses the token": (
+    "token is missing or rejected": (
         machine(local=False),
         Visit(outcome=Outcome.ANSWERED, token=False),
         "token",
         PROBLEM,
-        "refuses the token",
+        "token is missing or rejected",
         "--token-file",
     ),
     "settings": (machine(settings_trouble="port: is wrong"), None, "settings", PROBLEM, "port: is wrong", "example"),
@@ -702,7 +702,7 @@ MACHINES: dict[str, tuple[MachineFacts, Visit | None, str, Level, str, str]] = {
         "NVML",
     ),
     "few files": (machine(open_files=256), None, "open_files", WARNING, "could open 256 files", "ulimit -n"),
-    "no more files": (
+    "creating files will soon fail": (
         machine(processes=(NodeProcess(pid=7, command="x", open_files=1_000, open_files_limit=1_024),)),
         None,
         "open_files",

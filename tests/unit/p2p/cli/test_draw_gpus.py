@@ -35,7 +35,7 @@ def test_busy_idle_free_and_absent_differ_without_colour() -> None:
     assert lines[1] == "n1 0-1   " + "A" * 20 + "b" * 10 + "·" * 10
     assert lines[2] == "n1 2     " + " " * 5 + "·" * 5 + "#" * 5 + "=" * 5 + "·" * 20
     assert any(line.startswith("A") and "j1" in line and "zoë" in line for line in lines)
-    assert lines[-1] == "did not answer: n9"
+    assert lines[-1] == "did not respond: n9"
 
 
 def test_gpu_hours_show_an_idle_reservation_and_what_nobody_had() -> None:

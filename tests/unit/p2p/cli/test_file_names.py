@@ -30,11 +30,11 @@ def test_a_name_is_read_as_it_is_typed(text: str, read: tuple[str, int, bool]) -
 @pytest.mark.parametrize(
     ("text", "cause"),
     [
-        ("C:\\data\\x", "path of Windows"),
-        ("data\\x", "path of Windows"),
-        ("/home/me/x", "path of this machine"),
-        ("~/x", "path of this machine"),
-        ("../x", "path of this machine"),
+        ("C:\\data\\x", "Windows path"),
+        ("data\\x", "Windows path"),
+        ("/home/me/x", "local path"),
+        ("~/x", "local path"),
+        ("../x", "local path"),
         ("my data", "is no name for files"),
         ("データ", "is no name for files"),
         ("data@new", "a version is a number"),

@@ -121,10 +121,10 @@ LAUGHS = "".join(f"a{n}: &a{n} [{', '.join([f'*a{n - 1}' if n else 'lol'] * 10)}
             "requires.gpu: unknown key `gpu`; did you mean `gpus`?",
         ),
         ('[{"command": ["a"]},\n {"command": ["\\ud83d\\ude00"],\n  "priority": 101}]', 3, "job #1: priority: "),
-        ("defaults: &d {priority: 7}\njobs: [{<<: *d, command: [a]}]", 1, "keys that begin with x- are free"),
-        ("command: [a]\ndefaults: 5", 2, "keys that begin with x- are free"),
+        ("defaults: &d {priority: 7}\njobs: [{<<: *d, command: [a]}]", 1, "must start with x-"),
+        ("command: [a]\ndefaults: 5", 2, "must start with x-"),
         ("command: [a]\n" + LAUGHS, 6, "by its anchors"),
-        ("command: [a]\ndepends_on: #0", 2, 'so "#0" is in quotes'),
+        ("command: [a]\ndepends_on: #0", 2, 'so put "#0" in quotes'),
         ("command: [a,\n  ~]", 2, '"~" and "null" are text in quotes only'),
         ("command: [a]\ntimeout_seconds: soon", 2, "must be a time such as"),
         ('{"command": ["a"]}\n{"command": ["b"\n{"command": ["c"]}', 2, "is not JSON"),
@@ -132,13 +132,13 @@ LAUGHS = "".join(f"a{n}: &a{n} [{', '.join([f'*a{n - 1}' if n else 'lol'] * 10)}
         ("#!/bin/sh\nls", 1, "is a script"),
         ("command,priority\nls,5", 1, "is a table"),
         ("time limit: 5\ncommand: [a]", 1, "unknown key `time limit`"),
-        ("```yaml\ncommand: [a]\n```", 1, "take those lines out"),
+        ("```yaml\ncommand: [a]\n```", 1, "remove the fence lines"),
         ("command:\u00a0[a]\nname: b", 2, "a no-break space"),
         ("ls\u00a0-l", 1, "a no-break space"),
         ("ls\nls \u201ca b\u201d", 2, "curly quotes"),
         ("kind: selfplay\nparams: {n: }", 2, "params.n: must be a valid string, not null"),
         ("ls\nls 'a", 2, "no closing quotation"),
-        ("ls \\\n-l", 1, "goes on in the next line"),
+        ("ls \\\n-l", 1, "continues on the next line"),
         ("command [ls]", 1, "`command: …`"),
     ],
     ids=lambda value: "" if isinstance(value, bytes) else str(value)[:40],
@@ -159,7 +159,7 @@ def test_a_program_is_no_list_of_commands(file: Path) -> None:
 
 @pytest.mark.parametrize("text", ["", "# later\n", "[]", "jobs:\n", "\n"])
 def test_a_file_without_a_job_is_none(file: Path, text: str) -> None:
-    with pytest.raises(Usage, match="there is no job in it"):
+    with pytest.raises(Usage, match="contains no jobs"):
         sent(file, text)
 
 
@@ -203,11 +203,11 @@ def test_a_folder_of_many_jobs_is_sent_once(file: Path, monkeypatch: pytest.Monk
 @pytest.mark.parametrize(
     ("lines", "line", "words"),
     [
-        (["working_dir: nowhere"], 3, "working_dir: nowhere is not there"),
-        (["working_dir: jobs"], 3, "working_dir: jobs is a file, and a folder is sent"),
+        (["working_dir: nowhere"], 3, "working_dir: nowhere does not exist"),
+        (["working_dir: jobs"], 3, "working_dir: jobs is a file, not a folder"),
         (["working_dir: [code]"], 3, "working_dir: must be a valid string"),
         (["working_dir: code", "cwd: ../x"], 4, "cwd: with working_dir it is a path inside that folder"),
-        (["working_dir: code", "cwd: none"], 4, "cwd: of none in working_dir nothing travels"),
+        (["working_dir: code", "cwd: none"], 4, "cwd: nothing in none is uploaded with working_dir"),
         (["inputs:", "  data/a.csv: good", "  data/b.csv: '@'"], 5, "inputs.data/b.csv"),
     ],
 )

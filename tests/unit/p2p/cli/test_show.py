@@ -130,7 +130,7 @@ def test_a_status_without_a_word_on_the_queue_says_so() -> None:
     told: dict[str, Any] = {"nodes": [], "leader": None, "term": 3, "cluster": "c", "asked": "n4", "not_ready": None}
     told["cut_off"] = None
     told |= {"queue": None, "alerts": []}
-    assert show.status(told)[-1] == "queue: nothing is known of it here"
+    assert show.status(told)[-1] == "queue: no data on this node"
 
 
 def test_an_array_is_one_row_that_says_how_far_it_is_in_a_narrow_terminal_too() -> None:

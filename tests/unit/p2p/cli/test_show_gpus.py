@@ -72,7 +72,7 @@ def test_strangers_sick_gpus_and_silent_nodes_are_named() -> None:
     assert "jupyter, pid 7 holds 60G" in text
     assert "Xorg" not in text
     assert "Xid 79: it has fallen off the bus" in text
-    assert lines[-1] == "did not answer: n7"
+    assert lines[-1] == "did not respond: n7"
     assert "0%" in lines[2], "one that idles is not hidden behind its neighbour"
 
 

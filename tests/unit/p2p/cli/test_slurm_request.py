@@ -70,8 +70,8 @@ def test_a_script_finds_its_size_in_variables() -> None:
     [
         ("-N1\n--array=5-1", "s:3: --array: '5-1' has no members"),
         ("--time=soon", "s:2: --time: must be minutes"),
-        ("--nodelist=a,b", "s:2: --nodelist: a job can name one node here"),
-        ("--constraint=a|b", "s:2: --constraint: only labels that must all be there"),
+        ("--nodelist=a,b", "s:2: --nodelist: a job can name only one node"),
+        ("--constraint=a|b", "s:2: --constraint: only a list of required labels"),
         ("--mem=much", "s:2: --mem: must be a size"),
     ],
 )

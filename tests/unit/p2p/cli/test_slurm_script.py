@@ -44,9 +44,9 @@ def test_options_are_written_as_in_slurm(line: str, values: dict[str, str]) -> N
     ("line", "why"),
     [
         ("#SBATCH --tiem=10", "s:1: there is no option --tiem; did you mean --time"),
-        ("#SBATCH --mail-user={two words}", "s:1: 'words}' is no option"),
+        ("#SBATCH --mail-user={two words}", "s:1: 'words}' is not an option"),
         ("#SBATCH --gpus-per=1", "s:1: there is no option --gpus-per; did you mean --gpus-per-node or --gpus-per-task"),
-        ("#SBATCH --hold", "s:1: --hold: a job cannot be held back here"),
+        ("#SBATCH --hold", "s:1: --hold: holding a job is not supported"),
         ("#SBATCH --time", "s:1: --time: needs a value"),
         ("#SBATCH -y", "s:1: there is no option -y"),
     ],

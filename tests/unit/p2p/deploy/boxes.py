@@ -143,7 +143,7 @@ class Boxes:
         out, err = io.StringIO(), io.StringIO()
         with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
             code = main(["fleet", words[0], "--inventory", str(self.file), *self._soon(words[0]), *words[1:]])
-        assert "a defect of p2pctl" not in err.getvalue(), err.getvalue()
+        assert "a bug in p2pctl" not in err.getvalue(), err.getvalue()
         return code, out.getvalue(), err.getvalue()
 
     @staticmethod
