@@ -23,8 +23,8 @@ def send_folders(client: Client, jobs: Sequence[FileJob], path: Path, *, yes: bo
             f"--file: {problem_of(jobs[number], number, len(jobs), field, error.sentence).at(path)}", error.hint
         )
 
-    travelling = [(number, job, job.folder) for number, job in enumerate(jobs) if job.folder is not None]
-    for number, job, folder in travelling:
+    uploads = [(number, job, job.folder) for number, job in enumerate(jobs) if job.folder is not None]
+    for number, job, folder in uploads:
         try:
             found[folder] = found.get(folder) or WorkingFolder(folder)
         except Usage as error:
@@ -32,7 +32,7 @@ def send_folders(client: Client, jobs: Sequence[FileJob], path: Path, *, yes: bo
         place = posixpath.normpath(job.body.get("cwd") or ".")
         if place != "." and not found[folder].has(place):
             raise refused(number, "cwd", Usage(f"nothing in {place} is uploaded with working_dir"))
-    for number, _, folder in travelling:
+    for number, _, folder in uploads:
         try:
             sent[folder] = sent.get(folder) or found[folder].send(client, yes=yes)
         except Usage as error:

@@ -38,7 +38,7 @@ from p2p.errors import CliError, Failed, Usage
 
 app = typer.Typer()
 STREAMS = ("stdout", "stderr", "both")
-MOST_MEMBERS = 64  # gang members shown at once: each takes two connections
+MOST_MEMBERS = 64  # gang members shown together: each takes two connections
 
 
 class Interrupted(CliError):

@@ -43,7 +43,7 @@ class Table:
     - `states`: columns whose words are coloured.
     - `wide`: columns that may be truncated on a terminal.
     - `least`: wide column -> the width below which spare columns are dropped instead (default: MIN_WIDE).
-    - `spare`: columns to drop, in this order, if the terminal is still too narrow.
+    - `spare`: columns to drop, first to last, if the terminal is still too narrow.
     - `instead`: dropped column -> the column whose empty cells then show its values.
     """
 

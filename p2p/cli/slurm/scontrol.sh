@@ -10,5 +10,5 @@ case "${1-} ${2-}" in
         [ -z "${SLURM_GPUS_ON_NODE-}" ] || printf '   TresPerNode=gres:gpu:%s\n' "$SLURM_GPUS_ON_NODE"
         printf '   Command=%s\n   WorkDir=%s\n' "$(cat "$P2P_JOB_DIR/slurm/submitted")" "$SLURM_SUBMIT_DIR" ;;
     'requeue '*) exec p2pctl release "$2" ;;
-    *) echo "scontrol: only show hostnames, show job and requeue are done here; see p2pctl job $P2P_JOB_ID" >&2; exit 1 ;;
+    *) echo "scontrol: only show hostnames, show job and requeue are supported; see p2pctl job $P2P_JOB_ID" >&2; exit 1 ;;
 esac

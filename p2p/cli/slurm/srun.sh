@@ -65,8 +65,8 @@ while [ $# -gt 0 ]; do
                 case $value in *=*) word=${value%%,*}; case $word in *=*) export "$word" ;; esac ;; esac
                 case $value in *,*) value=${value#*,} ;; *) value='' ;; esac
             done ;;
-        --jobid) [ "$value" = "$SLURM_JOB_ID" ] || { echo "srun: --jobid: only the job itself is known here" >&2; exit 1; } ;;
-        --multi-prog | --container | --container-image) echo "srun: $name is not done here" >&2; exit 1 ;;
+        --jobid) [ "$value" = "$SLURM_JOB_ID" ] || { echo "srun: --jobid: only the current job is supported" >&2; exit 1; } ;;
+        --multi-prog | --container | --container-image) echo "srun: $name is not supported" >&2; exit 1 ;;
     esac
 done
 [ $# -gt 0 ] || { echo "srun: there is no command to run" >&2; exit 1; }

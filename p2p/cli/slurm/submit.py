@@ -51,13 +51,13 @@ def body_of(
     flags, found = request.flags, source.script
     flags["env"] = exported(job.text("export"), found.variables, os.environ)
     flags["depends-on"] = _dependencies(client, job, str(flags["name"]))
-    travels = job.text("working-dir")
+    upload = job.text("working-dir")
     here = submission.folder_of(None, no_cwd=False, has_command=True)
     text = prologue.text_of(
         found.text,
         request.variables | {"SLURM_SUBMIT_HOST": socket.gethostname()},
-        _files(job, travels=travels is not None or not (here or job.text("chdir"))),
-        submitted_from=here if travels is None else None,
+        _files(job, uploaded=upload is not None or not (here or job.text("chdir"))),
+        submitted_from=here if upload is None else None,
         submitted=source.path,
         warning=_warning(job),
         in_bash=found.is_login_shell or found.loads_modules,
@@ -84,17 +84,17 @@ def _placed(client: Client, job: Options, flags: dict[str, Any], command: list[s
     return job_of(flags, command)
 
 
-def _files(job: Options, *, travels: bool) -> prologue.Files:
+def _files(job: Options, *, uploaded: bool) -> prologue.Files:
     """The log files. An uploaded working directory is deleted with the job, so its logs go to $P2P_OUTPUT_DIR."""
     usual = file_names.ARRAY if job.text("array") is not None else file_names.JOB
     mode = job.text("open-mode") or "t"
     if mode[0] not in "at":
         raise job.wrong("open-mode", "must be append or truncate")
     return prologue.Files(
-        output=job.text("output") or ("" if travels else usual),
+        output=job.text("output") or ("" if uploaded else usual),
         error=job.text("error"),
         input=job.text("input") or prologue.NOWHERE,
-        folder='"$P2P_OUTPUT_DIR"/' if travels else "",
+        folder='"$P2P_OUTPUT_DIR"/' if uploaded else "",
         append=mode.startswith("a"),
     )
 

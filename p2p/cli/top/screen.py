@@ -166,7 +166,7 @@ class Screen:
                 self._stop()
 
     def _execute(self, action: Action | None) -> bool:
-        """Carries the action out. Returns whether it was to quit."""
+        """Perform the action. Return True to quit."""
         fetcher, view = self._fetcher, self._view
         if action is not None and action.what == "quit":
             return True
