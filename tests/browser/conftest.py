@@ -1,4 +1,4 @@
-"""A real Chromium, one for all files of tests, and pages that fail their test by what the browser complains of."""
+"""One Chromium for all browser tests, and pages that fail their test on any console error."""
 
 from __future__ import annotations
 
@@ -43,9 +43,8 @@ Element.prototype.remove = function () {
   else words.style.pointerEvents = "none";
 };
 """
-# The browser itself tells on the console of each request without a good answer. That a node was silent or had no leader
-# is no fault of the page: any node may be so for a moment where many processes want every core. A refusal may be one,
-# and a test that means it to happen says so.
+# The browser logs every failed request to the console. Under load any node may briefly be unresponsive or leaderless,
+# so those errors are allowed. A 4xx may be the page's fault, so a test that expects one must allow it.
 NO_ANSWER = re.compile(r"Failed to load resource: (net::ERR_|the server responded with a status of 50[34])")
 REFUSED = re.compile(r"Failed to load resource: the server responded with a status of 4\d\d")
 
@@ -54,13 +53,13 @@ expect.set_options(timeout=HUNG * 1000)
 
 @dataclass(slots=True)
 class Watched:
-    """A page, and all that its browser had to complain of."""
+    """A page, and the errors that its browser has reported."""
 
     page: Page
     node: NodeProcess
     complaints: list[str] = field(default_factory=list)
     allowed: list[re.Pattern[str]] = field(default_factory=lambda: [NO_ANSWER])
-    asking: set[Request] = field(default_factory=set)  # questions that are not answered yet
+    asking: set[Request] = field(default_factory=set)  # requests in flight
 
     def __post_init__(self) -> None:
         self.page.on(
@@ -72,7 +71,7 @@ class Watched:
             self.page.on(end, self.asking.discard)
 
     def go(self, where: str, *, allowed: re.Pattern[str] | None = None) -> Page:
-        """To a page of the dashboard by its hash; what is `allowed` may be complained of from now on."""
+        """Navigates to a hash of the dashboard. Console errors that match `allowed` are ignored from now on."""
         if allowed is not None:
             self.allowed.append(allowed)
         if self.page.url.startswith(f"{self.node.url}/dashboard"):
@@ -87,12 +86,12 @@ class Watched:
         assert self.page.evaluate("window.ran") == [], "a script that came as data was run"
 
     def clean(self) -> None:
-        """As if nobody had touched it, for the next test."""
-        self.page.unroute_all(behavior="ignoreErrors")  # a question that a test answers may be under way
+        """Resets the page for the next test."""
+        self.page.unroute_all(behavior="ignoreErrors")  # a stubbed request may be in flight
         self.go("#/nothing")
         if self.page.viewport_size != SIZE:
             self.page.set_viewport_size(SIZE)
-        if len(self.allowed) > 1:  # that may be complained of once more by what is under way
+        if len(self.allowed) > 1:  # a request in flight may cause the allowed error again
             quiet(self)
         hide(self.page, False)
         self.page.evaluate(
@@ -106,27 +105,27 @@ class Watched:
         self.allowed[1:] = []
 
     def ask_again(self) -> None:
-        """All that is shown is asked for anew, as for somebody who comes back to the page."""
+        """Makes the page refresh all its data, as when the user returns to the tab."""
         hide(self.page, True)
         hide(self.page, False)
 
 
 def quiet(watched: Watched) -> None:
-    """Another tab is looked at, until nothing is under way any more."""
+    """Hides the tab, and waits until no request is in flight."""
     hide(watched.page, True)
     wait_until(lambda: watched.page.wait_for_timeout(20) or not watched.asking)
 
 
 def later(watched: Watched, seconds: float) -> None:
-    """So much time goes by for a page that has its own clock. Not while it waits for an answer, which would seem to
-    have taken as long: it would be given up, or asked for less often. So another tab is looked at meanwhile."""
+    """Advances the page's fake clock. The tab is hidden meanwhile, because a request in flight would seem to have taken
+    that long, and would time out or slow the polling down."""
     quiet(watched)
     watched.page.clock.fast_forward(round(seconds * 1000))
     hide(watched.page, False)
 
 
 def hide(page: Page, hidden: bool) -> None:
-    """As if another tab were looked at, or this one again."""
+    """Simulates hiding or showing the tab."""
     page.evaluate(
         """hidden => {
           Object.defineProperty(document, "hidden", {value: hidden, configurable: true});
@@ -137,7 +136,7 @@ def hide(page: Page, hidden: bool) -> None:
 
 
 def serious(page: Page) -> list[str]:
-    """What axe-core has against the page as it is now, if it keeps people out."""
+    """Returns the serious and critical accessibility violations that axe-core finds."""
     return [
         f"{one['id']} at {[node['target'] for node in one['nodes']][:3]}: {one['nodes'][0]['failureSummary']}"
         for one in Axe().run(page, options={"resultTypes": ["violations"]}).response["violations"]
@@ -147,7 +146,7 @@ def serious(page: Page) -> list[str]:
 
 @pytest.fixture(scope="package")
 def browser() -> Iterator[Browser]:
-    # The same browser without its own windows, menus and toolbars costs a third less; Debian has it as a package.
+    # The headless shell is a third cheaper than the full browser.
     path = shutil.which("chromium-headless-shell") or needs("chromium")
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=path, args=ARGUMENTS)
@@ -164,7 +163,7 @@ def opened(browser: Browser, node: NodeProcess, **context: Any) -> Watched:
 
 @pytest.fixture
 def watch(browser: Browser) -> Iterator[Callable[..., Watched]]:
-    """Opens pages of any node: ``watch(node)``. For what `tab` cannot show: a new page costs ten times as much."""
+    """Opens a page of any node: ``watch(node)``. Prefer `tab`, because a new page costs ten times as much."""
     pages: list[Watched] = []
 
     def open_page(
@@ -189,8 +188,7 @@ def watch(browser: Browser) -> Iterator[Callable[..., Watched]]:
 
 @pytest.fixture(scope="package")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
-    """A node that runs jobs, with labels and no GPU, whatever this machine has. All files share it: a test leaves
-    nothing behind that waits, runs or is wrong."""
+    """A node with labels and no GPU, shared by all files. Tests must leave no unfinished jobs or alerts behind."""
     offered = {"cpus": 16, "memory_mb": 8000, "gpus": [], "labels": {"zone": "<b>eu</b>", MARKUP: MARKUP}}
     with node_offering(tmp_path_factory.mktemp("node"), offered) as started:
         yield started
@@ -207,7 +205,7 @@ def open_tab(browser: Browser, node: NodeProcess) -> Iterator[Watched]:
 
 @pytest.fixture
 def tab(open_tab: Watched) -> Iterator[Watched]:
-    """The page of `node` that all tests share. It has a clock of its own (`later`)."""
+    """The shared page of `node`, which has a fake clock (`later`)."""
     yield open_tab
     try:
         open_tab.check()

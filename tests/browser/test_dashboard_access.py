@@ -1,5 +1,4 @@
-"""Everybody can use the dashboard: by keyboard alone, on a narrow screen, in either theme, with a screen reader's rules
-(axe-core)."""
+"""Accessibility of the dashboard: keyboard use, narrow screens, both themes, and axe-core's checks."""
 
 from __future__ import annotations
 
@@ -21,7 +20,7 @@ LOOKS: dict[str, dict[str, object]] = {
 
 @pytest.fixture(scope="module")
 def pages(node: NodeProcess) -> Iterator[dict[str, str]]:
-    """Every page by name; there is something on each."""
+    """The hash of every page by name, with data on each."""
     long = "a-name-without-a-break-" * 8
     done = node.submit(
         command=["sh", "-c", f"echo out; touch $P2P_OUTPUT_DIR/{'f' * 200}; {REPORT}"], name=long, group="g" * 60
@@ -55,13 +54,13 @@ def pages(node: NodeProcess) -> Iterator[dict[str, str]]:
 
 
 def settled(page: Page) -> None:
-    """What the page shows has come."""
+    """Waits until the page has loaded its data."""
     expect(page.locator("#facts")).to_contain_text("events live")
     expect(page.locator("h1")).to_have_count(1)
-    expect(page.locator("main")).not_to_contain_text("Asking")
+    expect(page.locator("main")).not_to_contain_text("Loading")
 
 
-def test_the_first_page_fits_a_phone_and_axe_finds_nothing_serious_there(tab: Watched, pages: dict[str, str]) -> None:
+def test_overview_fits_a_phone_and_passes_axe(tab: Watched, pages: dict[str, str]) -> None:
     page = tab.go("#/")
     page.set_viewport_size({"width": 320, "height": 800})
     settled(page)
@@ -96,12 +95,12 @@ def test_a_narrow_page_does_not_scroll_sideways(tab: Watched, pages: dict[str, s
 
 
 def focus(page: Page) -> str:
-    """The name of what has the focus, as it is read out."""
+    """Returns the accessible name of the focused element."""
     return str(page.evaluate("(e => e.getAttribute('aria-label') ?? e.textContent.trim())(document.activeElement)"))
 
 
 def tab_to(page: Page, name: str) -> list[str]:
-    """Presses the tab key until that has the focus; the names of all that had it on the way."""
+    """Presses Tab until `name` has the focus. Returns the names of the elements passed."""
     passed: list[str] = []
     while not (here := focus(page)).startswith(name):
         assert len(passed) < 60, passed
@@ -116,12 +115,12 @@ def test_everything_is_reached_by_keyboard_alone(tab: Watched, node: NodeProcess
     settled(page)
     keys = page.keyboard
     keys.press("Tab")
-    assert focus(page) == "Skip to the page"
+    assert focus(page) == "Skip to content"
     keys.press("Enter")
     assert page.evaluate("document.activeElement.id") == "main"
     assert "Clear disk_low" in tab_to(page, "Pending")
     passed = tab_to(page, "Group the nodes by")
-    assert any(name.startswith("Retry the jobs that failed of") for name in passed)
+    assert any(name.startswith("Retry the jobs that failed with") for name in passed)
     keys.press("Tab")
     assert focus(page) == "Filter the nodes"
     keys.press("Tab")
@@ -131,7 +130,7 @@ def test_everything_is_reached_by_keyboard_alone(tab: Watched, node: NodeProcess
     keys.press("Tab")
     assert focus(page) == "Drain"
     outline = page.evaluate("getComputedStyle(document.activeElement).outlineStyle")
-    assert outline == "solid", "one sees where one is"
+    assert outline == "solid", "the focus must be visible"
     keys.press("Enter")
     expect(page.get_by_role("dialog").get_by_label("Reason")).to_be_focused()
     keys.press("Escape")
@@ -152,8 +151,8 @@ def test_everything_is_reached_by_keyboard_alone(tab: Watched, node: NodeProcess
     expect(page.get_by_role("dialog")).to_have_count(0)
 
 
-def test_keys_that_come_faster_than_the_page_turns_are_not_lost(tab: Watched) -> None:
-    """Enter in the search and then at once `?`: the list of keys is about every page, and none takes it away."""
+def test_shortcut_typed_during_navigation_is_not_lost(tab: Watched) -> None:
+    """The shortcut list applies to every page, so navigating right before `?` must not close it."""
     page = tab.go("#/jobs")
     settled(page)
     page.evaluate(
@@ -162,12 +161,12 @@ def test_keys_that_come_faster_than_the_page_turns_are_not_lost(tab: Watched) ->
           document.body.dispatchEvent(new KeyboardEvent("keydown", {key: "?", bubbles: true}));
         }"""
     )
-    expect(page.locator("main")).to_contain_text("There are none.")
+    expect(page.locator("main")).to_contain_text("No jobs found.")
     expect(page.get_by_role("dialog")).to_contain_text("Keys")
 
 
 @pytest.mark.campaign("browser")
-def test_the_theme_is_the_systems_until_one_is_chosen_and_stays_chosen(tab: Watched) -> None:
+def test_theme_follows_the_system_until_one_is_chosen(tab: Watched) -> None:
     page = tab.page
     page.emulate_media(color_scheme="dark")
     ground = "getComputedStyle(document.documentElement).backgroundColor"

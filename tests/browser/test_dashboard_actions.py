@@ -1,4 +1,4 @@
-"""What a person can do from the dashboard, each of it done by clicking, and looked for in the node afterwards."""
+"""The dashboard's actions, each performed by clicking and then verified on the node."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def test_cancel_release_and_retry_of_a_job(tab: Watched, node: NodeProcess, slee
     assert all(re.fullmatch("[0-9a-f]{32}", key) for key in keys)
 
 
-def test_what_is_not_confirmed_is_not_done_and_a_refusal_is_shown_in_the_nodes_words(
+def test_unconfirmed_action_is_not_sent_and_rejection_shows_the_nodes_error(
     tab: Watched, node: NodeProcess, sleeper: str
 ) -> None:
     page = tab.go(f"#/jobs/{sleeper}", allowed=REFUSED)
@@ -95,8 +95,8 @@ def test_drain_and_cordon_of_a_node_with_a_reason(tab: Watched, node: NodeProces
     expect(page.locator(".badges")).to_contain_text("drained")
     assert (marks()["draining"], marks()["mark_reason"]) == (True, "a new <i>fan</i>")
     assert marks()["drain_deadline"] is not None
-    page.get_by_role("button", name="End the drain").click()
-    answer(page, "End the drain")
+    page.get_by_role("button", name="Undrain").click()
+    answer(page, "Undrain")
     expect(page.locator(".badges")).to_contain_text("alive")
     page.get_by_role("button", name="Cordon").click()
     answer(page, "Cordon")
@@ -108,16 +108,16 @@ def test_drain_and_cordon_of_a_node_with_a_reason(tab: Watched, node: NodeProces
     assert (marks()["cordoned"], marks()["draining"]) == (False, False)
 
 
-def test_populate_retry_failed_release_stuck_and_clear_with_a_typed_word(tab: Watched, node: NodeProcess) -> None:
+def test_queue_actions_populate_retry_failed_release_stuck_and_clear(tab: Watched, node: NodeProcess) -> None:
     failed = node.submit(command=["false"], max_attempts=1, group="retry-me", requires={"cpus": 0.1})
     node.wait_for(failed, "failed")
-    node.request("POST", "/nodes/n1/cordon")  # what the populator adds would play games for minutes
+    node.request("POST", "/nodes/n1/cordon")  # the populator's jobs would run for minutes
     page = tab.go("#/queue")
     toast = page.locator(".toast").last
     page.get_by_role("button", name="Retry failed").click()
     answer(page, "Retry failed", **{"Only of this group": "retry-me"})
     expect(toast).to_contain_text("1 job retried.")
-    assert not toast.evaluate(ON_TOP), "it takes the clicks meant for what lies under it"
+    assert not toast.evaluate(ON_TOP), "the toast intercepts clicks meant for the page"
     assert state_of(node, failed) == "pending"
     page.get_by_role("button", name="Release stuck").click()
     answer(page, "Release stuck")

@@ -1,5 +1,4 @@
-"""What runs by itself, in a real browser: what the page shows is what the node says, and what it orders is done. With
-daemons of other nodes: test_dashboard_cluster.py."""
+"""The Automation page. test_dashboard_cluster.py covers the daemons of other real nodes."""
 
 from __future__ import annotations
 
@@ -58,7 +57,7 @@ def test_a_schedule_is_paused_resumed_and_dropped(tab: Watched, node: NodeProces
     assert node.request("GET", "/schedules/weekly")[0] == 404
 
 
-def test_the_last_run_says_what_became_of_it_and_leads_there(tab: Watched) -> None:
+def test_last_run_shows_its_state_and_links_to_its_job(tab: Watched) -> None:
     now = time.time()
     told = {
         "origin": "api", "schedule": {"cron": "* * * * *", "job": {"kind": "play"}}, "next_due_at": now + 3_600,
@@ -79,7 +78,7 @@ def test_the_last_run_says_what_became_of_it_and_leads_there(tab: Watched) -> No
     expect(row(page, "late")).to_contain_text(re.compile(r"1 min \d+ s late"))
     expect(row(page, "late")).to_contain_text("cannot be submitted: there is no kind 'play'")
     expect(row(page, "forgotten").get_by_role("link", name="forgotten")).to_be_visible()
-    expect(row(page, "of-the-file")).to_contain_text("of jobs.yaml")
+    expect(row(page, "of-the-file")).to_contain_text("from jobs.yaml")
     expect(row(page, "of-the-file").get_by_role("button")).to_have_count(0)
     page.route("**/schedules*", lambda route: route.fulfill(status=503, json={"detail": "not now"}))
     tab.ask_again()
@@ -89,7 +88,7 @@ def test_the_last_run_says_what_became_of_it_and_leads_there(tab: Watched) -> No
 
 
 @pytest.mark.campaign("browser")
-def test_of_many_schedules_the_first_are_shown_and_the_filter_finds_the_others(tab: Watched) -> None:
+def test_long_schedule_list_is_truncated_and_can_be_filtered(tab: Watched) -> None:
     told = {
         "origin": "api", "schedule": {"cron": NEVER, "job": {"kind": "play"}}, "next_due_at": None, "changed_at": 1.0,
         "runs": 0, "skipped": 0, "last_due_at": None, "last_job": None, "last_state": None, "note": None,
@@ -99,7 +98,7 @@ def test_of_many_schedules_the_first_are_shown_and_the_filter_finds_the_others(t
     page.route("**/schedules", lambda route: route.fulfill(json={"schedules": rows, "as_of": None}))
     tab.go("#/automation")
     schedules = page.get_by_role("region", name="Schedules", exact=True)
-    expect(schedules).to_contain_text("250 · the first 200 are shown, the filter finds the others")
+    expect(schedules).to_contain_text("250 · the first 200 are shown; use the filter to find the others")
     expect(row(page, "many-249")).to_have_count(0)
     page.get_by_label("Filter the schedules").fill("249")
     expect(row(page, "many-249")).to_have_count(1)
@@ -117,7 +116,7 @@ def test_daemons_of_any_node_are_shown_and_restarted(tab: Watched, node: NodePro
     answer(page, "Restart")
     wait_until(lambda: node.request("GET", "/daemons")[1]["job_reaper"]["restarts"] > before)
 
-    # Another node's are asked of it, through this one.
+    # Requests for another node's daemons are relayed through this node.
     nodes = node.request("GET", "/nodes")[1]
     both = nodes["nodes"] | {"n2": {**nodes["nodes"]["n1"], "role": "worker"}}
     theirs = {"scheduler": {"state": "stopped", "since": 1.0, "restarts": 0, "last_error": None}}
@@ -126,13 +125,13 @@ def test_daemons_of_any_node_are_shown_and_restarted(tab: Watched, node: NodePro
     page.route("**/daemons/scheduler/start?node=n2", lambda route: route.fulfill(json={"state": "running"}))
     tab.ask_again()
     page.get_by_label("Node whose daemons are shown").select_option("n2")
-    expect(row(page, "scheduler")).to_contain_text("only where the leader is: idle here")
+    expect(row(page, "scheduler")).to_contain_text("idle here: runs only on the leader")
     page.get_by_role("button", name="Start scheduler").click()
     with page.expect_request("**/daemons/scheduler/start?node=n2"):
         answer(page, "Start")
 
 
-def test_the_populator_says_what_it_stocks(tab: Watched) -> None:
+def test_populator_shows_its_targets_and_health(tab: Watched) -> None:
     page = tab.go("#/automation")
     populator = page.get_by_role("region", name="Populator", exact=True)
     expect(populator).to_contain_text("It is switched off; populate by hand with force.")

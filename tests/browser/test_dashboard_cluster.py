@@ -1,5 +1,4 @@
-"""The page of one of three real nodes: it leads to what the others have, and while they die it says so at once, keeps
-what it knew with its age, and goes on by itself."""
+"""The dashboard on three real nodes: it shows the other nodes' data, reports their failures, and recovers."""
 
 from __future__ import annotations
 
@@ -16,7 +15,7 @@ from tests.support.nodes import ClusterProcesses, NodeProcess
 
 Watch = Callable[..., Watched]
 pytestmark = pytest.mark.campaign("browser")
-AGED = re.compile(r"It is [\d.]+ (s|min.*) old")
+AGED = re.compile(r"The data is [\d.]+ (s|min.*) old")
 
 
 @pytest.fixture(scope="module")
@@ -28,7 +27,7 @@ def trio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]
 
 @pytest.fixture
 def three(trio: ClusterProcesses) -> ClusterProcesses:
-    """Three nodes that are well, whatever the test before did to them."""
+    """Three healthy nodes, whatever the previous test did to them."""
     trio.mend()
     return trio
 
@@ -43,7 +42,7 @@ def settled(page: Page, node: NodeProcess, leader: str) -> None:
     expect(page.locator("a.tile")).to_have_count(3)
 
 
-def test_the_page_of_a_node_has_the_daemons_and_the_logs_of_the_others(watch: Watch, three: ClusterProcesses) -> None:
+def test_page_shows_daemons_and_logs_of_other_nodes(watch: Watch, three: ClusterProcesses) -> None:
     leader, (here, _) = three.leader(), three.followers()
     watched = watch(here, "#/automation")
     page = watched.page
@@ -62,7 +61,7 @@ def test_the_page_of_a_node_has_the_daemons_and_the_logs_of_the_others(watch: Wa
     expect(page.get_by_role("region", name="Daemons").get_by_role("rowheader").first).to_contain_text("scheduler")
     whose.select_option(here.node_id)
     expect(page).to_have_url(re.compile(f"node={here.node_id}$"))
-    expect(row).to_contain_text("only where the leader is: idle here")
+    expect(row).to_contain_text("idle here: runs only on the leader")
     expect(row).to_contain_text("running")
     page.go_back()
     page.get_by_role("button", name="Start scheduler").click()
@@ -85,7 +84,7 @@ def test_the_page_of_a_node_has_the_daemons_and_the_logs_of_the_others(watch: Wa
     expect(gang).not_to_contain_text("running")
 
 
-def test_the_page_goes_on_while_nodes_die_one_after_another(watch: Watch, three: ClusterProcesses) -> None:
+def test_page_keeps_working_while_nodes_die_one_after_another(watch: Watch, three: ClusterProcesses) -> None:
     old, (here, other) = three.leader(), three.followers()
     job = here.submit(command=["true"], name="known before", requires={"gpus": 60})
     assert here.request("POST", f"/nodes/{here.node_id}/drain", {})[0] == 200
@@ -96,18 +95,20 @@ def test_the_page_goes_on_while_nodes_die_one_after_another(watch: Watch, three:
     mine = page.locator("a.tile", has_text=here.node_id)
     expect(mine).to_contain_text("drained")
 
-    # The leader dies. Nobody can be elected before the page has shown that nobody leads.
+    # The leader dies. Freezing a voter prevents an election until the page has shown that there is no leader.
     other.freeze()
     old.kill()
     expect(leaderless).to_contain_text("No leader")
     other.thaw()
     expect(banner(page, "changed")).to_contain_text("leads now, in term")
-    expect(banner(page, "changed")).to_contain_text(f"before it was {old.node_id}")
+    expect(banner(page, "changed")).to_contain_text(f"replacing {old.node_id}")
     expect(leaderless).to_have_count(0)
     expect(page.locator("a.tile", has_text=old.node_id)).to_contain_text(re.compile("suspect|dead"))
-    expect(page.locator(".summary")).to_contain_text(f"{old.node_id} is gone: one more voter lost stops the queue.")
+    expect(page.locator(".summary")).to_contain_text(
+        f"{old.node_id} is down: losing one more voter would stop the queue."
+    )
 
-    # So does another: the node of the page is cut off.
+    # A second node dies, so the page's node loses the majority.
     other.kill()
     expect(leaderless).to_contain_text(f"{here.node_id} is cut off. It reaches 1 of 3 voters")
     expect(leaderless).to_contain_text("no node that it reaches has a leader")
@@ -119,10 +120,10 @@ def test_the_page_goes_on_while_nodes_die_one_after_another(watch: Watch, three:
     expect(mine).to_contain_text("drained")
     expect(page.locator(".summary .health")).to_contain_text("no leader answers; this was")
     watched.go(f"#/jobs/{job}")
-    expect(page.locator(".note").first).to_contain_text("As a copy of")
+    expect(page.locator(".note").first).to_contain_text("This is a copy ")
     expect(page.locator("h1")).to_have_text("known before")
     watched.go("#/jobs")
-    expect(page.locator("main")).to_contain_text("No leader answers: these are as a copy of")
+    expect(page.locator("main")).to_contain_text("No leader is responding, so this is a copy ")
     watched.go("#/")
 
     # One comes back.
@@ -132,9 +133,9 @@ def test_the_page_goes_on_while_nodes_die_one_after_another(watch: Watch, three:
     expect(page.locator("#facts")).to_contain_text("linearizable, now")
     assert page.evaluate("performance.getEntriesByType('navigation').length") == 1, "it was not loaded again"
 
-    # The page's own node dies: the last picture stays, and leads on.
+    # The page's own node dies. The last data stays, with a link to another node.
     here.kill()
-    expect(lost).to_contain_text(f"{here.node_id}, which serves this page, does not answer.")
+    expect(lost).to_contain_text(f"{here.node_id}, which serves this page, is not responding.")
     expect(lost).to_contain_text(AGED)
     expect(page.locator("body.old")).to_have_count(1)
     expect(page.locator("a.tile")).to_have_count(3)
@@ -144,8 +145,9 @@ def test_the_page_goes_on_while_nodes_die_one_after_another(watch: Watch, three:
     expect(page.locator("#facts")).to_contain_text(f"through {other.node_id}")
 
 
-def test_a_node_that_was_slow_itself_knows_that_it_is_cut_off(watch: Watch, three: ClusterProcesses) -> None:
-    """Gossip then holds everybody for alive: whoever cannot hear is no witness. Frozen nodes refuse no connection."""
+def test_node_that_was_frozen_detects_that_it_is_cut_off(watch: Watch, three: ClusterProcesses) -> None:
+    """Gossip still reports all members as alive: the node distrusts its own probes, and frozen nodes accept
+    connections."""
     old, (here, other) = three.leader(), three.followers()
     page = watch(here).page
     settled(page, here, old.node_id)
@@ -156,5 +158,7 @@ def test_a_node_that_was_slow_itself_knows_that_it_is_cut_off(watch: Watch, thre
     other.freeze()
     here.thaw()
     expect(banner(page, "leaderless")).to_contain_text(f"{here.node_id} is cut off. It reaches 1 of 3 voters")
-    assert {member["state"] for member in here.status()["peers"].values()} == {"alive"}, "gossip knows no better"
+    assert {member["state"] for member in here.status()["peers"].values()} == {"alive"}, (
+        "gossip has not detected the failures"
+    )
     assert serious(page) == []

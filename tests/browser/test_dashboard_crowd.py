@@ -1,5 +1,4 @@
-"""The map when there are many nodes: small tiles, one stop of the tab key, arrows from tile to tile. `bench.dashboard`
-measures how soon a thousand of them are drawn."""
+"""The map with many nodes: small tiles, one tab stop and arrow keys. `bench.dashboard` measures its speed."""
 
 from __future__ import annotations
 
@@ -21,18 +20,18 @@ MEMBERS = 120
 
 
 def made_up(page: Page, node: NodeProcess, count: int, **others: dict[str, Any]) -> None:
-    """The page is told of so many workers beside the node, and of `others` that differ."""
+    """Stubs /nodes with `count` extra workers, and with the `others` as variations."""
     told = node.request("GET", "/nodes")[1]
     alive = {**told["nodes"]["n1"], "role": "worker", "alerts": 0}
     members = {f"far-{n:04}": {**alive, "resources": capabilities(n)} for n in range(count)}
     members |= {name.replace("_", "-"): {**alive, **one} for name, one in others.items()}
-    # Written once: the page gives an answer up that takes seconds, and asks for it again and again.
+    # Serialised once, because the page times out and retries on a slow response.
     body = json.dumps({**told, "nodes": told["nodes"] | members})
     page.route("**/nodes", lambda route: route.fulfill(body=body, content_type="application/json"))
 
 
 def answered(page: Page, path: str, body: dict[str, Any]) -> None:
-    """The page is told this, whatever the node would say."""
+    """Stubs the response for a path."""
     text = json.dumps(body)
     page.route(path, lambda route: route.fulfill(body=text, content_type="application/json"))
 
@@ -41,7 +40,7 @@ def focused(page: Page) -> str:
     return str(page.evaluate("document.activeElement.getAttribute('href')"))
 
 
-def test_many_nodes_are_small_tiles_that_say_all_the_same_and_one_stop(tab: Watched, node: NodeProcess) -> None:
+def test_many_nodes_are_compact_tiles_with_full_details_and_one_tab_stop(tab: Watched, node: NodeProcess) -> None:
     page = tab.page
     made_up(page, node, 64)
     tab.ask_again()
@@ -82,31 +81,29 @@ def test_many_nodes_are_small_tiles_that_say_all_the_same_and_one_stop(tab: Watc
 
 
 @pytest.mark.campaign("browser")
-def test_of_more_nodes_than_are_drawn_those_in_trouble_are_and_the_filter_finds_the_others(
-    tab: Watched, node: NodeProcess
-) -> None:
+def test_truncated_map_keeps_unhealthy_nodes_and_filter_finds_the_rest(tab: Watched, node: NodeProcess) -> None:
     page = tab.page
     made_up(page, node, 2_398, far_2398={"alerts": 1}, far_2399={"state": "dead"})
     tab.ask_again()
     tab.go("#/")
     expect(page.locator("a.tile")).to_have_count(2_000)
     expect(page.locator("main")).to_contain_text(
-        "Drawn are 2,000 of 2,401 nodes, those in trouble first. The filter finds the other 401."
+        "Showing 2,000 of 2,401 nodes, unhealthy ones first. Use the filter to find the other 401."
     )
     page.get_by_label("Group the nodes by").select_option("role")
-    expect(page.get_by_role("heading", name="workers (2,400, 1,999 drawn)")).to_be_visible()
+    expect(page.get_by_role("heading", name="workers (2,400, 1,999 shown)")).to_be_visible()
     tiles = page.locator("a.tile")
     for name in ("far-2398", "far-2399", "far-0000"):
         expect(tiles.filter(has_text=name)).to_have_count(1)
     expect(tiles.filter(has_text="far-2390")).to_have_count(0)
     page.get_by_label("Filter the nodes").fill("far-2390")
     expect(tiles).to_have_count(1)
-    expect(page.locator("main")).not_to_contain_text("Drawn are")
+    expect(page.locator("main")).not_to_contain_text("Showing")
 
 
 @pytest.fixture
 def crowded(start_node: Callable[..., NodeProcess]) -> Iterator[NodeProcess]:
-    """A node that knows MEMBERS, itself among them, and what they have: they speak the real gossip protocol."""
+    """A node that knows MEMBERS members, including itself, through the real gossip protocol."""
     node = start_node("--no-populate")
 
     def all_known() -> bool:
@@ -125,7 +122,7 @@ def crowded(start_node: Callable[..., NodeProcess]) -> Iterator[NodeProcess]:
 
 
 @pytest.mark.campaign("browser")
-def test_a_crowd_that_speaks_gossip_is_on_the_map(watch: Callable[..., Watched], crowded: NodeProcess) -> None:
+def test_members_from_real_gossip_appear_on_the_map(watch: Callable[..., Watched], crowded: NodeProcess) -> None:
     page = watch(crowded).page
     expect(page.locator("a.tile.compact")).to_have_count(MEMBERS)
     expect(page.locator("a.tile.compact").filter(has_text="worker").first).to_contain_text(
@@ -134,8 +131,7 @@ def test_a_crowd_that_speaks_gossip_is_on_the_map(watch: Callable[..., Watched],
     assert serious(page) == []
 
 
-def test_the_gpus_of_ninety_nodes_are_few_rows_that_say_who_has_them(tab: Watched) -> None:
-    """Eight GPUs with one job are one row; those that differ are found by the filter."""
+def test_gpus_with_the_same_job_share_a_row(tab: Watched) -> None:
     job = {"attempt": 1, "kind": "command", "group": "g", "share": 1, "since": 1}
     known = {"model": "H100", "memory_mb": 80_000, "used_mb": 9, "utilization": 3, "why": None, "strangers": []}
     now, past = [], []
@@ -157,11 +153,11 @@ def test_the_gpus_of_ninety_nodes_are_few_rows_that_say_who_has_them(tab: Watche
     for path, body in answers.items():
         answered(tab.page, path, body)
     page = tab.go("#/gpus")
-    rows = page.get_by_role("region", name="Who has the GPUs").locator("tbody tr")
+    rows = page.get_by_role("region", name="Current GPU allocations").locator("tbody tr")
     expect(rows).to_have_count(300)
     expect(rows.first).to_contain_text(re.compile("far-00 0.7"))
     expect(page.locator("main")).to_contain_text("720 of 720 GPUs allocated")
-    expect(page.locator("main")).to_contain_text("Did not answer: far-99.")
+    expect(page.locator("main")).to_contain_text("No response from: far-99.")
     expect(page.locator("svg.held")).to_have_count(300)
     page.get_by_label("Filter the GPUs").fill("zoë")
     expect(rows).to_have_count(1)

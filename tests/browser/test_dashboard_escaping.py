@@ -1,4 +1,4 @@
-"""Everything shown is text. Whatever people, jobs and nodes may name is tried as markup, on every page it comes to."""
+"""Markup in any user-controlled field is shown as text, on every page."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ SHOWN = {
 
 @pytest.fixture(scope="module")
 def jobs(node: NodeProcess) -> Iterator[dict[str, str]]:
-    """Every field that takes free text has markup in it; so have the log, the error, the result and the progress, an
-    alert, the reason of a mark and a schedule."""
+    """Jobs with markup in every free-text field, log, error, result and progress. Also an alert, a mark and a
+    schedule."""
     says = json.dumps({MARKUP: [MARKUP], f"{MARKUP}s": [1, 2]}).replace("'", "'\\''")
     body = {"name": MARKUP, "env": {"SHOWN": MARKUP}, "params": {"p": MARKUP}}
     commands = {
@@ -54,7 +54,7 @@ def jobs(node: NodeProcess) -> Iterator[dict[str, str]]:
 
 
 def only_ours(page: Page) -> None:
-    """No element came out of data: scripts are those of the package, the picture is the header's."""
+    """Asserts that no script, image or event handler was created from data."""
     assert page.evaluate(
         """[...document.scripts].every((one) => one.src.startsWith(location.origin + '/dashboard/'))
           && [...document.images].every((one) => one.closest('.brand'))
@@ -70,7 +70,7 @@ def test_markup_in_names_stays_text_on_every_page(tab: Watched, jobs: dict[str, 
         only_ours(page)
 
 
-def test_markup_in_a_job_stays_text_whatever_becomes_of_it(tab: Watched, jobs: dict[str, str]) -> None:
+def test_markup_in_a_job_stays_text_in_every_state(tab: Watched, jobs: dict[str, str]) -> None:
     page = tab.page
 
     def look(state: str) -> None:
@@ -105,8 +105,8 @@ def test_markup_in_the_address_and_the_search_stays_text(tab: Watched) -> None:
     only_ours(page)
 
 
-def test_the_policy_is_what_stops_markup_if_the_page_ever_let_it_in(tab: Watched) -> None:
-    """The second wall: what `test_markup…` looks for cannot happen even by mistake."""
+def test_content_security_policy_blocks_injected_markup(tab: Watched) -> None:
+    """The second line of defence, in case a script ever inserts markup."""
     page = tab.go("#/nothing", allowed=re.compile("Content Security Policy|This document requires 'Trusted"))
     put = """(html) => {
       const place = document.body.appendChild(document.createElement("div"));

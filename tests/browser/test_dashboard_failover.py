@@ -1,5 +1,4 @@
-"""What the page makes of a cluster whose leader or whose own node is gone, as `/status` and `/nodes` tell it. With real
-nodes that die: test_dashboard_cluster.py."""
+"""The banners for a lost leader or node, with stubbed responses. test_dashboard_cluster.py uses real nodes."""
 
 from __future__ import annotations
 
@@ -11,10 +10,10 @@ from playwright.sync_api import Route, expect
 from tests.browser.conftest import Watched
 from tests.support.nodes import NodeProcess
 
-AGED = re.compile(r"It is [\d.]+ (s|min.*) old")
+AGED = re.compile(r"The data is [\d.]+ (s|min.*) old")
 
 
-def test_the_page_says_who_leads_that_nobody_does_and_that_its_node_is_silent(tab: Watched, node: NodeProcess) -> None:
+def test_banners_report_no_leader_a_new_leader_and_an_unreachable_node(tab: Watched, node: NodeProcess) -> None:
     peer: dict[str, Any] = node.request("GET", "/status?brief=1")[1]
     nodes: dict[str, Any] = node.request("GET", "/nodes")[1]
     voters = ["n1", "n2", "n3"]
@@ -40,7 +39,7 @@ def test_the_page_says_who_leads_that_nobody_does_and_that_its_node_is_silent(ta
 
     peer |= {"leader_id": "n3", "unreached_voters": ["n2"], "term": 7}
     tab.ask_again()
-    expect(page.locator("[data-banner=changed]")).to_contain_text("n3 leads now, in term 7; before it was n2")
+    expect(page.locator("[data-banner=changed]")).to_contain_text("n3 is now the leader, in term 7, replacing n2")
     expect(leaderless).to_have_count(0)
     expect(page.locator("body.old")).to_have_count(0)
 
@@ -49,7 +48,7 @@ def test_the_page_says_who_leads_that_nobody_does_and_that_its_node_is_silent(ta
 
     page.route("**/*", silent)
     tab.ask_again()
-    expect(lost).to_contain_text("n1, which serves this page, does not answer.")
+    expect(lost).to_contain_text("n1, which serves this page, is not responding.")
     expect(lost).to_contain_text(AGED)
     expect(page.locator("body.old")).to_have_count(1)
     expect(page.locator("a.tile")).to_have_count(3)

@@ -1,4 +1,4 @@
-"""The files of the page as a node sends them, and the headers that tell a browser what it may do; without one."""
+"""The dashboard's static files and security headers, tested without a browser."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from p2p.api import dashboard
 from tests.support.nodes import NodeProcess
 
 
-def test_the_headers_say_what_the_page_may_do(node: NodeProcess) -> None:
+def test_security_headers_restrict_the_page(node: NodeProcess) -> None:
     status, headers, text = node.exchange("GET", "/dashboard")
     assert status == 200
     assert headers["content-type"] == "text/html; charset=utf-8"
@@ -25,7 +25,7 @@ def test_the_headers_say_what_the_page_may_do(node: NodeProcess) -> None:
         assert f'/dashboard/{name}"' in text or name == "index.html", f"{name} is not loaded ahead"
 
 
-def test_files_are_sent_once_and_packed(node: NodeProcess) -> None:
+def test_files_are_cached_and_compressed(node: NodeProcess) -> None:
     path = "/dashboard/app.js"
     status, headers, _ = node.exchange("GET", path)
     assert (status, headers["cache-control"], headers["vary"]) == (200, "no-cache", "Accept-Encoding")
@@ -40,7 +40,7 @@ def test_files_are_sent_once_and_packed(node: NodeProcess) -> None:
     assert node.exchange("POST", "/dashboard")[0] == 405
 
 
-def test_a_link_from_elsewhere_leads_to_the_page_and_to_nothing_else(node: NodeProcess) -> None:
+def test_cross_site_navigation_is_allowed_to_the_dashboard_only(node: NodeProcess) -> None:
     """The page of another node links here when that node is lost."""
     followed = {"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Mode": "navigate", "Sec-Fetch-Dest": "document"}
     assert node.exchange("GET", "/dashboard", headers=followed)[0] == 200
@@ -50,8 +50,8 @@ def test_a_link_from_elsewhere_leads_to_the_page_and_to_nothing_else(node: NodeP
     assert node.exchange("GET", "/dashboard", headers={**followed, "Host": "evil.example"})[0] == 403
 
 
-def test_status_can_be_asked_for_in_brief(node: NodeProcess) -> None:
-    """What a page asks for every other second is as small for a thousand nodes as for one."""
+def test_brief_status_omits_peers_loops_and_queue(node: NodeProcess) -> None:
+    """The status that the page polls must not grow with the number of nodes."""
     status, told = node.request("GET", "/status?brief=1")
     assert status == 200
     assert {"node_id", "role", "leader_id", "term", "voters", "not_ready", "time", "as_of"} <= set(told)

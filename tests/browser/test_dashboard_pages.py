@@ -1,4 +1,4 @@
-"""Each page of the dashboard in a real browser, against a real node: what it shows is what the node has."""
+"""Each page of the dashboard, in a real browser against a real node."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ MEMBERS = 120
 
 @pytest.fixture(scope="module")
 def ids(node: NodeProcess) -> Iterator[dict[str, str]]:
-    """Jobs of every sort, by what became of them."""
+    """The ids of a completed, a failed and a pending job, and of an array."""
     jobs = {
         "completed": node.submit(
             command=["sh", "-c", "echo out; echo err >&2; echo '{\"score\": 0.75}' > $P2P_JOB_DIR/result.json"],
@@ -61,11 +61,11 @@ def test_the_first_page_shows_the_queue_the_nodes_and_the_events(
     expect(page.locator("h1")).to_have_text("n1")
 
 
-def test_the_queues_page_sums_by_kind_and_group_and_leads_to_those_jobs(tab: Watched, ids: dict[str, str]) -> None:
+def test_queue_page_counts_by_kind_and_group_and_links_to_the_jobs(tab: Watched, ids: dict[str, str]) -> None:
     page = tab.go("#/queue")
     row = page.get_by_role("row", name=re.compile("^research"))
     expect(row.get_by_role("cell").nth(4)).to_have_text("1")
-    expect(page.locator("figure", has_text="Ended a minute").locator(".reading")).to_contain_text("completed")
+    expect(page.locator("figure", has_text="Finished per minute").locator(".reading")).to_contain_text("completed")
     row.get_by_role("link", name="1", exact=True).click()
     expect(page).to_have_url(re.compile(r"#/jobs\?group=research&state=completed$"))
     expect(page.locator("tbody tr")).to_have_count(1)
@@ -105,12 +105,12 @@ def test_filters_and_the_search_are_in_the_url(tab: Watched, ids: dict[str, str]
     expect(array).to_contain_text(f"0 of {MEMBERS} done; fits on no node")
     expect(page.locator("tbody tr", has_text=f"{ids['array']}.")).to_have_count(0)
     tab.go("#/nothing")
-    tab.go("#/jobs?q=REASON-of-failure&state=completed")  # as somebody to whom the address was sent
+    tab.go("#/jobs?q=REASON-of-failure&state=completed")  # as when opening a shared URL
     expect(page.get_by_label("Search the jobs")).to_have_value("REASON-of-failure")
     expect(page.get_by_label("State")).to_have_value("completed")
 
 
-def test_a_jobs_page_tells_its_story_its_result_and_its_log(tab: Watched, ids: dict[str, str]) -> None:
+def test_job_page_shows_history_result_and_log(tab: Watched, ids: dict[str, str]) -> None:
     page = tab.go(f"#/jobs/{ids['completed']}")
     expect(page.locator("h1")).to_have_text("a named job")
     for state in ("pending", "claimed", "running", "completed"):
@@ -122,21 +122,21 @@ def test_a_jobs_page_tells_its_story_its_result_and_its_log(tab: Watched, ids: d
     expect(page.locator(".log")).to_have_text("err\n")
 
 
-def test_curves_of_a_job_and_of_several_laid_over_each_other(tab: Watched, node: NodeProcess) -> None:
+def test_curves_of_one_job_and_of_several_overlaid(tab: Watched, node: NodeProcess) -> None:
     line = 'echo "{\\"losses\\": [3, 2, $0], \\"accuracy\\": 0.$0}" > $P2P_JOB_DIR/result.json'
     first, second = (node.submit(command=["sh", "-c", line, end], name=f"run {end}") for end in ("1", "0"))
     for job in (first, second):
         node.wait_for(job, "completed")
     page = tab.go(f"#/jobs/{first}")
     curves = page.get_by_role("region", name="Curves")
-    expect(curves.locator("figure")).to_have_count(1)  # the accuracy is one value, and stands in the result
+    expect(curves.locator("figure")).to_have_count(1)  # the accuracy is a single value, so it has no chart
     expect(curves.locator("figure")).to_contain_text("losses")
     curves.get_by_role("link", name="Compare with other jobs").click()
     page.get_by_label("Jobs to add").fill(second)
     page.get_by_role("button", name="Add").click()
     expect(page).to_have_url(re.compile(rf"#/compare\?jobs={first}%2C{second}$"))
     expect(curves.locator("figure")).to_have_count(2)
-    rows = page.get_by_role("region", name="Jobs and their newest numbers").locator("tbody tr")
+    rows = page.get_by_role("region", name="Jobs and their latest metrics").locator("tbody tr")
     expect(rows.filter(has_text="run 1")).to_contain_text("0.1")
     plot = curves.locator("figure", has_text="losses")
     assert plot.locator("path.line").count() == 2
@@ -146,7 +146,7 @@ def test_curves_of_a_job_and_of_several_laid_over_each_other(tab: Watched, node:
     expect(rows).to_have_count(1)
 
 
-def test_files_that_a_job_left_are_shown_and_saved_under_their_names(tab: Watched, node: NodeProcess) -> None:
+def test_output_files_are_listed_and_downloaded(tab: Watched, node: NodeProcess) -> None:
     line = 'mkdir $P2P_OUTPUT_DIR/d; printf weights > "$P2P_OUTPUT_DIR/d/$1"'
     job = node.submit(command=["sh", "-c", line, "sh", IMAGE])
     node.wait_for(job, "completed")
@@ -193,14 +193,14 @@ def test_a_running_job_shows_its_outputs_snapshot_and_warnings(
     page.route("**/jobs/fit", lambda route: route.fulfill(json=job))
     page.route("**/jobs/fit/files?*", listing)
     tab.go("#/jobs/fit", allowed=REFUSED)
-    facts, files = (page.get_by_role("region", name=name, exact=True) for name in ("Facts", "Files"))
+    facts, files = (page.get_by_role("region", name=name, exact=True) for name in ("Details", "Files"))
     expect(facts).to_contain_text(f"Outputsout, {IMAGE}")
     expect(facts).to_contain_text(re.compile(r"Last snapshot.+ ago, 1 file, 7 B, during attempt 1"))
     expect(page.get_by_role("region", name="Warnings")).to_contain_text("Warning: the disk is full")
     expect(page.get_by_role("region", name="Error")).to_have_text("exit code 3")
     expect(files).to_contain_text(re.compile(r"snapshot of .+: 1 file, 7 B, on 1 node"))
     expect(files.get_by_role("rowheader")).to_have_text(["out/saved"])
-    files.get_by_label("Whose files").select_option(label="attempt 1, failed")
+    files.get_by_label("Source of the files").select_option(label="attempt 1, failed")
     expect(files.get_by_role("rowheader")).to_have_text(["out/torn"])
     expect(files).not_to_contain_text("snapshot of")
 
@@ -214,7 +214,7 @@ def test_dropped_results_are_shown_as_warnings(tab: Watched, node: NodeProcess) 
         expect(page.get_by_role("region", name="Error")).to_have_text(["exit code 3"] if code else [])
 
 
-def test_a_failed_job_says_why_and_a_pending_one_what_it_waits_for(tab: Watched, ids: dict[str, str]) -> None:
+def test_failed_and_pending_jobs_show_their_reasons(tab: Watched, ids: dict[str, str]) -> None:
     page = tab.go(f"#/jobs/{ids['failed']}")
     expect(page.get_by_role("region", name="Error")).to_contain_text("exit code 3")
     expect(page.locator(".log")).to_have_text("reason-of-failure\n")
@@ -225,10 +225,10 @@ def test_a_failed_job_says_why_and_a_pending_one_what_it_waits_for(tab: Watched,
     expect(page.locator("tbody tr").first).to_contain_text(f"{ids['array']}.{MEMBERS - 1}")
 
 
-def test_each_member_of_a_gang_has_its_log_and_of_one_that_failed_none_is_said_to_run(
+def test_gang_members_have_own_logs_and_none_runs_after_a_failure(
     tab: Watched, node: NodeProcess, ids: dict[str, str]
 ) -> None:
-    """As the node of a larger cluster tells it; with real members: test_dashboard_cluster.py."""
+    """The responses are stubbed. test_dashboard_cluster.py uses real members."""
     members = [{"rank": 0, "worker": "n1", "state": "running"}, {"rank": 1, "worker": "n2", "state": "ended"}]
     gang = {**node.job(ids["failed"]), "id": "gang", "members": members}
 
@@ -252,22 +252,21 @@ def test_each_member_of_a_gang_has_its_log_and_of_one_that_failed_none_is_said_t
     expect(table).not_to_contain_text("running")
 
 
-def test_what_is_not_there_is_said_to_be_unknown(tab: Watched) -> None:
+def test_unknown_job_and_page_are_reported(tab: Watched) -> None:
     page = tab.go("#/jobs/nobody-knows-it", allowed=REFUSED)
     expect(page.locator("main")).to_contain_text("There is no job nobody-knows-it")
     tab.go("#/no-such-page")
-    expect(page.locator("h1")).to_have_text("Nothing here")
+    expect(page.locator("h1")).to_have_text("Page not found")
 
 
 def let_go_on(node: NodeProcess, job: str, gate: str) -> None:
-    """The job waits at this gate of its own. Each is for once: who reads one again may find the writer still there."""
+    """Releases the job from one of its FIFOs. Each is used once, because a second read may still find the old
+    writer."""
     (found,) = node.data.glob(f"**/{job}*/**/{gate}")
     found.write_text("go\n")
 
 
-def test_a_log_is_live_stops_moving_when_one_reads_up_and_keeps_its_newest_part_only(
-    tab: Watched, node: NodeProcess
-) -> None:
+def test_log_is_live_pauses_on_scroll_and_keeps_only_the_newest_part(tab: Watched, node: NodeProcess) -> None:
     script = """
         mkfifo first second; seq -f 'line %g' 200; printf '10 %%\\r20 %%'; read go < first; echo ' the end'
         read go < second; long=$(printf '%0999d' 0); for n in $(seq 300); do echo $((1000 + n))$long; done
@@ -275,7 +274,7 @@ def test_a_log_is_live_stops_moving_when_one_reads_up_and_keeps_its_newest_part_
     job = node.submit(command=["sh", "-c", script], requires={"cpus": 1})
     page = tab.go(f"#/jobs/{job}")
     log, follow = page.locator(".log"), page.get_by_role("button", name="Follow")
-    expect(log).to_contain_text("line 200\n20 %")  # a line that has not ended, as far as it has come
+    expect(log).to_contain_text("line 200\n20 %")  # the incomplete last line
     expect(log).not_to_contain_text("10 %")
     log.evaluate("log => log.scrollTop = 0")
     expect(follow).to_have_attribute("aria-pressed", "false")
@@ -305,21 +304,21 @@ def test_events_come_live_and_are_filtered_by_type(tab: Watched, node: NodeProce
     expect(rows).to_have_count(1)
 
 
-def test_a_hidden_page_asks_nothing_holds_no_connection_and_misses_no_event(
+def test_hidden_page_sends_no_requests_and_misses_no_event(
     tab: Watched, node: NodeProcess, ids: dict[str, str]
 ) -> None:
-    page = tab.go("#/")  # which asks for the reasons as well: there are jobs that wait
+    page = tab.go("#/")  # it also polls the reasons, because jobs are pending
     expect(page.locator("#facts")).to_contain_text("events live")
     quiet(tab)
     asked: list[str] = []
     page.on("request", lambda request: asked.append(request.url))
     page.clock.run_for(30_000)
-    with page.expect_request("**/ready"):  # what was asked for before it is known by then
+    with page.expect_request("**/ready"):  # a barrier: earlier requests are recorded by then
         page.evaluate("void fetch('/ready')")
     assert len(asked) == 1
     missed = node.submit(command=["false"], max_attempts=1, requires={"cpus": 1})
     node.wait_for(missed, "failed")
-    with page.expect_request("**/work_queue/reasons"):  # which is not asked for as often as the rest
+    with page.expect_request("**/work_queue/reasons"):  # polled less often than the rest
         hide(page, False)
     expect(page.locator("#facts")).to_contain_text("now · events live")
     assert any(url.endswith("/events") for url in asked)
@@ -327,8 +326,8 @@ def test_a_hidden_page_asks_nothing_holds_no_connection_and_misses_no_event(
     expect(page.locator(".event-list li").filter(has_text=missed)).to_have_count(1)
 
 
-def test_a_nodes_page_shows_what_it_has_and_what_it_did(tab: Watched, node: NodeProcess) -> None:
-    """The last one here: a node knows of its past what it has noted every ten seconds."""
+def test_node_page_shows_resources_jobs_and_history(tab: Watched, node: NodeProcess) -> None:
+    """This test comes last, because a node samples its history only every ten seconds."""
     job = node.submit(command=["sleep", "600"], requires={"cpus": 1})
     node.wait_for(job, "running")
     page = tab.go("#/nodes/n1")

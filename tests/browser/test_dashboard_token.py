@@ -1,4 +1,4 @@
-"""The cluster's token: the page asks for it when a node wants it, keeps it in its tab, and tells that node only."""
+"""The page prompts for the cluster token when needed, keeps it in the tab, and sends it only to its node."""
 
 from __future__ import annotations
 
@@ -31,14 +31,12 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
 
 
 def kept(page: Page) -> list[str]:
-    """What the page keeps: in the session, and for longer."""
+    """Returns the page's session storage, local storage, cookies and URL."""
     told = "[JSON.stringify({...sessionStorage}), JSON.stringify({...localStorage}), document.cookie, location.href]"
     return [str(text) for text in page.evaluate(told)]
 
 
-def test_a_change_asks_for_the_token_and_without_the_right_one_nothing_is_done(
-    watch: Watch, guarded: NodeProcess
-) -> None:
+def test_action_prompts_for_the_token_and_fails_without_the_right_one(watch: Watch, guarded: NodeProcess) -> None:
     job = guarded.submit(command=["sleep", "600"], requires={"cpus": 0.1})
     guarded.wait_for(job, "running")
     page = watch(guarded, f"#/jobs/{job}", allowed=REFUSED).page
@@ -53,16 +51,16 @@ def test_a_change_asks_for_the_token_and_without_the_right_one_nothing_is_done(
 
     page.get_by_role("button", name="Cancel").click()
     answer(page, "Cancel")
-    answer(page, "Use it", Token="not the right one")
-    expect(dialog).to_contain_text("That token was refused")
+    answer(page, "Use token", Token="not the right one")
+    expect(dialog).to_contain_text("That token was rejected")
     assert state_of(guarded, job) == "running"
-    answer(page, "Use it", Token=TOKEN)
+    answer(page, "Use token", Token=TOKEN)
     expect(page.locator(".badges")).to_have_text("cancelled")
     session, local, cookie, url = kept(page)
     assert TOKEN in session
     assert TOKEN not in local + cookie + url + "".join(urls)
     page.get_by_role("button", name="A token is in use").click()
-    answer(page, "Forget it")
+    answer(page, "Forget token")
     assert TOKEN not in "".join(kept(page))
 
 
@@ -71,10 +69,10 @@ def test_the_files_of_a_job_need_the_token_on_the_same_machine_too(watch: Watch,
     guarded.wait_for(job, "completed")
     page = watch(guarded, f"#/jobs/{job}", allowed=REFUSED).page
     files = page.get_by_role("region", name="Files", exact=True)
-    expect(files).to_contain_text("for who has the cluster's token")
-    expect(page.get_by_role("dialog")).to_have_count(0)  # nobody is asked for it who has only opened the page
-    files.get_by_role("button", name="Show them").click()
-    answer(page, "Use it", Token=TOKEN)
+    expect(files).to_contain_text("requires the cluster's token")
+    expect(page.get_by_role("dialog")).to_have_count(0)  # opening the page does not prompt
+    files.get_by_role("button", name="Show files").click()
+    answer(page, "Use token", Token=TOKEN)
     with page.expect_download() as saved:
         files.get_by_role("button", name="Download model.pt").click()
     assert saved.value.suggested_filename == "model.pt"
@@ -82,7 +80,7 @@ def test_the_files_of_a_job_need_the_token_on_the_same_machine_too(watch: Watch,
 
 
 def outer_address() -> str:
-    """One of this machine's that is not a loopback one."""
+    """Returns a non-loopback address of this machine."""
     for addresses in psutil.net_if_addrs().values():
         for one in addresses:
             if one.family.name == "AF_INET" and not one.address.startswith("127."):
@@ -90,9 +88,7 @@ def outer_address() -> str:
     pytest.skip("this machine has a loopback address only")
 
 
-def test_from_another_machine_the_page_is_open_and_all_it_shows_needs_the_token(
-    watch: Watch, guarded: NodeProcess
-) -> None:
+def test_remote_page_loads_but_its_data_needs_the_token(watch: Watch, guarded: NodeProcess) -> None:
     away = NodeProcess(guarded.folder, host=outer_address())
     away.port = guarded.port
     assert away.request("GET", "/nodes")[0] == 401
@@ -100,12 +96,12 @@ def test_from_another_machine_the_page_is_open_and_all_it_shows_needs_the_token(
     dialog, facts, banner = page.get_by_role("dialog"), page.locator("#facts"), page.locator("[data-banner=token]")
     expect(dialog).to_have_count(1)
 
-    # Who looks for it in another tab, or program, listens once afterwards.
+    # Switching tabs during the prompt must not open a second event stream.
     listening: list[Request] = []
     page.on("request", lambda asked: listening.append(asked) if "/events" in asked.url else None)
     hide(page, True)
     hide(page, False)
-    answer(page, "Use it", Token=TOKEN)
+    answer(page, "Use token", Token=TOKEN)
     expect(facts).to_contain_text("events live")
     with page.expect_response("**/status?brief=1"):
         pass
@@ -115,15 +111,15 @@ def test_from_another_machine_the_page_is_open_and_all_it_shows_needs_the_token(
     answer(page, "Cordon")
     expect(page.locator(".badges")).to_contain_text("cordoned")
 
-    # Who has none and gives none is told so, and not asked again.
+    # After the prompt is dismissed, a banner appears and the prompt does not return.
     page.get_by_role("button", name="A token is in use").click()
-    answer(page, "Forget it")
+    answer(page, "Forget token")
     expect(dialog).to_contain_text("this needs the cluster's token")
     page.keyboard.press("Escape")
     expect(banner).to_be_visible()
     with page.expect_response("**/status?brief=1"):
         pass
     expect(dialog).to_have_count(0)
-    page.get_by_role("button", name="Give a token").click()
-    answer(page, "Use it", Token=TOKEN)
+    page.get_by_role("button", name="Enter a token").click()
+    answer(page, "Use token", Token=TOKEN)
     expect(banner).to_have_count(0)

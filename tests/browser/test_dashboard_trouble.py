@@ -1,4 +1,4 @@
-"""What the dashboard says when the API answers late, half, or not what was asked for: never more than it knows."""
+"""The dashboard with slow, truncated or unexpected API responses."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def sleeper(node: NodeProcess) -> Iterator[str]:
 
 @pytest.fixture
 def hopeless(node: NodeProcess) -> Iterator[str]:
-    """A job that waits, so that the page asks why."""
+    """A job that stays pending, so that the page polls the reasons."""
     job = node.submit(command=["true"], requires={"gpus": 60})
     yield job
     node.request("POST", f"/jobs/{job}/cancel")
@@ -37,7 +37,7 @@ def told(route: Route, status: int, body: Any) -> None:
     route.fulfill(status=status, content_type="application/json", body=json.dumps(body))
 
 
-def test_what_may_have_been_done_is_not_called_undone(tab: Watched, sleeper: str) -> None:
+def test_unknown_outcome_is_not_reported_as_not_done(tab: Watched, sleeper: str) -> None:
     page = tab.go(f"#/jobs/{sleeper}")
     page.route("**/cancel", lambda route: route.fulfill(content_type="application/json", body='{"id": "'))
     page.get_by_role("button", name="Cancel").click()
@@ -46,7 +46,7 @@ def test_what_may_have_been_done_is_not_called_undone(tab: Watched, sleeper: str
     expect(page.locator(".toast.bad")).not_to_contain_text("Not done")
 
 
-def test_a_question_goes_with_the_page_that_it_is_about(tab: Watched, node: NodeProcess, sleeper: str) -> None:
+def test_dialog_closes_when_its_page_is_left(tab: Watched, node: NodeProcess, sleeper: str) -> None:
     page = tab.go(f"#/jobs/{sleeper}", allowed=REFUSED)
     page.get_by_role("button", name="Cancel").click()
     expect(page.get_by_role("dialog")).to_be_visible()
@@ -55,7 +55,7 @@ def test_a_question_goes_with_the_page_that_it_is_about(tab: Watched, node: Node
     assert node.job(sleeper)["state"] == "running"
 
 
-def test_nodes_that_do_not_come_any_more_are_not_passed_for_news(tab: Watched) -> None:
+def test_node_list_that_fails_to_refresh_is_marked_stale(tab: Watched) -> None:
     page = tab.go("#/")
     expect(page.locator("a.tile")).to_have_count(1)
     page.route("**/nodes", lambda route: told(route, 503, {"detail": "not now"}))
@@ -63,13 +63,13 @@ def test_nodes_that_do_not_come_any_more_are_not_passed_for_news(tab: Watched) -
         later(tab, 5)
     banner = page.locator("[data-banner=old-nodes]")
     later(tab, 15)
-    expect(banner).to_contain_text("What is shown of the nodes is old: not now.")
+    expect(banner).to_contain_text("The data for the nodes is out of date: not now.")
     page.unroute("**/nodes")
     tab.ask_again()
     expect(banner).to_have_count(0)
 
 
-def test_no_green_tick_stands_above_what_is_red(tab: Watched, node: NodeProcess) -> None:
+def test_healthy_verdict_is_hidden_during_a_critical_alert(tab: Watched, node: NodeProcess) -> None:
     def well(route: Route) -> None:
         real = route.fetch()
         queue = real.json()
@@ -90,8 +90,8 @@ def test_no_green_tick_stands_above_what_is_red(tab: Watched, node: NodeProcess)
     expect(health).to_be_visible()
 
 
-def test_a_copy_of_unknown_age_is_not_passed_for_news(tab: Watched) -> None:
-    """A node that was started again without a leader does not know for how long it was down."""
+def test_copy_of_unknown_age_is_marked_stale(tab: Watched) -> None:
+    """A node that restarted without a leader does not know how long it was down."""
 
     def old(route: Route) -> None:
         real = route.fetch()
@@ -102,15 +102,14 @@ def test_a_copy_of_unknown_age_is_not_passed_for_news(tab: Watched) -> None:
     page.route(re.compile(r"/(status\?|work_queue_status|job_list\?)"), old)
     tab.ask_again()
     tab.go("#/jobs")
-    expect(page.locator("[data-banner=leaderless]")).to_contain_text("Nobody knows how old it is.")
+    expect(page.locator("[data-banner=leaderless]")).to_contain_text("The data's age is unknown.")
     expect(page.locator("#facts")).to_contain_text("stale, of unknown age")
-    expect(page.locator("main")).to_contain_text("these are as a copy of unknown age has them")
+    expect(page.locator("main")).to_contain_text("so this is a copy of unknown age")
 
 
-def test_a_storm_of_news_becomes_none_of_questions_and_an_odd_answer_does_not_end_them(
+def test_polling_is_throttled_in_an_event_storm_and_survives_a_bad_response(
     watch: Callable[..., Watched], node: NodeProcess
 ) -> None:
-    """While nodes fall silent by the hundred they are asked for now and then, not as fast as the answers come."""
     watched = watch(node, None, allowed=re.compile("TypeError"))
     page = watched.page
     page.route("**/alerts", lambda route: told(route, 200, {"alerts": 5}))
@@ -135,16 +134,13 @@ def test_a_storm_of_news_becomes_none_of_questions_and_an_odd_answer_does_not_en
     assert more[-1] - first > 2 * 200, "each answer took a few milliseconds"
 
 
-def test_why_jobs_fail_and_wait_is_told_once_and_they_are_retried(
-    tab: Watched, node: NodeProcess, hopeless: str
-) -> None:
-    """What a person who is woken wants to know, on the first page."""
+def test_failures_are_grouped_by_reason_and_can_be_retried(tab: Watched, node: NodeProcess, hopeless: str) -> None:
     script = "echo 'ValueError: <b>no</b> board' $$ >&2; exit 1"
     jobs = [node.submit(command=["sh", "-c", script], max_attempts=1, requires={"cpus": 0.1}) for _ in range(3)]
     for job in jobs:
         node.wait_for(job, "failed")
     page = tab.go("#/")
-    card = page.get_by_role("region", name="What keeps jobs back")
+    card = page.get_by_role("region", name="Reasons for failed and pending jobs")
     failed = card.get_by_role("listitem").filter(has_text="ValueError: <b>no</b> board")
     expect(failed).to_have_count(1)
     expect(failed.locator(".many")).to_have_text("3")
@@ -161,11 +157,11 @@ def test_why_jobs_fail_and_wait_is_told_once_and_they_are_retried(
         node.wait_for(job, "failed")
 
 
-def test_an_alert_that_was_raised_by_hand_is_cleared_by_hand(tab: Watched, node: NodeProcess) -> None:
+def test_manual_alert_can_be_cleared(tab: Watched, node: NodeProcess) -> None:
     node.request("POST", "/alerts", {"name": "backup", "message": "the backup failed"})
     page = tab.go("#/")
     tab.ask_again()
-    alert = page.get_by_role("list", name="Standing alerts").get_by_role("listitem").filter(has_text="backup")
+    alert = page.get_by_role("list", name="Active alerts").get_by_role("listitem").filter(has_text="backup")
     expect(alert).to_contain_text("the backup failed")
     alert.get_by_role("button", name="Clear backup").click()
     expect(alert).to_have_count(0)
@@ -173,9 +169,7 @@ def test_an_alert_that_was_raised_by_hand_is_cleared_by_hand(tab: Watched, node:
 
 
 @pytest.mark.campaign("browser")
-def test_the_page_takes_up_again_when_its_wire_is_mended_and_misses_no_event(
-    watch: Callable[..., Watched], node: NodeProcess
-) -> None:
+def test_page_reconnects_and_misses_no_event(watch: Callable[..., Watched], node: NodeProcess) -> None:
     with Wire(node) as wire:
         page = watch(wire.end, "#/events?type=WORK_QUEUED").page
         expect(page.locator("#facts")).to_contain_text("events live")
@@ -192,7 +186,7 @@ def test_the_page_takes_up_again_when_its_wire_is_mended_and_misses_no_event(
         assert rows.filter(has_text=first).count() == 1
 
 
-def test_rounds_of_questions_do_not_overlap_however_slow_the_answers_are(tab: Watched) -> None:
+def test_polling_rounds_do_not_overlap_when_responses_are_slow(tab: Watched) -> None:
     page = tab.go("#/")
     held: list[Route] = []
     at_once: list[int] = []
@@ -200,19 +194,18 @@ def test_rounds_of_questions_do_not_overlap_however_slow_the_answers_are(tab: Wa
     page.route("**/status?brief=1", held.append)
     tab.ask_again()
     wait_until(lambda: page.wait_for_timeout(20) or held)
-    for _ in range(2):  # longer than two rounds are apart; and there is reason to hurry
+    for _ in range(2):  # longer than the polling interval, with an event that triggers a refresh
         page.evaluate("window.dispatchEvent(new Event('online'))")
         page.clock.run_for(1_500)
-    with page.expect_request("**/ready"):  # what was asked for before it is known by then
+    with page.expect_request("**/ready"):  # a barrier: earlier requests are recorded by then
         page.evaluate("void fetch('/ready')")
     assert max(at_once) == 1
     for route in held:
-        with contextlib.suppress(Error):  # the page has given it up
+        with contextlib.suppress(Error):  # the page has aborted it
             route.continue_()
 
 
-def test_of_much_trouble_the_worst_is_shown_and_all_is_found(tab: Watched, hopeless: str) -> None:
-    """One look at a queue in a bad way, from the first page to where its figures lead."""
+def test_overview_of_an_unhealthy_queue_shows_the_worst_and_links_to_the_rest(tab: Watched, hopeless: str) -> None:
     now, ahead, quiet = time.time(), 0, False
     alert = {"node": "n1", "severity": "warning", "message": "m", "source": "x"}
     alerts = [{**alert, "alert": f"a{n}", "since": now - 100 + n} for n in range(30)]
@@ -252,11 +245,11 @@ def test_of_much_trouble_the_worst_is_shown_and_all_is_found(tab: Watched, hopel
     tab.go("#/")
 
     expect(page.locator(".alerts li").first).to_contain_text("critical: newest")
-    expect(page.locator(".summary")).to_contain_text("11 lesser alerts not shown.")
-    expect(page.locator(".summary")).to_contain_text("More alerts stand on n7, which could not be asked.")
+    expect(page.locator(".summary")).to_contain_text("11 less serious alerts not shown.")
+    expect(page.locator(".summary")).to_contain_text("More alerts are active on n7, which did not respond.")
 
     # Each reason has a row, which keeps the focus while its figures change.
-    rows = page.get_by_role("region", name="What keeps jobs back").get_by_role("listitem")
+    rows = page.get_by_role("region", name="Reasons for failed and pending jobs").get_by_role("listitem")
     expect(rows).to_have_count(2)
     expect(rows.nth(1)).to_contain_text("needs 8 GPUs")
     rows.nth(1).get_by_role("link", name="Show").focus()
@@ -265,7 +258,7 @@ def test_of_much_trouble_the_worst_is_shown_and_all_is_found(tab: Watched, hopel
     expect(rows.nth(1)).to_contain_text(re.compile(f"8 GPUs; (?!{before} )\\d+ pending"))
     assert rows.nth(1).evaluate("row => row.contains(document.activeElement)")
 
-    # What is stalled is listed where the figure leads.
+    # The Stalled tile links to the list of stalled jobs.
     page.get_by_role("link", name=re.compile("^Stalled")).click()
     rows = page.get_by_role("region", name="Stalled").locator("tbody tr")
     expect(rows).to_have_count(2)
@@ -273,7 +266,7 @@ def test_of_much_trouble_the_worst_is_shown_and_all_is_found(tab: Watched, hopel
         expect(rows.first).to_contain_text(words)
     expect(rows.nth(1).get_by_role("link", name="j2")).to_have_attribute("href", "#/jobs/j2")
 
-    # What ended of a kind is told in words too, and goes with the hour.
+    # A kind's finished jobs are also given as text, and disappear after an hour.
     ended = page.get_by_role("region", name="Kind by state").get_by_role("row", name="command").locator(".flow")
     expect(ended).to_have_attribute("title", "2 completed, 1 failed")
     quiet = True

@@ -1,4 +1,4 @@
-"""The small rules of the page, tried in the browser that runs them: figures, times, logs, the stream of events."""
+"""Unit tests of the dashboard's JavaScript functions, run in the browser."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ ESC = "\x1b"
 
 @pytest.fixture
 def says(tab: Watched) -> Says:
-    """What a function that a module exports makes of each of these: ``says("format.js", "duration", 5, 60)``. A tuple
-    is several arguments."""
+    """Calls an exported function on each value: ``says("format.js", "duration", 5, 60)``. A tuple is several
+    arguments."""
 
     def ask(module: str, function: str, *given: Any) -> Any:
         script = """async ([module, name, given]) => {
@@ -29,7 +29,7 @@ def says(tab: Watched) -> Says:
     return ask
 
 
-def test_spans_of_time_in_words(says: Says) -> None:
+def test_duration_format(says: Says) -> None:
     words = {
         0: "0.0 s",
         0.034: "0.03 s",
@@ -46,7 +46,7 @@ def test_spans_of_time_in_words(says: Says) -> None:
     assert says("format.js", "duration", *words) == [*words.values()]
 
 
-def test_figures_in_words(says: Says) -> None:
+def test_number_formats(says: Says) -> None:
     sizes = {999: "999 MB", 1_024: "1.0 GB", 81_559: "80 GB", 2_097_152: "2.0 TB"}
     counts = {9_999: "9,999", 12_345: "12.3 k", 345_678: "346 k", 1_234_567: "1.2 M"}
     assert says("format.js", "megabytes", *sizes) == [*sizes.values()]
@@ -54,7 +54,7 @@ def test_figures_in_words(says: Says) -> None:
     assert says("format.js", "percent", 97.4) == ["97 %"]
 
 
-def test_how_far_a_job_or_an_array_is(says: Says) -> None:
+def test_progress_of_jobs_and_arrays(says: Says) -> None:
     counts = {"completed": 312, "failed": 4, "running": 28, "claimed": 2, "pending": 254, "waiting": 0, "cancelled": 0}
     words = {
         "step 1635 of 4000, 12 min left": {"how_far": {"share": 0.4, "says": "step 1635 of 4000", "seconds_left": 725}},
@@ -67,11 +67,11 @@ def test_how_far_a_job_or_an_array_is(says: Says) -> None:
     assert says("jobs.js", "farOf", {"progress": {"loss": 1}}) == [None]
 
 
-def test_a_command_as_a_shell_takes_it(says: Says) -> None:
+def test_command_is_shell_quoted(says: Says) -> None:
     assert says("format.js", "shell", ["sh", "-c", "echo it's"], ["a", ""]) == ["sh -c 'echo it'\\''s'", "a ''"]
 
 
-def test_of_an_error_its_last_line_counts(says: Says) -> None:
+def test_error_is_shortened_to_its_last_line(says: Says) -> None:
     brief = {
         "exit code 3": "exit code 3",
         "exit code 1: Traceback:\n  a\nValueError: no\n": "exit code 1: … ValueError: no",
@@ -84,7 +84,7 @@ def test_of_an_error_its_last_line_counts(says: Says) -> None:
     ]
 
 
-def test_only_what_runs_or_ran_has_a_running_time(says: Says) -> None:
+def test_only_running_or_finished_attempts_have_a_run_time(says: Says) -> None:
     jobs = {
         "running": ({"state": "running", "started_at": 40}, 60),
         "over": ({"state": "completed", "started_at": 40, "finished_at": 50}, 10),
@@ -97,12 +97,12 @@ def test_only_what_runs_or_ran_has_a_running_time(says: Says) -> None:
     assert dict(zip(jobs, told, strict=True)) == {name: seconds for name, (_, seconds) in jobs.items()}
 
 
-def test_a_copy_whose_age_nobody_knows_is_not_called_new(says: Says) -> None:
+def test_copy_of_unknown_age_is_described_as_unknown(says: Says) -> None:
     told = says("format.js", "copyOf", {"age_seconds": None}, {"age_seconds": 200})
-    assert told == ["a copy of unknown age", "a copy of 3 min 20 s ago"]
+    assert told == ["a copy of unknown age", "a copy from 3 min 20 s ago"]
 
 
-def test_an_order_without_a_whole_answer_may_have_been_done(tab: Watched) -> None:
+def test_outcome_is_unknown_without_a_complete_response(tab: Watched) -> None:
     script = """async (statuses) => {
       const { Problem } = await import("/dashboard/api.js");
       return statuses.filter((status) => new Problem(status, "").unknown);
@@ -110,12 +110,12 @@ def test_an_order_without_a_whole_answer_may_have_been_done(tab: Watched) -> Non
     assert tab.page.evaluate(script, [0, 200, 400, 409, 503, 504]) == [0, 200, 504]
 
 
-def test_a_chart_ends_at_a_figure_that_reads_well(says: Says) -> None:
+def test_chart_maximum_is_a_round_number(says: Says) -> None:
     tops = {1: 1, 61: 80, 1_000: 1_000, 0.07: 0.08, 11: 15}
     assert says("charts.js", "rounded", *tops) == pytest.approx([*tops.values()])
 
 
-def test_what_jobs_failed_of_is_searched_by_what_they_have_in_common(says: Says) -> None:
+def test_error_search_text_omits_numbers(says: Says) -> None:
     common = {
         "OutOfMemoryError: tried to allocate 2.27 GiB": "OutOfMemoryError: tried to allocate",
         "exit code 3": "exit code 3",
@@ -124,7 +124,7 @@ def test_what_jobs_failed_of_is_searched_by_what_they_have_in_common(says: Says)
     assert says("reasons.js", "common", *common) == [*common.values()]
 
 
-def test_events_that_say_the_same_of_jobs_are_told_once(says: Says) -> None:
+def test_similar_job_events_are_merged(says: Says) -> None:
     errors = ["exit code 1", "exit code 137", "exit code 1: 3 boards", "exit code 1: 12 boards", "exit code 1"]
     events = [{"type": "WORK_FAILED", "name": str(n), "data": {"error": error}} for n, error in enumerate(errors)]
     (once,) = says("events.js", "once", (events, True))
@@ -141,7 +141,7 @@ def test_members_of_an_array_that_fail_are_one_event(says: Says) -> None:
     ]  # fmt: skip
 
 
-def test_no_two_small_tiles_read_the_same(says: Says) -> None:
+def test_shortened_node_names_stay_distinct(says: Says) -> None:
     shown = {
         ("node-0001", "node-0002"): ["0001", "0002"],
         ("gpu-eu-17", "gpu-eu-170"): ["17", "170"],
@@ -156,7 +156,7 @@ def test_no_two_small_tiles_read_the_same(says: Says) -> None:
         assert ["".join(told[name]) for name in names] == list(names)
 
 
-def test_a_log_is_shown_without_what_is_meant_for_a_terminal(says: Says) -> None:
+def test_terminal_control_sequences_are_removed_from_logs(says: Says) -> None:
     shown = {
         "plain\n": "plain\n",
         f"{ESC}[1;31mred{ESC}[0m\n": "red\n",
@@ -169,7 +169,7 @@ def test_a_log_is_shown_without_what_is_meant_for_a_terminal(says: Says) -> None
     assert says("logs.js", "plain", *shown) == [*shown.values()]
 
 
-def test_an_event_of_the_stream(says: Says) -> None:
+def test_stream_event_parsing(says: Says) -> None:
     blocks = {
         'id: 7\nevent: WORK_QUEUED\ndata: {"at": 1}': {"id": 7, "type": "WORK_QUEUED", "data": {"at": 1}},
         'event: LOST\ndata: {"events": 3}': {"id": None, "type": "LOST", "data": {"events": 3}},

@@ -1,6 +1,7 @@
-"""Troubles as a person meets them: the first screens name the cause and a command, and that mends it.
+"""In an incident, the first screens name the cause and a command that fixes it.
 
-`bench.incidents` has all ten; here are those that a command mends."""
+`bench.incidents` has all ten scenarios. These are the ones that a command can fix.
+"""
 
 from __future__ import annotations
 
@@ -18,11 +19,11 @@ OTHERS = ("two-of-three-dead", "wrong-clock", "forgotten-job", "frozen-leader")
 @pytest.mark.parametrize(
     "name", [*QUICK, *(pytest.param(name, marks=pytest.mark.campaign("browser")) for name in OTHERS)]
 )
-def test_a_person_sees_what_is_wrong_and_what_helps(
+def test_first_screens_show_the_cause_and_the_fix(
     name: str, browser: Browser, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     page = browser.new_page()
-    folder = tmp_path_factory.mktemp("stage")  # a short path: a node whose start takes too long a line tells none
+    folder = tmp_path_factory.mktemp("stage")  # a short path, because a node omits a start command that is too long
     try:
         result = play(SCENES[name], page, folder, patience=NEVER)
     finally:

@@ -1,4 +1,4 @@
-"""A wire between a browser and a node that a test can cut and mend: the node lives on, and every connection breaks."""
+"""A TCP proxy between the browser and a node, with which a test can break all connections and restore them."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ LISTEN_SECONDS = 0.1
 
 
 class Wire:
-    """Passes bytes from a port of its own to a node's. `end` is where the browser goes to."""
+    """Forwards its own port to a node's. The browser connects to `end`."""
 
     def __init__(self, node: NodeProcess) -> None:
         self._node = node
@@ -40,7 +40,7 @@ class Wire:
         self._listener.close()
 
     def cut(self) -> None:
-        """Every connection ends now, and no other stands until `mend`."""
+        """Closes all connections, and rejects new ones until `mend`."""
         self._whole.clear()
         with self._lock:
             for one in self._held:

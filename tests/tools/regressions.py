@@ -311,14 +311,14 @@ FAULTS: dict[str, Fault] = {
         "p2p/api/dashboard/format.js",
         "Number.isFinite(age_seconds) ?",
         "true ?",
-        "tests/browser/test_dashboard_words.py::test_a_copy_whose_age_nobody_knows_is_not_called_new",
+        "tests/browser/test_dashboard_words.py::test_copy_of_unknown_age_is_described_as_unknown",
     ),
     "the dashboard reports an unknown outcome as a failure": Fault(
         "c66d8ff",
         "p2p/api/dashboard/api.js",
         "return this.status === 0 || this.status === 504 || this.status < 300;",
         "return false;",
-        "tests/browser/test_dashboard_words.py::test_an_order_without_a_whole_answer_may_have_been_done",
+        "tests/browser/test_dashboard_words.py::test_outcome_is_unknown_without_a_complete_response",
     ),
     # Alerts
     "a leader whose clock jumps blames the first node that it hears from": Fault(

@@ -1,4 +1,4 @@
-// The alerts that stand: the worst is the headline of the page, the others follow in one line each.
+// The active alerts. The most serious one is the page's headline, and the others get one line each.
 
 import { post } from "./api.js";
 import { parts, withCommands } from "./commands.js";
@@ -11,20 +11,20 @@ import { now, refresh, state } from "./store.js";
 const MOST = 20;
 
 export function alerts() {
-  const rows = h("ul", { class: "alerts", "aria-label": "Standing alerts" });
+  const rows = h("ul", { class: "alerts", "aria-label": "Active alerts" });
   const untold = h("p", { class: "dim", hidden: true });
   const show = list(rows, (alert) => `${alert.node ?? ""} ${alert.alert}`, alertRow);
   return {
     nodes: [rows, untold],
-    /** Answers the worst of them, if there is any. */
+    /** Draws the alerts, and returns the most serious one, if any. */
     update() {
       const standing = worstFirst(state.alerts?.alerts ?? state.queue?.alerts ?? []);
       show(standing.slice(0, MOST));
       rows.hidden = !standing.length;
       const silent = state.alerts?.unreachable ?? [];
       const left = [
-        standing.length > MOST ? `${plural(standing.length - MOST, "lesser alert")} not shown.` : null,
-        silent.length ? `More alerts stand on ${silent.slice(0, 8).join(", ")}${silent.length > 8 ? ` and ${silent.length - 8} others` : ""}, which could not be asked.` : null,
+        standing.length > MOST ? `${plural(standing.length - MOST, "less serious alert")} not shown.` : null,
+        silent.length ? `More alerts are active on ${silent.slice(0, 8).join(", ")}${silent.length > 8 ? ` and ${silent.length - 8} others` : ""}, which did not respond.` : null,
       ];
       say(untold, left.filter(Boolean).join(" "));
       untold.hidden = !untold.textContent;
@@ -33,12 +33,12 @@ export function alerts() {
   };
 }
 
-/** Those whose cause lasts, in the order that the node gives them (coordination/troubles.py), of equal ones the newest. */
+/** The alerts whose cause persists, sorted by the node's rank and then newest first. */
 function worstFirst(all) {
   return all.filter((alert) => !alert.over).sort((a, b) => a.rank - b.rank || b.since - a.since);
 }
 
-// Where one sees what an alert is about, or does something about it.
+// The page on which each alert can be investigated or fixed.
 const PLACES = [
   [/^(queue_depth|time_since_completion|fits_nowhere|no_worker)$/, () => ["Pending jobs", "#/jobs?state=pending"]],
   [/^failure_rate$/, () => ["Failed jobs", "#/jobs?state=failed"]],
@@ -48,12 +48,12 @@ const PLACES = [
   [/^/, ({ node }) => (node ? [node, `#/nodes/${encodeURIComponent(node)}`] : null)],
 ];
 
-/** A row of a list of alerts, for `list`: what is wrong, what helps, since when, and what to press. */
+/** An alert's row for `list`: the problem, the remedy, the start time and an action. */
 export function alertRow(first) {
   const what = h("strong");
   const fix = h("span", { class: "fix" });
   const about = h("span", { class: "since" });
-  const ours = first.source === "operator"; // raised by hand or by a script, and cleared the same way
+  const ours = first.source === "operator"; // raised manually, so it must be cleared manually
   const link = h("a", { class: "button" });
   const clear = h("button", { type: "button", "aria-label": `Clear ${first.alert}`, onclick: () => clearAlert(first.alert, clear) }, "Clear");
   const node = h("li", {}, icon("suspect"), h("span", { class: "what" }, what, " ", fix, " ", about), ours ? clear : link);

@@ -1,12 +1,12 @@
-// Asking the node. The token lives in this tab's sessionStorage and travels in one header: never in a URL, never further.
+// HTTP requests to the node. The token is kept in this tab's sessionStorage, and is only sent to this node, in a header.
 
 const TOKEN = "p2p-token";
 const PATIENCE_MS = 12_000;
 let askForToken = null; // set by app.js: async (why) => token or null
 let asking = null;
-let declined = false; // a person closed the question: only what that person orders asks again
+let declined = false; // the user dismissed the prompt, so only their own actions prompt again
 
-/** What was answered instead of what was wanted. `status` 0: no answer came. */
+/** A failed request. `status` is 0 if there was no response. */
 export class Problem extends Error {
   constructor(status, detail, body = {}) {
     super(detail);
@@ -19,7 +19,7 @@ export class Problem extends Error {
     return this.field ? `${this.field}: ${this.message}` : this.message;
   }
 
-  /** Whether what was asked for may have been done all the same: 504 says so, and so does no answer, or half a good one. */
+  /** Whether the request may have been executed: after a 504, no response, or a truncated success response. */
   get unknown() {
     return this.status === 0 || this.status === 504 || this.status < 300;
   }
@@ -43,26 +43,25 @@ export function keepToken(text) {
   else sessionStorage.removeItem(TOKEN);
 }
 
-/** GET: {body, headers, seconds}. `asks`: whether a person is asked for the token if the node wants it; by default unless the
- * question was closed before. Raises Problem. */
+/** GET, returning {body, headers, seconds}. `asks` allows a prompt for the token, by default unless one was dismissed. Throws Problem. */
 export async function get(path, { signal, patience, asks } = {}) {
   return json(await ask("GET", path, { signal, patience, asks }));
 }
 
-/** POST: the body of the answer. `keyed`: the queue recognises it if it is asked twice. Raises Problem. */
+/** POST, returning the response body. `keyed` adds an idempotency key. Throws Problem. */
 export async function post(path, body = {}, { keyed = false } = {}) {
   const headers = { "Content-Type": "application/json" };
   if (keyed) headers["Idempotency-Key"] = key();
   return (await json(await ask("POST", path, { headers, body: JSON.stringify(body), patience: 30_000 }))).body;
 }
 
-/** DELETE: the body of the answer. Raises Problem. */
+/** DELETE, returning the response body. Throws Problem. */
 export async function remove(path) {
   const headers = { "Content-Type": "application/json" };
   return (await json(await ask("DELETE", path, { headers, body: "{}", patience: 30_000 }))).body;
 }
 
-/** GET of something that goes on: the Response. The caller's signal ends it. Raises Problem. */
+/** GET of a stream, returning the Response. The caller's signal aborts it. Throws Problem. */
 export function open(path, { headers = {}, signal, asks } = {}) {
   return ask("GET", path, { headers, signal, asks, endless: true });
 }
@@ -74,8 +73,8 @@ async function ask(method, path, { headers = {}, body, signal, patience = PATIEN
     if (response.ok) return response;
     const problem = await told(response);
     if (response.status !== 401 || !askForToken || !(asks ?? (method !== "GET" || !declined))) throw problem;
-    if (token() !== used) continue; // another request has asked for it meanwhile
-    asking ??= askForToken(used ? "That token was refused. " + problem.message : problem.message).finally(() => (asking = null));
+    if (token() !== used) continue; // another request has prompted for it meanwhile
+    asking ??= askForToken(used ? "That token was rejected. " + problem.message : problem.message).finally(() => (asking = null));
     if (!(await asking)) {
       declined = true;
       throw problem;
@@ -92,16 +91,16 @@ async function once(method, path, { headers, body, signal, patience, endless }) 
   const timer = setTimeout(() => late.abort(), patience);
   const stop = () => late.abort();
   signal?.addEventListener("abort", stop);
-  if (signal?.aborted) stop(); // while a person was asked for the token: an ended signal is told nobody again
+  if (signal?.aborted) stop(); // aborted during the token prompt; the event does not fire again
   const began = performance.now();
   try {
     const response = await fetch(path, { method, headers, body, signal: late.signal, cache: "no-store", credentials: "omit", redirect: "error" });
     response.began = began;
-    if (!endless && response.ok) response.whole = await response.text(); // the patience is for all of it
+    if (!endless && response.ok) response.whole = await response.text(); // the timeout covers the body too
     return response;
   } catch (error) {
     if (signal?.aborted) throw error;
-    throw new Problem(0, late.signal.aborted ? `no answer within ${patience / 1000} s` : "no answer: the node cannot be reached");
+    throw new Problem(0, late.signal.aborted ? `no response within ${patience / 1000} s` : "the node is unreachable");
   } finally {
     clearTimeout(timer);
     if (!endless) signal?.removeEventListener("abort", stop);
@@ -113,7 +112,7 @@ async function told(response) {
   try {
     body = await response.json();
   } catch {
-    // not a problem of ours, or cut off: the status line has to do
+    // The body is truncated or is not a problem document, so use the status line.
   }
   return new Problem(response.status, body.detail || `${response.status} ${response.statusText}`, body);
 }
@@ -123,11 +122,11 @@ async function json(response) {
     const body = JSON.parse(response.whole);
     return { body, headers: response.headers, seconds: (performance.now() - response.began) / 1000 };
   } catch {
-    throw new Problem(response.status, "the answer is not JSON");
+    throw new Problem(response.status, "the response is not JSON");
   }
 }
 
-// crypto.randomUUID is for secure contexts only, and http://10.0.0.7:8770 is none.
+// crypto.randomUUID needs a secure context, which http://10.0.0.7:8770 is not.
 function key() {
   return [...crypto.getRandomValues(new Uint8Array(16))].map((byte) => byte.toString(16).padStart(2, "0")).join("");
 }

@@ -1,5 +1,5 @@
-// Begins here: which page is shown, the header, the keys. Every page gives `mount(root, {id, query})`, which answers
-// {update, turn, stop}: update when something is known anew, turn to another query of the same page, stop when it goes.
+// The entry point: routing, the header and keyboard shortcuts. Every page exports `mount(root, {id, query})`, which returns {update, turn, stop}.
+// `update` is called on new data, `turn` when the query changes, and `stop` when the user leaves the page.
 
 import { onTokenNeeded, token } from "./api.js";
 import * as automation from "./automation.js";
@@ -24,7 +24,7 @@ const GO = { c: "#/", q: "#/queue", j: "#/jobs", g: "#/gpus", f: "#/files", e: "
 
 let shown = { name: null, view: null };
 
-/** #/jobs/ID?…  as {page, id, query}. */
+/** Parses #/jobs/ID?… into {page, id, query}. */
 function route() {
   const [path, query = ""] = location.hash.replace(/^#\/?/, "").split("?");
   const [page = "", id = null] = path.split("/");
@@ -51,18 +51,18 @@ function turn() {
   const part = id ? { jobs: job, nodes: node, files }[page] : PAGES[page];
   const view = part ? part.mount(main, { id, query }) : lost();
   shown = { name, view };
-  document.title = `${id ?? TITLES[page] ?? "Nothing here"} · P2P orchestrator`;
+  document.title = `${id ?? TITLES[page] ?? "Page not found"} · P2P orchestrator`;
   for (const link of document.querySelectorAll("nav [data-page]")) {
     const current = link.dataset.page === ({ "": "cluster", nodes: "cluster", compare: "jobs" }[page] ?? page);
     attr(link, "aria-current", current ? "page" : null);
   }
   if (first) return;
   window.scrollTo(0, 0);
-  main.querySelector("h1")?.focus({ preventScroll: true }); // a reader hears where it has come to
+  main.querySelector("h1")?.focus({ preventScroll: true }); // so that a screen reader announces the new page
 }
 
 function lost() {
-  place(main, [h("h1", { tabindex: "-1" }, "Nothing here"), h("p", {}, "There is no such page. ", h("a", { href: "#/" }, "To the cluster"))]);
+  place(main, [h("h1", { tabindex: "-1" }, "Page not found"), h("p", {}, "There is no such page. ", h("a", { href: "#/" }, "Go to the overview"))]);
   return {};
 }
 
@@ -74,7 +74,7 @@ function keepHeader() {
     facts(line);
     banners();
     say(key, token() === null ? "Token" : "Token ✓");
-    attr(key, "aria-label", token() === null ? "Give a token" : "A token is in use");
+    attr(key, "aria-label", token() === null ? "Enter a token" : "A token is in use");
   };
   key.addEventListener("click", async () => {
     await manageToken();
@@ -97,7 +97,7 @@ function keepTheme() {
     try {
       localStorage.setItem("p2p-theme", next);
     } catch {
-      // not kept, then
+      // Storage is unavailable, so the choice is not saved.
     }
     draw();
   });
@@ -139,6 +139,6 @@ subscribe(() => {
   shown.view?.update?.();
 });
 window.addEventListener("hashchange", turn);
-setInterval(() => document.hidden || header(), 1_000); // ages go on while nothing comes
+setInterval(() => document.hidden || header(), 1_000); // ages keep advancing without new data
 turn();
 start();

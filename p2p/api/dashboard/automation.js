@@ -1,5 +1,5 @@
-// What runs by itself: the populator and what it stocks, the schedules, the daemons of a node; and what may be done about
-// them. The first two are the leader's, through any node; daemons are each node's own, and asked of it through this one.
+// The Automation page: the populator, schedules and a node's daemons, with their actions. The first two come from the leader. Daemons are per node,
+// and this node relays the requests.
 
 import { post, remove } from "./api.js";
 import { meter } from "./charts.js";
@@ -14,32 +14,32 @@ import { now, refresh, state } from "./store.js";
 const MOST_ROWS = 200;
 const MOST_NODES = 200;
 
-// What each does, and whether it acts where its node leads only.
+// Each daemon's description, and whether it is active only on the leader.
 const DAEMONS = {
-  worker_pull: ["takes jobs for this node, starts them and reports their ends", false],
-  queue_populator: ["keeps the queue stocked", true],
+  worker_pull: ["claims jobs for this node, runs them and reports their results", false],
+  queue_populator: ["submits jobs automatically", true],
   scheduler: ["submits recurring jobs", true],
-  job_reaper: ["gives up silent, overdue and stuck attempts", true],
-  queue_maintenance: ["makes due jobs pending, prunes what is old", true],
-  health_monitor: ["judges the queue, looks at the disk, tells alerts", false],
-  alert_watch: ["notices that nobody leads, keeps alerts over restarts", false],
-  gpu_watch: ["watches the GPUs, ends what ended jobs left on them", false],
-  gpu_recorder: ["writes down who has the GPUs", false],
-  process_watch: ["remembers since when the processes of jobs do nothing", false],
-  file_report: ["tells the leader which files this node has", false],
-  file_copies: ["keeps as many copies of files as are asked for", true],
-  file_keeper: ["deletes files that nothing needs, finds damaged ones", false],
+  job_reaper: ["terminates lost, overdue and stuck attempts", true],
+  queue_maintenance: ["makes due jobs pending and deletes old ones", true],
+  health_monitor: ["checks the queue and the disk, and raises alerts", false],
+  alert_watch: ["detects a missing leader, and keeps alerts across restarts", false],
+  gpu_watch: ["monitors the GPUs, and kills processes left by finished jobs", false],
+  gpu_recorder: ["records GPU allocations", false],
+  process_watch: ["tracks how long job processes have been idle", false],
+  file_report: ["reports this node's files to the leader", false],
+  file_copies: ["maintains the replicas of files", true],
+  file_keeper: ["deletes unused files and detects corrupt ones", false],
   archive: ["writes the continuous backup", true],
-  departure: ["hands over the vote, jobs and files of a node that leaves", false],
-  file_alerts: ["tells of files with too few copies, and of a full share", false],
-  node_history: ["remembers an hour of this node", false],
-  tls_watch: ["takes up renewed certificates", false],
+  departure: ["hands over the vote, jobs and files of a leaving node", false],
+  file_alerts: ["raises alerts for too few replicas and a full file store", false],
+  node_history: ["records this node's resource usage for an hour", false],
+  tls_watch: ["loads renewed certificates", false],
   spot_notices: ["polls the cloud for a spot notice", false],
 };
 const VERBS = {
-  restart: ["Restart", "It is stopped and started again. Jobs run on."],
-  start: ["Start", "It runs again, with all its chances."],
-  stop: ["Stop", "It does nothing until somebody starts it, or the node is started again."],
+  restart: ["Restart", "The daemon is stopped and started again. Jobs keep running."],
+  start: ["Start", "The daemon is started, and its failure count is reset."],
+  stop: ["Stop", "The daemon stays stopped until you start it or the node restarts."],
 };
 
 export function mount(root, { query }) {
@@ -49,7 +49,7 @@ export function mount(root, { query }) {
   const schedules = schedulesPart(signal);
   const daemons = daemonsPart(signal, query.get("node"), schedules.onScheduler);
   const parts = [populator, schedules, daemons];
-  place(root, [h("div", { class: "row" }, h("h1", { tabindex: "-1" }, "Automation"), h("p", { class: "dim" }, "what runs by itself")), ...parts.map((part) => part.node)]);
+  place(root, [h("div", { class: "row" }, h("h1", { tabindex: "-1" }, "Automation"), h("p", { class: "dim" }, "the populator, schedules and daemons")), ...parts.map((part) => part.node)]);
   const update = () => parts.forEach((part) => part.update());
   update();
   return { update, turn: (next) => daemons.turn(next.get("node")), stop: () => ending.abort() };
@@ -71,16 +71,16 @@ function populatorPart(signal) {
   const facts = h("span", { class: "dim" });
   const made = card("populator-title", "Populator", facts, h("span", { class: "push" }), pressed("Populate", null, (button) => order(POPULATE, button).then(() => asked.again())));
   const health = h("p", { class: "health" });
-  const rows = table("What each kind is stocked to", [["Kind", null], ["In the queue", "n"], ["Ever", "n"], ["Last time", "extra what"]]);
+  const rows = table("Populator targets by kind", [["Kind", null], ["In the queue", "n"], ["Total", "n"], ["Last run", "extra what"]]);
   const show = list(rows.body, ([kind]) => kind, targetRow);
-  const none = h("p", { class: "dim" }, "No kind is stocked: populate: in config/jobs.yaml says which are.");
+  const none = h("p", { class: "dim" }, "No kind is populated. Add populate: to a kind in config/jobs.yaml.");
   made.add(health, none, rows.node);
   none.hidden = rows.node.hidden = true;
   say(health, "Asking…");
   const asked = source({ name: "The populator", path: () => ["/populator"], draw, trouble: made.trouble, signal });
 
   function draw({ is_healthy, message, details }) {
-    const well = is_healthy || !details.enabled; // off on purpose is no fault
+    const well = is_healthy || !details.enabled; // being disabled is not a fault
     health.className = `health ${well ? (details.enabled ? "good" : "") : "bad"}`;
     const text = well ? `It is ${message}.` : `It needs attention: ${message}.`;
     if (changed(health, text, well, details.enabled)) place(health, [icon(well ? (details.enabled ? "alive" : "cordoned") : "suspect"), h("span", {}, text)]);
@@ -106,7 +106,7 @@ function targetRow([kind]) {
       say(there, `${count(target.unfinished)} of ${count(target.pending)}`);
       bar.update(target.pending ? target.unfinished / target.pending : 1);
       say(ever, target.total === null ? count(target.submitted) : `${count(target.submitted)} of ${count(target.total)}`);
-      say(why, told ?? "not looked at since this leader leads");
+      say(why, told ?? "not checked by this leader yet");
     },
   };
 }
@@ -133,14 +133,14 @@ function schedulesPart(signal) {
     const wanted = known.filter((one) => words.every((word) => `${one.name} ${jobOf(one)} ${one.note ?? ""} ${one.last_state ?? ""}`.toLowerCase().includes(word)));
     show(wanted.slice(0, MOST_ROWS));
     const paused = known.filter((one) => one.schedule.enabled === false).length;
-    const parts = [count(known.length), paused ? `${count(paused)} paused` : null, wanted.length < known.length ? `${count(wanted.length)} fit` : null, wanted.length > MOST_ROWS ? `the first ${MOST_ROWS} are shown, the filter finds the others` : null];
-    say(told, known.length ? parts.filter(Boolean).join(" · ") : "None: POST /schedules, p2pctl schedules put, or schedules: in config/jobs.yaml make one.");
+    const parts = [count(known.length), paused ? `${count(paused)} paused` : null, wanted.length < known.length ? `${count(wanted.length)} match` : null, wanted.length > MOST_ROWS ? `the first ${MOST_ROWS} are shown; use the filter to find the others` : null];
+    say(told, known.length ? parts.filter(Boolean).join(" · ") : "None. Create one with p2pctl schedules put, POST /schedules, or schedules: in config/jobs.yaml.");
     rows.node.hidden = filter.hidden = !known.length;
   }
 
-  /** What is said of the leader's scheduler below. */
+  /** Shows a warning if the leader's scheduler is not running. */
   function onScheduler(how, leader) {
-    say(idle, how === "running" ? "" : `No schedule makes a job now: the scheduler of ${leader}, which leads, is in state ${how}. See Daemons.`);
+    say(idle, how === "running" ? "" : `No schedule is submitting jobs: the scheduler on the leader ${leader} is in state ${how}. See Daemons.`);
     idle.hidden = how === "running";
   }
 
@@ -179,7 +179,7 @@ function scheduleRow(first) {
       say(runs, `${count(one.runs)}${one.skipped ? `, ${count(one.skipped)} skipped` : ""}`);
       const words = jobOf(one);
       say(job, words.length > 160 ? `${words.slice(0, 160)}…` : words);
-      if (changed(acts, one.origin, paused)) place(acts, one.origin === "file" ? [h("span", { class: "dim" }, "of jobs.yaml")] : orders(one, paused));
+      if (changed(acts, one.origin, paused)) place(acts, one.origin === "file" ? [h("span", { class: "dim" }, "from jobs.yaml")] : orders(one, paused));
     },
   };
 }
@@ -187,14 +187,14 @@ function scheduleRow(first) {
 function orders({ name, again }, paused) {
   const path = `/schedules/${encodeURIComponent(name)}`;
   const verb = paused ? "resume" : "pause";
-  const [word, text, done] = paused ? ["Resume", "It is due again from its next time on.", "goes on"] : ["Pause", "It makes no more jobs until it is resumed. What it has made runs on.", "is paused"];
+  const [word, text, done] = paused ? ["Resume", "The schedule runs again from its next due time.", "is resumed"] : ["Pause", "The schedule submits no jobs until it is resumed. Its existing jobs continue.", "is paused"];
   const turn = async (button) => {
     if (!(await ask({ title: `${word} ${name}?`, text, confirm: word }))) return;
     await attempt(button, () => post(`${path}/${verb}`), `${name} ${done}.`);
     again();
   };
   const drop = async (button) => {
-    const told = await ask({ title: `Drop ${name}?`, text: "The schedule is gone for good; the jobs that it made stay. To stop it for a while, pause it.", danger: true, confirm: "Drop", fields: [{ name: "sure", label: `Type ${name} to confirm`, must: name }] });
+    const told = await ask({ title: `Drop ${name}?`, text: "The schedule is deleted permanently, but its jobs stay. To stop it temporarily, pause it.", danger: true, confirm: "Drop", fields: [{ name: "sure", label: `Type ${name} to confirm`, must: name }] });
     if (!told) return;
     await attempt(button, () => remove(path), `${name} is dropped.`);
     again();
@@ -219,7 +219,7 @@ function daemonsPart(signal, asked, onScheduler) {
   let shown = null;
   const source_ = source({ name: "The daemons", path, draw, trouble: made.trouble, signal });
 
-  /** The leader's unless another node was asked for: there most of the work is done. */
+  /** The selected node, by default the leader, where most daemons are active. */
   function node() {
     return wanted ?? state.peer?.leader_id ?? state.peer?.node_id ?? null;
   }
@@ -229,7 +229,7 @@ function daemonsPart(signal, asked, onScheduler) {
   }
 
   function place_of(where) {
-    return shown === state.peer?.node_id ? where : `${where}?${new URLSearchParams({ node: shown })}`; // itself is asked as ever
+    return shown === state.peer?.node_id ? where : `${where}?${new URLSearchParams({ node: shown })}`; // this node needs no relay
   }
 
   function draw(body) {
@@ -259,7 +259,7 @@ function daemonsPart(signal, asked, onScheduler) {
     const names = members.sort((a, b) => rank(a) - rank(b) || a[0].localeCompare(b[0], "en", { numeric: true })).slice(0, MOST_NODES).map(([name]) => name);
     const current = node();
     if (current && !names.includes(current)) names.unshift(current);
-    options(names.map((name) => [name, `${name}${name === peer?.leader_id ? " (leads)" : ""}${name === peer?.node_id ? " (this page)" : ""}`]));
+    options(names.map((name) => [name, `${name}${name === peer?.leader_id ? " (leader)" : ""}${name === peer?.node_id ? " (this page)" : ""}`]));
     if (current !== null) whose.value = current;
     if (current !== shown) {
       shown = current;
@@ -293,7 +293,7 @@ function daemonRow([type]) {
     update([, one]) {
       newest = one;
       const [words, ofLeader] = DAEMONS[type] ?? ["", false];
-      say(about, ofLeader && !one.leads ? `${words}; only where the leader is: idle here` : words);
+      say(about, ofLeader && !one.leads ? `${words}; idle here: runs only on the leader` : words);
       say(error, one.last_error && one.state !== "running" ? one.last_error : one.last_error ? `before: ${one.last_error}` : "");
       error.classList.toggle("trouble", one.state !== "running");
       error.classList.toggle("dim", one.state === "running");

@@ -1,4 +1,4 @@
-// Figures over time, drawn as SVG. Nothing is told by colour alone: lines differ by dash, and each has its words and a table.
+// Time series drawn as SVG. Nothing depends on colour alone: lines differ by dash, and each chart has a legend and a table.
 
 import { h, place, say, svg } from "./dom.js";
 import { NONE, clock, duration, short } from "./format.js";
@@ -6,7 +6,7 @@ import { NONE, clock, duration, short } from "./format.js";
 const W = 600;
 const H = 120;
 
-/** A line the size of a word. `update(values)`: numbers or null, oldest first. */
+/** A sparkline. `update(values)` takes numbers or null, oldest first. */
 export function sparkline(kind = "calm") {
   const area = svg("path", { class: "area" });
   const line = svg("path", { class: "line", "vector-effect": "non-scaling-stroke" });
@@ -23,7 +23,7 @@ export function sparkline(kind = "calm") {
   };
 }
 
-/** What ended, minute by minute, the size of a word. `update({completed, failed})`: numbers, oldest first. */
+/** A sparkline of finished jobs per minute. `update({completed, failed})` takes numbers, oldest first. */
 export function sparkbars() {
   const marks = ["good", "bad"].map((kind) => svg("path", { class: `bar ${kind}` }));
   const node = svg("svg", { class: "spark bars", viewBox: `0 0 ${W} ${H}`, preserveAspectRatio: "none", "aria-hidden": "true", focusable: "false" }, marks);
@@ -37,13 +37,13 @@ export function sparkbars() {
   };
 }
 
-/** How far back a chart goes, as its title says it: a node that was started ten minutes ago has no hour to show. */
+/** The title for a chart's time span, which is under an hour on a recently started node. */
 export function lately(seconds) {
   const minutes = Math.max(Math.round(seconds / 60), 1);
   return minutes >= 58 ? "The last hour" : minutes === 1 ? "The last minute" : `The last ${minutes} minutes`;
 }
 
-/** A level from 0 to 1 as a bar. `kind` chooses the colour; words beside it say the figure. */
+/** A meter from 0 to 1. `kind` selects the colour. The caller shows the value as text beside it. */
 export function meter(kind = "calm") {
   const bar = svg("rect", { x: 0, y: 0, height: 10, width: 0, rx: 2, class: "level" });
   const node = svg("svg", { class: `meter ${kind}`, viewBox: "0 0 100 10", preserveAspectRatio: "none", "aria-hidden": "true", focusable: "false" }, svg("rect", { width: 100, height: 10, rx: 2, class: "ground" }), bar);
@@ -57,11 +57,8 @@ export function meter(kind = "calm") {
   };
 }
 
-/** A chart with its title, newest figures, axis, reading under the pointer and the same as a table.
- *
- * `series`: [{name, kind}] with kinds of app.css; `bars` are stacked, lines are not. `update({at, values, most})`:
- * `values` has one list a series.
- */
+/** A chart with a title, latest values, an axis, a reading under the pointer, and a table of the data. `series` is [{name, kind}], with kinds from
+ * app.css. `bars` are stacked, and lines are not. In `update({at, values, most})`, `values` has one list per series. */
 export function chart({ title, series, format = short, bars = false, from = null }) {
   const top = h("span", { class: "tick" });
   const reading = h("span", { class: "reading" });
@@ -97,7 +94,7 @@ export function chart({ title, series, format = short, bars = false, from = null
     }
     const i = there ? index : n - 1;
     const words = series.map(({ name }, s) => `${series.length > 1 ? `${name} ` : ""}${told(shown.values[s][i])}`).join(", ");
-    say(reading, n ? `${there ? `${clock(shown.at[i])}: ` : ""}${words}` : "no figures yet");
+    say(reading, n ? `${there ? `${clock(shown.at[i])}: ` : ""}${words}` : "no data yet");
   }
 
   function told(value) {
@@ -125,7 +122,7 @@ export function chart({ title, series, format = short, bars = false, from = null
   };
 }
 
-/** The next figure above that reads well, for the top of a chart: 61 is 80, 94 s are 2 min. */
+/** Rounds up to a readable maximum for a chart: 61 becomes 80, and 94 s becomes 2 min. */
 export function rounded(peak, format) {
   const unit = format === duration ? [3_600, 60].find((of) => peak >= of) ?? 1 : 1;
   const ten = 10 ** Math.floor(Math.log10(peak / unit) + 1e-9);
@@ -150,7 +147,7 @@ function trace(values, most) {
     path += word;
     closed += word;
     const alone = !Number.isFinite(values[i - 1]) && !Number.isFinite(values[i + 1]);
-    if (alone) path += `H${x > 5 ? x - 5 : x + 5}`; // a point between two gaps would not be seen
+    if (alone) path += `H${x > 5 ? x - 5 : x + 5}`; // a point between two gaps would be invisible
     return undefined;
   });
   shut(W);

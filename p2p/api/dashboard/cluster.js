@@ -1,4 +1,4 @@
-// The first page: how the queue is, and a map of the nodes: role, health, marks, GPUs, jobs. A thousand of them too.
+// The overview page: the queue's summary, and a map of up to thousands of nodes with their roles, health, GPUs and jobs.
 
 import { meter } from "./charts.js";
 import { attr, changed, h, list, place, say } from "./dom.js";
@@ -12,11 +12,11 @@ const COMPACT_OVER = 60;
 const MOST_TILES = 2_000;
 const NEWEST_EVENTS = 8;
 const ROUTINE = new Set(["WORK_QUEUED", "WORK_CLAIMED", "WORK_STARTED", "WORK_COMPLETED"]);
-const byName = new Intl.Collator("en", { numeric: true }).compare; // made once: it is dear, and a sort asks it often
+const byName = new Intl.Collator("en", { numeric: true }).compare; // created once, because it is expensive
 const ROLES = ["leader", "follower", "worker"];
 const TROUBLE = { dead: 0, suspect: 1, cordoned: 2, draining: 3 };
 
-/** What is to be said of a node's health, worst first. */
+/** A node's health as one word, for its most serious condition. */
 export function healthOf(node) {
   if (node.state !== "alive") return node.state;
   if (node.draining) return node.drained ? "drained" : "draining";
@@ -31,8 +31,8 @@ function matches(name, node, words) {
   return words.every((word) => all.includes(word));
 }
 
-/** For small tiles each name as [what is left out, what is shown, what is left out]: without the domain, if what is before it is nobody else's, and without what
- * all begin with up to a mark. No two are the same, and none is cut. */
+/** Shortens names for small tiles into [hidden prefix, shown part, hidden suffix]. It hides the domain if the host part is unique, and a common
+ * prefix up to a separator. The shown parts stay distinct. */
 export function toldApart(names) {
   const hosts = names.map((name) => name.split(".")[0]);
   const shown = hosts.every(Boolean) && new Set(hosts).size === names.length ? hosts : names;
@@ -66,13 +66,13 @@ function tile(compact) {
       attr(link, "title", compact ? `${name}: ${member.role}, ${state_}, ${plural(member.running_jobs ?? 0, "job")}${cards.length ? `, ${gpuWords(cards)}` : ""}` : null);
       place(role, [icon(member.role), compact ? h("span", { class: "unseen" }, member.role) : null]);
       const [before, label, after] = called[name] ?? ["", name, ""];
-      place(title, [before && h("span", { class: "unseen" }, before), h("span", {}, label), after && h("span", { class: "unseen" }, after)]); // for who listens it is the whole name
+      place(title, [before && h("span", { class: "unseen" }, before), h("span", {}, label), after && h("span", { class: "unseen" }, after)]); // screen readers get the whole name
       const plain = compact && state_ === "alive";
       place(health, [plain ? null : pill(state_, compact ? "" : state_), compact ? h("span", { class: "unseen" }, state_) : null, member.alerts ? h("span", { class: "pill warn" }, count(member.alerts), h("span", { class: compact ? "unseen" : null }, member.alerts === 1 ? " alert" : " alerts")) : null]);
       const jobs = `${count(member.running_jobs ?? 0)}${compact ? "" : ` ${member.running_jobs === 1 ? "job" : "jobs"}`}`;
-      say(facts, compact ? jobs : `${member.role} · ${jobs} · ${member.resources ? `${member.resources.cpus} CPUs, ${megabytes(member.resources.memory_mb)}` : "resources not known"}`);
+      say(facts, compact ? jobs : `${member.role} · ${jobs} · ${member.resources ? `${member.resources.cpus} CPUs, ${megabytes(member.resources.memory_mb)}` : "resources unknown"}`);
       if (!compact) {
-        const told = [Number.isFinite(member.gpu_use) ? `${percent(member.gpu_use)} busy` : null, Number.isFinite(member.gpu_free_gb) ? `${member.gpu_free_gb} GB free` : null, sick ? `${sick} unfit` : null];
+        const told = [Number.isFinite(member.gpu_use) ? `${percent(member.gpu_use)} busy` : null, Number.isFinite(member.gpu_free_gb) ? `${member.gpu_free_gb} GB free` : null, sick ? `${sick} unhealthy` : null];
         say(gpus, gpuWords(cards) || (member.resources ? "no GPU" : ""));
         say(use, cards.length ? told.filter(Boolean).join(" · ") : "");
       }
@@ -139,23 +139,23 @@ export function mount(root) {
       if (i < MOST_TILES) by.get(key).rows.push([name, member]);
     });
     const left = sorted.length - MOST_TILES;
-    say(cut, left > 0 ? `Drawn are ${count(MOST_TILES)} of ${plural(sorted.length, "node")}, those in trouble first. The filter finds the other ${count(left)}.` : "");
+    say(cut, left > 0 ? `Showing ${count(MOST_TILES)} of ${plural(sorted.length, "node")}, unhealthy ones first. Use the filter to find the other ${count(left)}.` : "");
     cut.hidden = left <= 0;
     const order = how.value === "role" ? (a, b) => ROLES.indexOf(a[0].slice(0, -1)) - ROLES.indexOf(b[0].slice(0, -1)) : (a, b) => byName(String(a[0]), String(b[0]));
     showGroups([...by].sort(order).map(([key, { rows, n }]) => [key, compact, rows, n]));
     reach();
   }
 
-  /** How many are how; what is wrong with some leads to those. */
+  /** Shows node counts by health. Clicking an unhealthy count filters the map. */
   function tellTotals(members, shown) {
     const by = Map.groupBy(members, ([, member]) => healthOf(member));
     const sums = [...by].map(([name, some]) => [name, some.length]);
     if (!changed(totals, sums, shown, state.problems.nodes?.sentence)) return;
     const parts = sums.map(([name, n], i) => [i ? ", " : "", name === "alive" ? `${count(n)} alive` : h("button", { type: "button", class: "link", onclick: () => ((filter.value = name), draw()) }, `${count(n)} ${name}`)]);
-    totals.replaceChildren(...(members.length ? parts.flat() : [state.problems.nodes?.sentence ?? "Asking for the nodes…"]), shown < members.length ? `; ${count(shown)} shown` : "");
+    totals.replaceChildren(...(members.length ? parts.flat() : [state.problems.nodes?.sentence ?? "Loading the nodes…"]), shown < members.length ? `; ${count(shown)} shown` : "");
   }
 
-  /** One stop of the tab key for the whole map; arrows go on from there. */
+  /** The whole map is one tab stop, and the arrow keys move within it. */
   function reach() {
     const tiles = [...groups.querySelectorAll("a.tile")];
     const current = tiles.find((one) => one === document.activeElement) ?? tiles.find((one) => one.tabIndex === 0) ?? tiles[0];
@@ -191,7 +191,7 @@ export function mount(root) {
 
   function update() {
     glance.update();
-    if (!state.nodes || state.nodes !== drawn) draw(); // most that is told is not about nodes, and a thousand take a while
+    if (!state.nodes || state.nodes !== drawn) draw(); // most updates are not about nodes, and redrawing a thousand is slow
     drawn = state.nodes;
     recent.update(state.events.filter((event) => !ROUTINE.has(event.type)));
   }
@@ -211,7 +211,7 @@ function group([, compact]) {
   return {
     node: h("div", { class: "group" }, title, tiles),
     update([name, , rows, n]) {
-      say(title, `${name} (${count(n)}${rows.length < n ? `, ${count(rows.length)} drawn` : ""})`);
+      say(title, `${name} (${count(n)}${rows.length < n ? `, ${count(rows.length)} shown` : ""})`);
       show(rows);
     },
   };

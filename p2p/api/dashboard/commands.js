@@ -1,18 +1,17 @@
-// Sentences that name commands: what is wrong comes first, the command last (docs/how-to/alerts.md). A command is copied by
-// pressing it.
+// Renders messages that state a problem and then a command (docs/how-to/alerts.md). Clicking a command copies it.
 
 import { h } from "./dom.js";
 import { toast } from "./dialog.js";
 
 const COMMAND = /(?<=: |\bwith )(?:p2pctl|sudo|pkill|kill|ssh|cd|git|scripts\/\w+) [^;]*?(?=;|\.?$|\. [A-Z])/g;
 
-/** [the first sentence, the rest]. */
+/** Splits a text into [first sentence, rest]. */
 export function parts(text) {
   const end = text.search(/[.!?] (?=[A-Z])/);
   return end < 0 ? [text, ""] : [text.slice(0, end + 1), text.slice(end + 2)];
 }
 
-/** The text as nodes, its commands as buttons. */
+/** Converts a text to DOM nodes, with its commands as buttons. */
 export function withCommands(text) {
   const nodes = [];
   let from = 0;
@@ -25,9 +24,9 @@ export function withCommands(text) {
 
 async function copy(command) {
   try {
-    await navigator.clipboard.writeText(command); // browsers allow it on https and on this machine only
+    await navigator.clipboard.writeText(command); // browsers allow this only on https and localhost
     toast("Copied.");
   } catch {
-    toast(`This browser does not copy from here: ${command}`);
+    toast(`This browser does not allow copying here: ${command}`);
   }
 }

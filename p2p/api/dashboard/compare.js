@@ -1,5 +1,4 @@
-// Several jobs laid over each other: a row for each with its newest numbers, and a chart for each number. The address has all of it,
-// so it can be sent to somebody.
+// The Compare page: one row per job with its latest metrics, and one chart per metric. The URL holds all state, so it can be shared.
 
 import { curvePaths, plots, telling } from "./curves.js";
 import { changed, h, list, place, say, svg, table } from "./dom.js";
@@ -14,7 +13,7 @@ const MOST_COLUMNS = 5;
 export function mount(root, { query }) {
   const ending = new AbortController();
   const more = h("input", { name: "jobs", placeholder: "ids of jobs or arrays", "aria-label": "Jobs to add", autocomplete: "off", spellcheck: "false", "data-search": true });
-  const over = h("select", { name: "over", "aria-label": "Draw them over", onchange: () => go(ids, over.value) });
+  const over = h("select", { name: "over", "aria-label": "X axis", onchange: () => go(ids, over.value) });
   const form = h("form", { class: "filters", onsubmit: (event) => (event.preventDefault(), add()) }, more, h("button", { type: "submit" }, "Add"), over);
   const told = h("p", { class: "dim", "aria-live": "polite" });
   const trouble = h("p", { class: "banner warn", role: "status", hidden: true });
@@ -25,7 +24,7 @@ export function mount(root, { query }) {
   place(root, [h("div", { class: "row" }, h("h1", { tabindex: "-1" }, "Compare"), told), form, trouble, missing, card, curves]);
 
   let ids = [];
-  let above = ""; // what the curves are drawn over; "": their steps
+  let above = ""; // the x axis; "" means steps
   const asked = source({ name: "The curves", path: () => curvePaths(ids, above), every: EVERY_MS, draw: (answer) => ids.length && draw(answer), trouble, signal: ending.signal });
   adopt(query);
 
@@ -33,7 +32,7 @@ export function mount(root, { query }) {
     ids = (next.get("jobs") ?? "").split(",").filter(Boolean);
     above = next.get("over") ?? "";
     draw({ jobs: [], charts: [], missing: [] });
-    say(told, ids.length ? "" : "Give the ids of some jobs, or of an array.");
+    say(told, ids.length ? "" : "Enter the ids of some jobs, or of an array.");
     if (ids.length) asked.anew();
   }
 
@@ -54,7 +53,7 @@ export function mount(root, { query }) {
     const called = new Set();
     const again = new Set(jobs.filter(({ name }) => called.size === called.add(name).size).map(({ name }) => name));
     const names = new Map(jobs.map(({ id, name }) => [id, !name ? id : again.has(name) ? `${name} · ${id.split(".")[1] ?? id.slice(-6)}` : name]));
-    say(told, some.length ? `${plural(jobs.length, "job")}, ${plural(some.length, "number")} that changed` : "No numbers were reported yet: a job writes them to progress.json.");
+    say(told, some.length ? `${plural(jobs.length, "job")}, ${plural(some.length, "metric")} that changed` : "No metrics have been reported yet. A job reports them in progress.json.");
     const notes = [...answer.missing.map((one) => `${names.get(one.job)}, attempt ${one.attempt} on ${one.node}: ${one.why}`), ...(answer.warnings ?? [])];
     say(missing, notes.join("; "));
     missing.hidden = !notes.length;
@@ -66,14 +65,14 @@ export function mount(root, { query }) {
   }
 
   function choices(steps) {
-    const all = [["", "over their steps"], ["time", "over time"], ...[...new Set([...steps, above])].filter((one) => one && one !== "time").map((one) => [one, `over ${one}`])];
+    const all = [["", "over steps"], ["time", "over time"], ...[...new Set([...steps, above])].filter((one) => one && one !== "time").map((one) => [one, `over ${one}`])];
     if (changed(over, all)) place(over, all.map(([value, text]) => h("option", { value }, text)));
     over.value = above;
   }
 
   function rows(jobs, charts, names) {
     const columns = charts.slice(0, MOST_COLUMNS);
-    const made = table("Jobs and their newest numbers", [["Job", null], ["State", null], ...columns.map((chart) => [chart.name, "n"]), ["Remove", "acts"]]);
+    const made = table("Jobs and their latest metrics", [["Job", null], ["State", null], ...columns.map((chart) => [chart.name, "n"]), ["Remove", "acts"]]);
     list(made.body, (job) => job.id, (job) => ({ node: row(job, names.get(job.id), jobs, columns) }))(jobs);
     return made.node;
   }

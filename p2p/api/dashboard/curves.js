@@ -1,22 +1,22 @@
-// What jobs report in progress.json and result.json, as charts: on the page of one job, and for several laid over each other.
+// Charts of the metrics in progress.json and result.json, for the job page and the Compare page.
 
 import { changed, h, list, say } from "./dom.js";
 import { plot } from "./plot.js";
 import { answered } from "./source.js";
 
-/** Where the charts of these jobs are, for `source` and `answered`. */
+/** The API paths of these jobs' charts, for `source` and `answered`. */
 export function curvePaths(jobs, over) {
   const path = `/curves?${new URLSearchParams({ jobs: jobs.join(","), ...(over ? { over } : {}) })}`;
   return [path, `${path}&consistency=stale`];
 }
 
-/** Those worth a chart: whatever has changed, but not what others are drawn over. */
+/** Selects the charts whose values change, except those that serve as an x axis. */
 export function telling(charts) {
   const below = new Set(charts.map((chart) => chart.over));
   return charts.filter((chart) => !below.has(chart.name) && chart.lines.some(({ points }) => new Set(points.map(([, y]) => y)).size > 1));
 }
 
-/** Charts that follow what is known. `update(charts, label, number)`, see `plot`. */
+/** A set of charts. For `update(charts, label, number)`, see `plot`. */
 export function plots() {
   const node = h("div", { class: "charts small" });
   let label = null;
@@ -42,7 +42,7 @@ export function curvesOf(job, signal) {
   const node = h("section", { class: "card", "aria-labelledby": "curves-title", hidden: true }, h("div", { class: "row" }, h("h2", { id: "curves-title" }, "Curves"), told, h("span", { class: "push" }), h("a", { href: `#/compare?jobs=${encodeURIComponent(job)}` }, "Compare with other jobs")), drawn.node);
   return {
     node,
-    /** Asks again if the job's record says something new. */
+    /** Fetches the charts again if the job's record has changed. */
     async update({ progress, result, state, attempt }) {
       if (!attempt || (progress ?? result ?? null) === null || !changed(node, progress, result, state)) return;
       try {
@@ -53,7 +53,7 @@ export function curvesOf(job, signal) {
         say(told, [...without, ...warnings].join("; "));
         drawn.update(some, () => "", () => 0);
       } catch {
-        // the page says by itself that the node does not answer; what was drawn stays
+        // A banner already reports an unreachable node, so keep the old charts.
       }
     },
   };

@@ -1,15 +1,12 @@
-// Questions to a person: what is asked before something is done, the token, the keys, and short words about what was done.
+// Dialogs for confirmations, the token and keyboard shortcuts, and toasts for the results of actions.
 
 import { Problem, keepToken, token } from "./api.js";
 import { h } from "./dom.js";
 
 const TOAST_MS = 6_000;
 
-/** Shows a dialog; answers the values of its fields by name, or null if it was closed.
- *
- * `fields`: [{name, label, type, value, hint, required, must}]; `must` is a word that has to be typed. `tied`: it belongs
- * to the page that is shown, and is closed when another one is.
- */
+/** Shows a dialog, and returns its field values by name, or null if it was dismissed. `fields` is [{name, label, type, value, hint, required, must}],
+ * where `must` is a word that has to be typed. A `tied` dialog closes when the user leaves the page. */
 export function ask({ title, text, fields = [], confirm = "OK", danger = false, note = null, back = true, tied = true }) {
   return new Promise((done) => {
     const inputs = fields.map(field);
@@ -37,7 +34,7 @@ export function ask({ title, text, fields = [], confirm = "OK", danger = false, 
       dialog.remove();
       done(answer);
     }
-    const gone = () => tied && close(null); // "this job" would be read as the one that is shown now
+    const gone = () => tied && close(null); // "this job" would otherwise seem to mean the new page's job
     window.addEventListener("hashchange", gone);
     document.body.append(dialog);
     dialog.showModal();
@@ -69,13 +66,13 @@ function field({ name, label, type = "text", value = "", hint = null, required =
   };
 }
 
-/** Asks for the cluster's token; answers it, or null. */
+/** Prompts for the cluster token, and returns it or null. */
 export async function askToken(why) {
   const told = await ask({
     title: "The cluster's token",
     text: why,
     fields: [{ name: "token", label: "Token", type: "password", hint: "It stays in this tab until you close it.", required: true }],
-    confirm: "Use it",
+    confirm: "Use token",
     tied: false,
   });
   if (told === null) return null;
@@ -83,13 +80,13 @@ export async function askToken(why) {
   return told.token;
 }
 
-/** The button of the header: gives a token, or forgets it. */
+/** The header's button, which sets or forgets the token. */
 export async function manageToken() {
   if (token() === null) {
-    if ((await askToken("Nodes that have a token want it for every change, and for every question from another machine.")) !== null) toast("This tab uses the token from now on.");
+    if ((await askToken("If the cluster has a token, it is needed for every change, and for all access from another machine.")) !== null) toast("This tab uses the token from now on.");
     return;
   }
-  const gone = await ask({ title: "The cluster's token", text: "This tab has a token. Forget it?", confirm: "Forget it" });
+  const gone = await ask({ title: "The cluster's token", text: "This tab has a token. Forget it?", confirm: "Forget token" });
   if (gone !== null) {
     keepToken(null);
     toast("The token is forgotten.");
@@ -105,16 +102,16 @@ export function showKeys() {
     ["g g", "the GPUs"],
     ["g f", "the files"],
     ["g e", "the events"],
-    ["g a", "what runs by itself"],
-    ["arrow keys", "from node to node on the map"],
+    ["g a", "automation"],
+    ["arrow keys", "move between nodes on the map"],
     ["?", "this list"],
     ["Esc", "close, or leave the search"],
   ];
   const note = h("dl", { class: "keys" }, keys.map(([key, what]) => [h("dt", {}, h("kbd", {}, key)), h("dd", {}, what)]));
-  return ask({ title: "Keys", note, confirm: "Close", back: false, tied: false }); // it is about every page
+  return ask({ title: "Keys", note, confirm: "Close", back: false, tied: false }); // it applies to every page
 }
 
-/** A short word at the edge of the page. Bad news stays until it is closed. */
+/** Shows a toast. An error stays until it is closed. */
 export function toast(text, { bad = false } = {}) {
   const root = document.getElementById("toasts");
   const close = h("button", { type: "button", class: "quiet", "aria-label": "Close", onclick: () => node.remove() }, "×");
@@ -124,7 +121,7 @@ export function toast(text, { bad = false } = {}) {
   if (!bad) setTimeout(() => node.remove(), TOAST_MS);
 }
 
-/** Does something that a button asked for, and says how it went. Answers what `act` answered, or null. */
+/** Runs a button's action and reports the outcome. Returns the result of `act`, or null. */
 export async function attempt(button, act, done) {
   if (button) button.disabled = true;
   try {
@@ -134,7 +131,7 @@ export async function attempt(button, act, done) {
     return told ?? true;
   } catch (problem) {
     if (!(problem instanceof Problem)) throw problem;
-    toast(problem.unknown ? `It may have been done, look before you do it again: ${problem.sentence}` : `Not done: ${problem.sentence}`, { bad: true });
+    toast(problem.unknown ? `It may have been done, so check before you retry: ${problem.sentence}` : `Not done: ${problem.sentence}`, { bad: true });
     return null;
   } finally {
     if (button) button.disabled = false;

@@ -1,4 +1,4 @@
-// What the processes of a running job do now, or wait for, and where in its code it is: for whoever wonders why nothing comes.
+// The card with a running job's processes and stack traces, for diagnosing a job that seems to hang.
 
 import { get, post } from "./api.js";
 import { attempt } from "./dialog.js";
@@ -12,14 +12,14 @@ export function doing(job, signal) {
   const told = h("p");
   const trouble = h("p", { class: "dim" });
   const stack = h("pre", { tabindex: "0", role: "region", "aria-label": "Stack", hidden: true });
-  const button = h("button", { type: "button", onclick: showStack }, "Where in its Python code");
-  const rows = table("Processes", [["Process", null], ["Does", null], ["For", "n"], ["CPU", "n"], ["Memory", "n"], ["Disk", "n extra"], ["GPU memory", "n extra"]], { tall: true });
+  const button = h("button", { type: "button", onclick: showStack }, "Python stack trace");
+  const rows = table("Processes", [["Process", null], ["Activity", null], ["For", "n"], ["CPU", "n"], ["Memory", "n"], ["Disk", "n extra"], ["GPU memory", "n extra"]], { tall: true });
   const node = h("section", { class: "card", "aria-labelledby": "doing-title", hidden: true }, h("div", { class: "row" }, h("h2", { id: "doing-title" }, "Now"), h("span", { class: "push" }), button), told, trouble, rows.node, stack);
   rows.node.hidden = true;
   let rank = 0;
   let runs = false;
   const path = (what) => `/jobs/${encodeURIComponent(job)}/${what}${rank ? `?rank=${rank}` : ""}`;
-  const asks = source({ name: "What it does", path: () => [path("processes")], every: EVERY_MS, draw, trouble, signal });
+  const asks = source({ name: "The processes", path: () => [path("processes")], every: EVERY_MS, draw, trouble, signal });
 
   function draw({ says, processes }) {
     say(told, says.charAt(0).toUpperCase() + says.slice(1));
@@ -39,9 +39,9 @@ export function doing(job, signal) {
       runs = state === "running";
       node.hidden = !runs && !history.some(({ reason }) => /no_sign_of_life|timeout/.test(reason));
       if (runs) asks.look();
-      else if (!node.hidden) draw({ says: "it does not run. Where it was is kept if it was ended for being late or silent.", processes: [] });
+      else if (!node.hidden) draw({ says: "the job is not running. Its stack trace is kept if it was terminated for its time limit or for inactivity.", processes: [] });
     },
-    /** Of a gang: whose. */
+    /** Selects a gang member. */
     ofMember(n) {
       if (rank === n) return;
       rank = n;

@@ -1,13 +1,13 @@
-// Building and keeping the page. Text only ever becomes text: there is no way in here for markup.
+// DOM helpers. Strings only ever become text nodes, so markup cannot be injected.
 
 const SVG = "http://www.w3.org/2000/svg";
 
-/** An element. `props`: attributes; `on…` are listeners, true is an empty attribute, null, undefined and false none. */
+/** Creates an element. In `props`, `on…` are listeners, true is an empty attribute, and null, undefined and false are omitted. */
 export function h(name, props = {}, ...children) {
   return fill(document.createElement(name), props, children);
 }
 
-/** The same for SVG. */
+/** Like `h`, for SVG. */
 export function svg(name, props = {}, ...children) {
   return fill(document.createElementNS(SVG, name), props, children);
 }
@@ -22,7 +22,7 @@ function fill(node, props, children) {
   return node;
 }
 
-/** Sets a text if it is another one: what is selected stays selected, and nothing is announced twice. */
+/** Sets the text only if it differs, which keeps the selection and avoids repeated announcements. */
 export function say(node, text) {
   const now = text === null || text === undefined ? "" : String(text);
   if (node.textContent !== now) node.textContent = now;
@@ -31,7 +31,7 @@ export function say(node, text) {
 
 const drawn = new WeakMap();
 
-/** Whether this is something else than what was drawn into the node last time. */
+/** Whether these values differ from those last drawn into the node. */
 export function changed(node, ...what) {
   const now = JSON.stringify(what);
   if (drawn.get(node) === now) return false;
@@ -45,7 +45,7 @@ export function attr(node, name, value) {
   return node;
 }
 
-/** Puts these nodes in, in this order, moving no more than it must: what has the focus keeps it. */
+/** Sets the children with as few moves as possible, so that the focus is kept. */
 export function place(parent, nodes) {
   const wanted = nodes.filter(Boolean);
   const keep = new Set(wanted);
@@ -57,7 +57,7 @@ export function place(parent, nodes) {
   }
 }
 
-/** A list that follows its items. `make(item)` gives {node, update(item)}; an item keeps its node as long as it is there. */
+/** A keyed list. `make(item)` returns {node, update(item)}, and an item keeps its node while it is listed. */
 export function list(parent, key, make) {
   let rows = new Map();
   return (items) => {
@@ -73,7 +73,7 @@ export function list(parent, key, make) {
   };
 }
 
-/** Runs `act` at most once a frame, however often it is asked for. */
+/** Runs `act` at most once per frame. */
 export function oncePerFrame(act) {
   let asked = false;
   return () => {
@@ -86,8 +86,8 @@ export function oncePerFrame(act) {
   };
 }
 
-/** A table with a caption and column heads; `columns` are [text, class]. `tall`: where there is little room, each row's cells
- * stand below each other beside its head. Answers {node, body}. */
+/** Creates a table with a caption, and returns {node, body}. `columns` are [text, class]. A `tall` table stacks each row's cells on narrow
+ * screens. */
 export function table(caption, columns, { hidden = true, wide = false, tall = false } = {}) {
   const body = h("tbody");
   const head = h("thead", {}, h("tr", {}, columns.map(([text, kind]) => h("th", { scope: "col", class: kind }, text))));

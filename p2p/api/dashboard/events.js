@@ -1,4 +1,4 @@
-// What happens, as it happens. Events of jobs stand apart from those of nodes, leaders, daemons and alerts.
+// The live event feed. Job events are listed separately from those of nodes, leaders, daemons and alerts.
 
 import { h, list, oncePerFrame, place, say } from "./dom.js";
 import { clock, count, duration, exact, inBrief } from "./format.js";
@@ -11,8 +11,8 @@ const SHOWN = { cluster: /^(?!WORK_)/, work: /^WORK_/, alerts: /^ALERT_/ };
 const SORTS = [["cluster", "Nodes, leaders, alerts"], ["work", "Jobs"]];
 const MOST_OF_EACH = 100;
 
-/** The newest first, and of those of one array only the newest, with how many there were. `alike`: also of jobs that say the same.
- * How a process ended is no figure: 1 and 137 are different things. */
+/** Sorts newest first, and merges the events of an array into one with a count. `alike` also merges jobs whose messages differ only in numbers.
+ * Different exit codes are never merged. */
 export function once(events, alike = false) {
   const found = new Map();
   for (const event of events.toReversed()) {
@@ -26,7 +26,7 @@ export function once(events, alike = false) {
   return [...found.values()];
 }
 
-/** Both sorts beside each other. */
+/** Both feeds, side by side. */
 export function eventLists(most, alike) {
   const parts = SORTS.map(([sort, title]) => {
     const rows = h("ol", { class: "event-list", "aria-label": title });
@@ -40,30 +40,30 @@ export function eventLists(most, alike) {
       for (const { sort, none, show } of parts) {
         const some = once(events.filter((event) => SHOWN[sort].test(event.type)), alike).slice(0, most);
         show(some);
-        say(none, some.length ? "" : state.stream === "live" ? "None lately." : "Not connected to the events yet.");
+        say(none, some.length ? "" : state.stream === "live" ? "No recent events." : "Not connected to the events yet.");
         none.hidden = some.length > 0;
       }
     },
   };
 }
 
-/** A row of a list of events, for `list`. */
+/** An event's row, for `list`. */
 export function eventRow(event) {
   const kind = BAD.has(event.type) ? "bad" : WARN.has(event.type) ? "warn" : GOOD.has(event.type) ? "good" : "calm";
   const { event: _name, at, job, node, worker, error, reason, ...rest } = event.data;
-  if (error) delete rest.exit_code; // it begins with that
+  if (error) delete rest.exit_code; // the error starts with it
   if (error && rest.cause === "exit") delete rest.cause;
-  const all = event.times > 1 && event.array; // what differs between its members is not told of one of them
+  const all = event.times > 1 && event.array; // omit the details that differ between members
   const of = all || job;
   const alert = event.type.startsWith("ALERT_") && rest.message;
   const said = error ? inBrief(String(error)) : alert || reason;
-  const text = event.type === "LOST" ? `${event.data.events} events came faster than this connection takes them` : Object.entries(alert ? { severity: rest.severity, alert: rest.alert } : all ? { kind: rest.kind } : rest).map(([key, value]) => told(key, value)).join(" · ");
+  const text = event.type === "LOST" ? `${event.data.events} events were dropped because this connection was too slow` : Object.entries(alert ? { severity: rest.severity, alert: rest.alert } : all ? { kind: rest.kind } : rest).map(([key, value]) => told(key, value)).join(" · ");
   return {
     node: h(
       "li",
       { class: kind },
       h("time", { title: exact(at) }, clock(at)),
-      h("span", { class: "type" }, event.type, event.times > 1 ? h("span", { class: "times-told", title: "so often of late" }, ` × ${count(event.times)}`) : null),
+      h("span", { class: "type" }, event.type, event.times > 1 ? h("span", { class: "times-told", title: "number of recent occurrences" }, ` × ${count(event.times)}`) : null),
       h(
         "span",
         { class: "what" },
@@ -77,7 +77,7 @@ export function eventRow(event) {
   };
 }
 
-/** A field in words: times and spans as people read them. */
+/** Formats a field, with readable times and durations. */
 function told(key, value) {
   if (Number.isFinite(value) && /^since$|_at$/.test(key)) return `${key} ${clock(value)}`;
   if (Number.isFinite(value) && key.endsWith("_ms")) return `${key.slice(0, -3)} ${value > 1e11 ? clock(value / 1000) : duration(value / 1000)}`;
@@ -87,7 +87,7 @@ function told(key, value) {
 export function mount(root, { query }) {
   const types = h("select", { "aria-label": "Types of events", onchange: choose });
   const box = h("input", { type: "search", placeholder: "job, node, word…", "aria-label": "Filter the events", "data-search": true, autocomplete: "off", oninput: () => draw() });
-  const hold = h("button", { type: "button", "aria-pressed": "false", onclick: toggle }, "Hold");
+  const hold = h("button", { type: "button", "aria-pressed": "false", onclick: toggle }, "Pause");
   const told = h("p", { class: "dim" });
   const rows = h("ol", { class: "event-list", "aria-label": "Events, newest first" });
   const show = list(rows, (event) => event.name, eventRow);
@@ -110,7 +110,7 @@ export function mount(root, { query }) {
   function toggle() {
     held = held ? null : state.events.slice();
     hold.setAttribute("aria-pressed", String(Boolean(held)));
-    say(hold, held ? "Go on" : "Hold");
+    say(hold, held ? "Resume" : "Pause");
     draw();
   }
 
@@ -125,7 +125,7 @@ export function mount(root, { query }) {
     single.hidden = !type;
     if (type) show(once(wanted));
     else both.update(wanted);
-    const how = held ? "held" : state.stream === "live" ? "live" : "not connected, trying again";
+    const how = held ? "paused" : state.stream === "live" ? "live" : "reconnecting";
     say(told, `${count(wanted.length)} of the newest ${count(all.length)} · ${how}`);
   }
 

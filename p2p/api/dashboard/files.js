@@ -1,4 +1,4 @@
-// Names of files: the newest version of each, how large it is and which nodes have it; and of one name all its versions.
+// The Files page: the newest version of each name with its size and nodes, or all versions of one name.
 
 import { h, list, place, say, table } from "./dom.js";
 import { ago, bytes, count, exact, plural } from "./format.js";
@@ -7,7 +7,7 @@ import { now } from "./store.js";
 
 const MOST = 1_000;
 
-/** Where files are: how many nodes, and which. */
+/** Describes the nodes that store some files. */
 export function where(nodes) {
   return nodes.length ? `${plural(nodes.length, "node")}: ${nodes.slice(0, 5).join(", ")}${nodes.length > 5 ? ", …" : ""}` : "no node";
 }
@@ -25,7 +25,7 @@ export function mount(root, { id }) {
     id ? h("p", { class: "crumbs" }, h("a", { href: "#/files" }, "Files"), " / ", id) : null,
     h("div", { class: "row" }, h("h1", { tabindex: "-1" }, id ?? "Files"), told, h("span", { class: "push" }), filter),
     trouble,
-    h("section", { class: "card", "aria-label": "Files" }, rows.node, h("p", { class: "dim" }, id ? `p2pctl files get ${id} fetches it.` : "p2pctl files put FOLDER NAME gives files a name, by which jobs ask for them.")),
+    h("section", { class: "card", "aria-label": "Files" }, rows.node, h("p", { class: "dim" }, id ? `p2pctl files get ${id} downloads it.` : "p2pctl files put FOLDER NAME uploads files under a name that jobs can use as an input.")),
   ]);
   say(told, "Asking…");
   const path = id ? `/files/${id.split("/").map(encodeURIComponent).join("/")}` : `/files?limit=${MOST}`;
@@ -38,7 +38,7 @@ export function mount(root, { id }) {
     show(wanted);
     rows.node.hidden = !known.length;
     filter.hidden = Boolean(id) || !known.length;
-    say(told, `${id ? plural(known.length, "version") : plural(known.length, "name")}${known.length === MOST ? ", or more: p2pctl files list PREFIX" : ""}${wanted.length < known.length ? ` · ${count(wanted.length)} fit` : ""}`);
+    say(told, `${id ? plural(known.length, "version") : plural(known.length, "name")}${known.length === MOST ? ", or more: p2pctl files list PREFIX" : ""}${wanted.length < known.length ? ` · ${count(wanted.length)} match` : ""}`);
   }
 
   return { update: asked.look, stop: () => ending.abort() };

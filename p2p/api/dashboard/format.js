@@ -1,4 +1,4 @@
-// Figures and times as people read them.
+// Formatting of numbers and times.
 
 const COUNT = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 
@@ -8,7 +8,7 @@ export function count(n) {
   return Number.isFinite(n) ? COUNT.format(n) : NONE;
 }
 
-/** 1234567 as 1.2 M: for where there is little room. */
+/** The short form of a number: 1234567 as 1.2 M. */
 export function short(n) {
   if (!Number.isFinite(n)) return NONE;
   if (Math.abs(n) < 10_000) return COUNT.format(n);
@@ -40,7 +40,7 @@ export function megabytes(mb) {
   return `${(mb / 1_048_576).toFixed(1)} TB`;
 }
 
-/** 1234567 as 1.2 MB: of files, whose sizes other programs tell so too. */
+/** A file size in decimal units: 1234567 as 1.2 MB. */
 export function bytes(n) {
   if (!Number.isFinite(n)) return NONE;
   const at = Math.min(Math.floor(Math.log10(Math.max(n, 1)) / 3), 4);
@@ -52,7 +52,7 @@ export function percent(x) {
   return Number.isFinite(x) ? `${Math.round(x)} %` : NONE;
 }
 
-/** Of unix seconds: the time, with the day if it is not today. */
+/** Formats unix seconds as a time, with the date unless it is today. */
 export function clock(at) {
   if (!Number.isFinite(at)) return NONE;
   const date = new Date(at * 1000);
@@ -60,7 +60,7 @@ export function clock(at) {
   return date.toDateString() === new Date().toDateString() ? time : `${day(date)} ${time}`;
 }
 
-/** As it is, for titles and detail: 2026-03-01 12:00:03.250 with the offset of the viewer. */
+/** The exact time for tooltips, such as 2026-03-01 12:00:03.250, with the viewer's UTC offset. */
 export function exact(at) {
   if (!Number.isFinite(at)) return NONE;
   const date = new Date(at * 1000);
@@ -74,38 +74,38 @@ export function ago(at, now) {
   return Number.isFinite(at) ? `${duration(now - at)} ago` : NONE;
 }
 
-/** Of an answer out of a copy: how old that is. A node that was started again without a leader does not know. */
+/** Describes the age of a stale copy. A node that restarted without a leader does not know it. */
 export function copyOf({ age_seconds }) {
-  return Number.isFinite(age_seconds) ? `a copy of ${duration(age_seconds)} ago` : "a copy of unknown age";
+  return Number.isFinite(age_seconds) ? `a copy from ${duration(age_seconds)} ago` : "a copy of unknown age";
 }
 
-/** Seconds that a job has run, or ran to its end; null if it does not run. One that waits for its next attempt, or was cancelled
- * while it did, still tells when the last one began, and not when that ended (as `p2pctl jobs`). */
+/** A job's run time in seconds, as in `p2pctl jobs`. It is null between attempts, or after a cancellation between them, because the record has the
+ * last attempt's start but not its end. */
 export function ranFor(job, now) {
   const has = job.state === "cancelled" ? job.worker || job.nodes > 1 : !["waiting", "pending", "claimed"].includes(job.state);
   return has && job.started_at ? (job.finished_at ?? now) - job.started_at : null;
 }
 
-/** A command as one would type it. */
+/** Quotes a command for a shell. */
 export function shell(words) {
   if (!Array.isArray(words)) return String(words ?? "");
   return words.map((word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${String(word).replaceAll("'", "'\\''")}'`)).join(" ");
 }
 
-/** An error as {how, rest}: how it ended, and what was said last, if that is more than one line. */
+/** Splits an error into {how, rest}: how the process exited, and its last output if that has several lines. */
 export function ending(error) {
   const [, how, rest] = /^([^\n]{1,80}?): *\n?([^]*\n[^]*)$/.exec(error) ?? [];
   if (rest !== undefined) return { how, rest };
   return error.includes("\n") ? { how: "", rest: error } : { how: error, rest: "" };
 }
 
-/** The same in a line: of a traceback the last one counts. */
+/** An error as one line, which for a traceback is the last. */
 export function inBrief(error) {
   const { how, rest } = ending(error);
   return [how, rest.trimEnd().split("\n").at(-1).trim()].filter(Boolean).join(": … ");
 }
 
-/** A reason that the node gives itself, as people say it. */
+/** The readable form of a machine-readable reason. */
 export function inWords(reason) {
   return reason === "cuda_oom" ? "out of GPU memory" : reason;
 }
@@ -114,7 +114,7 @@ export function plural(n, one, many = `${one}s`) {
   return `${count(n)} ${n === 1 ? one : many}`;
 }
 
-/** A long name without its middle: names differ at their ends. */
+/** Shortens a long name in the middle, because names tend to differ at their ends. */
 export function middle(name, most) {
   return name.length > most ? `${name.slice(0, most / 2)}…${name.slice(1 - most / 2)}` : name;
 }

@@ -1,17 +1,17 @@
-// Who answers, how fresh it is, and what to do when it is not: the line under the header, and the banners.
+// The status line under the header, and the banners that warn about stale data, a missing leader or an unreachable node.
 
 import { h, list, say } from "./dom.js";
 import { clock, count, duration, plural } from "./format.js";
 import { age, now, state } from "./store.js";
 
 const OLD_SECONDS = 15;
-const CHANGE_MS = 20_000; // how long a change of leaders is told
+const CHANGE_MS = 20_000; // how long a leader change is announced
 
 export function facts(node) {
   const { peer, queue, lost } = state;
   if (!peer) {
     const refused = state.problems.peer?.status === 401;
-    return say(node, lost ? "This node does not answer." : refused ? "This node wants the token." : "Asking this node…");
+    return say(node, lost ? "This node is not responding." : refused ? "This node requires the token." : "Loading…");
   }
   const asOf = queue?.as_of ?? peer.as_of;
   const old = Math.max(age("peer"), age(queue ? "queue" : "peer"));
@@ -28,24 +28,24 @@ export function facts(node) {
   );
 }
 
-/** The banners that are due: [{id, kind, text, age, way, links}]. `text` stays as it is while the matter does. */
+/** The current banners as [{id, kind, text, age, way, links}]. `text` is constant while its condition lasts. */
 export function due() {
   const { peer, queue, lost } = state;
   const found = [];
   const old = Math.max(age("peer"), queue ? age("queue") : 0);
   const refused = Object.values(state.problems).find((problem) => problem.status === 401);
   if (refused) {
-    found.push({ id: "token", kind: "warn", text: "This node shows nothing more without the cluster's token. Press Token, at the top." });
+    found.push({ id: "token", kind: "warn", text: "This node requires the cluster's token. Click Token at the top to enter it." });
   }
   if (lost) {
     found.push({
       id: "lost",
       kind: "bad",
       text: peer
-        ? `${peer.node_id}, which serves this page, does not answer. What you see is what it said at ${clock(now() - age("peer"))}.`
-        : "The node that serves this page does not answer.",
+        ? `${peer.node_id}, which serves this page, is not responding. The data shown is from ${clock(now() - age("peer"))}.`
+        : "The node that serves this page is not responding.",
       age: peer ? old : null,
-      way: "Go on at",
+      way: "Continue at",
       links: others(),
     });
   } else if (peer && !peer.leader_id) {
@@ -54,11 +54,11 @@ export function due() {
     found.push({ id: "stale", kind: "warn", text: `Stale copy: the leader ${peer?.leader_id ?? ""} did not confirm this in time.`, age: old });
   } else if (peer && old > OLD_SECONDS) {
     const why = Object.values(state.problems)[0]?.message;
-    found.push({ id: "old", kind: "warn", text: `This is old${why ? `: ${why}` : ""}.`, age: old });
+    found.push({ id: "old", kind: "warn", text: `This data is out of date${why ? `: ${why}` : ""}.`, age: old });
   }
   if (!lost && peer?.leader_id && state.change && performance.now() - state.change.at < CHANGE_MS) {
     const { from, to } = state.change;
-    found.push({ id: "changed", kind: "info", text: `${to} leads now, in term ${count(peer.term)}; before it was ${from}. What was acknowledged is kept.` });
+    found.push({ id: "changed", kind: "info", text: `${to} is now the leader, in term ${count(peer.term)}, replacing ${from}. All acknowledged writes are kept.` });
   }
   if (!lost && peer && found.length === 0) found.push(...oldParts());
   if (!lost && peer?.not_ready && peer.leader_id && peer.not_ready !== "no leader") {
@@ -69,34 +69,34 @@ export function due() {
 
 const PARTS = { nodes: "the nodes", alerts: "alerts", history: "the past hour" };
 
-/** What is shown of a part that does not come any more, while the rest does: it would pass for news. */
+/** Banners for topics that fail to refresh while the others succeed, which would otherwise look current. */
 function oldParts() {
   return Object.keys(PARTS)
     .filter((name) => state.problems[name] && state.problems[name].status !== 404 && Number.isFinite(age(name)) && age(name) > OLD_SECONDS)
-    .map((name) => ({ id: `old-${name}`, kind: "warn", text: `What is shown of ${PARTS[name]} is old: ${state.problems[name].message}.`, age: age(name) }));
+    .map((name) => ({ id: `old-${name}`, kind: "warn", text: `The data for ${PARTS[name]} is out of date: ${state.problems[name].message}.`, age: age(name) }));
 }
 
-/** {text, way, links}. Whom this node reaches it asks who leads (gossip): none of them can do more than it can, and no
- * page of theirs is offered. Those that it does not reach may have a leader, if they run. */
+/** Returns {text, way, links}. It links only to nodes that this node cannot reach. Those that it reaches would have reported a leader by gossip, but
+ * the others may have one. */
 function leaderless(peer) {
   const members = Object.entries(state.nodes?.nodes ?? {});
   const voters = peer.voters?.length ? peer.voters : members.filter(([, node]) => node.role !== "worker").map(([name]) => name);
   const there = (name) => name === peer.node_id || (state.nodes?.nodes?.[name]?.state === "alive" && !peer.unreached_voters?.includes(name));
   const missing = voters.filter((name) => !there(name));
   const majority = Math.floor(voters.length / 2) + 1;
-  if (!voters.length) return { text: "No leader: nobody is known to lead. Nothing can be changed until there is one." };
-  if (voters.length - missing.length >= majority) return { text: "No leader: one is being elected. Nothing can be changed until then; jobs run on." };
+  if (!voters.length) return { text: "No leader is known. Nothing can be changed until there is one." };
+  if (voters.length - missing.length >= majority) return { text: "No leader: one is being elected. Nothing can be changed until then. Running jobs continue." };
   const some = missing.length === 1 ? missing[0] : `${missing.slice(0, 5).join(", ")}${missing.length > 5 ? ", …" : ""}`;
   return {
     text:
       `No leader: ${peer.node_id} is cut off. It reaches ${voters.length - missing.length} of ${plural(voters.length, "voter")} and a majority is ` +
-      `${majority}; no node that it reaches has a leader. Nothing can be changed, jobs run on. What you see is its own copy.`,
-    way: `Start ${missing.length === 1 ? "" : "one of "}${some} again. If they run and only the way there is broken, go on at`,
+      `${majority}; no node that it reaches has a leader. Nothing can be changed, but running jobs continue. This page shows the node's own copy.`,
+    way: `Start ${missing.length === 1 ? "" : "one of "}${some} again. If they are running and only the network is broken, continue at`,
     links: others((_, name) => missing.includes(name)),
   };
 }
 
-/** The dashboards of the other nodes that can be dialled: [name, URL], those that were alive first. */
+/** The dashboards of the other nodes that have an address, as [name, URL], with those last seen alive first. */
 function others(fits = () => true) {
   const rank = { alive: 0, suspect: 1 };
   return Object.entries(state.nodes?.nodes ?? {})
@@ -108,7 +108,7 @@ function others(fits = () => true) {
 
 function banner(one) {
   const text = h("span");
-  const old = h("span", { class: "age", "aria-hidden": "true" }); // else every second would be read out
+  const old = h("span", { class: "age", "aria-hidden": "true" }); // otherwise a screen reader would announce every second
   const links = h("span", { class: "links" });
   const ways = list(
     links,
@@ -125,7 +125,7 @@ function banner(one) {
     update(next) {
       node.className = `banner ${next.kind}`;
       say(text, next.text);
-      say(old, next.age === Infinity ? " Nobody knows how old it is." : next.age ? ` It is ${duration(Math.floor(next.age))} old.` : "");
+      say(old, next.age === Infinity ? " The data's age is unknown." : next.age ? ` The data is ${duration(Math.floor(next.age))} old.` : "");
       links.parentNode.hidden = !next.links?.length;
       say(way, next.way);
       ways(next.links ?? []);
@@ -133,7 +133,7 @@ function banner(one) {
   };
 }
 
-/** Keeps the banners in `root`; greys the page when what it shows is old. */
+/** Updates the banners in `root`, and greys out the page when its data is stale. */
 export function keepBanners(root) {
   const show = list(root, (one) => one.id, banner);
   return () => {

@@ -1,4 +1,4 @@
-// Who has the GPUs, who had them over the last hours, and how many hours that makes. GPUs of a node with the same story are one row.
+// The GPUs page: current allocations, a timeline and GPU hours. A node's GPUs with identical data share a row.
 
 import { meter } from "./charts.js";
 import { changed, h, list, place, say, svg, table } from "./dom.js";
@@ -7,7 +7,7 @@ import { source } from "./source.js";
 import { now } from "./store.js";
 
 const MOST_ROWS = 300;
-const STATES = { stranger: "held by other programs", unhealthy: "unhealthy", unknown: "not known" };
+const STATES = { stranger: "held by other programs", unhealthy: "unhealthy", unknown: "unknown" };
 const ORDER = ["allocated", "stranger", "unhealthy", "unknown", "free"];
 const W = 1_000;
 
@@ -22,13 +22,13 @@ export function mount(root) {
   const silent = h("p", { class: "note", hidden: true });
   const axis = h("div", { class: "axis" });
   const [heldCut, pastCut] = [0, 0].map(() => h("p", { class: "dim", hidden: true }));
-  const held = table("Who has the GPUs", [["GPU", null], ["Job", null], ["User", null], ["For", "n"], ["Busy", "n"], ["Memory", "n extra"], ["Model", "extra"]], { tall: true });
-  const past = table("Who had the GPUs", [["GPU", null], [axis, "strip"], ["Allocated", "n extra"]]);
-  const spent = table("GPU hours", [["Whose", null], ["Allocated", "n"], ["Busy", "n"], ["Busy share", "extra"]]);
+  const held = table("Current GPU allocations", [["GPU", null], ["Job", null], ["User", null], ["For", "n"], ["Busy", "n"], ["Memory", "n extra"], ["Model", "extra"]], { tall: true });
+  const past = table("GPU allocation history", [["GPU", null], [axis, "strip"], ["Allocated", "n extra"]]);
+  const spent = table("GPU hours", [["Owner", null], ["Allocated", "n"], ["Busy", "n"], ["Busy share", "extra"]]);
   const [showHeld, showPast, showSpent] = [list(held.body, (row) => row.key, heldRow), list(past.body, (row) => row.key, pastRow), list(spent.body, (row) => String(row.of), spentRow)];
   const hours = choice("Show the last", { 6: "6 hours", 24: "24 hours", 72: "3 days", 168: "7 days", 720: "30 days" }, "24", () => timeline.anew());
-  const by = choice("Add up by", { user: "user", group: "group", kind: "kind" }, "user", () => sums.anew());
-  const days = choice("Of the last", { 1: "day", 7: "7 days", 30: "30 days" }, "7", () => sums.anew());
+  const by = choice("Sum by", { user: "user", group: "group", kind: "kind" }, "user", () => sums.anew());
+  const days = choice("In the last", { 1: "day", 7: "7 days", 30: "30 days" }, "7", () => sums.anew());
   let known = null;
   let told = null;
   const current = part("The list", () => "/gpus", 5_000, (body) => ((known = body), drawNow()));
@@ -40,7 +40,7 @@ export function mount(root) {
     h("div", { class: "row" }, h("h1", { tabindex: "-1" }, "GPUs"), totals, h("span", { class: "push" }), filter),
     silent,
     card("Now", null, current.trouble, held.node, heldCut),
-    card("Timeline", hours, timeline.trouble, h("p", { class: "dim" }, "The higher a bar, the busier the GPU: a thin line is a job that leaves it idle."), past.node, pastCut),
+    card("Timeline", hours, timeline.trouble, h("p", { class: "dim" }, "A bar's height shows the GPU's utilization. A thin line is a job that leaves its GPU idle."), past.node, pastCut),
     card("GPU hours", [by, days], sums.trouble, spent.node),
   ]);
   say(totals, "Asking…");
@@ -54,7 +54,7 @@ export function mount(root) {
     if (!known) return;
     const { all, allocated, free, ...rest } = known.totals;
     say(totals, all ? [`${count(allocated)} of ${plural(all, "GPU")} allocated`, `${count(free)} free`, ...Object.entries(STATES).filter(([state]) => rest[state]).map(([state, words]) => `${count(rest[state])} ${words}`)].join(", ") : "There is no GPU.");
-    say(silent, known.unreachable.length ? `Did not answer: ${known.unreachable.join(", ")}.` : "");
+    say(silent, known.unreachable.length ? `No response from: ${known.unreachable.join(", ")}.` : "");
     silent.hidden = !silent.textContent;
     const since = (row) => Math.min(...row.jobs.map((job) => job.since ?? now()), now());
     const rows = alike(known.gpus, (gpu) => [gpu.node, gpu.model, gpu.state, gpu.why, gpu.jobs.map((job) => [job.id, job.attempt]), gpu.strangers.length ? gpu.uuid : ""]);
@@ -85,14 +85,14 @@ function choice(label, options, value, onchange) {
   return node;
 }
 
-/** As many rows as can be drawn soon; `cut` says so if there are more. */
+/** Limits the rows for speed, and notes that in `cut`. */
 function first(cut, rows) {
-  say(cut, rows.length ? `Drawn are ${MOST_ROWS} of ${count(rows.length)} rows; the filter finds the others.` : "None.");
+  say(cut, rows.length ? `Showing ${MOST_ROWS} of ${count(rows.length)} rows. Use the filter to find the others.` : "None.");
   cut.hidden = rows.length > 0 && rows.length <= MOST_ROWS;
   return rows.slice(0, MOST_ROWS);
 }
 
-/** One row for the GPUs of which `story` is the same, with all their `indexes`. */
+/** Merges GPUs with the same `story` into one row with all their `indexes`. */
 function alike(gpus, story) {
   const rows = new Map();
   for (const gpu of gpus) {
@@ -103,7 +103,7 @@ function alike(gpus, story) {
   return [...rows.values()];
 }
 
-/** "0–3, 6" */
+/** Formats indexes as ranges, such as "0–3, 6". */
 function numbers(each) {
   const runs = [];
   for (const { index } of each) {
@@ -162,7 +162,7 @@ function words(bar) {
   return [who, bar.user, `${clock(bar.began)} to ${clock(bar.ended)}`, bar.busy === null ? "" : `${percent(bar.busy)} busy`].filter(Boolean).join(", ");
 }
 
-/** Which colour: the same for a job wherever it is. */
+/** Picks a stable colour for a job. */
 function hue(text) {
   return [...text].reduce((sum, char) => (sum * 31 + char.codePointAt(0)) % 9_973, 7) % 5;
 }
@@ -178,7 +178,7 @@ function spentRow() {
     update(row) {
       const part = row.measured_hours ? row.busy_hours / row.measured_hours : null;
       const shown = (hours) => (Number.isFinite(hours) ? hours.toFixed(hours < 100 ? 1 : 0) : NONE);
-      say(name, row.of ?? "not known");
+      say(name, row.of ?? "unknown");
       say(cells[0], shown(row.allocated_hours));
       say(cells[1], shown(part === null ? null : row.allocated_hours * part));
       say(share, part === null ? NONE : percent(part * 100));

@@ -1,4 +1,4 @@
-// The shapes that go with roles and states, so that nothing is told by colour alone.
+// Icons for roles and states, so that nothing depends on colour alone.
 
 import { h, svg } from "./dom.js";
 

@@ -1,4 +1,4 @@
-// One job: what it is, where it stands and why, its story, what it made, its log; and what may be done with it.
+// The page of one job: its details, state, history, outputs, log and actions.
 
 import { post } from "./api.js";
 import { curvesOf } from "./curves.js";
@@ -18,9 +18,9 @@ const MOST_COMPARED = 100;
 const OVER = new Set(["completed", "failed", "cancelled"]);
 
 const ORDERS = {
-  cancel: { name: "Cancel", text: "It ends for good; what it runs is asked to end, then killed.", danger: true, fits: (job) => !OVER.has(job.state) },
-  release: { name: "Release", text: "It goes back to the line and may start elsewhere; what it runs here is ended. No attempt is spent.", fits: (job) => ["claimed", "running"].includes(job.state) },
-  retry: { name: "Retry", text: "It starts over with all its attempts.", fits: (job) => (job.counts ? job.counts.failed > 0 : ["failed", "cancelled"].includes(job.state)) },
+  cancel: { name: "Cancel", text: "The job is cancelled. Its processes get SIGTERM, and are killed after the grace period.", danger: true, fits: (job) => !OVER.has(job.state) },
+  release: { name: "Release", text: "The job's processes are terminated, and it returns to the queue. The attempt is not counted.", fits: (job) => ["claimed", "running"].includes(job.state) },
+  retry: { name: "Retry", text: "The job is restarted with a full set of attempts.", fits: (job) => (job.counts ? job.counts.failed > 0 : ["failed", "cancelled"].includes(job.state)) },
 };
 
 export function mount(root, { id }) {
@@ -30,7 +30,7 @@ export function mount(root, { id }) {
   const actions = h("div", { class: "row actions" });
   const why = h("p", { class: "note" });
   const cause = h("strong");
-  const words = h("pre", { tabindex: "0", role: "region", "aria-label": "The last words" });
+  const words = h("pre", { tabindex: "0", role: "region", "aria-label": "Last output" });
   const error = h("div", { class: "note bad", role: "region", "aria-label": "Error" }, cause, words);
   const warnings = h("div", { class: "note warn", role: "region", "aria-label": "Warnings", hidden: true });
   const facts = h("dl", { class: "facts-list" });
@@ -51,19 +51,19 @@ export function mount(root, { id }) {
     return { node, update: ([, text]) => say(node, text) };
   });
   const logCard = h("section", { class: "card", "aria-labelledby": "log-title", hidden: true }, h("div", { class: "row" }, h("h2", { id: "log-title" }, "Log"), h("span", { class: "push" }), ranks, attempts), logs.node);
-  const facing = h("section", { class: "card", "aria-label": "Facts" }, facts);
-  const telling = h("section", { class: "card", "aria-labelledby": "story-title" }, h("h2", { id: "story-title" }, "Story"), story);
+  const facing = h("section", { class: "card", "aria-label": "Details" }, facts);
+  const telling = h("section", { class: "card", "aria-labelledby": "story-title" }, h("h2", { id: "story-title" }, "History"), story);
 
   const left = outputs(id, going.signal);
   const curves = curvesOf(id, going.signal);
   const doings = doing(id, going.signal);
   const head = [h("p", { class: "crumbs" }, h("a", { href: "#/jobs" }, "Jobs"), " / ", id), h("div", { class: "row" }, title, badge, h("span", { class: "push" }), actions), why, error, warnings, array, doings.node];
   const both = h("div", { class: "two" }, facing, h("div", { class: "stack" }, telling, outcome));
-  /** Of what has failed one asks why: the log stands before the rest. */
+  /** Arranges the cards. For a failed job the log comes first. */
   const arrange = (failed) => place(root, failed ? [...head, logCard, both, curves.node, gang, left.node] : [...head, both, curves.node, gang, left.node, logCard]);
   arrange(false);
   say(title, id);
-  say(why, "Asking for the job…");
+  say(why, "Loading the job…");
   error.hidden = true;
 
   let due = 0;
@@ -76,13 +76,13 @@ export function mount(root, { id }) {
     const mine = (asking = {});
     try {
       const job = await fetchJob();
-      if (going.signal.aborted || asking !== mine) return; // from before what has just been ordered
+      if (going.signal.aborted || asking !== mine) return; // the response predates the latest action
       due = performance.now() + (OVER.has(job.state) ? 4 * EVERY_MS : EVERY_MS);
       draw(job);
     } catch (problem) {
       if (going.signal.aborted || asking !== mine) return;
       due = performance.now() + EVERY_MS;
-      say(why, problem.status === 404 ? `There is no job ${id}, or it is not remembered any more.` : `It is not available now: ${problem.sentence ?? problem.message}`);
+      say(why, problem.status === 404 ? `There is no job ${id}, or it has been deleted.` : `The job is not available now: ${problem.sentence ?? problem.message}`);
       why.hidden = false;
     } finally {
       if (asking === mine) asking = null;
@@ -106,7 +106,7 @@ export function mount(root, { id }) {
     document.title = `${nameOf(job) || job.id} · P2P orchestrator`;
     if (changed(badge, job.state)) place(badge, [pill(job.state)]);
     buttons(job);
-    const stale = job.as_of?.consistency === "stale" ? `As ${copyOf(job.as_of)} has it. ` : "";
+    const stale = job.as_of?.consistency === "stale" ? `This is ${copyOf(job.as_of)}. ` : "";
     const words = job.why_pending ? `Why it has not started: ${job.why_pending}` : OVER.has(job.state) && job.reason && !job.error ? `Reason: ${job.reason}` : "";
     say(why, stale + words);
     why.hidden = !(stale + words);
@@ -128,7 +128,7 @@ export function mount(root, { id }) {
     return undefined;
   }
 
-  /** How it ended, and the last lines of what it said of that: of a traceback the last one counts. */
+  /** Shows how the job failed, and the last lines of its error. */
   function drawError(job) {
     // The text of the error also contains the warnings, which are shown separately.
     const failure = (job.warnings ?? []).reduceRight((text, warning) => text.replace(`; ${warning}`, "").replace(warning, ""), job.error ?? "");
@@ -168,7 +168,7 @@ export function mount(root, { id }) {
   }
 
   async function retryMembers(button) {
-    const told = await ask({ title: "Retry the failed members?", text: `${plural(known.counts.failed ?? 0, "failed member")} of this array, as of now. They start over with all their attempts.`, confirm: "Retry" });
+    const told = await ask({ title: "Retry the failed members?", text: `${plural(known.counts.failed ?? 0, "failed member")} of this array will be restarted with a full set of attempts.`, confirm: "Retry" });
     if (!told) return;
     await attempt(button, () => post("/work_queue/retry_failed", { array: id }), ({ retried }) => `${plural(retried, "job")} retried.`);
     lookAgain();
@@ -214,7 +214,7 @@ export function mount(root, { id }) {
   }
 
   function showMember(rank) {
-    attempts.value = ""; // who took part in an older one is not kept
+    attempts.value = ""; // the members of older attempts are not recorded
     chooseAttempt();
     ranks.value = String(rank);
     ofMember(rank);
@@ -236,8 +236,8 @@ export function mount(root, { id }) {
     if (!following || following < n) {
       const first = !following;
       following = n;
-      if (first && job.state === "failed") logs.show("stderr", "stdout"); // that is where it says why
-      else if (!attempts.value) logs.start(); // another attempt has begun: its log, from the beginning
+      if (first && job.state === "failed") logs.show("stderr", "stdout"); // stderr usually has the cause
+      else if (!attempts.value) logs.start(); // a new attempt has started, so show its log from the start
     }
   }
 
@@ -253,7 +253,7 @@ export function mount(root, { id }) {
       h("h2", {}, `Array of ${plural(job.count ?? 0, "job")}`),
       howFar(farOf(job)),
       h("p", { class: "badges" }, Object.entries(job.counts).filter(([, n]) => n).map(([name, n]) => h("a", { href: `#/jobs?${new URLSearchParams({ array: id, state: name })}` }, pill(name, `${n} ${name}`)))),
-      h("p", {}, h("a", { href: `#/jobs?${new URLSearchParams({ array: id })}` }, "All its members"), job.to_come ? ` (${plural(job.to_come, "member")} to come)` : "", " · ", h("a", { href: `#/compare?jobs=${encodeURIComponent(id)}`, onclick: (event) => job.count > MOST_COMPARED && some.ids().length && event.currentTarget.setAttribute("href", `#/compare?jobs=${some.ids().join()}`) }, job.count > MOST_COMPARED ? "Curves of these" : "Their curves")),
+      h("p", {}, h("a", { href: `#/jobs?${new URLSearchParams({ array: id })}` }, "All members"), job.to_come ? ` (${plural(job.to_come, "member")} not created yet)` : "", " · ", h("a", { href: `#/compare?jobs=${encodeURIComponent(id)}`, onclick: (event) => job.count > MOST_COMPARED && some.ids().length && event.currentTarget.setAttribute("href", `#/compare?jobs=${some.ids().join()}`) }, job.count > MOST_COMPARED ? "Curves of the listed members" : "Curves of all members")),
       some.node,
     ]);
   }
@@ -268,9 +268,9 @@ export function mount(root, { id }) {
   };
 }
 
-/** How a member is. Of a gang that is over none runs any more, whatever was heard of it last. */
+/** A gang member's state. In a finished gang no member is running, whatever it last reported. */
 function standing({ state: how }, over) {
-  if (how === "ended") return "ended well";
+  if (how === "ended") return "completed";
   return over ? "failed, or was stopped with the others" : (how ?? NONE);
 }
 
@@ -290,23 +290,23 @@ function factsOf(job) {
     ["Kind, group", `${job.kind}, ${job.group}`],
     ["Priority", String(job.priority ?? NONE)],
     ...(job.counts
-      ? [["Attempts of each", `at most ${job.max_attempts ?? NONE}`]]
+      ? [["Attempts per member", `at most ${job.max_attempts ?? NONE}`]]
       : [["Worker", link("nodes", job.worker)], ["Attempt", `${job.attempt ?? 0} of ${job.max_attempts ?? NONE}${job.failed_attempts ? `, ${job.failed_attempts} failed` : ""}`]]),
-    ["Needs", needs.join(", ") || "nothing in particular"],
+    ["Requires", needs.join(", ") || "defaults"],
     ["GPUs", gpus.join(", ")],
     ["Placement", hints.join(", ")],
     ["Submitted", `${clock(job.created_at)} (${ago(job.created_at, now())})${job.user ? ` by ${job.user}` : ""}`],
     ["Started", job.started_at ? clock(job.started_at) : ""],
-    ["Ended", job.finished_at ? clock(job.finished_at) : ""],
+    ["Finished", job.finished_at ? clock(job.finished_at) : ""],
     ["Ran for", ranFor(job, now()) === null ? "" : duration(ranFor(job, now()))],
-    ["Last sign of life", Number.isFinite(job.last_sign_of_life_seconds) ? `${duration(job.last_sign_of_life_seconds)} ago` : ""],
+    ["Last activity", Number.isFinite(job.last_sign_of_life_seconds) ? `${duration(job.last_sign_of_life_seconds)} ago` : ""],
     ["Exit code", job.exit_code ?? ""],
     ["Timeout", job.timeout_seconds ? duration(job.timeout_seconds) : ""],
     ["Not before", job.not_before ? clock(job.not_before) : ""],
     ["Unique key", job.unique_key ?? ""],
     ["Array", job.array?.id ? h("span", {}, link("jobs", job.array.id), ` member ${job.array.index}`) : ""],
     ["Depends on", job.depends_on?.length ? h("span", {}, job.depends_on.slice(0, 50).map((one) => [link("jobs", one.split(":")[0], one), " "])) : ""],
-    ["Working folder", [job.working_dir ? `a copy of ${job.working_dir.slice(0, 12)}` : "", job.cwd ?? ""].filter(Boolean).join(", in it ")],
+    ["Working folder", [job.working_dir ? `a copy of ${job.working_dir.slice(0, 12)}` : "", job.cwd ?? ""].filter(Boolean).join(", subfolder ")],
     ["Links", Object.entries(job.links ?? {}).map(([path, target]) => `${path} → ${target}`).join(", ")],
     ["Setup", job.setup ?? ""],
     ["Inputs", Object.entries(job.inputs ?? {}).map(([path, one]) => `${path}: ${one.url ?? `${one.name}@${one.version}`}`).join(", ")],

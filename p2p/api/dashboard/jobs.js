@@ -1,5 +1,5 @@
-// The list of jobs: what runs, what waits, what has ended, an array in one row. Filters and search are in the URL; single jobs,
-// members too, are listed where one asks for a node, an array or words. Pages by the server's cursor.
+// The job list: running, waiting and finished jobs, with each array as one row. Filtering by node, array or text lists individual members instead.
+// The filters are in the URL, and paging uses the server's cursor.
 
 import { changed, h, list, place, say, svg, table } from "./dom.js";
 import { NONE, ago, copyOf, count, duration, exact, inBrief, middle, plural, ranFor, shell } from "./format.js";
@@ -12,7 +12,7 @@ const EVERY_MS = 3_000;
 const LONGEST_MS = 30_000;
 const STATES = ["waiting", "pending", "claimed", "running", "completed", "failed", "cancelled"];
 const FILTERS = ["q", "state", "kind", "group", "worker", "array"];
-const SINGLE = ["q", "worker", "array"]; // what only single jobs have
+const SINGLE = ["q", "worker", "array"]; // filters that list individual jobs
 const ORDER = ["running", "claimed", "pending", "waiting", "failed", "cancelled", "completed"];
 const PARTS = { running: "In progress", claimed: "In progress", pending: "Waiting", waiting: "Waiting" };
 
@@ -23,12 +23,12 @@ export const JOB_COLUMNS = [
   ["Group", "extra less"],
   ["Worker", "extra"],
   ["Attempt", "n extra less"],
-  ["Took", "n extra"],
+  ["Run time", "n extra"],
   ["When", "n"],
-  ["What", "what"],
+  ["Details", "what"],
 ];
 
-/** How far a job or an array is: {parts: [[kind, share]], words}; null if that is not known. */
+/** The progress of a job or array as {parts: [[kind, share]], words}, or null if unknown. */
 export function farOf(job) {
   const left = (far) => (far.seconds_left ? `${duration(far.seconds_left < 60 ? far.seconds_left : 60 * Math.round(far.seconds_left / 60))} left` : null);
   if (!job.counts) return job.how_far ? { parts: [["running", job.how_far.share]], words: [job.how_far.says, left(job.how_far)].filter(Boolean).join(", ") } : null;
@@ -38,7 +38,7 @@ export function farOf(job) {
   return { parts: all.map(([name, n]) => [name, n / job.count]), words: [`${count(completed)} of ${count(job.count)} done`, ...words.reverse(), left(job)].filter(Boolean).join(", ") };
 }
 
-/** A bar of such parts. They differ in height too, and the words beside it have the figures. */
+/** A progress bar. Its parts also differ in height, and the text beside it has the numbers. */
 export function farBar() {
   const node = svg("svg", { class: "far", viewBox: "0 0 100 10", preserveAspectRatio: "none", "aria-hidden": "true" });
   const tops = { completed: 0, running: 4, cancelled: 7, failed: 0 };
@@ -48,7 +48,7 @@ export function farBar() {
       if (!changed(node, parts)) return;
       let x = 0;
       place(node, parts.map(([kind, part]) => {
-        const width = Math.max(part * 100, 2); // one of nine hundred is seen
+        const width = Math.max(part * 100, 2); // keep a tiny share visible
         x = Math.min(x + width, 100);
         return svg("rect", { class: kind, x: x - width, y: tops[kind], width, height: 10 - tops[kind] });
       }));
@@ -56,13 +56,13 @@ export function farBar() {
   };
 }
 
-/** An array's name has its indexes where each member's has its own. Members whose names are the same are told apart by them too. */
+/** A job's display name. An array's name shows its index range, and members with equal names get their index appended. */
 export function nameOf({ name, counts, array }) {
   if (counts) return name?.replaceAll("{array_index}", array);
   return name && array && !name.includes(array.index) ? `${name} · ${array.index}` : name;
 }
 
-/** A row of a list of jobs and arrays, for `list`. */
+/** The row of a job or array, for `list`. */
 export function jobRow({ part }) {
   if (part) return { node: h("tr", { class: "part" }, h("th", { colspan: JOB_COLUMNS.length, scope: "rowgroup" }, part)) };
   const link = h("a");
@@ -194,14 +194,14 @@ export function mount(root, { query }) {
       due = performance.now() + EVERY_MS;
       say(trouble, `The jobs are not available now: ${problem.sentence ?? problem.message}`);
       trouble.hidden = false;
-      say(told, found.length ? "what was known before" : "");
+      say(told, found.length ? "showing earlier data" : "");
     } finally {
       ending.signal.removeEventListener("abort", stop);
       if (asking === mine) asking = null;
     }
   }
 
-  /** From the leader; without one from this node's own copy, which says so. */
+  /** Reads from the leader, or else from this node's copy. */
   async function fetchPage(signal) {
     const asked = new URLSearchParams({ limit: PAGE });
     for (const name of [...FILTERS, "cursor"]) if (wanted.get(name)) asked.set(name, wanted.get(name));
@@ -212,12 +212,12 @@ export function mount(root, { query }) {
   function draw(page) {
     const stale = page.as_of?.consistency === "stale";
     trouble.hidden = !stale;
-    if (stale) say(trouble, `No leader answers: these are as ${copyOf(page.as_of)} has them.`);
+    if (stale) say(trouble, `No leader is responding, so this is ${copyOf(page.as_of)}.`);
     show(["state", ...SINGLE].some((name) => wanted.get(name)) ? page.jobs : inParts(page.jobs));
     const queue = state.queue;
     const by = ORDER.map((name) => [name, queue?.by_state?.[name]]).filter(([, n]) => n);
     if (changed(sums, by)) place(sums, by.map(([name, n]) => h("a", { href: `#/jobs?state=${name}` }, `${count(n)} ${name}`)));
-    say(told, page.jobs.length ? "" : page.cursor ? "none among those looked through; older ones may be" : "There are none.");
+    say(told, page.jobs.length ? "" : page.cursor ? "no matches on this page; older jobs may match" : "No jobs found.");
     const plain = new URLSearchParams([...wanted].filter(([name]) => name !== "cursor"));
     first.hidden = !wanted.get("cursor");
     first.setAttribute("href", `#/jobs${plain.size ? `?${plain}` : ""}`);
@@ -234,21 +234,21 @@ export function mount(root, { query }) {
   return { update: look, turn: adopt, stop: () => ending.abort() };
 }
 
-/** With a heading before what runs, what waits and what has ended, if they come in this order. */
+/** Inserts headings before the running, waiting and finished jobs, if the list is grouped that way. */
 function inParts(jobs) {
-  const parts = jobs.map((job) => PARTS[job.state] ?? "Ended");
+  const parts = jobs.map((job) => PARTS[job.state] ?? "Finished");
   const first = parts.map((part, i) => part !== parts[i - 1]);
   if (first.filter(Boolean).length > new Set(parts).size) return jobs;
   return jobs.flatMap((job, i) => (first[i] ? [{ id: parts[i], part: parts[i] }, job] : [job]));
 }
 
-/** Members of one array that run in one place as one row. */
+/** Merges the members of an array that run on the same node into one row. */
 export function folded(jobs) {
   const by = Map.groupBy(jobs, (job) => job.array?.id ?? job.id);
   return [...by].map(([id, [first, ...others]]) => (others.length ? { ...first, id, others: others.length } : first));
 }
 
-/** Jobs as a part of another page. `path()`: what it shows; an empty one hides it. */
+/** A job list embedded in another page. `path()` returns its API path, and an empty path hides it. */
 export function jobsPart(title, path, signal, chosen = (jobs) => jobs) {
   const rows = table(title, JOB_COLUMNS, { wide: true });
   const show = list(rows.body, (job) => job.id, jobRow);

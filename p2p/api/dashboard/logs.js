@@ -1,4 +1,4 @@
-// A job's log, live: the newest 256 kB, from any node. Comes back where it was cut off, by counting bytes.
+// A live view of the newest 256 kB of a job's log. It resumes by byte offset after a disconnect.
 
 import { open } from "./api.js";
 import { h, say } from "./dom.js";
@@ -7,7 +7,7 @@ import { count } from "./format.js";
 const MOST_CHARS = 256 * 1024;
 const LONGEST_MS = 15_000;
 
-/** What a terminal would have been told to do, taken out: colours, and lines that are written over (progress bars). */
+/** Removes terminal control sequences: colours, and overwritten lines such as progress bars. */
 export function plain(text) {
   const bare = text.replaceAll(/\u001b(\[[0-9;?]*[ -/]*[@-~]|\][^\u0007\u001b]*(\u0007|\u001b\\)|[@-_])/g, "").replaceAll("\r\n", "\n");
   return bare.includes("\r") ? bare.split("\n").map((line) => line.slice(line.lastIndexOf("\r", line.length - 2) + 1)).join("\n") : bare;
@@ -15,16 +15,16 @@ export function plain(text) {
 
 export function logView(job) {
   const box = h("pre", { class: "log", tabindex: "0", "aria-label": "Log", role: "region" });
-  const unended = document.createTextNode(""); // the last line, while it may still be written over
+  const unended = document.createTextNode(""); // the last line, which may still be overwritten
   const told = h("span", { class: "dim" });
   const streams = ["stdout", "stderr"].map((name) => h("button", { type: "button", "aria-pressed": String(name === "stdout"), onclick: () => ((preferred = null), choose(name)) }, name));
   const follow = h("button", { type: "button", "aria-pressed": "true", onclick: () => stick(!sticking) }, "Follow");
   const node = h("div", { class: "logs" }, h("div", { class: "row" }, h("span", { class: "group-of", role: "group", "aria-label": "Stream" }, streams), follow, told), box);
   let stream = "stdout";
   let attempt = null; // null: the newest
-  let rank = 0; // of a gang: whose
+  let rank = 0; // of the selected gang member
   let ending = null;
-  let preferred = null; // [a stream, the one to be shown if that is empty], until a person chooses
+  let preferred = null; // [stream, fallback if it is empty], until the user chooses
   let instead = null;
   let sticking = true;
   let kept = 0;
@@ -57,7 +57,7 @@ export function logView(job) {
     kept += text.length;
     while (kept > MOST_CHARS) {
       const { firstChild } = box;
-      const over = kept - MOST_CHARS; // whole lines go: a piece may be nearly all there is
+      const over = kept - MOST_CHARS; // drop whole lines, because one chunk may be nearly the whole log
       const gone = firstChild.length > over ? firstChild.data.indexOf("\n", over - 1) + 1 || over : firstChild.length;
       if (gone < firstChild.length) firstChild.deleteData(0, gone);
       else firstChild.remove();
@@ -92,10 +92,10 @@ export function logView(job) {
   }
 
   async function run(signal) {
-    let at = null; // the byte that comes next
+    let at = null; // offset of the next byte
     let tries = 0;
     let rest = "";
-    let midway = false; // the first line is not whole
+    let midway = false; // the first line is incomplete
     let decoder = new TextDecoder();
     while (!signal.aborted) {
       try {
@@ -127,12 +127,12 @@ export function logView(job) {
         take(decoder.decode());
         unended.data = "";
         add(plain(rest));
-        say(told, at ? `${count(at)} bytes, ${copy ?? "complete"}${dropped ? `; the newest are shown` : ""}` : (copy ?? "nothing was written to it"));
+        say(told, at ? `${count(at)} bytes, ${copy ?? "complete"}${dropped ? `; the newest are shown` : ""}` : (copy ?? "the log is empty"));
         return undefined;
       } catch (problem) {
         if (signal.aborted) return undefined;
         if (problem.status === 416) {
-          at = null; // the job has emptied its file
+          at = null; // the job has truncated the file
           decoder = new TextDecoder();
         } else if (problem.status >= 400 && problem.status < 500 && problem.status !== 429) {
           say(told, problem.sentence);
@@ -144,7 +144,7 @@ export function logView(job) {
     }
     return undefined;
 
-    /** Shows whole lines for good, and the last as far as it has come. */
+    /** Appends complete lines, and shows the incomplete last line provisionally. */
     function take(text) {
       rest += text;
       if (midway && rest.includes("\n")) {
@@ -155,7 +155,7 @@ export function logView(job) {
       if (end) add(plain(rest.slice(0, end)));
       rest = rest.slice(end);
       if (rest.length > 4_096) {
-        add(plain(rest)); // no line is as long as that
+        add(plain(rest)); // too long for one line
         rest = "";
       }
       unended.data = midway ? "" : plain(rest);
@@ -167,7 +167,7 @@ export function logView(job) {
     node,
     start,
     stop: () => ending?.abort(),
-    /** Begins with this stream, unless one is shown already; with `otherwise` if nothing was written to it. */
+    /** Shows this stream unless one is already shown, or `otherwise` if it is empty. */
     show(name, otherwise = null) {
       if (ending !== null) return;
       preferred = [name, otherwise];

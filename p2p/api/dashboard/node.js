@@ -1,4 +1,4 @@
-// One node: what it has, what its GPUs did over the last hour, what runs there, and what may be said of it.
+// The page of one node: its resources, GPU history, jobs and maintenance actions.
 
 import { get, post } from "./api.js";
 import { chart, lately, meter } from "./charts.js";
@@ -16,16 +16,16 @@ const JOBS_MS = 4_000;
 const FILES_MS = 30_000;
 
 const MARKS = {
-  drain: ["Drain", "New jobs go elsewhere. What runs here may end; with a deadline it is then asked to end and goes elsewhere."],
-  undrain: ["End the drain", "The node takes jobs again."],
-  cordon: ["Cordon", "Nothing new is placed here; what runs, runs on."],
-  uncordon: ["Uncordon", "The node takes jobs again."],
+  drain: ["Drain", "No new jobs are placed here. Running jobs may finish, or are stopped and requeued at the deadline."],
+  undrain: ["Undrain", "The node accepts jobs again."],
+  cordon: ["Cordon", "No new jobs are placed here. Running jobs continue."],
+  uncordon: ["Uncordon", "The node accepts jobs again."],
 };
 
 function drainOf({ departure, draining, drained }) {
   if (departure) return departure.safe_to_stop ? "leaving: safe to stop" : `leaving: not safe to stop (${departure.remaining.join("; ")})`;
   if (!draining) return null;
-  return drained ? "drained: it may be restarted" : "draining";
+  return drained ? "drained: safe to restart" : "draining";
 }
 
 export function mount(root, { id }) {
@@ -36,7 +36,7 @@ export function mount(root, { id }) {
   const facts = h("dl", { class: "facts-list" });
   const showFacts = list(facts, ([name]) => name, fact);
   const marked = h("p", { class: "note" });
-  const alerts = h("ul", { class: "alerts", "aria-label": "Alerts that stand here" });
+  const alerts = h("ul", { class: "alerts", "aria-label": "Active alerts on this node" });
   const showAlerts = list(alerts, (alert) => alert.alert, alertRow);
   const charts = h("div", { class: "charts small" });
   const cards = h("div", { class: "gpus" });
@@ -61,17 +61,17 @@ export function mount(root, { id }) {
     h("div", { class: "row" }, title, badges, h("span", { class: "push" }), actions),
     marked,
     alerts,
-    h("section", { class: "card", "aria-label": "Facts" }, facts),
+    h("section", { class: "card", "aria-label": "Details" }, facts),
     h("section", { class: "card", "aria-labelledby": "gpus-title" }, h("h2", { id: "gpus-title" }, "GPUs"), cards),
     h("section", { class: "card", "aria-labelledby": "past-title" }, span, silent, charts),
-    h("section", { class: "card", "aria-labelledby": "runs-title" }, h("div", { class: "row" }, h("h2", { id: "runs-title" }, "Jobs here"), h("span", { class: "push" }), h("a", { href: `#/automation?node=${encodeURIComponent(id)}` }, "Its daemons"), h("a", { href: `#/jobs?worker=${encodeURIComponent(id)}` }, "All its jobs")), none, jobs.node),
+    h("section", { class: "card", "aria-labelledby": "runs-title" }, h("div", { class: "row" }, h("h2", { id: "runs-title" }, "Jobs here"), h("span", { class: "push" }), h("a", { href: `#/automation?node=${encodeURIComponent(id)}` }, "Daemons"), h("a", { href: `#/jobs?worker=${encodeURIComponent(id)}` }, "All jobs on this node")), none, jobs.node),
   ]);
   say(title, id);
 
   function update() {
     const member = state.nodes?.nodes?.[id];
     if (!member) {
-      say(marked, state.nodes ? `There is no node ${id} in this cluster now.` : "Asking for the nodes…");
+      say(marked, state.nodes ? `There is no node ${id} in this cluster now.` : "Loading the nodes…");
       marked.hidden = false;
       return;
     }
@@ -85,19 +85,19 @@ export function mount(root, { id }) {
     alerts.hidden = !standing.length;
     const has = member.resources;
     showFacts([
-      ["Address", member.address ?? "none: it dials others"],
-      ["Last heard", Number.isFinite(member.last_seen_age) ? `${duration(member.last_seen_age)} ago` : NONE],
+      ["Address", member.address ?? "none (outbound-only)"],
+      ["Last seen", Number.isFinite(member.last_seen_age) ? `${duration(member.last_seen_age)} ago` : NONE],
       ["Version", member.version ?? NONE],
-      ["CPUs", has ? String(has.cpus) : "not known"],
-      ["Memory", has ? megabytes(has.memory_mb) : "not known"],
-      ["Disk", has ? megabytes(has.disk_mb) : "not known"],
-      ["GPUs", has ? gpuWords(has.gpus ?? []) || "none" : "not known"],
+      ["CPUs", has ? String(has.cpus) : "unknown"],
+      ["Memory", has ? megabytes(has.memory_mb) : "unknown"],
+      ["Disk", has ? megabytes(has.disk_mb) : "unknown"],
+      ["GPUs", has ? gpuWords(has.gpus ?? []) || "none" : "unknown"],
       ["Driver, CUDA", has?.gpu_driver ? `${has.gpu_driver}, ${has.cuda ?? NONE}` : NONE],
       ["Labels", Object.entries(has?.labels ?? {}).map(([key, value]) => `${key}=${value}`).join(", ") || NONE],
       ["Running jobs", count(member.running_jobs ?? 0)],
-      ...(kept ? [["Files", `${bytes(kept.used_bytes)} of ${bytes(kept.limit_bytes)}, ${plural(kept.trees, "folder")}${kept.coming_bytes ? `, ${bytes(kept.coming_bytes)} to come` : ""}`]] : []),
-      ...(failed ? [["Failed here in a day", [`${plural(failed.attempts, "attempt")} of ${plural(failed.jobs, "job")}; ${failed.succeeded_elsewhere} of these succeeded elsewhere`, failed.suspect && "look at this node"].filter(Boolean).join(": ")]] : []),
-      ...(has?.gpu_error ? [["GPU trouble", has.gpu_error]] : []),
+      ...(kept ? [["Files", `${bytes(kept.used_bytes)} of ${bytes(kept.limit_bytes)}, ${plural(kept.trees, "folder")}${kept.coming_bytes ? `, ${bytes(kept.coming_bytes)} downloading` : ""}`]] : []),
+      ...(failed ? [["Failures in the last day", [`${plural(failed.attempts, "attempt")} of ${plural(failed.jobs, "job")}; ${failed.succeeded_elsewhere} of these succeeded elsewhere`, failed.suspect && "check this node"].filter(Boolean).join(": ")]] : []),
+      ...(has?.gpu_error ? [["GPU error", has.gpu_error]] : []),
     ]);
     showCards((has?.gpus ?? []).map((gpu, at) => ({ ...gpu, number: at, past: past?.gpus?.find((one) => one.uuid === gpu.uuid), at: past?.at })));
     if (!has?.gpus?.length && !cards.firstChild) place(cards, [h("p", { class: "dim" }, "This node offers no GPU.")]);
@@ -112,7 +112,7 @@ export function mount(root, { id }) {
 
   async function mark(verb, button) {
     const fields = [{ name: "reason", label: "Reason", value: "operator", required: true }];
-    if (verb === "drain") fields.push({ name: "minutes", label: "Deadline in minutes (empty: none)", hint: "What still runs then is asked to end and goes elsewhere." });
+    if (verb === "drain") fields.push({ name: "minutes", label: "Deadline in minutes (empty: none)", hint: "Jobs that are still running then are stopped and requeued." });
     const told = await ask({ title: `${MARKS[verb][0]}: ${id}`, text: MARKS[verb][1], fields, confirm: MARKS[verb][0] });
     if (!told) return;
     const body = { reason: told.reason };
@@ -121,7 +121,7 @@ export function mount(root, { id }) {
     refresh("nodes");
   }
 
-  /** Asks for what only this page shows; never twice at once, and not while its node is lost. */
+  /** Fetches this page's own data, one request at a time, unless the serving node is unreachable. */
   async function look() {
     if (busy || state.lost || document.hidden) return;
     busy = true;
@@ -140,7 +140,7 @@ export function mount(root, { id }) {
       past = (await get(`/nodes/${encodeURIComponent(id)}/history?minutes=60`, { signal: ending.signal })).body;
     } catch (problem) {
       if (ending.signal.aborted) return;
-      say(silent, problem.status === 404 ? "This version of the node keeps no history." : `Its past is not available now: ${problem.message}`);
+      say(silent, problem.status === 404 ? "This version of the node keeps no history." : `The history is not available now: ${problem.message}`);
       silent.hidden = false;
       if (problem.status === 404) due.history = Infinity;
       return;
@@ -164,7 +164,7 @@ export function mount(root, { id }) {
     try {
       kept = (await get(`/nodes/${encodeURIComponent(id)}/files`, { signal: ending.signal })).body;
     } catch (problem) {
-      if (problem.status === 404) due.files = Infinity; // an earlier version, or no node any more
+      if (problem.status === 404) due.files = Infinity; // an earlier version, or the node is gone
     }
   }
 
@@ -176,11 +176,11 @@ export function mount(root, { id }) {
         found.push(...(await get(`/jobs?state=${state_}&worker=${encodeURIComponent(id)}&limit=200`, { signal: ending.signal })).body.jobs);
       }
     } catch (problem) {
-      if (!ending.signal.aborted) say(none, `Its jobs are not available now: ${problem.message}`);
+      if (!ending.signal.aborted) say(none, `The jobs are not available now: ${problem.message}`);
       return;
     }
     showJobs(folded(found));
-    say(none, found.length ? "" : "Nothing runs here now.");
+    say(none, found.length ? "" : "No jobs are running here.");
     jobs.node.hidden = !found.length;
     none.hidden = found.length > 0;
   }
@@ -195,7 +195,7 @@ function fact() {
   return { node: h("div", {}, name, value), update: ([key, text]) => (say(name, key), say(value, text)) };
 }
 
-/** 48 of 80 GB: a unit that both have is said once. */
+/** Formats "48 of 80 GB", with a shared unit written once. */
 function of(part, whole) {
   const [figure, unit] = part.split(" ");
   return `${unit && whole.endsWith(` ${unit}`) ? figure : part} of ${whole}`;
@@ -221,7 +221,7 @@ function gpuCard() {
       const busy = gpu.utilization ?? newest(gpu.past?.utilization);
       const used = gpu.used_mb ?? newest(gpu.past?.memory_used_mb);
       say(name, `${gpu.number} · ${gpu.model || "GPU"}`);
-      say(words, `${gpu.uuid}${gpu.healthy === false ? ` · unfit: ${gpu.why}` : ""}${Number.isFinite(gpu.temperature) ? ` · ${gpu.temperature} °C` : ""}${Number(gpu.compute_capability) > 0 ? ` · compute ${gpu.compute_capability}` : ""}`);
+      say(words, `${gpu.uuid}${gpu.healthy === false ? ` · unhealthy: ${gpu.why}` : ""}${Number.isFinite(gpu.temperature) ? ` · ${gpu.temperature} °C` : ""}${Number(gpu.compute_capability) > 0 ? ` · compute ${gpu.compute_capability}` : ""}`);
       node.classList.toggle("unfit", gpu.healthy === false);
       say(useWords, `Utilisation ${percent(busy)}`);
       use.update((busy ?? 0) / 100);

@@ -21,14 +21,14 @@ function treesOf({ outputs: left = [], snapshot, state }) {
 
 export function outputs(job, signal) {
   const told = h("span", { class: "dim" });
-  const whose = h("select", { "aria-label": "Whose files", onchange: () => look() });
+  const whose = h("select", { "aria-label": "Source of the files", onchange: () => look() });
   const options = list(whose, ([value]) => value, ([value]) => {
     const option = h("option", { value });
     return { node: option, update: ([, text]) => say(option, text) };
   });
-  const rows = table("Files that the job left", [["File", null], ["Size", "n"], ["Permissions", "n extra"], ["Download", "acts"]]);
+  const rows = table("Output files", [["File", null], ["Size", "n"], ["Permissions", "n extra"], ["Download", "acts"]]);
   const more = h("p", { class: "dim" });
-  const give = h("button", { type: "button", onclick: () => look(true) }, "Show them");
+  const give = h("button", { type: "button", onclick: () => look(true) }, "Show files");
   const node = h("section", { class: "card", "aria-labelledby": "left-title", hidden: true }, h("div", { class: "row" }, h("h2", { id: "left-title" }, "Files"), told, h("span", { class: "push" }), whose, give), rows.node, more);
 
   async function look(asks = false) {
@@ -42,7 +42,7 @@ export function outputs(job, signal) {
       if (signal.aborted) return;
       rows.node.hidden = true;
       give.hidden = false;
-      say(more, problem.status === 401 ? "Their names are for who has the cluster's token." : `They cannot be shown now: ${problem.sentence ?? problem.message}`);
+      say(more, problem.status === 401 ? "Listing the files requires the cluster's token." : `The files cannot be shown now: ${problem.sentence ?? problem.message}`);
     }
   }
 
@@ -52,7 +52,7 @@ export function outputs(job, signal) {
     place(rows.body, files.map(row));
     rows.node.hidden = !files.length;
     give.hidden = true;
-    say(more, `${others ? `The first ${MOST} are shown. ` : ""}p2pctl fetch ${job} FOLDER brings them all.`);
+    say(more, `${others ? `The first ${MOST} are shown. ` : ""}p2pctl fetch ${job} FOLDER downloads all of them.`);
   }
 
   function row(file) {
@@ -60,7 +60,7 @@ export function outputs(job, signal) {
     return h("tr", {}, h("th", { scope: "row" }, file.path, file.target === null ? null : h("span", { class: "dim" }, ` → ${file.target}`)), h("td", { class: "n" }, file.kind === "file" ? bytes(file.size) : file.kind), h("td", { class: "n extra" }, file.permissions), h("td", { class: "acts" }, button));
   }
 
-  /** The request needs a header, which no link can give: so the browser fetches the file, and saves it when it is whole. */
+  /** Fetches the file and then saves it, because a plain link cannot send the Authorization header. */
   async function save(file, button) {
     const response = await open(file.href, { signal, asks: true });
     let come = 0;
@@ -76,7 +76,7 @@ export function outputs(job, signal) {
       h("a", { href: url, download: file.path.split("/").at(-1) }).click();
       setTimeout(() => URL.revokeObjectURL(url), 60_000);
     } catch (error) {
-      if (!signal.aborted) throw new Problem(0, `it broke off: ${error.message}`);
+      if (!signal.aborted) throw new Problem(0, `the download was interrupted: ${error.message}`);
     } finally {
       say(button, "Download");
     }

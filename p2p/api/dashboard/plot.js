@@ -1,13 +1,13 @@
-// One number of one job or of several, over its steps or over time. Lines differ by colour and dash; the pointer says which is which.
+// A chart of one metric of one or more jobs, over steps or time. Lines differ by colour and dash, and hovering identifies them.
 
 import { attr, h, place, say, svg } from "./dom.js";
 import { NONE, duration } from "./format.js";
 
 const W = 600;
 const H = 150;
-const KINDS = 8; // of lines, in app.css
-const NEAR = 0.15; // of the plot, between the pointer and the line that it means
-const WORDS = { time: "time", index: "the place in the list", job: "the jobs in order" };
+const KINDS = 8; // number of line styles in app.css
+const NEAR = 0.15; // maximum distance from the pointer to a line, as a fraction of the plot
+const WORDS = { time: "time", index: "the list index", job: "the jobs in order" };
 
 /** 1234.5678 as 1,235, 0.012345 as 0.01235. */
 export function figure(n) {
@@ -20,8 +20,8 @@ export function lineKind(n) {
   return `line l${n % KINDS}`;
 }
 
-/** `update({name, over, lines}, label, number)`: a chart as /curves gives it; `label(job)` names a job, `number(job)` says which kind
- * of line is its. */
+/** Creates a chart. In `update({name, over, lines}, label, number)`, the data comes from /curves, `label(job)` names a job, and `number(job)` selects
+ * its line style. */
 export function plot() {
   const title = h("span", { class: "title" });
   const over = h("span", { class: "dim" });
@@ -34,7 +34,7 @@ export function plot() {
   const at = svg("path", { class: "spot", "vector-effect": "non-scaling-stroke" });
   const area = svg("svg", { class: "plot", viewBox: `0 0 ${W} ${H}`, preserveAspectRatio: "none", "aria-hidden": "true", focusable: "false" }, marks, at);
   const body = h("tbody");
-  const table = h("table", {}, h("thead", {}, h("tr", {}, ["job", "first", "last", "least", "most"].map((text, i) => h("th", { scope: "col", class: i ? "n" : null }, text)))), body);
+  const table = h("table", {}, h("thead", {}, h("tr", {}, ["job", "first", "last", "min", "max"].map((text, i) => h("th", { scope: "col", class: i ? "n" : null }, text)))), body);
   const details = h("details", { class: "as-table" }, h("summary", {}, "As a table"), h("div", { class: "scroll short", tabindex: "0", role: "region" }, table));
   const node = h("figure", { class: "chart curve" }, h("figcaption", {}, title, over), h("div", { class: "frame" }, top, area, bottom), h("div", { class: "axis" }, left, reading, right), details);
   let drawn = [];
@@ -47,7 +47,7 @@ export function plot() {
   });
   area.addEventListener("pointerleave", () => read());
 
-  /** Says the point that is nearest to this place, 0 to 1 across and down; without one how each line ends. */
+  /** Shows the point nearest to this position (0 to 1 on both axes), or without one the last values. */
   function read(x, y) {
     let near = null;
     let least = NEAR;
@@ -91,7 +91,7 @@ export function plot() {
   };
 }
 
-/** [job, first, last, least, most] of each. */
+/** Returns [job, first, last, min, max] for each job. */
 function rows(lines) {
   return lines.flatMap(({ jobs, points }) => {
     const values = points.map(([, y]) => y);
@@ -100,7 +100,7 @@ function rows(lines) {
   });
 }
 
-/** The least and the greatest x or y, apart from each other. */
+/** The range of x or y, widened if it is empty. */
 function range(lines, axis) {
   let low = Infinity;
   let high = -Infinity;

@@ -1,4 +1,4 @@
-// The queue: its past hour, its sums by kind, group and state, and what may be done with all of it.
+// The Queue page: the last hour's history, job counts by kind, group and state, and bulk actions.
 
 import { post } from "./api.js";
 import { chart, lately, sparkbars } from "./charts.js";
@@ -11,7 +11,7 @@ import { source } from "./source.js";
 import { refresh, state } from "./store.js";
 
 const STATES = ["waiting", "pending", "claimed", "running", "completed", "failed", "cancelled"];
-const FEW = new Set(["pending", "running", "completed", "failed"]); // that a narrow page has room for
+const FEW = new Set(["pending", "running", "completed", "failed"]); // the states shown on a narrow screen
 const MOST_ROWS = 200;
 const FEW_ROWS = 20;
 const STUCK_MS = 5_000;
@@ -20,7 +20,7 @@ export const POPULATE = {
   name: "Populate",
   title: "Fill the queue now",
   text: "The populator adds jobs of each kind up to its target.",
-  fields: [{ name: "force", label: "Even if it is switched off, or was just done (force)", type: "checkbox" }],
+  fields: [{ name: "force", label: "Run even if the populator is disabled or not due (force)", type: "checkbox" }],
   act: ({ force }) => post("/populator/populate", { force }),
   told: ({ added }) => `${plural(added, "job")} added.`,
 };
@@ -28,19 +28,19 @@ const ORDERS = [
   POPULATE,
   {
     name: "Release stuck",
-    title: "Give back what is stuck",
-    text: "Jobs in progress for an hour or more that show no sign of life go back to the line. No attempt is spent.",
+    title: "Release stuck jobs",
+    text: "Jobs in progress for an hour or more that show no activity return to the queue. Their attempts are not counted.",
     act: () => post("/work_queue/release_stuck", {}),
     told: ({ released }) => `${plural(released, "job")} released.`,
   },
   {
     name: "Retry failed",
     title: "Retry failed jobs",
-    text: "They start over with all their attempts, the newest first.",
+    text: "The jobs are restarted with a full set of attempts, newest first.",
     fields: [
       { name: "kind", label: "Only of this kind (empty: any)" },
       { name: "group", label: "Only of this group (empty: any)" },
-      { name: "max_age_hours", label: "Failed within so many hours (empty: any time)" },
+      { name: "max_age_hours", label: "Hours since the failure, at most (empty: any time)" },
     ],
     act: (told) => post("/work_queue/retry_failed", given(told)),
     told: ({ retried }) => `${plural(retried, "job")} retried.`,
@@ -51,7 +51,7 @@ const ORDERS = [
     title: "Clear the queue",
     text: "Every job that has not started is cancelled. This cannot be undone; cancelled jobs can be retried one by one.",
     fields: [
-      { name: "include_running", label: "Also cancel what runs", type: "checkbox" },
+      { name: "include_running", label: "Also cancel running jobs", type: "checkbox" },
       { name: "sure", label: "Type clear to confirm", must: "clear" },
     ],
     act: ({ include_running }) => post("/work_queue/clear", { include_running }),
@@ -67,7 +67,7 @@ function given({ kind, group, max_age_hours }) {
   return body;
 }
 
-/** Asks, does it, and says how it went. */
+/** Asks for confirmation, runs the action and reports the outcome. */
 export async function order(one, button) {
   const told = await ask({ title: one.title, text: one.text, fields: one.fields, confirm: one.name.replace("…", ""), danger: one.danger });
   if (!told) return;
@@ -75,9 +75,9 @@ export async function order(one, button) {
   refresh("queue", "history");
 }
 
-/** Sums of a row (a kind or a group) by state, each a link to those jobs. `past`: with what ended of each, by the minute. */
+/** A table of job counts by kind or group and by state, each linking to its jobs. `past` adds sparklines of finished jobs. */
 function sumsTable(caption, parameter, { past = false } = {}) {
-  const made = table(caption, [[caption.split(" ")[0], null], ...STATES.map((name) => [name, FEW.has(name) ? "n" : "n extra"]), ...(past ? [["Ended, by the minute", "extra flow"]] : [])]);
+  const made = table(caption, [[caption.split(" ")[0], null], ...STATES.map((name) => [name, FEW.has(name) ? "n" : "n extra"]), ...(past ? [["Finished per minute", "extra flow"]] : [])]);
   const show = list(
     made.body,
     ([name]) => name,
@@ -100,7 +100,7 @@ function sumsTable(caption, parameter, { past = false } = {}) {
           flow.update(ends);
           const sum = (row) => row.reduce((all, n) => all + n, 0);
           say(words, `${count(sum(ends.completed))} completed, ${count(sum(ends.failed))} failed`);
-          ended.title = words.textContent; // not everybody tells green from red
+          ended.title = words.textContent; // for users who cannot distinguish green from red
         },
       };
     },
@@ -125,7 +125,7 @@ function sumsTable(caption, parameter, { past = false } = {}) {
     made.node.hidden = !all.length;
     turn.hidden = all.length <= FEW_ROWS;
     say(turn, whole ? `Show the first ${FEW_ROWS}` : all.length > MOST_ROWS ? `Show ${count(MOST_ROWS)} of ${count(all.length)}` : `Show all ${count(all.length)}`);
-    say(more, all.length > MOST_ROWS ? `${count(all.length)} in all, those with most to do first. The page Jobs finds the jobs of any.` : all.length ? "" : "There has been none yet.");
+    say(more, all.length > MOST_ROWS ? `${count(all.length)} in all, the busiest first. Use the Jobs page to find the others.` : all.length ? "" : "None yet.");
     more.hidden = !more.textContent;
   }
 
@@ -143,21 +143,21 @@ export function mount(root) {
   const span = h("h2", { id: "hour-title" }, "The last hour");
   const quiet = h("p", { class: "dim" });
   const drawings = h("div", { class: "charts" });
-  const flow = chart({ title: "Ended a minute", series: [{ name: "completed", kind: "good" }, { name: "failed", kind: "bad" }, { name: "cancelled", kind: "idle" }], bars: true, format: count });
+  const flow = chart({ title: "Finished per minute", series: [{ name: "completed", kind: "good" }, { name: "failed", kind: "bad" }, { name: "cancelled", kind: "idle" }], bars: true, format: count });
   const depth = chart({ title: "Pending", series: [{ name: "pending", kind: "a" }], format: count });
-  const wait = chart({ title: "Waited before it started", series: [{ name: "median", kind: "a" }, { name: "p90", kind: "b" }], format: duration });
-  const run = chart({ title: "Ran", series: [{ name: "median", kind: "a" }, { name: "p90", kind: "b" }], format: duration });
+  const wait = chart({ title: "Wait time", series: [{ name: "median", kind: "a" }, { name: "p90", kind: "b" }], format: duration });
+  const run = chart({ title: "Run time", series: [{ name: "median", kind: "a" }, { name: "p90", kind: "b" }], format: duration });
   const chosen = h("select", { "aria-label": "Kind shown in the charts", onchange: () => update() });
   const options = list(chosen, ([value]) => value, ([value, text]) => ({ node: h("option", { value }, text) }));
 
   const stalled = stalledPart(signal);
-  const now = jobsPart("What runs and waits", () => "/job_list?limit=12", signal, (jobs) => jobs.filter((job) => !job.finished_at));
+  const now = jobsPart("Running and waiting jobs", () => "/job_list?limit=12", signal, (jobs) => jobs.filter((job) => !job.finished_at));
 
   place(root, [
     h("div", { class: "row" }, h("h1", { tabindex: "-1" }, "Queue"), facts, h("span", { class: "push" }), actions),
     glance.node,
     stalled.node,
-    h("section", { class: "card", "aria-label": "Jobs now" }, h("div", { class: "row" }, h("h2", {}, "What runs and waits"), h("span", { class: "push" }), h("a", { href: "#/jobs" }, "All jobs")), now.node),
+    h("section", { class: "card", "aria-label": "Jobs now" }, h("div", { class: "row" }, h("h2", {}, "Running and waiting jobs"), h("span", { class: "push" }), h("a", { href: "#/jobs" }, "All jobs")), now.node),
     h("section", { class: "card", "aria-labelledby": "hour-title" }, h("div", { class: "row" }, span, h("span", { class: "push" }), h("label", { class: "inline" }, "ended: ", chosen)), quiet, drawings),
     h("section", { class: "card", "aria-label": "By kind" }, h("h2", {}, "By kind"), kinds.node),
     h("section", { class: "card", "aria-label": "By group" }, h("h2", {}, "By group"), groups.node),
@@ -169,11 +169,11 @@ export function mount(root) {
     now.look();
     const { queue, history } = state;
     if (queue) {
-      say(facts, queue.array_members_to_come ? `${plural(queue.array_members_to_come, "array member")} to come` : "");
+      say(facts, queue.array_members_to_come ? `${plural(queue.array_members_to_come, "array member")} not created yet` : "");
       kinds.update(queue.by_kind);
       groups.update(queue.by_group);
     }
-    say(quiet, history ? "" : state.problems.history?.status === 404 ? "This version of the node keeps no history." : (state.problems.history?.sentence ?? "Asking for the past hour…"));
+    say(quiet, history ? "" : state.problems.history?.status === 404 ? "This version of the node keeps no history." : (state.problems.history?.sentence ?? "Loading the past hour…"));
     quiet.hidden = !quiet.textContent;
     if (!history) return;
     if (!drawings.firstChild) place(drawings, [flow.node, depth.node, wait.node, run.node]);
@@ -181,7 +181,7 @@ export function mount(root) {
     const ends = history.kinds?.[chosen.value] ?? history.total ?? {};
     const at = history.minutes ?? [];
     say(span, lately(60 * at.length));
-    const over = (row) => (row ?? at.map(() => 0)).slice(0, -1); // the minute that has just begun would look like a fall
+    const over = (row) => (row ?? at.map(() => 0)).slice(0, -1); // the current, incomplete minute would look like a decline
     depth.update({ at, values: [history.pending ?? []] });
     flow.update({ at: over(at), values: ["completed", "failed", "cancelled"].map((name) => over(ends[name])) });
     for (const [drawing, figures] of [[wait, history.wait_seconds], [run, history.run_seconds]]) {
@@ -193,14 +193,14 @@ export function mount(root) {
   return { update, stop: () => ending.abort() };
 }
 
-/** The jobs that the figure `Stalled` counts, while there are any. */
+/** Lists the stalled jobs, if there are any. */
 function stalledPart(signal) {
-  const rows = table("Jobs in progress that show no life", [["Job", null], ["Worker", null], ["In progress for", "n"], ["Why", "what"]]);
+  const rows = table("Jobs without activity", [["Job", null], ["Worker", null], ["In progress for", "n"], ["Why", "what"]]);
   const show = list(rows.body, (job) => job.id, stalledRow);
   const more = h("p", { class: "dim", hidden: true });
   const trouble = h("p", { class: "banner warn", role: "status", hidden: true });
   const node = h("section", { class: "card", "aria-labelledby": "stalled-title", hidden: true }, h("h2", { id: "stalled-title" }, "Stalled"), trouble, rows.node, more);
-  const asked = source({ name: "What is stalled", path: () => ["/work_queue/stuck"], every: STUCK_MS, draw, trouble, signal });
+  const asked = source({ name: "The stalled jobs", path: () => ["/work_queue/stuck"], every: STUCK_MS, draw, trouble, signal });
 
   function draw({ jobs }) {
     show(jobs.slice(0, MOST_ROWS));

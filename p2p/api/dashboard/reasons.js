@@ -1,4 +1,4 @@
-// Why jobs failed, and why others wait: each thing once, with how many, since when, and what may be done about it.
+// Failed and pending jobs grouped by reason, with counts, times and actions.
 
 import { post } from "./api.js";
 import { ask, attempt } from "./dialog.js";
@@ -10,9 +10,9 @@ import { now, refresh, state } from "./store.js";
 const EVERY_MS = 10_000;
 const LEAST_SEARCHED = 8;
 const PLACED_SECONDS = 10;
-const LOOKED_AT = 2_000; // of more failures a node looks at the newest
+const LOOKED_AT = 2_000; // a node examines at most this many of the newest failures
 
-/** What the search for such jobs looks for: the longest part that has no figures, for those differ from job to job. */
+/** The search text for an error: its longest part without numbers, which differ between jobs. */
 export function common(error) {
   if (/^exit code \d+$/.test(error)) return error;
   const parts = error.split(/0x[0-9a-f]+|\S*\d\S*/i).map((part) => part.trim());
@@ -20,17 +20,17 @@ export function common(error) {
   return longest.length >= LEAST_SEARCHED ? longest : error;
 }
 
-/** A card that is there only while there is something to tell. `most`: of each sort. */
+/** A card that is hidden while it is empty. `most` limits the reasons in each list. */
 export function reasons({ most, signal }) {
   const trouble = h("p", { class: "banner warn", role: "status", hidden: true });
   const failed = part("Why jobs failed", (one) => one.error, causeRow);
   const pending = part("Why jobs wait", (one) => one.why, waitRow);
-  const node = h("section", { class: "card reasons", "aria-label": "What keeps jobs back", hidden: true }, trouble, failed.node, pending.node);
-  const asked = source({ name: "What keeps jobs back", path: () => ["/work_queue/reasons"], every: EVERY_MS, draw, trouble, signal });
+  const node = h("section", { class: "card reasons", "aria-label": "Reasons for failed and pending jobs", hidden: true }, trouble, failed.node, pending.node);
+  const asked = source({ name: "The reasons", path: () => ["/work_queue/reasons"], every: EVERY_MS, draw, trouble, signal });
   let known = null;
 
   function draw(body) {
-    const waits = body.as_of?.consistency === "stale" ? (known?.pending ?? []) : body.pending.filter(isKept); // only a leader knows
+    const waits = body.as_of?.consistency === "stale" ? (known?.pending ?? []) : body.pending.filter(isKept); // only the leader knows them
     known = { ...body, pending: waits };
     failed.update(body.failed, most, body.failures_looked_at < LOOKED_AT ? "" : `of the newest ${count(LOOKED_AT)} failures`);
     pending.update(waits, most);
@@ -42,7 +42,7 @@ export function reasons({ most, signal }) {
       const { queue } = state;
       const due = queue?.failed_hour > 0 || queue?.pending > 0;
       node.hidden = !due || !(known?.failed.length || known?.pending.length);
-      if (due || !queue) asked.look(); // at once, or the page would move under whoever reads it already
+      if (due || !queue) asked.look(); // immediately, or the layout would shift while the user is reading
     },
   };
 
@@ -55,7 +55,7 @@ export function reasons({ most, signal }) {
       node: node_,
       update(all, n, of = "") {
         show(keyed(all.slice(0, n), words));
-        const some = all.length > n ? `the ${count(n)} most frequent` : ""; // of how many is not known: a node does not tell all
+        const some = all.length > n ? `the ${count(n)} most frequent` : ""; // the total is unknown, because the node truncates the list
         say(more, [some, of].filter(Boolean).join(", "));
         node_.hidden = !all.length;
       },
@@ -63,8 +63,7 @@ export function reasons({ most, signal }) {
   }
 }
 
-/** Each with a `key` of its own: its words but for the figures, which change while a reason lasts (its row keeps the focus), and how
- * many before it have the same. */
+/** Gives each reason a stable `key`, so that its row keeps the focus. The key is its text without numbers, plus a counter for duplicates. */
 function keyed(all, words) {
   const times = new Map();
   return all.map((one) => {
@@ -74,7 +73,7 @@ function keyed(all, words) {
   });
 }
 
-/** What has just come and has its place is not kept back. */
+/** Excludes jobs that were just submitted and are about to be placed. */
 function isKept({ why, since }) {
   return !(why.startsWith("fits now") && now() - since < PLACED_SECONDS);
 }
@@ -99,13 +98,13 @@ function causeRow(asked) {
       say(row.many, count(one.jobs));
       say(row.words, one.error);
       row.words.setAttribute("href", `#/jobs/${encodeURIComponent(one.newest)}`);
-      row.words.title = "The newest of them";
+      row.words.title = "The newest of these jobs";
       const where = one.worker_count === 1 ? `all on ${one.workers[0]}` : one.worker_count ? `on ${plural(one.worker_count, "node")}` : null;
       const since = one.jobs > 1 ? `since ${clock(one.first_at)}, last ${ago(one.last_at, now())}` : ago(one.last_at, now());
       say(row.about, [one.kinds.join(", "), where, since].filter(Boolean).join(" · "));
       look.setAttribute("href", `#/jobs?${new URLSearchParams({ q: common(one.error), state: "failed" })}`);
-      look.setAttribute("aria-label", `Show the jobs that failed of: ${one.error}`);
-      again.setAttribute("aria-label", `Retry the jobs that failed of: ${one.error}`);
+      look.setAttribute("aria-label", `Show the jobs that failed with: ${one.error}`);
+      again.setAttribute("aria-label", `Retry the jobs that failed with: ${one.error}`);
     },
   };
 }
@@ -113,7 +112,7 @@ function causeRow(asked) {
 async function retry({ error, jobs }, button, asked) {
   const told = await ask({
     title: jobs === 1 ? "Retry this job?" : `Retry these ${count(jobs)} jobs?`,
-    text: `What failed within the hour of “${error}” starts over with all its attempts.`,
+    text: `Jobs that failed with “${error}” in the last hour are restarted with a full set of attempts.`,
     confirm: "Retry",
   });
   if (!told) return;
@@ -131,7 +130,7 @@ function waitRow() {
       say(row.many, count(one.jobs));
       say(row.words, one.why);
       row.words.setAttribute("href", `#/jobs/${encodeURIComponent(one.next)}`);
-      row.words.title = "The one that is next";
+      row.words.title = "The next of these jobs";
       say(row.about, `the next in line was submitted at ${clock(one.since)}, ${ago(one.since, now())}`);
     },
   };

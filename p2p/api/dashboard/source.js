@@ -1,5 +1,5 @@
-// One question that only a part of a page asks: again and again, never twice at once, less often the dearer its answer is.
-// Says so where that part is when nothing comes, and how old what is shown is.
+// Polls one endpoint for a section of a page. Requests never overlap, and slow ones are repeated less often. If they fail, the section shows the
+// error and the age of its data.
 
 import { get } from "./api.js";
 import { say } from "./dom.js";
@@ -9,8 +9,8 @@ import { isDue, state } from "./store.js";
 const EVERY_MS = 3_000;
 const LONGEST_MS = 30_000;
 
-/** What is asked again and again while the page is shown: `path()` gives [path, path of a copy or undefined]. `draw(body)`;
- * `trouble`: where it is said that nothing came. */
+/** Polls while the page is shown. `path()` returns [path, optional path of a stale read], `draw(body)` renders the response, and `trouble` is the
+ * element for errors. */
 export function source({ name, path, every = EVERY_MS, draw, trouble, signal }) {
   let due = 0;
   let asked = 0;
@@ -27,7 +27,7 @@ export function source({ name, path, every = EVERY_MS, draw, trouble, signal }) 
       came = body.as_of?.age_seconds === null ? -Infinity : performance.now() - (body.as_of?.age_seconds ?? 0) * 1000;
       due = performance.now() + Math.min(Math.max(every, (performance.now() - asked) * 10), LONGEST_MS);
       draw(body);
-      tell(body.as_of?.consistency === "stale" && state.peer?.leader_id ? "no leader confirms it" : ""); // else a banner says so
+      tell(body.as_of?.consistency === "stale" && state.peer?.leader_id ? "no leader has confirmed it" : ""); // without a leader, a banner reports it
     } catch (problem) {
       if (mine.signal.aborted) return undefined;
       due = performance.now() + every;
@@ -41,25 +41,25 @@ export function source({ name, path, every = EVERY_MS, draw, trouble, signal }) 
 
   let why = "";
 
-  /** `told`: why it did not come, "" if it did, null for no news of that. */
+  /** Updates the error. `told` is the cause of a failure, "" after a success, or null to keep the last one. */
   function tell(told) {
     why = told ?? why;
-    const cause = state.lost ? "this page's node does not answer" : why;
+    const cause = state.lost ? "this page's node is not responding" : why;
     const old = came === -Infinity ? "of unknown age" : `${duration(Math.floor((performance.now() - (came ?? 0)) / 1000))} old`;
-    say(trouble, !cause ? "" : came === null ? `${name} cannot be shown now: ${cause}.` : `What is shown of ${name.toLowerCase()} is ${old}: ${cause}.`);
+    say(trouble, !cause ? "" : came === null ? `${name} cannot be shown now: ${cause}.` : `The data for ${name.toLowerCase()} is ${old}: ${cause}.`);
     trouble.hidden = !cause;
   }
 
   return {
     look,
-    /** Now: what is on its way already may be from before what has just been done. */
+    /** Polls again immediately, because a request in flight may predate the latest action. */
     again() {
       busy?.abort();
       busy = null;
       due = 0;
       look();
     },
-    /** It is about something else from now on. */
+    /** Discards the old data and polls again, after the path has changed. */
     anew() {
       came = null;
       tell("");
@@ -68,8 +68,7 @@ export function source({ name, path, every = EVERY_MS, draw, trouble, signal }) 
   };
 }
 
-/** From the leader; where there is none, from a copy if the page has one. A leader of an earlier version has no list in which an
- * array is one row: then it is the one of single jobs. */
+/** Reads from the leader, or else from a copy if there is a path for one. An older leader has no /job_list, so /jobs is used instead. */
 export async function answered([path, copy], signal) {
   try {
     return await get(path, { signal });

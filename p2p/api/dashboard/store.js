@@ -1,17 +1,15 @@
-// What is known, how old it is, and the one poller that keeps it so. Pages read `state` and are told when it changes.
-//
-// One round of requests at a time, the next only when it has ended; none while nobody looks; fewer the more there is to
-// fetch; ever fewer while the node does not answer. What was known stays, with its age.
+// The shared state and its poller. Pages read `state`, and are notified when it changes. Rounds of requests never overlap. Polling stops while the
+// tab is hidden, slows down for large responses, and backs off while the node is unreachable. Old data is kept, with its age.
 
 import { get } from "./api.js";
 import { EventStream } from "./stream.js";
 
 const BEAT_MS = 2_000;
-const DRAW_MS = 200; // a busy queue has a thousand events a second, and nobody reads so fast
+const DRAW_MS = 200; // limits redraws: a busy queue has a thousand events a second
 const LONGEST_MS = 15_000;
 const PATIENCE_MS = 6_000;
 const SOON_MS = 250;
-const MISSING_MS = 60_000; // a page that this version of the node does not have
+const MISSING_MS = 60_000; // polling interval for an endpoint that this version lacks
 const MAX_EVENTS = 500;
 
 export const state = {
@@ -20,12 +18,12 @@ export const state = {
   queue: null,
   alerts: null,
   history: null,
-  at: {}, // when each of them came, in milliseconds of performance.now()
-  problems: {}, // why the newest of each did not come
-  change: null, // {from, to, at (performance.now())}: the newest change of leaders that this page has seen
-  lost: null, // {since (performance.now()), why}: this page's own node does not answer
-  woke: 0, // when somebody began to look at this page, or did again, in milliseconds of performance.now()
-  skew: 0, // seconds that the node's clock is ahead of this one
+  at: {}, // arrival time of each topic, in milliseconds of performance.now()
+  problems: {}, // the latest error of each topic
+  change: null, // {from, to, at (performance.now())}: the latest leader change that this page saw
+  lost: null, // {since (performance.now()), why}: set while the serving node is unreachable
+  woke: 0, // when the tab last became visible, in milliseconds of performance.now()
+  skew: 0, // seconds by which the node's clock is ahead of the browser's
   events: [], // newest last
   stream: "waiting",
 };
@@ -53,28 +51,27 @@ export function now() {
   return Date.now() / 1000 + state.skew;
 }
 
-/** How old what is shown of a topic is, in seconds: since it came, and what it was old then. Infinity: there is none, or the
- * queue is told out of a copy whose node does not know for how long it was down. */
+/** The age of a topic's data in seconds, including its age on arrival. Infinity if there is no data, or if the queue comes from a copy of unknown
+ * age. */
 export function age(topic) {
   const told = state[topic]?.as_of?.age_seconds;
   if (state.at[topic] === undefined || (topic === "queue" && told === null)) return Infinity;
   return (performance.now() - state.at[topic]) / 1000 + (told ?? 0);
 }
 
-/** Whether what a part of the page asked for at `asked` is to be asked for again: its time has come, or somebody looks who was
- * away, and does not want to read what was true then. */
+/** Whether data requested at `asked` needs a refresh, because its interval has passed or the tab has become visible again. */
 export function isDue(due, asked) {
   return performance.now() >= due || asked < state.woke;
 }
 
-/** Asks for these (or all) at once: after an action. */
+/** Refreshes these topics (by default all) immediately, as after an action. */
 export function refresh(...names) {
   for (const topic of topics) if (!names.length || names.includes(topic.name)) Object.assign(topic, { due: 0, ordered: performance.now() });
   plan(0);
 }
 
-/** Asks for these soon, for something has happened. Where a thousand nodes fall silent things happen all the time, and what has
- * changed is a megabyte: a page that asked at once would keep the leader busy with that alone. */
+/** Refreshes these topics soon, after an event. The delay protects the leader: when a thousand nodes fail, events arrive constantly and each response
+ * is a megabyte. */
 function hurry(...names) {
   for (const topic of topics) if (names.includes(topic.name)) Object.assign(topic, { due: Math.min(topic.due, soonest(topic)), wanted: performance.now() });
   plan(Math.max(next(), 0));
@@ -99,7 +96,7 @@ export function start() {
 function wake() {
   if (document.hidden) {
     clearTimeout(timer);
-    stream.stop(); // a browser has six connections to a node: a page that nobody sees holds none of them
+    stream.stop(); // a browser allows six connections per host, so a hidden tab holds none
   } else {
     failures = 0;
     state.woke = performance.now();
@@ -116,12 +113,12 @@ function plan(ms) {
 async function round() {
   running = true;
   try {
-    if (state.lost) await ask(topics[0]); // the others only once it answers again
+    if (state.lost) await ask(topics[0]); // fetch the others only once the node responds again
     if (!state.lost) await Promise.all(topics.filter((topic) => topic.due <= performance.now()).map(ask));
     tell();
   } finally {
     running = false;
-    planNext(); // whatever came, and whatever a page made of it: asking goes on
+    planNext(); // polling continues after any error
   }
 }
 
@@ -146,7 +143,7 @@ async function ask(topic) {
     topic.due = asked + (problem.status === 404 ? MISSING_MS : topic.every);
     if (topic.name === "peer" && !problem.status) state.lost ??= { since: state.at.peer ?? asked, why: problem.message };
   }
-  if (topic.wanted > asked) topic.due = Math.min(topic.due, soonest(topic)); // what has happened meanwhile is not in this answer
+  if (topic.wanted > asked) topic.due = Math.min(topic.due, soonest(topic)); // the response predates the latest event
   if (topic.ordered > asked) topic.due = 0;
 }
 
@@ -158,10 +155,10 @@ function heard(peer) {
   led = peer.leader_id ?? led;
 }
 
-/** Milliseconds until it is asked again: a thousand nodes are a megabyte, and need not come every other second. */
+/** The polling interval in milliseconds. It grows with the cost: a thousand nodes make a megabyte. */
 function pace(topic, body, seconds) {
   const rows = topic.name === "nodes" ? Object.keys(body.nodes ?? {}).length : 0;
-  const longest = state.peer?.leader_id ? 30_000 : 5_000; // without a leader answers are late, not dear
+  const longest = state.peer?.leader_id ? 30_000 : 5_000; // without a leader, responses are slow but not expensive
   return Math.min(Math.max(topic.every, seconds * 20_000, rows * 10), longest);
 }
 
@@ -170,8 +167,7 @@ let had = {};
 
 const MARKS = ["cordoned", "draining", "drained", "drain_deadline", "marked_at", "mark_reason", "jobs_left"];
 
-/** What a node has is not told any more once it is dead, nor what was said of it where no copy of the queue is reached:
- * it stays as it was on the map. */
+/** Keeps the last known resources of dead nodes, and the last known marks while no copy of the queue is reachable. */
 function remembered(told) {
   const nodes = Object.fromEntries(
     Object.entries(told.nodes ?? {}).map(([name, node]) => {
@@ -184,7 +180,7 @@ function remembered(told) {
   return { ...told, nodes };
 }
 
-/** The past hour from the first minute of which anything is known, but ten minutes at least. */
+/** Trims the history to start at the first minute with data, but keeps at least ten minutes. */
 function known(history) {
   const rows = [history.pending, ...Object.values(history.total ?? {})];
   const first = (history.minutes ?? []).findIndex((_, i) => rows.some((row) => row?.[i]));
@@ -205,7 +201,7 @@ function tellSoon() {
 
 const seen = new Set();
 
-/** So many of the jobs, and as many of all else: jobs that fail by the hundred push no dead node off the page. */
+/** Limits job events and other events separately, so that many job failures cannot evict a node failure. */
 function keepNewest() {
   const room = { true: MAX_EVENTS, false: MAX_EVENTS };
   const keep = (event) => room[event.type.startsWith("WORK_")]-- > 0 || (seen.delete(event.name), false);
@@ -218,12 +214,12 @@ const stream = new EventStream(
   (batch) => {
     for (const event of batch) {
       const name = `${event.id} ${event.data.at} ${event.type}`;
-      if (event.id !== null && seen.has(name)) continue; // told again after the node was restarted
+      if (event.id !== null && seen.has(name)) continue; // replayed after the node restarted
       seen.add(name);
       state.events.push({ ...event, name });
     }
     keepNewest();
-    // An election is over sooner than this page asks: it is told of by the event.
+    // An election is shorter than the polling interval, so detect it from the event.
     if (batch.length < 50 && batch.at(-1).type === "LEADER_LOST" && state.peer) state.peer = { ...state.peer, leader_id: null };
     if (batch.length < 50 && batch.some((event) => HURRY.has(event.type))) hurry("peer", "nodes", "queue");
     tellSoon();

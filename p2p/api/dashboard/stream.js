@@ -1,8 +1,8 @@
-// Server-sent events through fetch: EventSource can send no Authorization header. Takes up where it was cut off.
+// Server-sent events over fetch, because EventSource cannot send an Authorization header. It resumes after a disconnect.
 
 import { open } from "./api.js";
 
-const SILENT_MS = 40_000; // the node says something at least every 15 s
+const SILENT_MS = 40_000; // the node sends something at least every 15 s
 const LONGEST_MS = 15_000;
 
 export class EventStream {
@@ -29,11 +29,11 @@ export class EventStream {
 
   async #run(signal) {
     while (!signal.aborted) {
-      let why = "the connection ended";
+      let why = "the connection was closed";
       try {
         await this.#listen(signal);
       } catch (problem) {
-        why = problem.sentence ?? "the connection broke off";
+        why = problem.sentence ?? "the connection was interrupted";
       }
       if (signal.aborted) return;
       this.onState("waiting", why);
