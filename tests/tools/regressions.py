@@ -198,21 +198,21 @@ FAULTS: dict[str, Fault] = {
         "p2p/api/server/relay.py",
         "if NO_TUNNEL not in response.headers:",
         "if True:",
-        "tests/unit/p2p/api/test_relay.py::test_an_anchor_without_the_tunnel_is_not_the_last_word",
+        "tests/unit/p2p/api/test_relay.py::test_next_anchor_is_tried_if_one_has_no_tunnel",
     ),
     "idle connections lock other clients out of a node with TLS": Fault(
         "7f79995",
         "p2p/api/server/tls_listener.py",
         "next(iter(self._handshakes)).cancel()",
         "connection.close()\n                continue",
-        "tests/unit/p2p/api/test_secure_door.py::test_the_oldest_silent_connection_gives_way_to_the_newest",
+        "tests/unit/p2p/api/test_tls_listener.py::test_oldest_incomplete_handshake_is_closed_at_the_limit",
     ),
     "the most common rejection hides all others in the log": Fault(
         "09160a1",
         "p2p/api/server/listener.py",
         '_refusals.log(logging.INFO, cause, "%s", sentence)',
         '_refusals.log(logging.INFO, "", "%s", sentence)',
-        "tests/unit/p2p/api/test_secure_door.py::test_one_cause_of_refusals_keeps_no_other_out_of_the_log",
+        "tests/unit/p2p/api/test_tls_listener.py::test_rejections_are_rate_limited_per_cause",
     ),
     # Jobs and their runner
     "a job that exits while its node restarts is forgotten": Fault(
@@ -257,14 +257,14 @@ FAULTS: dict[str, Fault] = {
         "p2p/api/server/context.py",
         'return int(status["journal"]["commit_index"]) if confirmed else None',
         'return int(status["journal"]["commit_index"])',
-        "tests/unit/p2p/api/test_forward.py::test_only_a_leader_that_a_majority_confirms_knows_that_there_is_no_such_entry",
+        "tests/unit/p2p/api/test_forward.py::test_only_a_confirmed_leader_reports_that_an_entry_does_not_exist",
     ),
     "a wrong method waits for a leader": Fault(
         "c02caa1",
         "p2p/api/server/forward.py",
         "if kind == LOCAL or request.match_info.http_exception is not None:",
         "if kind == LOCAL:",
-        "tests/unit/p2p/api/test_forward.py::test_what_there_is_not_is_refused_without_the_leader",
+        "tests/unit/p2p/api/test_forward.py::test_unknown_path_or_method_is_rejected_locally",
     ),
     # Authorization
     "any local user can call the peer endpoints": Fault(
@@ -272,7 +272,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/api/server/security.py",
         "request.method in SAFE_METHODS and not is_private(request.path)",
         "request.method in SAFE_METHODS",
-        "tests/unit/p2p/api/test_security.py::test_what_is_for_nodes_needs_the_token_on_the_same_machine_too",
+        "tests/unit/p2p/api/test_security.py::test_peer_endpoints_need_the_token_on_loopback",
     ),
     "the token is sent to any process that listens on a stopped node's port": Fault(
         "978cf96",
@@ -401,7 +401,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/api/app.py",
         "response.force_close()",
         "pass",
-        "tests/unit/p2p/api/test_connections.py::test_a_connection_that_ends_after_a_body_that_cannot_be_read_says_so",
+        "tests/unit/p2p/api/test_connections.py::test_unreadable_body_gets_connection_close",
     ),
     "the doctor crashes when a node closes its event stream": Fault(
         "9bdf662",
@@ -417,14 +417,14 @@ FAULTS: dict[str, Fault] = {
         "coordination/http/connection.py",
         ', "X-P2P-Asked-As": new_key()}',
         "}",
-        "tests/unit/p2p/api/test_forward.py::test_p2pctl_calls_an_order_by_one_name_however_often_it_asks",
+        "tests/unit/p2p/api/test_forward.py::test_p2pctl_keeps_the_request_name_across_retries",
     ),
     "a node that forwards to no other forgets the requests that it rejected": Fault(
         "f207d4d",
         "p2p/api/server/forward.py",
         "REQUEST_NAME.set(RequestName(forwarded.name, forwarded.at_ms))\n            return",
         "return",
-        "tests/unit/p2p/api/test_forward.py::test_a_node_that_has_nobody_else_to_ask_knows_what_it_refused",
+        "tests/unit/p2p/api/test_forward.py::test_single_voter_remembers_rejected_requests",
     ),
     "a job finds the node's packages instead of its user's": Fault(
         "35f214b",
@@ -466,21 +466,21 @@ FAULTS: dict[str, Fault] = {
         "p2p/api/server/forward.py",
         "time.time() - self._context.seconds_in_socket()",
         "time.time()",
-        "tests/unit/p2p/api/test_forward.py::test_what_lay_in_the_socket_of_a_stopped_node_was_asked_before_it_was_stopped",
+        "tests/unit/p2p/api/test_forward.py::test_time_in_the_socket_counts_toward_the_age_of_a_request",
     ),
     "a leader that is cut off denies what its successor has acknowledged": Fault(
         "fb612aa",
         "p2p/api/server/context.py",
         "and await self._leads_for_sure() and",
         "and",
-        "tests/unit/p2p/api/test_forward.py::test_a_leader_that_is_cut_off_denies_no_entry",
+        "tests/unit/p2p/api/test_forward.py::test_partitioned_leader_does_not_deny_that_an_entry_exists",
     ),
     "a submission fails while its leader is being deposed": Fault(
         "fb612aa",
         "p2p/api/server/forward.py",
         "if problem.status not in (503, 504) or isinstance(problem, Defect):",
         "if True:",
-        "tests/unit/p2p/api/test_forward.py::test_a_desk_that_has_not_heard_of_its_fall_yet_does_not_give_up",
+        "tests/unit/p2p/api/test_forward.py::test_request_is_retried_while_a_deposed_dispatcher_is_still_open",
     ),
     "a healthy job is killed because its node was briefly unreachable": Fault(
         "0efac96",
@@ -522,7 +522,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/api/server/security.py",
         " and not _came_through_proxy(request)):",
         "):",
-        "tests/unit/p2p/api/test_security.py::test_who_comes_through_a_proxy_on_the_same_machine_needs_the_token",
+        "tests/unit/p2p/api/test_security.py::test_request_through_a_local_proxy_needs_the_token",
     ),
     "a GPU without dedicated memory is never offered": Fault(
         "dce013c",
@@ -543,7 +543,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/api/routes/events.py",
         "if last:  # an",
         "if after is None and last:  # an",
-        "tests/unit/p2p/api/test_event_relay.py::test_whoever_connects_again_to_the_same_address_hears_only_the_rest",
+        "tests/unit/p2p/api/test_event_relay.py::test_last_event_id_overrides_after",
     ),
     "job cgroups escape the systemd unit of their node": Fault(
         "867ecec",
@@ -819,14 +819,14 @@ FAULTS: dict[str, Fault] = {
         "config/json_text.py",
         "if len(found) < len(pairs):",
         "if False:",
-        "tests/unit/config/test_json_text.py::test_a_key_is_there_once",
+        "tests/unit/config/test_json_text.py::test_duplicate_key_is_rejected",
     ),
     "an error in a YAML anchor is reported without its line": Fault(
         "f535e3b",
         "config/documents.py",
         'if key.value == "<<" and _is_plain(key)]\n    bases',
         "if False]\n    bases",
-        "tests/unit/config/test_documents.py::test_what_an_anchor_brought_has_its_own_line",
+        "tests/unit/config/test_documents.py::test_merged_key_has_the_line_of_its_anchor",
     ),
     "a GPU is found only by its exact name": Fault(
         "f6ec99d",
@@ -841,7 +841,7 @@ FAULTS: dict[str, Fault] = {
         "config/settings.py",
         "if self.heartbeat_seconds * 2 > self.lease_seconds:",
         "if False:",
-        "tests/unit/config/test_settings.py::test_heartbeats_rarer_than_leases_are_refused",
+        "tests/unit/config/test_settings.py::test_heartbeat_interval_longer_than_the_lease_is_rejected",
     ),
 }
 

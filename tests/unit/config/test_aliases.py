@@ -1,4 +1,4 @@
-"""The historical import paths give the same module objects, whichever name is imported first."""
+"""The legacy import paths give the same module objects, whichever name is imported first."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ PAIRS = [
 
 
 def python(code: str) -> str:
-    """What a fresh interpreter prints; a warning is an error."""
+    """Runs code in a fresh interpreter with warnings as errors, and returns its output."""
     done = subprocess.run(
         [sys.executable, "-W", "error", "-c", code], cwd=ROOT, capture_output=True, text=True, timeout=60
     )
@@ -30,7 +30,7 @@ def python(code: str) -> str:
 
 
 @pytest.mark.parametrize("alias_first", [True, False], ids=["alias first", "real first"])
-def test_alias_is_the_very_module_in_either_order(alias_first: bool) -> None:
+def test_alias_is_the_same_module_in_either_import_order(alias_first: bool) -> None:
     lines = ["import importlib, sys", "before = {}"]
     for alias, real in PAIRS:
         first, second = (alias, real) if alias_first else (real, alias)
@@ -66,7 +66,7 @@ def test_module_can_be_reloaded_after_its_alias_was_imported() -> None:
     assert python(code).endswith("coordination/queue/retry.py")
 
 
-def test_what_is_not_there_is_not_found_under_its_alias() -> None:
+def test_missing_module_is_not_found_under_its_alias() -> None:
     names = ["app.coordination.nonesuch", "app.json", "scripts.coordination", "app.p2p.nonesuch"]
     code = (
         f"import importlib\nfor name in {names}:\n"

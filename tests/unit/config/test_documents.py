@@ -1,4 +1,4 @@
-"""Files as people save them, and YAML whose text stays text."""
+"""Decoding of hand-written files, and YAML parsing without lossy conversions."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def test_any_unicode_encoding_is_read(encoding: str) -> None:
     ],
     ids=["Windows-1252", "UTF-16 without its mark", "cut off"],
 )
-def test_what_is_no_text_is_named(raw: bytes, line: int, sentence: str) -> None:
+def test_undecodable_file_is_reported_with_its_line(raw: bytes, line: int, sentence: str) -> None:
     with pytest.raises(Unreadable) as error:
         decode(raw)
     assert (error.value.line, error.value.sentence[: len(sentence)]) == (line, sentence)
@@ -48,7 +48,7 @@ def test_text_stays_text(written: str, value: Any) -> None:
 
 
 @pytest.mark.parametrize("number", [0, 7, -7, 0.1, 1.5, -2.25, 123456789012345678, True, False])
-def test_what_is_taken_for_a_value_can_be_written_as_it_was(number: Any) -> None:
+def test_parsed_scalar_round_trips_through_json(number: Any) -> None:
     assert json.dumps(parse(json.dumps(number)).value) == json.dumps(number)
 
 
@@ -83,7 +83,7 @@ def test_keys_are_text_and_anchors_work() -> None:
         ('a: "C:\\jobs"', 1, "a backslash is written twice"),
     ],
 )
-def test_what_is_wrong_is_named_with_its_line(text: str, line: int, sentence: str) -> None:
+def test_yaml_error_has_its_line_and_a_hint(text: str, line: int, sentence: str) -> None:
     with pytest.raises(Unreadable) as error:
         parse(text)
     assert sentence in error.value.sentence
@@ -91,29 +91,29 @@ def test_what_is_wrong_is_named_with_its_line(text: str, line: int, sentence: st
     assert error.value.at("jobs.yaml").startswith(f"jobs.yaml:{line}: ")
 
 
-def test_a_billion_laughs_are_refused_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_billion_laughs_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(documents, "MOST_REPEATED", 1_000)
     laughs = "a0: &a0 [x, x, x, x, x, x, x, x, x]\n"
     laughs += "".join(f"a{n}: &a{n} [{', '.join([f'*a{n - 1}'] * 9)}]\n" for n in range(1, 10))
     with pytest.raises(Unreadable, match="by its anchors"):
         parse(laughs)
-    with pytest.raises(Unreadable, match="by its anchors"):  # what stands in the anchor counts, however deep
+    with pytest.raises(Unreadable, match="by its anchors"):  # nested values of the anchor count too
         parse(f"a: &a [[{'x, ' * 300}]]\nb: [*a, *a, *a, *a]")
 
 
-def test_anchors_do_not_add_levels_without_end() -> None:
+def test_depth_limit_counts_aliases() -> None:
     chain = "a0: &a0 [x]\n" + "".join(f"a{n}: &a{n} [[[[*a{n - 1}]]]]\n" for n in range(1, 40))
     with pytest.raises(Unreadable, match="more than 64 levels deep"):
         parse(chain)
 
 
-def test_what_an_anchor_brought_has_its_own_line() -> None:
+def test_merged_key_has_the_line_of_its_anchor() -> None:
     document = parse("x-base: &base\n  a: 1\none:\n  <<: *base\n  b: 2\n")
     assert (document.line_of("one", "a"), document.line_of("one", "b"), document.line_of("one", "c")) == (2, 5, 3)
     assert (document.has("one", "a"), document.has("one", "c")) == (True, False)
 
 
-def test_places_have_lines_and_a_bare_tilde_is_told() -> None:
+def test_line_of_a_path_and_detection_of_a_bare_tilde() -> None:
     document = parse("jobs:\n- cwd: ~\n  env:\n    A: '~'\n")
     assert [document.line_of("jobs"), document.line_of("jobs", 0, "env", "A"), document.line_of("jobs", 0, "x")] == [
         1,

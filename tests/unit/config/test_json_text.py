@@ -1,4 +1,4 @@
-"""JSON as people write it, and what is refused of it."""
+"""Parsing of hand-written JSON."""
 
 from __future__ import annotations
 
@@ -25,18 +25,18 @@ def test_a_file_has_one_value_or_several(text: str, values: list[Any]) -> None:
     assert json_text.several(text) == values
 
 
-def test_a_key_is_there_once() -> None:
+def test_duplicate_key_is_rejected() -> None:
     with pytest.raises(json_text.DuplicateKey, match="the key `b` is there twice"):
         json_text.several('{"a": {"b": 1, "b": 1}}')
 
 
-def test_of_json_lines_the_one_that_is_wrong_is_named() -> None:
+def test_json_lines_error_names_the_invalid_line() -> None:
     with pytest.raises(json.JSONDecodeError) as error:
         json_text.several('{"a": 1}\n{"a": [1\n{"a": 3}\n')
     assert error.value.lineno == 2
 
 
-def test_comments_and_commas_too_many_are_taken_out_and_nothing_moves() -> None:
+def test_comments_and_trailing_commas_are_blanked_in_place() -> None:
     text = '// "a"\n[ # one\n{"u": "http://x /* # ,]\\"//", /* b\nb */ "k": [1, 2, ], },\n]'
     bare = json_text.bare(text)
     assert json.loads(bare) == [{"u": 'http://x /* # ,]"//', "k": [1, 2]}]

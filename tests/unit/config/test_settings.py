@@ -1,4 +1,4 @@
-"""Settings: where each comes from, which wins, and what a wrong one is told."""
+"""The sources of settings, their precedence, and the errors for invalid ones."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SECRET = "s3cret-s3cret-s3cret"
 
 @pytest.fixture(autouse=True)
 def elsewhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A folder without a config/cluster.yaml of its own."""
+    """Runs each test in a directory without a config/cluster.yaml."""
     monkeypatch.chdir(tmp_path)
 
 
@@ -44,7 +44,7 @@ def test_no_flags_is_one_node_on_loopback() -> None:
     assert settings.jobs_file is not None and settings.jobs_file.name == "jobs.yaml"
 
 
-def test_hostname_that_is_no_id_is_made_one(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hostname_is_sanitized_into_a_node_id(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("socket.gethostname", lambda: "box_1.example.com/" + "x" * 99)
     assert load([], {}).node_id == ("box_1.example.com-" + "x" * 99)[:63]
 
@@ -63,7 +63,7 @@ def test_cluster_yaml_of_the_working_folder_is_the_default(tmp_path: Path) -> No
     assert load([], {}).port == 1234
 
 
-def test_switches_are_told_apart_from_silence(tmp_path: Path) -> None:
+def test_absent_boolean_flag_does_not_override_the_file(tmp_path: Path) -> None:
     file = config(tmp_path, worker=False, populator={"interval_seconds": 3})
     assert load(["--config", file], {}).worker is False
     assert load(["--no-worker"], {}).worker is False
@@ -112,7 +112,7 @@ def test_wrong_setting_in_the_file_is_named(tmp_path: Path, values: dict[str, An
         (b"work: {max_jobs: 4}\nwork: {log_cap_mb: 32}\n", "cluster.yaml:2: work is there twice, first in line 1"),
     ],
 )
-def test_file_that_is_no_settings_is_an_error_and_not_a_traceback(tmp_path: Path, content: bytes, words: str) -> None:
+def test_malformed_file_raises_settings_error(tmp_path: Path, content: bytes, words: str) -> None:
     (tmp_path / "cluster.yaml").write_bytes(content)
     with pytest.raises(SettingsError, match=words):
         load(["--config", str(tmp_path / "cluster.yaml"), "--no-populate"], {})
@@ -125,12 +125,12 @@ def test_config_that_is_named_must_exist(tmp_path: Path) -> None:
         load(["--config", str(tmp_path)], {})
 
 
-def test_empty_file_is_no_settings(tmp_path: Path) -> None:
+def test_empty_file_gives_the_defaults(tmp_path: Path) -> None:
     (tmp_path / "cluster.yaml").write_text("# nothing yet\n")
     assert load(["--config", str(tmp_path / "cluster.yaml")], {}).port == 8770
 
 
-# -- as people write it ----------------------------------------------------------------------------------------------
+# -- syntax of hand-written files --------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -150,7 +150,7 @@ def test_empty_file_is_no_settings(tmp_path: Path) -> None:
         ("x-small: &small {max_jobs: 2}\nwork: {<<: *small, x-why: a laptop}", lambda s: s.work.max_jobs == 2),
     ],
 )  # fmt: skip
-def test_what_people_write_is_what_they_mean(tmp_path: Path, text: str, found: Callable[[Settings], bool]) -> None:
+def test_values_are_converted_to_the_field_type(tmp_path: Path, text: str, found: Callable[[Settings], bool]) -> None:
     (tmp_path / "cluster.yaml").write_text(text)
     assert found(load(["--config", str(tmp_path / "cluster.yaml")], {}))
 
@@ -168,7 +168,7 @@ def test_what_people_write_is_what_they_mean(tmp_path: Path, text: str, found: C
         ("jobs_file: ~", lambda s: s.jobs_file is not None),
     ],
 )
-def test_what_the_first_release_read_is_read_the_same(
+def test_syntax_of_the_first_release_is_still_accepted(
     tmp_path: Path, text: str, found: Callable[[Settings], bool]
 ) -> None:
     (tmp_path / "cluster.yaml").write_text(text)
@@ -184,7 +184,7 @@ def test_every_path_is_absolute_and_only_folders_follow_links(tmp_path: Path) ->
     }
 
 
-def test_paths_know_the_home_and_variables(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_paths_expand_home_and_variables(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", "/home/me")
     monkeypatch.setenv("SCRATCH", "/scratch")
     text = "data_dir: ~/p2p\nlog_dir: $HOME/logs\njobs_file: ${HOME}/jobs.yaml\nresources: $SCRATCH/r.yaml\n"
@@ -204,16 +204,14 @@ def test_paths_know_the_home_and_variables(tmp_path: Path, monkeypatch: pytest.M
         ('"a\\0b"', "data_dir: has a zero byte"),
     ],
 )
-def test_a_path_that_leads_nowhere_is_refused(tmp_path: Path, path: str, words: str) -> None:
+def test_path_that_cannot_be_expanded_is_rejected(tmp_path: Path, path: str, words: str) -> None:
     (tmp_path / "cluster.yaml").write_text(f"data_dir: {path}")
     with pytest.raises(SettingsError) as error:
         load(["--config", str(tmp_path / "cluster.yaml")], {})
     assert f"cluster.yaml:1: {words}" in str(error.value)
 
 
-def test_a_queue_that_an_older_node_kept_in_a_folder_called_tilde_is_not_left_behind(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_data_in_a_literal_tilde_directory_is_not_left_behind(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     (tmp_path / "~/p2p").mkdir(parents=True)
     with pytest.raises(SettingsError) as error:
@@ -238,13 +236,13 @@ def test_a_queue_that_an_older_node_kept_in_a_folder_called_tilde_is_not_left_be
     ],
     ids=["comment", "mark", "UTF-16"],
 )
-def test_the_token_is_the_line_that_is_no_comment(tmp_path: Path, content: bytes) -> None:
+def test_token_file_may_have_comments_and_a_bom(tmp_path: Path, content: bytes) -> None:
     file = Path(token_file(tmp_path))
     file.write_bytes(content)
     assert read_token({}, file) == SECRET
 
 
-def test_a_token_may_begin_as_a_comment_does(tmp_path: Path) -> None:
+def test_token_may_start_with_a_hash(tmp_path: Path) -> None:
     assert read_token({}, token_file(tmp_path, f"#{SECRET}\n")) == f"#{SECRET}"
 
 
@@ -255,12 +253,12 @@ def test_a_token_may_begin_as_a_comment_does(tmp_path: Path) -> None:
         ("# a token\n", "is empty except for comments"),
     ],
 )
-def test_a_token_file_without_one_token_is_told(tmp_path: Path, text: str, words: str) -> None:
+def test_token_file_needs_exactly_one_token(tmp_path: Path, text: str, words: str) -> None:
     with pytest.raises(SettingsError, match=words):
         read_token({}, token_file(tmp_path, text))
 
 
-def test_token_opens_the_node_to_others(tmp_path: Path) -> None:
+def test_node_with_a_token_listens_on_all_addresses(tmp_path: Path) -> None:
     settings = load(["--auth-token-file", token_file(tmp_path, f" {SECRET}\n")], {})
     assert settings.host == "0.0.0.0"
     assert settings.auth_token is not None
@@ -286,18 +284,18 @@ def test_token_comes_from_the_flag_then_the_environment_then_the_file(tmp_path: 
 
 
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o620, 0o644, 0o601])
-def test_token_that_others_can_touch_is_refused_with_the_remedy(tmp_path: Path, mode: int) -> None:
+def test_token_file_accessible_to_others_is_rejected(tmp_path: Path, mode: int) -> None:
     with pytest.raises(SettingsError, match=r"can be read by others; run: chmod 600") as error:
         read_token({}, token_file(tmp_path, mode=mode))
     assert SECRET not in str(error.value)
 
 
 @pytest.mark.parametrize("mode", [0o600, 0o400])
-def test_token_of_its_owner_alone_is_taken(tmp_path: Path, mode: int) -> None:
+def test_private_token_file_is_accepted(tmp_path: Path, mode: int) -> None:
     assert read_token({}, token_file(tmp_path, mode=mode)) == SECRET
 
 
-def test_token_file_that_is_missing_or_empty_is_told(tmp_path: Path) -> None:
+def test_missing_or_empty_token_file_is_an_error(tmp_path: Path) -> None:
     with pytest.raises(SettingsError, match="No such file"):
         read_token({"RINGRIFT_CLUSTER_AUTH_TOKEN_FILE": str(tmp_path / "none")}, None)
     with pytest.raises(SettingsError, match="is empty"):
@@ -309,7 +307,7 @@ def test_no_token_is_none() -> None:
     assert read_token({"RINGRIFT_CLUSTER_AUTH_TOKEN": ""}, None) is None
 
 
-def test_short_token_is_refused_without_being_shown() -> None:
+def test_short_token_is_rejected_without_being_shown() -> None:
     with pytest.raises(SettingsError, match="at least 16 characters") as error:
         load([], {"RINGRIFT_CLUSTER_AUTH_TOKEN": "tooshort-secret"})
     assert "tooshort" not in str(error.value)
@@ -318,7 +316,7 @@ def test_short_token_is_refused_without_being_shown() -> None:
 @pytest.mark.parametrize(
     "show", [repr, str, lambda s: s.model_dump_json(), lambda s: json.dumps(s.model_dump(), default=str)]
 )
-def test_secret_is_in_no_text_made_of_the_settings(show: Any) -> None:
+def test_token_never_appears_in_serialized_settings(show: Any) -> None:
     settings = load([], {"RINGRIFT_CLUSTER_AUTH_TOKEN": SECRET})
     assert settings.auth_token is not None
     assert SECRET not in show(settings)
@@ -368,7 +366,7 @@ def test_the_flags_of_a_cluster_are_settings() -> None:
 
 
 @pytest.mark.parametrize(("flags", "voter"), [([], None), (["--voter"], True), (["--no-voter"], False)])
-def test_whether_to_vote_is_asked_refused_or_left_to_the_autopilot(flags: list[str], voter: bool | None) -> None:
+def test_voter_flags_give_true_false_or_none(flags: list[str], voter: bool | None) -> None:
     assert load(flags, {}).voter is voter
 
 
@@ -393,24 +391,24 @@ def test_peers_of_the_file_may_be_a_list_or_a_text(tmp_path: Path) -> None:
         (["--priority", "1001"], "priority: "),
     ],
 )
-def test_a_cluster_that_cannot_be_is_refused(flags: list[str], words: str) -> None:
+def test_invalid_cluster_flags_are_rejected(flags: list[str], words: str) -> None:
     with pytest.raises(SettingsError) as error:
         load(flags, {})
     assert words in str(error.value)
 
 
 @pytest.mark.parametrize("target", [2, 4, 6])
-def test_an_even_number_of_voters_is_refused_with_the_reason(target: int) -> None:
+def test_even_voter_target_is_rejected_with_the_reason(target: int) -> None:
     with pytest.raises(SettingsError, match=f"must be odd: {target} voters survive no more failures than {target - 1}"):
         build({"node_id": "n", "host": "127.0.0.1", "data_dir": "d", "cluster": {"voter_target": target}})
 
 
-def test_a_shorter_lease_brings_more_frequent_heartbeats() -> None:
+def test_shorter_lease_shortens_the_heartbeat_interval() -> None:
     assert QueueSettings(lease_seconds=3).heartbeat_seconds == 0.5
     assert QueueSettings(lease_seconds=60).heartbeat_seconds == 5
 
 
-def test_heartbeats_rarer_than_leases_are_refused() -> None:
+def test_heartbeat_interval_longer_than_the_lease_is_rejected() -> None:
     with pytest.raises(SettingsError, match="heartbeat_seconds"):
         build({"node_id": "n", "host": "127.0.0.1", "data_dir": "d", "queue": {"heartbeat_seconds": 60}})
 
@@ -426,7 +424,7 @@ def test_the_example_file_names_every_setting_with_its_default() -> None:
             assert f"  {inner}:" in text, f"{name}.{inner}"
 
 
-def test_a_setting_without_effect_is_read_and_said_to_be_one() -> None:
+def test_ignored_setting_is_accepted_with_a_warning() -> None:
     assert load([], {}).without_effect() == []
     assert "'journal'" in load(["--journal", "raft:"], {}).without_effect()[0]
 
@@ -440,7 +438,7 @@ def test_an_address_to_advertise_is_a_host_and_a_port(advertise: str) -> None:
 SECRET_URL = "https://hooks.slack.com/services/T000/B000/very-secret"
 
 
-def test_webhooks_come_from_a_file_that_its_owner_alone_may_read(tmp_path: Path) -> None:
+def test_webhook_file_is_read_and_must_be_private(tmp_path: Path) -> None:
     urls, config = tmp_path / "webhooks", tmp_path / "cluster.yaml"
     urls.write_text(f"# ours\n\n{SECRET_URL}\n  http://chat.example.org/x  \n")
     urls.chmod(0o600)
@@ -470,7 +468,7 @@ def test_webhooks_come_from_a_file_that_its_owner_alone_may_read(tmp_path: Path)
 @pytest.mark.parametrize(
     "url", ["hooks.slack.com/very-secret", "ftp://x/very-secret", "https:///very-secret", "https://[very-secret", 7, ""]
 )
-def test_a_webhook_that_is_no_url_is_refused_without_repeating_it(url: object) -> None:
+def test_invalid_webhook_is_rejected_without_being_shown(url: object) -> None:
     with pytest.raises(SettingsError, match=r"alerts\.webhooks") as error:
         build({"node_id": "n", "host": "127.0.0.1", "data_dir": "d", "alerts": {"webhooks": ["http://a/", url]}})
     assert "very-secret" not in str(error.value)
@@ -503,13 +501,15 @@ def test_wrong_alert_settings_are_named(alerts: dict[str, object], words: str) -
         ({"otlp_endpoint": "http://a:4318"}, {"OTEL_SDK_DISABLED": "true"}, None),
     ],
 )
-def test_where_traces_go(tmp_path: Path, file: dict[str, object], env: dict[str, str], endpoint: str | None) -> None:
+def test_otlp_endpoint_precedence(
+    tmp_path: Path, file: dict[str, object], env: dict[str, str], endpoint: str | None
+) -> None:
     config = tmp_path / "cluster.yaml"
     config.write_text(yaml.safe_dump({"tracing": file}))
     assert load(["--config", str(config)], env).tracing.otlp_endpoint == endpoint
 
 
-def test_a_collector_that_is_no_url_is_refused() -> None:
+def test_invalid_otlp_endpoint_is_rejected() -> None:
     with pytest.raises(SettingsError, match=r"tracing\.otlp_endpoint: must be a URL like http://collector:4318"):
         load([], {"OTEL_EXPORTER_OTLP_ENDPOINT": "collector:4318"})
 

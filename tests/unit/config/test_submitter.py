@@ -1,4 +1,4 @@
-"""Who submits a job travels in a header, whatever their name is."""
+"""The header that carries the name of a job's submitter."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from config.submitter import HEADER, header_of, name_in
 
 
 @pytest.mark.parametrize("name", ["zoë", "Renée Müller", "李雷", "DOMAIN\\user", "100%", "a@b.example"])
-def test_a_name_arrives_as_it_is(name: str) -> None:
+def test_name_round_trips_through_the_header(name: str) -> None:
     header = header_of({"P2P_USER": name})[HEADER]
     assert header.isascii()
     assert " " not in header
     assert name_in(header) == name
 
 
-def test_no_name_makes_a_second_header_or_a_second_line() -> None:
+def test_name_cannot_inject_headers_or_control_characters() -> None:
     header = header_of({"P2P_USER": "eve\r\nX-P2P-Hops: 9\x1b[31m"})[HEADER]
     assert not set(header) & set("\r\n\x1b")
     name = name_in(header)
@@ -24,18 +24,18 @@ def test_no_name_makes_a_second_header_or_a_second_line() -> None:
 
 
 @pytest.mark.parametrize("header", [None, "", " ", "%20"])
-def test_no_name_is_none(header: str | None) -> None:
+def test_blank_header_gives_none(header: str | None) -> None:
     assert name_in(header) is None
 
 
 @pytest.mark.parametrize("header", ["%ff%fe", "\udcff", "a%0Ab", "%", "x" * 9_999])
-def test_a_name_that_is_none_refuses_no_job(header: str) -> None:
+def test_malformed_name_is_sanitized(header: str) -> None:
     name = name_in(header)
     assert name
     assert len(name) <= 100
     assert name.isprintable()
 
 
-def test_without_the_variable_it_is_the_login_name(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_default_is_the_login_name(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("LOGNAME", "anna")
     assert header_of({}) == {HEADER: "anna"}

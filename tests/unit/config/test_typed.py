@@ -1,4 +1,4 @@
-"""What a file says becomes what its field takes; the model has the first word and the last."""
+"""Conversion of a file's values to the field types of a model."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ class Outer(BaseModel):
         ("x-mine: 5", "text", "none"),
     ],
 )
-def test_a_word_is_what_its_field_takes(text: str, field: str, value: Any) -> None:
+def test_scalar_is_converted_to_the_field_type(text: str, field: str, value: Any) -> None:
     found = getattr(fit(Inner, parse(text).value), field)
     assert found == value
     assert type(found) is type(value) or isinstance(found, float)
@@ -68,10 +68,10 @@ def test_one_anchor_is_text_in_one_place_and_a_number_in_another() -> None:
     found, plain = fit_and_mend(Outer, told)
     assert (found.inner.labels, found.named["a"].whole) == ({"whole": "7"}, 7)
     assert plain == {"inner": {"labels": {"whole": "7"}}, "named": {"a": {"whole": 7}}}
-    assert told["inner"]["labels"] == {"whole": 7}, "what was given is left as it is"
+    assert told["inner"]["labels"] == {"whole": 7}, "the input is not modified"
 
 
-def test_a_name_that_people_chose_may_begin_with_x() -> None:
+def test_mapping_key_may_start_with_x() -> None:
     assert set(fit(Outer, parse("named: {x-ray: {}}").value).named) == {"x-ray"}
 
 
@@ -94,7 +94,7 @@ def test_a_name_that_people_chose_may_begin_with_x() -> None:
         ("- a", (), "must be a mapping, such as {key: value}, not a list"),
     ],
 )
-def test_what_is_wrong_is_told_with_what_is_right(text: str, where: tuple[int | str, ...], sentence: str) -> None:
+def test_error_names_the_field_and_the_valid_form(text: str, where: tuple[int | str, ...], sentence: str) -> None:
     with pytest.raises(InvalidField) as error:
         fit(Outer, parse(text).value)
     assert error.value.where == where

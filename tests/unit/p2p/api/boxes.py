@@ -1,5 +1,5 @@
-"""A few nodes' HTTP APIs on loopback: the real application, forwarder, desk and operations, over one queue that all of
-them have applied and a journal that commits at once, or goes wrong as told. Who leads is said, not elected."""
+"""Several nodes' HTTP APIs on loopback, with the real application, forwarder, dispatcher and operations. They share one
+queue, and a fake journal that commits immediately unless a fault is injected. The test chooses the leader."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ from p2p.worker.usage_history import UsageHistory
 from tests.support.patience import HUNG
 
 TOKEN = "token-token-token-token"
-SECONDS = HUNG  # how long a test waits for what takes milliseconds
+SECONDS = HUNG
 Journal = Callable[["Box", bytes], Future[Any]]
 
 
@@ -66,7 +66,7 @@ class Answer(NamedTuple):
 
 
 class Queue:
-    """What all nodes have applied."""
+    """The queue state that all nodes share."""
 
     def __init__(self, path: Path) -> None:
         self.state, self.reader = QueueState(str(path)), QueueReader(str(path))
@@ -86,7 +86,7 @@ class Queue:
 
 
 class FakeCluster:
-    """What the API asks of `p2p.cluster.cluster`, as a test says it."""
+    """A stub of `p2p.cluster.cluster`."""
 
     def __init__(self) -> None:
         self.copy, self.age = True, 0.01
@@ -126,7 +126,7 @@ class FakeCluster:
 
 
 class KnownFiles:
-    """What the leader knows of files: all that the nodes have."""
+    """A stub of the leader's file index, which reads all nodes' stores directly."""
 
     def __init__(self, queue: Queue) -> None:
         self._queue = queue
@@ -145,20 +145,20 @@ class KnownFiles:
 
 
 class Box:
-    """One node's API. `ills` are what happens to the next proposals here, one each; then all is well again."""
+    """One node's API. Each of the `faults` is applied to one proposal, in order."""
 
     def __init__(
         self, name: str, queue: Queue, folder: Path, *, voters: str = "a b c", token: str | None = None
     ) -> None:
         self.name, self.queue, self.folder = name, queue, folder
         self.clock, self.bus, self.leadership, self.cluster = SystemClock(), EventBus(), LeaderTracker(), FakeCluster()
-        self.ills: deque[Journal] = deque()
-        self.asked: list[tuple[str, str]] = []  # (method, path with query) of what came in
-        self.answered = 0  # how many of them are over, whoever still listened
+        self.faults: deque[Journal] = deque()
+        self.asked: list[tuple[str, str]] = []  # (method, path with query) of each request
+        self.answered = 0  # number of handlers that have returned
         self.heads: list[dict[str, str]] = []
         self.before: Callable[[web.Request], Any] | None = None  # awaited before anything else
         self.running: set[tuple[str, int]] = set()
-        self.views: dict[tuple[str, int], JobView] = {}  # what attempts here do
+        self.views: dict[tuple[str, int], JobView] = {}  # the processes of local attempts
         settings = build({"node_id": name, "host": "127.0.0.1", "data_dir": folder, "auth_token": token})
         self.peers = PeerClient(token)
         self.dispatcher = Dispatcher(
@@ -233,8 +233,8 @@ class Box:
     # -- the journal -------------------------------------------------------------------------------------------
 
     def propose(self, body: bytes, *, more: bool = False) -> Future[Any]:
-        if self.ills:
-            return self.ills.popleft()(self, body)
+        if self.faults:
+            return self.faults.popleft()(self, body)
         return done(self.queue.commit(body))
 
     def query(self, question: Callable[[], Any]) -> Future[Any]:
@@ -267,7 +267,7 @@ class Box:
         folder.mkdir(exist_ok=True)
         return python_stack.keep(folder, why, "train (train.py:7)")
 
-    # -- life --------------------------------------------------------------------------------------------------
+    # -- lifecycle -----------------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
         await self.peers.start()
@@ -300,7 +300,7 @@ class Box:
         await self.dispatcher.begin_term()
         self.leadership.wake_waiting()
 
-    # -- asking ------------------------------------------------------------------------------------------------
+    # -- requests ------------------------------------------------------------------------------------------------------
 
     async def ask(
         self,
@@ -311,7 +311,7 @@ class Box:
         headers: dict[str, str] | None = None,
         raw: bytes | None = None,
     ) -> Answer:
-        """Over the wire, as anybody would."""
+        """Sends an HTTP request to this node."""
         given: dict[str, Any] = (
             {"data": io.BytesIO(raw)} if raw is not None else {"json": body} if body is not None else {}
         )
@@ -333,7 +333,7 @@ class Box:
             return Answer(answer.status, told, text)
 
     async def raw(self, request: bytes) -> bytes:
-        """Bytes in, all bytes out, until the node closes."""
+        """Sends raw bytes, and returns everything received until the node closes the connection."""
         host, port = self.address.split(":")
         reader, writer = await asyncio.open_connection(host, int(port))
         try:
@@ -361,7 +361,7 @@ def failed(error: Exception) -> Future[Any]:
 
 
 class Boxes:
-    """All of them, and who leads."""
+    """All nodes, and the current leader."""
 
     def __init__(self, queue: Queue, boxes: dict[str, Box]) -> None:
         self.queue, self._boxes = queue, boxes
@@ -375,14 +375,14 @@ class Boxes:
             raise AttributeError(name) from None
 
     def depose(self) -> None:
-        """The leader's replica gives up; nobody else has heard of it."""
+        """Makes the leader step down, without notifying the other nodes."""
         if self.leader is not None:
             box, self.leader = self.leader, None
             box.dispatcher.end_term()
             box.leadership.lost(Term(self.term))
 
     async def elect(self, box: Box, *, heard_by: str = "a b c") -> None:
-        """`box` leads the next term; those named hear of it."""
+        """Starts a new term with this leader. Only the nodes in `heard_by` learn of it."""
         self.depose()
         self.term += 1
         self.leader = box
@@ -393,19 +393,19 @@ class Boxes:
         box.leadership.learn(Leader(Term(self.term), NodeId(box.name), box.address))
         box.leadership.wake_waiting()
 
-    def ill(self, box: Box, *ills: Journal) -> None:
-        box.ills.extend(ills)
+    def inject(self, box: Box, *faults: Journal) -> None:
+        box.faults.extend(faults)
 
-    # -- what may go wrong with a proposal ---------------------------------------------------------------------
+    # -- proposal faults -----------------------------------------------------------------------------------------------
 
     def committed_and_deposed(self, box: Box, body: bytes) -> Future[Any]:
-        """A majority has it; this leader is deposed before it can say so."""
+        """The entry is committed, but the leader is deposed before it can acknowledge it."""
         self.queue.commit(body)
         self.depose()
         return failed(OutcomeUnknown("deposed"))
 
     def lost_and_deposed(self, box: Box, body: bytes) -> Future[Any]:
-        """Nobody else has it, and nobody knows that."""
+        """The entry is lost, and the caller cannot know that."""
         self.depose()
         return failed(OutcomeUnknown("deposed"))
 

@@ -1,4 +1,4 @@
-"""What a client that keeps its connections must be told."""
+"""Keep-alive handling."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from pathlib import Path
 from tests.unit.p2p.api.boxes import boxes
 
 
-async def test_a_connection_that_ends_after_a_body_that_cannot_be_read_says_so(tmp_path: Path) -> None:
-    """Else the next request over it is reset."""
+async def test_unreadable_body_gets_connection_close(tmp_path: Path) -> None:
+    """Otherwise the client's next request on the connection would be reset."""
     head = b"POST /jobs HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Type: application/json\r\nContent-Length: 5\r\n"
     async with boxes(tmp_path, "a") as only:
         told = await only.a.raw(head + b"Content-Encoding: gzip\r\n\r\nplain")

@@ -1,4 +1,4 @@
-"""Curves of jobs come together at the leader, from the nodes that had their attempts."""
+"""The leader collects a job's curves from the nodes that ran its attempts."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ async def led(tmp_path: Path) -> AsyncIterator[Boxes]:
 
 
 async def ran(led: Boxes, workers: str, *, result: object = None) -> str:
-    """A job with an attempt on each of these boxes, in which it went on from where it was."""
+    """Creates a job with one attempt on each of these nodes, each continuing from the previous step."""
     spec = {"command": ["true"], "max_attempts": 9, "retry_backoff_seconds": 0}
     job: str = (await led.a.dispatcher.submit([spec], batch=True, key="", digest=""))["ids"][0]
     (number,) = [
@@ -46,7 +46,7 @@ async def ran(led: Boxes, workers: str, *, result: object = None) -> str:
     return job
 
 
-async def test_the_attempts_of_a_job_are_one_line_whichever_node_is_asked(led: Boxes) -> None:
+async def test_attempts_of_a_job_form_one_line_on_any_node(led: Boxes) -> None:
     job = await ran(led, "b c a", result={"loss": 0, "step": 9})
     for asked in (led.a, led.b):
         told = (await asked.ask("GET", f"/curves?jobs={job}")).body
@@ -61,7 +61,7 @@ async def test_the_attempts_of_a_job_are_one_line_whichever_node_is_asked(led: B
     assert second - first == 1_000  # seconds
 
 
-async def test_what_cannot_be_had_now_is_named(led: Boxes) -> None:
+async def test_unavailable_attempts_are_listed_as_missing(led: Boxes) -> None:
     job = await ran(led, "b c a")
     await led.b.stop()
     led.a.cluster.ways = {"b": (led.b.address, ())}
@@ -74,7 +74,7 @@ async def test_what_cannot_be_had_now_is_named(led: Boxes) -> None:
     assert told["charts"][0]["lines"][0]["points"] == [[5, 5], [6, 4]]
 
 
-async def test_several_jobs_and_the_members_of_an_array_are_laid_over_each_other(led: Boxes) -> None:
+async def test_several_jobs_and_array_members_are_overlaid(led: Boxes) -> None:
     first, second = await ran(led, "b"), await ran(led, "c")
     told = (await led.a.ask("GET", f"/curves?jobs={first},{second},{first}&name=loss")).body
     assert [line["jobs"] for line in told["charts"][0]["lines"]] == [[first], [second]]
@@ -94,13 +94,13 @@ async def test_several_jobs_and_the_members_of_an_array_are_laid_over_each_other
         ("?jobs=a%2F..%2Fb", 404, "there is no job"),
     ],
 )
-async def test_what_is_no_job_is_refused(led: Boxes, query: str, status: int, words: str) -> None:
+async def test_missing_or_unknown_job_ids_are_rejected(led: Boxes, query: str, status: int, words: str) -> None:
     answer = await led.a.ask("GET", f"/curves{query}")
     assert (answer.status, answer.body["field"]) == (status, "jobs")
     assert words in answer.detail
 
 
-async def test_too_many_jobs_are_refused(led: Boxes) -> None:
+async def test_too_many_jobs_are_rejected(led: Boxes) -> None:
     array = (await led.a.dispatcher.submit([{"command": ["true"], "array": "0-100"}], batch=True, key="", digest=""))[
         "ids"
     ][0]
@@ -108,7 +108,7 @@ async def test_too_many_jobs_are_refused(led: Boxes) -> None:
     assert (answer.status, answer.detail) == (422, "are more than 100: name some of them")
 
 
-async def test_a_folder_is_read_only_by_the_name_of_a_job(led: Boxes) -> None:
+async def test_job_id_cannot_traverse_to_another_folder(led: Boxes) -> None:
     (led.a.folder / "secret.1").mkdir()
     assert (await led.a.ask("GET", "/peer/progress/x%2F..%2Fsecret/1")).status == 404
     assert (await led.a.ask("GET", "/peer/progress/..%2Fa%2Fsecret/1")).status == 404

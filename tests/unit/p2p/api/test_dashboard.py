@@ -1,4 +1,4 @@
-"""The files of the web page: all of them are in the package, lead to each other only, and have no way in for markup."""
+"""The dashboard's static files are all served, refer only to each other, and have no markup sinks."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.support.nodes import ROOT
 
 FOLDER = ROOT / "p2p/api/dashboard"
 SCRIPTS = sorted(FOLDER.glob("*.js"))
-# Whatever takes a text for markup or for a program, and styles that the policy refuses.
+# APIs that interpret text as markup or code, and inline styles, which the policy rejects.
 SINKS = re.compile(
     r"\b(innerHTML|outerHTML|insertAdjacentHTML|createContextualFragment|DOMParser|document\.write|srcdoc|eval|"
     r"new Function|javascript:|setHTMLUnsafe|cssText)\b|setTimeout\(\s*[\"'`]|[\"'`]style[\"'`]"
@@ -26,7 +26,7 @@ def test_every_file_is_served() -> None:
 
 
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda path: path.name)
-def test_a_script_imports_what_there_is_and_has_no_sink_for_markup(script: Path) -> None:
+def test_script_has_valid_imports_and_no_markup_sink(script: Path) -> None:
     text = script.read_text()
     for module in re.findall(r'from "\./([^"]+)"', text):
         assert module in dashboard.assets()
@@ -42,10 +42,10 @@ def test_a_script_imports_what_there_is_and_has_no_sink_for_markup(script: Path)
     assert "https://" not in text
 
 
-def test_a_browser_gets_the_code_without_its_comments_and_each_line_where_it_is() -> None:
+def test_served_scripts_lose_comments_but_keep_line_numbers() -> None:
     for script in SCRIPTS:
         lines = script.read_text().splitlines()
-        assert all(line.count("`") % 2 == 0 for line in lines), "a text over several lines would lose its blanks"
+        assert all(line.count("`") % 2 == 0 for line in lines), "a multi-line string would lose its indentation"
         served = dashboard.assets()[script.name].body.decode().splitlines()
         assert len(served) == len(lines)
         in_comment = False
@@ -55,7 +55,7 @@ def test_a_browser_gets_the_code_without_its_comments_and_each_line_where_it_is(
             in_comment = in_comment and not line.endswith("*/") and not line.lstrip().startswith("//")
 
 
-def test_the_pages_own_files_are_answered_by_every_node() -> None:
+def test_static_files_are_served_locally() -> None:
     for path in ("/dashboard", "/dashboard/app.js"):
         assert where(path, "GET") == LOCAL
 
@@ -63,4 +63,6 @@ def test_the_pages_own_files_are_answered_by_every_node() -> None:
 def test_the_page_has_no_inline_script_or_style() -> None:
     page = dashboard.assets()["index.html"].body.decode()
     assert re.findall(r"<script(?![^>]* src=)|<style| style=| on\w+=", page) == []
-    assert sum(len(asset.packed) for asset in dashboard.assets().values()) < 80 << 10, "small enough for any wire"
+    assert sum(len(asset.packed) for asset in dashboard.assets().values()) < 80 << 10, (
+        "the compressed files exceed their size budget"
+    )

@@ -1,4 +1,4 @@
-"""What callers are told of the errors of the layers below."""
+"""Translation of the lower layers' errors into responses."""
 
 from __future__ import annotations
 
@@ -10,6 +10,6 @@ from p2p.raft.driver import Stopped
 
 
 @pytest.mark.parametrize("error", [Stopped("this node stops"), GossipStopped("this node stops")], ids=type)
-def test_a_node_that_stops_says_so_without_a_traceback(error: Exception, caplog: pytest.LogCaptureFixture) -> None:
+def test_stopping_node_gives_503_without_a_traceback(error: Exception, caplog: pytest.LogCaptureFixture) -> None:
     problem = problem_of(error)
     assert (problem.status, problem.detail, caplog.text) == (503, "this node stops", "")

@@ -1,4 +1,4 @@
-"""A listener gets the events that it has asked for: of some jobs, of an array, of a group."""
+"""Filtering the event stream by job, array or group."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.unit.p2p.api.boxes import Box, boxes
 
 
 async def heard(box: Box, query: str, last: str) -> list[str]:
-    """The jobs of the remembered events, to the one of the job `last`."""
+    """Returns the jobs of the replayed events, up to the job `last`."""
     found: list[str] = []
     async with (
         asyncio.timeout(HUNG),
@@ -33,14 +33,14 @@ async def heard(box: Box, query: str, last: str) -> list[str]:
 
 
 @pytest.mark.parametrize("asked", ["a", "b", "c"])
-async def test_only_what_was_asked_for_comes(tmp_path: Path, asked: str) -> None:
+async def test_only_matching_events_are_sent(tmp_path: Path, asked: str) -> None:
     async with boxes(tmp_path) as made:
         await made.elect(made.a)
         ids = []
         for more in ({}, {"group": "sweep"}, {"array": "1-2"}, {"group": "sweep"}):
             ids.append(str((await made.b.ask("POST", "/jobs", {"command": ["true"], **more})).body["id"]))
         plain, first, array, second = ids
-        made.c.cluster.copy = False  # it knows no groups, and asks a node that does
+        made.c.cluster.copy = False  # it knows no groups, so it relays the request
         made.c.cluster.others = [(made.b.name, made.b.address)]  # type: ignore[list-item]
         made.c.cluster.ways = {"b": (made.b.address, ())}
         box = getattr(made, asked)

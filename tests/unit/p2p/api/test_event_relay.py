@@ -1,4 +1,4 @@
-"""Events of the queue on a node without a copy: from whom, each once, and what happens when nobody has them."""
+"""Relaying queue events to a node without a copy: choice of source, deduplication and failures."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ async def three(tmp_path: Path) -> AsyncIterator[Boxes]:
     async with boxes(tmp_path) as made:
         await made.elect(made.a)
         made.c.cluster.copy = False
-        made.queue.boxes.remove(made.c)  # so what is applied elsewhere is not seen there
+        made.queue.boxes.remove(made.c)  # so it does not see applied entries
         made.c.cluster.others = [(NodeId(box.name), box.address) for box in (made.a, made.b)]
         yield made
 
@@ -43,7 +43,7 @@ def submit(three: Boxes, *ids: str, at_ms: int | None = None) -> None:
 
 
 class Heard:
-    """What one listener of a box is told."""
+    """The events that one listener receives."""
 
     def __init__(self, content: aiohttp.StreamReader) -> None:
         self._content = content
@@ -51,7 +51,7 @@ class Heard:
         self.numbers: list[int] = []
 
     async def until(self, *jobs: str) -> list[str]:
-        """The jobs told of, in order, once these were among them."""
+        """Waits for events of these jobs, and returns the jobs of all events so far, in order."""
         async with asyncio.timeout(SECONDS):
             while not set(jobs) <= {told.get("job") for told in self.all}:
                 line = (await self._content.readline()).decode()
@@ -89,14 +89,14 @@ def asked(box: Box) -> int:
     return sum(path.startswith("/events") for _, path in box.asked)
 
 
-async def test_one_connection_serves_all_who_listen(three: Boxes) -> None:
+async def test_listeners_share_one_upstream_connection(three: Boxes) -> None:
     async with listening(three.c) as one, listening(three.c) as two:
         submit(three, "j1", "j2")
         assert await one.until("j2") == await two.until("j2") == ["j1", "j2"]
-    assert (asked(three.a), asked(three.b)) == (1, 0), "the leader, and it alone"
+    assert (asked(three.a), asked(three.b)) == (1, 0), "only the leader is contacted"
 
 
-async def test_whoever_connects_again_to_the_same_address_hears_only_the_rest(three: Boxes) -> None:
+async def test_last_event_id_overrides_after(three: Boxes) -> None:
     submit(three, "j1", "j2")
     async with listening(three.a, "?after=0") as heard:
         assert await heard.until("j2") == ["j1", "j2"]
@@ -104,13 +104,13 @@ async def test_whoever_connects_again_to_the_same_address_hears_only_the_rest(th
         assert await again.until("j2") == ["j2"]
 
 
-async def test_a_node_is_never_passed_on_what_was_passed_on(three: Boxes) -> None:
-    """Two nodes that took each other for one with a copy would go round in circles."""
+async def test_relayed_events_are_not_relayed_to_another_node(three: Boxes) -> None:
+    """Otherwise two nodes that each assume the other has a copy would form a loop."""
     answer = await three.c.ask("GET", "/events", headers={DIRECT: "1"})
     assert (answer.status, answer.body["detail"]) == (503, "node c has no copy of the queue")
 
 
-async def test_another_copy_is_asked_if_the_leader_cannot_be(three: Boxes) -> None:
+async def test_follower_is_the_source_if_the_leader_is_unreachable(three: Boxes) -> None:
     await three.a.stop()
     async with listening(three.c) as heard:
         await there(lambda: asked(three.b))
@@ -118,7 +118,7 @@ async def test_another_copy_is_asked_if_the_leader_cannot_be(three: Boxes) -> No
         assert await heard.until("j1") == ["j1"]
 
 
-async def test_the_next_one_is_asked_when_it_breaks_and_nothing_comes_twice(three: Boxes) -> None:
+async def test_source_fails_over_without_duplicates(three: Boxes) -> None:
     submit(three, "before")
     async with listening(three.c) as heard:
         submit(three, "j1", "j2")
@@ -130,8 +130,8 @@ async def test_the_next_one_is_asked_when_it_breaks_and_nothing_comes_twice(thre
         assert await heard.until("j4") == ["j1", "j2", "j3", "j4"]
 
 
-async def test_a_new_leader_is_asked_though_the_old_one_goes_on_speaking(three: Boxes) -> None:
-    """One that is cut off from the others goes on saying that all is quiet."""
+async def test_relay_switches_to_a_new_leader_while_the_old_one_is_connected(three: Boxes) -> None:
+    """A partitioned leader keeps sending pings, but no events."""
     async with listening(three.c) as heard:
         submit(three, "j1")
         await heard.until("j1")
@@ -141,7 +141,7 @@ async def test_a_new_leader_is_asked_though_the_old_one_goes_on_speaking(three: 
         assert await heard.until("j2") == ["j1", "j2"]
 
 
-async def test_without_anybody_to_ask_it_says_so_and_tells_its_own(
+async def test_without_a_source_pings_report_it_and_local_events_are_sent(
     three: Boxes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(event_relay, "FIRST_SECONDS", 0.05)
@@ -154,13 +154,13 @@ async def test_without_anybody_to_ask_it_says_so_and_tells_its_own(
         assert await heard.comment() == ": ping; no node with a copy of the queue is reachable"
 
 
-async def test_a_node_that_is_given_a_copy_goes_on_without_gap_or_echo(three: Boxes) -> None:
+async def test_node_that_gains_a_copy_continues_without_gaps_or_duplicates(three: Boxes) -> None:
     old = three.a.clock.now_ms() - 3_600_000
     async with listening(three.c) as heard:
         submit(three, "j1")
         await heard.until("j1")
         three.c.cluster.copy = True
-        # Catching up it sees all that was, and from then on each event by itself as well as from there.
+        # While catching up it sees old events. After that it gets each event both locally and from the relay.
         three.c.bus.publish([Event(E.WORK_QUEUED, old, {"job": "ancient", "kind": "command"})])
         three.queue.boxes.append(three.c)
         submit(three, "j2", "j3")
@@ -170,11 +170,9 @@ async def test_a_node_that_is_given_a_copy_goes_on_without_gap_or_echo(three: Bo
         assert await heard.until("j4") == ["j1", "j2", "j3", "j4"]
 
 
-async def test_who_comes_back_late_hears_what_was_missed_meanwhile(
-    three: Boxes, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_late_reconnect_replays_the_missed_events(three: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(event_relay, "LINGER_SECONDS", 0.0)
-    monkeypatch.setattr(events, "SSE_PING_SECONDS", 0.05)  # who has hung up is noticed when something is said
+    monkeypatch.setattr(events, "SSE_PING_SECONDS", 0.05)  # a disconnect is noticed on the next write
     async with listening(three.c, "?after=0") as heard:
         submit(three, "j1")
         await heard.until("j1")
@@ -188,7 +186,7 @@ async def test_who_comes_back_late_hears_what_was_missed_meanwhile(
     assert asked(three.a) == 2
 
 
-async def test_what_was_lost_on_the_way_is_told(three: Boxes) -> None:
+async def test_upstream_losses_are_reported(three: Boxes) -> None:
     async def lossy(request: web.Request) -> None:
         if request.path == "/events":
             response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
@@ -207,13 +205,13 @@ async def test_what_was_lost_on_the_way_is_told(three: Boxes) -> None:
 
 
 def stalled(job: str, at_ms: int) -> Event:
-    """As leader `a` says it."""
+    """A WORK_STALLED event from leader `a`."""
     fields = {"job": job, "kind": "k", "attempt": 1, "worker": "w", "error": "quiet", "leader": "a"}
     return Event(E.WORK_STALLED, at_ms, fields)
 
 
-async def test_what_the_leader_says_is_told_once_whoever_passes_it_on(three: Boxes) -> None:
-    """`b` has heard it from the leader; of `b`'s own alerts nobody else tells."""
+async def test_leader_events_are_sent_once_from_any_source(three: Boxes) -> None:
+    """`b` republishes the leader's events. Node-local alerts are not relayed."""
     now = three.a.clock.now_ms()
     async with listening(three.c) as heard:
         three.a.bus.publish([stalled("j1", now)])
@@ -223,13 +221,13 @@ async def test_what_the_leader_says_is_told_once_whoever_passes_it_on(three: Box
         three.b.bus.publish([event for _, event in three.a.bus.tail() if "leader" in event.fields])
         await three.a.stop()
         three.b.alerts.reconcile("disk", {"disk_low": "…"}, now + 2)
-        three.b.bus.publish([stalled("j2", now - 5_000)])  # heard a little late
+        three.b.bus.publish([stalled("j2", now - 5_000)])  # arrives a little late
         submit(three, "j3")
         assert await heard.until("j2", "j3") in (["j1", "j2", "j3"], ["j1", "j3", "j2"])
     assert [told["alert"] for told in heard.all if "alert" in told] == ["one"]
 
 
-async def test_what_it_remembers_is_bounded(three: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_deduplication_set_is_bounded(three: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(event_relay, "REMEMBERED", 50)
     told = EventRelay(three.c.context)
     for n in range(500):
@@ -238,7 +236,7 @@ async def test_what_it_remembers_is_bounded(three: Boxes, monkeypatch: pytest.Mo
     assert not told._is_news(Event(E.WORK_QUEUED, 499, {"job": "499"}), 0)
 
 
-async def test_nodes_that_listen_do_not_take_the_place_of_people(three: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_nodes_and_clients_have_separate_listener_limits(three: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(events, "MAX_NODES", 1)
     monkeypatch.setattr(events, "MAX_LISTENERS", 1)
     async with listening(three.a, **{DIRECT: "1"}), listening(three.a):

@@ -1,4 +1,4 @@
-"""Any peer answers: real nodes' APIs on loopback, elections in the middle, and askers who mean no good."""
+"""Forwarding to the leader, with real APIs on loopback, elections during requests, and hostile clients."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ from tests.unit.p2p.api.boxes import TOKEN, Box, Boxes, boxes, failed
 
 JOB = {"command": ["true"]}
 OFFER = Offer(node="w9", cpus=1)
-LATE = {"X-P2P-Deadline-Ms": "600000"}  # who waits for that is taken for hung
+LATE = {"X-P2P-Deadline-Ms": "600000"}  # longer than the test's timeout
 
 
 def soon() -> dict[str, str]:
-    """Time enough to reach the leader, and not to wait for it."""
+    """A deadline that is long enough to reach the leader, but not to wait for one."""
     return {"X-P2P-Deadline-Ms": str(int(patient(0.4) * 1_000))}
 
 
@@ -57,7 +57,7 @@ def dead_address() -> str:
         return f"127.0.0.1:{probe.getsockname()[1]}"
 
 
-# -- where a request is answered -------------------------------------------------------------------------------------
+# -- where a request is served -----------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -74,31 +74,30 @@ def dead_address() -> str:
         ("GET", "/work_queue_status", None),
     ],
 )
-async def test_the_leader_answers_what_was_asked_of_a_follower(led: Boxes, method: str, path: str, body: Any) -> None:
+async def test_follower_forwards_to_the_leader(led: Boxes, method: str, path: str, body: Any) -> None:
     answer = await led.b.ask(method, path, body)
     assert answer.status in (200, 201), answer
     assert led.a.asked == [(method, path)]
 
 
 @pytest.mark.parametrize("path", ["/", "/health", "/ready", "/status", "/daemons", "/metrics"])
-async def test_what_is_about_one_node_is_answered_there(led: Boxes, path: str) -> None:
+async def test_node_local_endpoints_are_not_forwarded(led: Boxes, path: str) -> None:
     assert (await led.b.ask("GET", path)).status == 200
     assert led.a.asked == []
 
 
-async def test_the_listing_of_a_follower_is_its_own(led: Boxes) -> None:
+async def test_index_is_served_locally(led: Boxes) -> None:
     assert (await led.b.ask("GET", "/")).body["node_id"] == "b"
 
 
-async def test_what_there_is_not_is_refused_without_the_leader(led: Boxes) -> None:
-    """A wrong method is wrong whoever leads, and also while nobody does."""
+async def test_unknown_path_or_method_is_rejected_locally(led: Boxes) -> None:
     answer = await led.b.ask("PUT", "/jobs/x/cancel", {}, headers=soon())
     assert (answer.status, answer.headers["allow"]) == (405, "POST")
     assert (await led.b.ask("GET", "/there/is/none", headers=soon())).status == 404
     assert led.a.asked == []
 
 
-async def test_what_is_said_of_a_node_is_the_leaders_to_keep(led: Boxes) -> None:
+async def test_node_marks_are_stored_by_the_leader(led: Boxes) -> None:
     led.a.context.dispatcher.update_capacity(WorkerCapacity(OFFER, None, 0))
     answer = await led.b.ask("POST", f"/nodes/{OFFER.node}/drain", {"reason": "it is old"})
     assert (answer.status, answer.body["node"], answer.body["draining"]) == (200, OFFER.node, True)
@@ -106,12 +105,12 @@ async def test_what_is_said_of_a_node_is_the_leaders_to_keep(led: Boxes) -> None
     assert (await led.b.ask("POST", "/nodes/nobody/drain", {})).status == 404
 
 
-async def test_nodes_are_told_of_without_a_leader_and_without_a_copy(three: Boxes) -> None:
+async def test_nodes_are_listed_without_a_leader_or_a_copy(three: Boxes) -> None:
     three.b.cluster.copy = False
     assert (await three.b.ask("GET", "/nodes")).status == 200
 
 
-async def test_the_answer_of_the_leader_arrives_whole(led: Boxes) -> None:
+async def test_leader_response_is_passed_back_unchanged(led: Boxes) -> None:
     at_leader = await led.a.ask("POST", "/jobs", JOB)
     answer = await led.b.ask("POST", "/jobs", JOB)
     assert (answer.status, set(answer.body)) == (201, {"id", "created"})
@@ -129,8 +128,8 @@ async def test_msgpack_stays_msgpack(led: Boxes) -> None:
     assert set(msgpack.unpackb(answer.body)) == {"id", "created"}
 
 
-async def test_a_packed_body_is_unpacked_once(led: Boxes) -> None:
-    """aiohttp unpacks it on the way in; passed on with its header it could not be read by the leader."""
+async def test_compressed_body_is_decompressed_once(led: Boxes) -> None:
+    """aiohttp decompresses it on arrival, so forwarding the Content-Encoding header would make it unreadable."""
     headers = {"Content-Encoding": "gzip"}
     answer = await led.b.ask("POST", "/jobs", raw=gzip.compress(json.dumps(JOB).encode()), headers=headers)
     assert answer.status == 201, answer
@@ -145,13 +144,13 @@ async def test_head_is_a_get_without_a_body(led: Boxes) -> None:
     assert abs(int(answer.headers["content-length"]) - len(json.dumps(got.body, separators=(",", ":")))) < 20
 
 
-async def test_a_body_that_is_too_large_goes_no_further(led: Boxes) -> None:
+async def test_oversized_body_is_not_forwarded(led: Boxes) -> None:
     answer = await led.b.ask("POST", "/jobs", raw=b" " * ((16 << 20) + 1))
     assert answer.status == 413
     assert led.a.asked == []
 
 
-async def test_who_expects_100_continue_gets_it_once(led: Boxes) -> None:
+async def test_100_continue_is_sent_once(led: Boxes) -> None:
     body = json.dumps(JOB).encode()
     head = f"POST /jobs HTTP/1.1\r\nHost: {led.b.address}\r\nContent-Type: application/json\r\nConnection: close\r\n"
     told = await led.b.raw(f"{head}Expect: 100-continue\r\nContent-Length: {len(body)}\r\n\r\n".encode() + body)
@@ -159,13 +158,13 @@ async def test_who_expects_100_continue_gets_it_once(led: Boxes) -> None:
     assert "expect" not in led.a.heads[0]
 
 
-async def test_only_the_leader_says_what_a_wrong_request_is_told(led: Boxes) -> None:
+async def test_validation_errors_of_the_leader_are_passed_back(led: Boxes) -> None:
     answer = await led.b.ask("POST", "/jobs", {"command": ["true"], "priority": 101})
     assert (answer.status, answer.body["field"]) == (422, "priority")
     assert (await led.b.ask("POST", "/jobs", raw=b"{", headers={})).status == 400
 
 
-# -- askers who mean no good -----------------------------------------------------------------------------------------
+# -- hostile clients ---------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -180,9 +179,9 @@ async def test_only_the_leader_says_what_a_wrong_request_is_told(led: Boxes) -> 
         "/jobs\xff",
     ],
 )
-async def test_no_target_leads_the_cluster_token_astray(tmp_path: Path, target: str) -> None:
-    """``GET x:@evil/`` is no path: put behind the leader's address it would make of that the user of a URL and of evil
-    its host, which then is sent the token that every request between nodes carries. (The parser in C refuses some.)"""
+async def test_request_target_cannot_send_the_token_to_another_host(tmp_path: Path, target: str) -> None:
+    """Appended to the leader's address, ``x:@evil/`` would make evil the URL's host, and send it the cluster token. The
+    C parser already rejects some of these targets."""
     async with boxes(tmp_path, token=TOKEN) as made:
         await made.elect(made.a)
         evil: list[dict[str, str]] = []
@@ -197,10 +196,10 @@ async def test_no_target_leads_the_cluster_token_astray(tmp_path: Path, target: 
             line = f"GET {target.format(evil=where)} HTTP/1.1\r\nHost: {made.b.address}\r\nConnection: close\r\n\r\n"
             told = await made.b.raw(line.encode("latin-1"))
         assert evil == []
-        assert int(told.split()[1]) in (200, 400, 403, 404), told  # an absolute target of ours is its path
+        assert int(told.split()[1]) in (200, 400, 403, 404), told  # an absolute target is reduced to its path
 
 
-async def test_what_only_nodes_may_say_is_not_believed_from_outside(tmp_path: Path) -> None:
+async def test_internal_headers_from_clients_are_not_trusted(tmp_path: Path) -> None:
     async with boxes(tmp_path, token=TOKEN) as made:
         await made.elect(made.a)
         lies = {
@@ -228,8 +227,8 @@ async def test_what_only_nodes_may_say_is_not_believed_from_outside(tmp_path: Pa
         assert not {"x-p2p-direct", "x-p2p-not-leader", "origin", "te", "x-hop", "keep-alive"} & set(head)
 
 
-async def test_headers_in_small_letters_are_the_same_headers(led: Boxes) -> None:
-    """HTTP clients of many languages write them so; beside ours in capitals there were two of each."""
+async def test_header_names_are_case_insensitive(led: Boxes) -> None:
+    """Many clients send lower-case names, which must not be duplicated when forwarding."""
     headers = {"idempotency-key": "k1", "x-p2p-deadline-ms": "5000", "x-p2p-hops": "0"}
     first = await led.b.ask("POST", "/jobs", JOB, headers=headers)
     again = await led.c.ask("POST", "/jobs", JOB, headers=headers)
@@ -237,7 +236,7 @@ async def test_headers_in_small_letters_are_the_same_headers(led: Boxes) -> None
     assert first.body["id"] == again.body["id"]
 
 
-async def test_two_keys_are_refused_on_every_node(led: Boxes) -> None:
+async def test_two_idempotency_keys_are_rejected_on_every_node(led: Boxes) -> None:
     two = "Idempotency-Key: k1\r\nIdempotency-Key: k2\r\n"
     head = f"POST /jobs HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n{two}Connection: close\r\n"
     body = json.dumps(JOB).encode()
@@ -257,14 +256,14 @@ async def test_two_keys_are_refused_on_every_node(led: Boxes) -> None:
         ("X-P2P-Deadline-Ms", "9999999999"),
     ],
 )
-async def test_a_header_of_ours_that_is_nonsense_is_named(led: Boxes, name: str, value: str) -> None:
+async def test_malformed_internal_header_is_named_in_the_error(led: Boxes, name: str, value: str) -> None:
     line = f"GET /jobs HTTP/1.1\r\nHost: {led.b.address}\r\n{name}: {value}\r\nConnection: close\r\n\r\n"
     told = await led.b.raw(line.encode())
     assert b"HTTP/1.1 400" in told
     assert name.encode() in told
 
 
-async def test_a_leader_that_sends_elsewhere_is_not_followed(led: Boxes) -> None:
+async def test_redirect_from_the_leader_is_not_followed(led: Boxes) -> None:
     async def elsewhere(request: web.Request) -> None:
         raise web.HTTPTemporaryRedirect(f"http://{led.c.address}/jobs")
 
@@ -274,10 +273,10 @@ async def test_a_leader_that_sends_elsewhere_is_not_followed(led: Boxes) -> None
     assert led.c.asked == []
 
 
-# -- who leads is not who it was -------------------------------------------------------------------------------------
+# -- leader changes ----------------------------------------------------------------------------------------------------
 
 
-async def test_nobody_leads_and_that_is_told_in_time(three: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_write_without_a_leader_gets_503_by_its_deadline(three: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(forward, "WRITE_SECONDS", 600)
     began = time.monotonic()
     answer = await three.b.ask("POST", "/jobs", JOB, headers=soon())
@@ -295,7 +294,7 @@ async def test_a_read_waits_two_seconds_for_a_leader(three: Boxes, monkeypatch: 
     assert (answer.status, "retry-after" in answer.headers) == (503, True)
 
 
-async def test_who_asks_during_an_election_is_answered_after_it(three: Boxes) -> None:
+async def test_request_during_an_election_succeeds_after_it(three: Boxes) -> None:
     asking = asyncio.create_task(three.b.ask("POST", "/jobs", JOB))
     while not three.b.asked:
         await asyncio.sleep(0)
@@ -304,7 +303,7 @@ async def test_who_asks_during_an_election_is_answered_after_it(three: Boxes) ->
     assert len(three.jobs()) == 1
 
 
-async def test_a_new_leader_answers_as_soon_as_its_desk_is_open(three: Boxes) -> None:
+async def test_new_leader_responds_once_its_dispatcher_is_open(three: Boxes) -> None:
     three.a.leadership.learn(Leader(Term(1), NodeId("a"), three.a.address))
     asking = asyncio.create_task(three.a.ask("POST", "/jobs", JOB))
     while not three.a.asked:
@@ -313,9 +312,9 @@ async def test_a_new_leader_answers_as_soon_as_its_desk_is_open(three: Boxes) ->
     assert (await asking).status == 201
 
 
-async def test_a_leader_that_is_gone_is_waited_for_no_longer_than_its_successor_takes(three: Boxes) -> None:
+async def test_request_to_a_dead_leader_goes_to_its_successor(three: Boxes) -> None:
     three.b.leadership.learn(Leader(Term(1), NodeId("x"), dead_address()))
-    asking = asyncio.create_task(three.b.ask("POST", "/work_queue/clear", {}))  # not keyed, and surely not done
+    asking = asyncio.create_task(three.b.ask("POST", "/work_queue/clear", {}))  # no key, but certainly not executed
     while not three.b.asked:
         await asyncio.sleep(0)
     await three.elect(three.a, heard_by="a b") if three.term else None
@@ -326,9 +325,9 @@ async def test_a_leader_that_is_gone_is_waited_for_no_longer_than_its_successor_
 
 @pytest.mark.parametrize("at", ["a", "b"], ids=["asked at the leader", "asked at a follower"])
 @pytest.mark.parametrize("how", ["committed_and_deposed", "lost_and_deposed", "refused_and_deposed"])
-async def test_a_submit_is_never_doubled_nor_lost(led: Boxes, at: str, how: str) -> None:
-    """The leader falls in the middle; whether a majority had the job or not, it is there once."""
-    led.ill(led.a, getattr(led, how))
+async def test_submission_is_neither_duplicated_nor_lost(led: Boxes, at: str, how: str) -> None:
+    """The leader is deposed mid-request. The job exists once, whether or not a majority had it."""
+    led.inject(led.a, getattr(led, how))
     asking = asyncio.create_task(getattr(led, at).ask("POST", "/jobs", JOB))
     while led.leader is not None:
         await asyncio.sleep(0.001)
@@ -339,9 +338,9 @@ async def test_a_submit_is_never_doubled_nor_lost(led: Boxes, at: str, how: str)
 
 
 @pytest.mark.parametrize("at", ["a", "b"])
-async def test_an_outcome_that_stays_unknown_is_never_told_as_not_done(led: Boxes, at: str) -> None:
-    """No successor comes: a 503 would say that nothing was done, and the job is there."""
-    led.ill(led.a, led.committed_and_deposed)
+async def test_unknown_outcome_is_504_and_never_503(led: Boxes, at: str) -> None:
+    """No successor is elected. A 503 would claim that nothing was done, but the job exists."""
+    led.inject(led.a, led.committed_and_deposed)
     answer = await getattr(led, at).ask("POST", "/jobs", JOB, headers=soon() | {"Idempotency-Key": "mine"})
     assert answer.status == 504
     assert answer.body["idempotency_key"] == "mine"
@@ -350,8 +349,8 @@ async def test_an_outcome_that_stays_unknown_is_never_told_as_not_done(led: Boxe
 
 
 @pytest.mark.parametrize("at", ["b", "c"], ids=["asked at a follower", "asked at the next leader"])
-async def test_a_refusal_of_the_second_attempt_says_nothing_of_the_first(led: Boxes, at: str) -> None:
-    led.ill(led.a, led.committed_and_deposed)
+async def test_rejected_retry_leaves_the_first_outcome_unknown(led: Boxes, at: str) -> None:
+    led.inject(led.a, led.committed_and_deposed)
     led.c.dispatcher.disk_low = True
     asking = asyncio.create_task(getattr(led, at).ask("POST", "/jobs", JOB))
     while led.leader is not None:
@@ -364,8 +363,8 @@ async def test_a_refusal_of_the_second_attempt_says_nothing_of_the_first(led: Bo
 
 @pytest.mark.parametrize("at", ["a", "b"])
 @pytest.mark.parametrize("keyed", [False, True], ids=["", "with a key that means nothing here"])
-async def test_what_has_no_key_is_never_asked_twice(led: Boxes, at: str, keyed: bool) -> None:
-    led.ill(led.a, led.lost_and_deposed)
+async def test_unkeyed_write_is_not_retried_after_an_unknown_outcome(led: Boxes, at: str, keyed: bool) -> None:
+    led.inject(led.a, led.lost_and_deposed)
     headers = {"Idempotency-Key": "k"} if keyed else {}
     asking = asyncio.create_task(getattr(led, at).ask("POST", "/work_queue/clear", {}, headers=headers))
     while led.leader is not None:
@@ -375,8 +374,8 @@ async def test_what_has_no_key_is_never_asked_twice(led: Boxes, at: str, keyed: 
     assert not any(isinstance(command, c.Clear) for command in led.queue.commands)
 
 
-async def test_what_was_certainly_not_done_is_asked_again(led: Boxes) -> None:
-    led.ill(led.a, led.refused_and_deposed)
+async def test_write_that_was_certainly_not_executed_is_retried(led: Boxes) -> None:
+    led.inject(led.a, led.refused_and_deposed)
     asking = asyncio.create_task(led.b.ask("POST", "/work_queue/clear", {}))
     while led.leader is not None:
         await asyncio.sleep(0.001)
@@ -386,10 +385,10 @@ async def test_what_was_certainly_not_done_is_asked_again(led: Boxes) -> None:
 
 @pytest.mark.parametrize("at", ["a", "b"], ids=["asked at the leader", "asked at a follower"])
 @pytest.mark.parametrize("error", [Refused(503, "this node does not lead"), OutcomeUnknown("deposed")], ids=str)
-async def test_a_desk_that_has_not_heard_of_its_fall_yet_does_not_give_up(
+async def test_request_is_retried_while_a_deposed_dispatcher_is_still_open(
     led: Boxes, at: str, error: Exception
 ) -> None:
-    """The replica knows first: for a moment the desk is open, and nothing can be written."""
+    """The replica steps down first, so for a moment the dispatcher is open but cannot write."""
     again = asyncio.Event()
 
     def fallen(box: Box, body: bytes) -> Future[Any]:
@@ -399,7 +398,7 @@ async def test_a_desk_that_has_not_heard_of_its_fall_yet_does_not_give_up(
         again.set()
         return failed(error)
 
-    led.ill(led.a, fallen, *[fallen_still] * 1_000)
+    led.inject(led.a, fallen, *[fallen_still] * 1_000)
     asking = asyncio.create_task(getattr(led, at).ask("POST", "/jobs", JOB, headers=LATE))
     await asyncio.wait({asking, asyncio.create_task(again.wait())}, return_when=asyncio.FIRST_COMPLETED)
     assert not asking.done(), asking
@@ -410,20 +409,20 @@ async def test_a_desk_that_has_not_heard_of_its_fall_yet_does_not_give_up(
 
 
 class Frozen:
-    """A leader that takes a request and says nothing more."""
+    """A leader that accepts a request and then hangs."""
 
     def __init__(self, box: Box) -> None:
         self.reached, self.thawed = asyncio.Event(), asyncio.Event()
         box.before = self._freeze
 
     async def _freeze(self, request: web.Request) -> None:
-        await request.read()  # all of it has come, and it is done whether or not the asker still listens
+        await request.read()  # once read, it is executed even if the client has disconnected
         self.reached.set()
         await self.thawed.wait()
 
 
 @pytest.mark.parametrize("keyed", [True, False], ids=["keyed", "not keyed"])
-async def test_a_frozen_leader_is_left_for_its_successor_at_once(led: Boxes, keyed: bool) -> None:
+async def test_frozen_leader_is_abandoned_when_a_successor_is_elected(led: Boxes, keyed: bool) -> None:
     frozen = Frozen(led.a)
     path, body = ("/jobs", JOB) if keyed else ("/work_queue/clear", {})
     asking = asyncio.create_task(led.b.ask("POST", path, body, headers=LATE))
@@ -436,8 +435,9 @@ async def test_a_frozen_leader_is_left_for_its_successor_at_once(led: Boxes, key
 
 
 @pytest.mark.parametrize("key", [{}, {"Idempotency-Key": "mine"}], ids=["without a key", "with a key"])
-async def test_what_was_refused_is_not_done_later(tmp_path: Path, key: dict[str, str]) -> None:
-    """The first attempt lies in a frozen leader's socket while the next leader refuses; it thaws and passes it on."""
+async def test_rejected_request_is_not_executed_by_a_late_duplicate(tmp_path: Path, key: dict[str, str]) -> None:
+    """The first attempt waits in a frozen leader's socket. The next leader rejects the retry, and then the first
+    arrives."""
     us = {"Authorization": f"Bearer {TOKEN}"}
     async with boxes(tmp_path, token=TOKEN) as led:
         await led.elect(led.a)
@@ -453,15 +453,15 @@ async def test_what_was_refused_is_not_done_later(tmp_path: Path, key: dict[str,
         frozen.thawed.set()
         while led.a.answered == over:
             await asyncio.sleep(0.001)
-        assert led.c.asked.count(("POST", f"/jobs/{job}/retry")) == 2  # it did come late
+        assert led.c.asked.count(("POST", f"/jobs/{job}/retry")) == 2  # the duplicate did arrive
         assert led.queue.state.pending_total == 0
         again = await led.b.ask("POST", f"/jobs/{job}/retry", {}, headers=us | key)
-        assert again.status == 200, "another request with the same key is looked at anew"
+        assert again.status == 200, "a new request with the same key is evaluated again"
 
 
 @pytest.mark.parametrize("again_at", ["b", "c"], ids=["asked again at a follower", "asked again at the leader"])
-async def test_what_its_caller_named_is_not_done_after_it_was_refused(tmp_path: Path, again_at: str) -> None:
-    """The caller had no answer and has asked again, as p2pctl does; only the second request was refused."""
+async def test_rejected_named_request_is_not_executed_by_its_first_attempt(tmp_path: Path, again_at: str) -> None:
+    """The caller got no response and retried, as p2pctl does. Only the second attempt was rejected."""
     us = {"Authorization": f"Bearer {TOKEN}"}
     order = us | LATE | {"Idempotency-Key": "mine", "X-P2P-Asked-As": "mine"}
     async with boxes(tmp_path, token=TOKEN) as led:
@@ -469,7 +469,7 @@ async def test_what_its_caller_named_is_not_done_after_it_was_refused(tmp_path: 
         job = (await led.a.ask("POST", "/jobs", JOB, headers=us)).body["id"]
         retry = ("POST", f"/jobs/{job}/retry")
         frozen = Frozen(led.a)
-        first = {"X-P2P-Hops": "1", "X-P2P-Forwarded-By": "d"}  # by way of a node that is gone since
+        first = {"X-P2P-Hops": "1", "X-P2P-Forwarded-By": "d"}  # forwarded by a node that has since gone
         asking = asyncio.create_task(led.a.ask(*retry, {}, headers=order | first))
         await frozen.reached.wait()
         await led.elect(led.c, heard_by="b c")
@@ -483,10 +483,8 @@ async def test_what_its_caller_named_is_not_done_after_it_was_refused(tmp_path: 
 
 
 @pytest.mark.parametrize("again_at", ["b", "c"], ids=["asked again at a follower", "asked again at the leader"])
-async def test_what_was_refused_since_is_not_done_by_whoever_asked_before_with_the_same_key(
-    tmp_path: Path, again_at: str
-) -> None:
-    """`curl` with a key, and without a name: it hung up, asked again elsewhere, and was refused."""
+async def test_rejection_also_blocks_an_earlier_request_with_the_same_key(tmp_path: Path, again_at: str) -> None:
+    """Like `curl` with a key but no request name: it timed out, retried on another node, and was rejected."""
     us = {"Authorization": f"Bearer {TOKEN}"}
     order = us | LATE | {"Idempotency-Key": "mine"}
     async with boxes(tmp_path, token=TOKEN) as led:
@@ -505,13 +503,13 @@ async def test_what_was_refused_since_is_not_done_by_whoever_asked_before_with_t
         frozen.thawed.set()
         while led.a.answered == over:
             await asyncio.sleep(0.001)
-        assert led.c.asked.count(retry) == 2, "it did come late"
+        assert led.c.asked.count(retry) == 2, "the duplicate did arrive"
         assert led.queue.state.pending_total == 0
         again = await led.b.ask(*retry, {}, headers=order)
-        assert again.status == 200, "whoever asks once more after a refusal is looked at anew"
+        assert again.status == 200, "a request sent after the rejection is evaluated again"
 
 
-async def test_what_lay_in_the_socket_of_a_stopped_node_was_asked_before_it_was_stopped(led: Boxes) -> None:
+async def test_time_in_the_socket_counts_toward_the_age_of_a_request(led: Boxes) -> None:
     job = (await led.a.ask("POST", "/jobs", JOB)).body["id"]
     order, key = ("POST", f"/jobs/{job}/retry"), {"Idempotency-Key": "mine"}
     assert (await led.b.ask(*order, {}, headers=key)).status == 409
@@ -522,8 +520,8 @@ async def test_what_lay_in_the_socket_of_a_stopped_node_was_asked_before_it_was_
     assert (await led.c.ask(*order, {}, headers=key)).status == 200
 
 
-async def test_a_node_that_has_nobody_else_to_ask_knows_what_it_refused(led: Boxes) -> None:
-    """A connection of the caller's own may be as late."""
+async def test_single_voter_remembers_rejected_requests(led: Boxes) -> None:
+    """The caller's own earlier connection may deliver a late duplicate too."""
     led.a.voters = led.a.voters[:1]
     job = (await led.a.ask("POST", "/jobs", JOB)).body["id"]
     order = {"Idempotency-Key": "mine", "X-P2P-Asked-As": "mine"}
@@ -532,8 +530,8 @@ async def test_a_node_that_has_nobody_else_to_ask_knows_what_it_refused(led: Box
     assert (await led.a.ask("POST", f"/jobs/{job}/retry", {}, headers=order)).status == 409
 
 
-async def test_p2pctl_calls_an_order_by_one_name_however_often_it_asks(led: Boxes) -> None:
-    """So that what was refused once is not done by an earlier request that comes late."""
+async def test_p2pctl_keeps_the_request_name_across_retries(led: Boxes) -> None:
+    """The name prevents a late duplicate from executing a request that was rejected."""
 
     async def hang_up(request: web.Request) -> None:
         assert request.transport is not None
@@ -549,14 +547,14 @@ async def test_p2pctl_calls_an_order_by_one_name_however_often_it_asks(led: Boxe
     assert None not in names
 
 
-async def test_a_frozen_leader_does_not_hold_a_read_beyond_its_time(led: Boxes) -> None:
+async def test_frozen_leader_does_not_hold_a_read_beyond_its_deadline(led: Boxes) -> None:
     frozen = Frozen(led.a)
     answer = await led.b.ask("GET", "/jobs", headers=soon())
     frozen.thawed.set()
     assert answer.status == 503
 
 
-async def test_a_write_to_a_frozen_leader_ends_unknown_with_its_key(led: Boxes) -> None:
+async def test_write_to_a_frozen_leader_gets_504_with_its_key(led: Boxes) -> None:
     frozen = Frozen(led.a)
     answer = await led.b.ask("POST", "/jobs", JOB, headers=soon())
     frozen.thawed.set()
@@ -564,18 +562,18 @@ async def test_a_write_to_a_frozen_leader_ends_unknown_with_its_key(led: Boxes) 
     assert answer.body["idempotency_key"]
 
 
-async def test_two_nodes_that_take_each_other_for_the_leader_end_it(three: Boxes) -> None:
+async def test_forwarding_loop_stops_at_the_hop_limit(three: Boxes) -> None:
     three.a.leadership.learn(Leader(Term(1), NodeId("b"), three.b.address))
     three.b.leadership.learn(Leader(Term(1), NodeId("a"), three.a.address))
     answer = await three.a.ask("POST", "/work_queue/clear", {}, headers=soon())
-    assert answer.status in (503, 504), "the time may be over while one of them waits for the other"
+    assert answer.status in (503, 504), "the deadline may pass while one waits for the other"
     passed_on = LATE | {"X-P2P-Hops": "2"}
     assert (await three.a.ask("POST", "/work_queue/clear", {}, headers=passed_on)).status == 503
     hops = {head.get("x-p2p-hops") for head in three.a.heads + three.b.heads}
     assert hops <= {None, "1", "2"}
 
 
-async def test_a_follower_that_was_taken_for_the_leader_passes_it_on_once(led: Boxes) -> None:
+async def test_follower_mistaken_for_the_leader_forwards_once(led: Boxes) -> None:
     led.b.leadership.learn(Leader(Term(2), NodeId("c"), led.c.address))
     assert (await led.b.ask("POST", "/jobs", JOB)).status == 201
     assert [box.heads[-1]["x-p2p-hops"] for box in (led.c, led.a)] == ["1", "2"]
@@ -583,16 +581,16 @@ async def test_a_follower_that_was_taken_for_the_leader_passes_it_on_once(led: B
     assert 0 < deadlines[1] <= deadlines[0] <= 10_000
 
 
-async def test_an_unexpected_answer_of_the_leader_is_passed_back(led: Boxes) -> None:
+async def test_leader_overload_response_is_passed_back(led: Boxes) -> None:
     def full(box: Box, body: bytes) -> Future[Any]:
         raise Refused(429, "the queue is full")
 
-    led.ill(led.a, full)
+    led.inject(led.a, full)
     answer = await led.b.ask("POST", "/jobs", JOB)
     assert (answer.status, answer.headers["retry-after"]) == (429, "1")
 
 
-# -- claims are held open --------------------------------------------------------------------------------------------
+# -- long-polling claims -----------------------------------------------------------------------------------------------
 
 CLAIM = {"worker": "w", "resources": {"cpus": 1, "memory_mb": 1000}, "max_jobs": 1, "wait_seconds": 30}
 
@@ -612,7 +610,7 @@ async def test_a_claim_may_wait_longer_than_other_requests(led: Boxes, monkeypat
     assert len(answer.body["jobs"]) == 1
 
 
-async def test_a_worker_that_hangs_up_is_given_nothing(led: Boxes) -> None:
+async def test_disconnected_worker_is_given_no_job(led: Boxes) -> None:
     asking = asyncio.create_task(led.b.ask("POST", "/worker/claim", CLAIM))
     while not led.a.dispatcher.rounds._parked:
         await asyncio.sleep(0.001)
@@ -627,10 +625,10 @@ async def test_a_worker_that_hangs_up_is_given_nothing(led: Boxes) -> None:
     assert led.queue.state.pending_total == 1
 
 
-# -- copies and pages ------------------------------------------------------------------------------------------------
+# -- stale reads and status endpoints ----------------------------------------------------------------------------------
 
 
-async def test_a_stale_read_is_answered_from_the_copy_and_says_so(three: Boxes) -> None:
+async def test_stale_read_is_served_locally_and_marked(three: Boxes) -> None:
     answer = await three.b.ask("GET", "/jobs?consistency=stale")
     assert (answer.status, answer.body["as_of"]["consistency"]) == (200, "stale")
     assert answer.headers["x-p2p-consistency"] == "stale"
@@ -644,8 +642,8 @@ async def test_a_node_reads_its_own_write_by_its_index(led: Boxes) -> None:
     assert [path for _, path in led.a.asked] == ["/jobs"]
 
 
-async def test_an_answer_tells_the_newest_entry_that_it_has(led: Boxes) -> None:
-    """Else who asks another node for as much might see less than before."""
+async def test_response_index_is_that_of_the_data_read(led: Boxes) -> None:
+    """Otherwise a read from another node with that min_index might see older data."""
     read, late = led.a.dispatcher._read, [c.encode(c.Submit(1, (new_job("late"),), "", ""))]
 
     def after_another(question: Any) -> Any:
@@ -659,8 +657,10 @@ async def test_an_answer_tells_the_newest_entry_that_it_has(led: Boxes) -> None:
     assert answer.body["as_of"]["index"] == int(answer.headers["x-p2p-index"]) == led.queue.state.applied_index
 
 
-async def test_a_leader_that_is_cut_off_denies_no_entry(led: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its successor may have acknowledged what it has never seen."""
+async def test_partitioned_leader_does_not_deny_that_an_entry_exists(
+    led: Boxes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its successor may have acknowledged entries that it has never seen."""
     monkeypatch.setattr("p2p.api.server.context.MIN_INDEX_SECONDS", 0.05)
     assert (await led.a.ask("GET", "/jobs?min_index=99999")).status == 409
 
@@ -671,17 +671,17 @@ async def test_a_leader_that_is_cut_off_denies_no_entry(led: Boxes, monkeypatch:
     assert (await led.a.ask("GET", "/jobs?min_index=99999")).status == 503
 
 
-async def test_an_index_that_does_not_come_is_503(led: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_min_index_that_is_not_reached_gives_503(led: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("p2p.api.server.context.MIN_INDEX_SECONDS", 0.05)
     answer = await led.b.ask("GET", "/jobs?min_index=99999")
     assert (answer.status, answer.body["field"]) == (503, "min_index")
 
 
 @pytest.mark.parametrize(("consistency", "status"), [("linearizable", 409), ("stale", 503)])
-async def test_only_a_leader_that_a_majority_confirms_knows_that_there_is_no_such_entry(
+async def test_only_a_confirmed_leader_reports_that_an_entry_does_not_exist(
     led: Boxes, monkeypatch: pytest.MonkeyPatch, consistency: str, status: int
 ) -> None:
-    """One that was deposed, or was elected a moment ago, knows of less than was acknowledged."""
+    """A deposed or just elected leader may lack acknowledged entries."""
     monkeypatch.setattr("p2p.api.server.context.MIN_INDEX_SECONDS", 0.05)
 
     async def told(method: str, address: str, path: str, **_: Any) -> Any:
@@ -693,7 +693,7 @@ async def test_only_a_leader_that_a_majority_confirms_knows_that_there_is_no_suc
 
 
 @pytest.mark.parametrize("path", ["/work_queue_status", "/work_assignment_status"])
-async def test_pages_never_go_dark(three: Boxes, path: str) -> None:
+async def test_status_endpoints_respond_with_or_without_a_leader(three: Boxes, path: str) -> None:
     assert (await three.b.ask("GET", path)).status == 200
     three.b.leadership.learn(Leader(Term(1), NodeId("x"), dead_address()))
     assert (await three.b.ask("GET", path)).status == 200
@@ -702,7 +702,7 @@ async def test_pages_never_go_dark(three: Boxes, path: str) -> None:
     assert three.a.asked == [("GET", path)]
 
 
-async def test_a_page_does_not_wait_for_a_frozen_leader(led: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_status_endpoint_does_not_wait_for_a_frozen_leader(led: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(forward, "PAGE_SECONDS", 0.1)
     frozen = Frozen(led.a)
     answer = await led.b.ask("GET", "/work_queue_status")
@@ -711,7 +711,7 @@ async def test_a_page_does_not_wait_for_a_frozen_leader(led: Boxes, monkeypatch:
     assert answer.body["as_of"]["consistency"] == "stale"
 
 
-async def test_a_node_without_a_copy_shows_somebody_elses(three: Boxes) -> None:
+async def test_node_without_a_copy_reads_another_nodes_copy(three: Boxes) -> None:
     three.b.cluster.copy, three.b.cluster.age = False, float("inf")
     assert (await three.b.ask("GET", "/work_queue_status")).status == 503
     three.b.cluster.others = [(NodeId("x"), dead_address()), (NodeId("c"), three.c.address)]
@@ -720,14 +720,14 @@ async def test_a_node_without_a_copy_shows_somebody_elses(three: Boxes) -> None:
     assert [path for _, path in three.c.asked] == ["/work_queue_status", "/jobs?consistency=stale"]
 
 
-async def test_a_node_without_a_copy_tells_no_age_that_json_has_not(three: Boxes) -> None:
+async def test_age_without_a_copy_is_null_and_not_infinity(three: Boxes) -> None:
     three.b.cluster.copy, three.b.cluster.age = False, float("inf")
     told = await three.b.raw(f"GET /nodes HTTP/1.1\r\nHost: {three.b.address}\r\nConnection: close\r\n\r\n".encode())
     assert b"Infinity" not in told
     assert b'"age_seconds":null' in told
 
 
-async def test_logs_are_found_by_no_name_that_leads_out_of_the_folder(three: Boxes) -> None:
+async def test_job_id_in_a_log_path_cannot_leave_the_folder(three: Boxes) -> None:
     secret = three.b.folder.parent / "secret.1"
     secret.mkdir()
     (secret / "stdout").write_text("secret")
@@ -745,8 +745,8 @@ async def test_the_log_of_an_arrays_member_is_found_by_its_name(three: Boxes) ->
 
 
 @pytest.mark.parametrize("at", ["a", "b"])
-async def test_a_large_page_comes_packed_to_who_can_unpack_it(led: Boxes, at: str) -> None:
-    """Through the leader and through a follower; a node that asks for another gets it as it is."""
+async def test_large_response_is_compressed_if_the_client_accepts_gzip(led: Boxes, at: str) -> None:
+    """This holds on the leader and on a follower. Responses to other nodes are not compressed."""
     await led.a.ask("POST", "/jobs", {"jobs": [{**JOB, "name": f"number {n}"} for n in range(300)]})
     box = getattr(led, at)
     plain = await box.ask("GET", "/jobs?limit=300", headers={"Accept-Encoding": "identity"})
@@ -763,8 +763,8 @@ async def test_a_large_page_comes_packed_to_who_can_unpack_it(led: Boxes, at: st
     assert "content-encoding" not in small.headers
 
 
-async def test_who_submits_is_known_whichever_node_is_asked(led: Boxes) -> None:
-    """A follower of an earlier release passes this header on as well: it is none of those that nodes set themselves."""
+async def test_submitter_header_is_forwarded(led: Boxes) -> None:
+    """An older follower forwards it too, because it is not one of the headers that nodes set themselves."""
     body = {
         "jobs": [{"command": ["true"]}, {"command": ["true"], "user": "bob"}, {"command": ["true"], "array": "0-1"}]
     }

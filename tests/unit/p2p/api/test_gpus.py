@@ -1,4 +1,4 @@
-"""``/gpus`` puts together what each node knows of its own."""
+"""``/gpus`` gathers the GPUs of all nodes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def member(state: str = "alive", gpus: int = 1) -> dict[str, Any]:
     return {"state": state, "gpu_free_gb": None, "resources": {"gpus": [KNOWN] * gpus}}
 
 
-async def test_any_node_shows_the_gpus_of_all_and_names_those_that_do_not_answer(tmp_path: Path) -> None:
+async def test_gpus_of_all_nodes_are_listed_and_unreachable_nodes_named(tmp_path: Path) -> None:
     async with boxes(tmp_path) as made:
         a, b, c = made.a, made.b, made.c
         with_gpu(a, "free")

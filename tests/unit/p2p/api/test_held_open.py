@@ -1,4 +1,4 @@
-"""A request that waits for a job is answered when it ends, whichever node is asked, and whoever leads by then."""
+"""Long polls return when the job finishes, on any node and across leader changes."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from coordination.queue import commands as c
 from p2p.api.server import held_open
 from tests.unit.p2p.api.boxes import Answer, Box, Boxes, boxes
 
-ENDLESS = "300"  # no test waits for so long
+ENDLESS = "300"  # longer than the test's timeout
 
 
 @pytest.fixture
@@ -40,7 +40,7 @@ async def end(led: Boxes, id: str, result: object = None, *, ok: bool = True) ->
 
 
 async def held(led: Boxes, asked: Box, path: str) -> asyncio.Task[Answer]:
-    """The request, once the leader holds it open."""
+    """Starts the request, and returns its task once the leader is holding it open."""
     assert led.leader is not None
     app_waits = held_open.HeldOpen.waiting
     begun = asyncio.Event()
@@ -56,7 +56,7 @@ async def held(led: Boxes, asked: Box, path: str) -> asyncio.Task[Answer]:
     return task
 
 
-async def test_a_job_is_answered_when_it_ends(led: Boxes) -> None:
+async def test_wait_returns_when_the_job_finishes(led: Boxes) -> None:
     job = await submit(led.b)
     waits = await held(led, led.b, f"/jobs/{job}?wait={ENDLESS}")
     other = await submit(led.a)
@@ -65,24 +65,28 @@ async def test_a_job_is_answered_when_it_ends(led: Boxes) -> None:
     await end(led, job, {"loss": 0.5})
     told = (await waits).body
     assert (told["state"], told["result"]) == ("completed", {"loss": 0.5})
-    assert (await led.b.ask("GET", f"/jobs/{job}?wait={ENDLESS}")).body["state"] == "completed", "at once"
+    assert (await led.b.ask("GET", f"/jobs/{job}?wait={ENDLESS}")).body["state"] == "completed", (
+        "a finished job is returned immediately"
+    )
 
 
-async def test_without_an_end_the_answer_comes_in_time(led: Boxes) -> None:
+async def test_wait_returns_at_its_timeout_or_deadline(led: Boxes) -> None:
     job = await submit(led.a)
     assert (await led.b.ask("GET", f"/jobs/{job}?wait=1")).body["state"] == "pending"
     late = await led.b.ask("GET", f"/jobs/{job}?wait={ENDLESS}", headers={"X-P2P-Deadline-Ms": "700"})
     assert (late.status, late.body["state"]) == (200, "pending"), "the caller's deadline counts too"
 
 
-async def test_many_who_wait_keep_nobody_from_looking(led: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_limit_on_waiting_requests_does_not_block_plain_reads(
+    led: Boxes, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(held_open, "MOST_WAITING", 0)
     job = await submit(led.a)
     assert (await led.b.ask("GET", f"/jobs/{job}?wait=1")).status == 429
     assert (await led.b.ask("GET", f"/jobs/{job}")).body["state"] == "pending"
 
 
-async def test_who_waits_is_answered_by_the_next_leader(led: Boxes) -> None:
+async def test_wait_continues_at_the_next_leader(led: Boxes) -> None:
     job = await submit(led.a)
     waits = await held(led, led.c, f"/jobs/{job}?wait={ENDLESS}")
     await led.elect(led.b)
@@ -90,7 +94,7 @@ async def test_who_waits_is_answered_by_the_next_leader(led: Boxes) -> None:
     assert (await waits).body["result"] == 42
 
 
-async def test_an_array_has_ended_when_all_of_it_has(led: Boxes) -> None:
+async def test_wait_for_an_array_returns_when_all_members_finish(led: Boxes) -> None:
     array = await submit(led.a, array="1-2")
     waits = await held(led, led.b, f"/jobs/{array}?wait={ENDLESS}")
     await end(led, f"{array}.1")
@@ -99,7 +103,7 @@ async def test_an_array_has_ended_when_all_of_it_has(led: Boxes) -> None:
     assert (await waits).body["counts"]["completed"] == 2
 
 
-async def test_results_come_as_they_are_there(led: Boxes) -> None:
+async def test_ended_after_returns_jobs_as_they_finish(led: Boxes) -> None:
     jobs = [await submit(led.a, group="sweep") for _ in range(3)]
     await end(led, await submit(led.a))  # of another group
     path = f"/jobs?group=sweep&wait={ENDLESS}&ended_after="
@@ -112,7 +116,7 @@ async def test_results_come_as_they_are_there(led: Boxes) -> None:
     assert [(job["id"], job["state"]) for job in (await waits).body["jobs"]] == [(jobs[0], "failed")]
 
 
-async def test_only_named_jobs_wake_who_waits_for_them(led: Boxes) -> None:
+async def test_wait_is_woken_only_by_the_named_jobs(led: Boxes) -> None:
     first, second, array = await submit(led.a), await submit(led.a), await submit(led.a, array="1-2")
     waits = await held(led, led.b, f"/jobs?jobs={second},{array}&wait={ENDLESS}&ended_after=0")
     await end(led, first)
@@ -133,6 +137,6 @@ async def test_only_named_jobs_wake_who_waits_for_them(led: Boxes) -> None:
         ("ended_after=0&wait=301", 422, "wait"),
     ],
 )
-async def test_a_wrong_question_names_what_is_wrong(led: Boxes, query: str, status: int, field: str) -> None:
+async def test_invalid_query_names_the_parameter(led: Boxes, query: str, status: int, field: str) -> None:
     told = await led.b.ask("GET", f"/jobs?{query}")
     assert (told.status, told.body["field"]) == (status, field)

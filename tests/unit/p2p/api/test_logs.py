@@ -1,4 +1,4 @@
-"""Whose log is meant: the worker's, an earlier attempt's, or one member's of a gang."""
+"""Finding the node that has the log of an attempt or a gang member, and parsing Range headers."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ ALONE: dict[str, Any] = {
     "history": [{"attempt": 0, "worker": None}, {"attempt": 1, "worker": "n1"}, {"attempt": 2, "worker": "n2"}],
 }
 GANG = {**ALONE, "members": [{"rank": 0, "worker": "n2"}, {"rank": 1, "worker": "n3"}]}
-# What ended its first attempt is told of the member that failed.
+# The last history row of its first attempt names the member that failed.
 TRIED_AGAIN = {**GANG, "history": [{"attempt": 1, "worker": "n1"}, {"attempt": 1, "worker": "n4"}]}
 
 
@@ -40,7 +40,7 @@ def test_the_node_that_has_a_log(job: dict[str, Any], attempt: int, rank: int | 
 
 
 @pytest.mark.parametrize(("job", "attempt", "rank"), [(ALONE, 2, 1), (GANG, 2, 2), (GANG, 1, 1)])
-def test_a_member_that_is_not_there_is_refused(job: dict[str, Any], attempt: int, rank: int) -> None:
+def test_unknown_rank_is_rejected(job: dict[str, Any], attempt: int, rank: int) -> None:
     with pytest.raises(Refused, match=f"no member of rank {rank}"):
         attempt_worker(job, attempt, rank)
 

@@ -1,4 +1,4 @@
-"""The description is made of what handlers declare, says it in full, and is sound as OpenAPI."""
+"""The OpenAPI description is complete, valid, and derived from the handlers' declarations."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def test_every_public_route_is_declared() -> None:
     assert not lacking, f"these have no @operation under their route: {lacking}"
 
 
-def test_what_nodes_ask_of_each_other_is_not_described(description: dict[str, Any]) -> None:
+def test_internal_routes_are_not_described(description: dict[str, Any]) -> None:
     assert [route.path for route in routes() if route.path.startswith(INTERNAL)]
     assert not [path for path in description["paths"] if path.startswith(INTERNAL)]
 
@@ -60,12 +60,12 @@ def test_a_route_with_verbs_is_described_once_for_each(description: dict[str, An
     assert len(summaries) == 2
 
 
-def test_operations_have_names_of_their_own(description: dict[str, Any]) -> None:
+def test_operation_ids_are_unique(description: dict[str, Any]) -> None:
     names = [operation["operationId"] for _, operation in operations(description)]
     assert len(names) == len(set(names)) > 40
 
 
-def test_every_reference_leads_somewhere(description: dict[str, Any]) -> None:
+def test_every_reference_resolves(description: dict[str, Any]) -> None:
     found = set(references(description))
     assert len(found) > 50
     for reference in found:
@@ -108,8 +108,8 @@ def test_every_body_fits_its_example(description: dict[str, Any]) -> None:
     assert n >= 8
 
 
-def test_every_field_of_a_body_says_what_it_is(description: dict[str, Any]) -> None:
-    """A `$ref` beside it counts: then the model says it. Answers need not say what their names say."""
+def test_every_request_field_has_a_description(description: dict[str, Any]) -> None:
+    """Response fields are exempt, because their names may be self-explanatory."""
     silent = []
     for name in bodies(description):
         for field, schema in description["components"]["schemas"][name].get("properties", {}).items():
@@ -131,13 +131,13 @@ def bodies(description: dict[str, Any]) -> set[str]:
     return found
 
 
-def test_bounds_are_told_by_the_names_that_json_schema_has(description: dict[str, Any]) -> None:
+def test_bounds_use_json_schema_names(description: dict[str, Any]) -> None:
     attempt = description["components"]["schemas"]["BeatBody"]["properties"]["attempt"]
     assert (attempt["minimum"], attempt["maximum"]) == (1, 1 << 31)
     assert not re.search(r'"(ge|gt|le|lt)":', json.dumps(description))
 
 
-def test_the_kinds_that_a_node_knows_are_told_where_one_is_asked_for(description: dict[str, Any]) -> None:
+def test_kind_fields_list_the_known_kinds(description: dict[str, Any]) -> None:
     assert description["components"]["schemas"]["JobSpec"]["properties"]["kind"]["enum"] == KINDS
     [kind] = [p for p in description["paths"]["/jobs"]["get"]["parameters"] if p["name"] == "kind"]
     assert kind["schema"]["enum"] == KINDS
@@ -145,7 +145,7 @@ def test_the_kinds_that_a_node_knows_are_told_where_one_is_asked_for(description
     assert "enum" not in plain["components"]["schemas"]["JobSpec"]["properties"]["kind"]
 
 
-def test_who_may_ask_is_told_as_the_node_has_it(description: dict[str, Any]) -> None:
+def test_security_requirements_depend_on_the_token(description: dict[str, Any]) -> None:
     assert description["paths"]["/jobs"]["post"]["security"] == [{"bearer": []}]
     assert description["paths"]["/jobs"]["get"]["security"] == [{}, {"bearer": []}]
     assert "security" not in description["paths"]["/health"]["get"]
@@ -154,7 +154,7 @@ def test_who_may_ask_is_told_as_the_node_has_it(description: dict[str, Any]) -> 
     assert AUTH[False] in open_to_its_user["info"]["description"]
 
 
-def test_a_write_says_what_may_come_of_it(description: dict[str, Any]) -> None:
+def test_write_lists_its_statuses_and_headers(description: dict[str, Any]) -> None:
     told = description["paths"]["/jobs"]["post"]
     assert set(told["responses"]) >= {
         "200",
@@ -180,7 +180,7 @@ def test_docstrings_are_summaries(description: dict[str, Any]) -> None:
         assert "``" not in operation["description"], name
 
 
-def test_what_is_about_one_thing_has_one_tag_and_each_says_what_it_is(description: dict[str, Any]) -> None:
+def test_each_path_has_one_tag_with_a_description(description: dict[str, Any]) -> None:
     """Generators make a class of each tag."""
     assert all(len(tag["description"]) > 10 for tag in description["tags"])
     tags = {path: {op["tags"][0] for op in methods.values()} for path, methods in description["paths"].items()}
@@ -188,11 +188,11 @@ def test_what_is_about_one_thing_has_one_tag_and_each_says_what_it_is(descriptio
     assert all(len(each) == 1 for each in tags.values())
 
 
-def test_a_declared_operation_is_told_by_its_own_module() -> None:
+def test_tag_is_the_name_of_the_handlers_module() -> None:
     one: Declared = next(declared(routes()))
     assert (one.method, one.path, one.tag) == ("GET", "/", "node")
 
 
-def test_a_node_that_nobody_asks_does_not_load_what_describes_it() -> None:
+def test_openapi_module_is_imported_lazily() -> None:
     code = "import sys, p2p.api.app as app; assert app.routes() and 'p2p.api.server.openapi' not in sys.modules"
     subprocess.run([sys.executable, "-c", code], check=True)

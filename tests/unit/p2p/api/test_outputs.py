@@ -1,4 +1,4 @@
-"""What a job has left is shown and given by any node, whichever has it, and no browser takes it for a page."""
+"""Any node lists and serves a job's outputs, always as downloads."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ async def left_on_c(led: Boxes, tmp_path: Path) -> str:
     return job
 
 
-async def test_files_are_listed_and_given_by_any_node(led: Boxes, tmp_path: Path) -> None:
+async def test_files_are_listed_and_served_by_any_node(led: Boxes, tmp_path: Path) -> None:
     job = await left_on_c(led, tmp_path)
     for asked in (led.a, led.b, led.c):
         told = (await asked.ask("GET", f"/jobs/{job}/files")).body
@@ -75,7 +75,7 @@ async def test_files_are_listed_and_given_by_any_node(led: Boxes, tmp_path: Path
     assert ([one["path"] for one in page["files"]], page["more"]) == (["latest", "result"], True)
 
 
-async def test_a_download_goes_on_where_it_broke_off(led: Boxes, tmp_path: Path) -> None:
+async def test_download_supports_range_requests(led: Boxes, tmp_path: Path) -> None:
     path = f"/jobs/{await left_on_c(led, tmp_path)}/files/result"
     for asked in (led.b, led.c):
         whole = await asked.ask("GET", path)
@@ -96,7 +96,7 @@ async def test_a_download_goes_on_where_it_broke_off(led: Boxes, tmp_path: Path)
         assert (head.status, head.headers["content-length"], head.body) == (200, "23", b"")
 
 
-async def test_what_is_no_file_there_is_said(led: Boxes, tmp_path: Path) -> None:
+async def test_404_explains_a_missing_file_folder_or_link(led: Boxes, tmp_path: Path) -> None:
     job = await left_on_c(led, tmp_path)
     for path, says in {
         "none": "there is no file 'none'",

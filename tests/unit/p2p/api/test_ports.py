@@ -1,4 +1,4 @@
-"""A port of a job is reached through any node, and no other port is."""
+"""A job's ports, and no others, can be reached through any node."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ NAME = "a" * 20
 
 @asynccontextmanager
 async def served(led: Boxes) -> AsyncIterator[Target]:  # noqa: F811
-    """A job on `b` whose only process is this one. It sends back what it gets, once it has all of it."""
+    """A job on `b` whose only process is this one. After EOF, it sends back its input reversed."""
 
     async def reverse(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write((await reader.read())[::-1])
@@ -51,7 +51,7 @@ async def test_bytes_go_both_ways_through_another_node(led: Boxes) -> None:  # n
 async def test_a_port_that_is_not_the_jobs_cannot_be_reached(led: Boxes, tmp_path: Path) -> None:  # noqa: F811
     async with served(led) as target:
         other = socket.socket()
-        other.bind(("127.0.0.1", 0))  # and nobody listens
+        other.bind(("127.0.0.1", 0))  # bound, but not listening
         wrong = target._replace(port=other.getsockname()[1])
         for path in (wrong.path(NAME), target._replace(attempt=2).path(NAME), target._replace(job="x").path(NAME)):
             refused = await led.a.ask("GET", path)
@@ -65,7 +65,7 @@ async def test_a_port_that_is_not_the_jobs_cannot_be_reached(led: Boxes, tmp_pat
         other.close()
 
 
-async def test_a_request_that_comes_again_sends_nothing_twice(led: Boxes) -> None:  # noqa: F811
+async def test_retried_post_sends_no_bytes_twice(led: Boxes) -> None:  # noqa: F811
     async with served(led) as target:
         octets = {"Content-Type": "application/octet-stream"}
         path = target.path(NAME)

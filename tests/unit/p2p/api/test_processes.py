@@ -1,4 +1,4 @@
-"""What a running job does is told by the node that runs it, whichever node is asked."""
+"""Any node returns a job's processes and stacks, by querying the node that runs it."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ async def running(led: Boxes, *, on: str) -> str:
     return job
 
 
-async def test_the_node_that_runs_a_job_is_asked_what_it_does(led: Boxes) -> None:
+async def test_processes_come_from_the_jobs_node(led: Boxes) -> None:
     job = await running(led, on="b")
     led.b.views[job, 1] = JobView([process(5, "train")], 0, 0, None)
     told = await led.a.ask("GET", f"/jobs/{job}/processes")
@@ -45,7 +45,7 @@ async def test_the_node_that_runs_a_job_is_asked_what_it_does(led: Boxes) -> Non
     assert (told.status, told.body["says"], told.body["processes"]) == (200, "it has no process now", [])
 
 
-async def test_where_in_its_code_a_job_was_is_kept_by_its_node(led: Boxes) -> None:
+async def test_stack_is_taken_and_saved_on_the_jobs_node(led: Boxes) -> None:
     job = await running(led, on="b")
     assert (await led.a.ask("GET", f"/jobs/{job}/stack")).detail == f"no stack of job {job} is kept"
     assert (await led.a.ask("POST", f"/jobs/{job}/stack", {})).detail == f"job {job} does not run on b now"
@@ -56,7 +56,7 @@ async def test_where_in_its_code_a_job_was_is_kept_by_its_node(led: Boxes) -> No
     assert (await led.a.ask("GET", f"/jobs/{job}/stack?attempt=1")).body == taken
 
 
-async def test_a_node_that_tells_nothing_is_named(led: Boxes) -> None:
+async def test_older_or_unreachable_node_is_named_in_the_error(led: Boxes) -> None:
     job = await running(led, on="b")
 
     async def refuse(request: web.Request) -> None:

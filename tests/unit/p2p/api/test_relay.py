@@ -1,5 +1,4 @@
-"""Logs that lie on another node: asked directly or through an anchor, streamed as they come, and cut off rather than
-ended where they break."""
+"""Relaying logs from another node, directly or through an anchor. An interrupted stream must not end cleanly."""
 
 from __future__ import annotations
 
@@ -40,7 +39,7 @@ async def job_on_c(led: Boxes, text: str = "hello\n") -> str:
 
 
 @pytest.mark.parametrize("at", ["a", "b", "c"], ids=["the leader", "a follower", "its own node"])
-async def test_logs_are_had_through_any_peer(led: Boxes, at: str) -> None:
+async def test_logs_are_available_through_any_node(led: Boxes, at: str) -> None:
     job = await job_on_c(led)
     answer = await getattr(led, at).ask("GET", f"/jobs/{job}/logs")
     assert (answer.status, answer.body) == (200, b"hello\n")
@@ -48,11 +47,11 @@ async def test_logs_are_had_through_any_peer(led: Boxes, at: str) -> None:
     assert answer.headers["content-type"].startswith("text/plain")
 
 
-async def test_what_was_asked_for_travels_along(led: Boxes) -> None:
+async def test_query_and_range_are_relayed(led: Boxes) -> None:
     job = await job_on_c(led, "1\n2\n3\n")
     assert (await led.b.ask("GET", f"/jobs/{job}/logs?tail=2")).body == b"2\n3\n"
     assert led.c.asked[-1][1] == f"/jobs/{job}/logs?tail=2&attempt=1"
-    assert led.c.heads[-1]["x-p2p-direct"] == "live", "by its record it is not over yet"
+    assert led.c.heads[-1]["x-p2p-direct"] == "live", "the attempt is unfinished according to its record"
     part = await led.b.ask("GET", f"/jobs/{job}/logs", headers={"Range": "bytes=2-3"})
     assert (part.status, part.body, part.headers["content-range"]) == (206, b"2\n", "bytes 2-3/6")
     assert led.c.heads[-1]["range"] == "bytes=2-3"
@@ -60,7 +59,7 @@ async def test_what_was_asked_for_travels_along(led: Boxes) -> None:
     assert (missing.status, missing.body["field"]) == (404, "attempt")
 
 
-async def test_logs_are_followed_across_nodes_until_the_job_ends(led: Boxes) -> None:
+async def test_logs_are_followed_across_nodes_until_the_job_finishes(led: Boxes) -> None:
     job = await job_on_c(led)
     led.c.running.add((job, 1))
     async with (
@@ -76,7 +75,7 @@ async def test_logs_are_followed_across_nodes_until_the_job_ends(led: Boxes) -> 
         assert await answer.content.read() == b""
 
 
-async def test_whoever_stops_following_a_silent_job_is_let_go(led: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_client_disconnect_closes_the_relay_of_a_silent_log(led: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(relay, "LISTEN_SECONDS", 0.01)
     job = await job_on_c(led)
     led.c.running.add((job, 1))
@@ -93,9 +92,8 @@ async def test_whoever_stops_following_a_silent_job_is_let_go(led: Boxes, monkey
             await asyncio.sleep(0.005)
 
 
-async def test_half_a_log_is_not_taken_for_a_whole_one(led: Boxes) -> None:
-    """The worker's machine dies in the middle: the asker's connection breaks off too. Once the answer had begun there
-    followed the text of an error, and a second answer's head."""
+async def test_interrupted_log_aborts_the_client_connection(led: Boxes) -> None:
+    """The worker's machine dies mid-response. No error text or second response may be appended to the log."""
 
     async def dies(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
@@ -123,7 +121,7 @@ async def test_a_node_that_cannot_be_reached_is_503_with_the_reason(led: Boxes) 
 
 
 class FakeTunnel:
-    """Answers as told; what is asked is kept."""
+    """A tunnel that returns the given chunks, and records its requests."""
 
     def __init__(self, *chunks: bytes | Exception, begin: Exception | None = None) -> None:
         self._chunks, self._begin = chunks, begin
@@ -152,7 +150,7 @@ class FakeTunnel:
         return give()
 
 
-async def test_a_node_that_cannot_be_dialled_is_asked_through_its_anchors_one_after_the_other(led: Boxes) -> None:
+async def test_outbound_only_node_is_tried_through_each_anchor(led: Boxes) -> None:
     job = await job_on_c(led)
     led.b.cluster.ways = {"c": (None, (dead_address(), led.a.address))}
     led.a.cluster.tunnel = FakeTunnel(b"through ", b"the tunnel")
@@ -162,7 +160,7 @@ async def test_a_node_that_cannot_be_dialled_is_asked_through_its_anchors_one_af
     assert led.a.cluster.tunnel.asked == [("c", "GET", f"/jobs/{job}/logs?tail=5&attempt=1")]
 
 
-async def test_an_anchor_asks_through_its_own_tunnel(led: Boxes) -> None:
+async def test_anchor_uses_its_own_tunnel(led: Boxes) -> None:
     job = await job_on_c(led)
     led.b.cluster.ways, led.b.cluster.anchors = {"c": (None, ())}, {"c": ("b",)}
     led.b.cluster.tunnel = FakeTunnel(b"x")
@@ -170,7 +168,7 @@ async def test_an_anchor_asks_through_its_own_tunnel(led: Boxes) -> None:
 
 
 class ReturningTunnel(FakeTunnel):
-    """Is there again when it has been asked so often."""
+    """A tunnel that fails the first `absent` requests."""
 
     def __init__(self, absent: int) -> None:
         super().__init__(b"x")
@@ -183,8 +181,8 @@ class ReturningTunnel(FakeTunnel):
         return opened
 
 
-async def test_an_anchor_without_the_tunnel_is_not_the_last_word(led: Boxes) -> None:
-    """The node has just moved its tunnels to other anchors, and not everybody has heard."""
+async def test_next_anchor_is_tried_if_one_has_no_tunnel(led: Boxes) -> None:
+    """The node has just moved its tunnels to other anchors, and not all nodes know that yet."""
     job = await job_on_c(led)
     led.b.cluster.ways = {"c": (None, (led.c.address, led.a.address))}
     led.b.cluster.anchors = {"c": ("b", "c", "a")}
@@ -195,7 +193,7 @@ async def test_an_anchor_without_the_tunnel_is_not_the_last_word(led: Boxes) -> 
     assert [len(box.cluster.tunnel.asked) for box in (led.b, led.c, led.a)] == [1, 1, 1]
 
 
-async def test_a_tunnel_that_is_back_in_a_moment_is_waited_for(led: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_relay_waits_briefly_for_a_tunnel_to_return(led: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(relay, "AGAIN_SECONDS", 0.001)
     job = await job_on_c(led)
     led.b.cluster.ways, led.b.cluster.anchors = {"c": (None, (led.a.address,))}, {"c": ("a",)}
@@ -208,8 +206,8 @@ async def test_a_tunnel_that_is_back_in_a_moment_is_waited_for(led: Boxes, monke
     assert "holds no tunnel to it now" in answer.detail
 
 
-async def test_the_target_passes_a_tunnel_as_it_came(led: Boxes) -> None:
-    """Unquoted and put together again, a value with an ampersand would be two."""
+async def test_request_target_stays_quoted_in_a_tunnel(led: Boxes) -> None:
+    """Unquoting would split a value with an ampersand into two."""
     led.b.cluster.ways = {"c": (None, ())}
     led.b.cluster.tunnel = FakeTunnel(b"x")
     line = f"GET /peer/tunnel/c/jobs/a%2Fb?kind=a%26b HTTP/1.1\r\nHost: {led.b.address}\r\nConnection: close\r\n\r\n"
@@ -218,13 +216,13 @@ async def test_the_target_passes_a_tunnel_as_it_came(led: Boxes) -> None:
 
 
 @pytest.mark.parametrize("begin", [NoTunnel("none"), TunnelLost("gone")])
-async def test_a_tunnel_that_is_not_there_is_503(led: Boxes, begin: Exception) -> None:
+async def test_missing_tunnel_gives_503(led: Boxes, begin: Exception) -> None:
     led.b.cluster.ways = {"c": (None, ())}
     led.b.cluster.tunnel = FakeTunnel(begin=begin)
     assert (await led.b.ask("GET", "/peer/tunnel/c/health")).status == 503
 
 
-async def test_a_tunnel_that_breaks_breaks_the_answer_off(led: Boxes) -> None:
+async def test_broken_tunnel_aborts_the_response(led: Boxes) -> None:
     led.b.cluster.ways = {"c": (None, ())}
     led.b.cluster.tunnel = FakeTunnel(b"half ", TunnelLost("gone"))
     told = await led.b.raw(f"GET /peer/tunnel/c/x HTTP/1.1\r\nHost: {led.b.address}\r\n\r\n".encode())

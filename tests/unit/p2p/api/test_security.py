@@ -1,4 +1,4 @@
-"""Who may ask what of a node with a token, from its own machine."""
+"""Access rules for requests from the node's own machine."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ import pytest
 from tests.unit.p2p.api.boxes import TOKEN, boxes
 
 
-async def test_what_is_for_nodes_needs_the_token_on_the_same_machine_too(tmp_path: Path) -> None:
-    """Everybody who has an account there may read the pages for people."""
+async def test_peer_endpoints_need_the_token_on_loopback(tmp_path: Path) -> None:
+    """Local users may read the status endpoints without it."""
     async with boxes(tmp_path, "a", token=TOKEN) as nodes:
         assert (await nodes.a.ask("GET", "/health")).status == 200
         assert (await nodes.a.ask("GET", "/daemons")).status == 200
@@ -18,7 +18,7 @@ async def test_what_is_for_nodes_needs_the_token_on_the_same_machine_too(tmp_pat
 
 
 @pytest.mark.parametrize("path", ["/ports/a/x/1/8888/aaaaaaaaaaaaaaaa", "/trees/00", "/jobs/x/files/weights.bin"])
-async def test_what_jobs_serve_and_leave_needs_the_token_on_the_same_machine_too(tmp_path: Path, path: str) -> None:
+async def test_job_ports_and_files_need_the_token_on_loopback(tmp_path: Path, path: str) -> None:
     async with boxes(tmp_path, "a", token=TOKEN) as nodes:
         assert (await nodes.a.ask("GET", path)).status == 401
         assert (await nodes.a.ask("GET", path, headers={"Authorization": f"Bearer {TOKEN}"})).status == 404
@@ -28,7 +28,7 @@ SPEAKS_FOR_OTHERS = ("Forwarded", "X-Forwarded-For", "X-Forwarded-Proto", "x-for
 
 
 @pytest.mark.parametrize("header", SPEAKS_FOR_OTHERS)
-async def test_who_comes_through_a_proxy_on_the_same_machine_needs_the_token(tmp_path: Path, header: str) -> None:
+async def test_request_through_a_local_proxy_needs_the_token(tmp_path: Path, header: str) -> None:
     async with boxes(tmp_path, "a", token=TOKEN) as nodes:
         passed_on = {header: "203.0.113.7"}
         assert (await nodes.a.ask("GET", "/daemons", headers=passed_on)).status == 401
@@ -38,7 +38,7 @@ async def test_who_comes_through_a_proxy_on_the_same_machine_needs_the_token(tmp
 
 
 @pytest.mark.parametrize(("method", "path"), [("GET", "/daemons"), ("POST", "/jobs")])
-async def test_without_a_token_nobody_comes_through_a_proxy(tmp_path: Path, method: str, path: str) -> None:
+async def test_node_without_a_token_rejects_proxied_requests(tmp_path: Path, method: str, path: str) -> None:
     """The proxy may run as the node's own user, or as root."""
     async with boxes(tmp_path, "a") as nodes:
         refused = await nodes.a.ask(method, path, headers={"X-Forwarded-For": "203.0.113.7"})

@@ -1,4 +1,4 @@
-"""Whose the other end of a connection is: the kernel's answer about one socket, and the table of all, say the same."""
+"""Finding the owner of a local connection, through sock_diag and through /proc/net."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Ends = tuple[Any, Any]
 
 @pytest.fixture(params=["127.0.0.1", "::1", "::ffff:127.0.0.1"])
 def ends(request: pytest.FixtureRequest) -> Iterator[Ends]:
-    """Both ends of a connection of this process, as the one that accepted it names them."""
+    """The (peer, local) addresses of a connection within this process, as the accepting side sees them."""
     host = request.param
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.socket(family) as listener:
@@ -31,17 +31,17 @@ def ends(request: pytest.FixtureRequest) -> Iterator[Ends]:
                 yield peer, accepted.getsockname()
 
 
-def test_both_ways_to_ask_tell_the_owner(ends: Ends) -> None:
+def test_sock_diag_and_proc_net_agree(ends: Ends) -> None:
     assert ask_kernel(*ends) == read_proc_net(*ends)
     assert socket_owner(*ends) == os.getuid()
 
 
-def test_the_table_is_read_where_the_kernel_is_not_to_be_asked(ends: Ends, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("p2p.api.server.socket_owner._SOCK_DIAG_BY_FAMILY", 99)  # which it does not know
+def test_proc_net_is_the_fallback_for_sock_diag(ends: Ends, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("p2p.api.server.socket_owner._SOCK_DIAG_BY_FAMILY", 99)  # an unknown request type
     assert ask_kernel(*ends) is None
     assert socket_owner(*ends) == os.getuid()
 
 
-def test_a_port_that_only_listens_is_nobodys_end() -> None:
+def test_listening_socket_has_no_peer_owner() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         assert socket_owner(listener.getsockname(), ("127.0.0.1", 9)) is None

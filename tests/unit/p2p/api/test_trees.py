@@ -1,4 +1,4 @@
-"""``/trees``: what comes in is checked and kept, what goes out is whole, and a client always learns why not."""
+"""``/trees``: uploads are verified and resumable, and downloads are complete or fail visibly."""
 
 from __future__ import annotations
 
@@ -53,11 +53,11 @@ async def expects(box: Box, folder: Scanned) -> Answer:
 
 @pytest.fixture
 def large(tmp_path: Path) -> Scanned:
-    """Of three parts: a small one, and a file of two chunks."""
+    """A tree of three parts: a small file, and a file of two chunks."""
     return folder_of(tmp_path / "large", a=b"small", b=os.urandom(CHUNK_BYTES + 10))
 
 
-async def test_an_upload_that_breaks_off_goes_on_where_it_was(tmp_path: Path, large: Scanned) -> None:
+async def test_interrupted_upload_resumes(tmp_path: Path, large: Scanned) -> None:
     root, body = large.tree.root, content(large, [0, 1, 2])
     async with boxes(tmp_path, "a") as only:
         assert (await expects(only.a, large)).body["missing"] == "0-2"
@@ -85,7 +85,7 @@ async def test_an_upload_that_breaks_off_goes_on_where_it_was(tmp_path: Path, la
         ("x", b"small", 400, "such as 0-5,9"),
     ],
 )
-async def test_what_is_not_these_parts_is_refused(
+async def test_invalid_parts_are_rejected(
     tmp_path: Path, large: Scanned, parts: str, body: bytes, status: int, says: str
 ) -> None:
     async with boxes(tmp_path, "a") as only:
@@ -95,7 +95,7 @@ async def test_what_is_not_these_parts_is_refused(
         assert (await expects(only.a, large)).body["missing"] == "0-2"
 
 
-async def test_more_than_one_request_may_move_is_refused_before_it_is_sent(
+async def test_oversized_request_is_rejected_before_its_body_is_sent(
     tmp_path: Path, large: Scanned, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(trees, "MOST_BYTES", CHUNK_BYTES)
@@ -108,12 +108,12 @@ async def test_more_than_one_request_may_move_is_refused_before_it_is_sent(
         too_many = await only.a.raw(f"POST {target} HTTP/1.1\r\n{head}".encode())
         for told in (too_long, too_many):
             assert told.startswith(b"HTTP/1.1 413 ")
-            assert b"\r\nConnection: close\r\n" in told, "nobody reads the rest of the body"
+            assert b"\r\nConnection: close\r\n" in told, "the rest of the body is not read"
         assert b"at most" in too_many
         assert (await only.a.ask("GET", target)).status == 404
 
 
-async def test_a_full_disk_is_said_and_what_had_come_stays(
+async def test_full_disk_gives_507_and_the_upload_can_resume(
     tmp_path: Path, large: Scanned, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def no_room(*arguments: Any) -> None:
@@ -132,7 +132,7 @@ async def test_a_full_disk_is_said_and_what_had_come_stays(
         assert (await expects(only.a, other)).status == 507
 
 
-async def test_files_come_whole_and_from_whoever_has_them(tmp_path: Path, large: Scanned) -> None:
+async def test_tree_is_served_by_its_holder_or_relayed(tmp_path: Path, large: Scanned) -> None:
     root = large.tree.root
     async with boxes(tmp_path, "a b") as nodes:
         nodes.a.cluster.ways["b"] = (nodes.b.address, ())
@@ -148,8 +148,8 @@ async def test_files_come_whole_and_from_whoever_has_them(tmp_path: Path, large:
         assert (await nodes.a.ask("GET", f"/trees/{root}")).status == 404
 
 
-async def test_files_come_whole_through_tls_too(tmp_path: Path, large: Scanned) -> None:
-    """There the socket cannot be given the file itself."""
+async def test_tree_is_served_over_tls(tmp_path: Path, large: Scanned) -> None:
+    """TLS connections cannot use sendfile."""
     authority = Authority(tmp_path / "ca")
     certificate, key = authority.issue("127.0.0.1")
     serving = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
@@ -166,8 +166,8 @@ async def test_files_come_whole_through_tls_too(tmp_path: Path, large: Scanned) 
             await stop()
 
 
-async def test_a_file_that_is_gone_breaks_the_answer_off(tmp_path: Path, large: Scanned) -> None:
-    """What is put into the body instead would be taken for the file."""
+async def test_missing_file_aborts_the_response(tmp_path: Path, large: Scanned) -> None:
+    """An error message in the body would be taken for file content."""
     async with boxes(tmp_path, "a") as only:
         store = only.a.files.store
         store.add(large.tree, large.files, link=False)
@@ -176,7 +176,7 @@ async def test_a_file_that_is_gone_breaks_the_answer_off(tmp_path: Path, large: 
             await only.a.ask("GET", f"/trees/{large.tree.root}/parts?parts=0-2")
 
 
-async def test_a_client_that_takes_nothing_is_left(
+async def test_client_that_stops_reading_is_disconnected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(file_body, "SILENT_SECONDS", 0.2)
@@ -195,12 +195,12 @@ async def test_a_client_that_takes_nothing_is_left(
     assert "unexpected" not in caplog.text
 
 
-def test_small_pieces_are_read_together_and_large_ones_alone() -> None:
+def test_small_pieces_are_read_in_batches() -> None:
     pieces = [Piece("o", n, 100) for n in range(450)]
     assert [len(batch) for batch in file_body._batches(pieces)] == [200, 200, 50]
 
 
-async def test_files_are_not_for_everybody_on_the_nodes_machine(tmp_path: Path, large: Scanned) -> None:
+async def test_files_need_the_token_on_loopback(tmp_path: Path, large: Scanned) -> None:
     root = large.tree.root
     async with boxes(tmp_path, "a", token=TOKEN) as only:
         only.a.files.store.add(large.tree, large.files, link=False)
@@ -211,7 +211,7 @@ async def test_files_are_not_for_everybody_on_the_nodes_machine(tmp_path: Path, 
         assert (await only.a.ask("GET", f"/trees/{root}", headers={"Authorization": f"Bearer {TOKEN}"})).status == 200
 
 
-async def test_only_what_a_node_has_gets_a_name(tmp_path: Path, large: Scanned) -> None:
+async def test_only_an_uploaded_tree_can_be_named(tmp_path: Path, large: Scanned) -> None:
     body = {"name": "data/x", "root": large.tree.root, "size": 1, "files": 1}
     async with boxes(tmp_path, "a") as only:
         await only.elect(only.a)

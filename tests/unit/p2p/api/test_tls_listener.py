@@ -1,4 +1,4 @@
-"""Connections that say nothing keep nobody else out."""
+"""Idle or rejected TLS connections cannot block other clients or hide log lines."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from p2p.api.server import listener, tls_listener
 from tests.support.patience import HUNG
 
 
-async def test_the_oldest_silent_connection_gives_way_to_the_newest(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_oldest_incomplete_handshake_is_closed_at_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tls_listener, "MAX_HANDSHAKES", 2)
     said: list[str] = []
     port = socket.create_server(("127.0.0.1", 0))
@@ -35,7 +35,7 @@ async def test_the_oldest_silent_connection_gives_way_to_the_newest(monkeypatch:
     assert said[0] == "2 TLS handshakes are incomplete; the newest is from 127.0.0.1"
 
 
-def test_one_cause_of_refusals_keeps_no_other_out_of_the_log(caplog: pytest.LogCaptureFixture) -> None:
+def test_rejections_are_rate_limited_per_cause(caplog: pytest.LogCaptureFixture) -> None:
     with caplog.at_level("INFO", logger=listener.log.name):
         for _ in range(3):
             for cause in ("plain", "expired"):
