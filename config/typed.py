@@ -82,7 +82,7 @@ def fit(model: type[Model], value: Any) -> Model:
 def fit_and_mend(model: type[Model], value: Any) -> tuple[Model, Any]:
     """Like `fit`, but also returns the converted value, such as 120 for ``2m``."""
     value = {} if value is None else value
-    mended: set[Place] = set()
+    converted: set[Place] = set()
     while True:
         try:
             return model.model_validate(value), value
@@ -91,15 +91,15 @@ def fit_and_mend(model: type[Model], value: Any) -> tuple[Model, Any]:
         better = {
             where: again
             for problem, where in ((problem, steps_of(model, problem["loc"])) for problem in problems)
-            if where not in mended and _is_in(value, where) and (again := _read_again(problem, where)) is not _KEEP
+            if where not in converted and _is_in(value, where) and (again := _read_again(problem, where)) is not _KEEP
         }
         if not better:
             raise _misfit(model, problems)
         # The value of an anchor is used in several places, whose fields may have different types.
-        value = value if mended else _copied(value)
+        value = value if converted else _copied(value)
         for where, again in better.items():
             _put(value, where, again)
-        mended |= better.keys()
+        converted |= better.keys()
 
 
 # -- type conversion ---------------------------------------------------------------------------------------------------

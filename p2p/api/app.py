@@ -80,8 +80,8 @@ def build(context: Context) -> web.Application:
         try:
             await gate.check(request)
         except Problem as problem:
-            stranger = problem.status == 401 and token is not None and request.path.startswith(PEER_PATHS)
-            if stranger and ASKER in request.headers:
+            wrong_token = problem.status == 401 and token is not None and request.path.startswith(PEER_PATHS)
+            if wrong_token and ASKER in request.headers:
                 context.cluster.refused.note(request.headers[ASKER], STRANGER)
             raise
 

@@ -100,7 +100,7 @@ def test_page_keeps_working_while_nodes_die_one_after_another(watch: Watch, thre
     old.kill()
     expect(leaderless).to_contain_text("No leader")
     other.thaw()
-    expect(banner(page, "changed")).to_contain_text("leads now, in term")
+    expect(banner(page, "changed")).to_contain_text("is now the leader, in term")
     expect(banner(page, "changed")).to_contain_text(f"replacing {old.node_id}")
     expect(leaderless).to_have_count(0)
     expect(page.locator("a.tile", has_text=old.node_id)).to_contain_text(re.compile("suspect|dead"))

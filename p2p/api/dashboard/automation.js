@@ -265,7 +265,7 @@ function daemonsPart(signal, asked, onScheduler) {
       shown = current;
       show([]);
       rows.node.hidden = true;
-      source_.anew();
+      source_.reset();
     } else if (shown !== null) source_.look();
   }
 

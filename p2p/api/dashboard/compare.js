@@ -33,7 +33,7 @@ export function mount(root, { query }) {
     above = next.get("over") ?? "";
     draw({ jobs: [], charts: [], missing: [] });
     say(told, ids.length ? "" : "Enter the ids of some jobs, or of an array.");
-    if (ids.length) asked.anew();
+    if (ids.length) asked.reset();
   }
 
   function go(jobs, next) {

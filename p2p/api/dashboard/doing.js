@@ -45,7 +45,7 @@ export function doing(job, signal) {
     ofMember(n) {
       if (rank === n) return;
       rank = n;
-      if (runs) asks.anew();
+      if (runs) asks.reset();
     },
   };
 }

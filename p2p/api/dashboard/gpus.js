@@ -26,9 +26,9 @@ export function mount(root) {
   const past = table("GPU allocation history", [["GPU", null], [axis, "strip"], ["Allocated", "n extra"]]);
   const spent = table("GPU hours", [["Owner", null], ["Allocated", "n"], ["Busy", "n"], ["Busy share", "extra"]]);
   const [showHeld, showPast, showSpent] = [list(held.body, (row) => row.key, heldRow), list(past.body, (row) => row.key, pastRow), list(spent.body, (row) => String(row.of), spentRow)];
-  const hours = choice("Show the last", { 6: "6 hours", 24: "24 hours", 72: "3 days", 168: "7 days", 720: "30 days" }, "24", () => timeline.anew());
-  const by = choice("Sum by", { user: "user", group: "group", kind: "kind" }, "user", () => sums.anew());
-  const days = choice("In the last", { 1: "day", 7: "7 days", 30: "30 days" }, "7", () => sums.anew());
+  const hours = choice("Show the last", { 6: "6 hours", 24: "24 hours", 72: "3 days", 168: "7 days", 720: "30 days" }, "24", () => timeline.reset());
+  const by = choice("Sum by", { user: "user", group: "group", kind: "kind" }, "user", () => sums.reset());
+  const days = choice("In the last", { 1: "day", 7: "7 days", 30: "30 days" }, "7", () => sums.reset());
   let known = null;
   let told = null;
   const current = part("The list", () => "/gpus", 5_000, (body) => ((known = body), drawNow()));

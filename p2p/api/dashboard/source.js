@@ -60,7 +60,7 @@ export function source({ name, path, every = EVERY_MS, draw, trouble, signal }) 
       look();
     },
     /** Discards the old data and polls again, after the path has changed. */
-    anew() {
+    reset() {
       came = null;
       tell("");
       this.again();

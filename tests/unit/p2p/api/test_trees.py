@@ -123,7 +123,7 @@ async def test_full_disk_gives_507_and_the_upload_can_resume(
         await expects(only.a, large)
         target = f"/trees/{large.tree.root}/parts?parts="
         with monkeypatch.context() as full:
-            full.setattr(os, "pwrite", no_room)
+            full.setattr("p2p.files.incoming.pwrite", no_room)
             told = await only.a.ask("POST", f"{target}0", raw=b"small", headers=OCTETS)
             assert (told.status, "no room" in told.detail) == (507, True)
         assert (await only.a.ask("POST", f"{target}0", raw=b"small", headers=OCTETS)).body["missing"] == "1-2"

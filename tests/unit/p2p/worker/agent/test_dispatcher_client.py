@@ -179,7 +179,7 @@ async def test_a_leader_that_knows_better_refuses(led: Boxes, desk: DispatcherCl
 
 async def test_an_unknown_outcome_stays_unknown_on_the_way(led: Boxes, desk: DispatcherClient) -> None:
     (job,) = await submitted(led)
-    led.ill(led.a, led.lost_and_deposed)
+    led.inject(led.a, led.lost_and_deposed)
     with pytest.raises(OutcomeUnknown):
         await desk.finish((end(job),))
 
@@ -301,7 +301,7 @@ async def test_a_worker_whose_claim_went_astray_gets_the_job_back_unspent(led: B
     """The leader fell after it had journaled the claim: the worker was never told of it, the next leader was."""
     (job,) = await submitted(led)
     desk.update_capacity(ROOM)
-    led.ill(led.a, led.committed_and_deposed)
+    led.inject(led.a, led.committed_and_deposed)
     with pytest.raises((OutcomeUnknown, Refused)):
         await desk.claim(WORKER, wait_seconds=0)
     await led.elect(led.c)
