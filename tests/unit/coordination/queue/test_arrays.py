@@ -1,5 +1,4 @@
-"""Arrays of jobs: what may be written, who is made when, and what an array comes to. That the books stay right whatever
-happens is `test_queue_model`'s business."""
+"""Job arrays: index syntax, creation of members, and final states. `test_queue_model` checks the bookkeeping."""
 
 from __future__ import annotations
 
@@ -34,7 +33,7 @@ def queue(tmp_path: Path) -> Iterator[Queue]:
 
 @pytest.fixture
 def few(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Three members ahead, so that a short array shows what a long one does."""
+    """Create only three members ahead, so that a short array behaves like a long one."""
     monkeypatch.setattr(arrays, "MOST_AHEAD", 3)
 
 
@@ -66,7 +65,7 @@ def run(queue: Queue, *ids: str, ok: bool = True) -> None:
 
 
 def tended(queue: Queue) -> None:
-    """The entries that a leader adds for as long as arrays want something."""
+    """Apply the entries that a leader adds while arrays have work left."""
     while queue.state.is_behind:
         queue.wake()
 
@@ -86,7 +85,7 @@ def tended(queue: Queue) -> None:
         ("9999999", [9_999_999], 0),
     ],
 )
-def test_indexes_are_read_as_slurm_writes_them(text: str, indexes: list[int], at_once: int) -> None:
+def test_indexes_are_parsed_in_slurm_syntax(text: str, indexes: list[int], at_once: int) -> None:
     found = parse(text)
     assert [found.at(n) for n in range(found.size)] == indexes
     assert [found.position(index) for index in indexes] == list(range(len(indexes)))
@@ -118,7 +117,7 @@ def test_indexes_are_read_as_slurm_writes_them(text: str, indexes: list[int], at
         ("1-5%x", "how many may run at once"),
     ],
 )
-def test_what_is_no_list_of_indexes_is_refused_saying_why(text: str, words: str) -> None:
+def test_invalid_indexes_are_rejected_with_the_reason(text: str, words: str) -> None:
     submission = Submission(Kinds({}, {}), T0, batch=False)
     with pytest.raises(InvalidInput) as refused:
         submission.add({"command": ["x"], "array": text})
@@ -126,13 +125,13 @@ def test_what_is_no_list_of_indexes_is_refused_saying_why(text: str, words: str)
     assert words in refused.value.detail
 
 
-def test_longest_array_is_read() -> None:
+def test_largest_array_is_parsed() -> None:
     assert parse(f"1-{MAX_MEMBERS}").size == MAX_MEMBERS
     assert parse("0-9999900:100").size == MAX_MEMBERS
 
 
-def test_members_that_cannot_repeat_are_not_gone_through() -> None:
-    """A batch may have 10,000 arrays of 100,000 members, and every voter reads what each of them is."""
+def test_disjoint_ranges_are_not_enumerated() -> None:
+    """A batch may have 10,000 arrays of 100,000 members, and every voter parses each of them."""
     tracemalloc.start()
     try:
         assert parse("7-90006,200000-204000:5").size == 90_801
@@ -160,7 +159,7 @@ def test_array_index_is_left_for_the_members_to_fill() -> None:
         ({"array": "1-100000", "env": {"A": "x" * 6_000}}, "array", "100000 members may carry 5368 bytes each"),
     ],
 )
-def test_array_that_cannot_be_taken_is_refused_by_field(body: dict[str, Any], field: str, words: str) -> None:
+def test_invalid_array_is_rejected_with_the_field(body: dict[str, Any], field: str, words: str) -> None:
     submission = Submission(Kinds({}, {}), T0, batch=False)
     with pytest.raises(InvalidInput) as refused:
         submission.add({"command": ["x"], "array": "1-3", **body})
@@ -178,19 +177,19 @@ def test_array_index_is_an_ordinary_param_of_an_ordinary_job() -> None:
 # -- members ---------------------------------------------------------------------------------------------------------
 
 
-def test_array_is_submitted_under_one_id_and_says_how_many_it_has(queue: Queue) -> None:
+def test_array_submit_returns_one_id_and_the_member_count(queue: Queue) -> None:
     assert queue.submit(array("a", "1-3")) == {"ids": ["a"], "created": [True], "counts": [3]}
     assert made(queue) == ["a.1", "a.2", "a.3"]
 
 
-def test_batch_says_which_of_its_jobs_are_arrays(queue: Queue) -> None:
+def test_batch_response_has_counts_only_for_arrays(queue: Queue) -> None:
     response = queue.submit(new_job("x"), array("a", "1-3"), key="k", digest="d")
     assert response == {"ids": ["x", "a"], "created": [True, True], "counts": [None, 3]}
     again = queue.submit(new_job("y"), array("b", "1-3"), key="k", digest="d")
     assert again == {"ids": ["x", "a"], "created": [False, False], "counts": [None, 3]}
 
 
-def test_each_member_is_told_its_index(queue: Queue) -> None:
+def test_each_member_gets_its_index(queue: Queue) -> None:
     queue.submit(array("a", "5,7"))
     (claimed,) = queue.claim("a.7")
     assert json.loads(claimed.spec) == {
@@ -201,7 +200,7 @@ def test_each_member_is_told_its_index(queue: Queue) -> None:
     }
 
 
-def test_members_keep_the_place_in_line_that_they_were_submitted_in(queue: Queue, few: None) -> None:
+def test_members_keep_the_queue_position_of_their_array(queue: Queue, few: None) -> None:
     queue.submit(new_job("before"), array("a", "1-5"), new_job("after"))
     order = []
     while heads := [head.seq for lane in queue.state.changed_lanes(1).lanes for head in lane.heads]:
@@ -210,14 +209,14 @@ def test_members_keep_the_place_in_line_that_they_were_submitted_in(queue: Queue
     assert order == ["before", "a.1", "a.2", "a.3", "a.4", "a.5", "after"]
 
 
-def test_only_so_many_members_are_made_ahead(queue: Queue, few: None) -> None:
+def test_number_of_members_created_ahead_is_limited(queue: Queue, few: None) -> None:
     queue.submit(array("a", "1-9"))
     assert made(queue) == ["a.1", "a.2", "a.3"]
     assert (queue.state.array_backlog, queue.state.unfinished_total) == (6, 3)
     queue.claim("a.1", "a.2")
-    assert made(queue)[3:] == ["a.4", "a.5"], "as many as have started"
+    assert made(queue)[3:] == ["a.4", "a.5"], "one for each member that started"
     queue.finish("a.1")
-    assert len(made(queue)) == 5, "an end makes no room among those that wait"
+    assert len(made(queue)) == 5, "a finished member frees no pending slot"
 
 
 def test_array_of_the_largest_size_makes_no_more_members_than_others(queue: Queue) -> None:
@@ -237,7 +236,7 @@ def test_one_entry_makes_a_bounded_number_of_members_however_many_arrays_there_a
     assert (queue.state.unfinished_total, queue.state.array_backlog) == (1_000, 0)
 
 
-def test_whole_array_runs_to_its_end(queue: Queue, few: None) -> None:
+def test_array_completes_when_all_members_have(queue: Queue, few: None) -> None:
     queue.submit(array("a", "1-9"))
     for n in range(1, 10):
         assert summary(queue)["state"] == ("pending" if n == 1 else "running")
@@ -256,20 +255,20 @@ def test_throttled_array_has_no_more_in_progress_than_it_allows(queue: Queue) ->
     assert summary(queue)["at_once"] == 2
 
 
-def test_member_of_a_throttled_array_that_is_retried_by_hand_waits_for_its_turn(queue: Queue) -> None:
+def test_retried_member_of_a_throttled_array_waits_for_a_slot(queue: Queue) -> None:
     queue.submit(array("a", "1-4%1", max_attempts=1))
     run(queue, "a.1", ok=False)
     assert made(queue) == ["a.1", "a.2"]
     queue.retry("a.1")
     assert queue.states("a.1", "a.2") == ["waiting", "pending"]
     run(queue, "a.2")
-    assert queue.states("a.1") == ["pending"], "those that are retried go before those that are to come"
+    assert queue.states("a.1") == ["pending"], "retried members precede uncreated ones"
     assert made(queue) == ["a.1", "a.2"]
     run(queue, "a.1", "a.3", "a.4")
     assert summary(queue)["state"] == "completed"
 
 
-def test_failed_array_that_is_mended_by_hand_is_completed(queue: Queue) -> None:
+def test_failed_array_completes_after_a_successful_manual_retry(queue: Queue) -> None:
     queue.submit(array("a", "1-2", max_attempts=1))
     run(queue, "a.1", ok=False)
     run(queue, "a.2")
@@ -290,10 +289,10 @@ def test_member_of_a_cancelled_array_can_be_retried_alone(queue: Queue, few: Non
     run(queue, "a.2")
     record = summary(queue)
     assert (record["state"], record["counts"]["completed"], record["counts"]["cancelled"]) == ("cancelled", 2, 7)
-    assert len(made(queue)) == 4, "those that were to come stay cancelled"
+    assert len(made(queue)) == 4, "uncreated members stay cancelled"
 
 
-def test_member_that_waits_for_its_turn_can_be_cancelled(queue: Queue) -> None:
+def test_member_waiting_for_a_slot_can_be_cancelled(queue: Queue) -> None:
     queue.submit(array("a", "1-3%1", max_attempts=1))
     run(queue, "a.1", ok=False)
     queue.retry("a.1")
@@ -304,8 +303,8 @@ def test_member_that_waits_for_its_turn_can_be_cancelled(queue: Queue) -> None:
     assert (record["state"], record["counts"]["completed"], record["counts"]["cancelled"]) == ("cancelled", 2, 1)
 
 
-def test_array_goes_on_where_it_was_after_a_restart(queue: Queue, tmp_path: Path) -> None:
-    """What is still to be made is in the rows, so a voter that was restarted makes the same."""
+def test_array_expansion_continues_after_a_restart(queue: Queue, tmp_path: Path) -> None:
+    """The remaining work is stored in the rows, so a restarted voter creates the same members."""
     queue.submit(array("a", "1-1200"), array("b", "1-700"))
     assert queue.state.is_behind
     again = Queue(str(tmp_path / "other.db"))
@@ -342,7 +341,7 @@ def test_job_may_wait_for_a_whole_array(queue: Queue, few: None) -> None:
     assert queue.states("after") == ["pending"]
 
 
-def test_job_that_waits_for_an_array_with_a_failed_member_is_cancelled_at_its_end(queue: Queue) -> None:
+def test_dependent_of_an_array_with_a_failure_is_cancelled_when_it_finishes(queue: Queue) -> None:
     queue.submit(array("a", "1-2", max_attempts=1), new_job("after", depends_on=("a",)))
     run(queue, "a.1", ok=False)
     assert queue.states("after") == ["waiting"]
@@ -350,7 +349,7 @@ def test_job_that_waits_for_an_array_with_a_failed_member_is_cancelled_at_its_en
     assert queue.history("after")[-1] == (2, "cancelled", 0, "dependency a failed")
 
 
-def test_array_whose_dependency_fails_is_cancelled_with_all_that_wait_for_it(queue: Queue) -> None:
+def test_failed_dependency_cancels_the_array_and_its_dependents(queue: Queue) -> None:
     chain = [array(f"a{n}", "1-3", depends_on=(f"a{n - 1}" if n else "x",)) for n in range(2_000)]
     queue.submit(new_job("x", max_attempts=1), *chain, new_job("last", depends_on=("a1999",)))
     run(queue, "x", ok=False)
@@ -361,7 +360,7 @@ def test_array_whose_dependency_fails_is_cancelled_with_all_that_wait_for_it(que
     assert (queue.state.unfinished_total, queue.state.array_backlog) == (0, 0)
 
 
-def test_dependency_on_a_member_that_is_not_made_yet_is_refused_saying_so(queue: Queue, few: None) -> None:
+def test_dependency_on_an_uncreated_member_is_rejected_with_the_reason(queue: Queue, few: None) -> None:
     queue.submit(array("a", "1-9"))
     queue.submit(new_job("ok", depends_on=("a.2",)))
     for dep, words in (("a.9", "member of array a, whose turn has not come"), ("a.10", "there is no job 'a.10'")):
@@ -371,7 +370,7 @@ def test_dependency_on_a_member_that_is_not_made_yet_is_refused_saying_so(queue:
         assert words in answer.detail
 
 
-def test_array_holds_its_unique_key_until_its_last_member_has_ended(queue: Queue) -> None:
+def test_array_holds_its_unique_key_until_its_last_member_finishes(queue: Queue) -> None:
     queue.submit(array("a", "1-2", unique_key="u", max_attempts=1))
     run(queue, "a.1", ok=False)
     assert queue.submit(array("b", "1-2", unique_key="u")) == {"ids": ["a"], "created": [False]}
@@ -383,7 +382,7 @@ def test_array_holds_its_unique_key_until_its_last_member_has_ended(queue: Queue
     assert (answer.status, answer.field) == (409, "unique_key")
 
 
-# -- orders ----------------------------------------------------------------------------------------------------------
+# -- commands ----------------------------------------------------------------------------------------------------------
 
 
 def test_array_is_cancelled_as_a_whole(queue: Queue, few: None) -> None:
@@ -417,7 +416,7 @@ def test_large_array_is_cancelled_in_slices(queue: Queue, monkeypatch: pytest.Mo
 
 
 @pytest.mark.parametrize("verb", ["retry", "release"])
-def test_order_that_is_meant_for_a_job_is_refused_for_an_array(queue: Queue, verb: str) -> None:
+def test_retry_and_release_are_rejected_for_an_array_id(queue: Queue, verb: str) -> None:
     queue.submit(array("a", "1-3"))
     answer = getattr(queue, verb)("a")
     assert isinstance(answer, Refused)
@@ -434,7 +433,7 @@ def test_member_that_is_not_made_yet_cannot_be_cancelled_alone(queue: Queue, few
 
 
 @pytest.mark.parametrize("include_running", [False, True])
-def test_clear_drops_what_is_to_come_too(queue: Queue, few: None, include_running: bool) -> None:
+def test_clear_also_drops_uncreated_members(queue: Queue, few: None, include_running: bool) -> None:
     queue.submit(array("a", "1-9"))
     queue.claim("a.1")
     n = queue.apply(c.Clear(queue.now, 1 << 40, include_running, 1_000))
@@ -446,16 +445,16 @@ def test_clear_drops_what_is_to_come_too(queue: Queue, few: None, include_runnin
     assert (summary(queue)["state"], queue.state.array_backlog) == ("cancelled", 0)
 
 
-def test_array_is_forgotten_with_the_last_of_its_members(queue: Queue) -> None:
+def test_array_is_pruned_with_its_last_member(queue: Queue) -> None:
     queue.submit(array("a", "1-3"))
     run(queue, "a.1", "a.2", "a.3")
     queue.prune(limit=2)
-    assert summary(queue)["counts"]["completed"] == 3, "what is forgotten still counts"
+    assert summary(queue)["counts"]["completed"] == 3, "pruned members still count"
     queue.prune(limit=2)
     assert queue.rows("arrays") == queue.rows("jobs") == queue.rows("shapes") == []
 
 
-def test_array_that_never_had_a_member_is_forgotten_by_age(queue: Queue) -> None:
+def test_array_that_never_had_a_member_is_pruned_by_age(queue: Queue) -> None:
     queue.submit(new_job("x"), array("a", "1-3", depends_on=("x",)))
     queue.cancel("a")
     queue.prune(before=queue.now)
@@ -464,7 +463,7 @@ def test_array_that_never_had_a_member_is_forgotten_by_age(queue: Queue) -> None
     assert queue.rows("arrays") == []
 
 
-# -- looking ---------------------------------------------------------------------------------------------------------
+# -- reads -------------------------------------------------------------------------------------------------------------
 
 
 def test_members_are_listed_by_their_array(queue: Queue) -> None:
@@ -480,7 +479,7 @@ def test_members_are_listed_by_their_array(queue: Queue) -> None:
     assert look.jobs(filters={}, limit=9, before=None, array="nobody") == ([], None)
 
 
-def test_member_that_is_to_come_can_be_looked_at(queue: Queue, few: None) -> None:
+def test_uncreated_member_has_a_record(queue: Queue, few: None) -> None:
     queue.submit(array("a", "1-9"))
     look = reader(queue)
     record = look.member_to_come("a.9")

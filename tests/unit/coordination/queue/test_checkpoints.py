@@ -1,4 +1,4 @@
-"""What a job saves is the next attempt's, whatever becomes of the one that saved it."""
+"""A job's checkpoint reaches the next attempt, whatever happens to the attempt that saved it."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def save(queue: Queue, text: bytes, *, job: str = "a", attempt: int = 1, worker:
     queue.apply(c.Begin(queue.now, worker, (c.Began(job, attempt, queue.now, text),)))
 
 
-def test_what_a_running_job_has_saved_survives_its_machine(queue: Queue) -> None:
+def test_checkpoint_of_a_running_job_survives_the_loss_of_its_node(queue: Queue) -> None:
     save(queue, b"1")
     save(queue, b"2")
     assert [state for _, state, _, _ in queue.history("a")] == ["pending", "claimed", "running"]
@@ -34,13 +34,13 @@ def test_what_a_running_job_has_saved_survives_its_machine(queue: Queue) -> None
     assert (again.attempt, again.checkpoint) == (2, b"2")
 
 
-def test_what_it_saves_at_its_end_counts_more(queue: Queue) -> None:
+def test_final_checkpoint_replaces_the_periodic_one(queue: Queue) -> None:
     save(queue, b"1")
     queue.finish("a", ok=False, checkpoint=b"2")
     assert queue.claim("a")[0].checkpoint == b"2"
 
 
-def test_an_attempt_that_was_given_up_saves_nothing_any_more(queue: Queue) -> None:
+def test_checkpoint_of_a_superseded_attempt_is_ignored(queue: Queue) -> None:
     save(queue, b"1")
     queue.release("a")
     queue.claim("a", worker="w2")
@@ -64,11 +64,11 @@ async def test_nothing_is_journaled_that_a_voter_of_an_earlier_build_could_not_r
     office.close()
 
 
-# -- of gangs, and of attempts that were given up ----------------------------------------------------------------------
+# -- gangs and abandoned attempts --------------------------------------------------------------------------------------
 
 
 def end(queue: Queue, job: str, worker: str, saved: bytes | None, *, attempt: int = 1) -> Refused | None:
-    """As a leader of this build writes it."""
+    """Fail an attempt with the entry that a leader of this build writes."""
     done = c.AttemptDone(job, attempt, worker, False, None, "boom", 1, True, queue.now, "exit", checkpoint=saved)
     (answer,) = queue.apply(c.Finish(queue.now, (done,), inherits=True))
     return answer  # type: ignore[no-any-return]
@@ -76,7 +76,7 @@ def end(queue: Queue, job: str, worker: str, saved: bytes | None, *, attempt: in
 
 @pytest.fixture
 def gang() -> Queue:
-    """Of two workers, in the order of their ranks."""
+    """A running gang, with rank 0 on w0 and rank 1 on w1."""
     queue = Queue()
     queue.submit(new_job("g", spec=b'{"command":["true"],"nodes":2}', requires='{"cpus":1.0,"nodes":2}'))
     queue.apply(c.ClaimGang(queue.now, 1, (c.Place("w0", None), c.Place("w1", None))))
@@ -86,7 +86,7 @@ def gang() -> Queue:
 
 
 @pytest.mark.parametrize("first", ["w0", "w1", "the machine of w1"])
-def test_of_a_gang_what_its_first_member_saves_counts_whoever_fails(gang: Queue, first: str) -> None:
+def test_gang_keeps_the_checkpoint_of_rank_zero_whichever_member_fails(gang: Queue, first: str) -> None:
     if first == "the machine of w1":
         gang.apply(c.Expire(gang.now, (c.Lapse("g", 1, "lease_lapsed", "w1"),)))
     for worker in ("w0", "w1") if first == "w0" else ("w1", "w0"):
@@ -96,7 +96,7 @@ def test_of_a_gang_what_its_first_member_saves_counts_whoever_fails(gang: Queue,
 
 
 @pytest.mark.parametrize("order", ["release", "cancel"])
-def test_what_a_job_saves_when_it_is_taken_away_is_not_lost(queue: Queue, order: str) -> None:
+def test_checkpoint_saved_after_a_release_or_cancel_is_kept(queue: Queue, order: str) -> None:
     queue.release("a") if order == "release" else queue.cancel("a")
     refused = end(queue, "a", "w1", b"2")
     assert refused is not None
@@ -104,7 +104,7 @@ def test_what_a_job_saves_when_it_is_taken_away_is_not_lost(queue: Queue, order:
     assert queue.column("a", "checkpoint") == b"2"
 
 
-def test_what_is_saved_after_the_next_attempt_has_begun_is_too_late(queue: Queue) -> None:
+def test_checkpoint_saved_after_the_next_claim_is_ignored(queue: Queue) -> None:
     save(queue, b"1")
     queue.release("a")
     end(queue, "a", "a stranger", b"2")
@@ -113,7 +113,7 @@ def test_what_is_saved_after_the_next_attempt_has_begun_is_too_late(queue: Queue
     assert queue.column("a", "checkpoint") == b"1"
 
 
-def test_entries_of_earlier_builds_do_what_they_did(gang: Queue) -> None:
+def test_entries_of_earlier_builds_keep_their_meaning(gang: Queue) -> None:
     gang.finish("g", ok=False, worker="w1", checkpoint=b"1")
     gang.finish("g", ok=False, worker="w0", checkpoint=b"0")
     assert gang.column("g", "checkpoint") == b"1"
@@ -134,7 +134,7 @@ async def test_a_worker_that_saves_with_every_heartbeat_writes_an_entry_a_minute
     office.close()
 
 
-def test_what_another_member_saves_never_takes_the_place_of_what_the_first_has(gang: Queue) -> None:
+def test_checkpoint_of_another_member_never_replaces_that_of_rank_zero(gang: Queue) -> None:
     save(gang, b"0", worker="w0", job="g")
     save(gang, b"1", worker="w1", job="g")
     end(gang, "g", "w1", b"2")

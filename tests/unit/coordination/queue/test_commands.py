@@ -1,4 +1,4 @@
-"""Journal entries: what goes in comes out, and what this build does not know stops it."""
+"""Encoding of journal entries: commands round-trip, and unknown entries raise an error."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ def test_entry_this_build_does_not_know_is_an_unknown_command(entry: bytes) -> N
 
 
 def test_entries_of_the_first_build_are_read() -> None:
-    """As they lie in journals that were written before these fields came."""
+    """These entries were written before the newer fields existed."""
     job = ("a", "command", "default", 50, "{}", 3, 0, 0, 0, None, (), b"{}")
     done = ("a", 1, "w", False, None, "boom", 1, True, 3, "exit")
     submit = c.decode(msgpack.packb((1, "Submit", 5, (job,), "k", "d")))
@@ -106,8 +106,8 @@ def test_entries_of_the_first_build_are_read() -> None:
     assert (finish.items[0].gpu_memory_mb, finish.items[0].checkpoint) == (0, None)
 
 
-def test_what_asks_for_nothing_new_is_written_as_the_first_build_wrote_it() -> None:
-    """So that voters of an earlier build can go on while a cluster is upgraded."""
+def test_command_without_new_fields_is_encoded_as_in_the_first_build() -> None:
+    """Voters of an earlier build must be able to apply it during an upgrade."""
     assert msgpack.unpackb(c.encode(c.Cancel(5, ("a",), "why")), use_list=False) == (1, "Cancel", 5, ("a",), "why", "")
     assert msgpack.unpackb(c.encode(c.Expire(5, (c.Lapse("a", 1, "timeout"),))), use_list=False) == (
         1, "Expire", 5, (("a", 1, "timeout", ""),),
@@ -129,7 +129,7 @@ def test_a_later_field_is_written_once_every_voter_reads_it(monkeypatch: pytest.
 
 
 def test_later_fields_come_last_in_the_order_of_their_levels() -> None:
-    """Else an entry for an earlier level could not leave them out."""
+    """Otherwise an entry for an earlier level could not omit them."""
     kinds = {kind.__name__: kind for kind in (*c._TYPES.values(), *(item for _, item in c._ITEMS.values()))}
     for name, later in c.LATER.items():
         kind = kinds[name]
@@ -140,7 +140,7 @@ def test_later_fields_come_last_in_the_order_of_their_levels() -> None:
         assert max(levels) <= c.LEVEL
 
 
-def test_unknown_version_is_told_with_the_known_one() -> None:
+def test_unknown_version_error_names_the_supported_version() -> None:
     entry: Any = msgpack.packb((7, "Wake", 5, 5))
     with pytest.raises(c.UnknownCommand, match="'Wake' of version 7: this build knows 1"):
         c.decode(entry)

@@ -1,4 +1,4 @@
-"""Deleting the files of finished jobs, and adding up what takes the space."""
+"""Deleting the files of finished jobs, and reporting storage usage."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def jobs(tmp_path):
     return Jobs(tmp_path)
 
 
-def test_record_stays_and_says_when_and_why(jobs):
+def test_record_stays_and_shows_the_time_and_reason_of_the_deletion(jobs):
     assert "files_deleted" not in jobs.record("a")
     assert jobs.delete("a") == (["a"], {}, [A, B])
     record = jobs.record("a")
@@ -67,7 +67,7 @@ def test_retry_starts_without_the_deleted_checkpoint(jobs):
     assert "files_deleted" not in jobs.record("a")
 
 
-def test_retry_is_refused_after_the_inputs_were_deleted(jobs):
+def test_retry_is_rejected_after_the_inputs_were_deleted(jobs):
     assert D in jobs.delete("a", inputs=True).roots
     refused = jobs.retry("a")
     assert isinstance(refused, Refused) and "inputs were deleted" in refused.detail

@@ -1,4 +1,4 @@
-"""Jobs that need many others: what they cost, and that no entry does all of it at once."""
+"""Jobs with many dependencies: their cost, and the bound on the work of each entry."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def queue(tmp_path: Path) -> Iterator[Queue]:
 
 
 def submit(queue: Queue, bodies: list[dict[str, Any]]) -> list[str]:
-    """As the leader does it; the ids."""
+    """Submit the jobs as the leader does and return their ids."""
     submission = Submission(Kinds({}, {}), queue.now, batch=True)
     for body in bodies:
         submission.add({"command": ["true"], **body})
@@ -39,7 +39,7 @@ def submit(queue: Queue, bodies: list[dict[str, Any]]) -> list[str]:
 
 
 def settle(queue: Queue) -> int:
-    """Lets the entries come that the leader writes while something is left over; how many."""
+    """Apply the entries that the leader writes while work is left, and return their number."""
     n = 0
     while queue.state.is_behind:
         queue.wake()
@@ -59,7 +59,7 @@ def work(queue: Queue, *ids: str, ok: bool = True) -> None:
         queue.finish(id, ok=ok, retryable=False)
 
 
-def test_a_barrier_is_one_thing_not_the_product_of_its_sides(queue: Queue) -> None:
+def test_barrier_needs_a_linear_number_of_dependency_rows(queue: Queue) -> None:
     first = submit(queue, [{}] * 300)
     second = submit(queue, [{"depends_on": first}] * 200)
     third = submit(queue, [{"depends_on": first}])  # the same list, in an entry of its own
@@ -73,7 +73,7 @@ def test_a_barrier_is_one_thing_not_the_product_of_its_sides(queue: Queue) -> No
     assert count(queue, "deps") == 0
 
 
-def test_a_job_tells_what_it_needs_and_how_much_of_that_is_left(queue: Queue, tmp_path: Path) -> None:
+def test_record_lists_dependencies_and_counts_the_unfinished_ones(queue: Queue, tmp_path: Path) -> None:
     first = submit(queue, [{}] * 12)
     (one, other) = submit(queue, [{"depends_on": first}, {"depends_on": first[:2]}])
     work(queue, first[0])
@@ -85,13 +85,13 @@ def test_a_job_tells_what_it_needs_and_how_much_of_that_is_left(queue: Queue, tm
     reader.close()
 
 
-def test_numbers_of_a_batch_may_stand_in_a_list(queue: Queue) -> None:
+def test_dependency_list_may_contain_batch_references(queue: Queue) -> None:
     ids = submit(queue, [{}] * 10 + [{"depends_on": [f"#{n}" for n in range(10)]}] * 2)
     work(queue, *ids[:10])
     assert queue.states(*ids[10:]) == ["pending", "pending"]
 
 
-def test_one_that_fails_takes_all_along_that_need_it_and_is_named(queue: Queue) -> None:
+def test_failure_cancels_all_dependents_and_is_named_in_their_reason(queue: Queue) -> None:
     first = submit(queue, [{}] * 10)
     second = submit(queue, [{"depends_on": first}] * 3)
     (last,) = submit(queue, [{"depends_on": second[:1]}])
@@ -111,7 +111,7 @@ def test_one_that_fails_takes_all_along_that_need_it_and_is_named(queue: Queue) 
     assert queue.states(second[0], second[1]) == ["pending", "cancelled"]
 
 
-def test_a_list_goes_with_the_last_job_that_names_it(queue: Queue) -> None:
+def test_list_is_pruned_with_the_last_job_that_uses_it(queue: Queue) -> None:
     first = submit(queue, [{}] * 10)
     second = submit(queue, [{"depends_on": first}] * 2)
     queue.cancel(*second)
@@ -122,21 +122,19 @@ def test_a_list_goes_with_the_last_job_that_names_it(queue: Queue) -> None:
     assert count(queue, "deps") == 0
 
 
-def test_an_end_that_many_wait_for_reaches_them_over_several_entries(
-    queue: Queue, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_many_dependents_are_released_over_several_entries(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dependencies, "MOST_RELEASED", 10)
     (first,) = submit(queue, [{}])
     second = submit(queue, [{"depends_on": [first]}] * 25)
     work(queue, first)
     assert queue.states(*second).count("pending") == 10
-    assert queue.prune("completed") == 1, "it is asked for"
-    assert queue.has(first), "and kept, since some of them are still to be released"
+    assert queue.prune("completed") == 1, "pruning selects it"
+    assert queue.has(first), "but keeps it until all dependents are released"
     assert settle(queue) == 1
     assert set(queue.states(*second)) == {"pending"}
 
 
-def test_those_that_a_failure_has_not_reached_wait_on_if_it_is_tried_again(
+def test_dependents_not_yet_cancelled_keep_waiting_if_the_failure_is_retried(
     queue: Queue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(dependencies, "MOST_RELEASED", 10)
@@ -157,7 +155,7 @@ def test_those_that_a_failure_has_not_reached_wait_on_if_it_is_tried_again(
 
 
 def graph(random: Random, jobs: int) -> list[c.Needs]:
-    """Of each job what it needs, by its place."""
+    """Return random dependencies for each job, by position."""
     return [
         c.Needs(tuple(f"j{random.randrange(n)}" for _ in range(random.choice([0, 1, 2, 5]))) if n else (), (n,))
         for n in range(jobs)
@@ -165,9 +163,9 @@ def graph(random: Random, jobs: int) -> list[c.Needs]:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_whatever_an_entry_may_do_at_once_the_end_is_the_same(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Random graphs, in batches, whose jobs end in random order: with narrow bounds, with wide ones and as the first
-    release did it the same jobs are cancelled and the same run."""
+def test_final_states_do_not_depend_on_the_work_limit_per_entry(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Random graphs are submitted in batches and finish in random order. Narrow limits, wide limits and the first
+    release's entries must all run and cancel the same jobs."""
     ends = []
     for released, read in ((1 << 20, 1 << 20), (3, 4), (2, 1), (None, None)):
         random = Random(seed)
@@ -207,7 +205,7 @@ def test_whatever_an_entry_may_do_at_once_the_end_is_the_same(seed: int, monkeyp
     assert ends[1:] == ends[:-1]
 
 
-def test_what_is_left_over_survives_a_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unfinished_dependency_work_survives_a_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dependencies, "MOST_RELEASED", 2)
     monkeypatch.setattr(dependencies, "MOST_READ", 2)
     queue = Queue(str(tmp_path / "state.db"))
@@ -225,7 +223,7 @@ def test_what_is_left_over_survives_a_restart(tmp_path: Path, monkeypatch: pytes
     queue.state.close()
 
 
-def test_an_array_waits_for_what_is_looked_up_later(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_array_waits_for_dependencies_that_are_resolved_later(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dependencies, "MOST_READ", 0)
     first = submit(queue, [{}] * 2)
     (array,) = submit(queue, [{"array": "1-2", "depends_on": first}])
@@ -237,7 +235,7 @@ def test_an_array_waits_for_what_is_looked_up_later(queue: Queue, monkeypatch: p
     assert queue.states(f"{array}.1", f"{array}.2") == ["pending", "pending"]
 
 
-def test_a_voter_of_an_earlier_build_gets_what_it_can_read() -> None:
+def test_entry_for_an_earlier_build_has_no_dependency_lists() -> None:
     submission = Submission(Kinds({}, {}), T0, batch=True)
     for n in range(LISTED + 1):
         submission.add({"command": ["true"], "depends_on": [f"#{before}" for before in range(n)]})
@@ -246,7 +244,7 @@ def test_a_voter_of_an_earlier_build_gets_what_it_can_read() -> None:
     assert list(jobs[-1].depends_on) == json.loads(jobs[-1].spec)["depends_on"] == [job.id for job in jobs[:-1]]
 
 
-# -- other ends than success -----------------------------------------------------------------------------------------
+# -- :ended and :failed ------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -259,7 +257,7 @@ def test_a_voter_of_an_earlier_build_gets_what_it_can_read() -> None:
     ],
 )
 @pytest.mark.parametrize("before", [True, False], ids=["named before it ends", "named after it"])
-def test_a_job_may_wait_for_any_end_or_for_a_failure(
+def test_job_may_wait_for_any_final_state_or_for_a_failure(
     queue: Queue, end: str, ok: bool, state: str, reason: str | None, before: bool
 ) -> None:
     (first,) = submit(queue, [{}])
@@ -274,7 +272,7 @@ def test_a_job_may_wait_for_any_end_or_for_a_failure(
     assert count(queue, "deps") == 0
 
 
-def test_what_a_cancelled_job_took_along_has_ended_too(queue: Queue) -> None:
+def test_cancelled_dependent_satisfies_ended_and_failed_conditions(queue: Queue) -> None:
     ids = submit(
         queue, [{}, {"depends_on": ["#0"]}, {"depends_on": ["#1:ended"]}, {"depends_on": ["#1:failed", "#0:ended"]}]
     )
@@ -282,7 +280,7 @@ def test_what_a_cancelled_job_took_along_has_ended_too(queue: Queue) -> None:
     assert queue.states(*ids) == ["cancelled", "cancelled", "pending", "pending"]
 
 
-def test_other_ends_of_arrays_and_in_lists_are_waited_for(queue: Queue) -> None:
+def test_ended_condition_works_for_arrays_and_in_lists(queue: Queue) -> None:
     (array,) = submit(queue, [{"array": "1-2"}])
     named = [f"{array}:ended", *submit(queue, [{}] * 10)]
     (last,) = submit(queue, [{"depends_on": named}])
@@ -292,7 +290,7 @@ def test_other_ends_of_arrays_and_in_lists_are_waited_for(queue: Queue) -> None:
     assert queue.states(last) == ["pending"]
 
 
-def test_a_failure_that_is_waited_for_is_told_over_several_entries(
+def test_dependents_of_a_failure_are_released_over_several_entries(
     queue: Queue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(dependencies, "MOST_RELEASED", 3)
@@ -305,7 +303,7 @@ def test_a_failure_that_is_waited_for_is_told_over_several_entries(
     assert set(queue.states(*second)) == {"pending"}
 
 
-def test_an_end_that_there_is_not_is_named(queue: Queue) -> None:
+def test_unknown_condition_error_lists_the_valid_ones(queue: Queue) -> None:
     (first,) = submit(queue, [{}])
     answer = queue.apply(c.Submit(queue.now, (new_job("x", depends_on=(f"{first}:done",)),), "", "", bounded=True))
     assert answer.detail.endswith("after an id there may be :ended or :failed")

@@ -1,7 +1,6 @@
-"""What an entry does never changes: this build and earlier ones apply the same entries, and then hold equal tables.
-They have given the same answers, and told the same of each job.
+"""The effect of an entry never changes: this build and earlier ones produce equal tables, results and events.
 
-``P2P_CAMPAIGN=100`` compares so many journals.
+``P2P_CAMPAIGN=100`` compares 100 journals.
 """
 
 from __future__ import annotations
@@ -25,8 +24,8 @@ from tests.unit.coordination.drive import Queue, connection, new_job
 SEEDS = range(int(os.environ.get("P2P_CAMPAIGN", "2")))
 STEPS = 80
 WORKERS = ("w1", "w2", "w3")
-# Runs with the modules of any build: applies the entries, in batches, and tells what each did, and of every row that
-# there is then.
+# Runs with the modules of any build. Applies the entries in batches and outputs each entry's result and events, and
+# then all rows.
 APPLY = """
 import sys
 import msgpack
@@ -51,8 +50,8 @@ msgpack.pack((done, tables), sys.stdout.buffer)
 class Build(NamedTuple):
     commit: str
     later: bool  # whether it reads fields that the first release did not have
-    events: bool  # whether its events have all of today's fields
-    answers: bool  # the same of its answers
+    events: bool  # whether its events have all current fields
+    answers: bool  # whether its results have all current fields
 
 
 BUILDS = {
@@ -63,7 +62,7 @@ BUILDS = {
 
 
 class Journal:
-    """Entries such as a leader writes, with batches of every size. Which ones follows from the seed."""
+    """A seeded random journal, with entries like a leader's and batches of every size."""
 
     def __init__(self, seed: int, *, later: bool) -> None:
         self.dice, self.later, self.queue, self.made = Random(seed), later, Queue(), 0
@@ -201,7 +200,7 @@ class Journal:
 
 
 def applied(build: Path, entries: list[tuple[int, int, bytes]], at_once: int) -> tuple[Any, dict[str, Any]]:
-    """The answer and the events of each of these entries in a build, and its tables."""
+    """Return the result and events of each entry in a build, and the final tables."""
     process = subprocess.run(
         [sys.executable, "-P", "-c", APPLY],
         input=msgpack.packb((at_once, entries)),
@@ -214,7 +213,7 @@ def applied(build: Path, entries: list[tuple[int, int, bytes]], at_once: int) ->
 
 
 @pytest.mark.parametrize("name", BUILDS)
-def test_an_earlier_build_makes_the_same_of_the_same_entries(name: str, tmp_path: Path) -> None:
+def test_earlier_build_applies_the_same_entries_identically(name: str, tmp_path: Path) -> None:
     build = BUILDS[name]
     theirs = unpack(build.commit, tmp_path / "build")
     for seed in SEEDS:

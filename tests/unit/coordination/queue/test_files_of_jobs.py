@@ -1,4 +1,4 @@
-"""Which trees of files the queue names, and for how long: what it names is kept on the nodes, and nothing else."""
+"""The file trees that the queue references, and for how long. Nodes keep exactly those trees."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ A, B, C, D = (letter * 64 for letter in "abcd")
 
 
 class FileQueue(Queue):
-    """A queue in a file, whose reader says which of the trees A to D it needs."""
+    """A queue in a file, with a reader that reports which of the trees A to D are needed."""
 
     def __init__(self, path: Path) -> None:
         super().__init__(str(path / "state.db"))
@@ -34,7 +34,7 @@ class FileQueue(Queue):
         return self.reader.files.needed((A, B, C, D))
 
     def left(self, id: str) -> list[tuple[int, str, bool]]:
-        """(attempt, root, ok) of what the attempts of a job have left."""
+        """Return (attempt, root, ok) for the outputs of each attempt."""
         return [(left["attempt"], left["root"], left["ok"]) for left in self.record(id)["outputs"]]
 
     def record(self, id: str) -> dict[str, Any]:
@@ -76,15 +76,15 @@ def running(queue: FileQueue) -> FileQueue:
     return queue
 
 
-# -- what attempts leave -----------------------------------------------------------------------------------------------
+# -- outputs -----------------------------------------------------------------------------------------------------------
 
 
-def test_outputs_are_published_together_with_the_end(running: FileQueue) -> None:
+def test_outputs_are_published_together_with_the_result(running: FileQueue) -> None:
     running.finish("a", outputs=outputs(A))
     assert (running.record("a")["state"], running.left("a")) == ("completed", [(1, A, True)])
 
 
-def test_what_failed_attempts_leave_is_kept_apart(running: FileQueue) -> None:
+def test_outputs_of_failed_attempts_are_kept_separately(running: FileQueue) -> None:
     running.finish("a", ok=False, outputs=outputs(A))
     running.claim("a")
     running.finish("a", attempt=2, outputs=outputs(B))
@@ -103,7 +103,7 @@ def test_a_stale_attempt_publishes_nothing(running: FileQueue, way: str) -> None
     assert (running.left("a"), running.needed) == ([], set())
 
 
-def test_each_member_of_a_gang_leaves_its_own(queue: FileQueue) -> None:
+def test_each_gang_member_has_its_own_outputs(queue: FileQueue) -> None:
     queue.submit(new_job("g", requires='{"cpus":1.0,"nodes":2}'))
     queue.apply(c.ClaimGang(queue.now, 1, (c.Place("w0", None), c.Place("w1", None))))
     for worker, root in (("w1", B), ("w0", A)):
@@ -111,7 +111,7 @@ def test_each_member_of_a_gang_leaves_its_own(queue: FileQueue) -> None:
     assert [(left["rank"], left["root"]) for left in queue.record("g")["outputs"]] == [(0, A), (1, B)]
 
 
-def test_files_are_needed_until_their_job_is_forgotten(queue: FileQueue) -> None:
+def test_files_are_needed_until_their_job_is_pruned(queue: FileQueue) -> None:
     queue.submit(new_job("a", files=(A,)))
     queue.claim("a")
     queue.finish("a", outputs=outputs(B))
@@ -128,7 +128,7 @@ def test_the_folder_of_a_schedule_is_needed_between_its_runs(queue: FileQueue) -
     assert queue.needed == set()
 
 
-def test_an_array_needs_its_files_until_its_last_member_is_forgotten(queue: FileQueue) -> None:
+def test_array_needs_its_files_until_its_last_member_is_pruned(queue: FileQueue) -> None:
     queue.submit(new_job("a", array="1-3%1", files=(A,)))
     for index in (1, 2, 3):
         queue.claim(f"a.{index}")
@@ -140,7 +140,7 @@ def test_an_array_needs_its_files_until_its_last_member_is_forgotten(queue: File
 # -- names -------------------------------------------------------------------------------------------------------------
 
 
-def test_a_name_gets_a_version_whenever_its_content_is_another(queue: FileQueue) -> None:
+def test_name_gets_a_new_version_whenever_its_content_changes(queue: FileQueue) -> None:
     answers = [queue.put(root) for root in (A, A, B, A)]
     assert [(answer["version"], answer["created"]) for answer in answers] == [
         (1, True), (1, False), (2, True), (3, True),
@@ -150,7 +150,7 @@ def test_a_name_gets_a_version_whenever_its_content_is_another(queue: FileQueue)
     assert (found.version, found.root) == (3, A)
 
 
-def test_of_a_name_with_a_limit_the_oldest_versions_are_forgotten(queue: FileQueue) -> None:
+def test_oldest_versions_beyond_the_limit_are_dropped(queue: FileQueue) -> None:
     for root in (A, B, C):
         queue.put(root, keep=2)
     assert ([one.version for one in queue.reader.files.versions("data/a")], queue.needed) == ([3, 2], {B, C})
@@ -177,7 +177,7 @@ def test_the_newest_checkpoints_of_a_running_job_are_kept_and_no_others(running:
 
 
 @pytest.mark.parametrize("end", ["lost", "failed", "preempted", "released", "cancelled and retried"])
-def test_the_next_attempt_is_given_the_checkpoints_whatever_ended_the_last(running: FileQueue, end: str) -> None:
+def test_next_attempt_gets_the_checkpoints_however_the_last_one_stopped(running: FileQueue, end: str) -> None:
     running.save("a", A)
     if end == "lost":
         running.apply(c.Expire(running.now, (c.Lapse("a", 1, "lease_lapsed"),)))
@@ -196,7 +196,7 @@ def test_the_next_attempt_is_given_the_checkpoints_whatever_ended_the_last(runni
     assert running.needed == {A, *told_with_its_end}
 
 
-def test_an_attempt_that_was_given_up_saves_no_files_any_more(running: FileQueue) -> None:
+def test_checkpoint_files_of_a_superseded_attempt_are_ignored(running: FileQueue) -> None:
     running.save("a", A)
     running.release("a")
     running.claim("a", worker="w2")
@@ -205,7 +205,7 @@ def test_an_attempt_that_was_given_up_saves_no_files_any_more(running: FileQueue
     assert running.saved("a") == [A]
 
 
-def test_what_it_saves_while_it_is_taken_away_is_the_next_attempts(running: FileQueue) -> None:
+def test_checkpoint_files_saved_after_a_cancel_are_kept(running: FileQueue) -> None:
     running.cancel("a")
     done = c.AttemptDone("a", 1, "w1", False, None, "ended", None, True, running.now, "cancelled", saved=saved(A))
     running.apply(c.Finish(running.now, (done,), inherits=True))
@@ -229,7 +229,7 @@ def test_checkpoints_are_not_needed_once_the_job_has_completed(running: FileQueu
     assert not running.rows("saved_files")
 
 
-def test_copies_are_wanted_of_what_is_needed(running: FileQueue) -> None:
+def test_wanted_copies_lists_the_needed_trees(running: FileQueue) -> None:
     running.put(A, copies=-1)
     running.save("a", B)
     assert running.reader.files.wanted_copies("", 10) == [(A, -1), (B, 0)]
@@ -253,8 +253,8 @@ def test_entries_for_an_earlier_build_have_no_files() -> None:
         assert c.decode(c.encode(entry, c.FILES - 1)) == without
 
 
-async def test_checkpoints_with_files_wait_until_every_voter_knows_them(tmp_path: Path) -> None:
-    """Else the journal would not name them, though their worker believes it."""
+async def test_checkpoint_files_are_rejected_until_every_voter_supports_them(tmp_path: Path) -> None:
+    """Otherwise the worker would consider them saved although the journal omits them."""
     office = LeaderWithWorkers(str(tmp_path / "state.db"))
     await office.dispatcher.begin_term()
     office.give("a", "w")
@@ -285,12 +285,12 @@ async def test_a_description_that_voters_could_not_apply_never_reaches_the_journ
     office.close()
 
 
-def test_what_a_later_build_adds_to_a_description_is_passed_over(running: FileQueue) -> None:
+def test_unknown_fields_in_a_description_are_ignored(running: FileQueue) -> None:
     running.finish("a", outputs=outputs(A)[:-1] + b',"owner":"me"}')
     assert running.left("a") == [(1, A, True)]
 
 
-def test_jobs_with_large_inputs_are_placed_by_them_and_show_no_trace_of_it(queue: FileQueue) -> None:
+def test_large_inputs_affect_placement_but_are_hidden_from_requires(queue: FileQueue) -> None:
     versions = {"data/a": Version("data/a", 1, A, LARGE_BYTES, 9, "data", "", 0, 0)}
     submission = Submission(Kinds({}, {}), queue.now, batch=False)
     submission.add({"command": ["train"], "inputs": ["data/a"]})

@@ -1,4 +1,4 @@
-"""What an entry does alike to many jobs is one event, which counts as one for each job wherever it is counted."""
+"""An entry that changes many jobs in the same way produces one event, which is counted once per job."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ IDS = [f"j{n}" for n in range(120)]
 
 
 def lives() -> list[Event]:
-    """Of jobs that are submitted, claimed and completed together."""
+    """Return the events of jobs that are submitted, claimed and completed together."""
     ends = [c.AttemptDone(id, 1, "w", True, b"{}", None, 0, True, T0 + 20, "exit") for id in IDS]
     commands = [
         c.Submit(T0, tuple(new_job(id, spec=b'{"command":["%s"]}' % id.encode()) for id in IDS), "", ""),
@@ -34,7 +34,7 @@ def test_a_sweep_has_an_event_for_each_step_not_for_each_job() -> None:
     assert [(event.type, list(event.jobs)) for event in lives()] == [(step, IDS) for step in steps]
 
 
-def test_figures_count_each_job() -> None:
+def test_statistics_count_each_job_of_a_joined_event() -> None:
     def figures(events: list[Event]) -> Any:
         stats, counts = QueueStats(lambda: 0, lambda: T0), EventCounts(str)
         for listener in (stats, counts):
@@ -46,7 +46,7 @@ def test_figures_count_each_job() -> None:
 
 
 def test_a_voter_that_has_just_started_joins_the_same_events(tmp_path: Path) -> None:
-    """It has no job in memory. Voters compare a digest of their events."""
+    """A restarted voter has no jobs in memory, and voters compare digests of their events."""
     entries = Journal(1, later=True).queue.entries
     steady = [events for _, events in QueueState(":memory:").apply_batch(entries)]
     assert any(event.also for events in steady for event in events if event.type is E.WORK_COMPLETED)
@@ -56,7 +56,7 @@ def test_a_voter_that_has_just_started_joins_the_same_events(tmp_path: Path) -> 
         state.close()
 
 
-def test_an_end_that_an_entry_has_twice_is_counted_once() -> None:
+def test_result_repeated_within_an_entry_is_counted_once() -> None:
     queue = Queue()
     queue.submit(new_job("a"), new_job("b"))
     queue.claim("a", "b")

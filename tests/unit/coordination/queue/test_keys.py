@@ -1,4 +1,4 @@
-"""What the queue remembers of requests that may come twice, and for how long."""
+"""What the queue records about requests that may be repeated, and for how long."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def prune(queue: Queue) -> None:
     queue.apply(c.Prune(queue.now, ("failed",), 0, -1, 10, queue.now - AGE_MS))
 
 
-def test_a_request_that_was_refused_is_refused_again_however_things_have_changed(queue: Queue) -> None:
+def test_rejected_request_stays_rejected_after_the_state_changes(queue: Queue) -> None:
     refused = queue.apply(c.Retry(queue.now, "a", "k", "ask"))
     queue.cancel("a")
     late = queue.apply(c.Retry(queue.now, "a", "k", "ask"))
@@ -37,13 +37,13 @@ def test_a_request_that_was_refused_is_refused_again_however_things_have_changed
     assert queue.states("a") == ["cancelled"]
 
 
-def test_another_request_with_the_same_key_is_looked_at_anew(queue: Queue) -> None:
+def test_new_request_with_the_same_key_is_evaluated_again(queue: Queue) -> None:
     assert isinstance(queue.apply(c.Retry(queue.now, "a", "k", "ask")), Refused)
     queue.cancel("a")
     assert queue.apply(c.Retry(queue.now, "a", "k", "ask again")) == ["a"]
 
 
-def test_who_asked_with_a_key_before_it_was_refused_is_refused_too(queue: Queue) -> None:
+def test_request_sent_before_a_rejection_of_its_key_is_rejected_too(queue: Queue) -> None:
     def retry(name: str, asked_ms: int) -> object:
         return queue.apply(c.Retry(queue.now, "a", "k", name, asked_ms))
 
@@ -54,11 +54,11 @@ def test_who_asked_with_a_key_before_it_was_refused_is_refused_too(queue: Queue)
     assert isinstance(late, Refused)
     assert (late.status, late.detail, late.field) == (refused.status, refused.detail, refused.field)
     assert retry("third", 2_001) == ["a"]
-    assert retry("fourth", 2_002) == ["a"], "it is done, and known by its key"
+    assert retry("fourth", 2_002) == ["a"], "the stored result of the key is returned"
     assert queue.states("a") == ["pending"]
 
 
-def test_a_key_that_somebody_uses_for_another_request_takes_back_nothing(queue: Queue) -> None:
+def test_key_reuse_by_another_request_does_not_invalidate_the_first(queue: Queue) -> None:
     one, other = new_job("b"), new_job("c")
     made = queue.apply(c.Submit(queue.now, (one,), "k", "one", "first", asked_ms=1_000))
     assert queue.apply(c.Submit(queue.now, (other,), "k", "other", "second", asked_ms=2_000)).status == 422
@@ -66,7 +66,7 @@ def test_a_key_that_somebody_uses_for_another_request_takes_back_nothing(queue: 
     assert again["ids"] == made["ids"]
 
 
-def test_a_submit_that_was_refused_makes_no_job_later(queue: Queue) -> None:
+def test_rejected_submit_creates_no_job_later(queue: Queue) -> None:
     job = new_job("b", depends_on=("later",))
     assert isinstance(queue.apply(c.Submit(queue.now, (job,), "k", "d", "ask")), Refused)
     queue.submit(new_job("later"))
@@ -74,15 +74,15 @@ def test_a_submit_that_was_refused_makes_no_job_later(queue: Queue) -> None:
     assert not queue.has("b")
 
 
-def test_entries_without_a_name_do_what_they_always_did(queue: Queue) -> None:
-    """So that voters of an earlier build hold the same rows."""
+def test_rejection_of_an_entry_without_a_request_id_is_not_recorded(queue: Queue) -> None:
+    """Voters of an earlier build must hold the same rows."""
     assert isinstance(queue.retry("a", key="k"), Refused)
     assert keys(queue) == set()
     queue.cancel("a")
     assert queue.retry("a", key="k") == ["a"]
 
 
-def test_a_callers_key_is_known_for_a_day_and_one_that_was_made_for_an_hour(queue: Queue) -> None:
+def test_callers_key_is_kept_for_a_day_and_a_generated_key_for_an_hour(queue: Queue) -> None:
     made, given = new_key(), "p2p-nightly"
     queue.submit(new_job("b"), key=made)
     queue.submit(new_job("c"), key=given)

@@ -1,4 +1,4 @@
-"""A queue of an earlier build is taken over as it lies on disk, and is then like one that this build has made."""
+"""A queue file of an earlier build is migrated in place and then matches one created by this build."""
 
 from __future__ import annotations
 
@@ -38,14 +38,14 @@ def old_file(folder: Path, version: int = 1) -> Path:
 
 
 def layout(db: apsw.Connection) -> dict[str, list[Any]]:
-    """What there is: columns with their types and defaults, and the indexes."""
+    """Return the columns of each table, with their types and defaults, and the indexes."""
     tables = [str(name) for (name,) in db.execute("SELECT name FROM sqlite_master WHERE type = 'table'")]
     found = {name: db.execute(f"SELECT * FROM pragma_table_info('{name}')").fetchall() for name in tables}
     found["indexes"] = sorted(db.execute("SELECT name FROM sqlite_master WHERE type = 'index'").fetchall())
     return found
 
 
-def test_every_version_has_a_step_that_leads_to_it() -> None:
+def test_every_schema_version_has_a_migration() -> None:
     assert set(migrations()) == set(range(2, SCHEMA_VERSION + 1))
 
 
@@ -54,7 +54,7 @@ def test_migrated_file_is_laid_out_like_a_new_one(tmp_path: Path) -> None:
     assert layout(connection(migrated)) == layout(connection(new))
 
 
-def test_work_of_an_old_file_goes_on(tmp_path: Path) -> None:
+def test_jobs_in_a_migrated_file_can_run(tmp_path: Path) -> None:
     queue = Queue(str(old_file(tmp_path)))
     assert queue.state.pending_total == queue.state.unfinished_total == 1
     (claimed,) = queue.claim("a")
@@ -68,7 +68,7 @@ def test_work_of_an_old_file_goes_on(tmp_path: Path) -> None:
     assert (record["state"], record["requires"], record["no_retry_exit_codes"]) == ("completed", {"cpus": 1.0}, [])
 
 
-def test_second_opening_finds_nothing_to_do(tmp_path: Path) -> None:
+def test_second_opening_changes_nothing(tmp_path: Path) -> None:
     path = str(old_file(tmp_path))
     first = QueueState(path)
     rows = dump(first)
@@ -79,7 +79,7 @@ def test_second_opening_finds_nothing_to_do(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("version", [0, SCHEMA_VERSION + 1])
-def test_file_of_another_build_is_refused_and_left_as_it_is(tmp_path: Path, version: int) -> None:
+def test_file_with_an_unsupported_schema_is_rejected_and_unchanged(tmp_path: Path, version: int) -> None:
     path = old_file(tmp_path)
     db = apsw.Connection(str(path))
     db.execute("UPDATE meta SET value = ? WHERE key = 'schema'", (version,))

@@ -1,4 +1,4 @@
-"""Large batches: no entry makes all of one, and nobody can tell."""
+"""Large batches are created over several entries, which is invisible to clients."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ IDS = [f"j{n}" for n in range(10)]
 
 
 def large(queue: Queue, *, key: str = "", at_once: int = 4, **last: object) -> object:
-    """Ten jobs, of which an entry makes four; `last` is what the last one has of its own."""
+    """Submit ten jobs, to be created four per entry. `last` overrides fields of the last job."""
     jobs = [new_job(id, **(last if id == IDS[-1] else {})) for id in IDS]
     return queue.apply(c.Submit(queue.now, tuple(jobs), key, "digest", at_once=at_once))
 
@@ -36,7 +36,7 @@ def there(queue: Queue) -> int:
     return sum(map(queue.has, IDS))
 
 
-def test_each_entry_that_follows_makes_a_part(tmp_path: Path) -> None:
+def test_each_following_entry_creates_one_part(tmp_path: Path) -> None:
     queue = Queue(str(tmp_path / "state.db"))
     assert large(queue) == {"ids": IDS, "created": [True] * 10}
     assert (there(queue), queue.state.is_behind) == (0, True)
@@ -53,7 +53,7 @@ def test_each_entry_that_follows_makes_a_part(tmp_path: Path) -> None:
     queue.state.close()
 
 
-def test_who_asks_again_gets_the_same_answer_at_once() -> None:
+def test_repeated_submit_gets_the_same_response_immediately() -> None:
     queue = Queue()
     large(queue, key="k")
     assert large(queue, key="k") == {"ids": IDS, "created": [False] * 10}
@@ -69,14 +69,14 @@ def test_who_asks_again_gets_the_same_answer_at_once() -> None:
         pytest.param(lambda queue: queue.apply(c.Clear(queue.now, 10, False, 20)) == 10, id="clear"),
     ],
 )
-def test_whoever_might_miss_a_job_finds_all(order: Callable[[Queue], bool]) -> None:
+def test_commands_see_jobs_of_parts_that_are_not_created_yet(order: Callable[[Queue], bool]) -> None:
     queue = Queue()
     large(queue, unique_key="u")
     assert there(queue) == 0
     assert order(queue)
 
 
-def test_a_job_that_comes_back_does_not_take_the_key_of_one_to_come() -> None:
+def test_resumed_job_does_not_take_the_unique_key_of_an_uncreated_job() -> None:
     queue = Queue()
     queue.submit(new_job("old", unique_key="u", max_attempts=1))
     queue.claim("old")
@@ -88,7 +88,7 @@ def test_a_job_that_comes_back_does_not_take_the_key_of_one_to_come() -> None:
     assert queue.states("old", "j9") == ["failed", "pending"]
 
 
-def test_a_job_that_was_there_stands_for_its_twin_in_all_parts() -> None:
+def test_existing_holder_of_a_unique_key_replaces_its_duplicate_in_all_parts() -> None:
     queue = Queue()
     queue.submit(new_job("first", unique_key="u"))
     jobs = (new_job("twin", unique_key="u"), new_job("a"), new_job("b", depends_on=("twin",)), new_job("c"))
@@ -100,8 +100,8 @@ def test_a_job_that_was_there_stands_for_its_twin_in_all_parts() -> None:
 
 
 def rows(queue: Queue) -> dict[str, list[tuple[object, ...]]]:
-    """Every table, with the text of a shape in place of its number: an array's members may come sooner or later, and
-    their shape with them."""
+    """Return every table, with shape texts in place of shape numbers, which depend on when an array's members are
+    created."""
     tables = dump(queue.state)
     texts = {number: text for number, text, _ in tables["shapes"]}
     at = {"shapes": 0, "shape_counts": 0, "jobs": 6}
@@ -133,7 +133,7 @@ def cut_by_the_leader(queue: Queue, command: c.Submit, most: int) -> object:
 
 @pytest.mark.parametrize("submit", [cut_by_its_entry, cut_by_the_leader])
 @pytest.mark.parametrize("seed", range(2))
-def test_in_parts_or_at_once_the_same_comes_of_it(
+def test_submitting_in_parts_gives_the_same_tables_as_submitting_whole(
     seed: int, submit: Callable[[Queue, c.Submit, int], object], tmp_path: Path
 ) -> None:
     dice, whole, cut = Random(seed), Queue(), Queue(str(tmp_path / "state.db"))
@@ -151,7 +151,7 @@ def test_in_parts_or_at_once_the_same_comes_of_it(
     cut.state.close()
 
 
-def test_a_part_names_about_as_many_jobs_whoever_names_them(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_parts_are_limited_by_the_number_of_dependencies(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(batches, "MOST_NAMED", 20)
     few, many = tuple("abcd"), tuple(f"d{n}" for n in range(30))
     assert batches.parts_of([new_job(id, depends_on=few) for id in IDS], ()) == [0, 5]
@@ -164,7 +164,7 @@ def test_a_part_names_about_as_many_jobs_whoever_names_them(monkeypatch: pytest.
 
 
 class Counting(LeaderWithWorkers):
-    """`made`: how many jobs each entry has made."""
+    """`made` records the number of jobs that each entry created."""
 
     def __init__(self, path: str) -> None:
         super().__init__(path)
@@ -185,7 +185,7 @@ async def leader(tmp_path: Path) -> AsyncIterator[Counting]:
     desk.close()
 
 
-async def test_who_submits_is_answered_when_all_jobs_are_there(leader: Counting) -> None:
+async def test_submit_returns_after_all_jobs_are_created(leader: Counting) -> None:
     bodies = [{"command": ["true"]}] * (2 * MOST_ITEMS + 50)
     answer = await leader.dispatcher.submit(bodies, batch=True, key="k", digest="")
     assert leader.made == [0, MOST_ITEMS, MOST_ITEMS, 50]
@@ -194,7 +194,7 @@ async def test_who_submits_is_answered_when_all_jobs_are_there(leader: Counting)
     assert again == {**answer, "created": [False] * len(bodies)}
 
 
-async def test_a_leader_that_is_deposed_meanwhile_does_not_say_that_nothing_was_done(leader: Counting) -> None:
+async def test_leader_deposed_between_parts_reports_an_unknown_outcome(leader: Counting) -> None:
     bodies, propose = [{"command": ["true"]}] * ((TOGETHER + 1) * MOST_ITEMS), leader.propose
 
     def once(body: bytes, **more: bool) -> object:
@@ -209,8 +209,8 @@ async def test_a_leader_that_is_deposed_meanwhile_does_not_say_that_nothing_was_
     assert (leader.state.pending_total, answer["created"]) == (len(bodies), [False] * len(bodies))
 
 
-async def test_a_write_that_finds_no_room_does_not_keep_its_caller_waiting_for_ever(leader: Counting) -> None:
-    """The state machine then reads its file anew, and counts from the beginning."""
+async def test_submit_does_not_hang_after_a_disk_full_error(leader: Counting) -> None:
+    """After such an error the state machine reloads its file and resets its counters."""
     propose, proposed = leader.propose, []
 
     def full_once(body: bytes, **more: bool) -> object:
@@ -226,7 +226,7 @@ async def test_a_write_that_finds_no_room_does_not_keep_its_caller_waiting_for_e
     assert leader.reader.job(answer["ids"][-1]) is not None
 
 
-async def test_an_order_waits_for_the_parts_rather_than_make_them_all(leader: Counting) -> None:
+async def test_command_waits_for_the_parts_instead_of_creating_them_all(leader: Counting) -> None:
     jobs = tuple(new_job(id) for id in IDS)
     leader.apply(c.Submit(T0, jobs, "", "", at_once=3))
     assert await leader.dispatcher.cancel(["j9"], "by hand", key="") == ["j9"]
@@ -234,7 +234,7 @@ async def test_an_order_waits_for_the_parts_rather_than_make_them_all(leader: Co
 
 
 @pytest.mark.parametrize("named", ["nobody", "nobody:ended", "a.900"])
-async def test_a_job_that_is_not_there_is_named_as_in_a_small_batch(leader: Counting, named: str) -> None:
+async def test_missing_dependency_is_reported_as_in_a_small_batch(leader: Counting, named: str) -> None:
     leader.apply(c.Submit(T0, (new_job("a", array="1-1000%1"),), "", ""))
     found = []
     for others in (1, MOST_ITEMS):
@@ -247,7 +247,7 @@ async def test_a_job_that_is_not_there_is_named_as_in_a_small_batch(leader: Coun
     assert leader.state.unfinished_total == 1
 
 
-async def test_a_key_that_changes_hands_meanwhile_is_looked_at_again(leader: Counting) -> None:
+async def test_unique_key_taken_concurrently_is_checked_again(leader: Counting) -> None:
     propose = leader.propose
 
     def taken(body: bytes, **more: bool) -> object:
@@ -263,7 +263,7 @@ async def test_a_key_that_changes_hands_meanwhile_is_looked_at_again(leader: Cou
     assert leader.state.pending_total == MOST_ITEMS + 1
 
 
-async def test_no_job_is_forgotten_while_others_that_need_it_are_on_their_way(leader: Counting) -> None:
+async def test_dependency_is_not_purged_while_its_dependents_are_being_submitted(leader: Counting) -> None:
     leader.apply(c.Submit(T0, (new_job("a"),), "", ""))
     leader.apply(c.Cancel(T0, ("a",), "by hand"))
     purges = []
@@ -281,7 +281,7 @@ async def test_no_job_is_forgotten_while_others_that_need_it_are_on_their_way(le
 
 
 @pytest.mark.parametrize(("needs", "made"), [([], [0, MOST_ITEMS, 100]), (["old"], [0, MOST_ITEMS - 1, 101])])
-async def test_of_two_jobs_with_one_key_the_first_is_made_unless_it_is_cancelled_at_once(
+async def test_first_job_with_a_unique_key_wins_unless_it_is_cancelled_immediately(
     leader: Counting, needs: list[str], made: list[int]
 ) -> None:
     leader.apply(c.Submit(T0, (new_job("old"),), "", ""))
@@ -296,8 +296,8 @@ async def test_of_two_jobs_with_one_key_the_first_is_made_unless_it_is_cancelled
     assert leader.made == made
 
 
-async def test_a_dependency_that_is_retried_meanwhile_is_looked_at_again(leader: Counting) -> None:
-    """The first of two jobs with one key was to be cancelled for it, and the second to be made."""
+async def test_dependency_retried_concurrently_is_checked_again(leader: Counting) -> None:
+    """Without the retry, the first of two jobs with one key would be cancelled and the second created."""
     leader.apply(c.Submit(T0, (new_job("old"),), "", ""))
     leader.apply(c.Cancel(T0, ("old",), "by hand"))
     propose = leader.propose

@@ -1,4 +1,5 @@
-"""What a command costs does not grow with the queue: every hot statement has an index, and a claim's work is flat."""
+"""The cost of a command does not grow with the queue: every hot statement has an index, and claims take constant
+work."""
 
 from __future__ import annotations
 
@@ -15,8 +16,8 @@ from coordination.queue.state_machine import QueueState
 from coordination.reads.reader import QueueReader
 from tests.unit.coordination.drive import T0, connection, new_job
 
-# These read whole tables on purpose; none of those grows with the number of jobs, but that of `ahead`, which is asked
-# on the reader's thread when a person looks at one pending job.
+# These statements scan whole tables on purpose. Only the table of `ahead` grows with the number of jobs, and that query
+# runs on the reader's thread when a user inspects one pending job.
 SMALL = {
     "ahead": "jobs",
     "counts": "counts",
@@ -37,21 +38,21 @@ def empty() -> QueueState:
 
 
 @pytest.mark.parametrize("name", sorted(statements()))
-def test_statement_is_answered_by_an_index(empty: QueueState, name: str) -> None:
+def test_statement_uses_an_index(empty: QueueState, name: str) -> None:
     statement = statements()[name]
     numbered = set(re.findall(r"\?(\d+)", statement))
     values = (1,) * (len(numbered) or statement.count("?"))
     plan = [str(row[3]) for row in connection(empty).execute(f"EXPLAIN QUERY PLAN {statement}", values)]
     for step in plan:
         assert "TEMP B-TREE" not in step, f"{name} sorts: {step}"
-        scanned = re.match(r"SCAN (\w+)\b(?! VIRTUAL TABLE)", step)  # a virtual one is a list that it is given
+        scanned = re.match(r"SCAN (\w+)\b(?! VIRTUAL TABLE)", step)  # virtual tables are list parameters
         if (name, step) in GIVEN:
             continue
         assert scanned is None or SMALL.get(name) == scanned[1], f"{name} reads a whole table: {step}"
 
 
 def steps(state: QueueState, work: Callable[[], Any], each: int = 1) -> int:
-    """How many times as many as `each` instructions of SQLite's virtual machine `work` takes."""
+    """Return the number of SQLite VM instructions that `work` takes, in units of `each`."""
     n = 0
 
     def count() -> bool:
@@ -115,7 +116,7 @@ def a_life(state: QueueState) -> dict[str, int]:
 
 def test_cost_of_a_command_does_not_grow_with_the_queue(small: QueueState, large: QueueState) -> None:
     few, many = a_life(small), a_life(large)
-    assert min(few.values()) > 10, "the counter counts"
+    assert min(few.values()) > 10, "the instruction counter works"
     grown = {name: (few[name], many[name]) for name in few if many[name] > 2 * few[name]}
     assert not grown
 
@@ -127,7 +128,7 @@ def test_the_counter_would_see_a_scan(small: QueueState, large: QueueState) -> N
 
 
 def test_jobs_of_a_batch_are_written_together() -> None:
-    """A statement for each job is most of what the largest batch would keep the apply thread for."""
+    """With one statement per job, statements would dominate the apply time of the largest batch."""
     state, statements = QueueState(":memory:"), []
     connection(state).exec_trace = lambda cursor, statement, values: bool(statements.append(statement)) or True
     step(state, c.Submit(T0, tuple(new_job(f"j{k}", requires=f'{{"gpus":{k % 5}}}') for k in range(200)), "key", "d"))
@@ -155,7 +156,7 @@ def diamond(n: int) -> list[c.NewJob]:
 
 
 def settle(jobs: list[c.NewJob], end: str) -> int:
-    """What the one command costs by which the root ends, in hundreds of instructions."""
+    """Return the cost of the command that finishes the root, in hundreds of instructions."""
     state = QueueState(":memory:")
     step(state, c.Submit(T0, tuple(jobs), "", ""))
     if end == "cancelled":
@@ -171,13 +172,13 @@ def settle(jobs: list[c.NewJob], end: str) -> int:
 
 @pytest.mark.parametrize("end", ["completed", "failed", "cancelled"])
 @pytest.mark.parametrize("shape", [chain, fan_out, diamond])
-def test_end_of_a_root_costs_what_it_settles(shape: Callable[[int], list[c.NewJob]], end: str) -> None:
+def test_cost_of_finishing_a_root_is_linear_in_its_dependents(shape: Callable[[int], list[c.NewJob]], end: str) -> None:
     small, large = settle(shape(150), end), settle(shape(1_200), end)
     assert large < 10 * small
 
 
-def test_reader_answers_every_question_on_a_real_file(tmp_path: Path) -> None:
-    """Each named question is asked once: a statement that SQLite cannot plan fails here and not at an operator's."""
+def test_reader_runs_every_query_on_a_real_file(tmp_path: Path) -> None:
+    """Each named query runs once, so a statement that SQLite cannot plan fails here and not in production."""
     path = str(tmp_path / "state.db")
     state = QueueState(path)
     step(state, c.Submit(T0, (new_job("a", max_attempts=1), new_job("b"), new_job("c", not_before_ms=T0 + 5)), "", ""))

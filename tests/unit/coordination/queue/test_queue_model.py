@@ -1,6 +1,6 @@
-"""The queue against its model: the same commands must leave the same jobs, whatever they are.
+"""The queue against its model: any sequence of commands must leave the same jobs in both.
 
-``P2P_CAMPAIGN=5000`` runs that many examples, and other ones each time.
+``P2P_CAMPAIGN=5000`` runs that many examples, with different ones each time.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ LIMITS = st.sampled_from([1, 2, 3, 1_000])
 
 
 def plain(answer: Any) -> Any:
-    """An answer of the queue in the model's terms."""
+    """Convert a result of the queue to the model's format."""
     if isinstance(answer, Refused):
         return Refusal(answer.status)
     if isinstance(answer, list):
@@ -81,7 +81,7 @@ class QueueMachine(RuleBasedStateMachine):
         return plain(self.queue.apply(command))
 
     def tend(self) -> None:
-        """The model's part of what follows every command; the machine's is done."""
+        """Run the model's follow-up work for the last command, which the state machine has already done."""
         if self.untended:
             self.model.tend()
         self.untended = False
@@ -132,7 +132,7 @@ class QueueMachine(RuleBasedStateMachine):
         return c.Submit(self.queue.now, tuple(batch), key, digest)
 
     def listing(self, batch: list[c.NewJob], key: str, digest: str) -> c.Submit:
-        """The same with lists of what the jobs need."""
+        """Build the same submit with shared dependency lists."""
         places: dict[tuple[str, ...], list[int]] = {}
         for n, job in enumerate(batch):
             if job.depends_on and not job.array:
@@ -199,13 +199,13 @@ class QueueMachine(RuleBasedStateMachine):
         assert answer == self.model.finish(item)
         if stale:
             assert answer == Refusal(409)
-            # Any entry makes members of arrays that want some; this one does nothing else.
+            # Any entry may create array members. Apart from that, this one must change nothing.
             assert before is None or dump(self.queue.state)["jobs"] == before
 
     @precondition(lambda self: self.queue.state.pending_total)
     @rule(worker=WORKERS, ok=st.booleans(), begun=st.booleans())
     def a_worker_does_one_job(self, worker: str, ok: bool, begun: bool) -> None:
-        """Claim, begin and finish at once, so that jobs get to their ends often."""
+        """Claim, begin and finish in one step, so that jobs often reach a final state."""
         self.claim_the_heads(worker, 1, 0)
         held = self.model.in_state("claimed")
         self.finish_one(held[0].seq * 16, worker, True, 0, ok, True, begun, "exit", 0, None)
@@ -311,11 +311,11 @@ class QueueMachine(RuleBasedStateMachine):
     def resulting(answer: Any) -> Any:
         return answer["ids"] if isinstance(answer, dict) else answer
 
-    # -- what must hold after every step -----------------------------------------------------------------------------
+    # -- invariants ----------------------------------------------------------------------------------------------------
 
     @invariant()
     def arrays_are_the_models(self) -> None:
-        """The first of all: it brings the model to where the machine is."""
+        """Runs first, because it brings the model up to date with the state machine."""
         self.tend()
         found = {}
         for row in self.queue.rows("arrays"):
@@ -434,7 +434,7 @@ class QueueMachine(RuleBasedStateMachine):
             if id in self.model.jobs:
                 assert (self.model.jobs[id].state, self.model.jobs[id].attempt) == first
 
-    # -- and at the end ----------------------------------------------------------------------------------------------
+    # -- final check ---------------------------------------------------------------------------------------------------
 
     def same_in_other_batches(self) -> None:
         """The same entries in other batches, with a reopening and a replay in the middle, leave the same tables."""

@@ -1,4 +1,4 @@
-"""The queue's rules one by one, where the model alone would not say what is expected."""
+"""Explicit examples of the queue's rules, for cases where the model alone does not show what is expected."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def refused(answer: Any, status: int, field: str, *words: str) -> None:
 # -- submitting ------------------------------------------------------------------------------------------------------
 
 
-def test_repeated_key_gives_the_first_answer_and_no_second_job(queue: Queue) -> None:
+def test_repeated_key_returns_the_first_result_and_no_second_job(queue: Queue) -> None:
     first = queue.submit(new_job("a"), key="k", digest="d")
     again = queue.submit(new_job("b"), key="k", digest="d")
     assert first == {"ids": ["a"], "created": [True]}
@@ -51,14 +51,14 @@ def test_repeated_key_gives_the_first_answer_and_no_second_job(queue: Queue) -> 
     assert not queue.has("b")
 
 
-def test_key_of_another_request_is_refused(queue: Queue) -> None:
+def test_key_of_another_request_is_rejected(queue: Queue) -> None:
     queue.submit(new_job("a"), key="k", digest="d")
     refused(queue.submit(new_job("b"), key="k", digest="other"), 422, "Idempotency-Key")
     assert not queue.has("b")
 
 
 @pytest.mark.parametrize("verb", ["cancel", "release"])
-def test_key_of_a_verb_on_one_job_does_not_answer_for_another(queue: Queue, verb: str) -> None:
+def test_key_used_for_one_job_is_rejected_for_another(queue: Queue, verb: str) -> None:
     queue.submit(new_job("a"), new_job("b"))
     queue.claim("a", "b")
     assert getattr(queue, verb)("a", key="k") == ["a"]
@@ -67,7 +67,7 @@ def test_key_of_a_verb_on_one_job_does_not_answer_for_another(queue: Queue, verb
     assert getattr(queue, verb)("a", key="k") == ["a"]
 
 
-def test_refused_request_leaves_its_key_free(queue: Queue) -> None:
+def test_rejected_request_leaves_its_key_free(queue: Queue) -> None:
     refused(queue.cancel("a", key="k"), 404, "id")
     queue.submit(new_job("a"))
     assert queue.cancel("a", key="k") == ["a"]
@@ -84,7 +84,7 @@ def test_idempotency_keys_are_forgotten_after_a_day(queue: Queue) -> None:
     assert {row[0] for row in queue.rows("keys")} == {"new"}
 
 
-def test_keys_beyond_the_number_kept_go_oldest_first(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oldest_keys_beyond_the_limit_are_pruned(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coordination.queue.pruning.MAX_KEYS", 2)
     for n, name in enumerate("abcd"):
         queue.now = T0 + n
@@ -117,7 +117,7 @@ def test_unique_key_taken_within_the_batch_gives_the_first_of_them(queue: Queue)
 
 
 def test_dependency_on_a_job_whose_unique_key_was_taken_waits_for_the_holder(queue: Queue) -> None:
-    """It was once dropped, and the dependent ran before what it depends on."""
+    """Otherwise the dependent would run before its dependency."""
     queue.submit(new_job("holder", unique_key="u"))
     queue.submit(new_job("twin", unique_key="u"), new_job("after", depends_on=("twin",)))
     assert queue.states("after") == ["waiting"]
@@ -133,7 +133,7 @@ def test_unique_key_is_free_once_its_job_has_finished(queue: Queue) -> None:
     assert queue.submit(new_job("b", unique_key="u"))["created"] == [True]
 
 
-def test_job_submitted_after_its_dependency_failed_is_cancelled_saying_so(queue: Queue) -> None:
+def test_job_submitted_after_its_dependency_failed_is_cancelled_with_the_reason(queue: Queue) -> None:
     queue.submit(new_job("a", max_attempts=1))
     queue.claim("a")
     queue.finish("a", ok=False)
@@ -179,8 +179,8 @@ def test_stale_attempt_cannot_complete_job(queue: Queue) -> None:
     assert queue.states("a") == ["completed"]
 
 
-def test_a_late_report_of_a_worker_that_has_the_job_again_is_refused(queue: Queue) -> None:
-    """Its worker is the right one; only the attempt tells."""
+def test_late_report_is_rejected_even_if_the_worker_has_the_job_again(queue: Queue) -> None:
+    """The worker matches, so only the attempt number identifies the report as stale."""
     queue.submit(new_job("a"))
     queue.claim("a")
     queue.release("a")
@@ -216,7 +216,7 @@ def test_one_job_picked_twice_is_claimed_once(queue: Queue) -> None:
     assert [job.attempt for job in queue.claim("a", "a")] == [1]
 
 
-def test_a_release_may_skip_what_is_not_in_progress(queue: Queue) -> None:
+def test_release_can_skip_jobs_that_are_not_in_progress(queue: Queue) -> None:
     queue.submit(new_job("a"))
     assert isinstance(queue.release("a"), Refused)
     assert queue.apply(c.Release(queue.now, ("a",), "by hand", skip_invalid=True)) == []
@@ -236,7 +236,7 @@ def test_release_spends_no_attempt_and_failure_does(queue: Queue) -> None:
     assert queue.states("a") == ["failed"]
 
 
-def test_attempt_that_is_not_retryable_fails_the_job_at_once(queue: Queue) -> None:
+def test_non_retryable_failure_fails_the_job_immediately(queue: Queue) -> None:
     queue.submit(new_job("a", max_attempts=3))
     queue.claim("a")
     queue.finish("a", ok=False, retryable=False)
@@ -254,7 +254,7 @@ def test_failed_attempt_waits_its_backoff(queue: Queue) -> None:
     assert queue.wake() == 1
 
 
-def test_timeout_is_told_as_such(queue: Queue) -> None:
+def test_timeout_emits_a_timeout_event(queue: Queue) -> None:
     queue.submit(new_job("a", max_attempts=1))
     queue.claim("a")
     queue.begin("a")
@@ -263,17 +263,17 @@ def test_timeout_is_told_as_such(queue: Queue) -> None:
     assert "w1" in queue.column("a", "error")
 
 
-def test_an_attempt_that_never_began_is_given_up_unspent(queue: Queue) -> None:
+def test_expiring_an_attempt_that_never_started_does_not_spend_it(queue: Queue) -> None:
     queue.submit(new_job("a", max_attempts=1))
     queue.claim("a")
     assert queue.apply(c.Expire(queue.now, (c.Lapse("a", 1, "lease_lapsed"),))) == 1
     assert (queue.states("a"), queue.column("a", "failures")) == (["pending"], 0)
-    assert queue.finish("a").status == 409, "the attempt is fenced off all the same"
+    assert queue.finish("a").status == 409, "the attempt is still fenced"
     (again,) = queue.claim("a")
     assert again.attempt == 2
 
 
-def test_a_clock_put_right_takes_the_queue_back_with_it(queue: Queue) -> None:
+def test_large_clock_correction_moves_the_queue_time_back(queue: Queue) -> None:
     right, wrong = queue.now, queue.now + 365 * 86_400_000
     queue.submit(new_job("later", not_before_ms=wrong + 86_400_000), new_job("failed", backoff_ms=10_000))
     queue.now = wrong
@@ -283,10 +283,10 @@ def test_a_clock_put_right_takes_the_queue_back_with_it(queue: Queue) -> None:
     queue.submit(new_job("new"))
     assert queue.column("new", "created_ms") == right + 1_000
     assert queue.column("failed", "ready_ms") == right + 1_000 + MAX_BACKOFF_MS
-    assert queue.column("later", "ready_ms") == wrong + 86_400_000, "what its author asked for stays"
+    assert queue.column("later", "ready_ms") == wrong + 86_400_000, "an explicit not_before is unchanged"
 
 
-def test_the_little_that_two_leaders_clocks_differ_does_not_turn_time_back(queue: Queue) -> None:
+def test_small_clock_skew_between_leaders_does_not_move_time_back(queue: Queue) -> None:
     queue.submit(new_job("a"))
     began = queue.now
     queue.now = began - 30_000
@@ -311,7 +311,7 @@ def test_history_keeps_the_first_ten_and_the_newest(queue: Queue) -> None:
     assert len(numbers) == MAX_HISTORY
 
 
-# -- retry by hand ---------------------------------------------------------------------------------------------------
+# -- manual retry ------------------------------------------------------------------------------------------------------
 
 
 def test_retry_starts_over_with_all_attempts(queue: Queue) -> None:
@@ -328,7 +328,7 @@ def test_retry_starts_over_with_all_attempts(queue: Queue) -> None:
     assert claimed.attempt == 2, "the fence never goes back"
 
 
-def test_retry_is_refused_while_its_unique_key_is_taken(queue: Queue) -> None:
+def test_retry_is_rejected_while_its_unique_key_is_taken(queue: Queue) -> None:
     queue.submit(new_job("a", unique_key="u"))
     queue.cancel("a")
     queue.submit(new_job("b", unique_key="u"))
@@ -338,7 +338,7 @@ def test_retry_is_refused_while_its_unique_key_is_taken(queue: Queue) -> None:
 
 
 def test_retry_waits_for_a_dependency_that_is_unfinished(queue: Queue) -> None:
-    """A job cancelled while it waited once ran at once when it was retried, before what it depends on."""
+    """A job that was cancelled while waiting must not run before its dependency when it is retried."""
     queue.submit(new_job("a"), new_job("b", depends_on=("a",)))
     queue.cancel("b")
     queue.retry("b")
@@ -348,7 +348,7 @@ def test_retry_waits_for_a_dependency_that_is_unfinished(queue: Queue) -> None:
     assert queue.states("b") == ["pending"]
 
 
-def test_retry_is_refused_while_a_dependency_is_failed_and_names_it(queue: Queue) -> None:
+def test_retry_is_rejected_while_a_dependency_is_failed_and_names_it(queue: Queue) -> None:
     queue.submit(new_job("a"), new_job("b", depends_on=("a",)))
     queue.cancel("a")
     refused(queue.retry("b"), 409, "depends_on", "a is cancelled")
@@ -357,7 +357,7 @@ def test_retry_is_refused_while_a_dependency_is_failed_and_names_it(queue: Queue
     assert queue.states("a", "b") == ["pending", "waiting"]
 
 
-def test_retry_forgives_a_dependency_that_was_pruned(queue: Queue) -> None:
+def test_retry_ignores_a_dependency_that_was_pruned(queue: Queue) -> None:
     queue.submit(new_job("a"), new_job("b", depends_on=("a",)))
     queue.claim("a")
     queue.finish("a")
@@ -378,10 +378,10 @@ def test_only_failed_and_cancelled_jobs_can_be_retried(queue: Queue, state: str)
     refused(queue.retry("ghost"), 404, "id")
 
 
-# -- clearing and forgetting -----------------------------------------------------------------------------------------
+# -- clearing and pruning ----------------------------------------------------------------------------------------------
 
 
-def test_clear_counts_the_dependents_that_went_along(queue: Queue) -> None:
+def test_clear_counts_the_cancelled_dependents(queue: Queue) -> None:
     chain = [new_job("j0"), *(new_job(f"j{n}", depends_on=(f"j{n - 1}",)) for n in range(1, 5))]
     queue.submit(*chain, new_job("other"))
     assert queue.apply(c.Clear(queue.now, queue.state._seq, False, 1_000)) == 6
@@ -389,7 +389,7 @@ def test_clear_counts_the_dependents_that_went_along(queue: Queue) -> None:
     assert queue.state.unfinished_total == 0
 
 
-def test_clear_spares_what_runs_and_what_came_later(queue: Queue) -> None:
+def test_clear_spares_running_and_later_jobs(queue: Queue) -> None:
     queue.submit(new_job("a"), new_job("b"))
     queue.claim("a")
     upto = queue.state._seq
@@ -412,7 +412,7 @@ def test_prune_never_takes_an_unfinished_state(queue: Queue, state: str) -> None
         queue.prune(state)
 
 
-def test_prune_takes_the_oldest_beyond_the_number_kept_of_those_states(queue: Queue) -> None:
+def test_prune_deletes_the_oldest_jobs_beyond_the_limit_in_the_given_states(queue: Queue) -> None:
     for n in range(4):
         queue.now = T0 + n
         queue.submit(new_job(f"c{n}"), new_job(f"f{n}", max_attempts=1))
@@ -435,8 +435,8 @@ def test_pruned_jobs_leave_nothing_behind(queue: Queue) -> None:
     assert queue.column("c", "seq") == 3, "numbers are not reused"
 
 
-def test_books_say_when_a_worker_last_did_something(queue: Queue) -> None:
-    """By the command, not by the batch it came in."""
+def test_worker_row_records_the_time_of_its_last_activity(queue: Queue) -> None:
+    """The time comes from the command, not from the batch that contains it."""
     queue.submit(new_job("a"))
     queue.claim("a")
     queue.now += 5_000
@@ -494,7 +494,7 @@ def test_tables_do_not_depend_on_how_entries_are_batched(tmp_path: Path) -> None
     assert all(other == dumps[0] for other in dumps[1:])
 
 
-def test_answers_do_not_depend_on_how_entries_are_batched() -> None:
+def test_results_do_not_depend_on_how_entries_are_batched() -> None:
     entries = a_days_work()
     one, all_at_once = QueueState(":memory:"), QueueState(":memory:")
     single = [one.apply_batch([entry])[0] for entry in entries]
@@ -503,7 +503,7 @@ def test_answers_do_not_depend_on_how_entries_are_batched() -> None:
 
 @pytest.mark.parametrize("lost", [1, 4, 9])
 def test_replay_after_a_crash_gives_the_same_tables(tmp_path: Path, lost: int) -> None:
-    """After a power cut the tables may be behind the journal; what they have already is skipped."""
+    """After a power failure the tables may lag the journal. Entries that are already applied are skipped."""
     entries = a_days_work()
     whole = QueueState(str(tmp_path / "whole.db"))
     whole.apply_batch(entries)
@@ -521,7 +521,7 @@ def test_replay_after_a_crash_gives_the_same_tables(tmp_path: Path, lost: int) -
 
 
 def test_the_applied_index_moves_when_a_reader_can_see_the_entry(tmp_path: Path) -> None:
-    """Who asks for a copy "not older than N" is answered from the file as soon as the number is N."""
+    """A read that requires index N is served from the file as soon as the applied index is N."""
     path = str(tmp_path / "state.db")
     state = QueueState(path)
     reader = QueueReader(path)
@@ -542,13 +542,13 @@ def test_the_applied_index_moves_when_a_reader_can_see_the_entry(tmp_path: Path)
 
 
 def two_windows() -> list[tuple[int, int, bytes]]:
-    """Work, enough for two comparisons."""
+    """Return enough entries for two digest comparisons."""
     work = [(index, 1, body) for index, _, body in a_days_work()]
     return [*work, *((index, 1, b"") for index in range(len(work) + 1, 2 * MARK_EVERY + 1))]
 
 
 def test_voters_compare_their_states_by_a_digest_at_fixed_entries(tmp_path: Path) -> None:
-    """However the entries were cut into batches; but only what a process has seen the whole of."""
+    """The digest is independent of batching, and covers only windows that the process has applied in full."""
     entries = two_windows()
     one, cut, late = QueueState(":memory:"), QueueState(":memory:"), QueueState(str(tmp_path / "late.db"))
     one.apply_batch(entries[: MARK_EVERY + 10])
@@ -556,7 +556,7 @@ def test_voters_compare_their_states_by_a_digest_at_fixed_entries(tmp_path: Path
         cut.apply_batch(entries[start : start + 7])
     assert one.mark == cut.mark
     assert one.mark[0] == MARK_EVERY
-    cut.apply_batch(entries[:40])  # a replay tells nothing new
+    cut.apply_batch(entries[:40])  # a replay changes nothing
     one.apply_batch(entries[MARK_EVERY + 10 :])
     cut.apply_batch(entries)
     assert one.mark == cut.mark
@@ -572,7 +572,7 @@ def test_voters_compare_their_states_by_a_digest_at_fixed_entries(tmp_path: Path
 
 
 @pytest.mark.parametrize("name", ["now_ms", "_seq", "unfinished_total", "pending_total", "waiting_total"])
-def test_a_state_of_other_sums_has_another_digest(name: str) -> None:
+def test_different_counters_give_a_different_digest(name: str) -> None:
     entries = two_windows()
     marks = set()
     for more in (0, 1):
@@ -587,8 +587,8 @@ def test_a_state_of_other_sums_has_another_digest(name: str) -> None:
 
 
 @pytest.mark.parametrize("change", [{"worker": "w2"}, {"ok": False}])
-def test_what_an_entry_does_is_part_of_the_digest(change: dict[str, Any]) -> None:
-    """Equal sums: another worker's attempt, another end of it."""
+def test_worker_and_outcome_of_an_attempt_are_part_of_the_digest(change: dict[str, Any]) -> None:
+    """The counters are equal, but the attempt has a different worker or outcome."""
     marks = set()
     for more in ({}, change):
         queue = Queue()
@@ -601,8 +601,8 @@ def test_what_an_entry_does_is_part_of_the_digest(change: dict[str, Any]) -> Non
     assert len(marks) == 2
 
 
-def test_what_entries_do_is_part_of_the_digest() -> None:
-    """Two queues of equal sums in which another job was cancelled."""
+def test_cancelled_job_id_is_part_of_the_digest() -> None:
+    """The counters are equal, but a different job was cancelled."""
     marks = set()
     for chosen in ("a", "b"):
         queue = Queue()
@@ -635,7 +635,7 @@ def test_time_of_the_queue_never_goes_back(queue: Queue) -> None:
     assert queue.column("b", "created_ms") == T0
 
 
-def test_sums_in_memory_survive_a_reopening(tmp_path: Path) -> None:
+def test_counters_in_memory_survive_a_reopening(tmp_path: Path) -> None:
     queue = Queue(str(tmp_path / "state.db"))
     queue.submit(new_job("a"), new_job("b"), new_job("c", not_before_ms=T0 + 1), new_job("d"))
     queue.claim("b")
@@ -653,7 +653,7 @@ def test_sums_in_memory_survive_a_reopening(tmp_path: Path) -> None:
     again.close()
 
 
-def test_queue_of_another_schema_is_refused(tmp_path: Path) -> None:
+def test_queue_of_another_schema_is_rejected(tmp_path: Path) -> None:
     state = QueueState(str(tmp_path / "state.db"))
     connection(state).execute("UPDATE meta SET value = 99 WHERE key = 'schema'")
     state.close()

@@ -1,4 +1,4 @@
-"""What a failure leads to: another try elsewhere, or none, and what the next attempt is handed."""
+"""The consequences of a failure: whether and where a job is retried, and what the next attempt receives."""
 
 from __future__ import annotations
 
@@ -33,13 +33,13 @@ def record(queue: Queue, id: str) -> dict[str, Any]:
 
 
 def fail(queue: Queue, id: str, *, worker: str = "w1", **changes: Any) -> c.Command | Any:
-    """One attempt that fails on `worker`; answers what the claim gave."""
+    """Fail one attempt on `worker` and return its claim."""
     (claimed,) = queue.claim(id, worker=worker)
     assert queue.finish(id, ok=False, attempt=claimed.attempt, worker=worker, **changes) is None
     return claimed
 
 
-# -- away from where it failed ---------------------------------------------------------------------------------------
+# -- avoiding nodes ----------------------------------------------------------------------------------------------------
 
 
 def test_retry_avoids_the_last_workers_where_it_failed(queue: Queue) -> None:
@@ -50,10 +50,10 @@ def test_retry_avoids_the_last_workers_where_it_failed(queue: Queue) -> None:
         seen.append(record(queue, "a")["placement_hints"]["avoid"])
     assert seen == [["w3"], ["w1", "w3"], ["w1", "w2", "w3"], ["w1", "w2", "w3"], ["w2", "w3", "w4"]]
     assert MAX_AVOIDED == 3
-    assert record(queue, "a")["requires"] == {"cpus": 1.0}, "what its author asked for is shown as it was"
+    assert record(queue, "a")["requires"] == {"cpus": 1.0}, "the original requirements are shown unchanged"
 
 
-def test_attempt_that_nobody_answers_for_is_retried_elsewhere(queue: Queue) -> None:
+def test_attempt_whose_lease_lapsed_is_retried_elsewhere(queue: Queue) -> None:
     queue.submit(new_job("a"))
     queue.claim("a")
     queue.begin("a")
@@ -73,14 +73,14 @@ def test_hinted_job_is_pending_in_a_shape_of_its_own_and_leaves_none_behind(queu
     assert queue.rows("shapes") == queue.rows("shape_counts") == []
 
 
-def test_shape_that_lost_its_last_job_to_a_hint_goes_at_once(queue: Queue) -> None:
+def test_shape_is_deleted_when_a_hint_moves_its_last_job(queue: Queue) -> None:
     queue.submit(new_job("a", max_attempts=5))
     for worker in ("w1", "w2"):
         fail(queue, "a", worker=worker)
         assert len(queue.rows("shapes")) == 1
 
 
-def test_retry_by_hand_asks_for_what_its_author_asked(queue: Queue) -> None:
+def test_manual_retry_clears_the_placement_hints(queue: Queue) -> None:
     queue.submit(new_job("a", max_attempts=2))
     fail(queue, "a", cause="cuda_oom", gpu_memory_mb=24_000)
     fail(queue, "a", worker="w2")
@@ -91,10 +91,10 @@ def test_retry_by_hand_asks_for_what_its_author_asked(queue: Queue) -> None:
     assert (job["state"], job["requires"], job["placement_hints"]) == ("pending", {"cpus": 1.0}, {})
     assert [row[1:] for row in queue.rows("shapes")] == [('{"cpus":1.0}', 1)]
     fail(queue, "a", worker="w9")
-    assert record(queue, "a")["placement_hints"] == {"avoid": ["w9"]}, "the failures of its former life are forgotten"
+    assert record(queue, "a")["placement_hints"] == {"avoid": ["w9"]}, "failures before the retry are forgotten"
 
 
-def test_beyond_so_many_shapes_a_retry_has_no_hints(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_retry_gets_no_hints_beyond_the_shape_limit(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coordination.queue.state_machine.MAX_HINTED_SHAPES", 2)
     queue.submit(new_job("a"), new_job("b"), new_job("other", requires='{"gpus":1}'))
     fail(queue, "a")
@@ -104,12 +104,12 @@ def test_beyond_so_many_shapes_a_retry_has_no_hints(queue: Queue, monkeypatch: p
 # -- more memory -----------------------------------------------------------------------------------------------------
 
 
-def test_job_that_ran_out_of_gpu_memory_asks_for_more_than_it_had(queue: Queue) -> None:
+def test_job_that_ran_out_of_gpu_memory_requests_more_than_it_had(queue: Queue) -> None:
     queue.submit(new_job("a", max_attempts=9))
     fail(queue, "a", cause="cuda_oom", gpu_memory_mb=24_000)
     assert record(queue, "a")["placement_hints"]["gpu_memory_above_mb"] == 24_000
     fail(queue, "a", cause="cuda_oom", gpu_memory_mb=16_000)
-    assert record(queue, "a")["placement_hints"]["gpu_memory_above_mb"] == 24_000, "it never asks for less again"
+    assert record(queue, "a")["placement_hints"]["gpu_memory_above_mb"] == 24_000, "the hint never decreases"
     fail(queue, "a", cause="cuda_oom", gpu_memory_mb=40_000)
     fail(queue, "a", cause="exit", gpu_memory_mb=80_000)
     job = record(queue, "a")
@@ -118,17 +118,17 @@ def test_job_that_ran_out_of_gpu_memory_asks_for_more_than_it_had(queue: Queue) 
     assert [step["reason"] for step in job["history"]][2] == "retry: cuda_oom"
 
 
-def test_claim_tells_the_worker_and_placement_of_the_hints(queue: Queue) -> None:
+def test_claim_includes_the_placement_hints(queue: Queue) -> None:
     queue.submit(new_job("a"))
     fail(queue, "a", cause="cuda_oom", gpu_memory_mb=24_000)
     (claimed,) = queue.claim("a")
     assert json.loads(claimed.requires) == {"avoid": ["w1"], "cpus": 1.0, "gpu_memory_above_mb": 24_000}
 
 
-# -- not again -------------------------------------------------------------------------------------------------------
+# -- no retry ----------------------------------------------------------------------------------------------------------
 
 
-def test_exit_code_of_the_policy_fails_the_job_at_once_saying_so(queue: Queue) -> None:
+def test_no_retry_exit_code_fails_the_job_immediately_with_the_reason(queue: Queue) -> None:
     queue.submit(new_job("a", max_attempts=5, no_retry="2,64-78"))
     fail(queue, "a", exit_code=65, error="bad data")
     job = record(queue, "a")
@@ -143,13 +143,13 @@ def test_exit_code_of_the_policy_fails_the_job_at_once_saying_so(queue: Queue) -
 @pytest.mark.parametrize(
     ("exit_code", "cause"), [(1, "exit"), (79, "exit"), (-9, "exit"), (None, "exit"), (65, "timeout")]
 )
-def test_other_ends_are_tried_again(queue: Queue, exit_code: int | None, cause: str) -> None:
+def test_other_failures_are_retried(queue: Queue, exit_code: int | None, cause: str) -> None:
     queue.submit(new_job("a", max_attempts=5, no_retry="2,64-78"))
     fail(queue, "a", exit_code=exit_code, cause=cause)
     assert queue.states("a") == ["pending"]
 
 
-def test_long_error_still_says_why_it_was_not_tried_again(queue: Queue) -> None:
+def test_truncated_error_keeps_the_reason_for_not_retrying(queue: Queue) -> None:
     queue.submit(new_job("a", no_retry="2"))
     fail(queue, "a", exit_code=2, error="x" * 20_000)
     error = queue.column("a", "error")
@@ -157,13 +157,13 @@ def test_long_error_still_says_why_it_was_not_tried_again(queue: Queue) -> None:
     assert len(error) <= MAX_ERROR_CHARS
 
 
-def test_worker_that_says_so_ends_it_too(queue: Queue) -> None:
+def test_failure_reported_as_not_retryable_fails_the_job(queue: Queue) -> None:
     queue.submit(new_job("a", max_attempts=5))
     fail(queue, "a", retryable=False)
     assert queue.states("a") == ["failed"]
 
 
-def test_exit_codes_are_told_from_others() -> None:
+def test_exit_code_ranges_match_exactly_their_codes() -> None:
     codes = exit_codes([78, "64-70", 2])
     assert codes == "2,64-70,78"
     assert [n for n in range(-1, 256) if is_exit_code_of(codes, n)] == [2, *range(64, 71), 78]
@@ -182,7 +182,7 @@ def test_checkpoint_reaches_the_next_attempt(queue: Queue, cause: str) -> None:
     assert claimed.checkpoint == b'{"step":7}'
 
 
-def test_attempt_without_a_checkpoint_leaves_the_one_before(queue: Queue) -> None:
+def test_attempt_without_a_checkpoint_keeps_the_previous_one(queue: Queue) -> None:
     queue.submit(new_job("a", max_attempts=9))
     fail(queue, "a", checkpoint=b"1")
     fail(queue, "a")
@@ -191,18 +191,18 @@ def test_attempt_without_a_checkpoint_leaves_the_one_before(queue: Queue) -> Non
     assert queue.claim("a")[0].checkpoint == b"2"
 
 
-def test_checkpoint_outlives_a_failure_for_good_and_goes_with_completion(queue: Queue) -> None:
+def test_checkpoint_survives_a_final_failure_and_is_deleted_on_completion(queue: Queue) -> None:
     queue.submit(new_job("a", max_attempts=1))
     fail(queue, "a", checkpoint=b'{"step":7}')
     assert queue.states("a") == ["failed"]
     queue.retry("a")
-    assert queue.claim("a")[0].checkpoint == b'{"step":7}', "a retry by hand goes on where it was"
+    assert queue.claim("a")[0].checkpoint == b'{"step":7}', "a manual retry resumes from the checkpoint"
     queue.finish("a", attempt=2)
     assert queue.column("a", "checkpoint") is None
 
 
 @pytest.mark.parametrize("cause", ["preempted", "drained"])
-def test_job_that_made_way_is_pending_again_and_nothing_is_spent(queue: Queue, cause: str) -> None:
+def test_preempted_job_is_pending_again_and_spends_no_attempt(queue: Queue, cause: str) -> None:
     queue.submit(new_job("a", max_attempts=1, backoff_ms=60_000))
     queue.claim("a")
     queue.begin("a")
@@ -215,14 +215,14 @@ def test_job_that_made_way_is_pending_again_and_nothing_is_spent(queue: Queue, c
     assert (event.type, event.fields["reason"], event.fields["attempt"]) == (E.WORK_RELEASED, cause, 1)
 
 
-def test_job_that_completed_though_asked_to_make_way_is_completed(queue: Queue) -> None:
+def test_job_that_succeeds_during_preemption_is_completed(queue: Queue) -> None:
     queue.submit(new_job("a"))
     queue.claim("a")
     assert queue.finish("a", ok=True, cause="preempted") is None
     assert queue.states("a") == ["completed"]
 
 
-def test_late_word_of_preemption_changes_nothing(queue: Queue) -> None:
+def test_late_preemption_report_changes_nothing(queue: Queue) -> None:
     queue.submit(new_job("a"))
     queue.claim("a")
     queue.release("a")

@@ -1,4 +1,4 @@
-"""Snapshots in the queue: which are recorded, who is restored from them, and how long their trees are kept."""
+"""Snapshots in the queue: which are recorded, which attempts restore them, and how long their trees are kept."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_the_next_attempt_gets_the_two_newest_snapshots(job):
     assert [root for root, _ in job.reader.files.wanted_copies("", 10)] == [B, C]
 
 
-def test_an_attempt_that_was_given_up_can_save_until_the_next_one_is_claimed(job):
+def test_released_attempt_can_save_until_the_next_one_is_claimed(job):
     job.apply(c.Release(job.now, ("a",), "asked"))
     job.keep(snapshot(A))
     assert job.next_attempt() == [A]
@@ -157,7 +157,7 @@ def test_a_gang_is_recorded_only_when_all_members_have_the_same_save():
     assert offer(offers, later, 1, (1, 5_100, 10_100), (2, 15_100, later)) == [2, 2]
 
 
-def test_what_one_member_saves_after_another_has_died_is_not_recorded():
+def test_save_of_one_member_after_another_has_died_is_not_recorded():
     offers = SnapshotOffers()
     offer(offers, 9_000, 0, (1, 5_000, 9_000))
     assert offer(offers, 9_000, 1, (1, 5_000, 9_000)) == [1, 1]

@@ -27,7 +27,7 @@ def test_documented_transitions_match_the_code() -> None:
     if os.environ.get("P2P_REGENERATE"):
         PAGE.write_text(f"{before}{BEGIN}\n{drawn()}\n{END}{after}", encoding="utf-8")
         return
-    assert found.strip() == drawn(), "redraw it with P2P_REGENERATE=1"
+    assert found.strip() == drawn(), "regenerate it with P2P_REGENERATE=1"
 
 
 def test_every_state_is_reached_and_a_completed_job_can_only_be_queued_again() -> None:
@@ -37,5 +37,5 @@ def test_every_state_is_reached_and_a_completed_job_can_only_be_queued_again() -
     assert reopened == {JobState.PENDING, JobState.WAITING}, "only by a retry after its outputs were lost"
 
 
-def test_every_edge_says_why() -> None:
+def test_every_transition_has_a_description() -> None:
     assert all(EDGES.values())

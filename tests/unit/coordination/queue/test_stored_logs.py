@@ -31,7 +31,7 @@ def jobs(tmp_path):
     return Jobs(tmp_path)
 
 
-def test_a_batch_is_needed_until_its_last_job_is_forgotten(jobs):
+def test_batch_is_needed_until_its_last_job_is_pruned(jobs):
     jobs.keep(A, "ab", final=True)
     jobs.forget("a")
     assert (jobs.needed, jobs.reader.files.wanted_copies("", 10)) == ({A}, [(A, 0)])

@@ -1,4 +1,4 @@
-"""Which numbers of a job become curves, what they are drawn over, and how those of several jobs stand together."""
+"""Which reported numbers become curves, their x axes, and how the curves of several jobs are combined."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from coordination.reads.curves import Chart, Curve, Line, Sample, laid_over, num
         ({str(n): n for n in range(1_000)}, {str(n): n for n in range(100)}),
     ],
 )
-def test_numbers_are_known_by_their_place(value: Any, numbers: dict[str, float]) -> None:
+def test_numbers_are_named_by_their_path(value: Any, numbers: dict[str, float]) -> None:
     assert numbers_of(value) == numbers
 
 
@@ -27,7 +27,7 @@ def reported(*values: dict[str, float], begin: float = 1_000.0) -> list[Sample]:
     return [Sample(begin + 5 * n, value) for n, value in enumerate(values)]
 
 
-def test_a_number_is_drawn_over_the_step_that_came_with_it() -> None:
+def test_number_is_plotted_against_the_step_reported_with_it() -> None:
     samples = reported({"loading": 0.5}, {"epoch": 1, "step": 10, "loss": 3}, {"epoch": 1, "step": 20, "loss": 2})
     assert of_job([samples]) == [
         Curve("loading", "time", [(1000.0, 0.5)]),
@@ -39,7 +39,7 @@ def test_a_number_is_drawn_over_the_step_that_came_with_it() -> None:
     assert of_job([samples], over="time")[-1] == Curve("loss", "time", [(1005.0, 3), (1010.0, 2)])
 
 
-def test_what_an_attempt_did_again_takes_the_place_of_what_the_one_before_had_done() -> None:
+def test_steps_repeated_by_a_later_attempt_replace_the_earlier_values() -> None:
     first = reported(*({"step": n, "loss": n} for n in (1, 2, 3, 4)))
     second = reported({"loading": 1}, *({"step": n, "loss": -n} for n in (3, 4, 5)), begin=2_000.0)
     curves = {curve.name: curve.points for curve in of_job([first, second])}
@@ -66,7 +66,7 @@ def test_a_list_is_a_curve_of_its_own() -> None:
     ]
 
 
-def test_jobs_are_laid_over_each_other_by_number_and_what_says_most_comes_first() -> None:
+def test_curves_of_jobs_are_overlaid_by_name_and_most_informative_first() -> None:
     a = [Curve("steps", "step", [(1, 9), (2, 9)]), Curve("loss", "step", [(1, 3), (2, 2)])]
     b = [Curve("loss", "step", [(1, 4)])]
     assert laid_over({"a": a, "b": b}) == [
@@ -82,7 +82,7 @@ def test_jobs_with_a_single_value_each_make_one_line() -> None:
     assert laid_over(sweep) == [Chart("loss", "job", [Line(["b", "a"], [(1.0, 3), (2.0, 2)])])]
 
 
-def test_a_long_line_keeps_its_ends() -> None:
+def test_thinning_keeps_the_first_and_last_points() -> None:
     points = [(float(n), float(n)) for n in range(1_000)]
     few = thinned(points, 50)
     assert (len(few), few[0], few[-1]) == (50, points[0], points[-1])

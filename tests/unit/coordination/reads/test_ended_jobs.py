@@ -1,4 +1,4 @@
-"""Who waits for results gets every job that ends, in order, whatever ends while it reads."""
+"""A client that polls for results gets every finished job in order, even if jobs finish while it reads."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def reader(queue: Queue, tmp_path: Path) -> Iterator[QueueReader]:
 
 
 class Waiter:
-    """A program that reads on from where it was."""
+    """A client that continues reading from its cursor."""
 
     def __init__(self, reader: QueueReader, **filters: str) -> None:
         self._reader, self._filters = reader, filters
@@ -50,7 +50,7 @@ def end(queue: Queue, *ids: str, ok: bool = True) -> None:
         queue.finish(id, ok=ok, retryable=False)
 
 
-def test_jobs_come_as_they_end_however_they_do(queue: Queue, reader: QueueReader) -> None:
+def test_jobs_are_returned_in_finishing_order_for_every_final_state(queue: Queue, reader: QueueReader) -> None:
     queue.submit(*map(new_job, ("a", "b", "c", "d")))
     waiter = Waiter(reader)
     assert waiter.read() == []
@@ -64,19 +64,19 @@ def test_jobs_come_as_they_end_however_they_do(queue: Queue, reader: QueueReader
     assert waiter.read() == []
 
 
-def test_what_ends_in_the_same_millisecond_after_it_was_read_is_not_missed(queue: Queue, reader: QueueReader) -> None:
+def test_job_finishing_in_the_millisecond_of_the_cursor_is_not_missed(queue: Queue, reader: QueueReader) -> None:
     queue.submit(*map(new_job, ("a", "b", "c")))
     waiter = Waiter(reader)
     end(queue, "b")
     assert waiter.read() == ["b"]
     end(queue, "a")  # its number is smaller
-    assert waiter.read() == ["a", "b"], "once more, rather than never"
+    assert waiter.read() == ["a", "b"], "a duplicate is better than a miss"
     end(queue, "c")
     assert waiter.read() == ["c"]
     assert waiter.read() == []
 
 
-def test_pages_share_a_millisecond_in_which_many_ended(queue: Queue, reader: QueueReader) -> None:
+def test_jobs_finished_in_one_millisecond_can_span_pages(queue: Queue, reader: QueueReader) -> None:
     ids = [f"j{n}" for n in range(7)]
     queue.submit(*map(new_job, ids))
     queue.cancel(*ids)
@@ -84,7 +84,7 @@ def test_pages_share_a_millisecond_in_which_many_ended(queue: Queue, reader: Que
     assert [waiter.read(limit=3) for _ in range(4)] == [ids[:3], ids[3:6], ids[6:], []]
 
 
-def test_only_the_wanted_come_and_the_mark_passes_the_others(
+def test_cursor_advances_past_jobs_that_the_filter_excludes(
     queue: Queue, reader: QueueReader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ended_jobs, "SCAN_LIMIT", 2)
@@ -96,7 +96,7 @@ def test_only_the_wanted_come_and_the_mark_passes_the_others(
     assert Waiter(reader, grp="sweep", state="failed").read() == ["bad"]
 
 
-def test_an_array_stands_for_its_members(queue: Queue, reader: QueueReader) -> None:
+def test_array_id_selects_its_members(queue: Queue, reader: QueueReader) -> None:
     queue.submit(new_job("before"), new_job("arr", array="1-3"), new_job("after"))
     end(queue, "before", "arr.2", "after", "arr.1")
     waiter = Waiter(reader)
@@ -106,7 +106,7 @@ def test_an_array_stands_for_its_members(queue: Queue, reader: QueueReader) -> N
         waiter.read(ids=["arr", "nobody"])
 
 
-def test_nobody_waits_in_vain_whatever_order_things_happen_in(queue: Queue, reader: QueueReader) -> None:
+def test_every_job_is_returned_under_any_interleaving(queue: Queue, reader: QueueReader) -> None:
     for seed in range(20):
         dice, ids = random.Random(seed), [f"{seed}-{n}" for n in range(12)]
         queue.submit(*map(new_job, ids))
@@ -125,11 +125,11 @@ def test_nobody_waits_in_vain_whatever_order_things_happen_in(queue: Queue, read
 
 
 @pytest.mark.parametrize("text", ["", "yesterday", "1-2", "-1", "1e9", "²", "1-2-3-4"])
-def test_what_is_no_mark_is_refused(text: str) -> None:
+def test_invalid_cursor_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="unix seconds, or the `cursor`"):
         mark_of(text)
 
 
-def test_a_mark_may_be_a_time() -> None:
+def test_cursor_may_be_a_timestamp() -> None:
     assert mark_of("1700000000.5") == Mark(1_700_000_000_500)
     assert mark_of(str(Mark(5, 6, 7))) == Mark(5, 6, 7)

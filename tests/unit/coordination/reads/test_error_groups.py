@@ -1,4 +1,4 @@
-"""What jobs failed of, each thing once: which errors are the same, and what is told of them."""
+"""Grouping failed jobs by error: which errors count as equal, and how a group is summarized."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ TRACEBACK = 'exit code 1: Traceback (most recent call last):\n  File "a.py", lin
 
 
 def out_of_memory(asked: str, free: str, process: int) -> str:
-    """What PyTorch says of a full GPU, as long as it is."""
+    """Return PyTorch's full CUDA out-of-memory message."""
     return (
         "exit code 1: Traceback (most recent call last):\n"
         f"torch.OutOfMemoryError: CUDA out of memory. Tried to allocate {asked} MiB. GPU 0 has a total capacity of "
@@ -41,15 +41,15 @@ def out_of_memory(asked: str, free: str, process: int) -> str:
         ("", ""),
     ],
 )
-def test_the_last_words_of_a_job(error: str, words: str) -> None:
+def test_last_line_extracts_the_error_message(error: str, words: str) -> None:
     assert last_line(error) == words
-    assert error_key(words) == error_key(error), "what is shown finds the same jobs again"
+    assert error_key(words) == error_key(error), "the displayed text matches the same jobs"
 
 
-def test_a_long_error_is_the_same_whatever_its_figures_are() -> None:
+def test_key_of_a_long_error_ignores_its_numbers() -> None:
     one, other = out_of_memory("2.00", "9.50", 77), out_of_memory("1024.00", "140.62", 4_123_456)
     assert error_key(one) == error_key(other) == error_key(last_line(one))
-    assert len(last_line("7654321 " * 200)) <= MOST_ASKED, "more than that is not taken by those who retry"
+    assert len(last_line("7654321 " * 200)) <= MOST_ASKED, "the retry filter accepts no longer text"
 
 
 @pytest.mark.parametrize(
@@ -64,11 +64,11 @@ def test_a_long_error_is_the_same_whatever_its_figures_are() -> None:
         ("exit code 1: a defaced wall", "exit code 1: a decade wall", False),
     ],
 )
-def test_errors_are_the_same_but_for_figures(one: str, other: str, *, same: bool) -> None:
+def test_errors_that_differ_only_in_numbers_have_the_same_key(one: str, other: str, *, same: bool) -> None:
     assert (error_key(one) == error_key(other)) is same
 
 
-def test_each_complaint_is_told_once_in_the_words_of_the_newest() -> None:
+def test_each_group_is_listed_once_with_its_newest_message() -> None:
     rows = [
         FailedJob("j9", "play", "b", "exit code 1: out of memory: 9 MB", 9_000),
         FailedJob("j8", "play", "a", TRACEBACK, 8_000),

@@ -1,4 +1,4 @@
-"""Failed attempts count where they happened, also those of jobs that succeeded later."""
+"""Failed attempts are counted by node, including those of jobs that succeeded later."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def queue(tmp_path: Path) -> Iterator[Queue]:
 
 
 def ran(queue: Queue, id: str, *ends: tuple[str, bool]) -> None:
-    """A job with an attempt on each of these nodes, which ended well or not."""
+    """Run a job with one attempt for each (node, ok) pair."""
     queue.submit(new_job(id))
     for attempt, (worker, ok) in enumerate(ends, 1):
         queue.claim(id, worker=worker)
@@ -39,7 +39,7 @@ def told(queue: Queue, since_ms: int = T0) -> tuple[list[tuple[str, int, int, in
     return [(n.node, n.attempts, len(n.jobs), len(n.elsewhere), n.is_suspect) for n in nodes], whole
 
 
-def test_a_node_whose_jobs_succeed_elsewhere_is_to_be_looked_at(queue: Queue) -> None:
+def test_node_is_suspect_if_its_failed_jobs_succeed_elsewhere(queue: Queue) -> None:
     for n in range(3):
         ran(queue, f"good{n}", ("n3", False), ("n1", True))
     ran(queue, "hopeless", *[("n1", False)] * 3)
@@ -49,7 +49,7 @@ def test_a_node_whose_jobs_succeed_elsewhere_is_to_be_looked_at(queue: Queue) ->
     assert told(queue) == ([("n3", 4, 4, 3, True), ("n1", 4, 2, 0, False)], True)
 
 
-def test_what_was_released_or_is_long_ago_is_no_failure(queue: Queue) -> None:
+def test_released_and_old_attempts_are_not_counted(queue: Queue) -> None:
     ran(queue, "old", ("n3", False), ("n1", True))
     queue.now += 2 * DAY
     queue.submit(new_job("j"))
@@ -59,7 +59,7 @@ def test_what_was_released_or_is_long_ago_is_no_failure(queue: Queue) -> None:
     assert told(queue, queue.now - DAY) == ([], True)
 
 
-def test_of_very_many_jobs_the_newest_are_looked_at_and_that_is_said(
+def test_only_the_newest_jobs_are_scanned_and_the_result_is_marked_partial(
     queue: Queue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(failed_attempts, "JOBS", 2)

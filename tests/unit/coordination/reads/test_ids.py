@@ -1,4 +1,4 @@
-"""``/job_ids``: which jobs and arrays have an id that begins so, against looking at every one."""
+"""``/job_ids``: prefix search for jobs and arrays, compared with a full scan."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def reader(queue: Queue) -> Iterator[QueueReader]:
     reader.close()
 
 
-def test_ids_are_found_by_their_beginning_and_by_nothing_else(queue: Queue, reader: QueueReader) -> None:
+def test_only_ids_are_matched_and_only_by_prefix(queue: Queue, reader: QueueReader) -> None:
     draw = random.Random(5)
     jobs = [new_ids(draw.randrange(1 << 45), 1, draw.randbytes)[0] for _ in range(200)]
     arrays = jobs[::10]
@@ -52,7 +52,7 @@ def test_ids_are_found_by_their_beginning_and_by_nothing_else(queue: Queue, read
     assert whole == {"id": jobs[3], "name": None, "kind": jobs[0][:5], "state": "pending"}
 
 
-def test_an_array_stands_for_its_members_however_many(queue: Queue, reader: QueueReader) -> None:
+def test_array_is_returned_without_its_members(queue: Queue, reader: QueueReader) -> None:
     queue.submit(new_job("a" * 21, array="0-19999"), new_job("a" * 20 + "b"))
     asked: list[str] = []
     connection = reader._db
@@ -60,4 +60,4 @@ def test_an_array_stands_for_its_members_however_many(queue: Queue, reader: Queu
     found, more = reader.ids("aa", 5)
     connection.set_exec_trace(None)
     assert ([one["id"] for one in found], more) == (["a" * 20 + "b", "a" * 21], False)
-    assert len(asked) < 30, "and none of them is looked at"
+    assert len(asked) < 30, "the members are not read"

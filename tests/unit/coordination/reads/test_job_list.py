@@ -1,4 +1,4 @@
-"""The list for people: an array is one row; what runs, what waits, what has ended; pages that leave nothing out."""
+"""The job list for users: one row per array, ordered by running, waiting and finished, with complete pagination."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def queue(tmp_path: Path) -> Iterator[Queue]:
 
 @pytest.fixture
 def look(queue: Queue, tmp_path: Path) -> Iterator[Look]:
-    """The ids on all pages of so many rows."""
+    """Return a function that collects the ids from all pages."""
     reader = QueueReader(str(tmp_path / "state.db"))
 
     def all_pages(limit: int = 100, **filters: str) -> list[str]:
@@ -52,7 +52,7 @@ def run(queue: Queue, *ids: str, ok: bool | None = None) -> None:
             queue.finish(id, ok=ok, retryable=False)
 
 
-def test_what_runs_comes_first_then_what_waits_then_what_ended_last(queue: Queue, look: Look) -> None:
+def test_order_is_running_then_waiting_then_most_recently_finished(queue: Queue, look: Look) -> None:
     queue.submit(new_job("long"), new_job("short"), new_job("runs"), new_job("broken"), new_job("waits"))
     queue.submit(new_job("later", not_before_ms=queue.now + MINUTE), new_job("runs-too"))
     run(queue, "runs", "runs-too")
@@ -83,9 +83,7 @@ def test_an_array_is_one_row_in_each_state_that_a_member_is_in(queue: Queue, loo
     assert look(state="cancelled") == ["next", "sweep"]
 
 
-def test_pages_leave_nothing_out_and_say_nothing_twice(
-    queue: Queue, look: Look, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_pages_have_no_gaps_or_duplicates(queue: Queue, look: Look, monkeypatch: pytest.MonkeyPatch) -> None:
     draw = random.Random(5)
     expected = set()
     for n in range(60):
@@ -104,7 +102,7 @@ def test_pages_leave_nothing_out_and_say_nothing_twice(
     assert set(look(grp="a")) | set(look(grp="b")) == expected
 
 
-def test_how_long_an_array_takes_yet_follows_from_its_members(queue: Queue, tmp_path: Path) -> None:
+def test_remaining_time_of_an_array_is_estimated_from_its_members(queue: Queue, tmp_path: Path) -> None:
     queue.submit(new_job("a", array="1-12"))
     reader = QueueReader(str(tmp_path / "state.db"))
 
@@ -124,6 +122,6 @@ def test_how_long_an_array_takes_yet_follows_from_its_members(queue: Queue, tmp_
 
 
 @pytest.mark.parametrize("cursor", ["", "1", "3.0.1", "1.0.x", "1.0.1 ", "1.0.٣", "1.0." + "9" * 17])
-def test_a_cursor_that_is_none_is_refused(cursor: str) -> None:
+def test_invalid_cursor_is_rejected(cursor: str) -> None:
     with pytest.raises(ValueError, match="cursor"):
         place_of(cursor)

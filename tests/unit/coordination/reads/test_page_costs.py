@@ -1,4 +1,4 @@
-"""What a page of jobs costs, and what nobody may read on one."""
+"""The cost of listing jobs, and the secrets that responses must hide."""
 
 from __future__ import annotations
 
@@ -52,10 +52,10 @@ def operations(desk: LocalLeader) -> Operations:
     )
 
 
-async def test_a_page_of_equal_jobs_looks_at_the_nodes_once(
+async def test_page_of_equal_jobs_checks_the_nodes_once(
     desk: LocalLeader, operations: Operations, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A thousand jobs times a thousand nodes held up every other answer of the leader for seconds."""
+    """Checking a thousand jobs against a thousand nodes would block the leader for seconds."""
     jobs = [new_job(f"j{n}", requires='{"cpus":8.0}') for n in range(50)] + [new_job("other", requires='{"cpus":9.0}')]
     desk.apply(c.Submit(T0, tuple(jobs), "", ""))
     small = Offer(node="w", cpus=1)
@@ -72,12 +72,10 @@ async def test_a_page_of_equal_jobs_looks_at_the_nodes_once(
     page = await operations.jobs(filters={}, limit=100, before=None)
     assert len(page["jobs"]) == 51
     assert all("even when idle" in job["why_pending"] for job in page["jobs"])
-    assert len(looks) == 4  # idle and as they are now, for each of two kinds of job
+    assert len(looks) == 4  # idle and current capacity, for each of two shapes
 
 
-async def test_why_a_job_waits_leaves_no_trace_in_what_nodes_remember(
-    desk: LocalLeader, operations: Operations
-) -> None:
+async def test_why_pending_does_not_grow_the_node_caches(desk: LocalLeader, operations: Operations) -> None:
     desk.apply(c.Submit(T0, (new_job("j", requires='{"cpus":8.0}'),), "", ""))
     small = Offer(node="w", cpus=1)
     desk.dispatcher.update_capacity(WorkerCapacity(small, small, 1))
@@ -123,7 +121,7 @@ async def test_malformed_input_url_is_rejected_without_showing_it(operations: Op
     assert "hun" not in str(caught.value)
 
 
-async def test_a_schedule_may_not_be_given_what_python_calls_self(operations: Operations) -> None:
+async def test_schedule_field_named_self_is_rejected(operations: Operations) -> None:
     with pytest.raises(InvalidInput) as error:
         await operations.put_schedule(**{"name": "s", "cron": "* * * * *", "job": {"command": ["true"]}, "self": 1})
     assert error.value.field == "self"
@@ -143,9 +141,7 @@ def test_every_name_in_a_path_is_filled_in(monkeypatch: pytest.MonkeyPatch) -> N
     assert not [path for _, path in asked if "{" in path or "?" in path]
 
 
-async def test_a_copy_tells_how_many_jobs_a_node_has_as_the_leader_does(
-    desk: LocalLeader, operations: Operations
-) -> None:
+async def test_follower_reports_the_same_jobs_per_node_as_the_leader(desk: LocalLeader, operations: Operations) -> None:
     desk.apply(c.Submit(T0, (new_job("j"),), "", ""))
     desk.apply(c.Claim(T0, "w", (c.Pick(1, None),)))
     await asyncio.sleep(0)

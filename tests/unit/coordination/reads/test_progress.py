@@ -1,4 +1,4 @@
-"""What is read in what jobs report of themselves."""
+"""Interpreting the progress that jobs report."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from coordination.reads.progress import Report, how_far, seconds_left
         ({"epoch": 1.5, "epochs": 3}, 0.5, "epoch 1.5 of 3"),
     ],
 )
-def test_a_share_or_a_step_of_so_many_says_how_far_a_job_is(reported: Any, share: float, says: str) -> None:
+def test_fraction_percent_or_step_count_gives_the_progress(reported: Any, share: float, says: str) -> None:
     assert how_far(reported) == (share, says)
 
 
@@ -29,7 +29,7 @@ def test_a_share_or_a_step_of_so_many_says_how_far_a_job_is(reported: Any, share
     "reported",
     [None, True, 3, "half", [0.5], {}, {"step": 5}, {"step": 5, "total": 4}, {"step": -1, "of": 4}, float("nan")],
 )
-def test_anything_else_does_not(reported: Any) -> None:
+def test_other_reports_give_no_progress(reported: Any) -> None:
     assert how_far(reported) is None
 
 
@@ -37,5 +37,5 @@ def test_time_left_follows_from_the_pace_since_the_first_report() -> None:
     resumed = Report(1_000, 0.5)
     assert seconds_left(resumed, Report(11_000, 0.6), 11_000) == pytest.approx(40)
     assert seconds_left(resumed, Report(11_000, 0.6), 21_000) == pytest.approx(30)
-    assert seconds_left(resumed, resumed, 9_000) is None, "it has not moved"
-    assert seconds_left(resumed, Report(11_000, 0.6), 99_000) is None, "it is over its time"
+    assert seconds_left(resumed, resumed, 9_000) is None, "no progress yet"
+    assert seconds_left(resumed, Report(11_000, 0.6), 99_000) is None, "the estimate has passed"

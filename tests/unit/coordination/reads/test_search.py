@@ -1,4 +1,4 @@
-"""``/jobs?q=``: what a search finds, against looking at every job; what it must not find; how long a page may take."""
+"""``/jobs?q=``: search compared with a full scan, the fields that it must not match, and its time limit."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def says(record: dict[str, Any], text: str) -> bool:
     return any(text.lower() in field.lower() for field in [*fields, " ".join(record["command"])])
 
 
-def test_search_finds_what_a_look_at_every_job_finds(many: Shop) -> None:
+def test_search_matches_a_full_scan(many: Shop) -> None:
     texts = [
         *WORDS,
         "%",
@@ -115,7 +115,7 @@ def test_search_finds_what_a_look_at_every_job_finds(many: Shop) -> None:
     assert hits > 400
 
 
-def test_search_goes_with_the_other_filters(many: Shop) -> None:
+def test_search_combines_with_the_other_filters(many: Shop) -> None:
     for filters in ({"state": "failed"}, {"kind": "training", "grp": "b"}, {"worker": "BOX_2"}):
         names = {"grp": "group"}
         wanted = [
@@ -126,25 +126,25 @@ def test_search_goes_with_the_other_filters(many: Shop) -> None:
         assert wanted and many.search("PYTHON", **filters) == wanted
 
 
-def test_search_does_not_find_what_no_page_shows(shop: Shop) -> None:
-    """A search of the environment would tell a secret letter by letter."""
+def test_search_does_not_match_hidden_fields(shop: Shop) -> None:
+    """Searching the environment would reveal a secret letter by letter."""
     shop.queue.submit(
         new_job("a", spec=carrying(["true"], env={"API_KEY": "hunter2"}, cwd="/hunter2", params={"p": "hunter2"}))
     )
     assert shop.search("hunter2") == [] == shop.search("API_KEY")
-    assert shop.search("command") == ["a"], "its kind, not a word of how it is stored"
+    assert shop.search("command") == ["a"], "matches the kind, not the JSON key"
     assert shop.search("[") == []
 
 
-def test_a_page_that_takes_long_is_cut_short_and_goes_on(many: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_search_returns_a_short_page_with_a_cursor(many: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reads, "SEARCH_SECONDS", 0.0)
     page, before = many.reader.jobs(filters={}, limit=100, before=None, text="nowhere")
-    assert (page, before) == ([], 200), "it looked at one row, and says where to go on"
+    assert (page, before) == ([], 200), "one row was scanned, and the cursor points past it"
     assert many.search("python") == [record["id"] for record in many.all() if says(record, "python")]
-    assert len(many.all()) == 200, "a listing that searches nothing takes no such turns"
+    assert len(many.all()) == 200, "a listing without a search has no time limit"
 
 
-def test_a_page_looks_at_so_many_rows_at_most(many: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rows_scanned_per_page_are_limited(many: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reads, "SCAN_LIMIT", 50)
     monkeypatch.setattr(reads, "SEARCH_SECONDS", 60.0)
     assert many.reader.jobs(filters={}, limit=100, before=None, text="nowhere") == ([], 151)

@@ -1,4 +1,4 @@
-"""Spans of a job's life, from histories as the queue keeps them."""
+"""Trace spans derived from a job's history in the queue."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def told(told_record: dict[str, Any]) -> list[tuple[str, float, float, str | Non
 ALL = ((1000.0, "pending", 0), (1001.0, "claimed", 1), (1002.0, "running", 1), (1005.0, "completed", 1))
 
 
-def test_a_plain_life() -> None:
+def test_spans_of_a_job_that_completes_on_its_first_attempt() -> None:
     assert told(record(*ALL)) == [
         ("job selfplay", 999.0, 1005.0, None),
         ("submit", 999.0, 1000.0, None),
@@ -77,13 +77,13 @@ def test_a_plain_life() -> None:
     ],
     ids=["cancelled while waiting", "never stood a chance", "released and cancelled", "retried and failed"],
 )  # fmt: skip
-def test_other_lives(rows: list[Row], spans: list[Any]) -> None:
+def test_spans_of_cancelled_released_and_retried_jobs(rows: list[Row], spans: list[Any]) -> None:
     ended = record(*rows)
     assert told(ended)[2:] == spans
     assert trace.spans_of(ended)[0].failed == ("lease" if ended["state"] == "failed" else None)
 
 
-def test_a_retry_by_hand_is_another_life_in_the_same_trace() -> None:
+def test_manual_retry_gets_new_spans_in_the_same_trace() -> None:
     first = record(*ALL[:3], (1005.0, "failed", 1, "exit"))
     again = record(
         *ALL[:3],
@@ -99,7 +99,7 @@ def test_a_retry_by_hand_is_another_life_in_the_same_trace() -> None:
     assert not {span.id for span in one} & {span.id for span in other}
 
 
-def test_ids_are_the_same_whoever_asks_and_never_twice() -> None:
+def test_span_ids_are_deterministic_and_unique() -> None:
     spans = trace.spans_of(record(*ALL))
     assert spans == trace.spans_of(record(*ALL))
     assert len({span.id for span in spans}) == len(spans)
@@ -109,20 +109,20 @@ def test_ids_are_the_same_whoever_asks_and_never_twice() -> None:
     assert trace.for_process(JOB, 1, {}) == f"00-{trace.context_of(JOB, {}).trace}-{spans[-1].id}-01"
 
 
-def test_an_array_member_begins_when_it_is_made() -> None:
+def test_array_member_span_starts_when_the_member_is_created() -> None:
     spans = trace.spans_of(record(*ALL, job=f"{JOB}.3"))
     assert [span.name for span in spans] == ["job selfplay", "queue", "attempt 1", "start", "run"]
     assert spans[0].begin == 1000.0
 
 
-def test_what_the_story_does_not_keep_is_not_made_up() -> None:
+def test_no_spans_are_invented_for_truncated_history() -> None:
     rows = [*ALL[:3], (1004.0, "pending", 1, "released: x"), (9000.0, "claimed", 95), (9002.0, "completed", 95)]
     names = [name for name, *_ in told(record(*rows))]
     assert names == ["job selfplay", "submit", "queue", "attempt 1", "start", "run", "attempt 95", "start"]
 
 
 @pytest.mark.parametrize("rows", [ALL[:1], ALL[:3]])
-def test_what_has_not_ended_has_no_trace_yet(rows: tuple[Row, ...]) -> None:
+def test_unfinished_job_has_no_spans(rows: tuple[Row, ...]) -> None:
     assert trace.spans_of(record(*rows)) == []
 
 
@@ -156,10 +156,10 @@ def test_traceparent(text: str, sampled: bool | None) -> None:
 
 
 @pytest.mark.parametrize("ms", [0, 1_700_000_000_123])
-def test_when_an_id_was_drawn(ms: int) -> None:
+def test_id_encodes_its_creation_time(ms: int) -> None:
     assert id_time_ms(new_ids(ms, 1)[0]) == ms
 
 
 @pytest.mark.parametrize("id", ["x", f"{JOB}.1", "u" * 21, "é" * 21, ""])
-def test_of_other_ids_nobody_knows_when_they_were_drawn(id: str) -> None:
+def test_other_ids_have_no_creation_time(id: str) -> None:
     assert id_time_ms(id) is None

@@ -65,7 +65,7 @@ FIELDS = {
     ),
     "avoid": Field([["n0"], ["n1", "n2"], ["n0", "n2", "n3"]], node=lambda names, node: node.name not in names),
     "gpu_memory_above_mb": Field([16_000, 40_000], gpu=lambda mb, gpu: mb < gpu.total_mb),
-    # These exclude no single node: they say how many nodes are needed, and which are better.
+    # These exclude no node. They specify how many nodes are needed and which are preferred.
     "nodes": Field([2, 3]),
     "prefer": Field(["gpus", "memory"]),
     "files": Field([["tree"]]),
@@ -147,7 +147,7 @@ def _hardware(node: Node) -> list[Any]:
 
 
 class BruteForceCandidates(Candidates):
-    """Checks every node for every question."""
+    """Checks every node for every lookup."""
 
     def put(self, node: Node) -> Node:
         node._admitted = _NoCache()

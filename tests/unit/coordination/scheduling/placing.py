@@ -1,4 +1,4 @@
-"""Nodes and needs for tests of placement: plain ones by hand, odd ones by hypothesis."""
+"""Nodes and needs for placement tests: simple constructors and Hypothesis strategies."""
 
 from __future__ import annotations
 
@@ -13,20 +13,20 @@ WORDS = ("database", "web")
 
 
 def gpu(uuid: str, model: str = "A100", **changes: Any) -> GpuOffer:
-    """A GPU, all of it free."""
+    """An idle GPU."""
     capability, memory = MODELS[model]
     plain: dict[str, Any] = {"model": model, "memory_mb": memory, "memory_free_mb": memory}
     return GpuOffer(**{"uuid": uuid, "compute_capability": capability, **plain, **changes})
 
 
 def node(name: str, *gpus: GpuOffer | str, cpus: float = 32, memory_mb: int = 256_000, **more: Any) -> Node:
-    """A node, all of it free. A GPU may be given by its model alone."""
+    """An idle node. A GPU may be given by its model alone."""
     offers = tuple(gpu(f"{name}-{n}", each) if isinstance(each, str) else each for n, each in enumerate(gpus))
     return Node.of(Offer(node=name, cpus=cpus, memory_mb=memory_mb, gpus=offers, **more))
 
 
 def need(**requires: Any) -> Need:
-    """Compiled from what an author writes; the hints of failed attempts may be among it."""
+    """Compile a job's requirements, which may include placement hints."""
     return compile_need(with_defaults(requires))
 
 
@@ -36,7 +36,7 @@ labels = st.dictionaries(st.sampled_from(["zone", "rack"]), st.sampled_from(["a"
 
 @st.composite
 def gpus(draw: st.DrawFn, uuid: str) -> tuple[GpuOffer, GpuOffer | None]:
-    """A GPU as its node has it, and what is free of it now: None once it has fallen off the bus."""
+    """A GPU's total and currently free capacity. The latter is None if the GPU has fallen off the bus."""
     whole = gpu(uuid, draw(st.sampled_from(sorted(MODELS))), alone=draw(st.sampled_from([False, False, False, True])))
     free = draw(st.sampled_from([0, 1_000, whole.memory_mb // 2, whole.memory_mb]))
     healthy = draw(st.sampled_from([True, True, True, False]))
@@ -46,7 +46,7 @@ def gpus(draw: st.DrawFn, uuid: str) -> tuple[GpuOffer, GpuOffer | None]:
 
 @st.composite
 def nodes(draw: st.DrawFn, name: str = "n1") -> Node:
-    """A node of which others hold a part. What is measured as free may be more than what it is said to have."""
+    """A partly used node. Its measured free capacity may exceed its declared total."""
     pairs = [draw(gpus(f"{name}-{n}")) for n in range(draw(st.integers(0, 4)))]
     amounts = [draw(st.sampled_from([(4, 0), (4, 3), (4, 4), (8, 2.5), (8, 8), (2, 4)])) for _ in range(3)]
     (cpus, cpus_free), (memory, memory_free), (disk, disk_free) = amounts

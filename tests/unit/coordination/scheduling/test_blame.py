@@ -1,4 +1,4 @@
-"""A healthy node on which bad jobs fail goes on getting work. A sick one is found out, and gets another chance."""
+"""A healthy node keeps getting work when faulty jobs fail on it. A faulty node is cordoned, and later uncordoned."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ TYPO = b'{"command":["cat","/no/such/file"]}'
 
 @pytest.fixture
 async def leader(tmp_path: Path) -> AsyncIterator[LeaderWithWorkers]:
-    """Six workers; work goes well on the others."""
+    """Six workers, with 30 jobs completed on n2."""
     leader = LeaderWithWorkers(str(tmp_path / "state.db"))
     await leader.dispatcher.begin_term()
     leader.hire("n1", "n2", "n3", "n4", "n5", "n6")
@@ -31,7 +31,7 @@ async def leader(tmp_path: Path) -> AsyncIterator[LeaderWithWorkers]:
 
 
 async def later(leader: LeaderWithWorkers, ms: int) -> None:
-    """All workers have asked for work meanwhile."""
+    """Advance the clock, with all workers still claiming."""
     leader.clock.advance(ms)
     leader.hire("n1", "n2", "n3", "n4", "n5", "n6")
     leader.dispatcher.rounds.wake(everything=True)
@@ -43,7 +43,7 @@ def cordoned(leader: LeaderWithWorkers) -> set[str]:
 
 
 @pytest.mark.parametrize("together", [True, False])
-async def test_a_typo_takes_no_node_away(leader: LeaderWithWorkers, together: bool) -> None:
+async def test_jobs_with_a_typo_cordon_no_node(leader: LeaderWithWorkers, together: bool) -> None:
     jobs = [f"t{n}" for n in range(JOBS_OF_ONE + 5)]
     for some in [jobs] if together else [[job] for job in jobs]:
         leader.submit(*some, spec=TYPO, max_attempts=1)
@@ -51,24 +51,24 @@ async def test_a_typo_takes_no_node_away(leader: LeaderWithWorkers, together: bo
     assert cordoned(leader) == set()
 
 
-async def test_an_array_with_a_typo_takes_no_node_away(leader: LeaderWithWorkers) -> None:
+async def test_array_with_a_typo_cordons_no_node(leader: LeaderWithWorkers) -> None:
     members = leader.submit_array("typo", JOBS_OF_ONE + 5, spec=TYPO, max_attempts=1)
     await leader.run("n1", *members, ok=False)
     assert cordoned(leader) == set()
 
 
-async def test_an_array_of_which_some_are_bad_speaks_once(leader: LeaderWithWorkers) -> None:
-    """They follow each other, and a node on which a job fails at once is free for the next."""
+async def test_partly_failing_array_counts_once(leader: LeaderWithWorkers) -> None:
+    """The faulty members are consecutive, and a node on which one fails quickly is free for the next."""
     members = leader.submit_array("half", 20, spec=TYPO, max_attempts=1)
     await leader.run("n2", *members[:10], ok=True)
     await leader.run("n1", *members[10:], ok=False)
     assert cordoned(leader) == set()
 
 
-async def test_jobs_that_failed_on_others_too_gather_on_a_quiet_node_and_do_not_speak_against_it(
+async def test_jobs_that_also_failed_elsewhere_do_not_count_against_a_node(
     leader: LeaderWithWorkers,
 ) -> None:
-    """Retries keep away from where they failed."""
+    """Retries avoid the nodes where they failed, so they collect on an idle node."""
     jobs = [f"b{n}" for n in range(6)]
     for n, job in enumerate(jobs):
         await leader.run(f"n{n % 4 + 3}", job, ok=False)
@@ -76,7 +76,7 @@ async def test_jobs_that_failed_on_others_too_gather_on_a_quiet_node_and_do_not_
     assert cordoned(leader) == set()
 
 
-async def test_what_jobs_lack_on_one_node_is_told_until_one_goes_well_there(leader: LeaderWithWorkers) -> None:
+async def test_missing_dependency_of_a_node_is_reported_until_a_job_succeeds_there(leader: LeaderWithWorkers) -> None:
     members = leader.submit_array("torch", 8, spec=b'{"command":["./train"]}')
     await leader.run("n1", *members, ok=False, cause="exit: ModuleNotFoundError: No module named 'torch'")
     assert not any(leader.dispatcher.maintenance.lacking.values()), "it may be missing everywhere"
@@ -88,22 +88,22 @@ async def test_what_jobs_lack_on_one_node_is_told_until_one_goes_well_there(lead
     assert leader.dispatcher.maintenance.lacking == {}
 
 
-async def test_an_array_that_lacks_a_module_on_one_node_speaks_once(leader: LeaderWithWorkers) -> None:
-    """Others may do well there."""
+async def test_array_missing_a_module_on_one_node_counts_once(leader: LeaderWithWorkers) -> None:
+    """Other jobs may succeed on that node."""
     members = leader.submit_array("torch", JOBS_OF_ONE + 5, spec=b'{"command":["./train"]}')
     await leader.run("n1", *members, ok=False, cause="exit: ModuleNotFoundError: No module named 'torch'")
     await leader.run("n2", *members, ok=True)
     assert cordoned(leader) == set()
 
 
-async def test_what_is_pinned_to_a_node_speaks_against_nobody(leader: LeaderWithWorkers) -> None:
+async def test_pinned_jobs_do_not_count_against_their_node(leader: LeaderWithWorkers) -> None:
     for n in range(6):
         leader.submit(f"p{n}", requires='{"cpus":1.0,"node":"n1"}')
     await leader.run("n1", *(f"p{n}" for n in range(6)), ok=False)
     assert cordoned(leader) == set()
 
 
-async def test_what_no_other_node_can_take_speaks_against_nobody(leader: LeaderWithWorkers) -> None:
+async def test_jobs_that_fit_no_other_node_do_not_count_against_it(leader: LeaderWithWorkers) -> None:
     offer = Offer(node="n1", cpus=4, gpus=(GpuOffer(uuid="g", memory_mb=80_000, memory_free_mb=80_000),))
     leader.dispatcher.update_capacity(WorkerCapacity(offer, offer, 8))
     for n in range(6):
@@ -112,10 +112,10 @@ async def test_what_no_other_node_can_take_speaks_against_nobody(leader: LeaderW
     assert cordoned(leader) == set()
 
 
-# -- a sick node is found --------------------------------------------------------------------------------------------
+# -- detecting a faulty node -------------------------------------------------------------------------------------------
 
 
-async def test_a_node_that_eats_one_large_array_is_found_out(leader: LeaderWithWorkers) -> None:
+async def test_node_that_fails_many_members_of_one_array_is_cordoned(leader: LeaderWithWorkers) -> None:
     members = leader.submit_array("fine", 2 * JOBS_OF_ONE, spec=b'{"command":["./mine"]}', max_attempts=1)
     await leader.run("n2", *members[:5], ok=True)
     await leader.run("n1", *members[5 : 4 + JOBS_OF_ONE], ok=False)
@@ -124,8 +124,8 @@ async def test_a_node_that_eats_one_large_array_is_found_out(leader: LeaderWithW
     assert cordoned(leader) == {"n1"}
 
 
-async def test_a_node_that_eats_a_sweep_is_found_out_as_if_that_were_an_array(leader: LeaderWithWorkers) -> None:
-    """Of commands that differ in figures only; one wrong figure is no reason yet."""
+async def test_failing_parameter_sweep_is_counted_like_an_array(leader: LeaderWithWorkers) -> None:
+    """The commands differ only in numbers, and one bad value does not implicate the node."""
     for n in range(JOBS_OF_ONE + 1):
         leader.submit(f"s{n}", spec=b'{"command":["train","--seed","%d"]}' % n, max_attempts=1)
     await leader.run("n2", "s0", ok=True)
@@ -135,8 +135,8 @@ async def test_a_node_that_eats_a_sweep_is_found_out_as_if_that_were_an_array(le
     assert cordoned(leader) == {"n1"}
 
 
-async def test_jobs_that_then_complete_elsewhere_speak_against_it(leader: LeaderWithWorkers) -> None:
-    """Each of them runs something else, so nothing was known of it before."""
+async def test_failed_jobs_that_complete_elsewhere_count_against_the_node(leader: LeaderWithWorkers) -> None:
+    """Each job runs a different command, so there is no earlier evidence."""
     jobs = ["mia", "ben", "lea", "tom", "eva"]
     for job in jobs:
         leader.submit(job, spec=b'{"command":["./%s"]}' % job.encode())
@@ -147,8 +147,8 @@ async def test_jobs_that_then_complete_elsewhere_speak_against_it(leader: Leader
     assert cordoned(leader) == {"n1"}
 
 
-async def test_jobs_that_then_run_elsewhere_for_longer_speak_against_it(leader: LeaderWithWorkers) -> None:
-    """A training takes days, and a sick node eats all there is in an hour."""
+async def test_failed_jobs_that_run_longer_elsewhere_count_against_the_node(leader: LeaderWithWorkers) -> None:
+    """Training takes days to complete, but a faulty node can fail the whole queue in an hour."""
     jobs = ["mia", "ben", "lea", "tom", "eva"]
     for job in jobs:
         leader.submit(job, spec=b'{"command":["./%s"]}' % job.encode())
@@ -163,16 +163,16 @@ async def test_jobs_that_then_run_elsewhere_for_longer_speak_against_it(leader: 
 
 
 @pytest.mark.parametrize(("kinds", "found"), [({"selfplay"}, True), (set[str](), False)])
-def test_a_kind_that_says_what_is_run_goes_well_elsewhere_whatever_its_jobs_are(kinds: set[str], found: bool) -> None:
+def test_success_of_a_kind_with_its_own_command_is_evidence_for_all_its_jobs(kinds: set[str], found: bool) -> None:
     tried = [TriedJob(f"j{n}", "selfplay", n, f'["play","{n}"]', "boom", "{}") for n in range(5)]
     elsewhere = Elsewhere("n1", [CompletedJob("j9", "n2", "selfplay", '["play","9"]')], kinds)
     assert is_the_nodes_fault("n1", tried, elsewhere, fits_another=lambda need: True, now_ms=T0) is found
 
 
-# -- and gets another chance -----------------------------------------------------------------------------------------
+# -- automatic uncordoning ---------------------------------------------------------------------------------------------
 
 
-async def test_a_node_that_was_cordoned_by_itself_gets_work_again_after_a_while(leader: LeaderWithWorkers) -> None:
+async def test_automatic_cordon_expires(leader: LeaderWithWorkers) -> None:
     await leader.run("n1", *"abcde", ok=False)
     assert cordoned(leader) == {"n1"}
     await later(leader, FIRST_PAUSE_MS - 1_000)
@@ -181,7 +181,7 @@ async def test_a_node_that_was_cordoned_by_itself_gets_work_again_after_a_while(
     assert (cordoned(leader), leader.reported[-1]) == (set(), ("n1", ""))
 
 
-async def test_the_next_time_it_is_for_longer_until_something_has_gone_well(leader: LeaderWithWorkers) -> None:
+async def test_cordon_duration_doubles_until_a_job_succeeds(leader: LeaderWithWorkers) -> None:
     def pause() -> int:
         mark = leader.dispatcher.maintenance.marks["n1"]
         return mark.deadline_ms - mark.since_ms
@@ -200,8 +200,8 @@ async def test_the_next_time_it_is_for_longer_until_something_has_gone_well(lead
     assert round(pause() / FIRST_PAUSE_MS) == 1
 
 
-async def test_a_new_leader_ends_it_too_also_one_of_an_earlier_build(leader: LeaderWithWorkers) -> None:
-    """That build set no time."""
+async def test_new_leader_lifts_an_automatic_cordon_set_by_an_earlier_build(leader: LeaderWithWorkers) -> None:
+    """That build set no deadline."""
     leader.apply(c.MarkNode(T0, "n1", True, False, 0, f"{BY_ITSELF}5 different jobs in a row failed on it"))
     leader.dispatcher.end_term()
     await leader.dispatcher.begin_term()
@@ -217,7 +217,7 @@ async def test_an_operators_cordon_stays(leader: LeaderWithWorkers) -> None:
     assert leader.reason("n1") == "odd noises"
 
 
-async def test_who_drains_it_takes_it_in_hand(leader: LeaderWithWorkers) -> None:
+async def test_operators_drain_takes_over_an_automatic_cordon(leader: LeaderWithWorkers) -> None:
     await leader.run("n1", *"abcde", ok=False)
     await leader.dispatcher.maintenance.mark("n1", draining=True, reason="a new disk")
     await later(leader, 100 * FIRST_PAUSE_MS)

@@ -86,7 +86,7 @@ class History:
         for event in self.dice.choices(list(events), list(events.values()), k=self.dice.randint(1, 3)):
             event()
         thorough = self.dice.random() < 0.5
-        if thorough:  # what depends on time alone is checked in thorough rounds only
+        if thorough:  # time-dependent decisions are made only in thorough rounds
             self.now += self.dice.choice([0, 1, 3, 20]) * SECOND
             self.scoring.epoch += self.dice.random() < 0.2
         self.plan(thorough)
@@ -186,7 +186,7 @@ class History:
             self._report(name)
 
     def check_lookups(self) -> None:
-        """Compares the answers about one need. It is only one, because asking refreshes the caches."""
+        """Compare the lookups for one need. Only one is checked, because a lookup refreshes the caches."""
         need = self.dice.choice(self.lanes).need
         real, reference = self.real.candidates, self.reference.candidates
         assert real.could(need) is reference.could(need), need.shape
