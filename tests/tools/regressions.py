@@ -536,7 +536,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/scheduling/fit.py",
         "and (need.gpus == 1 or not gpu.alone)",
         "and True",
-        "tests/unit/coordination/scheduling/test_reasons.py::test_gpus_of_which_a_process_sees_one_are_never_given_to_it_together",
+        "tests/unit/coordination/scheduling/test_reasons.py::test_mig_instances_are_never_assigned_together",
     ),
     "a client that reconnects to the event stream gets all events again": Fault(
         "8be570c",
@@ -731,7 +731,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/shared_log.py",
         "if event.entry <= entry and event.at_ms <= at_ms:",
         "if False:",
-        "tests/unit/coordination/test_shared_logs.py::test_what_every_node_tells_stands_there_once",
+        "tests/unit/coordination/test_shared_logs.py::test_event_published_by_every_node_is_written_once",
     ),
     # Fairness
     "a user whose jobs are always preempted never completes one": Fault(
@@ -739,7 +739,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/scheduling/planner.py",
         "and attempt.spared_ms <= this.now",
         "",
-        "tests/unit/coordination/scheduling/test_planner.py::test_who_has_made_way_again_and_again_is_left_alone_for_a_while",
+        "tests/unit/coordination/scheduling/test_planner.py::test_repeatedly_preempted_job_is_spared_for_a_while",
     ),
     "a new leader restarts a job while its previous attempt is saving": Fault(
         "6001ac4",

@@ -1,4 +1,4 @@
-"""What an alert is called that a script raises again and again."""
+"""Stable names for alerts that a script raises repeatedly."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from coordination import alerts
         ("gpu_hot:h100-80G-2", "gpu_hot:h100-80G-2"),
     ],
 )
-def test_figures_that_change_from_call_to_call_make_no_new_alert(
+def test_changing_numbers_in_a_name_do_not_create_a_new_alert(
     name: str, lasting: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked = []

@@ -1,4 +1,4 @@
-"""Answers of the operators' API read as attributes and as mappings, awaited or not."""
+"""Results of the operators' API support attribute and key access, and may be awaited."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ def test_answer_is_plain_json() -> None:
     assert Answer(BODY) == BODY
 
 
-def test_what_is_not_there_names_what_is() -> None:
+def test_missing_attribute_error_lists_the_existing_ones() -> None:
     with pytest.raises(AttributeError, match="no 'healthy' here; there is: details, is_healthy, message"):
         _ = Answer(BODY).healthy
 
 
-async def test_answer_may_be_awaited_and_is_itself() -> None:
+async def test_awaiting_an_answer_returns_it() -> None:
     answer = Answer(BODY)
     assert await answer is answer
 

@@ -1,4 +1,4 @@
-"""What the operators' API answers may be handed to asyncio in every way in which people do that."""
+"""Results of the operators' API work with every common way of running a coroutine."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from coordination.answers import Answer, Count
 
 
 @pytest.mark.parametrize("answer", [Answer({"added": 3}), Count(3)], ids=["an answer", "a number"])
-def test_an_answer_passes_for_a_coroutine(answer: Answer | Count) -> None:
+def test_answer_works_as_a_coroutine(answer: Answer | Count) -> None:
     async def every_way() -> list[object]:
         task = asyncio.create_task(answer)  # type: ignore[arg-type]
         return [await answer, await task, *await asyncio.gather(answer, answer), await asyncio.wait_for(answer, 1)]
@@ -19,5 +19,5 @@ def test_an_answer_passes_for_a_coroutine(answer: Answer | Count) -> None:
     assert asyncio.run(every_way()) == [answer] * 5
 
 
-def test_a_key_that_is_called_like_a_method_is_read_by_its_key() -> None:
+def test_key_named_like_a_method_is_read_by_subscript() -> None:
     assert Answer({"close": 1})["close"] == 1

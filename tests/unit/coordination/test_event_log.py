@@ -1,4 +1,4 @@
-"""What operators grep: one event is one line, troubles are JSON, and the files stay bounded."""
+"""The logs that operators grep: one line per event, JSON for job problems, and bounded file sizes."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_value_never_breaks_the_line(value: Any, text: str) -> None:
     assert len(written.splitlines()) == 1
 
 
-def test_field_that_is_nothing_is_left_out() -> None:
+def test_field_with_value_none_is_omitted() -> None:
     assert line(Event(E.WORK_FAILED, AT, {"job": "j", "exit_code": None})).endswith("WORK_FAILED job=j\n")
 
 
@@ -88,7 +88,7 @@ def logged(folder: Path, *events: Event) -> tuple[str, str]:
     return (folder / "coordination.log").read_text(), (folder / "work_queue.log").read_text()
 
 
-def test_error_reads_as_the_runbook_greps_for_it(tmp_path: Path) -> None:
+def test_error_matches_the_runbooks_grep(tmp_path: Path) -> None:
     logged(tmp_path, Event(E.WORK_FAILED, AT, FAILED), Event(E.WORK_RETRIED, AT, {**FAILED, "error": "a\nb"}))
     command = ["grep", "-oP", r'error": "\K[^"]+', str(tmp_path / "work_queue.log")]
     found = subprocess.run(command, capture_output=True, text=True, check=True).stdout
@@ -103,8 +103,8 @@ def test_trouble_is_one_json_object_a_line(tmp_path: Path) -> None:
     assert bodies[0]["event"] == "WORK_FAILED"
 
 
-def test_ordinary_lines_have_none_of_the_words_that_mean_trouble(tmp_path: Path) -> None:
-    """``grep -ci 'stall\\|stuck\\|timeout'`` must find troubles only."""
+def test_ordinary_lines_do_not_match_stall_stuck_or_timeout(tmp_path: Path) -> None:
+    """``grep -ci 'stall\\|stuck\\|timeout'`` must match only real problems."""
     fields = {**FAILED, "timeout_ms": 5}
     _, queue = logged(
         tmp_path, *(Event(type, AT, fields) for type in E if type not in (E.WORK_TIMEOUT, E.WORK_STALLED))
@@ -124,18 +124,18 @@ def test_every_event_is_in_the_coordination_log_in_order(tmp_path: Path) -> None
     assert [text.split()[2] for text in events.splitlines()] == [str(type) for type in E]
 
 
-def test_log_goes_on_where_it_was(tmp_path: Path) -> None:
+def test_log_is_appended_to_after_a_restart(tmp_path: Path) -> None:
     logged(tmp_path, Event(E.WORK_QUEUED, AT, {"n": 1}))
     events, _ = logged(tmp_path, Event(E.WORK_QUEUED, AT, {"n": 2}))
     assert [text.split()[3] for text in events.splitlines()] == ["n=1", "n=2"]
 
 
-def test_events_beyond_what_may_wait_are_dropped_oldest_first_and_counted(
+def test_buffer_overflow_drops_the_oldest_events_and_counts_them(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("coordination.event_log.MAX_WAITING", 3)
     log = EventLog(tmp_path)
-    with log._wake:  # the writer waits
+    with log._wake:  # block the writer
         log.on_events([(n, Event(E.WORK_QUEUED, AT, {"n": n})) for n in range(5)])
     log.close()
     assert log.dropped == 2
@@ -162,7 +162,7 @@ def test_files_rotate_before_they_exceed_the_limit_and_the_oldest_goes(tmp_path:
     assert numbers == list(range(40 - len(numbers), 40))
 
 
-def test_limit_is_of_bytes_not_of_letters(tmp_path: Path) -> None:
+def test_limit_counts_bytes_not_characters(tmp_path: Path) -> None:
     file = RotatingFile(tmp_path / "x.log", limit=100)
     for _ in range(5):
         file.write("ü" * 30)
@@ -170,7 +170,7 @@ def test_limit_is_of_bytes_not_of_letters(tmp_path: Path) -> None:
     assert max(sizes(tmp_path).values()) <= 100
 
 
-def test_size_of_a_log_that_was_there_counts(tmp_path: Path) -> None:
+def test_size_of_an_existing_log_counts(tmp_path: Path) -> None:
     (tmp_path / "x.log").write_text("x" * 90)
     file = RotatingFile(tmp_path / "x.log", limit=100)
     file.write("y" * 20)
@@ -179,8 +179,8 @@ def test_size_of_a_log_that_was_there_counts(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("full", [False, True])
-def test_log_removed_by_a_clean_up_is_made_anew(tmp_path: Path, full: bool) -> None:
-    """When it was full as well, the rotation once failed for ever after, and nothing more was written."""
+def test_deleted_log_is_recreated(tmp_path: Path, full: bool) -> None:
+    """If the log was also full, the missing file must not make rotation fail."""
     file = RotatingFile(tmp_path / "x.log", limit=100)
     file.write("x" * (95 if full else 5))
     (tmp_path / "x.log").unlink()
@@ -189,14 +189,14 @@ def test_log_removed_by_a_clean_up_is_made_anew(tmp_path: Path, full: bool) -> N
     assert sizes(tmp_path) == {"x.log": 20}
 
 
-def test_text_no_encoding_holds_is_written_escaped(tmp_path: Path) -> None:
+def test_unencodable_text_is_written_escaped(tmp_path: Path) -> None:
     file = RotatingFile(tmp_path / "x.log")
     file.write("\ud800\n")
     file.close()
     assert (tmp_path / "x.log").read_text() == "\\ud800\n"
 
 
-def test_the_runbooks_grep_shows_what_a_python_traceback_says(tmp_path: Path) -> None:
+def test_runbooks_grep_shows_the_last_line_of_a_traceback(tmp_path: Path) -> None:
     said = (
         'exit code 1: Traceback (most recent call last):\n  File "x.py", line 1, in <module>\nValueError: bad "thing"'
     )
@@ -213,12 +213,12 @@ def test_a_joined_event_has_the_lines_of_its_jobs(jobs: list[str], fields: dict[
     assert line(event).count("\n") == len(jobs)
 
 
-def test_each_job_of_a_joined_event_counts_against_what_may_wait(
+def test_each_job_of_a_joined_event_counts_against_the_buffer_limit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("coordination.event_log.MAX_WAITING", 5)
     log = EventLog(tmp_path)
-    with log._wake:  # the writer waits
+    with log._wake:  # block the writer
         log.on_events([(n, Event(E.WORK_QUEUED, AT, {"job": f"{n}a"}, n, [f"{n}b", f"{n}c"])) for n in (1, 2)])
     log.close()
     assert log.dropped == 3

@@ -1,4 +1,4 @@
-"""The event bus: numbered, in order, bounded, and no listener can stop another."""
+"""The event bus is numbered, ordered and bounded, and one listener cannot stop another."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def test_events_are_numbered_from_one_without_gaps() -> None:
     assert [(n, e.at_ms) for n, e in got] == [(1, 1), (2, 2), (3, 3)]
 
 
-def test_tail_answers_what_came_after() -> None:
+def test_tail_returns_the_events_after_a_number() -> None:
     bus = EventBus()
     bus.publish(event(n) for n in range(1, 6))
     assert [n for n, _ in bus.tail(3)] == [4, 5]
@@ -43,7 +43,7 @@ def test_tail_is_bounded_and_keeps_the_newest() -> None:
     assert numbers == list(range(12, EventBus.TAIL + 12))
 
 
-def test_a_dead_node_is_remembered_whatever_number_of_jobs_fail_after_it() -> None:
+def test_node_events_are_not_evicted_by_job_events() -> None:
     bus = EventBus()
     bus.publish([event(1), Event(E.NODE_DEAD, 2, {"node": "n2"}), event(3)])
     bus.publish(Event(E.WORK_FAILED, n, {"job": f"a.{n}"}) for n in range(EventBus.TAIL))
@@ -54,8 +54,8 @@ def test_a_dead_node_is_remembered_whatever_number_of_jobs_fail_after_it() -> No
     assert len(bus.tail()) == EventBus.TAIL + EventBus.OTHERS
 
 
-def test_numbers_go_on_over_a_restart_and_what_is_forgotten_is_counted() -> None:
-    """Who comes back with a number from before the restart misses nothing of what was since, however much it was."""
+def test_numbers_increase_across_a_restart_and_evicted_events_are_counted() -> None:
+    """A client that resumes with a number from before the restart misses no event since the restart."""
     before, after = EventBus(first=1_000), EventBus(first=1_000_000)
     before.publish(event(n) for n in range(40))
     newest = before.tail()[-1][0]
@@ -65,10 +65,10 @@ def test_numbers_go_on_over_a_restart_and_what_is_forgotten_is_counted() -> None
     after.publish(event(n) for n in range(EventBus.TAIL))
     assert after.tail(newest)[0][0] == 1_000_060
     assert (after.forgotten(newest), after.forgotten(1_000_009), after.forgotten(1_000_059)) == (60, 50, 0)
-    assert after.forgotten(5_000_000) == 60, "of a life that its clock thinks is yet to come"
+    assert after.forgotten(5_000_000) == 60, "a number from a process whose clock was ahead"
 
 
-def test_unsubscribed_listener_hears_nothing_more() -> None:
+def test_unsubscribed_listener_receives_nothing_more() -> None:
     bus = EventBus()
     first: Numbered = []
     second: Numbered = []
@@ -81,7 +81,7 @@ def test_unsubscribed_listener_hears_nothing_more() -> None:
     assert ([n for n, _ in first], [n for n, _ in second]) == ([1], [1, 2])
 
 
-def test_what_a_listener_publishes_comes_after_for_everybody() -> None:
+def test_event_published_by_a_listener_is_delivered_afterwards_to_all() -> None:
     bus = EventBus()
     orders: list[list[int]] = [[], []]
 
@@ -96,7 +96,7 @@ def test_what_a_listener_publishes_comes_after_for_everybody() -> None:
     assert orders == [[1, 2], [1, 2]]
 
 
-def test_every_listener_sees_one_order_whoever_publishes() -> None:
+def test_listeners_see_one_order_with_concurrent_publishers() -> None:
     bus = EventBus()
     got: list[int] = []
     hold, go = threading.Event(), threading.Event()
@@ -113,14 +113,14 @@ def test_every_listener_sees_one_order_whoever_publishes() -> None:
     assert hold.wait(HUNG)
     second = threading.Thread(target=bus.publish, args=([event(2)],))
     second.start()
-    second.join(0.05)  # it cannot end before the first: that is the point
+    second.join(0.05)  # must not finish before the first
     go.set()
     first.join()
     second.join()
     assert got == [1, 2]
 
 
-def test_listener_that_raises_is_logged_and_stops_nobody(caplog: pytest.LogCaptureFixture) -> None:
+def test_listener_that_raises_is_logged_and_does_not_stop_the_others(caplog: pytest.LogCaptureFixture) -> None:
     bus = EventBus()
     got: Numbered = []
 
@@ -140,7 +140,7 @@ def test_event_as_json() -> None:
     assert Event(E.NODE_DEAD, 1_500, {"node": "n2"}).as_json() == {"event": "NODE_DEAD", "at": 1.5, "node": "n2"}
 
 
-def test_released_names_are_those_of_the_design() -> None:
+def test_released_event_names_are_unchanged() -> None:
     names = (
         "WORK_QUEUED WORK_CLAIMED WORK_STARTED WORK_COMPLETED WORK_FAILED WORK_RETRIED WORK_TIMEOUT WORK_RELEASED "
         "WORK_CANCELLED WORK_STALLED NODE_JOINED NODE_SUSPECT NODE_DEAD NODE_LEFT LEADER_ELECTED LEADER_LOST "
@@ -164,11 +164,11 @@ def test_each_job_of_a_joined_event_has_a_number_of_its_own() -> None:
     assert together == [(1, joined(1, 3)), (4, event(4))]
     assert [(n, e.fields, e.also) for n, e in single] == [(n, {"job": f"j{n}"}, ()) for n in (1, 2, 3, 4)]
     assert bus.tail() == single
-    assert bus.tail(2) == single[2:], "a listener may come back from the middle of one"
+    assert bus.tail(2) == single[2:], "a listener may resume within a joined event"
 
 
 @pytest.mark.parametrize("many", [7, 500, EventBus.TAIL, EventBus.TAIL + 1])
-def test_as_many_events_are_remembered_whether_they_were_joined_or_not(many: int) -> None:
+def test_joined_and_single_events_are_retained_equally(many: int) -> None:
     one, other = EventBus(), EventBus()
     for first in range(1, 3 * EventBus.TAIL, many):
         one.publish([joined(first, many)])

@@ -60,16 +60,16 @@ def test_threshold(figures: dict[str, Any], breach: str | None) -> None:
         ("failure_rate", {"completed_hour": 5, "failed_hour": 5}, False),
     ],
 )
-def test_what_stood_under_the_last_leader_ends_when_it_is_seen_to_be_over(
+def test_inherited_breach_is_cleared_only_when_it_is_seen_to_be_over(
     standing: str, figures: dict[str, Any], stands: bool
 ) -> None:
-    """The clocks of a new leader begin afresh: without `standing` none of these would be a breach."""
+    """A new leader's timers start from zero, so none of these would be a breach without `standing`."""
     seen = QueueFigures(**{**CALM, **figures})
     assert judge(seen, HealthSettings()).is_healthy
     assert list(judge(seen, HealthSettings(), {standing}).breaches) == ([standing] if stands else [])
 
 
-def test_verdict_as_the_api_gives_it() -> None:
+def test_verdict_as_json() -> None:
     figures = QueueFigures(**{**CALM, "completed_hour": 1, "failed_hour": 2, "stuck": 11, "pending": 3})
     body = judge(figures, HealthSettings()).as_json(figures)
     assert body["is_healthy"] is False
@@ -90,7 +90,7 @@ def book(told: list[Event]) -> AlertBook:
     return AlertBook(bus)
 
 
-def test_breach_that_lasts_is_one_alert_and_its_end_is_told_once(book: AlertBook, told: list[Event]) -> None:
+def test_lasting_breach_is_raised_once_and_cleared_once(book: AlertBook, told: list[Event]) -> None:
     for minute in range(5):
         book.reconcile("queue", {"stuck_jobs": f"{11 + minute} jobs"}, minute)
     assert [(event.type, event.fields["alert"]) for event in told] == [(E.ALERT_RAISED, "stuck_jobs")]
@@ -113,7 +113,7 @@ def test_sources_do_not_clear_each_others_alerts(book: AlertBook) -> None:
     assert [alert["alert"] for alert in book.standing()] == ["by hand"]
 
 
-def test_alert_raised_by_hand_is_new_once(book: AlertBook, told: list[Event]) -> None:
+def test_manual_alert_is_raised_and_cleared_once(book: AlertBook, told: list[Event]) -> None:
     assert book.raise_alert("a", "one", 1, severity="critical")
     assert not book.raise_alert("a", "two", 2)
     assert book.clear_alert("a", 3)
@@ -122,24 +122,24 @@ def test_alert_raised_by_hand_is_new_once(book: AlertBook, told: list[Event]) ->
     assert told[0].fields["severity"] == "critical"
 
 
-def test_alerts_are_bounded_and_the_one_that_gives_way_is_told(book: AlertBook, told: list[Event]) -> None:
-    """And why: its trouble is not over."""
+def test_alerts_are_bounded_and_an_evicted_one_is_reported(book: AlertBook, told: list[Event]) -> None:
+    """The message must explain the eviction, because the problem is not resolved."""
     for n in range(AlertBook.MAX_STANDING + 1):
         book.raise_alert(f"a{n}", "slow", n, severity="critical" if n < 3 else "warning")
     assert len(book.standing()) == AlertBook.MAX_STANDING
     (gone,) = [event.fields for event in told if event.type is E.ALERT_CLEARED]
-    assert gone["alert"] == "a3", "the eldest of the least severe"
+    assert gone["alert"] == "a3", "the oldest of the least severe"
     assert gone["message"] == "not kept, for there are more than 1000 alerts; it was: slow"
 
 
-def test_an_alert_that_grows_worse_takes_no_others_place(book: AlertBook) -> None:
+def test_escalating_an_alert_evicts_no_other(book: AlertBook) -> None:
     for n in range(AlertBook.MAX_STANDING):
         book.raise_alert(f"a{n}", "slow", n)
     assert book.raise_alert("a5", "down", 9_999, severity="critical")
     assert [alert["message"] for alert in book.standing() if alert["message"] != "slow"] == ["down"]
 
 
-def test_an_alert_that_grows_worse_is_told_once_and_one_that_wavers_no_more(book: AlertBook, told: list[Event]) -> None:
+def test_escalation_is_reported_once_even_if_the_severity_oscillates(book: AlertBook, told: list[Event]) -> None:
     assert book.raise_alert("a", "slow", 1_000)
     for minute in range(2, 9):
         severity = "critical" if minute % 2 else "warning"
@@ -153,7 +153,7 @@ def test_an_alert_that_grows_worse_is_told_once_and_one_that_wavers_no_more(book
     ]
 
 
-def test_a_condition_that_grows_worse_while_it_is_nearly_over_is_told(told: list[Event]) -> None:
+def test_escalation_during_the_calm_period_is_reported(told: list[Event]) -> None:
     book, time = damped(told)
     book.reconcile("file_store", {"files_over_share": "low"}, 0)
     for time.now, severity in ((10.0, "critical"), (20.0, "warning"), (30.0, "critical")):
@@ -164,15 +164,13 @@ def test_a_condition_that_grows_worse_while_it_is_nearly_over_is_told(told: list
 
 
 @pytest.mark.parametrize("told_before", [True, False])
-def test_the_next_leader_tells_that_it_has_grown_worse_if_nobody_had_been_told(
-    told: list[Event], told_before: bool
-) -> None:
+def test_new_leader_reports_an_escalation_that_was_not_notified(told: list[Event], told_before: bool) -> None:
     last = AlertBook(EventBus(), node="n1")
     last.raise_alert("a", "…", 1_000, severity="info")
     if told_before:
         last.mark_notified("a", 1.0, "info")
     last.raise_alert("a", "…", 2_000, severity="warning")
-    last.mark_notified("a", 1.0, "info")  # of its beginning, late: nobody knows yet that it is worse
+    last.mark_notified("a", 1.0, "info")  # a late notification of the original severity, not of the escalation
     last.raise_alert("a", "…", 3_000, severity="critical")
     bus = EventBus()
     bus.subscribe(lambda batch: told.extend(event for _, event in batch))
@@ -183,7 +181,7 @@ def test_the_next_leader_tells_that_it_has_grown_worse_if_nobody_had_been_told(
     assert (type, at_ms, fields["severity"], fields["leader"]) == (E.ALERT_RAISED, 9_000, "critical", "n2")
     assert fields.get("was") == ("info" if told_before else None)
     book.mark_notified("a", 1.0, "critical")
-    assert "was" not in book.shared()[0], "what an earlier release would not take"
+    assert "was" not in book.shared()[0], "an earlier release would reject this field"
 
 
 class Time:
@@ -199,13 +197,13 @@ def damped(told: list[Event]) -> tuple[AlertBook, Time]:
     return AlertBook(bus, calm_seconds=60, monotonic=time), time
 
 
-def test_a_condition_must_be_over_for_a_while(told: list[Event]) -> None:
+def test_alert_is_cleared_only_after_the_calm_period(told: list[Event]) -> None:
     book, time = damped(told)
     book.reconcile("queue", {"queue_depth": "…"}, 0)
     for time.now in (1, 60, 60.9):
         book.reconcile("queue", {}, 0)
         assert book.standing()
-    book.reconcile("queue", {"queue_depth": "…"}, 0)  # it was not over
+    book.reconcile("queue", {"queue_depth": "…"}, 0)  # the condition is back
     for time.now in (70, 129.9):
         book.reconcile("queue", {}, 0)
         assert book.standing()
@@ -215,24 +213,24 @@ def test_a_condition_must_be_over_for_a_while(told: list[Event]) -> None:
 
 
 @pytest.mark.parametrize("period", [20, 130, 300, 900])
-def test_a_flapping_condition_floods_nobody(told: list[Event], period: int) -> None:
-    """Half of the time it is there; looked at every 10 s for a day."""
+def test_flapping_condition_causes_few_events(told: list[Event], period: int) -> None:
+    """The condition holds half of the time, and is checked every 10 s for a day."""
     book, time = damped(told)
     for second in range(0, 86_400, 10):
         time.now = float(second)
         book.reconcile("queue", {"queue_depth": "…"} if second % period < period // 2 else {}, second * 1000)
-    assert 1 <= len(told) <= 24 * 2 * 4, "more than four an hour and their ends"
+    assert 1 <= len(told) <= 24 * 2 * 4, "more than four alerts an hour"
     assert E.ALERT_RAISED in {event.type for event in told}
 
 
-def test_by_hand_it_is_cleared_at_once(told: list[Event]) -> None:
+def test_manual_alert_is_cleared_immediately(told: list[Event]) -> None:
     book, _ = damped(told)
     book.raise_alert("a", "…", 1)
     assert book.clear_alert("a", 2)
 
 
 def handed_over(told: list[Event], *, was_told: bool) -> AlertBook:
-    """The book of a new leader, that copied from the last one what stood there."""
+    """Return the alert book of a new leader, which has copied the previous leader's active alerts."""
     last = AlertBook(EventBus())
     last.reconcile("queue", {"stuck_jobs": "11 jobs"}, 1_000)
     last.reconcile("disk", {"disk_low": "5 MB"}, 1_000)
@@ -250,7 +248,7 @@ def handed_over(told: list[Event], *, was_told: bool) -> AlertBook:
     return book
 
 
-def test_a_new_leader_tells_nothing_twice_and_every_end(told: list[Event]) -> None:
+def test_new_leader_repeats_no_notified_alert_but_reports_its_clearing(told: list[Event]) -> None:
     book = handed_over(told, was_told=True)
     book.reconcile("queue", {"stuck_jobs": "12 jobs"}, 10_000)
     assert not book.raise_alert("by hand", "again", 10_000)
@@ -263,7 +261,7 @@ def test_a_new_leader_tells_nothing_twice_and_every_end(told: list[Event]) -> No
     ]
 
 
-def test_a_new_leader_tells_what_nobody_had_been_told_of(told: list[Event]) -> None:
+def test_new_leader_raises_alerts_that_were_not_notified(told: list[Event]) -> None:
     handed_over(told, was_told=False)
     assert [(event.type, event.fields["alert"], event.fields["since"]) for event in told] == [
         (E.ALERT_RAISED, "stuck_jobs", 1.0),
@@ -271,7 +269,7 @@ def test_a_new_leader_tells_what_nobody_had_been_told_of(told: list[Event]) -> N
     ]
 
 
-def test_who_leads_no_more_says_nothing_of_what_stands_and_knows_it_still(book: AlertBook, told: list[Event]) -> None:
+def test_deposed_leader_hides_leader_alerts_but_remembers_them(book: AlertBook, told: list[Event]) -> None:
     book.reconcile("queue", {"queue_depth": "…"}, 1)
     book.reconcile("disk", {"disk_low": "…"}, 1)
     for name, severity in (("queue_depth", "warning"), ("disk_low", "critical")):
@@ -289,7 +287,7 @@ def test_who_leads_no_more_says_nothing_of_what_stands_and_knows_it_still(book: 
     assert told == []
 
 
-def test_what_a_leader_says_is_looked_at(book: AlertBook) -> None:
+def test_malformed_alerts_from_the_leader_are_ignored(book: AlertBook) -> None:
     sound = {"alert": "a", "severity": "info", "message": "…", "source": "queue", "since": 1.0, "told": True}
     book.replace_shadow(
         [
@@ -307,13 +305,13 @@ def test_what_a_leader_says_is_looked_at(book: AlertBook) -> None:
     assert [alert["alert"] for alert in book.standing()] == ["a"]
 
 
-def test_the_next_life_of_a_node_goes_on(told: list[Event]) -> None:
+def test_alerts_are_restored_after_a_restart(told: list[Event]) -> None:
     before = AlertBook(EventBus())
     before.reconcile("disk", {"disk_low": "…"}, 1_000)
     before.reconcile("gpu", {"gpu_error": "…"}, 1_000)
     before.reconcile("queue", {"stuck_jobs": "…"}, 1_000)
     before.mark_notified("disk_low", 1.0, "critical")
-    before.mark_notified("gpu_error", 5.0, "warning")  # of another time that it stood
+    before.mark_notified("gpu_error", 5.0, "warning")  # refers to another occurrence of the alert
     bus = EventBus()
     bus.subscribe(lambda batch: told.extend(event for _, event in batch))
     book = AlertBook(bus)
@@ -326,7 +324,7 @@ def test_the_next_life_of_a_node_goes_on(told: list[Event]) -> None:
     assert "stuck_jobs" in book.names("queue")
 
 
-def test_a_message_of_a_script_fits_whatever_it_caught(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_emit_alert_escapes_and_truncates_the_message(monkeypatch: pytest.MonkeyPatch) -> None:
     sent: list[dict[str, Any]] = []
 
     class Backend:
@@ -350,14 +348,14 @@ def test_a_message_of_a_script_fits_whatever_it_caught(monkeypatch: pytest.Monke
     ("age", "said"),
     [(5.1, "no leader answers; this was 5 s ago"), (None, "no leader answers; how the queue is, is not known")],
 )
-def test_an_old_copy_calls_nothing_healthy(age: float | None, said: str) -> None:
+def test_stale_copy_is_never_reported_as_healthy(age: float | None, said: str) -> None:
     well = judge(QueueFigures(**CALM), HealthSettings()).as_json(QueueFigures(**CALM))
     told = from_a_copy(well, age)
     assert (told["is_healthy"], told["message"]) == (False, said)
     assert told["details"] == {**well["details"], "breaches": {"no_leader": said}}
 
 
-def test_a_fresh_copy_is_believed_and_an_old_one_keeps_what_was_wrong() -> None:
+def test_fresh_copy_is_trusted_and_a_stale_one_keeps_its_breaches() -> None:
     well = judge(QueueFigures(**CALM), HealthSettings()).as_json(QueueFigures(**CALM))
     assert from_a_copy(well, 5.0) == well
     ill = {

@@ -1,4 +1,4 @@
-"""Warnings are found again in the error text of a job, including the texts that earlier releases stored."""
+"""Extracting warnings from a job's error text, including texts that earlier releases stored."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Nodes that write into one folder: each event of the queue stands there once, whoever is killed and when."""
+"""Nodes that share a log directory write each queue event exactly once, even if one of them is killed."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ FAILED = {"error": "exit code 1", "cause": "exit"}
 
 
 def queued(entry: int, job: str = "j", *, at_ms: int | None = None) -> Event:
-    """An event of the queue, which every copy of it tells."""
+    """Return a queue event, which every voter publishes."""
     return Event(E.WORK_QUEUED, AT + entry if at_ms is None else at_ms, {"job": f"{job}{entry}"}, entry)
 
 
@@ -27,13 +27,13 @@ def told(log: EventLog, events: Iterable[Event]) -> None:
 
 
 def jobs(folder: Path, name: str = "coordination.log") -> list[str]:
-    """Of all lines, oldest first."""
+    """Return the job id of every log line, oldest first."""
     files = [folder / name, *(folder / f"{name}.{n}" for n in range(1, 6))]
     text = "".join(file.read_text() for file in reversed(files) if file.exists())
     return [line.split("job=")[1].split()[0] for line in text.splitlines()]
 
 
-def test_what_every_node_tells_stands_there_once(tmp_path: Path) -> None:
+def test_event_published_by_every_node_is_written_once(tmp_path: Path) -> None:
     logs = [EventLog(tmp_path) for _ in range(3)]
     events = [queued(entry) for entry in range(1, 301)]
     for begin in range(0, 300, 10):
@@ -44,7 +44,7 @@ def test_what_every_node_tells_stands_there_once(tmp_path: Path) -> None:
     assert jobs(tmp_path) == [f"j{entry}" for entry in range(1, 301)]
 
 
-def test_so_do_the_troubles_of_jobs_and_what_the_leader_says(tmp_path: Path) -> None:
+def test_job_failures_and_leader_events_are_written_once(tmp_path: Path) -> None:
     stalled = Event(E.WORK_STALLED, AT + 7, {"job": "j", "error": "no sign of life", "leader": "n1"})
     said = [stalled, stalled._replace(at_ms=AT + 8)]
     heard = [Event.parse(json.loads(json.dumps(event.as_json()))) for event in said]
@@ -56,7 +56,7 @@ def test_so_do_the_troubles_of_jobs_and_what_the_leader_says(tmp_path: Path) -> 
     assert (tmp_path / "work_queue.log").read_text().count("\n") == 3
 
 
-def test_what_one_node_sees_is_written_by_each(tmp_path: Path) -> None:
+def test_node_local_events_are_written_by_each_node(tmp_path: Path) -> None:
     joined = Event(E.NODE_JOINED, AT, {"node": "n1"})
     for _ in range(2):
         log = EventLog(tmp_path)
@@ -76,8 +76,8 @@ def test_nodes_of_two_clusters_do_not_silence_each_other(tmp_path: Path) -> None
     assert jobs(tmp_path) == ["a1", "b1", "a2", "b2", "a3", "b3"]
 
 
-def test_a_node_whose_disk_was_restored_from_a_copy_is_heard(tmp_path: Path) -> None:
-    """Its journal goes on with lower indexes than the log has seen."""
+def test_events_of_a_node_restored_from_a_backup_are_written(tmp_path: Path) -> None:
+    """Its journal continues at lower indexes than the log has seen."""
     first, second = EventLog(tmp_path), EventLog(tmp_path)
     told(first, [queued(entry) for entry in range(1, 10)])
     first.close()
@@ -90,7 +90,7 @@ def test_a_node_whose_disk_was_restored_from_a_copy_is_heard(tmp_path: Path) -> 
 def test_an_entry_with_more_events_than_a_batch_is_written_whole(tmp_path: Path) -> None:
     log = EventLog(tmp_path)
     many = [Event(E.WORK_CANCELLED, AT, {"job": f"j{n}"}, 7) for n in range(5_000)]
-    with log._wake:  # the writer waits
+    with log._wake:  # block the writer
         told(log, [queued(6), *many, queued(8)])
     log.close()
     assert len(jobs(tmp_path)) == 5_002
@@ -108,17 +108,15 @@ def test_rotation_loses_and_repeats_nothing(tmp_path: Path, monkeypatch: pytest.
     assert max(file.stat().st_size for file in tmp_path.glob("coordination.log*")) <= 1_000
 
 
-# -- who is killed ----------------------------------------------------------------------------------------------------
+# -- killed writers ----------------------------------------------------------------------------------------------------
 
 
 class Killed(BaseException):
-    """Nothing else is done by who raises it; its lock ends with it."""
+    """Simulates a kill: the writer does nothing more, and its lock is released."""
 
 
 @pytest.mark.parametrize("written_bytes", [0, 1, 60, None], ids=["before", "at once", "in a line", "behind"])
-def test_a_node_that_is_killed_while_it_writes_leaves_nothing_out_and_nothing_twice(
-    tmp_path: Path, written_bytes: int | None
-) -> None:
+def test_node_killed_while_writing_causes_no_gaps_or_duplicates(tmp_path: Path, written_bytes: int | None) -> None:
     path = tmp_path / "coordination.log"
     heir = SharedLog(path, line)
     heir.write("c", [queued(1)])
@@ -138,7 +136,7 @@ def test_a_node_that_is_killed_while_it_writes_leaves_nothing_out_and_nothing_tw
     assert sorted(jobs(tmp_path)) == ["j1", "j2", "j3", "j4", "s"]
 
 
-# -- what cannot be shared --------------------------------------------------------------------------------------------
+# -- failures of the shared marker -------------------------------------------------------------------------------------
 
 
 def test_a_frozen_node_does_not_silence_the_others(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -153,8 +151,8 @@ def test_a_frozen_node_does_not_silence_the_others(tmp_path: Path, monkeypatch: 
     assert jobs(tmp_path) == ["j1", "j2", "j3"]
 
 
-def test_where_nothing_can_be_noted_a_node_writes_all_it_has(tmp_path: Path) -> None:
-    """A folder in which it may write these files, and make none."""
+def test_node_writes_all_events_if_the_marker_cannot_be_written(tmp_path: Path) -> None:
+    """The node may write the log files but cannot create new files in their directory."""
     (tmp_path / ".coordination.log.written").mkdir()
     log = SharedLog(tmp_path / "coordination.log", line)
     log.write("c", [queued(1)])
@@ -164,7 +162,7 @@ def test_where_nothing_can_be_noted_a_node_writes_all_it_has(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("note", ["", "null", '["x", 1]', '[{"c": 5}, []]', "\x00" * 100])
-def test_a_note_that_means_nothing_is_as_good_as_none(tmp_path: Path, note: str) -> None:
+def test_invalid_marker_is_ignored(tmp_path: Path, note: str) -> None:
     (tmp_path / ".coordination.log.written").write_text(note)
     log = SharedLog(tmp_path / "coordination.log", line)
     log.write("c", [queued(1)])
@@ -172,7 +170,7 @@ def test_a_note_that_means_nothing_is_as_good_as_none(tmp_path: Path, note: str)
     assert jobs(tmp_path) == ["j1"]
 
 
-def test_a_clean_up_of_the_folder_is_survived(tmp_path: Path) -> None:
+def test_logging_continues_after_the_directory_is_emptied(tmp_path: Path) -> None:
     logs = [SharedLog(tmp_path / "coordination.log", line) for _ in range(2)]
     logs[0].write("c", [queued(1)])
     for file in tmp_path.iterdir():
@@ -183,8 +181,8 @@ def test_a_clean_up_of_the_folder_is_survived(tmp_path: Path) -> None:
     assert jobs(tmp_path) == ["j2"]
 
 
-def test_the_note_fits_in_a_page(tmp_path: Path) -> None:
-    """More than that is not written at once: a node that is killed could leave half of it."""
+def test_marker_fits_in_a_page(tmp_path: Path) -> None:
+    """A larger write is not atomic, so a killed node could leave half of it."""
     log = SharedLog(tmp_path / "coordination.log", line)
     for n in range(12):
         said = [Event(E.WORK_STALLED, AT + n, {"job": f"{n}.{job}", "leader": "n1"}) for job in range(400)]

@@ -1,4 +1,4 @@
-"""The supervisor of daemons: backoff, giving up, obeying by name, and never two of one daemon."""
+"""The daemon supervisor: backoff, giving up, control by name, and at most one instance of each daemon."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class FakeClock:
 
 
 class Loop:
-    """A daemon for tests: runs until told to die or cancelled."""
+    """A test daemon that runs until `die` is called or it is cancelled."""
 
     def __init__(self) -> None:
         self.running = 0
@@ -64,7 +64,7 @@ class Loop:
 
 
 class Bench:
-    """A supervisor with one daemon, its clock, its events and the backoffs it asked for."""
+    """A supervisor with one daemon, recording its events and requested backoffs."""
 
     def __init__(self) -> None:
         self.clock, self.loop = FakeClock(), Loop()
@@ -120,14 +120,14 @@ async def test_daemon_that_dies_is_started_again(bench: Bench) -> None:
         (ExceptionGroup("in a TaskGroup", [ExceptionGroup("", [OSError("disk")])]), "OSError: disk"),
     ],
 )
-async def test_any_end_that_nobody_asked_for_is_a_death(bench: Bench, death: BaseException | None, error: str) -> None:
+async def test_any_unrequested_exit_counts_as_a_death(bench: Bench, death: BaseException | None, error: str) -> None:
     bench.supervisor.start_all()
     await bench.loop.die(death)
     await bench.loop.started.wait()
     assert (bench.daemon.restarts, bench.daemon.last_error) == (1, error)
 
 
-async def test_five_quick_deaths_are_the_end_until_somebody_starts_it(bench: Bench) -> None:
+async def test_daemon_fails_after_five_quick_deaths_until_it_is_restarted(bench: Bench) -> None:
     given_up: list[bool] = []
     bench.supervisor.on_failed = lambda daemon, failed: given_up.append(failed)
     bench.supervisor.start_all()
@@ -144,10 +144,10 @@ async def test_five_quick_deaths_are_the_end_until_somebody_starts_it(bench: Ben
     assert given_up == [True, False]
     await bench.loop.die(ValueError("bad"))
     await bench.loop.started.wait()
-    assert bench.deaths[-1] == 1, "a restart by hand gives it all its chances again"
+    assert bench.deaths[-1] == 1, "a manual restart resets the count"
 
 
-async def test_life_of_a_minute_forgives_the_quick_deaths_before_it(bench: Bench) -> None:
+async def test_running_for_a_minute_resets_the_quick_death_count(bench: Bench) -> None:
     bench.supervisor.start_all()
     for lived in (0, 59_999, 60_000, 0):
         await bench.loop.started.wait()
@@ -157,7 +157,7 @@ async def test_life_of_a_minute_forgives_the_quick_deaths_before_it(bench: Bench
     assert bench.deaths == [1, 2, 1, 2]
 
 
-async def test_stop_is_at_once_even_in_backoff(bench: Bench) -> None:
+async def test_stop_is_immediate_even_during_backoff(bench: Bench) -> None:
     asked = asyncio.Event()
 
     def an_hour(deaths: int) -> float:
@@ -205,7 +205,7 @@ async def test_start_of_a_running_daemon_does_nothing(bench: Bench) -> None:
     assert (bench.loop.runs, bench.loop.most) == (1, 1)
 
 
-async def test_restart_by_name_is_counted_and_told(bench: Bench) -> None:
+async def test_restart_by_name_is_counted_and_reported(bench: Bench) -> None:
     bench.supervisor.start_all()
     await bench.loop.started.wait()
     await bench.supervisor.restart(bench.supervisor.get("JOB_REAPER"))
@@ -214,8 +214,8 @@ async def test_restart_by_name_is_counted_and_told(bench: Bench) -> None:
     assert bench.told[-1].fields["reason"] == "by hand"
 
 
-async def test_restarts_at_the_same_time_leave_one_running(bench: Bench) -> None:
-    """The second once saw no task to stop while the first was still stopping it, and started another beside it."""
+async def test_concurrent_restarts_leave_one_instance_running(bench: Bench) -> None:
+    """A second restart must wait while the first is still stopping the task, or it would start another instance."""
     bench.supervisor.start_all()
     await bench.loop.started.wait()
     await asyncio.gather(*(bench.supervisor.restart(bench.daemon) for _ in range(5)))
@@ -224,7 +224,7 @@ async def test_restarts_at_the_same_time_leave_one_running(bench: Bench) -> None
     assert (bench.daemon.state, bench.loop.running) == (DaemonState.RUNNING, 1)
 
 
-async def test_start_and_stop_stress_leaves_no_second_one_and_no_task(bench: Bench) -> None:
+async def test_start_and_stop_stress_leaves_no_duplicate_and_no_task(bench: Bench) -> None:
     before = asyncio.all_tasks()
     for n in range(200):
         bench.supervisor.start(bench.daemon)
@@ -238,7 +238,7 @@ async def test_start_and_stop_stress_leaves_no_second_one_and_no_task(bench: Ben
     assert asyncio.all_tasks() == before
 
 
-def test_unknown_name_is_told_with_the_known_ones() -> None:
+def test_unknown_name_error_lists_the_known_ones() -> None:
     supervisor = Supervisor(FakeClock(), EventBus())
     supervisor.add(REAPER, Loop())
     with pytest.raises(Refused, match="no daemon 'reaper'; there are: job_reaper") as refused:

@@ -1,4 +1,4 @@
-"""Which trouble a person reads first, and what is said of single jobs."""
+"""The order in which alerts are shown, and the alerts about individual jobs."""
 
 from __future__ import annotations
 
@@ -15,23 +15,23 @@ def alert(name: str, severity: str = "critical", since: float = 0.0, **more: Any
     return {"alert": name, "severity": severity, "since": since, **more}
 
 
-def test_the_worst_is_first_and_of_equal_ones_the_cause() -> None:
+def test_alerts_are_sorted_by_severity_and_then_cause_first() -> None:
     in_order = [
         alert("no_leader"),
         alert("node_dead:n3", since=9.0),
         alert("node_dead:n2", since=5.0),
-        alert("backup"),  # an operator's own
+        alert("backup"),  # raised by an operator
         alert("clock_off:n3", "warning"),
         alert("queue_depth", "warning", since=9.0),
         alert("fits_nowhere", "info"),
-        alert("no_leader", "loud"),  # of a later release
+        alert("no_leader", "loud"),  # a severity from a later release
         alert("votes_lost", over=True),
     ]
     assert worst_first(reversed(in_order)) == in_order
     assert lasting(reversed(in_order)) == in_order[:-1]
 
 
-def test_an_alert_says_when_its_condition_is_over_before_it_is_cleared() -> None:
+def test_alert_is_marked_over_before_it_is_cleared() -> None:
     now = 0.0
     book = AlertBook(EventBus(), calm_seconds=60.0, monotonic=lambda: now)
     book.reconcile("queue", {"queue_depth": "deep"}, 1)
@@ -44,14 +44,14 @@ def test_an_alert_says_when_its_condition_is_over_before_it_is_cleared() -> None
     assert book.count_active() == 1
 
 
-def test_what_lasts_grows_worse() -> None:
+def test_lasting_alert_escalates() -> None:
     book = AlertBook(EventBus())
     for at_ms, severity in ((0, "info"), (599_999, "info"), (600_000, "warning"), (10**9, "warning")):
         book.reconcile("work", {"silent_jobs": "x"}, at_ms)
         assert [row["severity"] for row in book.standing()] == [severity]
 
 
-def test_single_jobs_are_told_with_what_to_press() -> None:
+def test_job_alerts_include_the_command_to_run() -> None:
     why = (
         "fits on none of 3 nodes, even when idle: needs 2 TB of memory; the largest node has 16000 MB on n1 (fails on "
         "3 of 3 nodes); needs 8 GPUs; the most on one node is 4"

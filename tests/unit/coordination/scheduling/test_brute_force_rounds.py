@@ -24,7 +24,7 @@ from tests.unit.coordination.scheduling.brute_force import NAMES, random_offer, 
 
 SEEDS, STEPS = 8, 100
 PLACES = 4
-LOOP_TURNS = 30  # of the event loop; the journal answers synchronously, so the number that a step needs is fixed
+LOOP_TURNS = 30  # event loop iterations per step; fixed, because the journal responds synchronously
 
 
 class Cluster(Workers):

@@ -1,4 +1,4 @@
-"""The best open node for a need, without a look at every node each time: what a look at all of them would say."""
+"""The candidate index finds the same best open node for a need as a scan of all nodes."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_only_open_nodes_are_candidates() -> None:
     assert best(made, need()) == "a"
 
 
-def test_what_is_taken_and_given_moves_the_choice() -> None:
+def test_taking_and_returning_capacity_changes_the_best_node() -> None:
     made, wanted = fleet(box("a", cpus=2), box("b", cpus=3)), need(cpus=2)
     assert best(made, wanted) == "a"
     made.take(wanted, "a", ())
@@ -46,7 +46,7 @@ def test_what_is_taken_and_given_moves_the_choice() -> None:
     assert best(made, wanted) == "a"
 
 
-def test_candidates_come_best_first_and_are_all_there_again() -> None:
+def test_candidates_come_best_first_on_every_iteration() -> None:
     made, wanted = fleet(*(box(f"n{n}", cpus=n) for n in (5, 3, 9, 1))), need(cpus=2)
     for _ in range(3):
         assert [found.name for found in made.candidates(wanted)] == ["n3", "n5", "n9"]
@@ -54,7 +54,7 @@ def test_candidates_come_best_first_and_are_all_there_again() -> None:
     assert best(made, wanted) == "n3"
 
 
-def test_node_that_is_gone_is_no_candidate() -> None:
+def test_removed_node_is_not_a_candidate() -> None:
     made = fleet(box("a"), box("b", cpus=9))
     assert best(made, need()) == "a"
     made.remove("a")
@@ -63,27 +63,27 @@ def test_node_that_is_gone_is_no_candidate() -> None:
     assert made.open == {"b"}
 
 
-def test_the_object_that_stands_for_a_node_stays_while_its_kind_does() -> None:
+def test_node_object_is_reused_while_its_hardware_is_unchanged() -> None:
     made = fleet(box("a"))
     node = made.nodes["a"]
     assert made.put(Node.of(box("a"))) is node
     assert made.put(Node.of(box("a", cpus=4))) is not node
 
 
-def test_new_node_may_serve_what_none_could() -> None:
+def test_new_node_can_make_a_need_satisfiable() -> None:
     made, wanted = fleet(box("a")), need(gpus=1)
     assert made.could(wanted) is None
     made.put(Node.of(box("b", gpus=1)))
     assert made.could(wanted) is wanted
 
 
-def test_gang_could_start_only_where_there_are_nodes_enough() -> None:
+def test_gang_is_satisfiable_only_with_enough_nodes() -> None:
     made = fleet(box("a"), box("b"))
     assert made.could(need(nodes=2)) is not None
     assert made.could(need(nodes=3)) is None
 
 
-def test_hint_is_followed_as_far_as_any_node_could() -> None:
+def test_hint_is_dropped_when_no_node_satisfies_it() -> None:
     made = fleet(box("a"), box("b"))
     wanted = need(avoid=["a"])
     assert made.could(wanted) is wanted
@@ -103,7 +103,7 @@ def test_disk_that_comes_free_is_seen() -> None:
     assert best(made, wanted) == "a"
 
 
-def test_equal_costs_are_settled_by_name() -> None:
+def test_ties_are_broken_by_name() -> None:
     class Flat:
         epoch = 0
 
@@ -114,7 +114,7 @@ def test_equal_costs_are_settled_by_name() -> None:
     assert [found.name for found in made.candidates(need())] == ["a", "b", "c"]
 
 
-def test_scoring_that_changes_its_mind_is_asked_again() -> None:
+def test_new_scoring_epoch_rescores_the_nodes() -> None:
     class Fickle(FirstGpus):
         epoch, sign = 0, 1
 
@@ -213,7 +213,7 @@ class FleetAgreesWithALookAtAllNodes(RuleBasedStateMachine):
 TestFleetAgrees = FleetAgreesWithALookAtAllNodes.TestCase
 
 
-def test_needs_that_nobody_uses_any_more_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cached_rankings_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coordination.scheduling.candidates.MAX_RANKS", 4)
     made = fleet(box("a"))
     for n in range(1, 20):

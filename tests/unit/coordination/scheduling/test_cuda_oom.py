@@ -1,4 +1,4 @@
-"""What processes print when a GPU's memory is full, and what only looks like it."""
+"""Recognizing GPU out-of-memory messages, and rejecting similar ones."""
 
 from __future__ import annotations
 
@@ -43,10 +43,10 @@ SOMETHING_ELSE = {
 
 
 @pytest.mark.parametrize("text", OUT_OF_MEMORY.values(), ids=OUT_OF_MEMORY)
-def test_words_of_a_full_gpu_are_recognised(text: str) -> None:
+def test_gpu_out_of_memory_messages_are_recognised(text: str) -> None:
     assert is_cuda_oom(f"step 1\n{text}\nlater words")
 
 
 @pytest.mark.parametrize("text", SOMETHING_ELSE.values(), ids=SOMETHING_ELSE)
-def test_other_failures_are_not_taken_for_it(text: str) -> None:
+def test_other_failures_are_not_recognised_as_gpu_out_of_memory(text: str) -> None:
     assert not is_cuda_oom(text)

@@ -1,4 +1,4 @@
-"""Which node is found to make jobs fail, and which is not, as the jobs may be at fault."""
+"""The counters that decide whether failures are attributed to a node or to its jobs."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def fails(trouble: FailingNodes, node: str, *jobs: str, now: int = 0) -> bool:
 FIVE = [f"j{n}" for n in range(JOBS)]
 
 
-def test_a_node_on_which_different_jobs_fail_in_a_row_is_found_out() -> None:
+def test_node_with_consecutive_failures_of_different_jobs_is_detected() -> None:
     trouble = FailingNodes()
     trouble.note("good", "x", True, 0)
     assert not fails(trouble, "bad", *FIVE[1:])
@@ -28,7 +28,7 @@ def test_a_node_on_which_different_jobs_fail_in_a_row_is_found_out() -> None:
 
 
 @pytest.mark.parametrize("case", ["one job", "a success between", "long ago", "others fail too", "no other node"])
-def test_what_may_not_be_the_nodes_fault_is_not_held_against_it(case: str) -> None:
+def test_inconclusive_failures_do_not_count_against_a_node(case: str) -> None:
     trouble, now = FailingNodes(), 0
     if case != "no other node":
         trouble.note("other", "x", case != "others fail too", WINDOW_MS)
@@ -45,7 +45,7 @@ def test_what_may_not_be_the_nodes_fault_is_not_held_against_it(case: str) -> No
     assert not fails(trouble, "n", *(["same"] * 50 if case == "one job" else FIVE))
 
 
-def test_what_is_counted_as_it_comes_is_what_counting_anew_would_tell() -> None:
+def test_incremental_counts_match_a_full_recount() -> None:
     draw, trouble, now = random.Random(7), FailingNodes(), 0
     ends_of = defaultdict[str, deque[tuple[int, str, bool]]](lambda: deque(maxlen=REMEMBERED))
     for n in range(4_000):
@@ -66,7 +66,7 @@ def test_what_is_counted_as_it_comes_is_what_counting_anew_would_tell() -> None:
 
 
 def steps(work: Callable[[], Any]) -> int:
-    """How many lines of Python it takes, which no busy machine changes."""
+    """Return the number of Python trace events in `work`, which does not depend on machine load."""
     n = 0
 
     def count(*_: object) -> Any:
@@ -82,8 +82,8 @@ def steps(work: Callable[[], Any]) -> int:
     return n
 
 
-def test_a_bad_batch_on_a_large_cluster_does_not_stop_the_leader() -> None:
-    """Each failure looked at everything that had ended on every node."""
+def test_cost_of_a_failure_does_not_grow_with_the_history() -> None:
+    """A failure must not scan the results of every node, or a bad batch would stall the leader of a large cluster."""
 
     def cost(ends: int) -> int:
         trouble = FailingNodes()
@@ -102,9 +102,9 @@ def test_nothing_is_kept_of_nodes_that_are_gone() -> None:
     assert trouble._nodes == {}
 
 
-def test_a_node_that_ate_everything_first_is_found_out_once_others_have_ended_something() -> None:
+def test_failing_node_is_detected_only_after_another_node_succeeds() -> None:
     trouble = FailingNodes()
-    assert not any(trouble.note("sick", f"j{n}", False, n) for n in range(JOBS + 3)), "it may be the jobs"
+    assert not any(trouble.note("sick", f"j{n}", False, n) for n in range(JOBS + 3)), "the jobs may be at fault"
     assert trouble.black_holes(JOBS + 3) == []
     trouble.note("well", "j0", True, JOBS + 4)
     assert trouble.black_holes(JOBS + 4) == ["sick"]

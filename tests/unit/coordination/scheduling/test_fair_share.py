@@ -1,4 +1,4 @@
-"""Fair shares: what is held now and what was held lately, by group and by kind."""
+"""Fair shares: current and recent usage, by group and by kind."""
 
 from __future__ import annotations
 
@@ -14,23 +14,23 @@ def shares() -> FairShares:
     return FairShares({"heavy": 2.0}, {"cheap": 0.5}, half_life_ms=HOUR)
 
 
-def test_what_is_held_counts_at_once(shares: FairShares) -> None:
+def test_current_usage_counts_immediately(shares: FairShares) -> None:
     shares.add("a", "k", 0.25, 0)
     assert shares.of_group("a", 0) == 0.25
     shares.add("a", "k", -0.25, 0)
     assert shares.of_group("a", 0) == 0
 
 
-def test_what_was_held_halves_every_half_life(shares: FairShares) -> None:
+def test_past_usage_halves_every_half_life(shares: FairShares) -> None:
     shares.add("a", "k", 1.0, 0)
-    assert shares.of_group("a", HOUR) == pytest.approx(1.5), "held, and half of what would be remembered"
+    assert shares.of_group("a", HOUR) == pytest.approx(1.5), "current usage plus half of the long-term value"
     shares.add("a", "k", -1.0, HOUR)
     assert shares.of_group("a", HOUR) == pytest.approx(0.5)
     assert shares.of_group("a", 2 * HOUR) == pytest.approx(0.25)
     assert shares.of_group("a", 3 * HOUR) == pytest.approx(0.125)
 
 
-def test_memory_does_not_depend_on_how_often_it_is_asked() -> None:
+def test_decay_does_not_depend_on_how_often_it_is_read() -> None:
     seldom, often = FairShares(half_life_ms=HOUR), FairShares(half_life_ms=HOUR)
     for shares in (seldom, often):
         shares.add("a", "k", 0.5, 0)
@@ -39,19 +39,19 @@ def test_memory_does_not_depend_on_how_often_it_is_asked() -> None:
     assert often.of_group("a", HOUR) == pytest.approx(seldom.of_group("a", HOUR))
 
 
-def test_weight_divides(shares: FairShares) -> None:
+def test_usage_is_divided_by_the_weight(shares: FairShares) -> None:
     shares.add("heavy", "k", 0.5, 0)
     shares.add("light", "k", 0.5, 0)
     assert shares.of_group("heavy", 0) == shares.of_group("light", 0) / 2
 
 
-def test_own_part_can_be_left_out(shares: FairShares) -> None:
+def test_own_usage_can_be_excluded(shares: FairShares) -> None:
     shares.add("a", "k", 0.25, 0)
     shares.add("a", "k", 0.5, 0)
     assert shares.of_group("a", 0, 0.25) == 0.5
 
 
-def test_kinds_below_their_floor_are_told(shares: FairShares) -> None:
+def test_kinds_below_their_floor_are_listed(shares: FairShares) -> None:
     shares.add("a", "cheap", 0.4, 0)
     shares.add("a", "dear", 0.57, 0)
     shares.add("b", "seldom", 0.03, 0)
@@ -59,18 +59,18 @@ def test_kinds_below_their_floor_are_told(shares: FairShares) -> None:
     assert FLOOR == 0.05
 
 
-def test_where_nothing_was_used_nobody_is_below(shares: FairShares) -> None:
+def test_no_kind_is_below_its_floor_without_any_usage(shares: FairShares) -> None:
     assert shares.kinds_below_floor({"cheap", "dear"}, 0) == set()
 
 
-def test_parts_of_all_use_are_told_for_people(shares: FairShares) -> None:
+def test_groups_reports_fractions_of_the_total_usage(shares: FairShares) -> None:
     assert shares.groups(0) == {}
     shares.add("a", "k", 0.6, 0)
     shares.add("b", "k", 0.2, 0)
     assert shares.groups(0) == pytest.approx({"a": 0.75, "b": 0.25})
 
 
-def test_names_of_the_long_idle_are_forgotten(shares: FairShares) -> None:
+def test_long_idle_groups_are_forgotten(shares: FairShares) -> None:
     shares.add("gone", "k", 0.5, 0)
     shares.add("gone", "k", -0.5, HOUR)
     shares.add("here", "k", 0.5, 0)
@@ -80,8 +80,8 @@ def test_names_of_the_long_idle_are_forgotten(shares: FairShares) -> None:
     assert list(shares.groups(40 * HOUR)) == ["here"]
 
 
-def test_use_is_never_less_than_nothing(shares: FairShares) -> None:
-    """What a job held is told twice if the cluster has grown meanwhile; that must not make a debt."""
+def test_usage_is_never_negative(shares: FairShares) -> None:
+    """If the cluster size changes while a job runs, its share at the end differs from its share at the start."""
     shares.add("a", "k", 0.1, 0)
     shares.add("a", "k", -0.2, 0)
     assert shares.of_group("a", 0) == 0

@@ -1,4 +1,4 @@
-"""What a job needs, what a node has, whether the one fits the other, and which of its GPUs are near each other."""
+"""Job requirements, node capacity, whether one fits the other, and GPU topology."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def gpu(uuid: str, **changes: Any) -> GpuOffer:
 
 
 def need(**requires: Any) -> Need:
-    """Compiled from what an author writes; the hints of failed attempts may be among it."""
+    """Compile a job's requirements, which may include placement hints."""
     return compile_need(with_defaults(requires))
 
 
@@ -76,13 +76,13 @@ BOX = Offer(
     ],
     ids=str,
 )
-def test_node_fits_what_it_has_enough_of(requires: dict[str, Any], fits: bool) -> None:
+def test_node_fits_exactly_the_requirements_that_it_meets(requires: dict[str, Any], fits: bool) -> None:
     node = Node.of(BOX)
     assert (node.fitting(need(**requires)) is not None) is fits
     assert (node.admits(need(**requires)) is not None) is fits
 
 
-def test_only_gpus_that_serve_are_counted() -> None:
+def test_only_suitable_gpus_are_counted() -> None:
     gpus = (gpu("a", model="T4"), gpu("b", memory_mb=40_000, memory_free_mb=40_000), gpu("c"), gpu("d", healthy=False))
     node = Node.of(Offer(node="n", cpus=8, gpus=gpus))
     assert node.fitting(need(gpus=1, gpu_model="A100")) == [1, 2]
@@ -91,7 +91,7 @@ def test_only_gpus_that_serve_are_counted() -> None:
     assert node.fitting(need(gpus=4)) is None
 
 
-def test_what_is_taken_now_is_not_what_it_never_has() -> None:
+def test_busy_node_admits_needs_that_do_not_fit_now() -> None:
     busy = Offer(node="n", cpus=1, memory_mb=10, gpus=(gpu("G1", share_free=0.5, memory_free_mb=9_000), gpu("G2")))
     node = Node.of(busy, Offer(node="n", cpus=8, memory_mb=16_000, gpus=(gpu("G1"), gpu("G2"))))
     for wanted in (need(cpus=2), need(memory_mb=11), need(gpus=2), need(gpus=2, gpu_memory_mb=10_000)):
@@ -102,15 +102,15 @@ def test_what_is_taken_now_is_not_what_it_never_has() -> None:
     assert node.fitting(need(gpus=1, gpu_share=0.5, gpu_memory_mb=9_001)) == [1]
 
 
-def test_gpu_that_is_gone_or_unhealthy_serves_nothing() -> None:
+def test_missing_or_unhealthy_gpu_is_not_offered() -> None:
     total = Offer(node="n", cpus=8, gpus=(gpu("G1"), gpu("G2"), gpu("G3")))
     node = Node.of(Offer(node="n", cpus=8, gpus=(gpu("G1"), gpu("G3", healthy=False))), total)
     assert node.fitting(need(gpus=1)) == [0]
     assert node.admits(need(gpus=3)) == (0, 1, 2), "they may come back"
 
 
-def test_disk_that_was_filled_or_freed_by_others_counts_at_once() -> None:
-    """What a node has in all of its disk moves all the time; what was found of it a moment ago must not bind."""
+def test_change_in_disk_space_takes_effect_immediately() -> None:
+    """A node's available disk space changes constantly, so earlier results must not be cached."""
     node = Node.of(Offer(node="n", cpus=8, disk_mb=10))
     wanted = need(disk_mb=100)
     assert node.admits(wanted) is None
@@ -119,7 +119,7 @@ def test_disk_that_was_filled_or_freed_by_others_counts_at_once() -> None:
     assert node.fitting(wanted) == []
 
 
-def test_one_job_with_a_word_on_a_node() -> None:
+def test_anti_affinity_allows_one_job_per_tag_on_a_node() -> None:
     node = Node.of(BOX)
     database, other = need(anti_affinity="database"), need(anti_affinity="web")
     node.take(database, ())
@@ -132,7 +132,7 @@ def test_one_job_with_a_word_on_a_node() -> None:
 
 @pytest.mark.parametrize("parts", range(2, 21))
 def test_equal_shares_make_a_whole(parts: int) -> None:
-    """Whatever floats say: a demand is rounded up to thousandths, so that n of them never are more than one GPU."""
+    """Shares are rounded up to thousandths, so that float errors never overcommit a GPU."""
     node = Node.of(Offer(node="n1", cpus=64, gpus=(gpu("G1"),)))
     wanted, placed = need(gpus=1, gpu_share=1 / parts, gpu_memory_mb=80_000 // parts, cpus=0), 0
     while node.fitting(wanted) is not None:
@@ -156,7 +156,7 @@ SHAPES = st.fixed_dictionaries(
 
 
 @given(st.lists(st.tuples(SHAPES, st.permutations([0, 1])), max_size=12), st.randoms(use_true_random=False))
-def test_what_is_taken_and_given_back_in_any_order_is_exactly_what_it_was(moves: list[Any], random: Any) -> None:
+def test_returning_capacity_in_any_order_restores_the_node(moves: list[Any], random: Any) -> None:
     node, untouched = Node.of(BOX), Node.of(BOX)
     taken = [(need(**shape), tuple(gpus[: shape.get("gpus", 0)])) for shape, gpus in moves]
     for wanted, gpus in taken:
@@ -168,14 +168,14 @@ def test_what_is_taken_and_given_back_in_any_order_is_exactly_what_it_was(moves:
     assert repr(node) == repr(untouched)
 
 
-def test_copy_moves_by_itself() -> None:
+def test_copy_is_independent_of_the_original() -> None:
     node = Node.of(BOX)
     copy = node.copy()
     copy.take(need(gpus=2, anti_affinity="x"), (0, 1))
     assert node.fitting(need(gpus=2, anti_affinity="x", cpus=8)) == [0, 1]
 
 
-def test_nodes_are_of_one_kind_if_they_differ_only_in_what_is_free() -> None:
+def test_nodes_are_the_same_kind_if_only_their_free_capacity_differs() -> None:
     one = Node.of(Offer(node="n1", cpus=1, gpus=(gpu("G1", share_free=0.2),), labels={"zone": "eu"}), BOX)
     assert one.same_kind(Node.of(BOX))
     assert not one.same_kind(Node.of(Offer(node="n", cpus=1)))
@@ -200,14 +200,14 @@ def test_equal_requirements_are_one_shape_in_any_order() -> None:
     assert read_shape("{}")["cpus"] == 1.0
 
 
-def test_one_text_is_one_need() -> None:
+def test_equal_texts_compile_to_the_same_need() -> None:
     assert need_of('{"gpus":1}') is need_of('{"gpus":1}')
     assert need_of('{"gpus":1}') != need_of('{"gpus":2}')
 
 
 def test_demands_are_rounded_up() -> None:
     assert need(cpus=0.0001).cpu_milli == 1
-    assert need(cpus=0.3).cpu_milli == 300, "which floats say is a little more than it is"
+    assert need(cpus=0.3).cpu_milli == 300, "float error must not round it up"
     assert need(gpus=1, gpu_share=0.3335).share == 334
 
 
@@ -217,7 +217,7 @@ def test_share_counts_only_with_a_gpu() -> None:
     assert need(gpus=4).gpu_milli == 4_000
 
 
-def test_hints_are_given_up_one_after_the_other() -> None:
+def test_hints_are_dropped_one_at_a_time() -> None:
     hinted = need(gpus=1, avoid=["n1"], gpu_memory_above_mb=24_000)
     hints = [(variant.avoid, variant.gpu_memory_above_mb) for variant in without_hints(hinted)]
     assert hints == [({"n1"}, 24_000), (set(), 24_000), ({"n1"}, 0), (set(), 0)]
@@ -225,11 +225,11 @@ def test_hints_are_given_up_one_after_the_other() -> None:
     assert without_hints(plain) == (plain,)
 
 
-# -- GPUs that are near each other -----------------------------------------------------------------------------------
+# -- GPU topology ------------------------------------------------------------------------------------------------------
 
 
 def linked(*islands: str, numa: str = "") -> Node:
-    """One GPU a letter; NVLink joins those of an island; `numa` gives each one's NUMA node, by the letters."""
+    """Build a node with one GPU per letter. NVLink connects each island, and `numa` lists each GPU's NUMA node."""
     links = {letter: tuple(other for other in island if other != letter) for island in islands for letter in island}
     letters = sorted(links)
     nodes = dict(zip(letters, numa or ["-1"] * len(letters), strict=True))
@@ -263,8 +263,8 @@ def test_gpus_of_one_job_are_near_each_other(node: Node, free: str, wanted: int,
     assert node.uuids(closest(node, node.numbers(free), wanted)) == tuple(chosen)
 
 
-def test_chain_of_links_is_used_where_it_is_joined() -> None:
-    """Not every machine joins all with all: in a ring of four a is joined to b and d only."""
+def test_partially_linked_gpus_are_chosen_along_their_links() -> None:
+    """Links need not form a full mesh. In a ring of four, a is linked only to b and d."""
     ring = {"a": "bd", "b": "ac", "c": "bd", "d": "ac"}
     node = Node.of(Offer(node="n", gpus=tuple(gpu(name, links=tuple(ring[name])) for name in ring)))
     chosen = node.uuids(closest(node, node.numbers("acd"), 2))
@@ -277,7 +277,7 @@ def test_chain_of_links_is_used_where_it_is_joined() -> None:
 @given(
     st.lists(st.lists(st.integers(0, 7), max_size=3), min_size=8, max_size=8), st.sets(st.integers(0, 7), min_size=1)
 )
-def test_closest_gives_what_was_asked_for_of_what_is_free(links: list[list[int]], free: set[int]) -> None:
+def test_closest_returns_the_requested_number_of_free_gpus(links: list[list[int]], free: set[int]) -> None:
     node = Node.of(Offer(node="n", gpus=tuple(gpu(str(n), links=tuple(map(str, to))) for n, to in enumerate(links))))
     for wanted in range(1, len(free) + 1):
         chosen = closest(node, sorted(free), wanted)

@@ -1,4 +1,4 @@
-"""Over time: who waits how long, what is promised is kept, and the nodes are not idle for it (see `scheduling`)."""
+"""Scheduling over virtual time: waiting times, reservations, fairness and utilization."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import pytest
 from coordination.scheduling.planner import PlanPolicy
 from tests.unit.coordination.scheduling.virtual_cluster import SECOND, Job, Simulation, box, mixed, need, utilisation
 
-DRAWN = "P2P_CAMPAIGN" in os.environ  # new ones each time
+DRAWN = "P2P_CAMPAIGN" in os.environ  # use random seeds
 OTHERS = [
     pytest.param(None if DRAWN else 1_000 + n, id=f"other{n}", marks=pytest.mark.campaign("scale")) for n in range(12)
 ]
@@ -20,18 +20,18 @@ OTHERS = [
 
 @pytest.fixture(params=[1, *OTHERS])
 def seed(request: pytest.FixtureRequest) -> int:
-    """The same stories in every run; ``P2P_CAMPAIGN`` draws others each time."""
+    """A fixed seed. With ``P2P_CAMPAIGN``, the campaign's seeds are random."""
     told: int | None = request.param
     return random.randrange(1 << 32) if told is None else told
 
 
-# -- what is promised is kept ----------------------------------------------------------------------------------------
+# -- reservations ------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("gangs", [False, True], ids=["single nodes", "gangs too"])
 def test_backfill_never_delays_a_reserved_job(seed: int, gangs: bool) -> None:
-    """Jobs of equal priority, of groups whose shares change all the time: whoever has been promised a moment starts at
-    that moment or before, whatever has come and started since."""
+    """With equal priorities and changing group shares, a job starts no later than its reserved time, whatever arrives
+    in the meantime."""
     dice = random.Random(seed)
     simulation = Simulation([box(f"n{n}", gpus=4) for n in range(dice.choice([1, 2, 4]) if not gangs else 4)])
     at = 0
@@ -46,12 +46,12 @@ def test_backfill_never_delays_a_reserved_job(seed: int, gangs: bool) -> None:
         if simulation.jobs[seq].starts[0] > promised
     }
     assert not late, f"seed {seed}: (promised, started)"
-    assert simulation.promised, "some had to wait for a promised moment"
+    assert simulation.promised, "no job needed a reservation"
 
 
 def test_gang_of_eight_starts_within_its_reservation(seed: int) -> None:
-    """Eight nodes, always busy with small jobs of others that never end coming: the gang needs all of them at once. It
-    starts when it was promised to: after what runs when it comes, and after what was promised room before it."""
+    """A gang needs all eight nodes while an endless stream of small jobs keeps them busy. It starts by its reserved
+    time, after the running jobs and earlier reservations."""
     dice = random.Random(seed)
     simulation = Simulation([box(f"n{n}", gpus=2) for n in range(8)])
     small, longest = need(gpus=1), 60 * SECOND
@@ -87,8 +87,8 @@ def test_backfilling_keeps_the_gpus_busier() -> None:
     assert min(gains) > 1.05, gains
 
 
-def test_unknown_times_are_waited_out_without_being_overtaken() -> None:
-    """Nothing here has a limit, so nobody knows when; but the room is kept, and it comes."""
+def test_reservation_without_time_limits_is_not_overtaken() -> None:
+    """No job has a time limit, so the start time is unknown, but the capacity is still reserved."""
     simulation = Simulation([box("n1", gpus=4), box("n2", gpus=4)])
     small = need(gpus=1)
 
@@ -106,7 +106,7 @@ def test_unknown_times_are_waited_out_without_being_overtaken() -> None:
     assert whole.seq not in simulation.promised
 
 
-# -- nobody starves --------------------------------------------------------------------------------------------------
+# -- starvation --------------------------------------------------------------------------------------------------------
 
 
 class Flood:
@@ -162,13 +162,13 @@ class Flood:
         self.submit(job.lane)
 
     def bound_of_a_group(self) -> float:
-        """How long a group can be without an end of one of its jobs.
+        """Return an upper bound on the time between two finished jobs of a group.
 
-        Whoever comes first in the order has room kept for it behind at most `RESERVATIONS` others, each of which takes
-        at most `LONGEST` to start and as long to end: a turn is over after `turn`. A group that has nothing for a time
-        t has at most 2^(-t/half-life) x 2 left in its account. One that is served gains at least q (the least job, for
-        the shortest time). In as many turns as there are groups some other one comes first twice; the second time it
-        has q, halved for that while, in its account. So once 2^(-t/half-life) x 2 x weights < q that cannot be.
+        The first job in the order gets a reservation behind at most `RESERVATIONS` others. Each of those takes at most
+        `LONGEST` to start and as long to finish, which gives `turn`. After a time t without service, a group's usage is
+        at most 2 x 2^(-t/half-life). A served group gains at least q (the smallest job for the shortest time). Within
+        as many turns as there are groups, some other group comes first twice, and by the second time it has a usage of
+        q, decayed for that interval. That is impossible once 2^(-t/half-life) x 2 x weights < q.
         """
         simulation = self.simulation
         least = min(simulation.planner.part_of_all(shape) for _, _, shape, _, _ in self.templates)
@@ -178,18 +178,18 @@ class Flood:
         return self.HALF_LIFE * math.log2(2 * weights / q) + 2 * len(self.groups) * turn + self.LONGEST
 
     def bound_of_a_kind(self) -> float:
-        """Below its floor it is first when its group is, but for other kinds below theirs that are more important; each
-        of those is above its floor again after a half-life in which it is served."""
+        """A kind below its floor comes first in its group, except for higher-priority kinds that are also below theirs.
+        Each of those is above its floor again after being served for a half-life."""
         return len(self.kinds) * (self.bound_of_a_group() + self.HALF_LIFE)
 
 
 @pytest.mark.campaign("scale")
-def test_a_group_whose_jobs_always_make_way_ends_some_of_them() -> None:
+def test_group_whose_jobs_are_always_preempted_still_finishes_some() -> None:
     test_no_group_and_no_kind_starves(24_913_829)
 
 
 def test_no_group_and_no_kind_starves(seed: int) -> None:
-    """Endless work of all priorities, preemption allowed: each group and kind ends a job at least every so often."""
+    """With endless work of all priorities and preemption, each group and kind finishes a job within its bound."""
     flood = Flood(seed)
     horizon = int(1.2 * flood.bound_of_a_kind())
     flood.simulation.run(until=horizon)
@@ -201,8 +201,8 @@ def test_no_group_and_no_kind_starves(seed: int) -> None:
 
 
 @pytest.mark.parametrize("weights", [(1.0, 1.0), (1.0, 3.0)])
-def test_groups_get_what_their_weights_say(weights: tuple[float, float]) -> None:
-    """Jobs of one size, more than fit: the time each group holds GPUs is as its weight. One job at a time too."""
+def test_groups_share_gpu_time_by_weight(weights: tuple[float, float]) -> None:
+    """With a backlog of equal jobs, each group's GPU time is proportional to its weight, even on a single GPU."""
     for gpus in (1, 4):
         simulation = Simulation([box("n", gpus=gpus)], weights=dict(zip("ab", weights, strict=True)))
         held = {"a": 0, "b": 0}
@@ -219,7 +219,7 @@ def test_groups_get_what_their_weights_say(weights: tuple[float, float]) -> None
         assert held["b"] / held["a"] == pytest.approx(weights[1] / weights[0], rel=0.15)
 
 
-def test_urgent_work_that_never_ends_leaves_every_kind_its_floor() -> None:
+def test_endless_urgent_work_leaves_every_kind_its_floor() -> None:
     simulation = Simulation([box("n", gpus=2)], floors={"selfplay": 0.2}, half_life_ms=60 * SECOND)
     held = {"training": 0, "selfplay": 0}
 
@@ -239,10 +239,10 @@ def test_urgent_work_that_never_ends_leaves_every_kind_its_floor() -> None:
             )
     simulation.run(until=2_000 * SECOND)
     assert held["selfplay"] / sum(held.values()) == pytest.approx(0.2, abs=0.05)
-    assert not simulation.preemptions, "what a floor has started no priority stops"
+    assert not simulation.preemptions, "a job started for its kind's floor is not preempted"
 
 
-# -- books -----------------------------------------------------------------------------------------------------------
+# -- accounting --------------------------------------------------------------------------------------------------------
 
 
 def test_everything_taken_is_given_back(seed: int) -> None:

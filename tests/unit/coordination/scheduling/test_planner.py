@@ -1,4 +1,4 @@
-"""Whose turn it is and where, rule by rule. Which of equal nodes a scoring prefers is no part of it."""
+"""The planner's rules for job order and placement. How scoring chooses among equal nodes is tested elsewhere."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ ONE, GPU, WHOLE = need(), need(gpus=1), need(gpus=4)
 
 
 class PlannedCluster:
-    """A planner, and the nodes and jobs that a test gives it. Seconds instead of milliseconds."""
+    """A planner with the nodes and jobs of a test. Times are in seconds."""
 
     def __init__(self, *offers: Offer, **changes: Any) -> None:
         self.weights: dict[str, float] = changes.pop("weights", {})
@@ -44,14 +44,15 @@ class PlannedCluster:
             self.free(offer.node)
 
     def free(self, node: str, places: int = 64, *, waits: bool = True, **changes: Any) -> None:
-        """The node reports that all it has is free (or less, if given): the planner knows what it gave to it."""
+        """Report all of the node's capacity as free, except for `changes`. The planner subtracts its own
+        assignments."""
         offer = self.offers[node]
         self.planner.set_node(replace(offer, **changes), offer, places, waits=waits)
 
     def jobs(
         self, wanted: Need, n: int = 1, *, lane: int | None = None, priority: int = 50, **lane_fields: Any
     ) -> list[int]:
-        """Numbers of new jobs; `lane` adds them to that lane, else they make a new one."""
+        """Add jobs to `lane`, or to a new lane, and return their numbers."""
         heads = [self.seq + k for k in range(n)]
         self.seq += n
         number = 100 + heads[0] if lane is None else lane
@@ -66,7 +67,7 @@ class PlannedCluster:
         return self.planner.plan(round(self.now * SECOND), **how)
 
     def places(self, **how: Any) -> dict[int, str]:
-        """Job -> its nodes, of what is decided now; decided jobs run from now on."""
+        """Plan, start the assigned jobs, and return each job's nodes."""
         placed = {}
         for decision in self.plan(**how).assignments:
             self.begin(decision)
@@ -84,7 +85,7 @@ class PlannedCluster:
         self.planner.set_lane(replace(lane, heads=left, count=len(left), at=0))
 
     def runs(self, node: str, wanted: Need, n: int = 1, **lane_fields: Any) -> list[str]:
-        """So many jobs run on the node."""
+        """Start `n` jobs on the node."""
         names = []
         for _ in range(n):
             (seq,) = self.jobs(replace(wanted, node=node), **lane_fields)
@@ -99,7 +100,7 @@ class PlannedCluster:
 
     @property
     def reserved(self) -> dict[int, Reservation]:
-        """By job."""
+        """The reservations by job."""
         return {kept.seq: kept for kept in self.planner.reservations.values()}
 
 
@@ -136,7 +137,7 @@ def test_many_jobs_and_many_workers_are_matched_in_one_round() -> None:
     assert sorted(placed.values()) == sorted([f"n{n}" for n in range(5)] * 2)
 
 
-def test_only_the_lanes_that_are_named_are_looked_at() -> None:
+def test_only_the_given_lanes_are_planned() -> None:
     cluster = PlannedCluster(box("n"))
     (one,), (other,) = cluster.jobs(ONE), cluster.jobs(need(cpus=2))
     assert cluster.places(lanes=[100 + other, 999]) == {other: "n"}
@@ -147,7 +148,7 @@ def test_only_the_lanes_that_are_named_are_looked_at() -> None:
 
 
 def order(cluster: PlannedCluster) -> list[int]:
-    """The order in which one slot goes round."""
+    """Return the order in which jobs get a single slot."""
     jobs = []
     while placed := cluster.places():
         (job,) = placed
@@ -166,7 +167,7 @@ def test_higher_priority_then_first_come() -> None:
     assert order(cluster) == [*high, *late, *low]
 
 
-def test_group_that_has_had_least_goes_first_whatever_the_priorities() -> None:
+def test_group_with_the_least_usage_goes_first_whatever_the_priorities() -> None:
     cluster = PlannedCluster(box("n", cpus=2))
     cluster.runs("n", ONE, group="rich")
     cluster.jobs(ONE, group="rich", priority=100)
@@ -174,8 +175,8 @@ def test_group_that_has_had_least_goes_first_whatever_the_priorities() -> None:
     assert cluster.places() == {poor: "n"}
 
 
-def test_group_takes_turns_with_itself_while_it_is_given() -> None:
-    """What was decided a moment ago counts at once, not when it runs."""
+def test_groups_alternate_within_a_round() -> None:
+    """An assignment counts as usage immediately, before the job runs."""
     cluster = PlannedCluster(box("n", cpus=4))
     a, b = cluster.jobs(ONE, 4, group="a"), cluster.jobs(ONE, 4, group="b")
     assert list(cluster.places()) == [a[0], b[0], a[1], b[1]]
@@ -187,7 +188,7 @@ def test_weights_count() -> None:
     assert sorted(cluster.places()) == [a[0], *b[:3]]
 
 
-def test_what_a_group_has_had_is_remembered_for_a_while() -> None:
+def test_past_usage_of_a_group_is_remembered() -> None:
     cluster = PlannedCluster(box("n", cpus=1))
     cluster.jobs(ONE, 5, group="a")
     cluster.now = 0
@@ -215,7 +216,7 @@ def test_kind_above_its_floor_waits_for_its_priority() -> None:
     assert cluster.places() == {urgent: "n"}
 
 
-# -- where -------------------------------------------------------------------------------------------------------------
+# -- choice of node ----------------------------------------------------------------------------------------------------
 
 
 def test_cpu_work_stays_off_gpu_nodes_while_others_can_take_it() -> None:
@@ -252,7 +253,7 @@ def test_a_job_starts_where_its_large_files_are_and_elsewhere_rather_than_wait()
     assert ({placed[job] for job in jobs[:2]}, placed[jobs[2]]) == ({"b", "c"}, "a")
 
 
-def test_parts_of_gpus_are_packed_so_that_whole_ones_stay_whole() -> None:
+def test_gpu_shares_are_packed_to_keep_whole_gpus_free() -> None:
     cluster = PlannedCluster(box("n", cpus=64, gpus=4))
     cluster.jobs(need(gpus=1, gpu_share=0.25, cpus=0.1), 8)
     (whole,) = cluster.jobs(need(gpus=2), priority=1)
@@ -261,7 +262,7 @@ def test_parts_of_gpus_are_packed_so_that_whole_ones_stay_whole() -> None:
     assert (decisions[8].seq, decisions[8].members) == (whole, (("n", ("n-2", "n-3")),))
 
 
-def test_model_capability_and_labels_are_kept_to() -> None:
+def test_model_capability_and_labels_are_respected() -> None:
     cluster = PlannedCluster(
         box("t4", gpus=1, model="Tesla T4"), box("a100", gpus=1, model="NVIDIA A100", zone="eu"),
         box("h100", gpus=1, model="NVIDIA H100", zone="us"),
@@ -280,7 +281,7 @@ def test_model_capability_and_labels_are_kept_to() -> None:
     assert all(cluster.planner.candidates.could(cluster.planner.lanes[100 + seq].need) is None for (seq,) in never)
 
 
-def test_one_job_with_a_word_on_each_node() -> None:
+def test_anti_affinity_allows_one_job_per_node() -> None:
     cluster = PlannedCluster(box("n1"), box("n2"))
     jobs = cluster.jobs(need(anti_affinity="database"), 3)
     assert sorted(cluster.places().values()) == ["n1", "n2"]
@@ -288,7 +289,7 @@ def test_one_job_with_a_word_on_each_node() -> None:
     assert len(cluster.places()) == 1
 
 
-def test_word_of_a_running_job_is_not_forgotten_when_its_node_speaks() -> None:
+def test_anti_affinity_tag_survives_a_capacity_report() -> None:
     cluster = PlannedCluster(box("n"))
     cluster.jobs(need(anti_affinity="x"), 2)
     cluster.places()
@@ -321,36 +322,36 @@ def test_hint_holds_even_if_the_node_that_satisfies_it_is_busy() -> None:
     cluster.jobs(need(avoid=["n1"]))
     assert cluster.places() == {}
     cluster.planner.remove_node("n2")
-    assert list(cluster.places().values()) == ["n1"], "nobody else could: it is given up"
+    assert list(cluster.places().values()) == ["n1"], "the hint is dropped when no node satisfies it"
 
 
-# -- what a node says and what it was given ----------------------------------------------------------------------------
+# -- reported capacity and assignments ---------------------------------------------------------------------------------
 
 
-def test_no_more_is_free_than_both_sides_say() -> None:
+def test_free_capacity_is_the_minimum_of_the_report_and_the_planners_count() -> None:
     cluster = PlannedCluster(box("n", cpus=4))
     cluster.runs("n", ONE)
-    cluster.free("n")  # it has not heard of the job yet
+    cluster.free("n")  # the report omits the new job
     assert len(cluster.jobs(ONE, 4)) == 4
     assert len(cluster.places()) == 3
     cluster.free("n", cpus=1.0)
     assert cluster.planner.candidates.nodes["n"].cpu_milli == 0
     for job in [*cluster.planner.running["n"]]:
         cluster.planner.ended(job, "n", 0)
-    cluster.free("n", cpus=1.0)  # somebody else uses the rest, or it has not ended there yet
+    cluster.free("n", cpus=1.0)  # other processes use the rest, or the jobs are still stopping
     assert cluster.planner.candidates.nodes["n"].cpu_milli == 1_000
 
 
-def test_decision_under_way_is_in_the_books() -> None:
+def test_uncommitted_assignment_counts_against_capacity() -> None:
     cluster = PlannedCluster(box("n", cpus=2))
     (job,) = cluster.jobs(ONE)
     (decision,) = cluster.plan().assignments
-    cluster.free("n", places=1)  # it claims again, and knows of nothing
+    cluster.free("n", places=1)  # the node claims again, unaware of the assignment
     cluster.jobs(ONE, 5)
     assert cluster.places() == {}, "its one place is taken"
     cluster.free("n", places=3)
     assert len(cluster.places()) == 1
-    cluster.planner.settled(decision, [], 0)  # somebody cancelled it meanwhile
+    cluster.planner.settled(decision, [], 0)  # the job was cancelled in the meantime
     assert job not in cluster.planner.in_flight
     cluster.free("n")
     assert len(cluster.places()) == 1
@@ -365,7 +366,7 @@ def test_node_takes_no_more_jobs_than_it_has_places() -> None:
     assert cluster.places() == {}
 
 
-def test_closed_node_gets_nothing_until_it_speaks_again() -> None:
+def test_closed_node_gets_nothing_until_it_claims_again() -> None:
     cluster = PlannedCluster(box("n"))
     cluster.planner.close("n")
     cluster.jobs(ONE)
@@ -376,7 +377,7 @@ def test_closed_node_gets_nothing_until_it_speaks_again() -> None:
     assert len(cluster.places()) == 1
 
 
-def test_node_whose_cards_change_is_another() -> None:
+def test_node_whose_gpus_change_keeps_its_running_jobs_accounted() -> None:
     cluster = PlannedCluster(box("n", gpus=1))
     cluster.runs("n", GPU)
     cluster.offers["n"] = box("n", gpus=2)
@@ -385,7 +386,7 @@ def test_node_whose_cards_change_is_another() -> None:
     assert len(cluster.places()) == 1
 
 
-def test_node_that_says_no_total_is_believed() -> None:
+def test_node_that_reports_no_total_is_taken_at_its_free_capacity() -> None:
     cluster = PlannedCluster()
     cluster.planner.set_node(box("n", cpus=2), None, 9)
     cluster.jobs(ONE, 5)
@@ -394,19 +395,18 @@ def test_node_that_says_no_total_is_believed() -> None:
     assert len(cluster.places()) == 1
 
 
-# -- room that is kept -------------------------------------------------------------------------------------------------
+# -- reservations ------------------------------------------------------------------------------------------------------
 
 
 def crowded(**changes: Any) -> tuple[PlannedCluster, int]:
-    """Four GPUs, of which two are free and two free in 100 s. A job that wants all four comes, then small ones of one
-    GPU: two for 100 s, and one for an hour."""
+    """A node with two free GPUs and two that come free in 100 s, and a pending job that needs all four."""
     cluster = PlannedCluster(box("n", cpus=99, gpus=4), preempt_gap=101, **changes)
     cluster.runs("n", need(gpus=2), bound_ms=100 * SECOND)
     (large,) = cluster.jobs(WHOLE, bound_ms=50 * SECOND)
     return cluster, large
 
 
-def test_large_job_is_not_overtaken_by_what_would_make_it_late() -> None:
+def test_large_job_is_not_overtaken_by_jobs_that_would_delay_it() -> None:
     cluster, large = crowded()
     short = cluster.jobs(GPU, bound_ms=100 * SECOND)
     cluster.jobs(GPU, bound_ms=3_600 * SECOND)
@@ -424,14 +424,14 @@ def test_large_job_is_not_overtaken_by_what_would_make_it_late() -> None:
     assert not cluster.reserved
 
 
-def test_what_fits_beside_the_large_job_does_not_wait() -> None:
+def test_job_that_fits_beside_the_large_job_does_not_wait() -> None:
     cluster, large = crowded()
     (beside,) = cluster.jobs(ONE)
     assert cluster.places() == {beside: "n"}
     assert large in cluster.reserved
 
 
-def test_room_is_kept_only_from_those_it_could_be_used_by() -> None:
+def test_no_reservation_is_made_unless_another_job_would_take_the_capacity() -> None:
     cluster, _ = crowded()
     cluster.offers["cpu"] = box("cpu")
     cluster.free("cpu")
@@ -440,7 +440,7 @@ def test_room_is_kept_only_from_those_it_could_be_used_by() -> None:
     assert not cluster.reserved
 
 
-def test_jobs_of_one_size_keep_nothing_from_each_other() -> None:
+def test_jobs_of_equal_size_make_no_reservations() -> None:
     cluster = PlannedCluster(box("n", cpus=1))
     cluster.runs("n", ONE, bound_ms=100 * SECOND)
     for group in "abc":
@@ -449,18 +449,18 @@ def test_jobs_of_one_size_keep_nothing_from_each_other() -> None:
     assert not cluster.reserved
 
 
-def test_room_with_an_unknown_time_is_kept_by_size_alone() -> None:
+def test_reservation_without_a_start_time_allows_backfill_only_by_size() -> None:
     cluster = PlannedCluster(box("n", cpus=99, gpus=4))
     cluster.runs("n", need(gpus=2))
     (large,) = cluster.jobs(WHOLE)
     cluster.jobs(GPU, bound_ms=SECOND)
-    assert cluster.places() == {}, "however short: nobody knows when it must have ended"
+    assert cluster.places() == {}, "even a short job waits, because the start time is unknown"
     assert cluster.reserved[large].until_ms == NEVER
     (beside,) = cluster.jobs(ONE)
     assert cluster.places() == {beside: "n"}
 
 
-def test_room_is_kept_where_it_comes_free_first() -> None:
+def test_reservation_is_made_on_the_node_that_comes_free_first() -> None:
     cluster = PlannedCluster(box("late", gpus=4), box("soon", gpus=4), box("unknown", gpus=4))
     cluster.runs("late", need(gpus=2), bound_ms=90 * SECOND)
     cluster.runs("soon", need(gpus=2), bound_ms=60 * SECOND)
@@ -471,7 +471,7 @@ def test_room_is_kept_where_it_comes_free_first() -> None:
     assert (cluster.reserved[large].nodes, cluster.reserved[large].until_ms) == (("soon",), 60 * SECOND)
 
 
-def test_node_is_kept_for_one_job_at_a_time() -> None:
+def test_node_is_reserved_for_one_job_at_a_time() -> None:
     cluster = PlannedCluster(box("n1", gpus=4), box("n2", gpus=4))
     for node in ("n1", "n2"):
         cluster.runs(node, need(gpus=2), bound_ms=60 * SECOND)
@@ -482,7 +482,7 @@ def test_node_is_kept_for_one_job_at_a_time() -> None:
     assert {cluster.reserved[job].nodes for job in large[:2]} == {("n1",), ("n2",)}
 
 
-def test_node_that_is_gone_keeps_no_room() -> None:
+def test_removing_a_node_drops_its_reservations() -> None:
     cluster, large = crowded()
     cluster.jobs(GPU)
     cluster.places()
@@ -492,13 +492,13 @@ def test_node_that_is_gone_keeps_no_room() -> None:
     assert not cluster.planner.reserved.by_node
 
 
-def test_room_is_looked_for_elsewhere_when_the_promise_is_not_kept() -> None:
+def test_overdue_reservation_moves_to_another_node() -> None:
     cluster, large = crowded()
     cluster.jobs(GPU)
     cluster.places()
     cluster.offers["other"] = box("other", gpus=4)
     cluster.planner.set_node(replace(cluster.offers["other"], gpus=()), cluster.offers["other"], 9)
-    cluster.now = 103  # what should have ended has not; a moment's grace for its node to say so
+    cluster.now = 103  # a job has overrun, but its node gets a moment to report the result
     cluster.places()
     assert cluster.reserved[large].nodes == ("n",)
     cluster.free("other", waits=False)
@@ -507,7 +507,7 @@ def test_room_is_looked_for_elsewhere_when_the_promise_is_not_kept() -> None:
     assert cluster.reserved[large].nodes == ("other",)
 
 
-def test_more_important_work_that_comes_first_may_pass() -> None:
+def test_higher_priority_job_may_overtake_a_reservation() -> None:
     cluster, _ = crowded()
     cluster.jobs(GPU)
     assert cluster.places() == {}
@@ -515,7 +515,7 @@ def test_more_important_work_that_comes_first_may_pass() -> None:
     assert cluster.places() == {urgent: "n"}
 
 
-def test_promise_binds_who_comes_first_by_its_share_alone() -> None:
+def test_reservation_binds_a_job_that_comes_first_only_by_fair_share() -> None:
     cluster, large = crowded()
     cluster.jobs(GPU)
     cluster.places()
@@ -524,7 +524,7 @@ def test_promise_binds_who_comes_first_by_its_share_alone() -> None:
     assert large in cluster.reserved
 
 
-def test_job_of_the_same_lane_takes_over_the_room() -> None:
+def test_job_of_the_same_lane_takes_over_the_reservation() -> None:
     cluster, large = crowded()
     cluster.jobs(GPU)
     cluster.places()
@@ -533,7 +533,7 @@ def test_job_of_the_same_lane_takes_over_the_room() -> None:
     assert list(cluster.reserved) == [other]
 
 
-def test_lane_that_is_empty_keeps_no_room() -> None:
+def test_empty_lane_has_no_reservation() -> None:
     cluster, large = crowded()
     cluster.jobs(GPU)
     cluster.places()
@@ -541,8 +541,8 @@ def test_lane_that_is_empty_keeps_no_room() -> None:
     assert not cluster.reserved
 
 
-def test_places_are_room_too() -> None:
-    """A node that is full by the number of its jobs has no room, whatever is free of its GPUs."""
+def test_reservations_account_for_job_slots() -> None:
+    """A node with all its job slots in use is full, however many GPUs are free."""
     cluster = PlannedCluster(box("n", cpus=99, gpus=4))
     cluster.free("n", places=2)
     cluster.runs("n", GPU, bound_ms=30 * SECOND)
@@ -580,7 +580,7 @@ def test_gang_takes_from_each_of_its_nodes_and_gives_back_to_each() -> None:
     assert len(cluster.places()) == 6
 
 
-def test_room_for_a_gang_is_kept_on_all_its_nodes_until_the_last_comes_free() -> None:
+def test_gang_reserves_all_its_nodes_until_the_last_comes_free() -> None:
     cluster = PlannedCluster(box("n1", cpus=99, gpus=2), box("n2", cpus=99, gpus=2))
     cluster.runs("n1", GPU, bound_ms=30 * SECOND)
     cluster.runs("n2", GPU, bound_ms=90 * SECOND)
@@ -596,8 +596,8 @@ def test_room_for_a_gang_is_kept_on_all_its_nodes_until_the_last_comes_free() ->
     assert long
 
 
-def test_gang_lines_up_behind_room_that_is_kept_for_others() -> None:
-    """Its nodes are never all without a reservation at one moment; and it is overtaken by nobody who comes later."""
+def test_gang_reservation_queues_behind_other_reservations() -> None:
+    """Its nodes are never all unreserved at the same time, but no later job overtakes it."""
     cluster = PlannedCluster(box("n1", gpus=2), box("n2", gpus=2))
     for node in ("n1", "n2"):
         cluster.runs(node, GPU, bound_ms=60 * SECOND)
@@ -622,7 +622,7 @@ def test_gang_lines_up_behind_room_that_is_kept_for_others() -> None:
 
 
 def after(cluster: PlannedCluster, seconds: float) -> Plan:
-    """The plan after the head has been blocked so long."""
+    """Return the plan after the first job has been blocked for `seconds`."""
     assert cluster.places() == {}
     cluster.now += seconds
     return cluster.plan()
@@ -632,7 +632,7 @@ def stopped(plan: Plan) -> list[int]:
     return [int(victim.job) for preemption in plan.preemptions for victim in preemption.victims]
 
 
-def test_fewest_and_least_important_make_way() -> None:
+def test_fewest_and_lowest_priority_jobs_are_preempted() -> None:
     cluster = PlannedCluster(box("n", cpus=99, gpus=4))
     middle = [int(job) for job in cluster.runs("n", GPU, priority=30)]
     low = [int(job) for job in cluster.runs("n", GPU, 2, priority=10)]
@@ -642,7 +642,7 @@ def test_fewest_and_least_important_make_way() -> None:
     assert cluster.reserved[urgent].preempts
 
 
-def test_who_is_not_in_the_way_is_left_alone() -> None:
+def test_jobs_that_do_not_block_are_not_preempted() -> None:
     cluster = PlannedCluster(box("n", cpus=4, gpus=2))
     cluster.runs("n", ONE, 2, priority=1)
     (holder,) = cluster.runs("n", need(gpus=2), priority=20)
@@ -650,7 +650,7 @@ def test_who_is_not_in_the_way_is_left_alone() -> None:
     assert stopped(after(cluster, 5)) == [int(holder)]
 
 
-def test_node_where_least_is_lost_is_chosen() -> None:
+def test_preemption_chooses_the_node_where_least_work_is_lost() -> None:
     cluster = PlannedCluster(box("n1", gpus=2), box("n2", gpus=2), box("n3", gpus=2))
     cluster.runs("n1", GPU, 2, priority=10)
     cluster.now = 60
@@ -671,7 +671,9 @@ def test_node_where_least_is_lost_is_chosen() -> None:
         ),
     ],
 )
-def test_who_may_be_stopped(running: dict[str, Any], waiting: dict[str, Any], stops: bool) -> None:
+def test_preemption_requires_a_priority_gap_and_a_preemptible_job(
+    running: dict[str, Any], waiting: dict[str, Any], stops: bool
+) -> None:
     cluster = PlannedCluster(box("n", cpus=1))
     cluster.runs("n", ONE, **running)
     cluster.now = 5
@@ -679,7 +681,7 @@ def test_who_may_be_stopped(running: dict[str, Any], waiting: dict[str, Any], st
     assert bool(after(cluster, 5).preemptions) is stops
 
 
-def test_group_that_has_had_more_stops_nobody() -> None:
+def test_group_with_more_usage_does_not_preempt() -> None:
     cluster = PlannedCluster(box("n", cpus=2))
     cluster.runs("n", ONE, group="a", priority=90)
     cluster.runs("n", ONE, group="b", priority=10)
@@ -688,7 +690,7 @@ def test_group_that_has_had_more_stops_nobody() -> None:
     assert not after(cluster, 5).preemptions
 
 
-def test_nothing_is_stopped_before_the_head_has_waited() -> None:
+def test_nothing_is_preempted_before_the_blocked_job_has_waited() -> None:
     cluster = PlannedCluster(box("n", cpus=1))
     cluster.runs("n", ONE, priority=10)
     cluster.jobs(ONE, priority=90)
@@ -699,7 +701,7 @@ def test_nothing_is_stopped_before_the_head_has_waited() -> None:
     ("made_way", "saves", "seconds"),
     [(2, False, 0), (3, False, 600), (4, False, 1_200), (9, False, 38_400), (3, True, 600), (9, True, 600)],
 )
-def test_who_has_made_way_again_and_again_is_left_alone_for_a_while(made_way: int, saves: bool, seconds: int) -> None:
+def test_repeatedly_preempted_job_is_spared_for_a_while(made_way: int, saves: bool, seconds: int) -> None:
     cluster = PlannedCluster(box("n", cpus=1))
     (often,) = cluster.runs("n", ONE, priority=10)
     cluster.planner.running["n"][often].spared_ms = spared_until(made_way, saves, 0)
@@ -709,14 +711,14 @@ def test_who_has_made_way_again_and_again_is_left_alone_for_a_while(made_way: in
     assert stopped(after(cluster, 5)) == [int(often)]
 
 
-def test_gap_above_a_hundred_means_never() -> None:
+def test_priority_gap_above_100_disables_preemption() -> None:
     cluster = PlannedCluster(box("n", cpus=1), preempt_gap=101)
     cluster.runs("n", ONE, priority=0)
     cluster.jobs(ONE, priority=100)
     assert not after(cluster, 60).preemptions
 
 
-def test_if_stopping_all_does_not_help_nobody_is_stopped() -> None:
+def test_nothing_is_preempted_if_that_would_not_free_enough() -> None:
     cluster = PlannedCluster(box("n", cpus=2))
     cluster.runs("n", ONE, priority=10)
     cluster.runs("n", ONE, priority=80)
@@ -724,7 +726,7 @@ def test_if_stopping_all_does_not_help_nobody_is_stopped() -> None:
     assert not after(cluster, 60).preemptions
 
 
-def test_gang_is_not_stopped_for_one_of_its_nodes() -> None:
+def test_gang_is_not_preempted_for_one_of_its_nodes() -> None:
     cluster = PlannedCluster(box("n1", cpus=1), box("n2", cpus=1))
     cluster.jobs(need(nodes=2), priority=1)
     assert len(cluster.places()) == 1
@@ -732,7 +734,7 @@ def test_gang_is_not_stopped_for_one_of_its_nodes() -> None:
     assert not after(cluster, 60).preemptions
 
 
-def test_gang_has_all_its_nodes_cleared_at_once() -> None:
+def test_preemption_for_a_gang_clears_all_its_nodes_together() -> None:
     cluster = PlannedCluster(box("n1", cpus=1), box("n2", cpus=1), box("n3", cpus=1))
     jobs = [int(cluster.runs(f"n{n}", ONE, priority=n)[0]) for n in (1, 2, 3)]
     (gang,) = cluster.jobs(need(nodes=2), priority=90)
@@ -740,7 +742,7 @@ def test_gang_has_all_its_nodes_cleared_at_once() -> None:
     assert sorted(cluster.reserved[gang].nodes) == ["n1", "n2"]
 
 
-def test_victims_are_stopped_once_and_their_room_is_kept() -> None:
+def test_victims_are_preempted_once_and_their_capacity_is_reserved() -> None:
     cluster = PlannedCluster(box("n", cpus=2))
     low = [int(job) for job in cluster.runs("n", ONE, 2, priority=10)]
     (urgent,) = cluster.jobs(need(cpus=2), priority=90)
@@ -750,12 +752,12 @@ def test_victims_are_stopped_once_and_their_room_is_kept() -> None:
         assert not cluster.plan().preemptions
     cluster.ends(low[0])
     cluster.jobs(ONE, priority=99, bound_ms=SECOND)
-    assert cluster.places() == {}, "even what is more important leaves what others were stopped for"
+    assert cluster.places() == {}, "even a more urgent job cannot take the freed capacity"
     cluster.ends(low[1])
     assert next(iter(cluster.places())) == urgent
 
 
-def test_who_has_been_asked_already_counts_as_room() -> None:
+def test_capacity_of_stopping_jobs_counts_as_available() -> None:
     cluster = PlannedCluster(box("n1", cpus=2), box("n2", cpus=2))
     (going,) = cluster.runs("n1", need(cpus=2), priority=30)
     cluster.planner.running["n1"][going].stopping = True
@@ -764,7 +766,7 @@ def test_who_has_been_asked_already_counts_as_room() -> None:
     assert stopped(after(cluster, 5)) == []
 
 
-def test_kind_that_was_owed_its_floor_is_not_stopped_for_who_had_to_wait_for_it() -> None:
+def test_job_started_for_its_kinds_floor_is_not_preempted() -> None:
     cluster = PlannedCluster(box("n", cpus=10), floors={"selfplay": 0.5})
     cluster.runs("n", need(cpus=8), kind="training", priority=90, preemptible=False)
     cluster.now = 60
@@ -777,7 +779,7 @@ def test_kind_that_was_owed_its_floor_is_not_stopped_for_who_had_to_wait_for_it(
     assert not after(cluster, 60).preemptions
 
 
-# -- the same everywhere -----------------------------------------------------------------------------------------------
+# -- determinism -------------------------------------------------------------------------------------------------------
 
 
 TRACE = """
@@ -804,7 +806,7 @@ def test_decisions_do_not_depend_on_the_order_of_sets() -> None:
 
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("wanted", [need(cpus=0), need(cpus=0.5), need(cpus=0, anti_affinity="a")], ids=range(3))
-def test_filling_a_node_at_once_decides_as_one_job_after_the_other(
+def test_filling_a_node_in_bulk_matches_placing_jobs_one_by_one(
     nodes: int, wanted: Need, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def outcome() -> Any:

@@ -1,8 +1,8 @@
-"""Any history of nodes, jobs, ends, deaths, cordons and late words: the planner never gives what is not there.
+"""The planner never overcommits a node, for any history of jobs, failures, cordons and late reports.
 
-The truth is kept apart (`scheduling.Truth`): what was given to a node runs there until it ends, whatever the planner
-thinks. A node's word on what is free may come at any moment, also between a decision and its commit, and may be older
-than what has been given to it since.
+The actual state is tracked separately in `virtual_cluster.Truth`, where an assigned job runs until it finishes. A
+node's capacity report may arrive at any time, even between a decision and its commit, and may predate later
+assignments.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class Machine(RuleBasedStateMachine):
         self.committing: list[tuple[Assignment, dict[str, Offer]]] = []
         self.where: dict[int, list[str]] = {}
         self.down: set[str] = set()
-        self.words: dict[str, Offer] = {}  # the newest that a node has said of what is free
+        self.words: dict[str, Offer] = {}  # each node's latest capacity report
         self.waits: set[str] = set()
 
     # -- nodes --------------------------------------------------------------------------------------------------------
@@ -70,7 +70,7 @@ class Machine(RuleBasedStateMachine):
 
     @rule(number=NUMBERS)
     def claims(self, number: int) -> None:
-        """Its room as it is, and it waits for work; perhaps while something is being committed for it."""
+        """The node reports its actual capacity and waits for work, possibly while an assignment is being committed."""
         name = self.here(number)
         if name not in self.down:
             self.words[name] = self.truth.free(name)
@@ -79,7 +79,7 @@ class Machine(RuleBasedStateMachine):
 
     @rule(number=NUMBERS)
     def repeats_itself(self, number: int) -> None:
-        """An older word is taken up again, since something about the node has changed."""
+        """An older report is applied again, because something else about the node has changed."""
         name = self.here(number)
         if name in self.words and name not in self.down:
             self.planner.set_node(self.words[name], self.truth.total[name], self.places(name), waits=name in self.waits)
@@ -189,7 +189,7 @@ class Machine(RuleBasedStateMachine):
 
     @rule(seconds=st.sampled_from([1, 5, 20]), ends=st.integers(0, 6), commits=st.integers(0, 9))
     def everybody_claims_and_much_happens(self, seconds: int, ends: int, commits: int) -> None:
-        """As it goes most of the time."""
+        """The common case: all nodes claim, then some assignments commit and some jobs finish."""
         for number in range(len(OFFERS)):
             self.claims(number)
         self.plan(seconds, False, True)
@@ -211,7 +211,7 @@ class Machine(RuleBasedStateMachine):
         if not ended:
             self.put_back(seq)
 
-    # -- what holds always --------------------------------------------------------------------------------------------
+    # -- invariants ----------------------------------------------------------------------------------------------------
 
     @invariant()
     def books_are_in_order(self) -> None:
@@ -242,7 +242,7 @@ class Machine(RuleBasedStateMachine):
                 assert 0 <= card.memory_mb <= real.memory_free_mb
 
     def teardown(self) -> None:
-        """When all has ended, all is free again."""
+        """Check that all capacity is free after all jobs have finished."""
         if not hasattr(self, "planner"):
             return
         for decision, _ in self.committing:

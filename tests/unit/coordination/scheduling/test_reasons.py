@@ -1,4 +1,4 @@
-"""Why a need is not served, in words and numbers, and what comes nearest; never other than placement decides."""
+"""The messages that explain why a need is not met and name the closest node. They always agree with placement."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.unit.coordination.scheduling.placing import gpu, need, needs, node, n
 
 
 def box(name: str = "n1", **changes: object) -> Node:
-    """Two A100s; half of everything else is taken."""
+    """A node with two A100s, and half of its other resources in use."""
     made = node(name, gpu("G1"), gpu("G2"), cpus=8, memory_mb=16_000, disk_mb=4_000, labels={"zone": "eu"}, **changes)  # type: ignore[arg-type]
     made.take(need(cpus=4, memory_mb=8_000, disk_mb=2_000, anti_affinity="database"), ())
     return made
@@ -59,7 +59,7 @@ def words(wanted: Need, *boxes: Node, idle: bool) -> str:
     ],
     ids=str,
 )
-def test_what_a_node_can_never_serve_is_told_in_words_and_numbers(requires: dict[str, object], text: str) -> None:
+def test_reason_for_a_need_that_never_fits_gives_the_numbers(requires: dict[str, object], text: str) -> None:
     assert words(need(**requires), box(), idle=True) == text
 
 
@@ -76,23 +76,23 @@ def test_what_a_node_can_never_serve_is_told_in_words_and_numbers(requires: dict
     ],
     ids=str,
 )
-def test_what_a_node_cannot_serve_now_could_be_served_once_it_is_idle(requires: dict[str, object], text: str) -> None:
+def test_need_that_fits_an_idle_node_has_a_reason_only_while_it_is_busy(requires: dict[str, object], text: str) -> None:
     one = box()
     one.take(need(gpus=1, gpu_share=0.75, cpus=0), [0])
-    one.gpus[1].memory_mb = 25_000  # others hold the rest
+    one.gpus[1].memory_mb = 25_000  # other processes hold the rest
     assert words(need(**requires), one, idle=False) == text
     assert words(need(**requires), one, idle=True) == ""
 
 
-def test_of_one_gpu_the_largest_free_share_is_told() -> None:
+def test_reason_for_one_gpu_gives_the_largest_free_share() -> None:
     one = node("n1", gpu("G1", share_free=0.25), gpu("G2", share_free=0.3))
     assert words(need(gpus=1), one, idle=False) == "needs 1 GPU, whole; the most free of one is 0.3 on n1"
     half = need(gpus=1, gpu_share=0.5)
     assert words(half, one, idle=False) == "needs 0.5 of a GPU; the most free of one is 0.3 on n1"
 
 
-def test_of_several_gpus_it_is_told_how_many_are_large_enough() -> None:
-    """One has plenty; that the largest has more than is asked for would explain nothing."""
+def test_reason_for_several_gpus_gives_the_number_that_are_large_enough() -> None:
+    """One GPU is large enough, so reporting the largest would explain nothing."""
     one = node("n1", "A100-80GB", "T4", "T4")
     wanted = need(gpus=2, gpu_memory_mb=20_000)
     assert words(wanted, one, idle=True) == "needs 20000 MB on each of 2 GPUs; the most on one node is 1"
@@ -100,14 +100,14 @@ def test_of_several_gpus_it_is_told_how_many_are_large_enough() -> None:
     assert words(wanted, full, idle=False) == "needs 20000 MB on each of 2 GPUs; the most free on one node is 1"
 
 
-def test_gpus_of_which_a_process_sees_one_are_never_given_to_it_together() -> None:
+def test_mig_instances_are_never_assigned_together() -> None:
     divided = node("n1", gpu("MIG-1", alone=True), gpu("MIG-2", alone=True))
     assert divided.fitting(need(gpus=1)) == [0, 1]
     assert divided.admits(need(gpus=2)) is None
     assert words(need(gpus=2), divided, idle=True) == "needs 2 GPUs; of those on n1 a process sees one (MIG)"
 
 
-def test_what_comes_nearest_is_told_of_many_nodes_and_on_how_many_it_fails() -> None:
+def test_reason_names_the_closest_node_and_counts_the_failing_ones() -> None:
     boxes = [node("n1", cpus=4), node("n2", cpus=16), node("n3", cpus=8), node("n4", cpus=64)]
     assert tally(need(cpus=32), boxes, idle=True) == (
         "needs 32 cores; the largest node has 16 on n2 (fails on 3 of 4 nodes)",
@@ -138,13 +138,13 @@ def test_what_comes_nearest_is_told_of_many_nodes_and_on_how_many_it_fails() -> 
     ],
     ids=["count", "memory", "memory of several", "label"],
 )
-def test_the_nearest_of_many_is_told(requires: dict[str, object], boxes: list[Node], near: str) -> None:
+def test_reason_names_the_closest_of_many_nodes(requires: dict[str, object], boxes: list[Node], near: str) -> None:
     text, failed, total = tally(need(**requires), boxes, idle=True)
     assert f"; {near} (fails on 3 of 3 nodes)" in text
     assert (failed, total) == (3, 3)
 
 
-def test_the_freest_of_many_is_told() -> None:
+def test_reason_names_the_node_with_the_most_free_capacity() -> None:
     boxes = [node(name, gpu("G", share_free=free)) for name, free in (("a", 0.1), ("b", 0.4), ("c", 0.2))]
     assert "the most free of one is 0.4 on b" in words(need(gpus=1), *boxes, idle=False)
     held = [node(name, gpu("G", memory_free_mb=free)) for name, free in (("a", 10), ("b", 24_210), ("c", 300))]
@@ -155,7 +155,7 @@ def test_the_freest_of_many_is_told() -> None:
     assert "the most free on one node is 1" in words(need(gpus=2), *pairs, idle=False)
 
 
-def test_each_requirement_is_counted_by_itself() -> None:
+def test_each_requirement_is_counted_separately() -> None:
     boxes = [node("n1", "A100", cpus=2), node("n2", cpus=8), node("n3", "A100", cpus=8), node("n4", cpus=4)]
     text, failed, total = tally(need(cpus=6, gpus=1), boxes, idle=True)
     assert text == (
@@ -165,14 +165,14 @@ def test_each_requirement_is_counted_by_itself() -> None:
     assert (failed, total) == (3, 4), "one of them fails twice"
 
 
-def test_less_than_nothing_is_free_where_others_hold_more_than_was_given() -> None:
+def test_negative_free_capacity_is_shown_as_zero() -> None:
     one = node("n1", gpu("G1", share_free=0), cpus=4)
     one.cpu_milli = -2_000
     assert words(need(cpus=1), one, idle=False) == "needs 1 core; the most free is 0 on n1"
 
 
 @given(nodes(), needs())
-def test_there_is_a_reason_exactly_where_a_node_does_not_serve(one: Node, wanted: Need) -> None:
+def test_there_is_a_reason_exactly_when_a_node_does_not_fit(one: Node, wanted: Need) -> None:
     idle, now = misses(wanted, one, idle=True), misses(wanted, one, idle=False)
     assert (not idle) is (one.admits(wanted) is not None), idle
     assert (not now) is (one.fitting(wanted) is not None), now

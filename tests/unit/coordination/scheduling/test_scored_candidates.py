@@ -1,4 +1,4 @@
-"""For each need the best node that could take it now, without a look at every node each time."""
+"""Finding the best-scoring node that fits a need now, without scanning all nodes each time."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.unit.coordination.scheduling.placing import gpu, need, needs, node, n
 
 
 class Costs:
-    """Costs by node, as a test says; counts how often it is asked."""
+    """Fixed costs by node. `asked` records which nodes were scored."""
 
     def __init__(self, **by_name: float) -> None:
         self.by_name, self.epoch, self.asked = by_name, 0, list[str]()
@@ -27,7 +27,7 @@ class Costs:
 
 
 def fleet_of(scoring: Any, *nodes: Node) -> Candidates:
-    """All of them open."""
+    """Return a candidate index in which all these nodes are open."""
     fleet = Candidates(scoring)
     for each in nodes:
         fleet.put(each)
@@ -43,7 +43,7 @@ def best(fleet: Candidates, wanted: Need) -> str | None:
 PLAIN = need()
 
 
-def test_the_least_cost_is_best_and_equals_are_settled_by_name() -> None:
+def test_lowest_cost_wins_and_ties_are_broken_by_name() -> None:
     costs = Costs(a=2, b=1, c=1)
     assert best(fleet_of(costs, node("c"), node("b"), node("a")), PLAIN) == "b"
 
@@ -61,12 +61,12 @@ def test_only_a_node_that_has_changed_is_scored_again() -> None:
     assert costs.asked == ["a"]
 
 
-def test_once_opinions_have_changed_the_best_is_scored_anew_until_it_stays_the_best() -> None:
+def test_new_epoch_rescores_only_until_the_best_node_is_confirmed() -> None:
     costs = Costs(a=1, b=2, c=3, d=9)
     fleet = fleet_of(costs, *map(node, "abcd"))
     assert best(fleet, PLAIN) == "a"
     costs.by_name.update(a=5, b=6)
-    assert best(fleet, PLAIN) == "a", "nobody has said so"
+    assert best(fleet, PLAIN) == "a", "the epoch has not changed"
     costs.epoch += 1
     costs.asked.clear()
     assert best(fleet, PLAIN) == "c"
@@ -76,7 +76,7 @@ def test_once_opinions_have_changed_the_best_is_scored_anew_until_it_stays_the_b
 
 
 @pytest.mark.parametrize("change", ["taken", "closed", "removed", "filled by others"])
-def test_an_old_opinion_never_brings_back_a_node_that_no_longer_fits(change: str) -> None:
+def test_stale_score_never_returns_a_node_that_does_not_fit(change: str) -> None:
     costs = Costs(a=1, b=2)
     fleet = fleet_of(costs, node("a", cpus=1), node("b"))
     assert best(fleet, PLAIN) == "a"
@@ -97,18 +97,18 @@ def test_an_old_opinion_never_brings_back_a_node_that_no_longer_fits(change: str
     assert fleet.best(PLAIN) is None
 
 
-def test_a_node_that_still_has_room_or_has_it_again_is_looked_at_again() -> None:
+def test_node_is_reconsidered_while_it_has_capacity_or_regains_it() -> None:
     fleet = fleet_of(Costs(a=1, b=2), node("a", cpus=2), node("b"))
     assert best(fleet, PLAIN) == "a"
     fleet.take(PLAIN, "a", ())
     assert best(fleet, PLAIN) == "a"
     fleet.take(PLAIN, "a", ())
     assert best(fleet, PLAIN) == "b"
-    fleet.put(node("a", cpus=2))  # others have gone
+    fleet.put(node("a", cpus=2))  # its jobs have finished
     assert best(fleet, PLAIN) == "a"
 
 
-def test_a_node_that_opens_again_is_looked_at_again() -> None:
+def test_reopened_node_is_reconsidered() -> None:
     fleet = fleet_of(Costs(a=1), node("a"))
     assert best(fleet, PLAIN) == "a"
     fleet.set_open("a", False)
@@ -117,7 +117,7 @@ def test_a_node_that_opens_again_is_looked_at_again() -> None:
     assert best(fleet, PLAIN) == "a"
 
 
-def test_work_without_gpus_keeps_off_gpu_nodes_while_others_can_take_it_or_as_it_prefers() -> None:
+def test_cpu_work_avoids_gpu_nodes_unless_it_prefers_them_or_nothing_else_fits() -> None:
     fleet = fleet_of(Costs(a=1, b=9, c=5), node("a", "A100"), node("b", memory_mb=1_000), node("c", memory_mb=2_000))
     assert best(fleet, PLAIN) == "c"
     assert best(fleet, need(prefer="gpus")) == "a"
@@ -128,7 +128,7 @@ def test_work_without_gpus_keeps_off_gpu_nodes_while_others_can_take_it_or_as_it
     assert best(fleet, PLAIN) == "a"
 
 
-def test_candidates_come_best_first_and_are_all_there_the_next_time() -> None:
+def test_candidates_come_best_first_on_every_iteration() -> None:
     fleet = fleet_of(Costs(a=3, b=1, c=2, d=0), *map(node, "abcd"))
     fleet.set_open("d", False)
     for _ in range(2):
@@ -139,7 +139,7 @@ def test_candidates_come_best_first_and_are_all_there_the_next_time() -> None:
     assert best(fleet, PLAIN) == "b"
 
 
-def test_what_is_remembered_of_a_need_does_not_grow_with_the_changes() -> None:
+def test_ranking_of_a_need_does_not_grow_with_the_changes() -> None:
     fleet = fleet_of(Costs(a=1, b=2), node("a"), node("b"))
     for _ in range(1_000):
         fleet.best(PLAIN)
@@ -149,13 +149,13 @@ def test_what_is_remembered_of_a_need_does_not_grow_with_the_changes() -> None:
     assert best(fleet, PLAIN) == "a"
 
 
-# -- against a look at every node -----------------------------------------------------------------------------------
+# -- comparison with a full scan ---------------------------------------------------------------------------------------
 
 NAMES = ("n1", "n2", "n3", "n4")
 
 
 def key(wanted: Need, box: Node, scoring: RoomScoring, free: Sequence[int]) -> tuple[int, float, str, tuple[int, ...]]:
-    """What the nodes that fit are ordered by, and the GPUs."""
+    """Return the sort key of a node that fits, followed by the chosen GPUs."""
     cost, gpus = scoring.cost(wanted, box, free)
     if wanted.prefer == "memory":
         cost = -box.total_memory_mb
@@ -169,7 +169,7 @@ def every(fleet: Candidates, wanted: Need, scoring: RoomScoring) -> list[tuple[i
 
 
 class Story:
-    """A fleet, and whatever may happen to it."""
+    """A fleet that undergoes random changes."""
 
     def __init__(self, data: st.DataObject) -> None:
         self.data, self.scoring = data, RoomScoring()
@@ -206,7 +206,7 @@ class Story:
                 self.scoring.arrived(draw(st.sampled_from(self.needs)), draw(st.integers(1, 50)))
 
     def check(self, wanted: Need) -> Candidate | None:
-        """The best, which must fit."""
+        """Return the best candidate, after checking that it fits."""
         found = self.candidates.best(wanted)
         fits = every(self.candidates, wanted, self.scoring)
         if found is None:
@@ -217,12 +217,12 @@ class Story:
         assert free is not None
         assert set(found.gpus) <= set(free)
         assert len(set(found.gpus)) == wanted.gpus
-        assert (found.detour, found.cost, found.name, found.gpus) in fits, "by the opinion of now"
+        assert (found.detour, found.cost, found.name, found.gpus) in fits, "by the current scores"
         return found
 
 
 @given(st.data())
-def test_the_best_always_fits_whatever_has_happened(data: st.DataObject) -> None:
+def test_best_candidate_fits_after_any_history(data: st.DataObject) -> None:
     story = Story(data)
     for _ in range(data.draw(st.integers(1, 12))):
         story.turn()
@@ -233,7 +233,7 @@ def test_the_best_always_fits_whatever_has_happened(data: st.DataObject) -> None
 
 
 @given(st.data())
-def test_while_opinions_stay_the_best_is_the_best_of_all(data: st.DataObject) -> None:
+def test_best_candidate_is_optimal_within_one_epoch(data: st.DataObject) -> None:
     story = Story(data)
     for wanted in story.needs:
         story.scoring.arrived(wanted, data.draw(st.integers(1, 50)))

@@ -1,4 +1,4 @@
-"""What a placement costs: room that nobody asks for, stranded GPUs, room that somebody cannot do without."""
+"""The cost of a placement: unusable fragments, stranded GPUs, and scarce capacity that other jobs require."""
 
 from __future__ import annotations
 
@@ -56,34 +56,34 @@ def tables(counts: dict[Need, int], *cluster: Node) -> Tables:
         ({500: 1}, 500, 0.0),
         ({500: 1}, 1000, 0.0),
         ({500: 1}, 990, 0.49),
-        ({300: 1, 400: 1}, 600, 0.1),  # 300 + 300 as often as 400 + 200 of nothing
-        ({190: 1, 810: 1}, 1000, 0.0125),  # 810 + 190; but once in four five of 190 and a rest of 50
+        ({300: 1, 400: 1}, 600, 0.1),  # 300 + 300 is as likely as 400 with 200 wasted
+        ({190: 1, 810: 1}, 1000, 0.0125),  # usually 810 + 190, but one time in four 5 x 190 with 50 wasted
     ],
     ids=str,
 )
-def test_a_rest_that_no_demand_fills_is_lost(asked: dict[int, int], left: int, wasted: float) -> None:
+def test_remainder_that_no_demand_fits_is_wasted(asked: dict[int, int], left: int, wasted: float) -> None:
     found = tables({share(milli): count for milli, count in asked.items()}).waste[left]
     assert found == pytest.approx(wasted, abs=1e-6)
 
 
-def test_the_fewer_ask_for_a_rest_the_surer_it_is_lost() -> None:
+def test_waste_of_a_remainder_grows_as_demand_for_it_falls() -> None:
     def lost(others: int) -> float:
         return tables({share(300): 1, share(810): others}).waste[300] / 0.3
 
-    assert lost(10_000) > 0.99, "hardly anybody"
+    assert lost(10_000) > 0.99, "almost no demand for it"
     assert 0.3 < lost(50) < 0.5
     assert lost(1) < 1e-9
     assert [lost(n) for n in (1, 10, 100)] == sorted(lost(n) for n in (1, 10, 100))
 
 
 @given(st.dictionaries(st.sampled_from(SHARES), st.integers(1, 1_000), min_size=1))
-def test_no_more_is_lost_than_there_is(counts: dict[Need, int]) -> None:
+def test_waste_never_exceeds_the_free_share(counts: dict[Need, int]) -> None:
     waste = tables(counts).waste
     assert len(waste) == WHOLE + 1
     assert all(0 <= lost <= free / WHOLE + 1e-12 for free, lost in enumerate(waste))
 
 
-def test_work_without_gpus_says_nothing_about_gpus() -> None:
+def test_work_without_gpus_does_not_affect_the_tables() -> None:
     assert tables({need(cpus=4): 100}, node("n1", "A100")) == Tables()
 
 
@@ -97,7 +97,7 @@ def test_demand_is_cut_into_eight_profiles_of_equal_weight_by_cpu_per_gpu() -> N
     assert [profile.memory_mb for profile in profiles] == pytest.approx([100 * (8 * n + 4.5) for n in range(PROFILES)])
 
 
-def test_what_a_share_takes_beside_it_is_counted_for_a_whole_gpu() -> None:
+def test_cpu_and_memory_of_a_share_are_scaled_to_a_whole_gpu() -> None:
     (profile,) = tables({need(gpus=1, gpu_share=0.25, cpus=2, memory_mb=1_000): 3}).profiles
     assert profile == pytest.approx((1.0, 8_000, 4_000))
 
@@ -121,11 +121,11 @@ ANY, H100 = need(gpus=1), need(gpus=1, gpu_model="H100")
 
 
 def prices(found: Tables) -> dict[frozenset[str], float]:
-    """By the models of the GPUs that will do."""
+    """Return the price of each class, keyed by the GPU models that it accepts."""
     return {frozenset(kind.model for kind in one.kinds): one.price for one in found.classes}
 
 
-def test_a_class_with_plenty_of_room_is_nearly_free_and_one_that_runs_out_grows_dear() -> None:
+def test_price_of_a_class_rises_as_its_capacity_runs_out() -> None:
     cluster = [node(f"a{n}", *["A100"] * 8) for n in range(10)]
     rare = node("h", *["H100"] * 8)
     every, few = frozenset({"A100", "H100"}), frozenset({"H100"})
@@ -140,7 +140,7 @@ def test_a_class_with_plenty_of_room_is_nearly_free_and_one_that_runs_out_grows_
     assert ratios[-1] > 10 * ratios[0]
 
 
-def test_a_class_without_any_room_has_nothing_more_to_lose() -> None:
+def test_class_without_capacity_has_no_price() -> None:
     found = tables({ANY: 100, H100: 10}, node("a", "A100"))
     assert set(prices(found)) == {frozenset({"A100"})}
 
@@ -165,7 +165,7 @@ def demand_class(wanted: Need, *models: str) -> DemandClass:
         (need(gpus=1, memory_mb=1_000), node("n", *["A100"] * 4, memory_mb=999), 0),
     ],
 )  # fmt: skip
-def test_room_is_what_the_class_could_still_get_there(wanted: Need, box: Node, gpus: float) -> None:
+def test_room_for_counts_the_gpus_that_a_class_can_still_use(wanted: Need, box: Node, gpus: float) -> None:
     found = room_for(demand_class(wanted, "A100"), box.cpu_milli, box.memory_mb, inventory_of(box))
     assert found == pytest.approx(gpus)
 
@@ -184,7 +184,7 @@ def test_room_is_what_the_class_could_still_get_there(wanted: Need, box: Node, g
     ],
     ids=lambda value: "|".join(sorted(value)) if isinstance(value, set) else "",
 )
-def test_memory_capability_and_model_decide_which_gpus_will_do(wanted: Need, models: set[str]) -> None:
+def test_memory_capability_and_model_decide_which_gpus_are_suitable(wanted: Need, models: set[str]) -> None:
     box = node("n", "T4", "A100", "A100-80GB", "H100")
     assert {kind.model for kind, _, _ in inventory_of(box) if serves(kind, wanted)} == models
     found = tables({wanted: 1}, box).classes
@@ -224,8 +224,8 @@ def test_a_share_goes_to_a_gpu_that_is_already_shared() -> None:
     assert chosen(share(250), box, tables({share(250): 5, need(gpus=1): 5}, box)) == (1,)
 
 
-def test_a_share_goes_where_the_rest_will_be_of_use() -> None:
-    """Not to the fullest: 0.3 of 0.4 leaves a tenth for nobody, 0.3 of 0.6 another 0.3 for the next."""
+def test_share_goes_where_the_remainder_is_usable() -> None:
+    """Taking 0.3 of 0.4 would waste 0.1, whereas taking 0.3 of 0.6 leaves enough for the next job."""
     box = node("n", gpu("g1", share_free=0.4), gpu("g2", share_free=0.6))
     assert chosen(share(300), box, Tables()) == (0,)
     assert chosen(share(300), box, tables({share(300): 1, share(400): 1}, box)) == (1,)
@@ -241,7 +241,7 @@ def test_work_without_gpus_goes_where_cpu_is_in_surplus() -> None:
     lean, rich = node("n1", *["A100"] * 8, cpus=32), node("n2", *["A100"] * 8, cpus=128)
     found = tables({need(gpus=1, cpus=4): 10}, lean, rich)
     assert cost(need(cpus=8), rich, found) == pytest.approx(0, abs=0.02)
-    assert cost(need(cpus=8), lean, found) > 1.9, "two GPUs without anybody to feed them"
+    assert cost(need(cpus=8), lean, found) > 1.9, "two GPUs are stranded without CPUs"
 
 
 def test_work_without_gpus_goes_where_memory_is_in_surplus() -> None:
@@ -251,20 +251,20 @@ def test_work_without_gpus_goes_where_memory_is_in_surplus() -> None:
     assert cost(hungry, rich, found) < 0.02 < 1.9 < cost(hungry, lean, found)
 
 
-def test_a_job_hungry_for_cpu_keeps_off_lean_nodes() -> None:
+def test_cpu_heavy_job_avoids_nodes_with_few_cpus_per_gpu() -> None:
     lean, rich = node("n1", *["A100"] * 8, cpus=32), node("n2", *["A100"] * 8, cpus=128)
     frugal, hungry = need(gpus=1, cpus=2), need(gpus=1, cpus=16)
     found = tables({frugal: 10, hungry: 2}, lean, rich)
     assert cost(hungry, rich, found) < cost(hungry, lean, found)
 
 
-def test_a_model_that_some_cannot_do_without_is_left_to_them() -> None:
+def test_scarce_model_is_left_for_jobs_that_require_it() -> None:
     common, rare = node("n1", "A100", "A100"), node("n2", "H100", "H100")
     found = tables({ANY: 100, H100: 10}, common, rare)
     assert cost(ANY, common, found) < cost(ANY, rare, found)
 
 
-def test_whole_nodes_are_left_to_who_needs_several_gpus_at_once() -> None:
+def test_whole_nodes_are_left_for_multi_gpu_jobs() -> None:
     broken, whole = node("n1", *["A100"] * 4), node("n2", *["A100"] * 4)
     broken.take(need(gpus=1), [0])
     found = tables({ANY: 100, need(gpus=4): 10}, broken, whole)
@@ -285,7 +285,7 @@ DEMANDS = st.dictionaries(needs(), st.integers(1, 1_000), max_size=8)
 
 
 @given(clusters(), DEMANDS, st.lists(needs(), min_size=1, max_size=8))
-def test_every_cost_is_a_number_of_gpus_that_are_free_and_the_same_each_time(
+def test_cost_is_finite_and_deterministic_and_uses_only_free_gpus(
     cluster: list[Node], counts: dict[Need, int], asked: Sequence[Need]
 ) -> None:
     found, again = tables(counts, *cluster), tables(counts, *(box.copy() for box in cluster))
@@ -299,13 +299,13 @@ def test_every_cost_is_a_number_of_gpus_that_are_free_and_the_same_each_time(
             assert math.isfinite(cost)
             assert len(set(taken)) == len(taken) == wanted.gpus
             assert set(taken) <= set(free)
-            assert least_cost(wanted, before, free, again) == (cost, taken), "remembered burdens change nothing"
+            assert least_cost(wanted, before, free, again) == (cost, taken), "caching does not change the result"
             box.take(wanted, taken)
             assert min([box.cpu_milli, box.memory_mb, *(each.share for each in box.gpus)]) >= 0
 
 
 @given(clusters(), DEMANDS)
-def test_every_price_is_finite_and_none_is_below_nothing(cluster: list[Node], counts: dict[Need, int]) -> None:
+def test_every_price_is_finite_and_positive(cluster: list[Node], counts: dict[Need, int]) -> None:
     found = tables(counts, *cluster)
     assert all(math.isfinite(each.price) and each.price > 0 for each in found.classes)
     assert all(profile.cpu_milli >= 1 and profile.memory_mb >= 0 for profile in found.profiles)
@@ -314,7 +314,7 @@ def test_every_price_is_finite_and_none_is_below_nothing(cluster: list[Node], co
 # -- demand ----------------------------------------------------------------------------------------------------------
 
 
-def test_demand_follows_the_times() -> None:
+def test_old_demand_decays() -> None:
     demand, old, new = Demand(), need(gpus=1), need(gpus=2)
     demand.record(old, MEMORY - 1)
     assert (demand.total, demand.counts) == (MEMORY - 1, {old: MEMORY - 1})
@@ -336,7 +336,7 @@ def test_a_flood_of_arrivals_is_forgotten_like_any_others() -> None:
 # -- the policy ------------------------------------------------------------------------------------------------------
 
 
-def test_tables_are_due_after_the_first_arrival_and_later_after_a_hundred() -> None:
+def test_survey_is_due_after_the_first_arrival_and_later_every_hundred() -> None:
     scoring, box = RoomScoring(), node("n", "A100")
     assert not scoring.due()
     scoring.arrived(ANY)
@@ -351,7 +351,7 @@ def test_tables_are_due_after_the_first_arrival_and_later_after_a_hundred() -> N
     assert scoring.due()
 
 
-def test_the_first_tables_follow_each_other_fast() -> None:
+def test_early_surveys_are_frequent() -> None:
     scoring, box, renewed = RoomScoring(), node("n", "A100"), []
     for n in range(1, 101):
         scoring.arrived(ANY)
@@ -362,7 +362,7 @@ def test_the_first_tables_follow_each_other_fast() -> None:
     assert 10 < len(renewed) < 25
 
 
-def test_renewing_makes_the_costs_of_before_out_of_date() -> None:
+def test_renewing_invalidates_earlier_costs() -> None:
     scoring, box = RoomScoring(), node("n", gpu("g", share_free=0.4))
     free = [0]
     before = scoring.cost(share(300), box, free)[0]
@@ -374,14 +374,14 @@ def test_renewing_makes_the_costs_of_before_out_of_date() -> None:
     assert scoring.cost(share(300), box, free)[0] > before + 0.04
 
 
-def test_what_waits_counts_but_a_flood_of_one_kind_is_capped() -> None:
+def test_pending_jobs_count_as_demand_up_to_a_cap_per_need() -> None:
     box = node("n", "A100")
     flood, few = share(500), share(600)
 
     def waste(*waiting: tuple[Need, int]) -> list[float]:
         scoring = RoomScoring()
         scoring.renew([box], waiting)
-        assert scoring.demand.counts == {}, "it has not arrived twice once it is placed"
+        assert scoring.demand.counts == {}, "pending jobs are not recorded as arrivals"
         return scoring.tables.waste
 
     assert waste((few, 1))[500] == pytest.approx(0.5)
@@ -390,7 +390,7 @@ def test_what_waits_counts_but_a_flood_of_one_kind_is_capped() -> None:
     assert waste((flood, 100), (few, 10)) != waste((flood, MOST_WAITING), (few, 10))
 
 
-def test_what_waits_is_added_to_what_has_arrived() -> None:
+def test_pending_demand_is_added_to_the_arrivals() -> None:
     both, arrived = RoomScoring(), RoomScoring()
     both.arrived(share(500), 5)
     both.renew([], [(share(500), 5), (share(300), 20)])
@@ -400,7 +400,7 @@ def test_what_waits_is_added_to_what_has_arrived() -> None:
     assert both.tables.waste == arrived.tables.waste
 
 
-def test_between_equals_the_node_with_less_cpu_left_is_taken() -> None:
+def test_tie_goes_to_the_node_with_less_free_cpu() -> None:
     scoring = RoomScoring()
     small, large = node("b", cpus=4), node("a", cpus=64)
     assert scoring.cost(need(), small, []) < scoring.cost(need(), large, [])

@@ -1,4 +1,4 @@
-"""Lanes that differ a little: what a decision looks at does not grow with them, and none is passed over that fits."""
+"""With many slightly different lanes, the cost of a decision stays flat and no lane that fits is skipped."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ DIFFERENT: dict[str, Callable[[int], dict[str, Any]]] = {
 
 
 def calls(work: Callable[[], Any]) -> int:
-    """How many functions `work` calls, those written in C among them."""
+    """Return the number of function calls in `work`, including calls of C functions."""
     n = 0
 
     def count(frame: FrameType, event: str, argument: Any) -> None:
@@ -47,13 +47,13 @@ def calls(work: Callable[[], Any]) -> int:
 
 
 def calls_of_a_decision(lanes: int, what: str) -> int:
-    """With so many lanes that wait, and one place that has just fallen free."""
+    """Count the calls of one decision, with `lanes` pending lanes and one newly free slot."""
     cluster = PlannedCluster(box("n", cpus=99, gpus=4), preempt_gap=101)
     cluster.free("n", places=1, waits=False)
     for n in range(lanes):
         cluster.jobs(**DIFFERENT[what](n))
     cluster.plan()
-    for _ in range(3):  # what the first decisions learn is not counted
+    for _ in range(3):  # warm up the caches
         cluster.free("n", places=1)
         assert len(cluster.places(thorough=False)) == 1
     cluster.free("n", places=1)
@@ -64,9 +64,9 @@ def calls_of_a_decision(lanes: int, what: str) -> int:
 
 
 @pytest.mark.parametrize("what", DIFFERENT)
-def test_a_decision_among_many_different_lanes_looks_at_few_of_them(what: str) -> None:
+def test_decision_among_many_different_lanes_examines_few_of_them(what: str) -> None:
     few, many = calls_of_a_decision(300, what), calls_of_a_decision(1_500, what)
-    assert many < 2 * few, "it looks at each of them"
+    assert many < 2 * few, "every lane was examined"
 
 
 def test_a_place_that_nothing_fits_is_not_offered_to_each_lane() -> None:
@@ -86,7 +86,7 @@ NEEDS = [need(), need(cpus=4), need(memory_mb=300), need(memory_mb=301, cpus=2),
     lanes=st.lists(st.tuples(st.sampled_from(NEEDS), st.integers(0, 3), st.booleans()), max_size=400),
     room=st.tuples(st.sampled_from([0, 1_000, 2_000, 9_000]), st.sampled_from([0, 300, 301]), st.integers(0, 1)),
 )
-def test_what_fits_is_found_in_order_and_what_has_gone_is_not(
+def test_fitting_lanes_are_found_in_order_and_dropped_ones_are_not(
     lanes: list[tuple[Need, int, bool]], room: tuple[int, int, int]
 ) -> None:
     shelves = Shelves()

@@ -8,7 +8,7 @@ from coordination.scheduling.scoring import RoomScoring
 
 
 def placed(free_mb: dict[str, int], jobs: int) -> list[str]:
-    """The nodes of so many jobs that run at the same time."""
+    """Return the nodes chosen for `jobs` concurrent jobs."""
     candidates, need, found = Candidates(RoomScoring()), need_of('{"cpus":1.0}'), []
     candidates.free_bytes = lambda node: free_mb[node] << 20
     for name in free_mb:

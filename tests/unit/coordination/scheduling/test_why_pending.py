@@ -1,4 +1,4 @@
-"""Why a job waits, as its nodes come, fall silent and are marked. The words for requirements are in `test_reasons`."""
+"""Why a job is pending, as nodes join, go silent or are marked. `test_reasons` covers the text for requirements."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.unit.coordination.leader.test_new_leader import LEASE
 
 @pytest.fixture
 async def leader(tmp_path: Path) -> AsyncIterator[LeaderWithWorkers]:
-    """A job that waits, and no worker to run it."""
+    """A leader with one pending job and no workers."""
     leader = LeaderWithWorkers(str(tmp_path / "state.db"))
     await leader.dispatcher.begin_term()
     leader.submit("a")
@@ -49,15 +49,15 @@ async def looked_round(leader: LeaderWithWorkers) -> None:
             await asyncio.sleep(0)
 
 
-async def test_nobody_is_called_silent_who_has_just_come(leader: LeaderWithWorkers) -> None:
+async def test_new_worker_is_not_reported_as_silent(leader: LeaderWithWorkers) -> None:
     assert why(leader) == "no worker has asked for work yet"
     leader.hire("w")
-    assert why(leader) == "no worker has asked for work yet", "it has room, which nobody has looked at"
+    assert why(leader) == "no worker has asked for work yet", "the planner has not seen its capacity yet"
     await looked_round(leader)
     assert why(leader).startswith("fits now; what goes first is placed first; first in line")
 
 
-async def test_of_jobs_that_wait_for_the_same_the_one_is_named_that_came_first(leader: LeaderWithWorkers) -> None:
+async def test_jobs_with_the_same_reason_are_grouped_under_the_oldest(leader: LeaderWithWorkers) -> None:
     later = tuple(new_job(job, requires='{"cpus":2.0}') for job in ("b", "c"))
     leader.apply(c.Submit(T0 + 5_000, later, "", ""))
     missing: Any = None
@@ -67,7 +67,7 @@ async def test_of_jobs_that_wait_for_the_same_the_one_is_named_that_came_first(l
     ]
 
 
-async def test_who_was_not_heard_of_for_a_lease_is_silent(leader: LeaderWithWorkers) -> None:
+async def test_worker_is_silent_after_one_lease_without_contact(leader: LeaderWithWorkers) -> None:
     leader.hire("w", "v")
     await looked_round(leader)
     await leader.turn(LEASE)
@@ -78,7 +78,7 @@ async def test_who_was_not_heard_of_for_a_lease_is_silent(leader: LeaderWithWork
     assert "silent" not in why(leader)
 
 
-async def test_nodes_that_get_nothing_new_are_told_of(leader: LeaderWithWorkers) -> None:
+async def test_reason_mentions_cordoned_and_draining_nodes(leader: LeaderWithWorkers) -> None:
     leader.hire("v", "w", cpus=0.5)
     await leader.dispatcher.maintenance.mark("w", cordoned=True, reason="x")
     await looked_round(leader)
@@ -90,13 +90,13 @@ async def test_nodes_that_get_nothing_new_are_told_of(leader: LeaderWithWorkers)
     assert why(leader) == "every node that asks for work is cordoned or draining: v, w"
 
 
-async def test_who_does_not_lead_does_not_know(leader: LeaderWithWorkers) -> None:
+async def test_follower_cannot_give_a_reason(leader: LeaderWithWorkers) -> None:
     leader.dispatcher.end_term()
     assert why(leader) == "placement is the leader's business; nobody is known to lead now"
 
 
-async def test_a_gang_that_does_not_make_way_is_named(leader: LeaderWithWorkers) -> None:
-    """Less important work does, so whoever waits in front of it wonders."""
+async def test_reason_mentions_a_gang_that_cannot_be_preempted(leader: LeaderWithWorkers) -> None:
+    """Other low-priority jobs are preempted, so the user of the urgent job needs an explanation."""
     leader.hire("w", "v", cpus=1)
     leader.submit("gang", priority=5, requires='{"cpus":1.0,"nodes":2}')
     leader.give("gang", "w", "v")
@@ -105,14 +105,14 @@ async def test_a_gang_that_does_not_make_way_is_named(leader: LeaderWithWorkers)
     leader.dispatcher.end_term()
     await leader.dispatcher.begin_term()
     leader.hire("w", "v", cpus=1)
-    for worker in ("w", "v"):  # what it says it has left
+    for worker in ("w", "v"):  # report the remaining capacity
         leader.dispatcher.update_capacity(WorkerCapacity(Offer(node=worker, cpus=0), Offer(node=worker, cpus=1), 8))
     await looked_round(leader)
     assert "1 gang of lower priority runs, and gangs never make way" in why(leader, "urgent")
-    assert "gangs never make way" not in why(leader, "calm"), "it is not so much more important"
+    assert "gangs never make way" not in why(leader, "calm"), "the priority gap is too small"
 
 
-async def test_a_job_that_has_made_way_too_often_to_be_asked_again_is_named(leader: LeaderWithWorkers) -> None:
+async def test_reason_mentions_a_job_that_is_spared_from_preemption(leader: LeaderWithWorkers) -> None:
     leader.submit("often", priority=5)
     for _ in range(SPARED_AFTER):
         leader.give("often", "w")
@@ -126,7 +126,7 @@ async def test_a_job_that_has_made_way_too_often_to_be_asked_again_is_named(lead
     await looked_round(leader)
     words = "1 job of lower priority has made way 3 times or more, and is left alone for another 10 min"
     assert words in why(leader, "urgent")
-    assert "made way" not in why(leader, "calm"), "it is not so much more important"
+    assert "made way" not in why(leader, "calm"), "the priority gap is too small"
 
 
 async def frozen_beside_a_small_node(leader: LeaderWithWorkers) -> None:
@@ -178,7 +178,7 @@ async def test_job_pinned_to_a_marked_node_waits_for_it(leader: LeaderWithWorker
     assert why(leader, "job") == f"waits for node w, which is {mark}"
 
 
-async def test_new_leader_tells_a_member_it_has_not_heard_from_and_a_typo_apart(leader: LeaderWithWorkers) -> None:
+async def test_new_leader_distinguishes_an_unseen_member_from_a_typo(leader: LeaderWithWorkers) -> None:
     leader.dispatcher.members = lambda: ["v", "w"]
     leader.hire("v")
     await looked_round(leader)

@@ -1,7 +1,7 @@
-"""A cluster in virtual time: jobs arrive, run as long as they run, end; the planner decides. Discrete events.
+"""A discrete-event simulation of a cluster, in which jobs arrive, are placed by the planner, run and finish.
 
-Pure: no asyncio, no queue, no wire; the only randomness is a seed. What really holds which GPU is kept here in a simple
-way of its own (`Truth`), so that a mistake in the planner's books cannot hide in them. All times are milliseconds.
+It uses no asyncio, queue or network, and all randomness comes from a seed. `Truth` tracks the actual allocations
+independently, so that it detects errors in the planner's accounting. All times are in milliseconds.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ PLACES = 64
 
 
 class FirstGpus:
-    """A scoring that only packs: the node with the least left, the GPUs with the lowest numbers."""
+    """A scoring that only packs: it prefers the fullest node and the lowest-numbered GPUs."""
 
     epoch = 0
 
@@ -44,7 +44,7 @@ class FirstGpus:
 
 
 class Packed(FirstGpus):
-    """And a part of a GPU goes to the one that has least left, as a real scoring does."""
+    """Also puts a GPU share on the fullest GPU, as the real scoring does."""
 
     epoch = 0
 
@@ -69,7 +69,7 @@ def box(
 
 @dataclass(slots=True, kw_only=True)
 class Job:
-    """One job. It ends after `lasts` of running; `bound` is its limit (0: none)."""
+    """A job that runs for `lasts`. `bound` is its time limit, or 0 for none."""
 
     lane: int
     need: Need
@@ -91,7 +91,7 @@ class Job:
 
 
 class Truth:
-    """What really runs on each node. Fails if a node is given more than it has, or what it may not serve."""
+    """The jobs that actually run on each node. Fails if a node is overcommitted or gets a job that it does not fit."""
 
     def __init__(self, offers: Iterable[Offer]) -> None:
         self.total = {offer.node: offer for offer in offers}
@@ -133,7 +133,7 @@ class Truth:
         del self.held[node][seq]
 
     def free(self, node: str) -> Offer:
-        """What the node itself would say is free."""
+        """Return the free capacity that the node would report."""
         offer, held = self.total[node], list(self.held[node].values())
         cards = []
         for gpu in offer.gpus:
@@ -163,8 +163,8 @@ class Truth:
 
 
 class Simulation:
-    """`run` plays until nothing is left to happen, or until a moment. `backfill=False`: nobody may overtake, which is
-    what backfilling is measured against."""
+    """`run` processes events until none is left or a given time is reached. With `backfill=False` no job may overtake
+    another, which is the baseline for backfilling."""
 
     def __init__(
         self,
@@ -182,7 +182,7 @@ class Simulation:
         self.planner = Planner(Candidates(Packed()), FairShares(weights, floors, half_life_ms), policy)
         self.jobs: dict[int, Job] = {}
         self.pending: defaultdict[int, list[int]] = defaultdict(list)  # by lane
-        self.promised: dict[int, int] = {}  # job -> the first moment it was promised
+        self.promised: dict[int, int] = {}  # job -> its first reserved start time
         self.decisions: list[Assignment] = []
         self.preemptions: list[Preemption] = []
         self.on_end: Callable[[Job], None] = lambda job: None
@@ -193,7 +193,7 @@ class Simulation:
         for name in self.truth.total:
             self._report(name)
 
-    # -- what happens -------------------------------------------------------------------------------------------------
+    # -- events --------------------------------------------------------------------------------------------------------
 
     def at(self, moment: int, happens: Callable[[], None]) -> None:
         heapq.heappush(self._events, (moment, next(self._order), happens))
@@ -305,7 +305,7 @@ class Simulation:
 
 
 def utilisation(simulation: Simulation) -> float:
-    """Part of all GPU time until the last end that jobs used."""
+    """Return the fraction of GPU time that jobs used, up to the last finish."""
     ended = [job for job in simulation.jobs.values() if job.ended is not None]
     used = sum(job.need.gpu_milli * job.need.nodes * job.lasts for job in ended)
     gpus = sum(len(offer.gpus) for offer in simulation.truth.total.values())
@@ -313,7 +313,7 @@ def utilisation(simulation: Simulation) -> float:
 
 
 def mixed(seed: int, n: int, *, groups: str = "ab", gangs: bool = True, longest_s: int = 100) -> list[Job]:
-    """Jobs of mixed sizes and durations; one in ten wants whole nodes or several."""
+    """Return jobs of mixed sizes and durations. About one in ten needs a whole node or several."""
     dice = random.Random(seed)
     shapes: list[dict[str, Any]] = [
         {"gpus": 1, "gpu_share": 0.25, "gpu_memory_mb": 8_000},
