@@ -108,7 +108,7 @@ def test_rejected_voter_change_prints_a_one_line_error(three: ClusterProcesses) 
     said = p2pctl("voters", "remove", "n4", "--json", via=node)
     assert json.loads(said.out) == {
         "error": "n4 is no voter",
-        "hint": "see who there is: p2pctl status",
+        "hint": "list them with p2pctl status",
         "exit_code": 1,
     }
 

@@ -270,7 +270,7 @@ def test_terminal_output_fits_ends_with_problems_and_restores_the_cursor(healthy
     command = [sys.executable, "-m", "p2p", "doctor", "--url", healthy_node.url]
     with OnTerminal(command, width=80, height=24, cwd=ROOT, env=dict(os.environ)) as seen:
         assert seen.end() == WRONG
-        assert re.search("looking|asking|visiting", seen.raw), "a short step may not be shown"
+        assert re.search("checking|querying", seen.raw), "a short step may not be shown"
         assert seen.raw.rfind("\x1b[?25h") >= seen.raw.rfind("\x1b[?25l"), "the cursor is shown again"
         shown = seen.raw.replace("\r", "").rstrip("\n").split("\n")
     assert len(shown) <= 24
