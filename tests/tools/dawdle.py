@@ -26,7 +26,7 @@ import pytest
 from tests.support.nodes import NodeProcess
 from tests.unit.p2p.runner.starting import LATE_VARIABLE
 
-HERE = str(Path(__file__).parent)
+HERE = str(Path(__file__).parents[1])
 SHARE, LONGEST_SECONDS, PATIENCE_SECONDS = 0.2, 0.06, 2.0  # share of lines; per pause; total per test
 AWAKE_SECONDS, FROZEN_SECONDS = 0.5, 0.4
 SEED = os.environ.get("P2P_DAWDLE", "")
