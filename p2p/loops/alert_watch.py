@@ -1,9 +1,8 @@
-"""Copies alerts and events from the leader, keeps them on disk, and raises an alert when there is no leader.
+"""Copies alerts and events from the leader, saves them to disk, and raises an alert when there is no leader.
 
-Only the leader decides about the cluster's alerts. Every node with a copy of the queue has a request open there, which
-returns the standing alerts and the events since the last response (`coordination.leader.leader_events`). So the next
-leader knows them, and every node publishes the events that only the leader makes (docs/decisions/0023). Each node also
-saves what it knows to a file, for its own next start.
+Every node with a copy of the queue long-polls the leader for active alerts and new events
+(`coordination.leader.leader_events`). The next leader therefore knows the alerts, and every node publishes the events
+that only the leader produces (docs/decisions/0023).
 """
 
 from __future__ import annotations
@@ -31,18 +30,15 @@ from p2p.loops.base import Loop
 log = logging.getLogger(__name__)
 
 INTERVAL_SECONDS = 2.0
-ASK_SECONDS = 3.0  # the leader takes two of them if there is nothing new
-GATHER_SECONDS = 0.02  # events of this time come together with the next response
-CERTAIN_SECONDS = 10.0  # by then it is known why there is no leader, or cannot be told
-PAUSE_TOLD_SECONDS = 5.0  # then it is over, and stays in the events
+ASK_SECONDS = 3.0  # the leader holds the request for 2 s if there is nothing new
+GATHER_SECONDS = 0.02  # events within this time are batched into the next response
+CERTAIN_SECONDS = 10.0  # how long the no_leader alert waits for its cause to be known
+PAUSE_TOLD_SECONDS = 5.0  # how long the alert about a freeze stays active
 FILE = "alerts.json"
-HEARD_KEY = "heard_ms"  # in a row of its own: the time of the newest event of a leader that this node has
+HEARD_KEY = "heard_ms"  # a separate row with the time of the newest leader event received
 
 
 class AlertWatchLoop(Loop):
-    """Each turn: check that this voter has seen a leader lately, wait for the leader's next events, and save what has
-    changed. If the leader answered, the next turn follows at once."""
-
     name = "AlertWatchLoop"
 
     def __init__(
@@ -72,7 +68,7 @@ class AlertWatchLoop(Loop):
         self._leaderless_since: float | None = None
         self._saved = (alerts.changes, leader_events.newest_ms)
         self.stats = told
-        self._long_pause = long_pause  # how long this process last stood still, and how many seconds ago that ended
+        self._long_pause = long_pause  # the duration of this process's last freeze, and the seconds since
 
     async def turn(self) -> None:
         self._check_leader()
@@ -96,18 +92,18 @@ class AlertWatchLoop(Loop):
         self._alerts.reconcile(NO_LEADER.source, breaches, self._now_ms())
 
     def _check_pause(self) -> None:
-        """Whoever looks afterwards finds out why there was another leader: this node was frozen."""
+        """Reports that this node was frozen, which may explain a change of leader."""
         seconds, ago = self._long_pause()
         breaches = {}
         if ago < PAUSE_TOLD_SECONDS:
             breaches[STOOD_STILL.name] = (
-                f"{self._node} was frozen for {seconds:.0f} s and goes on since: its process was stopped, or its "
-                "machine slept or had no memory or processor time left. See what it did then: dmesg -T | tail"
+                f"{self._node} was frozen for {seconds:.0f} s and has resumed: its process was stopped, or its "
+                "machine was suspended or out of memory or CPU time. For details: dmesg -T | tail"
             )
         self._alerts.reconcile(STOOD_STILL.source, breaches, self._now_ms())
 
     async def _copy_from_leader(self) -> bool:
-        """Whether to ask again at once."""
+        """Returns whether to poll again immediately."""
         leader = self._leadership.leader
         if leader.node is None or leader.address is None:
             return False
@@ -130,7 +126,7 @@ class AlertWatchLoop(Loop):
         except PeerRefused as error:
             if error.status != 400:
                 raise
-        return await self._peers.call("GET", address, "/peer/alerts", seconds=ASK_SECONDS)  # of an earlier release
+        return await self._peers.call("GET", address, "/peer/alerts", seconds=ASK_SECONDS)  # an older release
 
     def _apply(self, response: dict[str, Any], leader: Leader) -> bool:
         rows, events = response.get("alerts"), response.get("events")
@@ -155,7 +151,7 @@ class AlertWatchLoop(Loop):
             await asyncio.to_thread(_write, self._file, [*self._alerts.as_json(), {HEARD_KEY: state[1]}])
         except OSError as error:
             self.last_error = f"{self._file}: {error.strerror}"
-            return  # a full disk has an alert of its own; the next turn tries again
+            return  # a full disk has its own alert, and the next iteration retries
         self._saved = state
 
 
@@ -168,8 +164,7 @@ def _event(value: Any) -> Event | None:
 
 
 def load(data_dir: Path) -> tuple[list[Any], int | None]:
-    """The alerts that this node saved before its restart, and the time of the newest leader event that it had (unix ms;
-    None if it had none). An unreadable file counts as missing."""
+    """Returns the saved alerts and the time of the newest leader event (unix ms), ignoring an unreadable file."""
     try:
         saved = json.loads((data_dir / FILE).read_text(encoding="utf-8"))
     except (OSError, ValueError):
@@ -180,7 +175,7 @@ def load(data_dir: Path) -> tuple[list[Any], int | None]:
 
 
 def _write(file: Path, rows: list[dict[str, Any]]) -> None:
-    """Writes all rows or none. There is no fsync: after a power cut an alert may be sent twice."""
+    """Writes atomically but without fsync, so an alert may be sent twice after a power failure."""
     draft = file.with_suffix(".new")
     draft.write_text(json.dumps(rows), encoding="utf-8")
     draft.replace(file)

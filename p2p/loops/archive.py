@@ -1,7 +1,7 @@
-"""Keeps a continuous backup at ``archive.url``, and tells the leader's `FileHolders` which trees are in it.
+"""Keeps a continuous backup at ``archive.url``, and records in the leader's `FileHolders` which trees are in it.
 
-Only the leader writes. Each round copies the queue, uploads the trees that the archive lacks, and writes a manifest.
-A round keeps no state that the next one depends on, so a new leader or the end of an outage needs no special handling.
+Only the leader writes. Each round copies the queue, uploads the trees that the archive lacks, and writes a manifest. A
+round keeps no state that the next one depends on, so a new leader or the end of an outage needs no special handling.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ SHOWN = 5
 
 
 class ArchiveLoop(Loop):
-    """A round runs as a task beside the turns, so a long upload does not look like a stuck loop."""
+    """A round runs as a separate task, so a long upload does not look like a stuck loop."""
 
     name = "ArchiveLoop"
 

@@ -1,7 +1,7 @@
-"""The base class of all background loops: a name, a turn, a wait that can be cut short, and counters.
+"""The base class of all background loops.
 
-A turn that fails for a temporary reason (the journal is overloaded, a peer is away) is counted and tried again after
-the usual wait. Any other exception ends the loop; the daemon manager restarts it with backoff and reports the failure.
+An iteration (`turn`) that fails with a transient error is counted and retried after the usual interval. Any other
+exception terminates the loop, and the daemon manager restarts it with backoff and reports the failure.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from p2p.cluster.transient import TRANSIENT_ERRORS
 from p2p.tasks import wait_for_event
 
 log = logging.getLogger(__name__)
-LOG_AGAIN_SECONDS = 30.0  # the same failure is logged once in this; it is counted every time
+LOG_AGAIN_SECONDS = 30.0  # a repeated failure is logged once per this interval
 
 
 class Loop(ABC):
@@ -32,7 +32,7 @@ class Loop(ABC):
     def __init__(self, interval_seconds: float) -> None:
         self.interval_seconds = interval_seconds
         self.is_running = False
-        self.last_run_time: float | None = None  # unix seconds of the newest turn
+        self.last_run_time: float | None = None  # unix seconds of the latest iteration
         self.runs = 0
         self.errors = 0
         self.last_error: str | None = None
@@ -52,14 +52,14 @@ class Loop(ABC):
 
     @abstractmethod
     async def turn(self) -> None:
-        """One round of work."""
+        """Runs one iteration."""
 
     def poke(self) -> None:
-        """Cuts the wait short: there is something to do."""
+        """Starts the next iteration without waiting for the interval."""
         self._poke.set()
 
     async def run(self) -> None:
-        """Turns until cancelled. What a turn began is finished or undone by the turn itself."""
+        """Iterates until cancelled. `turn` must do its own cleanup."""
         self.is_running = True
         try:
             while True:
@@ -70,7 +70,7 @@ class Loop(ABC):
             self.is_running = False
 
     async def run_once(self) -> None:
-        """One counted turn. A temporary failure is recorded, and the loop goes on."""
+        """Runs and counts one iteration. A transient error is recorded and not raised."""
         self.began_turn()
         try:
             await self.turn()
@@ -81,7 +81,7 @@ class Loop(ABC):
             raise
 
     def began_turn(self) -> None:
-        """Counts a turn; a loop whose turn has rounds of its own counts each round."""
+        """Counts an iteration. A `turn` with an inner loop calls this for each pass."""
         self.last_run_time = time.time()
         self.runs += 1
 
@@ -95,10 +95,9 @@ class Loop(ABC):
             log.warning("%s: %s", self.name, self.last_error)
 
     def as_json(self) -> dict[str, Any]:
-        """``{running, interval_seconds, last_run_time, runs, errors, last_error, last_error_at, stats}``."""
         return {
             "running": self.is_running,
-            "interval_seconds": self.interval_seconds,  # as it is now: some are shorter while there is work
+            "interval_seconds": self.interval_seconds,  # some loops shorten it while there is work
             "last_run_time": self.last_run_time,
             "runs": self.runs,
             "errors": self.errors,
@@ -109,7 +108,7 @@ class Loop(ABC):
 
 
 class LoopHandle:
-    """A loop of the node that this shell talks to. Each property reads the node's ``/status`` anew."""
+    """A loop of a node in another process. Each property requests the node's ``/status``."""
 
     def __init__(self, name: str) -> None:
         self._name = name
@@ -127,7 +126,7 @@ class LoopHandle:
 
     @property
     def last_run_time(self) -> float | None:
-        """Unix seconds of the newest turn; None before the first."""
+        """Unix seconds of the latest iteration, or None before the first."""
         at: float | None = self._read()["last_run_time"]
         return at
 

@@ -27,10 +27,10 @@ log = logging.getLogger("p2p.node")
 
 IDLE_SECONDS, LEAVING_SECONDS = 1.0, 0.3
 LONGEST_PAUSE_SECONDS = 3.0
-BLOCKED_SECONDS = 10.0  # an obstacle that lasts so long needs an operator
+BLOCKED_SECONDS = 10.0  # an obstacle that lasts this long needs an operator
 LOG_SECONDS = 5.0
 FLUSH_SECONDS = 1.0
-COPY_SHARE = 1 / 4  # of a notice: reserved for copying what the jobs have saved
+COPY_SHARE = 1 / 4  # the part of a notice period that is reserved for copying what the jobs have saved
 
 
 class Leader(Protocol):
@@ -38,8 +38,6 @@ class Leader(Protocol):
 
 
 class NodeInfo(Protocol):
-    """What this needs of `p2p.status.node_info`."""
-
     leaving: bool
 
     @property
@@ -48,16 +46,12 @@ class NodeInfo(Protocol):
 
 
 class Membership(Protocol):
-    """What this needs of `p2p.cluster.cluster`."""
-
     def members(self) -> list[Member]: ...
     def refresh(self) -> None: ...
     def vote_needed(self) -> VoteNeeded: ...
 
 
 class DepartureLoop(Loop):
-    """Watches for a drain for removal, and carries out the departure."""
-
     name = "DepartureLoop"
 
     def __init__(self, node: str, info: NodeInfo, cluster: Membership, leader: Leader, files: NodeFiles) -> None:
@@ -73,7 +67,7 @@ class DepartureLoop(Loop):
         self.remaining = Remaining(("the leader has not responded yet",))
 
     async def leave(self, seconds: float) -> None:
-        """The machine is taken away in `seconds`. Returns once this node is safe to stop."""
+        """Leaves before the machine is reclaimed in `seconds`. Returns once this node is safe to stop."""
         self._has_notice = True
         self._announce(leaving=True)
         self.poke()
@@ -81,7 +75,7 @@ class DepartureLoop(Loop):
         try:
             if (worker := self._info.worker()) is not None:
                 await worker.leave(seconds * (1 - COPY_SHARE))
-            for _ in range(2):  # the first verdict may come from a turn that began before the last job ended
+            for _ in range(2):  # the first result may come from an iteration that started before the last job finished
                 self._safe.clear()
                 self.poke()
                 await self._safe.wait()
@@ -162,20 +156,20 @@ class DepartureLoop(Loop):
         if reasons and not staying:
             obstacle = "no other node is alive and staying"
         elif short.refusal:
-            obstacle = f"no node takes the files ({short.refusal})"
+            obstacle = f"no node accepts the files ({short.refusal})"
         now = time.monotonic()
         self._obstacle_since = (self._obstacle_since or now) if obstacle or is_vote_blocked else None
         blocked = self._obstacle_since is not None and now - self._obstacle_since >= BLOCKED_SECONDS
         return Remaining(tuple(filter(None, [*reasons, obstacle])), blocked, bool(vote), jobs, short.files, short.bytes)
 
     def _staying(self, order: DepartureOrder) -> dict[str, bool]:
-        """The living nodes that store files and are not leaving, and whether each is a spot machine."""
+        """The live nodes that store files and are not leaving, and whether each is a spot machine."""
         others = set(self._files.others()) - set(order.leaving)
         members = (member for member in self._cluster.members() if member.node in others)
         return {str(m.node): bool(m.meta.get("spot")) for m in members if not m.meta.get("leaving")}
 
     def _note(self, remaining: Remaining) -> None:
-        """Logs a change of the verdict immediately, and progress now and then."""
+        """Logs progress periodically, and immediately when the node becomes safe or unsafe to stop."""
         verdict_changed = bool(remaining.reasons) != bool(self.remaining.reasons)
         self.remaining, text, now = remaining, str(remaining), time.monotonic()
         if text != self._logged and (verdict_changed or now - self._logged_when >= LOG_SECONDS):

@@ -1,11 +1,8 @@
-"""Raises alerts when files are lost, when they stay on fewer nodes than asked, and when a node's files take more than
-their share of its disk.
+"""Raises alerts for lost files, files with too few copies, and files that exceed their share of a node's disk.
 
-The leader raises the first two, because it knows which node has what. New files, and those of a node that has just
-died, normally get their copies soon (`p2p.loops.file_copies`), so only a lasting shortfall is an alert. A loss is
-reported immediately. The disk alert means that `p2p.filestore.keeper` found too little to delete.
-
-The leader also runs `file_expiry` here, and raises its warning about unfetched outputs.
+The leader raises the first two, because it knows which node has each tree. A loss is reported immediately. Too few
+copies are reported only after a delay, because `p2p.loops.file_copies` normally adds them soon. The disk alert means
+that `p2p.filestore.keeper` found too little to delete. The leader also runs `file_expiry` here.
 """
 
 from __future__ import annotations
@@ -30,24 +27,22 @@ from p2p.loops.base import Loop
 
 EXPIRY_SECONDS = 60.0
 INTERVAL_SECONDS, LOSS_SECONDS, SOON_SECONDS = 30.0, 5.0, 2.0
-PATIENCE_SECONDS = 300.0  # for so long a name may be short of copies, or the disk of room, without an alert
-GATHER_SECONDS = 30.0  # a new leader hears from all nodes within this time what they have
+PATIENCE_SECONDS = 300.0  # how long a shortage of copies or disk space may last without an alert
+GATHER_SECONDS = 30.0  # all nodes report their trees to a new leader within this time
 PAGE = 1_000
 SHOWN = 5
-FREE_SPACE = "p2pctl files usage shows what takes the space; p2pctl rm JOB and p2pctl files drop NAME free it"
+FREE_SPACE = "p2pctl files usage shows what uses the space; p2pctl rm JOB and p2pctl files drop NAME free it"
 REMEDIES = {  # by kind of owner, the most important first
-    NAME: "p2pctl files drop NAME@VERSION forgets a version",
+    NAME: "p2pctl files drop NAME@VERSION deletes a version",
     OUTPUTS: "p2pctl retry JOB runs a job again",
     SNAPSHOT: "p2pctl retry JOB runs a job again",
     INPUTS: "a job without its inputs must be cancelled and submitted again",
     SCHEDULE: "a schedule must be added again",
-    LOGS: "p2pctl rm JOB forgets a job's files and logs",
+    LOGS: "p2pctl rm JOB deletes a job's files and logs",
 }
 
 
 class Short(NamedTuple):
-    """A version that is on `has` nodes, and should be on `wanted`."""
-
     version: Version
     has: int
     wanted: int
@@ -57,8 +52,6 @@ class Short(NamedTuple):
 
 
 class FileAlertsLoop(Loop):
-    """See the module's docstring."""
-
     name = "FileAlertsLoop"
 
     def __init__(
@@ -74,7 +67,7 @@ class FileAlertsLoop(Loop):
         super().__init__(SOON_SECONDS)
         self._files, self._dispatcher, self._alerts, self._node = files, dispatcher, alerts, node
         self._monotonic, self._expiry, self._expired_at = monotonic, expiry, float("-inf")
-        self.short: int | None = None  # versions with too few copies, as of the newest look; None: another node leads
+        self.short: int | None = None  # number of versions with too few copies; None on a follower
         self._short_since: dict[tuple[str, int], float] = {}
         self._trees_short_since: dict[str, float] = {}
         self._over_since: float | None = None
@@ -108,13 +101,13 @@ class FileAlertsLoop(Loop):
         return {self._node, *self._files.others()}
 
     def _knows_holders(self) -> bool:
-        """Whether every node has told this leader what it has. One of an earlier release never does."""
+        """Whether every node has reported its trees to this leader. Nodes of older releases never do."""
         known = self._alive() <= self._dispatcher.files.counts().keys()
         return known or self._dispatcher.led_for_seconds() >= GATHER_SECONDS
 
     async def _look_at_copies(self) -> bool:
         """Returns whether a loss is reported."""
-        # A new leader checks a standing alert itself, but does not wait again.
+        # A new leader rechecks an active alert without repeating the delay.
         standing, now = self._alerts.names(FILES_LOST.source), self._monotonic()
         first = now - PATIENCE_SECONDS if FILES_FEW_COPIES.name in standing and self.short is None else now
         names, others = await self._short_names(first, now), await self._short_others(first, now)
@@ -126,7 +119,7 @@ class FileAlertsLoop(Loop):
             breaches[FILES_FEW_COPIES.name] = _in_words(names, others)
             if any(shortage(holders.free_bytes.get(node)) for node in self._alive()):
                 breaches[FILES_FEW_COPIES.name] += f". Some nodes are short of space: {FREE_SPACE}"
-        # A standing alert lasts until the files are found, so a new leader does not clear it and raise it again.
+        # An active alert lasts until the files are found, so a new leader does not clear it and raise it again.
         lost = [one for one in missing if one.absence.state == LOST or FILES_LOST.name in standing]
         if lost:
             breaches[FILES_LOST.name] = _loss_in_words(lost)
@@ -145,7 +138,7 @@ class FileAlertsLoop(Loop):
         return [owner for owner in owners if owner.kind != NAME]
 
     async def _short_names(self, first: float, now: float) -> list[Short]:
-        """The versions that have been short of copies for too long. `first`: since when a new one counts as short."""
+        """The versions that have had too few copies for too long. A new shortage is dated `first`."""
         found: list[Short] = []
         after = ("", 0)
         while True:
@@ -183,8 +176,9 @@ class FileAlertsLoop(Loop):
         breaches = {}
         if self._over_since is not None and now - self._over_since >= PATIENCE_SECONDS:
             breaches[FILES_OVER_SHARE.name] = (
-                f"files take {used / 1e9:.1f} GB, {used / disk.total:.0%} of the disk under {store.folder}, and may "
-                f"take {share:.0%} (files.disk_share). Names and jobs need them. {FREE_SPACE}"
+                f"files use {used / 1e9:.1f} GB, {used / disk.total:.0%} of the disk under "
+                f"{store.folder}, and the limit is {share:.0%} (files.disk_share). Names and jobs still "
+                f"need them. {FREE_SPACE}"
             )
         self._alerts.reconcile(FILES_OVER_SHARE.source, breaches, self._dispatcher.now_ms())
 
@@ -192,7 +186,7 @@ class FileAlertsLoop(Loop):
 def _in_words(names: list[Short], others: list[Owner]) -> str:
     lost = [one for one in names if not one.has]
     gone = "; those with 0 are lost unless their nodes come back" if lost else ""
-    return f"files are on fewer nodes than asked: {_first([*lost, *(one for one in names if one.has), *others])}{gone}"
+    return f"files have too few copies: {_first([*lost, *(one for one in names if one.has), *others])}{gone}"
 
 
 def _loss_in_words(lost: list[MissingFiles]) -> str:

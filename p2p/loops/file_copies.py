@@ -1,10 +1,9 @@
-"""Keeps as many copies of files as are asked for: after a node has died, when one joins, when a copy was damaged.
+"""Restores the requested number of copies of files after a node dies or joins, or a copy becomes corrupt.
 
-Only the leader does this, from what the nodes have reported to it. A *survey* compares every needed tree with its
-holders. It yields a backlog of trees to copy, the ones with the fewest copies first, and tells `FileHolders` which
-trees are missing and which have surplus copies. Whenever a copy finishes, the next one in the backlog starts. The
-leader only chooses the node (`p2p.filestore.takers`), which then fetches the tree from its holders. The small trees of
-a long backlog are copied in bundles (`p2p.filestore.bulk_copies`).
+Only the leader does this, based on the nodes' reports. A *survey* compares every needed tree with its holders. It
+builds a backlog of trees to copy, fewest copies first, and records missing and surplus trees in `FileHolders`. The
+leader only chooses the destination (`p2p.filestore.takers`), which then fetches the tree from its holders. The small
+trees of a long backlog are copied in bundles (`p2p.filestore.bulk_copies`).
 """
 
 from __future__ import annotations
@@ -33,28 +32,26 @@ from p2p.tasks import cancel_all
 log = logging.getLogger(__name__)
 
 INTERVAL_SECONDS = 2.0
-GATHER_SECONDS = 60.0  # a new leader waits at most so long for the report of a live node
+GATHER_SECONDS = 60.0  # the longest that a new leader waits for the report of a live node
 REFUSED_SECONDS, URGENT_SECONDS = 60.0, 10.0  # see `_pause`
 REPORT_SECONDS = 10.0  # the queue may name a new tree this long before the report of its node arrives
 LOST_AFTER = 2  # a tree is lost when its holders have been away this many times `files.replace_after_seconds`
 MOST_AT_ONCE = 32
 MOST_PER_NODE = 8
-LOOK_AHEAD = 32  # trees in the backlog that are passed over because their takers are busy
+LOOK_AHEAD = 32  # how many backlog entries may be skipped because their destinations are busy
 PAGE = 1_000
-TREES_PER_TURN = 3_000  # with more trees, surveys are that much rarer while no node comes or goes
+TREES_PER_TURN = 3_000  # one iteration is skipped between surveys per this many trees, unless membership changes
 
 
 class Members(Protocol):
-    """What this needs of `p2p.cluster.cluster`."""
-
     def members(self) -> list[Member]: ...
     def last_seen_age(self, node: NodeId) -> float | None: ...
 
 
 class Nodes(NamedTuple):
-    """The members, by what their copies are worth."""
+    """The members, grouped by how their copies count."""
 
-    counted: Mapping[str, int]  # with their risk; includes a node that went a moment ago, since it may be restarting
+    counted: Mapping[str, int]  # with their risk; includes nodes that went away recently and may be restarting
     takers: Set[str]
     unheard: Set[str]  # expected nodes that have not reported to this leader, and so may have any tree
     away: Set[str]
@@ -63,7 +60,7 @@ class Nodes(NamedTuple):
 
 @dataclass
 class _Survey:
-    """`backlog` has (copies that count, root, copies asked for)."""
+    """`backlog` holds (current copies, root, requested copies)."""
 
     backlog: list[tuple[int, str, int]] = field(default_factory=list)
     missing: dict[str, Absence] = field(default_factory=dict)
@@ -76,7 +73,7 @@ class _Survey:
 
 
 class FileCopiesLoop(Loop):
-    """`short` and `lost` are the trees that had too few copies, and none, in the last survey."""
+    """`short` and `lost` are the trees that had too few copies and no copies in the last survey."""
 
     name = "FileCopiesLoop"
 
@@ -98,12 +95,12 @@ class FileCopiesLoop(Loop):
         self._reset()
 
     def _reset(self) -> None:
-        """Forgets what was learned in an earlier term."""
+        """Discards the state of an earlier term."""
         self._holders: FileHolders = self._dispatcher.files
         self._nodes = Nodes({}, set(), set(), set(), set())
         self._backlog: deque[tuple[int, str, int]] = deque()
         self._bundled: dict[str, tuple[int, str, int]] = {}  # entries of the backlog, by root
-        self._refused: dict[tuple[str, str], float] = {}  # until when
+        self._refused: dict[tuple[str, str], float] = {}  # when a rejected copy may be retried
         self._unclaimed_since: dict[str, float] = {}  # of needed trees that no node has reported
         self._turns_to_skip = 0
         self.short: Set[str] = frozenset()
@@ -132,7 +129,7 @@ class FileCopiesLoop(Loop):
                 return
         before, self._nodes = self._nodes, self._look_at_nodes()
         now = self._monotonic()
-        # A refusal may have been a restart, so a node that returns is asked again immediately.
+        # A node may have rejected a copy because it was restarting, so it is retried as soon as it returns.
         self._refused = {
             copy: until for copy, until in self._refused.items() if until > now and copy[1] in self._nodes.takers
         }
@@ -145,7 +142,7 @@ class FileCopiesLoop(Loop):
         self._start_copies()
 
     def _look_at_nodes(self) -> Nodes:
-        """Also tells `FileHolders` which of them are dead, forgotten or safe."""
+        """Also records in `FileHolders` which nodes are dead, forgotten or safe."""
         members = {str(member.node): member for member in self._cluster.members()}
         for node in self._holders.counts().keys() - members.keys():
             self._holders.forget(node)
@@ -253,7 +250,6 @@ class FileCopiesLoop(Loop):
     # -- copying -----------------------------------------------------------------------------------------------------
 
     def _start_copies(self) -> None:
-        """Works through the backlog for as long as a node can take another copy."""
         waiting: list[tuple[int, str, int]] = []
         while self._leads and self._backlog and len(self._under_way) < MOST_AT_ONCE and len(waiting) < LOOK_AHEAD:
             _, root, copies = entry = self._backlog.popleft()
@@ -262,14 +258,14 @@ class FileCopiesLoop(Loop):
         self._backlog.extendleft(reversed(waiting))
 
     def _start_copies_of(self, root: str, copies: int) -> bool:
-        """Returns False if the tree must be looked at again when a copy has finished."""
+        """Returns False if the tree must be checked again when a copy finishes."""
         has = self._counted(root)
         coming = {node for other, node in self._under_way if other == root}
         candidates = {node for node in self._nodes.takers - has - coming if (root, node) not in self._refused}
         lacking = self._lacking(has, copies)
         if lacking <= 0 and self._only_on_spot(has):
             lacking, candidates = 1, {node for node in candidates if self._nodes.counted[node] != SPOT}
-        # The holders serve the new copies, so twice as many nodes may take one at a time.
+        # The holders serve the new copies, so each is limited to two at a time.
         at_once = min(lacking, 2 * len(self._holders.holders(root)))
         while candidates and len(coming) < at_once:
             node = self._best(candidates, has | coming)
@@ -287,7 +283,7 @@ class FileCopiesLoop(Loop):
         return best if load[best] < MOST_PER_NODE else None
 
     def _best_takers(self, has: Set[str], candidates: Set[str]) -> list[str]:
-        """The candidates that suit a tree on these nodes equally well."""
+        """The equally good destinations for a tree that is on the nodes `has`."""
         risks, free_bytes = self._nodes.counted, self._holders.free_bytes
         holders = [Taker(risks[node]) for node in has if node in risks]
         ranks = {node: preference(Taker(risks[node], shortage(free_bytes.get(node))), holders) for node in candidates}
@@ -321,19 +317,19 @@ class FileCopiesLoop(Loop):
             if why:
                 self._refused[root, node] = self._monotonic() + self._pause(root, node)
         if why:
-            log.warning("%s has taken no copy of the files %s: %s", node, root[:12], why)
+            log.warning("%s did not accept a copy of the files %s: %s", node, root[:12], why)
             self.stats["copies_refused"] += 1
             return
         self._holders.note_copy(root, node)
         self.stats["copies_made"] += 1
 
     def _pause(self, root: str, node: str) -> float:
-        """Seconds until a node is asked for this tree again. A last copy cannot wait long after a passing failure."""
+        """Seconds until this copy is retried. A tree with a single copy is retried sooner."""
         is_short_of_space = shortage(self._holders.free_bytes.get(node)) > 0
         return URGENT_SECONDS if len(self._counted(root)) <= 1 and not is_short_of_space else REFUSED_SECONDS
 
     async def _take(self, root: str) -> str:
-        """As `NodeFiles.give`, for this node."""
+        """Like `NodeFiles.give`, with this node as the destination."""
         try:
             await self._files.ensure(root)
         except (Unavailable, OSError) as error:

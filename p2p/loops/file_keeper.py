@@ -1,4 +1,4 @@
-"""Keeps the files of this node in order: deletes what nothing needs, and fetches anew what is damaged."""
+"""Deletes this node's unneeded files and fetches corrupt ones again. `Keeper` decides what may be deleted."""
 
 from __future__ import annotations
 
@@ -18,12 +18,10 @@ ANSWER_SECONDS = 20.0
 
 
 class FileKeeperLoop(Loop):
-    """What may go is decided by `Keeper`, which also makes room for what comes."""
-
     name = "FileKeeperLoop"
 
     def __init__(self, files: NodeFiles, *, reserve_bytes: int) -> None:
-        """`reserve_bytes` of the disk are left to others than files. Made on the event loop."""
+        """Must be called on the event loop. `reserve_bytes` of the disk are kept free for other uses."""
         super().__init__(INTERVAL_SECONDS)
         self._files, self._event_loop = files, asyncio.get_running_loop()
         self._has_lacked = False
@@ -63,7 +61,7 @@ class FileKeeperLoop(Loop):
                 return await question()
         except NO_LEADER:
             raise
-        except TRANSIENT_ERRORS as error:  # this node leads, and is overloaded or stops
+        except TRANSIENT_ERRORS as error:  # this node is the leader, and is overloaded or stopping
             raise Refused(503, in_words(error)) from None
 
     async def _report_lack(self) -> None:
@@ -83,7 +81,7 @@ class FileKeeperLoop(Loop):
                 self.stats["deleted"] += await self._files.run(self.keeper.tidy)
                 await self._report_lack()
             except NO_LEADER as error:
-                self._failed(error)  # nothing is deleted until there is one
+                self._failed(error)  # nothing is deleted without a leader
         except asyncio.CancelledError:
             self.keeper.is_stopping = True
             raise

@@ -1,4 +1,4 @@
-"""Tells the leader which trees of files this node has, so that others find them, and how much space it has left."""
+"""Reports this node's trees and free space to the leader: everything to a new leader, and then only changes."""
 
 from __future__ import annotations
 
@@ -11,12 +11,10 @@ from p2p.filestore.node_files import NodeFiles
 from p2p.loops.base import Loop
 
 INTERVAL_SECONDS = 2.0
-MOST_AT_ONCE = 50_000  # trees in one report: some three megabytes
+MOST_AT_ONCE = 50_000  # trees per report (about 3 MB)
 
 
 class FileReportLoop(Loop):
-    """Reports what has changed, and to another leader all that is here."""
-
     name = "FileReportLoop"
 
     def __init__(self, files: NodeFiles, leadership: LeaderTracker, node: str) -> None:
@@ -24,7 +22,7 @@ class FileReportLoop(Loop):
         self._files, self._leadership, self._node = files, leadership, node
         self._life, self._number = secrets.token_hex(8), 0
         self._reported: frozenset[str] = frozenset()
-        self._told: tuple[object, ...] | None = None  # the leader that knows what was reported
+        self._told: tuple[object, ...] | None = None  # the leader that received the last report
         self._shortage = 0  # as last reported
         files.on_change = self.poke
 
@@ -44,10 +42,10 @@ class FileReportLoop(Loop):
             self._shortage = shortage(free_bytes)
             self._told, self._reported = (leader.term, leader.node), roots
         else:
-            self.poke()  # it has missed one: all of it, at once
+            self.poke()  # the leader missed a report, so send everything now
 
     async def _report(self, gained: list[str], lost: list[str], free_bytes: int | None, *, whole: bool) -> bool:
-        """In as many pieces as it takes. Returns whether the leader could use all of them."""
+        """Sends the report in pieces. Returns whether the leader accepted all of them."""
         for at in range(0, max(len(gained), len(lost), 1), MOST_AT_ONCE):
             end = at + MOST_AT_ONCE
             more = end < max(len(gained), len(lost))

@@ -1,7 +1,7 @@
-"""Writes down who has this node's GPUs (`p2p.worker.gpu.record`), and how busy they were.
+"""Records which jobs hold this node's GPUs and their utilization (`p2p.worker.gpu.record`).
 
-Decides what counts: a job has its GPUs from its claim to its end, also while this node's process was away and the job
-ran on. How busy they were is only known for the time that was watched.
+A job holds its GPUs from its claim until it finishes, even while the node process is down. Utilization is known only
+for the time that was observed. Records that cannot be written are retried.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from p2p.worker.gpu.devices import Reading
 from p2p.worker.gpu.record import HOUR_MS, GpuRecord, Piece
 
 INTERVAL_SECONDS = 10.0
-WATCHED_MS = 60_000  # a longer time between two turns was not watched
+WATCHED_MS = 60_000  # a longer gap between iterations counts as unobserved
 TIDY_MS = 600_000
 MOST_UNSAVED = 20_000
 NAME_CHARS = 80
@@ -27,8 +27,6 @@ Held = tuple[str, int, str]  # job, attempt, GPU
 
 
 class GpuRecorderLoop(Loop):
-    """Each turn: add what has happened since the last one. What finds no room on the disk is added later."""
-
     name = "GpuRecorderLoop"
 
     def __init__(
@@ -42,7 +40,7 @@ class GpuRecorderLoop(Loop):
     ) -> None:
         super().__init__(interval_seconds)
         self._record, self._allocations, self._gpus, self._now_ms = record, allocations, gpus, now_ms
-        self._until: dict[Held, int] = {}  # what is known of the attempts that have GPUs now
+        self._until: dict[Held, int] = {}  # how far each running attempt has been recorded
         self._began_ms = self._turned_ms = now_ms()
         self._tidied_ms = 0
         self._unsaved: list[Piece] = []
@@ -54,7 +52,6 @@ class GpuRecorderLoop(Loop):
         await asyncio.to_thread(self._write, [*ended, *running], allocations.gpu_grants(), reading, now)
 
     def _write(self, jobs: Sequence[LocalJob], grants: Sequence[GpuGrant], reading: Reading, now: int) -> None:
-        """Blocks."""
         try:
             until: dict[Held, int] = {}
             self._unsaved += [*self._present(reading, now), *self._held(jobs, grants, reading, now, until)]
@@ -67,7 +64,7 @@ class GpuRecorderLoop(Loop):
                 self._tidied_ms = now
         except apsw.Error as error:
             self._unsaved = self._unsaved[-MOST_UNSAVED:]
-            self._record.close()  # it is opened anew, and begun anew if it is damaged
+            self._record.close()  # the next use reopens the database, or recreates it if it is corrupt
             self._failed(error)
 
     def _present(self, reading: Reading, now: int) -> Iterator[Piece]:
@@ -81,7 +78,7 @@ class GpuRecorderLoop(Loop):
     def _held(
         self, jobs: Iterable[LocalJob], grants: Sequence[GpuGrant], reading: Reading, now: int, until: dict[Held, int]
     ) -> Iterator[Piece]:
-        """What the jobs did since the last turn; `until` gets what is known of them now."""
+        """Yields the GPU use since the last iteration, and notes in `until` how far each attempt is recorded."""
         owner, granted = ownership(grants), {grant.key: grant for grant in grants}
         places = {gpu.uuid: place if gpu.index is None else gpu.index for place, gpu in enumerate(reading.gpus)}
         for job in jobs:
@@ -104,13 +101,13 @@ class GpuRecorderLoop(Loop):
                 yield from by_hour(piece, share=float(job.shape["gpu_share"]), use=use)
 
     def _known_until(self, job: LocalJob, gpu: str) -> int | None:
-        """Of an attempt that began before this process: until when the one before has written it down."""
+        """How far the previous node process recorded an attempt that this one adopted."""
         return self._record.known_until(job.id, job.attempt, gpu) if job.given_ms is None else None
 
 
 def by_hour(piece: Piece, *, share: float, use: float | None) -> Iterator[Piece]:
-    """The piece, cut at each full hour. `share` is the part of the GPU that was given, `use` how busy it was in per
-    cent of the whole GPU; None: that is not known."""
+    """Splits `piece` at each full hour. `share` is the fraction of the GPU that was granted, and `use` the utilization
+    of the whole GPU in percent, or None if unknown."""
     at = piece.began
     while at < piece.ended:
         hour = at // HOUR_MS

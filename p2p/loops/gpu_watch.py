@@ -1,9 +1,7 @@
-"""Watches this node's GPUs: raises alerts for unhealthy ones, holds jobs to the GPU memory they were granted, and ends
-processes that ended jobs left on a GPU.
+"""Raises alerts for unhealthy GPUs, enforces GPU memory limits and kills processes that finished jobs left on a GPU.
 
-`p2p.worker.gpu.sampler` takes the readings; `p2p.worker.gpu.devices` and `p2p.worker.gpu.accounting` interpret them;
-this loop acts on them. It never touches other people's processes: only those that carry the mark of an attempt of this
-node that has ended.
+This loop acts on the readings of `p2p.worker.gpu.sampler`. It signals only processes that carry the mark of a finished
+attempt of this node.
 """
 
 from __future__ import annotations
@@ -24,16 +22,13 @@ from p2p.worker.gpu.devices import Reading
 
 log = logging.getLogger(__name__)
 
-GPU_MEMORY = "gpu_memory"  # the cause of an attempt that was ended for using too much of it
-RUNNER_SECONDS = 10.0  # the runner has this long to end the leftovers of an attempt itself
+GPU_MEMORY = "gpu_memory"  # the reason of an attempt that was killed for using too much GPU memory
+RUNNER_SECONDS = 10.0  # how long the runner has to kill the leftovers of an attempt itself
 GRACE_SECONDS = 10.0  # from a leftover's SIGTERM to its SIGKILL
 DETAILED = 3  # processes named in one alert
 
 
 class GpuWatchLoop(Loop):
-    """Each turn: report free GPU memory to the leader, raise and clear alerts, apply the memory policy, end
-    leftovers."""
-
     name = "GpuWatchLoop"
 
     def __init__(
@@ -71,13 +66,13 @@ class GpuWatchLoop(Loop):
             return
         for excess in found:
             self.stats["memory_kills"] += 1
-            log.warning("ending job %s, attempt %d: %s", *excess.key, excess)
+            log.warning("killing job %s, attempt %d: %s", *excess.key, excess)
             await self._worker.end_attempt(excess.key, GPU_MEMORY, str(excess))
 
     # -- leftovers ---------------------------------------------------------------------------------------------------
 
     def _leftovers(self, reading: Reading) -> list[Leftover]:
-        """Leftovers that the runner has had time to end, since that is its task first."""
+        """The leftover processes that the runner has had time to kill."""
         known = self._worker.known_attempts()
         if known is None:
             return []  # until the runner has reported what runs, every process would look like a leftover
@@ -88,7 +83,7 @@ class GpuWatchLoop(Loop):
         return [item for item in found if now - self._first_seen[item.pid, item.start] >= RUNNER_SECONDS]
 
     async def _end(self, left: list[Leftover]) -> None:
-        """SIGTERM, and after a while SIGKILL, once each. A process that survives both hangs in the kernel."""
+        """Sends SIGTERM and later SIGKILL, once each. A process that survives both is stuck in the kernel."""
         now = asyncio.get_running_loop().time()
         present = {(item.pid, item.start): item for item in left}
         self._signals = {key: entry for key, entry in self._signals.items() if key in present}
@@ -104,7 +99,7 @@ class GpuWatchLoop(Loop):
 
 
 def _unhealthy(reading: Reading) -> dict[AlertName, str]:
-    """One alert for each GPU, or a single one if no GPU can be read."""
+    """One alert per GPU, or a single alert if no GPU can be read."""
     if reading.error is not None:
         return {GPU_ERROR.name: f"no GPU of this node is offered: {reading.error}"}
     return {

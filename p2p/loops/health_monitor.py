@@ -1,4 +1,4 @@
-"""Watches the queue's health, this node's free disk space and the death of other nodes; raises and clears alerts."""
+"""Raises and clears alerts about the queue, stalled jobs, dead nodes and this node's free disk space."""
 
 from __future__ import annotations
 
@@ -20,14 +20,11 @@ from p2p.alerting.detectors.last_signs import LastSigns
 from p2p.alerting.detectors.odd_nodes import OddNodes
 from p2p.loops.base import Loop
 
-GATHER_SECONDS = 1.0  # where a thousand nodes come back, they are looked at together
+GATHER_SECONDS = 1.0  # batches membership changes, such as a thousand nodes returning
 _OF_NODES = frozenset({E.NODE_JOINED, E.NODE_DEAD})
 
 
 class HealthMonitorLoop(Loop):
-    """Each turn: check the queue and update its alerts, report stalled jobs once, look for dead nodes, and measure the
-    free disk space."""
-
     name = "HealthMonitorLoop"
 
     def __init__(
@@ -44,14 +41,13 @@ class HealthMonitorLoop(Loop):
         super().__init__(settings.health.interval_seconds)
         self._operations, self._dispatcher, self._alerts, self._bus = operations, dispatcher, alerts, bus
         self._node, self._dead_nodes, self._odd_nodes, self._signs = settings.node_id, dead, odd, signs
-        self._soon: asyncio.TimerHandle | None = None  # a turn that is due before its time
-        self.stuck_jobs: int | None = None  # as of the newest turn; None: another node leads
+        self._soon: asyncio.TimerHandle | None = None  # an early iteration
+        self.stuck_jobs: int | None = None  # None on a follower
         self._data_dir, self._min_free_disk_mb = settings.data_dir, settings.queue.min_free_disk_mb
         self._stuck_seconds = settings.reaper.stuck_job_threshold_seconds
 
     def on_events(self, events: list[tuple[int, Event]]) -> None:
-        """A listener to the bus: when a node has come or gone, the next turn is a second later. Events about nodes are
-        published on the event loop's thread."""
+        """Schedules an early iteration when a node joins or dies. Node events are published on the event loop."""
         if self._soon is None and any(event.type in _OF_NODES for _, event in events):
             self._soon = asyncio.get_running_loop().call_later(GATHER_SECONDS, self.poke)
 
@@ -61,7 +57,7 @@ class HealthMonitorLoop(Loop):
         if self._dispatcher.leads:
             status = await self._operations.queue_status()
             self.stuck_jobs = status["stalled"]
-            if self._dispatcher.leads:  # still: otherwise the next leader clears these alerts
+            if self._dispatcher.leads:  # leadership may have been lost during the await
                 found = status["health"]["details"]["breaches"].items()
                 breaches = {name: why for name, why in found if NODE_DEAD.name not in name}
                 self._alerts.reconcile(QUEUE_DEPTH.source, breaches, now_ms)
@@ -77,14 +73,14 @@ class HealthMonitorLoop(Loop):
         self._dispatcher.disk_low = free_mb < self._min_free_disk_mb
         low = (
             f"the disk of {self._node} is nearly full: {free_mb} MB are free under {self._data_dir}, and below "
-            f"{self._min_free_disk_mb} MB jobs are refused. p2pctl files usage shows the outputs that take the space, "
+            f"{self._min_free_disk_mb} MB jobs are rejected. p2pctl files usage shows the outputs that use the space, "
             f"and p2pctl rm JOB deletes them. p2pctl clean {self._node} deletes the folders of finished jobs, and "
             f"du -shD {self._data_dir}/* shows the rest"
         )
         self._alerts.reconcile(DISK_LOW.source, {DISK_LOW.name: low} if self._dispatcher.disk_low else {}, now_ms)
 
     async def _look_at_jobs(self, status: dict[str, Any], now_ms: int) -> None:
-        """Raises the alerts about single jobs, and reports stalled ones."""
+        """Raises the alerts about individual jobs, and reports stalled ones."""
         stalled = await self._operations.stalls.now(int(self._stuck_seconds * 1000))
         waiting = await self._operations.pending_reasons() if status["pending"] else []
         if self._dispatcher.leads:
@@ -101,12 +97,12 @@ class HealthMonitorLoop(Loop):
         return str(record.get("name") or "") if record is not None else ""
 
     def _lacking(self) -> dict[str, str]:
-        """What jobs do not find, by node; who got no more work has done something about it."""
+        """What each node lacks for its jobs. Nodes that an operator has cordoned or drained are omitted."""
         maintenance = self._dispatcher.maintenance
         return {node: what for node, what in maintenance.lacking.items() if what and node not in maintenance.marks}
 
     def _report(self, stalled: list[Verdict], now_ms: int) -> None:
-        """Publishes WORK_STALLED once for each attempt, and again only after it has shown a sign of life."""
+        """Publishes WORK_STALLED once per attempt, and again only if the attempt was active in between."""
         events = []
         for verdict in stalled:
             lease = verdict.lease

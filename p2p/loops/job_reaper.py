@@ -1,8 +1,4 @@
-"""The leader's reaper: gives up the attempts that nobody answers for.
-
-`coordination.leader.leases` decides which attempts those are; this loop decides when to look, and how many to give up
-at once.
-"""
+"""The leader's reaper, which expires lost, overdue and stuck attempts. `coordination.leader.leases` identifies them."""
 
 from __future__ import annotations
 
@@ -15,18 +11,16 @@ from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.leases import Lease, Verdict
 from p2p.loops.base import Loop
 
-LOOK_SECONDS, MOST_LOOKS = 5.0, 64  # at attempts without a sign of life, before they are given up
-OVERDUE_SLACK_MS = 60_000  # beyond its timeout and grace an attempt is its worker's to end; then the leader gives it up
+LOOK_SECONDS, MOST_LOOKS = 5.0, 64  # limits on inspecting inactive attempts before they are expired
+OVERDUE_SLACK_MS = 60_000  # how long the worker has to stop an attempt after its timeout and grace period
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JobReaperConfig:
-    """When the reaper acts; seconds. A lapsed lease is always acted on at once.
-
-    Raises ValueError unless every value is positive and finite."""
+    """The reaper's thresholds. Raises ValueError unless every value is positive and finite."""
 
     stale_job_threshold_seconds: float = 1800  # claimed for this long and never started
-    stuck_job_threshold_seconds: float = 3600  # in progress this long without any sign of life
+    stuck_job_threshold_seconds: float = 3600  # in progress for this long without any activity
     max_jobs_to_reap_per_cycle: int = 10
     interval_seconds: float = 5
 
@@ -40,13 +34,13 @@ class JobReaperConfig:
 
 
 class JobReaperLoop(Loop):
-    """Gives up attempts for one of four reasons: the lease has lapsed, the job's own timeout has passed, it never
-    started, or it shows no sign of life. An attempt that is merely old goes on."""
+    """Expires attempts whose lease has lapsed, that exceeded their timeout, never started, or show no activity. Age
+    alone is never a reason."""
 
     name = "JobReaperLoop"
 
     def __init__(self, dispatcher: Dispatcher, config: JobReaperConfig | None = None) -> None:
-        self.last_look: Callable[[Lease], Awaitable[None]] | None = None  # has its node keep where the attempt hangs
+        self.last_look: Callable[[Lease], Awaitable[None]] | None = None  # makes the node record where it hangs
         self.config = config or JobReaperConfig()
         super().__init__(self.config.interval_seconds)
         self._dispatcher = dispatcher
@@ -55,8 +49,7 @@ class JobReaperLoop(Loop):
         self.stats.update(jobs_reaped=0)
 
     async def run(self) -> None:
-        """See `Loop.run`. While the reaper alone was stopped, the leader still received heartbeats, so that time is no
-        gap."""
+        """The leader received heartbeats while only the reaper was stopped, so that time does not count as a pause."""
         self._last_turn_ms = None
         await super().run()
 
@@ -84,7 +77,7 @@ class JobReaperLoop(Loop):
             self.poke()  # the rest need not wait a whole interval
 
     async def _look(self, silent: list[Verdict]) -> None:
-        """Has the nodes of these attempts take a last look at them. None waits for longer than `LOOK_SECONDS`."""
+        """Requests a final inspection of these attempts from their nodes, waiting at most `LOOK_SECONDS`."""
         if self.last_look is None:
             return
         members = [lease for verdict in silent for lease in self._dispatcher.leases.members(verdict.lease.job)]
@@ -95,7 +88,7 @@ class JobReaperLoop(Loop):
         await asyncio.gather(*looks, return_exceptions=True)
 
     def verdicts(self) -> list[Verdict]:
-        """The attempts to give up now, each once, longest in progress first."""
+        """The attempts to expire now, one per job, oldest first."""
         dispatcher, config = self._dispatcher, self.config
         now, now_ms = dispatcher.mono_ms(), dispatcher.steady_ms()
         found: dict[str, Verdict] = {}

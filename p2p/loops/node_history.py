@@ -1,4 +1,4 @@
-"""Measures this machine every ten seconds and keeps the past hour in memory. Decides nothing about the figures."""
+"""Samples this machine's resource use every ten seconds and keeps the past hour in memory."""
 
 from __future__ import annotations
 
@@ -20,8 +20,6 @@ MIB = 1 << 20
 
 
 class Measurement(NamedTuple):
-    """CPU, memory and disk at one moment."""
-
     cpu_percent: float | None
     memory_mb: int
     memory_used_mb: int
@@ -29,8 +27,7 @@ class Measurement(NamedTuple):
 
 
 class NodeHistoryLoop(Loop):
-    """Each turn: measure CPU, memory and disk in a thread, because that may block. Jobs and GPUs are taken from what is
-    known already: only the GPU sampler calls the driver."""
+    """Measures in a thread, because that may block. GPU figures come from the sampler, which alone calls the driver."""
 
     name = "NodeHistoryLoop"
 
@@ -46,7 +43,7 @@ class NodeHistoryLoop(Loop):
         super().__init__(interval_seconds)
         self._history, self._data_dir = history, data_dir
         self._running_jobs, self._gpus = running_jobs, gpus
-        self._busy: tuple[float, float] | None = None  # (seconds busy, seconds in total) of all CPUs, at the last turn
+        self._busy: tuple[float, float] | None = None  # (busy, total) CPU seconds at the last iteration
 
     async def turn(self) -> None:
         measured = await asyncio.to_thread(self._measure)
@@ -64,11 +61,10 @@ class NodeHistoryLoop(Loop):
         )
 
     def _measure(self) -> Measurement:
-        """Blocks."""
         try:
             disk = shutil.disk_usage(self._data_dir).free // MIB
         except OSError:
-            disk = None  # its file system has gone; other parts of the node report that
+            disk = None  # the file system is gone, which other parts of the node report
         memory = psutil.virtual_memory()
         total, used = memory.total, memory.total - memory.available
         group = cgroups.memory()
@@ -77,10 +73,10 @@ class NodeHistoryLoop(Loop):
         return Measurement(self._cpu_percent(), total // MIB, used // MIB, disk)
 
     def _cpu_percent(self) -> float | None:
-        """How busy all CPUs were since the last turn; None at the first."""
+        """CPU utilization since the last iteration, or None on the first."""
         times = psutil.cpu_times()
         idle = times.idle + getattr(times, "iowait", 0.0)
-        # Time that guests had is in user and nice already (man 5 proc).
+        # Guest time is already included in user and nice (man 5 proc).
         total = sum(times) - getattr(times, "guest", 0.0) - getattr(times, "guest_nice", 0.0)
         before, self._busy = self._busy, (total - idle, total)
         if before is None or total <= before[1]:

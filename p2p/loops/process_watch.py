@@ -1,8 +1,7 @@
-"""Looks at the processes of this node's jobs every ten seconds, and closely when somebody asks what a job does now.
+"""Scans the processes of this node's jobs every ten seconds, and inspects a job in detail on request.
 
-The kernel does not tell for how long a process has slept, so this remembers since when each has not worked. A process
-that hangs in the kernel may hang whoever reads about it. So there is one reader at a time, on a thread that nobody has
-to wait for. Decides nothing about jobs.
+The kernel does not report how long a process has been idle, so this loop tracks that. Reading /proc can hang if the
+process is stuck in the kernel, so reads run one at a time on a daemon thread.
 """
 
 from __future__ import annotations
@@ -29,16 +28,14 @@ from p2p.worker.inspection.processes import LEAST_CPU_SHARE, Idle, Process, Samp
 T = TypeVar("T")
 
 INTERVAL_SECONDS, LONGEST_SECONDS = 10.0, 60.0
-MOST_SHARE = 0.002  # of one core, for looking: where there are very many processes, it is done less often
-MEASURE_SECONDS = 1.0  # between the two looks of which a rate is made
-READ_SECONDS = 3.0  # after which a look has failed
-MOST_PROCESSES = 100  # of a job, that are described
+MOST_SHARE = 0.002  # CPU budget as a fraction of one core; with many processes, scans are less frequent
+MEASURE_SECONDS = 1.0  # between the two samples from which rates are computed
+READ_SECONDS = 3.0  # timeout of one read
+MOST_PROCESSES = 100  # the most that are described per job
 
 
 class Remembered(NamedTuple):
-    """A process when it last worked."""
-
-    start: int  # with the pid, its identity
+    start: int  # identifies the process, together with the pid
     cpu_seconds: float
     seen_at: float  # monotonic
     idle_since: float
@@ -48,17 +45,13 @@ class Remembered(NamedTuple):
 
 
 class JobView(NamedTuple):
-    """What an attempt does now."""
-
     processes: list[Process]
     left_out: int  # processes that are not described
     gpus: int
-    gpu_percent: float | None  # of the busiest of its GPUs; None: it has none, or that cannot be measured
+    gpu_percent: float | None  # of its busiest GPU; None if it has none or the value is unknown
 
 
 class ProcessWatchLoop(Loop):
-    """Each turn: one scan of /proc for all jobs here, and none if nothing runs."""
-
     name = "ProcessWatchLoop"
 
     def __init__(
@@ -74,7 +67,7 @@ class ProcessWatchLoop(Loop):
         self._clock = clock
         self._remembered: dict[int, Remembered] = {}
         self.last_looks = LastLooks(worker.allocations, self.pids)
-        self._free = asyncio.Event()  # no reader is under way; one may hang
+        self._free = asyncio.Event()  # set while no read is in progress
         self._free.set()
 
     async def run(self) -> None:
@@ -95,13 +88,12 @@ class ProcessWatchLoop(Loop):
             self._remembered.clear()
             return
         if not self._free.is_set():
-            return  # somebody asks just now, or a look hangs
+            return  # another read is in progress or hangs
         cost = await self._read(lambda: self._remember([stat for stat, _ in self._members(roots)], whole=True))
         self.interval_seconds = min(max(self._least_seconds, cost / MOST_SHARE), LONGEST_SECONDS)
 
     async def look(self, key: Key) -> JobView | None:
-        """What an attempt on this node does, measured over a second; None if it does not run here. Raises Refused (503)
-        if the kernel does not answer."""
+        """Inspects an attempt for a second. Returns None if it does not run here. Raises Refused (503) on timeout."""
         job = self._worker.allocations.jobs.get(key)
         if job is None or job.ended or job.pid is None:
             return None
@@ -115,8 +107,7 @@ class ProcessWatchLoop(Loop):
         return JobView(found, left_out, len(job.gpus), use)
 
     async def pids(self, key: Key) -> list[int]:
-        """The living processes of an attempt on this node, those first that are most likely Python. Raises Refused
-        (503)."""
+        """The live processes of an attempt, likely Python processes first. Raises Refused (503) on timeout."""
         job = self._worker.allocations.jobs.get(key)
         if job is None or job.ended or job.pid is None:
             return []
@@ -130,7 +121,7 @@ class ProcessWatchLoop(Loop):
         return {job.pid: job.key for job in jobs if job.pid is not None and not job.ended}
 
     async def _read(self, work: Callable[[], T]) -> T:
-        """Runs `work` on a thread that may hang for ever. Raises Refused (503)."""
+        """Runs `work` on a thread that may hang forever. Raises Refused (503) on timeout."""
         try:
             async with asyncio.timeout(READ_SECONDS):
                 while not self._free.is_set():
@@ -140,8 +131,8 @@ class ProcessWatchLoop(Loop):
         except TimeoutError:
             raise Refused(
                 503,
-                f"the kernel of {self._worker.allocations.node} does not tell within {READ_SECONDS:g} s what its "
-                "processes do: one probably hangs on a disk or in a driver",
+                f"reading the processes on {self._worker.allocations.node} took more than {READ_SECONDS:g} s: "
+                "one probably hangs on a disk or in a driver",
             ) from None
 
     def _apart(self, work: Callable[[], T]) -> asyncio.Future[T]:
@@ -150,7 +141,7 @@ class ProcessWatchLoop(Loop):
 
         def settle(result: Any, error: BaseException | None) -> None:
             self._free.set()
-            if not done.done():  # somebody may still wait
+            if not done.done():  # the caller may have timed out
                 done.set_exception(error) if error is not None else done.set_result(result)
 
         def run() -> None:
@@ -165,7 +156,7 @@ class ProcessWatchLoop(Loop):
         threading.Thread(target=run, name="processes", daemon=True).start()
         return done
 
-    # -- on that thread --------------------------------------------------------------------------------------------
+    # -- on the reader thread ------------------------------------------------------------------------------------------
 
     def _members(self, roots: dict[int, Key]) -> list[tuple[Stat, Key]]:
         return job_processes.members(roots, self._worker.runner.runner_pid)
@@ -176,8 +167,8 @@ class ProcessWatchLoop(Loop):
         return {stat.pid: job_processes.sample_of(stat) for stat in stats}
 
     def _remember(self, stats: list[Stat], *, whole: bool) -> float:
-        """Notes which processes have worked since the last look. `whole`: all others have gone. Returns the seconds of
-        processor time that this thread has used."""
+        """Notes which processes have used the CPU, and returns this thread's CPU time. With `whole`, processes that are
+        not in `stats` are forgotten."""
         now = self._clock()
         found = {stat.pid: self._noted(stat, now) for stat in stats}
         self._remembered = found if whole else self._remembered | found
@@ -191,9 +182,9 @@ class ProcessWatchLoop(Loop):
             command = job_processes.command_of(stat)
             return Remembered(stat.start, stat.cpu_seconds, now, now, not young, not stat.alive, command)
         if stat.alive and not known.ended and stat.state != "D":
-            known = known._replace(command=job_processes.command_of(stat) or known.command)  # it may have begun another
+            known = known._replace(command=job_processes.command_of(stat) or known.command)  # it may have called exec
         if now - known.seen_at < self._least_seconds / 2 and known.ended == (not stat.alive):
-            return known  # too short a time to tell
+            return known  # the interval is too short to measure
         worked = stat.cpu_seconds - known.cpu_seconds >= LEAST_CPU_SHARE * (now - known.seen_at)
         if worked or known.ended == stat.alive:
             known = known._replace(idle_since=now, at_least=False)

@@ -26,14 +26,14 @@ from p2p.loops.base import Loop
 
 INTERVAL_SECONDS = 1.0  # the shortest notice is 30 s
 REQUEST_SECONDS = 3.0
-ALERT_AFTER_SECONDS = 180.0  # Azure may take two minutes to answer the first request
+ALERT_AFTER_SECONDS = 180.0  # Azure may take two minutes to respond to the first request
 MOST_BYTES = 1 << 20
-LEAST_NOTICE_SECONDS = 5.0  # a notice whose time has passed, by this machine's clock, still gets this long
+LEAST_NOTICE_SECONDS = 5.0  # granted even if the notice has already expired by this machine's clock
 LINK_LOCAL = "http://169.254.169.254"
 
 
 class UnexpectedResponse(Exception):
-    """The service has answered, but not as its provider documents."""
+    """The response does not match the provider's documentation."""
 
 
 class Provider(ABC):
@@ -126,7 +126,7 @@ PROVIDERS: dict[str, type[Provider]] = {"aws": Aws, "gcp": Gcp, "azure": Azure}
 
 
 class SpotNoticeLoop(Loop):
-    """Each turn asks once. `on_notice` is called once, with the seconds that are left and the reason."""
+    """Calls `on_notice` once, with the remaining seconds and the reason."""
 
     name = "SpotNoticeLoop"
 
@@ -164,11 +164,11 @@ class SpotNoticeLoop(Loop):
         self._alerts.reconcile(SPOT_NOTICES.source, breaches, self._now_ms())
 
     def _patience(self) -> float:
-        """Longer after a failure, for a service that is still starting."""
+        """The request timeout. It grows after a failure, because the service may still be starting."""
         return REQUEST_SECONDS + min(max(time.monotonic() - self._failing_since, 0.0), ALERT_AFTER_SECONDS)
 
 
 def _in_words(error: Exception) -> str:
     if isinstance(error, TimeoutError):
-        return "no answer"
+        return "no response"
     return str(error) if isinstance(error, aiohttp.ClientError | UnexpectedResponse) else "the response is malformed"

@@ -19,8 +19,6 @@ SOON_SECONDS = 14 * 86_400.0
 
 
 class TlsWatchLoop(Loop):
-    """Each turn: reload the files if they have changed, and check when the certificate expires."""
-
     name = "TlsWatchLoop"
 
     def __init__(self, tls: Tls, alerts: AlertBook, now_ms: Callable[[], int]) -> None:
@@ -33,13 +31,13 @@ class TlsWatchLoop(Loop):
             if await asyncio.to_thread(self._tls.refresh):
                 self._problem = ""
                 self.stats["renewed"] += 1
-                log.info("the certificate has been read again; it is good until %s", _date(self._tls.expires_at))
+                log.info("reloaded the certificate, which is valid until %s", _date(self._tls.expires_at))
         except TlsError as error:
-            self._problem = f"{error}; this node goes on with the certificate it had"
+            self._problem = f"{error}; this node keeps using its previous certificate"
             log.error("%s", self._problem)
         breaches = {TLS_FILES.name: self._problem} if self._problem else {}
         if self._tls.expires_at - time.time() < SOON_SECONDS:
-            breaches[TLS_EXPIRES.name] = f"the certificate of this node ends on {_date(self._tls.expires_at)}"
+            breaches[TLS_EXPIRES.name] = f"the certificate of this node expires on {_date(self._tls.expires_at)}"
         self._alerts.reconcile(TLS_FILES.source, breaches, self._now_ms())
 
 

@@ -1,7 +1,7 @@
-"""The worker of a node: pulls jobs that fit, has the runner start them, and reports how they end.
+"""A node's worker: claims jobs, has the runner start them, and reports their results.
 
-`heartbeats` renews the leases of what runs, `capacity` reports what is free, `attempt_results` delivers results. What
-the leader decides, such as which job goes where, is in `coordination.leader`.
+`heartbeats` renews leases, `capacity` reports free resources, and `attempt_results` delivers results. Placement is
+decided in `coordination.leader`.
 """
 
 from __future__ import annotations
@@ -45,15 +45,14 @@ LONGEST_RETRY_SECONDS = 5.0
 RETRY_SECONDS = 0.5
 RUNNER_SHUTDOWN_SECONDS = 3.0
 PRUNE_SECONDS, PRUNE_CHECK_SECONDS = 300.0, 10.0
-PRUNE_EARLY_SHARE = 1 / 4  # of `keep_folders`: after so many more ends, folders are pruned at once
-DISK_FULL = "the disk is full, and this node takes no jobs until it is not"
-STOP_RESERVE_SECONDS = 3.0  # of a notice, kept for reports and for stopping the node itself
+PRUNE_EARLY_SHARE = 1 / 4  # prune early once this fraction of `keep_folders` attempts has finished
+DISK_FULL = "the disk is full, and this node takes no jobs until space is freed"
+STOP_RESERVE_SECONDS = 3.0  # the part of a spot notice that is reserved for reporting and stopping the node
 
 
 class WorkerPullLoop(Loop):
-    """Runs jobs on this node. One turn lasts as long as a connection to the runner: restore what it runs, then claim,
-    start, renew and report. Attempts outlive this process in the runner, which keeps each end until the leader has
-    taken it."""
+    """One iteration lasts as long as a connection to the runner: adopt its attempts, then claim, start, renew and
+    report. Attempts outlive this process, and the runner keeps each result until the leader has accepted it."""
 
     name = "WorkerPullLoop"
 
@@ -70,8 +69,7 @@ class WorkerPullLoop(Loop):
         files: JobFiles | None = None,
         logs: JobLogs | None = None,
     ) -> None:
-        """`pause` waits at most so many seconds; it may return as soon as another node leads. `files` brings the files
-        of jobs, and keeps what they leave. `logs` stores their logs."""
+        """`pause` sleeps for up to the given seconds, and may return early when the leader changes."""
         super().__init__(RETRY_SECONDS)
         self._pause = pause
         self._dispatcher, self.allocations, self._settings = dispatcher, allocations, settings
@@ -95,31 +93,30 @@ class WorkerPullLoop(Loop):
         self._folders = asyncio.Lock()  # one thread at a time deletes job folders
         self._outbox = ResultOutbox(dispatcher, allocations, self.stats, files, logs)
         self._lost = asyncio.Event()
-        # Whether the runner is connected and the leader knows what it runs. Then no other attempt of this node runs.
+        # Whether the runner is connected and the leader knows its attempts, which are then all attempts of this node.
         self._synced = False
-        self.on_gpus_freed: Callable[[], None] = lambda: None  # called when a job with GPUs has ended
+        self.on_gpus_freed: Callable[[], None] = lambda: None  # called when a job with GPUs has finished
         self._early: dict[Key, AttemptReport] | None = None  # reports that came during `_restore`
-        self._stop_jobs_at: float | None = None  # monotonic; set once the machine is to be taken away
+        self._stop_jobs_at: float | None = None  # monotonic; set by `leave`
         self._kill_jobs_at = math.inf  # monotonic; no grace period lasts beyond this
         self.restored = False  # whether the attempts from before this start are known
         self.stats.update(attempts_started=0, jobs_pulled=0, pull_failures=0, jobs_reported=0, reports_refused=0)
 
     @property
     def mark(self) -> str:
-        """What the leader has decided about this node: "cordoned", "draining", or nothing."""
+        """This node's maintenance state: "cordoned", "draining" or ""."""
         return self._dispatcher.mark
 
     async def leave(self, seconds: float) -> None:
-        """The machine is taken away in `seconds`: has the jobs here end or move on before. Returns once every end has
-        been reported and every log is stored. A grace period that does not fit is cut short, so that the last snapshot
-        can be copied."""
+        """Stops all jobs before the machine is reclaimed in `seconds`. Returns once all results and logs are stored.
+        Grace periods are shortened if necessary, so that the last snapshot can be copied."""
         graces = [job.description.get("grace_seconds", 30.0) for job in self.allocations.jobs.values() if not job.ended]
         self._kill_jobs_at = time.monotonic() + seconds - min(STOP_RESERVE_SECONDS, seconds / 2)
         stop_at = self._kill_jobs_at - max(graces, default=0.0)
         self._stop_jobs_at = stop_at
         stopping = asyncio.create_task(self._stop_all(stop_at), name="worker-leave")
         try:
-            # The machine is taken away at the announced time, even if a leader is found late.
+            # The machine is reclaimed at the announced time, even if a leader is found late.
             await self._report_leaving(stop_at)
             while self.allocations.jobs:
                 self._outbox.delivered.clear()
@@ -130,13 +127,12 @@ class WorkerPullLoop(Loop):
             await asyncio.gather(stopping, return_exceptions=True)
 
     async def flush_logs(self) -> None:
-        """Returns when all that attempts here have written so far is stored. The caller sets the time limit."""
+        """Returns when all output written so far is stored. The caller sets the timeout."""
         if self._logs is not None:
             await self._logs.flush()
 
     @property
     def unstored_logs(self) -> int:
-        """The number of attempts whose logs wait to be stored."""
         return len(self._logs.unstored) if self._logs is not None else 0
 
     async def _report_leaving(self, stop_at: float) -> None:
@@ -144,8 +140,7 @@ class WorkerPullLoop(Loop):
         await self._until_answered(lambda: self._dispatcher.leave(node, max(stop_at - time.monotonic(), 0.0)))
 
     async def _stop_all(self, stop_at: float) -> None:
-        """Asks all jobs here to end, at `stop_at` (monotonic) and from then on, even if no leader does. A job that gets
-        its grace period can save its work, whoever leads afterwards."""
+        """Stops all jobs from `stop_at` (monotonic) on, so that they can save their work even without a leader."""
         await asyncio.sleep(max(stop_at - time.monotonic(), 0.0))
         while True:
             for job in list(self.allocations.jobs.values()):
@@ -155,20 +150,18 @@ class WorkerPullLoop(Loop):
 
     @property
     def outbox_depth(self) -> int:
-        """Results that no leader has taken yet."""
+        """The number of results that no leader has accepted yet."""
         return len(self._outbox)
 
     @property
     def ended(self) -> Counter[str]:
-        """Attempts whose end the leader has taken, counted as "completed" or by cause."""
+        """Counts of the results that the leader has accepted, as "completed" or by cause."""
         return self._outbox.ended
 
     def running_jobs(self) -> int:
-        """Attempts that run here now."""
         return sum(not job.ended for job in self.allocations.jobs.values())
 
     async def turn(self) -> None:
-        """One connection to the runner: restore what it runs, then pull jobs until the connection is lost."""
         self._lost.clear()
         try:
             self._early = {}
@@ -198,13 +191,12 @@ class WorkerPullLoop(Loop):
             await self._disconnect()
         this = asyncio.current_task()
         if this is not None and this.cancelling():
-            # In Python 3.11 a TaskGroup loses a cancellation that comes in the same turn as the failure of a task.
+            # In Python 3.11 a TaskGroup loses a cancellation that coincides with the failure of a task.
             raise asyncio.CancelledError
 
     async def _until_lost(self, work: Callable[[], Awaitable[None]]) -> None:
-        """Runs one task of the turn. When the runner fails it, the turn ends, but the error stays here: in Python 3.11
-        an error that reaches the TaskGroup while it waits for its end leaves this loop cancelled, and the node without
-        a worker."""
+        """Runs a task, and turns a RunnerError into a lost connection. In Python 3.11, an error that reached the
+        exiting TaskGroup would leave this loop cancelled and the node without a worker."""
         try:
             await work()
         except RunnerError as error:
@@ -223,21 +215,21 @@ class WorkerPullLoop(Loop):
         return reports
 
     async def _disconnect(self) -> None:
-        """Ends an idle runner together with its node. One with jobs or undelivered ends stays for the next start."""
+        """Shuts down an idle runner. A runner with jobs or undelivered results keeps running."""
         try:
             if self.runner.connected and not self.allocations.jobs:
                 async with asyncio.timeout(RUNNER_SHUTDOWN_SECONDS):
                     await self.runner.shutdown()
         except (RunnerBusy, RunnerUnavailable, TimeoutError) as error:
-            log.info("the runner stays: %s", error)
+            log.info("the runner keeps running: %s", error)
         finally:
             await self.runner.close()
 
     # -- reports of the runner ---------------------------------------------------------------------------------
 
     async def _restore(self, reports: list[AttemptReport]) -> None:
-        """After a (re)start: adopts what runs, queues what ended, starts again what never reached the runner, and tells
-        the leader what this node really runs."""
+        """Adopts running attempts, queues results, starts attempts that never reached the runner, and reports this
+        node's attempts to the leader."""
         for job in self.allocations.jobs.values():
             job.stop_requested = False  # a request over the lost connection may not have arrived
         known = {report.key for report in reports}
@@ -246,7 +238,7 @@ class WorkerPullLoop(Loop):
             job = self.allocations.adopt(report.job, report.attempt, described.get(report.key))
             job.start_reported = False
         self.restored = True
-        # The runner reports an end only once. One that came before its job was known here has waited for this.
+        # The runner reports an exit only once, so reports that arrived before their job was adopted were buffered.
         early, self._early = self._early or {}, None
         self._on_report(reports)
         self._on_report(list(early.values()))
@@ -266,7 +258,7 @@ class WorkerPullLoop(Loop):
         return await self._until_answered(lambda: self._dispatcher.describe(keys))
 
     async def _until_answered(self, ask: Callable[[], Awaitable[T]]) -> T:
-        """Repeats a call until the leader answers. Without an answer this node can only wait, and its jobs run on."""
+        """Retries a call until the leader responds. Jobs keep running meanwhile."""
         async for attempt in AsyncRetrying(
             retry=retry_if_exception_type((Refused, OutcomeUnknown, Overloaded)),
             wait=wait_random_exponential(multiplier=RETRY_SECONDS, max=LONGEST_RETRY_SECONDS),
@@ -275,7 +267,7 @@ class WorkerPullLoop(Loop):
         ):
             with attempt:
                 return await ask()
-        raise AssertionError("tenacity gives up only when told to")
+        raise AssertionError("unreachable: the retries have no limit")
 
     def _on_report(self, reports: list[AttemptReport]) -> None:
         for report in reports:
@@ -298,7 +290,7 @@ class WorkerPullLoop(Loop):
                 if job.gpus:
                     self.on_gpus_freed()
         if self.runner.outdated and self._synced and not self.running_jobs():
-            self._lost.set()  # ends this turn before more jobs are claimed; the next one replaces the runner
+            self._lost.set()  # stop claiming jobs; the next iteration replaces the runner
         elif self._outbox:
             self._capacity.report()
 
@@ -306,29 +298,28 @@ class WorkerPullLoop(Loop):
         self._lost.set()
 
     def gpus_sampled(self) -> None:
-        """Called after each GPU reading. Reports to the leader if what is free of the GPUs has changed."""
+        """Called after each GPU reading. Notifies the leader if the free GPU resources have changed."""
         if self._synced:
             try:
                 self._capacity.report_changed_gpus()
             except Refused as error:
-                self._failed(error)  # nobody leads; the next claim reports it
+                self._failed(error)  # there is no leader; the next claim reports the change
 
     def known_attempts(self) -> frozenset[Key] | None:
-        """All attempts of this node that have not ended; None while that is not known."""
+        """All unfinished attempts of this node, or None while they are unknown."""
         if not self._synced:
             return None
         return frozenset(key for key, job in self.allocations.jobs.items() if not job.ended)
 
     async def end_attempt(self, key: Key, reason: str, why: str) -> None:
-        """Ends an attempt that breaks a rule; `why` becomes part of its error. Does nothing while the runner is not
-        connected."""
+        """Stops an attempt, with `why` in its error. Does nothing while the runner is disconnected."""
         job = self.allocations.jobs.get(key)
         if job is not None and not job.stop_requested and self.runner.connected:
             job.stop_reason = why
             try:
                 await self._stop([Notice(*key, reason)])
             except RunnerError as error:
-                self._failed(error)  # the connection is made anew, and then the rule is checked again
+                self._failed(error)  # the caller checks again after the reconnect
 
     # -- pulling -----------------------------------------------------------------------------------------------
 
@@ -359,11 +350,11 @@ class WorkerPullLoop(Loop):
             self.stats["jobs_pulled"] += len(claimed)
             await self._stop(notices)
             await self._start_uninterrupted(claimed)
-            await asyncio.sleep(0)  # whoever waits for a response comes before the next claim
+            await asyncio.sleep(0)  # let tasks that wait for a response run before the next claim
 
     async def _start_uninterrupted(self, jobs: list[LocalJob]) -> None:
-        """A stop of this loop waits until claimed jobs have reached the runner. Otherwise they would wait for their
-        lease to lapse. Most are there before anything is waited for."""
+        """Delays cancellation until claimed jobs have reached the runner, or they would wait for their lease to lapse.
+        Jobs without input files are sent before the first suspension."""
         if not any(map(_has_input, jobs)):
             await self._start(jobs)
             return
@@ -392,23 +383,22 @@ class WorkerPullLoop(Loop):
         await self.runner.start([self.allocations.start_spec(job, self._settings) for job in jobs])
 
     async def _on_prepared(self, job: LocalJob, problem: str) -> None:
-        """The files of a job are there, or there is a problem with them, which ends the attempt."""
+        """Starts a job whose files are ready, or fails the attempt with `problem`."""
         if problem:
             self._end_unstarted(job, job.unprepared_cause, problem)
             return
         try:
             await self._start([job])
         except RunnerError as error:
-            self._failed(RunnerUnavailable(str(error)))  # it is started once the runner is there again
+            self._failed(RunnerUnavailable(str(error)))  # the job is started after the reconnect
 
     def _end_unstarted(self, job: LocalJob, reason: str, error: str) -> None:
-        """Ends an attempt that the runner has not heard of."""
+        """Finishes an attempt that never reached the runner."""
         report = AttemptReport(job=job.id, attempt=job.attempt, state="exited", reason=reason, error=error)
         self._on_report([report])
 
     async def _stop(self, notices: list[Notice]) -> None:
-        """Has the runner end these attempts: SIGTERM, their grace period, SIGKILL. The reason becomes the cause of
-        their end."""
+        """Has the runner stop these attempts: SIGTERM, then SIGKILL after the grace period."""
         if notices and self._files is not None:
             jobs = filter(None, (self.allocations.jobs.get((notice.job, notice.attempt)) for notice in notices))
             await self._files.snapshots.before_stop([job for job in jobs if not job.ended and not job.stop_requested])
@@ -417,7 +407,7 @@ class WorkerPullLoop(Loop):
             if job is not None and not job.ended and not job.stop_requested:
                 job.stop_requested = True
                 if self._files is not None and has_files(job) and self._files.cancel(job.key):
-                    self._end_unstarted(job, notice.reason, "it was ended before it had started")
+                    self._end_unstarted(job, notice.reason, "it was stopped before it started")
                     continue
                 grace = job.description.get("grace_seconds", 30.0)
                 grace = min(grace, max(self._kill_jobs_at - time.monotonic(), 0.0))
@@ -426,15 +416,14 @@ class WorkerPullLoop(Loop):
     # -- while jobs run ----------------------------------------------------------------------------------------
 
     async def _save_checkpoints(self) -> None:
-        """Each period, sends the leader what jobs have saved. This is no part of the heartbeat, since leases must not
-        wait for a disk."""
+        """Sends checkpoints to the leader, separately from heartbeats so that leases never wait for a disk."""
         while True:
             checkpoints = await asyncio.to_thread(self._checkpoints.due, list(self.allocations.jobs.values()))
             if checkpoints:
                 try:
                     await self._checkpoints.send(checkpoints)
                 except (Refused, OutcomeUnknown, Overloaded) as error:
-                    log.info("what jobs have saved is told again: %s", error)
+                    log.info("checkpoints will be sent again: %s", error)
             await asyncio.sleep(self._heartbeat_seconds)
 
     async def _take_snapshots(self) -> None:
@@ -442,7 +431,7 @@ class WorkerPullLoop(Loop):
             try:
                 await self._files.snapshots.turn(list(self.allocations.jobs.values()))
             except (Refused, OutcomeUnknown, Overloaded) as error:
-                log.info("snapshots are offered again: %s", error)
+                log.info("snapshots will be offered again: %s", error)
             await asyncio.sleep(TURN_SECONDS)
 
     async def _store_logs(self) -> None:
@@ -454,12 +443,11 @@ class WorkerPullLoop(Loop):
             await unprotected_files.watch(self._files.undeclared, self.allocations)
 
     async def _sample(self) -> dict[Key, ActivitySample]:
-        """Measures what each attempt uses. Empty if the runner is slow to answer: leases must be renewed in time all
-        the same."""
+        """Samples each attempt's resource use. Returns {} if the runner is slow, so that leases are renewed in time."""
         was_full = self.allocations.disk_full
         self.allocations.disk_free_mb = await asyncio.to_thread(self.allocations.measure_disk)
         if self.allocations.disk_full != was_full:
-            log.warning("%s", DISK_FULL if self.allocations.disk_full else "there is room on the disk again")
+            log.warning("%s", DISK_FULL if self.allocations.disk_full else "the disk has free space again")
             self._capacity.report()
         try:
             async with asyncio.timeout(SAMPLE_SECONDS):
@@ -472,13 +460,12 @@ class WorkerPullLoop(Loop):
             if sample.over_memory_mb and job is not None and not job.memory_excess_logged:
                 job.memory_excess_logged = True
                 used, asked = sample.over_memory_mb, job.shape["memory_mb"]
-                log.warning("job %s, attempt %d uses %.0f MB of memory; it asked for %s MB", *key, used, asked)
+                log.warning("job %s, attempt %d uses %.0f MB of memory; it requested %s MB", *key, used, asked)
         return samples
 
     # -- results -----------------------------------------------------------------------------------------------
 
     async def _report(self) -> None:
-        """Delivers results until the leader has taken each one."""
         while True:
             await self._outbox.added.wait()
             self._outbox.added.clear()
@@ -490,8 +477,8 @@ class WorkerPullLoop(Loop):
                     await self._pause(RETRY_SECONDS)
 
     async def make_room(self, free_bytes: int) -> int:
-        """Deletes folders of ended attempts until so much of the disk is free, and returns how many; none before it is
-        known which attempts from before this start still run."""
+        """Deletes folders of finished attempts until `free_bytes` are free, and returns how many. Deletes nothing until
+        the running attempts are known."""
         if not self.restored:
             return 0
         if self._files is not None:
@@ -502,7 +489,6 @@ class WorkerPullLoop(Loop):
         return deleted
 
     async def _prune_folders(self) -> None:
-        """Deletes the folders of old attempts: every few minutes, and sooner where many attempts end."""
         next_at, next_total = -math.inf, 0.0
         while True:
             if time.monotonic() >= next_at or self.ended.total() > next_total:

@@ -66,7 +66,7 @@ class Node(NodeParts):
             ready(self)
             await self.shutdown.wait()
             await self.shutdown.drain(self.departure)
-            log.info("stopping; running jobs go on under the runner")
+            log.info("stopping; running jobs continue under the runner")
             if self.rejection:
                 raise StartError(self.rejection)
         except ShutdownRequested:
@@ -75,5 +75,4 @@ class Node(NodeParts):
             await self.stop()
 
     async def stops_within(self, seconds: float) -> bool:
-        """Returns whether a request to stop arrives within this time."""
         return await self.shutdown.comes_within(seconds)

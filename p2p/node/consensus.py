@@ -190,5 +190,5 @@ def _as_queue_error(error: Exception) -> Exception:
         case NotLeader() | Stopped():
             return Refused(503, f"{error}; nothing was done")
         case Unknown():
-            return OutcomeUnknown(f"{error}; ask again by the idempotency key")
+            return OutcomeUnknown(f"{error}; retry with the same idempotency key")
     return error

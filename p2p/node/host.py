@@ -32,7 +32,7 @@ async def lock_data_dir(node: NodeParts) -> None:
         except OSError as error:
             if is_full(error):
                 raise
-            raise StartError(f"the folder {folder} cannot be made: {error.strerror}") from None
+            raise StartError(f"cannot create the folder {folder}: {error.strerror}") from None
     held = await _wait_for(node, "the data directory", lambda: lock.take(node.settings.data_dir))
     node.on_stop.append(lambda: lock.give_back(held))
 

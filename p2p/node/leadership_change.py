@@ -1,9 +1,8 @@
-"""What this node does when it becomes the leader, and when it is the leader no longer.
+"""Handles this node's gain and loss of leadership.
 
-A new leader may answer clients only once every entry that was ever acknowledged is applied here. It waits for that,
-takes over the cluster's alerts from the last leader, and opens its dispatcher. A node that loses the leadership closes
-the dispatcher at once. Who leads is decided by `p2p.raft`; `Cluster` calls one of the two, one change at a time. It
-cancels the call when the next change comes, and repeats it after an exception.
+A new leader may serve clients only once it has applied every acknowledged entry. It then takes over the cluster's
+alerts and opens its dispatcher. A deposed leader closes the dispatcher immediately. `Cluster` makes one call at a time,
+cancels it on the next change, and retries it after an exception.
 """
 
 from __future__ import annotations
@@ -27,8 +26,6 @@ LOOK_SECONDS = 0.2
 
 
 class LeadershipChange:
-    """Opens and closes the dispatcher of this node with its leadership. Belongs to the event loop."""
-
     def __init__(
         self,
         driver: Driver,
@@ -43,7 +40,6 @@ class LeadershipChange:
         self._has_led = asyncio.Event()
 
     async def on_gained(self) -> None:
-        """Opens the dispatcher once all acknowledged entries are applied here, however many are to be replayed."""
         caught_up = asyncio.wrap_future(self._driver.read_index())
         try:
             while not (await asyncio.wait([caught_up], timeout=LOG_EVERY_SECONDS))[0]:
@@ -52,12 +48,12 @@ class LeadershipChange:
             caught_up.result()
         except NotLeader:
             if self._driver.view.established:
-                raise  # it still leads, so no other change will follow: this one must be tried again
+                raise  # still the leader, so no other change follows and this call must be retried
             return  # deposed meanwhile: another change follows
         except Stopped:
             return
         finally:
-            caught_up.cancel()  # nobody waits for it any more
+            caught_up.cancel()
         self._alerts.on_leadership_gained(self._now_ms())
         await self._dispatcher.begin_term()
         self._clear_old_cordon_alerts()
@@ -65,13 +61,13 @@ class LeadershipChange:
         self._has_led.set()
 
     async def on_lost(self) -> None:
-        """Hands the alerts over before the term ends, for what ends with the term is for the next leader to report."""
+        """Hands over the alerts first, because the next leader reports whatever the end of the term clears."""
         self._alerts.on_leadership_lost()
         self._alert_sender.on_leadership_lost()
         self._dispatcher.end_term()
 
     async def wait_for_first(self, is_sole_voter: Callable[[], bool], shutdown: Shutdown) -> None:
-        """Waits until this node leads, if it needs no other voter for that. Raises ShutdownRequested."""
+        """Waits until this node is the leader, if it is the sole voter. Raises ShutdownRequested."""
         while is_sole_voter() and not self._has_led.is_set():
             try:
                 async with asyncio.timeout(LOOK_SECONDS):
@@ -84,7 +80,7 @@ class LeadershipChange:
 
     def on_cordoned(self, node: str, why: str) -> None:
         """Raises the alert about a node; clears it if `why` is empty."""
-        message = f"node {node} was cordoned: {why}; once that is mended: p2pctl uncordon {node}" if why else ""
+        message = f"node {node} was cordoned: {why}; once that is fixed: p2pctl uncordon {node}" if why else ""
         self._alerts.update(NODE_CORDONED.about(node), message, self._now_ms())
 
     def _clear_old_cordon_alerts(self) -> None:

@@ -47,7 +47,6 @@ class StartError(Exception):
 
 
 def version() -> str:
-    """Returns the installed version of this project."""
     try:
         return metadata.version("p2p-orchestrator")
     except metadata.PackageNotFoundError:

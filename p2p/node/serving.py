@@ -81,7 +81,7 @@ async def _read_index(node: NodeParts) -> int:
     try:
         return await asyncio.wrap_future(node.driver.read_index())
     except NotLeader as error:
-        raise Refused(503, f"{error}; ask again") from None
+        raise Refused(503, f"{error}; try again") from None
 
 
 async def _clean(node: NodeParts) -> dict[str, Any]:

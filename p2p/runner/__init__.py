@@ -1,44 +1,26 @@
-"""The runner: one small daemon per node that owns job processes, so that the orchestrator may die before they do.
+"""The runner: a small daemon per node that owns the job processes, so that jobs survive a restart of the node.
 
-    orchestrator                     runner (this package, a process of its own)                    jobs
-    ------------                     ------------------------------------------------               ----
-    client.py ----- runner.sock ---> session.py -> daemon.py --start--> recorder.py --intent--> store.py (runner.db)
-       ^  ^                                            |                     |
-       |  '-- reports (at least once, until acked) ----'                     v admitted
-       |                                                               supervisor.py -> starts.py --> main process
-       |                                                                  |   ^                         '- strays
-       '-- connect(): all that runs or is not acked    end on disk <------'   '-- SIGCHLD, wait4 <--------'
-
-    starts.py starts the processes that spawn.py prepares, on five threads, through posix_spawn.py.
-
-    background_tasks.py runs: logs.py, which caps stdout and stderr (stream.py has their layout on disk); memory.py,
-    which watches memory limits that no cgroup enforces (groups.py); activity.py, which samples signs of life; and
-    orphans.py, which ends the jobs of a killed runner. process_tree.py finds the job that a process belongs to,
-    processes.py reads what the kernel knows of it, kernel_log.py which processes the OOM killer has ended. launch.py
-    and serve.py start the daemon; signals.py brings it SIGCHLD and SIGTERM.
-
-Theory of operation. A process's exit status goes to its parent only, so whoever starts a job must outlive it. The
-orchestrator is large, changes often and is restarted by hand; the runner is small and does one thing. The two share no
-memory and no descriptors. They share a Unix socket; and the runner keeps a table of attempts, which is also the outbox
-of those that have ended.
+An exit status goes only to the parent, so the process that starts a job must outlive it. The node (`client`) and the
+runner (`session`, `daemon`) share only a Unix socket. `recorder` writes each start to runner.db (`store`) and passes it
+to `supervisor`, which launches the process through `starts`, `spawn` and `posix_spawn`, and later reaps it.
+`background_tasks` runs the log cap (`logs`), memory polling (`memory`), activity sampling (`activity`) and the cleanup
+after a killed runner (`orphans`). `launch` and `serve` start the daemon.
 
 Invariants (each has a test):
 
-1. An attempt (job, number) is spawned at most once, however often a start is requested: also after it ended, also after
-   its end was acknowledged (for the last 10,000), also across a restart of the runner.
-2. Its row is written before its process exists. Its end is on disk before it is reported, and reported until it is
-   acknowledged.
-3. A job is its main process and all descendants of that. It has ended when all of them are gone.
-4. No signal goes to a process or group that may be another one with a recycled id.
-5. A job sees exactly the environment it was given, no descriptor of the runner's, and default signals.
-6. What is wrong with a job (no such program, no permission, no directory) ends its attempt with a sentence; nothing is
-   raised.
-7. A client's illegal message closes that client's connection, and has no other effect.
-8. If the runner itself is killed, the next one ends the jobs that are left, with the reason ``runner_lost``.
-9. A job that uses more memory than its limit is ended with all its processes, with the reason ``memory_limit``. No
-   other job is.
-10. The offset of a byte in a log never changes, whatever the cap drops.
+1. An attempt (job, number) is spawned at most once, even after it has finished, after its result was acknowledged (for
+the last 10,000), and across a restart of the runner.
+2. Its row is written before its process exists. Its result is on disk before it is reported, and is reported until it
+is acknowledged.
+3. A job is its main process and all descendants. It has finished when all of them have exited.
+4. No signal is sent to a pid or process group that may have been recycled.
+5. A job gets exactly the given environment, none of the runner's descriptors, and default signal handling.
+6. A job that cannot be started fails with a message. No exception is raised.
+7. An invalid message closes that client's connection and has no other effect.
+8. If the runner is killed, the next one kills the remaining jobs, with the reason ``runner_lost``.
+9. A job that exceeds its memory limit is killed with the reason ``memory_limit``, and no other job is affected. 10. The
+offset of a byte in a log never changes, whatever the cap drops.
 
-Import from ``p2p.runner.client``. This module imports nothing, as every node pays for the daemon's memory.
-Read next: ``protocol.py`` for the messages, ``supervisor.py`` for the life of an attempt.
+Import from ``p2p.runner.client``. This module imports nothing, to keep the daemon small. Read `protocol` next for the
+messages, and `supervisor` for the life cycle of an attempt.
 """

@@ -1,7 +1,6 @@
 """``python -m p2p.runner``: starts the daemon of ``$P2P_RUNNER_DIR``. ``--list DIR`` prints a runner's records.
 
-The first process waits until its forked child listens, and exits with 0, or with 1 if it never does. It forks before
-the imports, as a process forks safely while it is small and has no threads.
+The parent exits with 0 once its child listens, or with 1 if the child dies. It forks before any imports start threads.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ def main() -> int:
         return list_records(Path(sys.argv[2]))
     directory = os.environ.pop("P2P_RUNNER_DIR", None)
     if directory is None:
-        sys.stderr.write("P2P_RUNNER_DIR is not set; the orchestrator starts the runner, people need not\n")
+        sys.stderr.write("P2P_RUNNER_DIR is not set; the node starts its runner automatically\n")
         return 2
     ready_fd, child_fd = os.pipe()
     if os.fork():
@@ -36,8 +35,7 @@ def main() -> int:
 
 
 def list_records(directory: Path) -> int:
-    """Prints one line for each attempt that runs, or has ended and is not acknowledged. Imports little, as `p2pctl
-    fleet` runs this on every host, again and again."""
+    """Prints the running and unacknowledged attempts. Imports little, because `p2pctl fleet` polls with this."""
     import apsw
 
     from p2p.runner.address import RECORDS_NAME

@@ -1,7 +1,4 @@
-"""Signs of life of the running attempts, from one scan of /proc for all of them.
-
-Decides: which numbers are signs of life. Does not decide: after how long without them an attempt is stuck.
-"""
+"""Samples the activity of all running attempts in one scan of /proc."""
 
 from __future__ import annotations
 
@@ -15,8 +12,7 @@ from p2p.runner.protocol import ActivitySample, Key
 
 
 def sample(attempts: Sequence[Attempt], roots: Mapping[int, Attempt]) -> list[ActivitySample]:
-    """One sample of each attempt; an attempt that ends meanwhile is left out. Blocks. ``roots``: see ``members`` in
-    ``process_tree.py``."""
+    """Omits attempts that finish meanwhile. Blocks. For ``roots``, see ``process_tree.members``."""
     cpu_seconds: defaultdict[Key, float] = defaultdict(float)
     rss_mb: defaultdict[Key, float] = defaultdict(float)
     for stat, owner in process_tree.members(roots):
@@ -26,7 +22,7 @@ def sample(attempts: Sequence[Attempt], roots: Mapping[int, Attempt]) -> list[Ac
     for attempt in attempts:
         logs = attempt.logs
         if attempt.pid is None or logs is None:
-            continue  # it has ended since the sample was requested
+            continue  # it has finished since the sample was requested
         samples.append(
             ActivitySample(
                 job=attempt.job,

@@ -1,7 +1,4 @@
-"""The interval between two measurements of something that grows towards a limit: the faster it grows, the shorter.
-
-Decides: the interval. Does not decide: what happens at the limit (``logs.py``, ``memory.py``).
-"""
+"""A polling interval for a value that grows towards a limit: the faster the growth, the shorter the interval."""
 
 from __future__ import annotations
 
@@ -9,8 +6,7 @@ import time
 
 
 class AdaptiveInterval:
-    """Half the time in which the value would reach its limit at the last measured rate, so that there is a measurement
-    in time even if the rate doubles."""
+    """Half the time until the limit at the last measured rate, which is soon enough even if the rate doubles."""
 
     __slots__ = ("_at", "_least", "_most", "_rate", "_total")
 
@@ -19,7 +15,7 @@ class AdaptiveInterval:
         self._at, self._total, self._rate = time.monotonic(), total, 0.0
 
     def seen(self, total: float) -> None:
-        """Takes a measurement. A value that has become smaller counts as one that does not grow."""
+        """Records a measurement. A decrease counts as no growth."""
         now = time.monotonic()
         self._rate = max(total - self._total, 0.0) / max(now - self._at, 1e-6)
         self._at, self._total = now, total

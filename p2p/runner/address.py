@@ -21,8 +21,6 @@ _BACKLOG = 16
 
 
 class SocketAddress:
-    """The runner's socket in ``directory``."""
-
     def __init__(self, directory: Path) -> None:
         self._directory = directory
 

@@ -1,8 +1,4 @@
-"""One attempt as the runner knows it: what was requested, how it ended, and the sentence that a user reads about that.
-
-Decides: what a record and a report contain, and the text of an error. Does not decide: when an attempt ends
-(``supervisor.py``).
-"""
+"""The runner's record of one attempt, its report, and its error message."""
 
 from __future__ import annotations
 
@@ -19,7 +15,7 @@ from p2p.runner.protocol import AttemptReport, Key, StartSpec
 from p2p.runner.scripts import why_it_failed
 
 STARTING, RUNNING, EXITED = "starting", "running", "exited"
-# Of the grace after SIGTERM: for so long only the main process is signalled, and so much is left to the others.
+# The fraction of the grace period in which only the main process is signalled, and that is reserved for the others.
 MAIN_SHARE = 0.25
 
 RECORD_COLUMNS = (
@@ -44,19 +40,19 @@ RECORD_COLUMNS = (
     "max_rss_mb",
 )
 _RECORDED = attrgetter(*RECORD_COLUMNS)
-# Only signals that a process causes itself. The sender of any other signal is unknown, so nothing is said about it.
+# Only signals that a process causes itself. The sender of any other signal is unknown.
 _MEANINGS: dict[int, str] = {
-    signals.SIGSEGV: "it used memory that it does not have",
-    signals.SIGBUS: "it used memory that is not there, such as the end of a file that was cut",
-    signals.SIGILL: "an instruction that this CPU does not know",
-    signals.SIGFPE: "an impossible calculation, such as a division by zero",
-    signals.SIGABRT: "it gave up by itself",
-    signals.SIGPIPE: "nobody read what it wrote to a pipe",
-    signals.SIGSYS: "a system call that is forbidden to it",
-    signals.SIGXCPU: "its limit of CPU time was reached",
-    signals.SIGXFSZ: "its limit of file sizes was reached",
+    signals.SIGSEGV: "invalid memory access",
+    signals.SIGBUS: "access to unavailable memory, such as the end of a truncated file",
+    signals.SIGILL: "an instruction that this CPU does not support",
+    signals.SIGFPE: "an arithmetic error, such as a division by zero",
+    signals.SIGABRT: "it aborted itself",
+    signals.SIGPIPE: "it wrote to a pipe with no reader",
+    signals.SIGSYS: "a forbidden system call",
+    signals.SIGXCPU: "CPU time limit exceeded",
+    signals.SIGXFSZ: "file size limit exceeded",
 }
-_COMMAND_CHARACTERS = 200  # of the command line kept in the record, for people
+_COMMAND_CHARACTERS = 200  # of the command line, kept in the record for display
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -83,27 +79,27 @@ class Attempt:
     system_seconds: float | None = None
     max_rss_mb: float | None = None
 
-    # Below: not recorded.
-    durable: bool = False  # the end is on disk, so it may be reported
+    # The fields below are not stored.
+    durable: bool = False  # the result is on disk, so it may be reported
     memory_limit_mb: int = 0
     memory_kill: bool = True
     group: Group | None = None  # its memory cgroup
-    over_memory_mb: float = 0.0  # the most memory that it was seen to use, if that was more than its limit
-    stray_cpu_seconds: float = 0.0  # of strays that have ended
-    killed_by: str = ""  # a phrase that says who sent the SIGKILL, if the kernel's log does
-    spawned_at: float = 0.0  # seconds since the machine started, as the kernel's log counts them
+    over_memory_mb: float = 0.0  # the peak memory use, if it exceeded the limit
+    stray_cpu_seconds: float = 0.0  # of strays that have exited
+    killed_by: str = ""  # the sender of the SIGKILL, according to the kernel log
+    spawned_at: float = 0.0  # seconds since boot, as in the kernel log
     spec: StartSpec | None = None  # dropped once it is spawned: the environment may be large
-    reaped: bool = False  # the main process has ended, and its exit status is known
-    ending: str | None = None  # the reason for which the runner ends it
+    reaped: bool = False  # the main process has exited, and its status is known
+    ending: str | None = None  # the reason why the runner is stopping it
     ending_error: str | None = None
-    killing: bool = False  # past its grace: SIGKILL
+    killing: bool = False  # the grace period is over
     signal_group: bool = False  # SIGTERM goes to all of its processes at once
     main_signalled: bool = False  # the main process has been sent SIGTERM
     signalled: set[int] = field(default_factory=set)  # process groups that have been sent SIGTERM
-    strays: set[int] = field(default_factory=set)  # pids of living descendants whose parent died: the runner's children
+    strays: set[int] = field(default_factory=set)  # pids of live descendants that were reparented to the runner
     stray_commands: dict[int, str] = field(default_factory=dict)  # the command line of each, by pid
-    cut_short: str = ""  # the command line of a stray that was ended because the main process had ended by itself
-    timeout: asyncio.TimerHandle | None = None  # ends it after `timeout_seconds`
+    cut_short: str = ""  # the command line of a stray that was killed because the main process exited
+    timeout: asyncio.TimerHandle | None = None  # stops it after `timeout_seconds`
     others: asyncio.TimerHandle | None = None  # sends SIGTERM to the other processes, if the main one still runs then
     deadline: asyncio.TimerHandle | None = None  # sends SIGKILL
     logs: LogPair | None = None
@@ -130,21 +126,19 @@ class Attempt:
 
     @classmethod
     def from_row(cls, row: Sequence[Any]) -> Attempt:
-        """From a row of the store. If it has ended, the end is on disk."""
         attempt = cls(**dict(zip(RECORD_COLUMNS, row, strict=True)))
         attempt.durable = attempt.state == EXITED
         return attempt
 
     def row(self) -> tuple[Any, ...]:
-        """The row for the store. Bytes that are not UTF-8 are replaced, as people read the records; the process itself
-        got the exact bytes."""
+        """The row for the store, with invalid UTF-8 replaced. The process itself got the exact bytes."""
         values: tuple[Any, ...] = _RECORDED(self)
         if f"{self.directory}{self.command}{self.reason}{self.error}".isascii():
             return values
         return tuple([_storable(value) if type(value) is str else value for value in values])
 
     def report(self) -> AttemptReport:
-        """The report for the orchestrator. An attempt whose end is not on disk yet is still reported as running."""
+        """An attempt whose result is not on disk yet is reported as running."""
         if self.state == EXITED and not self.durable:
             return AttemptReport(
                 job=self.job, attempt=self.attempt, state=RUNNING, pid=self.pid, started_ms=self.started_ms
@@ -174,7 +168,7 @@ class Attempt:
 
 
 def failure_sentence(attempt: Attempt, last_lines: str) -> str | None:
-    """The text of ``error``, which users read; None after success."""
+    """The ``error`` shown to users, or None after success."""
     if attempt.ending_error is not None:
         return attempt.ending_error
     if attempt.ending is not None:
@@ -183,8 +177,8 @@ def failure_sentence(attempt: Attempt, last_lines: str) -> str | None:
         if not attempt.cut_short:
             return None
         return (
-            f"it ended while {attempt.cut_short!r} still ran in the background, which was ended with it; a job lasts "
-            "as long as its first process, so let that wait"
+            f"it exited while {attempt.cut_short!r} still ran in the background, which was killed with it; a job lasts "
+            "as long as its main process, so make that process wait"
         )
     error = f"{_status(attempt)}: {last_lines}" if last_lines else _status(attempt)
     why = why_it_failed(attempt.exit_code, last_lines)

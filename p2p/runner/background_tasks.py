@@ -1,8 +1,7 @@
-"""The daemon's background tasks: log caps, memory limits, activity samples, orphans, and what is done every second.
+"""The daemon's background tasks: log caps, memory limits, activity samples and the cleanup of orphans.
 
-All of them may block on /proc or on a slow disk, so they read on two threads: one for the log caps, which must keep up
-with the job that writes, and one for the rest. The event loop acts on what they find. A defect in one task must not end
-the node's jobs: it is logged, and the task starts again.
+They may block on /proc or a slow disk, so they read on two threads: one for the log caps, which must keep up with the
+writers, and one for the rest. A task that raises is logged and restarted, so that a bug cannot kill the node's jobs.
 """
 
 from __future__ import annotations
@@ -25,18 +24,16 @@ from p2p.runner.protocol import ProtocolError
 from p2p.runner.session import Session
 from p2p.runner.supervisor import ProcessSupervisor
 
-LOG_TURN_SECONDS = 0.05  # each turn checks another set of attempts
-LOG_LOOKS_AT_ONCE = 256  # attempts checked in one turn: a thousand quiet jobs cost no more than this
+LOG_TURN_SECONDS = 0.05  # each iteration checks the next batch of attempts
+LOG_LOOKS_AT_ONCE = 256  # the batch size, which bounds the cost of many quiet jobs
 LOG_LOOK_SECONDS = 0.01  # between two checks of a quiet file, if there are few of them
-LOG_LOOK_EACH_SECONDS = 0.001  # more time for each attempt, if there are many: a check costs a hundredth of this
+LOG_LOOK_EACH_SECONDS = 0.001  # the same per attempt, if there are many; a check costs 1 % of this
 ORPHAN_LOOK_SECONDS = 0.05
 ROUND_SECONDS = 1.0
 MAX_WAITING_SAMPLES = 100
 
 
 class BackgroundTasks:
-    """The tasks, as coroutine functions to be run with ``restart_after_errors``."""
-
     def __init__(self, *, supervisor: ProcessSupervisor, orphans: Orphans, log: Callable[[str], None]) -> None:
         self._supervisor = supervisor
         self._orphans = orphans
@@ -55,7 +52,6 @@ class BackgroundTasks:
                 await asyncio.sleep(ROUND_SECONDS)
 
     async def cap_logs(self) -> None:
-        """Checks at most `LOG_LOOKS_AT_ONCE` attempts a turn, and so all of them in every turn if there are few."""
         loop = asyncio.get_running_loop()
         position = 0
         while True:
@@ -77,8 +73,7 @@ class BackgroundTasks:
             await asyncio.sleep(ORPHAN_LOOK_SECONDS)
 
     def find_unrecorded(self, data_directory: Path) -> list[Attempt]:
-        """Attempts that run without a record. To be called before a client connects, which could otherwise start one of
-        them again."""
+        """Finds running attempts that have no record. Call this before a client can connect and start one again."""
         found = self._orphans.find_unrecorded(data_directory)
         for attempt in found:
             self._log(f"{attempt.key}: found running without a record")
@@ -88,7 +83,7 @@ class BackgroundTasks:
         try:
             self._samples.put_nowait((session, number))
         except asyncio.QueueFull:
-            raise ProtocolError(f"more than {MAX_WAITING_SAMPLES} samples asked for at once") from None
+            raise ProtocolError(f"more than {MAX_WAITING_SAMPLES} samples are pending") from None
 
     async def answer_samples(self) -> None:
         while True:
@@ -97,7 +92,7 @@ class BackgroundTasks:
             session.send_sample(number, await self._observe(look))
 
     async def watch_memory(self) -> None:
-        """Ends attempts that exceed their memory limit, where no cgroup enforces it."""
+        """Polls the attempts whose memory limit no cgroup enforces."""
         supervisor, watch = self._supervisor, MemoryWatch()
         while True:
             supervisor.limited.clear()
@@ -122,15 +117,14 @@ class BackgroundTasks:
 
 
 def _cap_for_a_turn(attempts: list[Attempt], starting: int) -> None:
-    """Enforces the log caps of these attempts for one turn: files that grow fast are checked more often, and quiet ones
-    less often if there are many attempts, or so many more are `starting`."""
+    """Enforces the log caps for one iteration. Growing files are checked more often than quiet ones."""
     quiet = min(max(LOG_LOOK_SECONDS, LOG_LOOK_EACH_SECONDS * (len(attempts) + starting)), LOG_TURN_SECONDS)
     now = time.monotonic()
     end, due = now + LOG_TURN_SECONDS, dict.fromkeys(attempts, now)
     while now < end:
         for attempt, at in due.items():
             if at <= now:
-                logs = attempt.logs  # None: it has ended
+                logs = attempt.logs  # None if it has finished
                 due[attempt] = end if logs is None else now + min(logs.enforce(), quiet)
         time.sleep(max(min(*due.values(), end) - time.monotonic(), LEAST_SECONDS))
         now = time.monotonic()

@@ -1,10 +1,7 @@
-"""The orchestrator's client of its runner: connects, starts and stops attempts, and receives reports.
+"""The node's client for its runner: starts and stops attempts, and receives reports.
 
-Nothing is lost when the connection is: jobs go on, their ends wait on the runner's disk, and ``connect`` returns every
-attempt that is running or not yet acknowledged. A report may come twice; none is ever missing. ``exited`` is final: any
-other report of that attempt is older.
-
-Decides: how a batch is split into frames, when a connection counts as lost. Does not decide: what a report means.
+A lost connection loses nothing, because ``connect`` returns every attempt that is running or unacknowledged. Reports
+are delivered at least once. ``exited`` is final: any other report of that attempt is older.
 """
 
 from __future__ import annotations
@@ -83,8 +80,8 @@ class RunnerClient:
 
     @property
     def outdated(self) -> bool:
-        """Whether the connected runner is left over from another build. One that this client has started never is,
-        even if the code on disk has changed meanwhile: its replacement would be the same."""
+        """Whether the connected runner is from another build. A runner that this client started never counts as
+        outdated, because its replacement would be identical."""
         link = self._link
         if link is None or self._launched:
             return False
@@ -92,14 +89,11 @@ class RunnerClient:
 
     @property
     def lost_reason(self) -> str | None:
-        """Why the last connection ended, for a log line."""
         return self._link.lost_reason if self._link else None
 
     async def connect(self, *, spawn: bool = True, timeout: float = 10) -> list[AttemptReport]:
-        """Returns all attempts that run, or have ended and are not acknowledged. Starts a runner if none answers.
-
-        Raises ``RunnerUnavailable`` (no runner, no answer in time), ``ProtocolError`` (it has another version).
-        """
+        """Returns all running and unacknowledged attempts, and starts a runner if none responds. Raises
+        ``RunnerUnavailable``, or ``ProtocolError`` if the protocol versions differ."""
         await self.close()
         loop = asyncio.get_running_loop()
         end = loop.time() + timeout
@@ -110,17 +104,16 @@ class RunnerClient:
                         return await self._connect_once()
                     except (OSError, RunnerUnavailable) as error:
                         if not spawn:
-                            raise RunnerUnavailable(f"no runner answers in {self._directory}: {error}") from error
+                            raise RunnerUnavailable(f"no runner responds in {self._directory}: {error}") from error
                     await launch(self._directory, timeout_seconds=max(0.1, end - loop.time()))
                     self._launched = True
                     await asyncio.sleep(0 if self._answers() else _RETRY_SECONDS)
         except TimeoutError:
             await self.close()
-            raise RunnerUnavailable(f"the runner in {self._directory} did not answer within {timeout:g} s") from None
+            raise RunnerUnavailable(f"the runner in {self._directory} did not respond within {timeout:g} s") from None
 
     async def start(self, specs: Sequence[StartSpec]) -> None:
-        """Starts attempts. Idempotent by (job, attempt). The outcome of each arrives as reports. All are on their way
-        before this waits for anything."""
+        """Starts attempts, idempotently by (job, attempt). All frames are written before the first suspension."""
         link = self._linked()
         if "folders" not in link.start_fields:
             _make_folders(specs)
@@ -130,23 +123,23 @@ class RunnerClient:
         await link.drain()
 
     async def stop(self, job: str, attempt: int, *, reason: str, grace_seconds: float) -> None:
-        """Sends SIGTERM to the whole job, and SIGKILL after the grace. Ignored for an unknown attempt."""
+        """Sends SIGTERM, and SIGKILL after the grace period. Does nothing for an unknown attempt."""
         await self._linked().send("stop", key=[job, attempt], reason=reason, grace_seconds=grace_seconds)
 
     async def ack(self, items: Sequence[Key]) -> None:
-        """Says that these ends are stored elsewhere: the runner forgets the attempts, but will not start them again."""
+        """Acknowledges results. The runner forgets these attempts, but will not start them again."""
         link = self._linked()
         for start in range(0, len(items), _MAX_ACKS_PER_FRAME):
             await link.send("ack", items=items[start : start + _MAX_ACKS_PER_FRAME])
 
     async def sample(self) -> list[ActivitySample]:
-        """Signs of life of each running attempt. One that is not reported as running yet may be missing."""
+        """Samples each running attempt's activity. An attempt that is not yet reported as running may be missing."""
         number = next(self._numbers)
         response = await self._linked().request(("sample", number), "sample", number=number)
         return [ActivitySample.from_wire(item) for item in response["items"]]
 
     async def shutdown(self) -> None:
-        """Ends an idle runner; its unacknowledged ends stay on disk. Raises ``RunnerBusy`` while jobs run."""
+        """Stops an idle runner. Unacknowledged results stay on disk. Raises ``RunnerBusy`` while jobs run."""
         link = self._linked()
         response = await link.request(("shutdown", None), "shutdown")
         if response["unfinished"]:
@@ -155,7 +148,7 @@ class RunnerClient:
         self._link = None
 
     async def close(self) -> None:
-        """Drops the connection; jobs and the runner go on."""
+        """Closes the connection. The runner and its jobs continue."""
         link, self._link = self._link, None
         if link is not None:
             link.on_lost = None
@@ -190,8 +183,6 @@ class RunnerClient:
 
 
 class _Link(asyncio.Protocol):
-    """One connection to the runner."""
-
     def __init__(self) -> None:
         self.on_report: Callable[[list[AttemptReport]], None] | None = None
         self.on_lost: Callable[[], None] | None = None
@@ -199,7 +190,7 @@ class _Link(asyncio.Protocol):
         self.version: str | None = None
         self.shares_env = self.reads_rows = False
         self.start_fields: frozenset[str] = frozenset()
-        self.shared_env = NOTHING  # as the runner was told last
+        self.shared_env = NOTHING  # as last sent to the runner
         self.lost_reason: str | None = None
         self.gone = asyncio.Event()
         self._reader = FrameReader()
@@ -214,7 +205,7 @@ class _Link(asyncio.Protocol):
         return self._transport is not None and not self._transport.is_closing()
 
     async def greeting(self) -> list[AttemptReport]:
-        """The known attempts, each as its newest report says."""
+        """Returns the latest report of each known attempt."""
         await self._response(("known", None))
         known, self._known = self._known, {}
         return list(known.values())
@@ -237,7 +228,7 @@ class _Link(asyncio.Protocol):
             async with asyncio.timeout(REQUEST_SECONDS):
                 return await self._response(key)
         except TimeoutError:
-            raise RunnerUnavailable(f"the runner did not answer {kind} within {REQUEST_SECONDS:g} s") from None
+            raise RunnerUnavailable(f"the runner did not respond to {kind} within {REQUEST_SECONDS:g} s") from None
 
     def close(self) -> None:
         if self._transport is not None:
@@ -325,8 +316,8 @@ def _make_folders(specs: Sequence[StartSpec]) -> None:
 def _by_frame(
     specs: Sequence[StartSpec], *, shares_env: bool, rows: bool
 ) -> Iterator[tuple[Mapping[str, str], list[Any]]]:
-    """Splits the specs into batches that fit a frame, by the number of characters in them. Each comes with the part of
-    the environment that its specs have in common. `shares_env` and `rows`: what the runner's hello has said."""
+    """Splits the specs into batches that fit a frame, each with its shared environment. `shares_env` and `rows` come
+    from the runner's hello."""
     batch: list[Any] = []
     common, size, others = NOTHING, 0, tuple[Any, ...]()
     for spec in specs:

@@ -1,8 +1,4 @@
-"""The runner's daemon: connects its parts, handles the client's messages, and acts after each commit to the store.
-
-Read next: ``supervisor.py`` (processes), ``recorder.py`` (durability), ``session.py`` (the connection).
-Decides: what a message does, what is reported, when this process may end. Does not decide: anything about a job.
-"""
+"""The runner's daemon: handles the client's messages, reports attempts after each commit, and decides when to exit."""
 
 from __future__ import annotations
 
@@ -32,16 +28,14 @@ from p2p.runner.store import Store
 from p2p.runner.supervisor import ProcessSupervisor
 
 OWN_LOG_BYTES = 1024 * 1024
-TELL_SECONDS = 0.03  # after its start a job is recorded and reported as running; one that has ended by then never is
-# Without any record or orchestrator for so long, this process ends: the orchestrator was killed before it could end it.
+TELL_SECONDS = 0.03  # an attempt is recorded and reported as running only if it lasts this long
+# The runner exits after this long without a client or any record, in case the node was killed before it stopped it.
 ALONE_SECONDS = 300.0
 
-STOPPED = "the runner was told to end while this job ran"
+STOPPED = "the runner was stopped while this job ran"
 
 
 class Daemon:
-    """One runner, from taking the lock to the end of its last job."""
-
     def __init__(self, directory: Path, store: Store) -> None:
         self._directory = directory
         self._own_log = StreamCap(str(directory / LOG_NAME), OWN_LOG_BYTES, holes=False)
@@ -54,12 +48,12 @@ class Daemon:
         self._background = BackgroundTasks(supervisor=self._supervisor, orphans=Orphans(self._load()), log=self.log)
         self._session: Session | None = None
         self._unsent_reports: list[AttemptReport] = []
-        self._untold: list[Attempt] = []  # started a moment ago
+        self._untold: list[Attempt] = []  # started, but not yet reported
         self._ended = asyncio.Event()
         self._ending = False
         self._alone_since = time.monotonic()
 
-    # -- starting and ending
+    # -- startup and shutdown ------------------------------------------------------------------------------------------
 
     async def run(self, ready: Callable[[], None]) -> None:
         loop = asyncio.get_running_loop()
@@ -94,13 +88,12 @@ class Daemon:
         self.log("ended")
 
     def _find_groups(self) -> Groups | None:
-        """None where memory cgroups cannot be used. Called once, so the reason is logged once."""
         try:
             groups = Groups.find(self._directory, self.log)
         except Unusable as reason:
-            self.log(f"memory limits are watched, not held by cgroups: {reason}")
+            self.log(f"memory limits are enforced by polling, not by cgroups: {reason}")
             return None
-        self.log(f"memory limits are held by cgroups below {groups.base}")
+        self.log(f"memory limits are enforced by cgroups below {groups.base}")
         return groups
 
     def _load(self) -> list[Attempt]:
@@ -122,12 +115,12 @@ class Daemon:
             self._supervisor.groups.tidy()
         alone = self._session is None and time.monotonic() - self._alone_since > ALONE_SECONDS
         if alone and not self._supervisor.attempts and not self._ending:
-            self.log("nobody needs this runner any more")
+            self.log("exiting: no client and no attempts")
             self._ending = True
         self._end_if_idle()
 
     def _on_sigterm(self) -> None:
-        self.log("SIGTERM: ending all jobs")
+        self.log("SIGTERM: stopping all jobs")
         self._ending = True
         for attempt in self._unfinished():
             self._supervisor.stop(attempt, reason="runner_stopped", grace_seconds=attempt.grace_seconds, error=STOPPED)
@@ -143,7 +136,7 @@ class Daemon:
     # -- messages
 
     def on_hello(self, session: Session) -> list[AttemptReport]:
-        """The newest connection is the orchestrator's. An earlier one is told so and closed."""
+        """A new connection displaces the previous one."""
         if self._session is not None:
             self._session.displace()
         self._session = session
@@ -157,14 +150,14 @@ class Daemon:
             self._unsent_reports.clear()
 
     def on_start(self, specs: Iterable[StartSpec]) -> None:
-        """Starts new attempts. One that is known already is only reported, not run again."""
+        """An attempt that is already known is only reported, not run again."""
         intents = []
         for spec in specs:
             known = self._supervisor.attempts.get(spec.key)
             if known is not None:
                 self._report(known.report())
             elif self._ending:
-                self._refuse(Attempt.from_spec(spec, ""), "the runner is ending")
+                self._refuse(Attempt.from_spec(spec, ""), "the runner is shutting down")
             elif len(self._supervisor.attempts) >= MAX_KNOWN_ATTEMPTS:
                 self._refuse(Attempt.from_spec(spec, ""), f"the runner already holds {MAX_KNOWN_ATTEMPTS} attempts")
             else:
@@ -179,7 +172,7 @@ class Daemon:
             self._supervisor.stop(attempt, reason=reason, grace_seconds=grace_seconds)
 
     def on_ack(self, keys: Iterable[Key]) -> None:
-        """Forgets ended attempts. Only an end that has been reported can be acknowledged."""
+        """Forgets finished attempts. Only a result that has been reported can be acknowledged."""
         known = self._supervisor.attempts
         reported = [key for key in keys if (attempt := known.get(key)) is not None and attempt.durable]
         for key in reported:
@@ -191,7 +184,7 @@ class Daemon:
         self._background.request_sample(session, number)
 
     def on_shutdown(self) -> int:
-        """Returns how many jobs are unfinished. If there are none, the process ends once its records are on disk."""
+        """Returns the number of unfinished jobs. If there are none, the process exits once its records are on disk."""
         unfinished = len(self._unfinished())
         if not unfinished:
             self._ending = True
@@ -229,8 +222,7 @@ class Daemon:
         self._untold.append(attempt)
 
     def _tell_started(self) -> None:
-        """Records and reports what still runs. Until then the record says that it starts, which is enough to find its
-        processes."""
+        """Records and reports the attempts that still run. Until then, the "starting" record suffices for cleanup."""
         untold, self._untold = self._untold, []
         for attempt in untold:
             if attempt.state == EXITED:
@@ -239,10 +231,10 @@ class Daemon:
                 self._recorder.change(attempt)
                 self._report(attempt.report())
             else:
-                self._on_changed(attempt)  # once more, for it may have left processes behind
+                self._on_changed(attempt)  # check again, because it may have left processes behind
 
     def _refuse(self, attempt: Attempt, error: str) -> None:
-        """Reports an attempt as ended that has never run. It needs no record."""
+        """Reports an attempt that never ran as failed. It needs no record."""
         self._report(
             AttemptReport(
                 job=attempt.job,
@@ -255,7 +247,7 @@ class Daemon:
         )
 
     def _report(self, report: AttemptReport) -> None:
-        """Sends a report, together with all others of this turn of the event loop."""
+        """Sends a report, batched with the others of this event loop iteration."""
         if self._session is None:
             return
         if not self._unsent_reports:
@@ -273,8 +265,7 @@ class Daemon:
 
 
 def write_log(line: str) -> None:
-    """Writes a line to the runner's log. A line that a full disk does not take is dropped, as jobs and the records of
-    their ends must not depend on it."""
+    """Writes a line to the runner's log. Errors are ignored, so that a full disk does not affect jobs."""
     stamp = time.strftime("%Y-%m-%dT%H:%M:%S%z")
     with contextlib.suppress(OSError):
         os.write(2, f"{stamp} {line}\n".encode(errors="replace"))

@@ -1,7 +1,7 @@
-"""The environment of a process, in two layers: what all jobs of a node have, and what is one job's own.
+"""A process's environment in two layers: the variables shared by all jobs of a node, and the job's own.
 
-The first is most of it. Kept apart, it is sent and checked once, not for each start. The second travels
-as one text where it can: to take a dozen variables apart and to put them together again is a sixth of a runner's work.
+The shared layer is sent and validated only once. The job's own layer is sent as one string where possible, because
+splitting and rejoining it costs a sixth of the runner's work.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 
 
 class Environment(Mapping[str, str]):
-    """`own` wins over `shared`. Environments share a layer if it is the same object, which nobody changes."""
+    """`own` overrides `shared`. Shared layers are compared by identity and must not be modified."""
 
     __slots__ = ("own", "shared")
 
@@ -28,7 +28,7 @@ class Environment(Mapping[str, str]):
 
 
 class Added(Mapping[str, str]):
-    """Variables of which the shared layer has none, as a process gets them: ``NAME=value``, with NUL between two."""
+    """Variables that are not in the shared layer, as NUL-separated ``NAME=value`` entries."""
 
     __slots__ = ("text",)
 
@@ -52,12 +52,11 @@ NOTHING: Mapping[str, str] = {}
 
 
 def layers(env: Mapping[str, str]) -> tuple[Mapping[str, str], Mapping[str, str]]:
-    """What an environment shares with others, and what is its own."""
     return (env.shared, env.own) if type(env) is Environment else (NOTHING, env)
 
 
 def entries(env: Mapping[str, str]) -> list[str]:
-    """``NAME=value`` of each variable. Raises ValueError for a name that no process can be given."""
+    """Returns ``NAME=value`` for each variable. Raises ValueError for an invalid name."""
     if "" in env or "=" in "".join(env):
         name = next(name for name in env if not name or "=" in name)
         raise ValueError(f"illegal environment variable name {name!r}")
@@ -65,9 +64,9 @@ def entries(env: Mapping[str, str]) -> list[str]:
 
 
 def as_text(shared: Mapping[str, str], own: Mapping[str, str]) -> str | None:
-    """The text of `Added`; None unless that stands for just these variables."""
+    """The text for `Added`, or None if it cannot represent exactly these variables."""
     try:
         text = "\0".join(entries(own))
     except ValueError:
-        return None  # the runner says so, as the end of that attempt
+        return None  # the runner reports this as the attempt's failure
     return text if text.count("\0") == len(own) - 1 and shared.keys().isdisjoint(own) else None

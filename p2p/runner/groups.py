@@ -1,26 +1,19 @@
-"""Memory cgroups: one for each attempt that has a limit, where this process may make them (cgroup v2).
+"""Creates a memory cgroup (v2) for each attempt that has a limit.
 
-    <parent>/p2p-<runner>/            made by the runner, holds no process; `memory` is switched on for what is below
-        job-<job>.<attempt>/          memory.max, memory.swap.max = 0, memory.oom.group = 1; removed with the attempt
+    <parent>/p2p-<runner>/      holds no process, and enables `memory` for its children
+        job-<job>.<attempt>/    memory.max, memory.swap.max = 0, memory.oom.group = 1; removed with the attempt
 
-The kernel then enforces the limit exactly, for all processes of the job and what they write to /dev/shm. It drops
-cached files before it kills, and kills all of the job at once.
+The kernel then enforces the limit exactly, including /dev/shm. It drops cached files first, then kills the whole job. A
+process is moved into its group just after it starts, so the memory of its first milliseconds is not counted.
 
-Where <parent> may be (kernel: Documentation/admin-guide/cgroup-v2.rst; systemd: "Control Group APIs and Delegation").
-Each cgroup has one writer, so cgroups that another program manages are not touched. The parent is one of two:
+Cgroups that another program manages are not touched (see systemd's "Control Group APIs and Delegation"), so the parent
+is one of these. If neither applies, the reason is logged and the runner polls instead (``memory.py``).
 
-- The cgroup of this process's systemd unit, if it was delegated (systemd marks it, with ``Delegate=yes``; a service
-  needs ``DelegateSubgroup=`` too, or systemd cannot start it again). A cgroup further up was delegated to another
-  program, as ``user@1000.service`` is to ``systemd --user``, and jobs there would escape the unit's limits. The unit's
-  processes are moved to a leaf, as a cgroup that distributes memory must not hold processes itself.
-- The root of all cgroups, if this process runs as root, no cgroup above it has a limit that jobs would escape, and
-  there is no systemd, which would own the root.
-
-Anything else, such as a container whose cgroups are read-only, cannot be used: the reason is logged, and the runner
-measures instead (``memory.py``).
-
-A process is started in the runner's own cgroup and moved at once; memory that it uses in the milliseconds before that
-is not counted in its group. Decides: where groups are, and what their files say. Does not decide: what follows.
+- The cgroup of this process's systemd unit, if it has ``Delegate=yes``. A service also needs ``DelegateSubgroup=``, or
+  systemd cannot restart it. A delegated cgroup further up, such as ``user@1000.service``, belongs to another program
+  and would let jobs escape the unit's limits. The unit's processes are moved to a leaf, as cgroup v2 requires.
+- The root cgroup, if this process runs as root, no ancestor has a limit that jobs would escape, and there is no
+  systemd.
 """
 
 from __future__ import annotations
@@ -34,44 +27,43 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 
-ROOT_FILE = "cgroup.type"  # every cgroup has it but the root of all
+ROOT_FILE = "cgroup.type"  # exists in every cgroup except the root
 MOVE_ROUNDS = 20
-SYSTEMD = Path("/run/systemd/system")  # there if systemd has booted this machine (sd_booted(3))
+SYSTEMD = Path("/run/systemd/system")  # exists if systemd booted this machine (sd_booted(3))
 _LEAF = "node"
 _UNSAFE = re.compile(r"[^A-Za-z0-9_-]")
-_UNITS = (".service", ".scope", ".slice")  # how the names of cgroups end that systemd makes for units
+_UNITS = (".service", ".scope", ".slice")  # suffixes of the cgroups of systemd units
 _DELEGATED = ("user.delegate", "trusted.delegate")
 _LIMITS = ("memory.max", "memory.high", "memory.swap.max", "cpu.max")
 
 
 class Unusable(Exception):
-    """There can be no groups here; the message says why."""
+    """Memory cgroups cannot be used here."""
 
 
 class Kills(NamedTuple):
-    """What the kernel's OOM killer did in a group. ``own``: because of the group's own limit."""
+    """The OOM kills in a group. ``own`` means that the group's own limit caused them."""
 
     killed: int
     own: bool
 
 
 class Group:
-    """The cgroup of one attempt. ``holds``: its processes are in it."""
+    """The cgroup of one attempt. ``holds`` is true once its processes have been moved into it."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self.holds = False
 
     def enter(self, pid: int) -> None:
-        """Moves a process, and those that it has started since, into the group. Blocks for 0.1 to 16 ms. Raises
-        ``OSError``."""
+        """Moves a process and its descendants into the group. Blocks for 0.1 to 16 ms. Raises ``OSError``."""
         waiting = [pid]
         while waiting:
             one = waiting.pop()
             try:
                 _write(self._path / "cgroup.procs", str(one))
             except ProcessLookupError:
-                continue  # it has ended, and its children are strays
+                continue  # it has exited, and its children are strays
             waiting += [child for child in _children(one) if not self._has(child)]
         self.holds = True
 
@@ -90,7 +82,7 @@ class Group:
             _write(self._path / "cgroup.kill", "1")
 
     def remove(self) -> bool:
-        """False if there is still a process in it."""
+        """Returns False if the group still has a process."""
         try:
             self._path.rmdir()
         except FileNotFoundError:
@@ -104,17 +96,14 @@ class Group:
 
 
 class Groups:
-    """All groups of one runner. Made by ``find``."""
-
     def __init__(self, base: Path, log: Callable[[str], None]) -> None:
         self.base, self._log = base, log
         self._thread = ThreadPoolExecutor(1, "groups")
-        # The groups of an earlier runner are removed when their last process has ended.
+        # The groups of an earlier runner are removed once they are empty.
         self._to_remove = [Group(entry) for entry in base.iterdir() if entry.is_dir()]
 
     @classmethod
     def find(cls, directory: Path, log: Callable[[str], None]) -> Groups:
-        """For the runner of this directory. Raises ``Unusable``."""
         try:
             mount, own = _where()
             return cls(_made(_parent(mount, own), "p2p-" + _short_hash(os.fsencode(directory))), log)
@@ -122,7 +111,6 @@ class Groups:
             raise Unusable(f"{error.filename or 'cgroup'}: {error.strerror}") from error
 
     def make(self, job: str, attempt: int, limit_mb: int) -> Group:
-        """Raises ``OSError``."""
         name = f"job-{_UNSAFE.sub('_', job)[:80]}.{attempt}"
         if _UNSAFE.search(job) or len(job) > 80:
             name += "-" + _short_hash(job.encode(errors="replace"))
@@ -147,12 +135,11 @@ class Groups:
             self._to_remove.append(group)
 
     def tidy(self) -> None:
-        """Removes groups whose last process has ended meanwhile. Called every second."""
+        """Removes the groups that have become empty. Called every second."""
         if self._to_remove:
             self._to_remove = [group for group in self._to_remove if not group.remove()]
 
     def close(self) -> None:
-        """Removes all groups in which no process runs."""
         self._thread.shutdown()
         self.tidy()
         with contextlib.suppress(OSError):
@@ -162,7 +149,7 @@ class Groups:
         try:
             group.enter(pid)
         except OSError as error:
-            self._log(f"pid {pid} cannot be moved to its memory cgroup: {error}; it is watched instead")
+            self._log(f"cannot move pid {pid} to its memory cgroup: {error}; polling its memory instead")
 
 
 def _where() -> tuple[Path, Path]:
@@ -179,7 +166,7 @@ def _where() -> tuple[Path, Path]:
 
 
 def _parent(mount: Path, own: Path) -> Path:
-    """The cgroup in which groups may be made. Raises ``Unusable``, ``OSError``."""
+    """The cgroup in which groups may be created. Raises ``Unusable`` or ``OSError``."""
     if "memory" not in _words(own / "cgroup.controllers") and "memory" not in _words(mount / "cgroup.controllers"):
         raise Unusable("cgroup v2 has no memory controller here (it may belong to cgroup v1)")
     above = [own, *own.parents][: len(own.parts) - len(mount.parts) + 1]
@@ -196,13 +183,13 @@ def _parent(mount: Path, own: Path) -> Path:
     if held is not None:
         raise Unusable(f"jobs would escape {held}, and nothing below it was delegated (systemd: Delegate=yes)")
     if SYSTEMD.exists():
-        raise Unusable(f"{mount} is systemd's, and nothing below it was delegated (systemd: Delegate=yes)")
+        raise Unusable(f"{mount} is managed by systemd, and nothing below it was delegated (systemd: Delegate=yes)")
     return mount
 
 
 def _made(parent: Path, name: str) -> Path:
     if not os.access(parent, os.W_OK):
-        raise Unusable(f"{parent} may not be written")
+        raise Unusable(f"{parent} is not writable")
     _enable_memory(parent)
     base = parent / name
     base.mkdir(exist_ok=True)
@@ -274,6 +261,6 @@ def _write(path: Path, text: str) -> None:
 
 
 def _short_hash(text: bytes) -> str:
-    import hashlib  # it brings OpenSSL, 3 MB that a runner without cgroups has no use for
+    import hashlib  # loads OpenSSL (3 MB), which a runner without cgroups does not need
 
     return hashlib.sha256(text).hexdigest()[:12]

@@ -1,8 +1,4 @@
-"""Reads from the kernel's log (``/dev/kmsg``) whether the OOM killer ended a process. It never guesses.
-
-The log has the pids of the first pid namespace. In another one (most containers) the same pid is another process, so
-there, and where the log may not be read, it says nothing.
-"""
+"""Reads OOM kills from ``/dev/kmsg``. Its pids are of the initial namespace, so most containers cannot use it."""
 
 from __future__ import annotations
 
@@ -11,20 +7,20 @@ import re
 from typing import Self
 
 PATH = "/dev/kmsg"
-WRITE_SECONDS = 0.05  # the kernel kills first and writes then
+WRITE_SECONDS = 0.05  # the kernel kills first and logs afterwards
 MAX_KILLS = 1_000  # remembered
 _RECORD_BYTES = 8192
 _FIRST_PID_NAMESPACE = "pid:[4026531836]"  # <linux/proc_ns.h>: PROC_PID_INIT_INO
 # "Memory cgroup out of memory: Killed process 71 (python3) …" and "Out of memory: Killed process 71 …" (mm/oom_kill.c)
 _KILLED = re.compile(rb"^\d+,\d+,(\d+),[^;]*;(Memory cgroup out of memory|Out of memory)[^:]*: Killed process (\d+) ")
 _WORDS = {
-    b"Memory cgroup out of memory": "the kernel's OOM killer ended it: the memory cgroup it was in was full",
-    b"Out of memory": "the kernel's OOM killer ended it: this machine was out of memory",
+    b"Memory cgroup out of memory": "the kernel's OOM killer killed it: its memory cgroup was full",
+    b"Out of memory": "the kernel's OOM killer killed it: this machine was out of memory",
 }
 
 
 class KernelLog:
-    """The kills that are logged from the opening on."""
+    """The kills that are logged after `open`."""
 
     def __init__(self, fd: int) -> None:
         self._fd = fd
@@ -43,8 +39,7 @@ class KernelLog:
         return cls(fd)
 
     def who_killed(self, pid: int, *, since_us: int) -> str:
-        """A sentence; "" if the OOM killer did not. ``since_us``: when the process started, in microseconds after boot,
-        as an earlier process may have had its pid."""
+        """Describes the OOM kill of `pid`, or returns "". Ignores kills before ``since_us``, as pids are reused."""
         self._read()
         at, by = self._kills.pop(pid, (0, b""))
         return _WORDS[by] if by and at >= since_us else ""
@@ -54,9 +49,9 @@ class KernelLog:
             try:
                 record = os.read(self._fd, _RECORD_BYTES)
             except BrokenPipeError:
-                continue  # what was overwritten is skipped
+                continue  # skip overwritten records
             except OSError:
-                return  # nothing more now
+                return  # no more records
             match = _KILLED.match(record)
             if match is not None:
                 self._kills[int(match[3])] = (int(match[1]), match[2])

@@ -1,11 +1,8 @@
-"""Starts the daemon so that it outlives the orchestrator, and so that ``pkill`` does not take it for the orchestrator.
+"""Starts the daemon so that it outlives the node and does not match ``pkill -f p2p_orchestrator``.
 
-People restart nodes with ``pkill -f p2p_orchestrator``. A checkout or a virtual environment in a directory of that name
-would put the word on the daemon's command line. So the command line is only the base interpreter and ``-m p2p.runner``.
-The module path and the directory to serve are passed in the environment, which jobs never see.
-
-The started process forks, waits until its child listens, and exits. So the daemon is not a child of the orchestrator,
-and its socket exists when the launch is over.
+The path of a checkout or virtual environment may contain that word, so the command line has only the base interpreter
+and ``-m p2p.runner``. The module path and the runner's directory are passed in the environment, which jobs never see.
+The started process forks and exits once its child listens, so the daemon is not a child of the node.
 """
 
 from __future__ import annotations
@@ -28,10 +25,7 @@ _LOG_TAIL_BYTES = 2_000
 
 
 async def launch(directory: Path, *, timeout_seconds: float) -> None:
-    """Returns when a runner serves ``directory`` (this one, or one that was there first).
-
-    Raises ``RunnerUnavailable`` with the last lines of its log.
-    """
+    """Returns once a runner serves ``directory``. Raises ``RunnerUnavailable`` with the last lines of its log."""
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)  # noqa: ASYNC240  (once in a runner's life)
     log_fd = os.open(directory / LOG_NAME, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
     program, arguments = command_line()
@@ -62,19 +56,15 @@ async def launch(directory: Path, *, timeout_seconds: float) -> None:
 
 
 def command_line(base: str | None = None) -> tuple[str, list[str]]:
-    """The program, and the arguments that ps and pkill see.
-
-    -S: without ``site``, as the whole search path is passed. -P: without the working directory on it.
-    """
+    """The program and its arguments. -S skips ``site``, and -P keeps the working directory off the module path."""
     program = os.path.realpath(base or str(getattr(sys, "_base_executable", sys.executable)))
     shown = program
     if FORBIDDEN_WORD in shown:
-        shown = "/proc/self/exe"  # the interpreter finds its library through this link all the same
+        shown = "/proc/self/exe"  # the interpreter still finds its library through this link
     return program, [shown, "-S", "-P", "-m", "p2p.runner"]
 
 
 def environment(directory: Path) -> dict[str, str]:
-    """The daemon's own environment; jobs get none of it."""
     source = str(Path(__file__).resolve().parents[2])  # an editable install may not be on sys.path
     paths = [source, *(str(Path(entry).resolve()) for entry in sys.path if entry)]
     kept = {name: os.environ[name] for name in _KEPT_VARIABLES if name in os.environ}

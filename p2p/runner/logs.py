@@ -1,12 +1,9 @@
 """Limits the size of a job's stdout and stderr on disk.
 
-The job writes its files itself, so a hung runner never blocks a job. The runner only checks their size, more often if a
-file grows fast (``adaptive_interval.py``). When the part of a stream that is kept exceeds its cap, all but the newest
-half of the cap is dropped: the runner punches a hole at the file's beginning, which copies nothing, loses nothing else
-and makes a very fast writer wait. If the file system does not support holes, the newest half is copied to
-``<stream>.old`` and the file is truncated, which O_APPEND makes safe (``stream.py`` has both layouts).
-
-On disk are at most the cap, and what is written between two checks (1 to 50 ms) and while the hole is made.
+The job writes its files itself, so a hung runner never blocks it. When a stream exceeds its cap, the runner keeps the
+newest half of the cap by punching a hole at the start of the file. Without support for holes, it copies that part to
+``<stream>.old`` and truncates the file, which O_APPEND makes safe (``stream.py`` has both layouts). A stream can exceed
+its cap by what is written between two checks (1 to 50 ms) and during the cut.
 """
 
 from __future__ import annotations
@@ -31,16 +28,16 @@ _fallocate.argtypes = [ctypes.c_int, ctypes.c_int, ctypes.c_longlong, ctypes.c_l
 
 
 def _certain_room(cap_bytes: int, size: int) -> int:
-    """By how much a file of this size may grow, whatever earlier cuts have left: see `StreamCap`."""
+    """How much a file of this size can certainly grow, regardless of earlier cuts. See `StreamCap`."""
     return cap_bytes // 4 - size
 
 
 class StreamCap:
-    """The cap of one stream of one attempt. ``enforce`` may be called from any thread. ``holes``: whether a hole may be
-    made in the file; not in one that people read with ``cat``.
+    """The cap of one stream. Thread-safe. Pass ``holes=False`` for a file that users read with ``cat``.
 
-    What earlier cuts have left is at most three quarters of the cap. So it is only read once the file has more than the
-    fourth: most jobs end without."""
+    Earlier cuts leave at most three quarters of the cap, so their record is read only once the file exceeds one
+    quarter.
+    """
 
     __slots__ = ("_cap_bytes", "_cut", "_hole", "_holes", "_interval", "_lock", "_old_bytes", "_stream")
 
@@ -55,7 +52,6 @@ class StreamCap:
         self._interval = AdaptiveInterval(0, least_seconds=LEAST_SECONDS, most_seconds=MOST_SECONDS)
 
     def written_bytes(self) -> int:
-        """How many bytes the job has ever written."""
         return self._known_cut().live_from + size_of(self._stream.path)
 
     def _known_cut(self) -> Cut:
@@ -69,7 +65,6 @@ class StreamCap:
         return cut
 
     def enforce(self) -> bool:
-        """Checks the size once; True if something was dropped."""
         return self.look()[0]
 
     def look(self) -> tuple[bool, float]:
@@ -107,7 +102,7 @@ class StreamCap:
         return True
 
     def _punch(self, fd: int, size: int) -> bool:
-        """Makes the hole. False if the file system has none, or cannot tell them from zeros."""
+        """Returns False if the file system does not support or report holes."""
         if not self._holes or size > MAX_FILE_BYTES:
             return False
         if self._old_bytes:  # from an earlier cut by copying, and older than all of this file
@@ -127,11 +122,10 @@ class StreamCap:
         return self._holes
 
     def _empty(self, fd: int) -> None:
-        """Copies the newest part to ``.old`` and truncates the file. What the job writes between the last copy and the
-        truncation is lost; what it writes in the microseconds before that is not even counted, so offsets may be a
-        little too low from then on."""
+        """Copies the newest part to ``.old`` and truncates the file. Output between the copy and the truncation is
+        lost. Output of the last microseconds is not even counted, so later offsets may be slightly too low."""
         half, was = self._cap_bytes // 2, self._cut
-        assert was is not None, "nothing is cut before a look"
+        assert was is not None, "the cut record must be read before cutting"
         begin = at = max(os.fstat(fd).st_size - half, self._hole)
         draft = Path(self._stream.old_path + ".new")
         out = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | os.O_CLOEXEC, 0o666)
@@ -152,8 +146,6 @@ class StreamCap:
 
 
 class LogPair:
-    """The caps of the two streams of one attempt."""
-
     __slots__ = ("stderr", "stdout")
 
     def __init__(self, directory: str, cap_bytes: int) -> None:
@@ -166,14 +158,14 @@ class LogPair:
 
 
 def cap_once(directory: str, cap_bytes: int) -> None:
-    """For an attempt that has ended before anybody looked at its logs."""
+    """Caps the logs of an attempt that finished before they were first checked."""
     for path in (directory + "/stdout", directory + "/stderr"):
         if _certain_room(cap_bytes, size_of(path)) < 0:
             StreamCap(path, cap_bytes).enforce()
 
 
 def tail(directory: str) -> str:
-    """The last lines of stderr, as text, whatever bytes they are; at most 20 lines and 4 KB."""
+    """The last lines of stderr: at most 20 lines and 4 KB."""
     stream = Stream(directory + "/stderr")
     try:
         kept = stream.look()

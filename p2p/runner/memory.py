@@ -1,17 +1,10 @@
-"""Measures how much memory a job uses, where no cgroup enforces its limit.
+"""Measures a job's memory use where no cgroup enforces its limit.
 
-It counts memory that the kernel cannot drop: private and shared memory, each page once, however many processes of the
-job share it. Mapped files do not count: the kernel takes those pages back when it needs them, so a job that maps a data
-set of 100 GB takes nothing from others. The exact number (``smaps_rollup``) costs a walk over all pages, so cheaper
-upper bounds are read first. It is only needed for a job that is near its limit, or maps or shares a lot:
+Private and shared memory are counted, each page once. Mapped files are not, because the kernel can reclaim them. The
+exact figure (``smaps_rollup``) requires a walk over all pages, so two cheaper upper bounds are tried first: the RSS,
+and then the RSS without mapped files. Kernels before 5.3 and gVisor lack the totals, so ``smaps`` is summed there.
 
-    resident, from the scan        >= private and shared, process by process        >= each page counted once
-
-Kernels before 5.3 and gVisor lack the lines that sum this up, so there the mappings in ``smaps`` are added one by one.
-
-Not counted: files in /dev/shm that no process maps, what grows and shrinks between two measurements, and swap. A cgroup
-counts all of it (``groups.py``). Decides: how much memory a job uses, and when to measure again. Does not decide: what
-follows.
+Unlike a cgroup (``groups.py``), this misses unmapped files in /dev/shm, spikes between measurements, and swap.
 """
 
 from __future__ import annotations
@@ -29,22 +22,19 @@ from p2p.runner.processes import Stat
 from p2p.runner.protocol import Key
 
 LEAST_SECONDS, MOST_SECONDS = 0.05, 0.5  # between two measurements
-MOST_SHARE = 0.05  # of one core's time, for measuring
+MOST_SHARE = 0.05  # CPU budget as a fraction of one core
 PROC = Path("/proc")
 _SHARED_MEMORY = (b"/dev/shm/", b"/dev/zero", b"/memfd:", b"/SYSV", b"[anon_shmem:")  # names of mappings in smaps
 
 
 class MemoryWatch:
-    """Compares running attempts with their memory limits. Belongs to one thread."""
-
     def __init__(self) -> None:
         self._intervals: dict[Key, AdaptiveInterval] = {}
 
     def look(
         self, limited: Sequence[Attempt], roots: Mapping[int, Attempt]
     ) -> tuple[list[tuple[Attempt, float]], float]:
-        """The attempts that exceed their limit, each with the MB it uses, and in how many seconds to measure again.
-        Blocks."""
+        """Returns the attempts over their limit, with their use in MB, and the seconds until the next poll. Blocks."""
         began = time.monotonic()
         processes: defaultdict[Key, list[Stat]] = defaultdict(list)
         for stat, owner in process_tree.members(roots):

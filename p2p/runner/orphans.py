@@ -1,12 +1,8 @@
-"""Ends orphans: the job processes of an earlier runner that was killed. They run on, but have no parent that could take
-their exit status.
+"""Kills orphans, which are the job processes of an earlier runner that was killed.
 
-They are not adopted, as their exit status can never be known, and a retry is better than a result of unknown quality. A
-process belongs to a recorded attempt if it is in the session of the recorded main process (same pid *and* start time),
-or if its environment names this job, attempt and directory. Once found it is remembered by (pid, start time).
-
-Decides: which processes belong to a record, and when none of them is left.
-Source of the rule: pids are used again, and on many systems an old pid file has led to the end of another process.
+They are not adopted, because their exit status can never be known. A process belongs to a recorded attempt if it is in
+the session of the recorded main process, or if its environment names the job, attempt and directory. Pids are reused,
+so processes are identified by pid and start time.
 """
 
 from __future__ import annotations
@@ -20,22 +16,20 @@ from p2p.runner import processes
 from p2p.runner.attempts import MAIN_SHARE, RUNNING, Attempt
 from p2p.runner.processes import JobMark, Stat
 
-PROCESS_NAME = "p2p-runner"  # what ps shows of a runner
+PROCESS_NAME = "p2p-runner"  # the runner's name in ps
 QUIET_LOOKS = 2  # a scan can miss a process that is forked meanwhile; two in a row cannot
 
 MACHINE_RESTARTED = "the machine restarted while this job ran"
-ENDED = "the runner was killed while this job ran; its orphaned process group was ended"
+ENDED = "the runner was killed while this job ran; its orphaned process group was stopped"
 GONE = "the runner was killed while this job ran; its exit status is unknown"
 
 
 class _Orphan:
-    """One recorded attempt and the processes found for it."""
-
     def __init__(self, attempt: Attempt, now: float) -> None:
         self.attempt = attempt
         self.members: dict[int, int] = {}  # pid -> start time
         self.signalled: set[tuple[int, int]] = set()
-        # Until then only the main process is signalled, as by a living runner; `signal_group` is not on record.
+        # Until then only the main process is signalled. `signal_group` is not recorded, so the default applies.
         self.others_at = now + attempt.grace_seconds * MAIN_SHARE
         self.kill_at = now + attempt.grace_seconds
         self.quiet_looks = 0
@@ -46,7 +40,7 @@ class _Orphan:
 
 
 class Orphans:
-    """Call ``look()`` until ``done``. It blocks for one scan of /proc. Not for two threads at once."""
+    """Call ``look()``, which blocks for one scan of /proc, until ``done``. Not thread-safe."""
 
     def __init__(self, attempts: Iterable[Attempt], *, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
@@ -59,7 +53,7 @@ class Orphans:
         return not self._orphans
 
     def look(self) -> list[Attempt]:
-        """Signals the processes that still run. Returns the attempts of which none is left, with their reason."""
+        """Signals the remaining processes. Returns the attempts that have none left."""
         stats = {stat.pid: stat for stat in processes.scan() if stat.alive}
         marks = self._read_marks(stats)
         ended = [orphan for orphan in self._orphans if self._end(orphan, stats, marks)]
@@ -67,7 +61,7 @@ class Orphans:
         return [_describe(orphan, self._boot_id) for orphan in ended]
 
     def find_unrecorded(self, data_directory: Path) -> list[Attempt]:
-        """Jobs that run in ``data_directory`` without a living runner; for a runner whose records were lost."""
+        """Finds jobs in ``data_directory`` that have no live runner. Used when the records were lost."""
         stats = {stat.pid: stat for stat in processes.scan() if stat.alive}
         known = {orphan.mark for orphan in self._orphans}
         found: dict[JobMark, Attempt] = {}
@@ -77,14 +71,13 @@ class Orphans:
                 continue
             main = stats.get(stats[pid].session, stats[pid])
             if processes.name_of(main.parent) == PROCESS_NAME:
-                continue  # the job of another node, whose runner lives
+                continue  # a job of another node, whose runner is alive
             found[mark] = _from_mark(mark, self._boot_id)
         self._orphans += [_Orphan(attempt, self._clock()) for attempt in found.values()]
         return list(found.values())
 
     def _read_marks(self, stats: dict[int, Stat]) -> dict[tuple[int, int], JobMark | None]:
-        """The job mark of every process. Each is read once, as the environment that other processes can see never
-        changes."""
+        """The job mark of every process. Each is read once, because /proc/PID/environ never changes."""
         present = {(stat.pid, stat.start) for stat in stats.values()}
         self._marks = {
             identity: self._marks[identity] if identity in self._marks else processes.mark_of(identity[0])

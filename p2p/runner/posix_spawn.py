@@ -93,14 +93,12 @@ def _encoded(texts: Sequence[str]) -> list[bytes]:
 
 
 def _c_array(texts: Sequence[str]) -> ctypes.Array[ctypes.c_char_p]:
-    """A null-terminated array of C strings."""
     return (ctypes.c_char_p * (len(texts) + 1))(*_encoded(texts))
 
 
 @contextlib.contextmanager
 def inside(directory: str | bytes) -> Iterator[None]:
-    """Makes this the working directory of the whole process for a moment. Every other path in it is absolute. Raises
-    OSError or ValueError if the directory cannot be entered."""
+    """Temporarily changes the whole process's working directory, so other threads must use absolute paths."""
     with _working_directory:
         home = os.open(".", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
         try:

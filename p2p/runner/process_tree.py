@@ -1,9 +1,7 @@
-"""Finds the attempt of every process by descent, with one scan of /proc for all attempts.
+"""Assigns processes to attempts by descent, with one scan of /proc for all attempts.
 
-Every process of a job is its main process, a stray (a descendant whose parent died, so that it became the runner's
-child), or descends from one of these, whatever session or group it has moved to. Decides: which attempt a process
-belongs to. Does not decide: what the processes use (``activity.py``, ``memory.py``), which are signalled
-(``supervisor.py``).
+Whatever its session or group, a job's process is the main process, a stray (a descendant that was reparented to the
+runner), or a descendant of one of these.
 """
 
 from __future__ import annotations
@@ -18,8 +16,7 @@ T = TypeVar("T")
 
 
 def members(roots: Mapping[int, T]) -> list[tuple[Stat, T]]:
-    """Every process of the attempts, with its owner. ``roots``: the owners by the pids of main processes and strays. No
-    other process can have these pids until they are reaped. Blocks."""
+    """Returns each process with its owner. ``roots`` maps unreaped main processes and strays to owners. Blocks."""
     if not roots:
         return []
     stats = {stat.pid: stat for stat in processes.scan()}
@@ -35,7 +32,7 @@ def members(roots: Mapping[int, T]) -> list[tuple[Stat, T]]:
 
 
 def _owner(stat: Stat, stats: Mapping[int, Stat], owners: dict[int, T | None]) -> T | None:
-    """The owner of the nearest ancestor that has one; stored for all processes on the way there."""
+    """The owner of the nearest ancestor that has one. Caches the result in `owners`."""
     path, pid = [], stat.pid
     while pid not in owners and pid in stats:
         path.append(pid)

@@ -1,9 +1,8 @@
-"""Processes as /proc describes them, and signals that never reach the wrong process.
+"""Reads processes from /proc, and signals them safely despite pid reuse.
 
-A pid does not identify a process for long, as the kernel uses it again. (pid, start time, boot id) does. Two rules keep
-signals safe. Our own child keeps its pid, and its group keeps its id, until we have reaped it, so both may be signalled
-before that. For the child of another process: open a `ProcessHandle`, *then* compare the start time, then signal
-through the handle.
+(pid, start time, boot id) identifies a process. A child keeps its pid and group id until it is reaped, so it can be
+signalled directly. For any other process, open a `ProcessHandle`, *then* compare the start time, then signal through
+it.
 """
 
 from __future__ import annotations
@@ -19,8 +18,8 @@ from p2p.syscalls import ProcessHandle
 
 TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 PAGE_MB = os.sysconf("SC_PAGE_SIZE") / 1024 / 1024
-COMMAND_BYTES = 80  # of a command line, for people
-EXEC_LOOKS, EXEC_SECONDS = 20, 0.002  # an exec takes far less than all of them together
+COMMAND_BYTES = 80  # of a command line, for display
+EXEC_LOOKS, EXEC_SECONDS = 20, 0.002  # together far longer than an exec takes
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 _PR_SET_NAME, _PR_SET_CHILD_SUBREAPER = 15, 36  # <linux/prctl.h>
 
@@ -29,12 +28,12 @@ class Stat(NamedTuple):
     """The fields of ``/proc/PID/stat`` that the runner needs (man 5 proc_pid_stat)."""
 
     pid: int
-    state: str  # Z and X: it has ended
+    state: str  # Z and X mean that it has exited
     parent: int
     group: int
     session: int
     cpu_seconds: float  # own and waited-for children's, user and system
-    start: int  # clock ticks after boot: with the pid, an identity
+    start: int  # clock ticks after boot
     rss_mb: float
 
     @property
@@ -43,7 +42,7 @@ class Stat(NamedTuple):
 
 
 class JobMark(NamedTuple):
-    """The variables in the environment of a job's process that say which attempt it belongs to."""
+    """The environment variables that identify a process's attempt."""
 
     job: str
     attempt: int
@@ -51,14 +50,13 @@ class JobMark(NamedTuple):
 
 
 def read_stat(pid: int | str) -> Stat | None:
-    """None if there is no such process (any more)."""
     try:
         fd = os.open(f"/proc/{pid}/stat", os.O_RDONLY)
     except OSError:
         return None
     try:
         text = os.read(fd, 4096)
-    except OSError:  # ESRCH: it ended between the two calls
+    except OSError:  # ESRCH: it exited between the two calls
         return None
     finally:
         os.close(fd)
@@ -84,18 +82,17 @@ def scan() -> Iterator[Stat]:
 
 
 def _children_file(parent: int) -> Path:
-    """Has the children of the first thread. Those that it adopts when their parent dies are among them."""
+    """Lists the children of the main thread, which include reparented orphans."""
     return Path(f"/proc/{parent}/task/{parent}/children")
 
 
 def lists_children() -> bool:
-    """Whether the kernel tells whose children processes are, thread by thread."""
+    """Whether the kernel lists the children of each thread."""
     return _children_file(os.getpid()).exists()
 
 
 def children(of: int | None = None) -> set[int]:
-    """The pids of our children, or those of another process, that are not reaped: what its first thread has started,
-    and what became its child when the parent died."""
+    """The unreaped children of the main thread of process `of` (default: this one), including reparented ones."""
     parent = os.getpid() if of is None else of
     try:
         return {int(pid) for pid in _children_file(parent).read_bytes().split()}
@@ -104,9 +101,8 @@ def children(of: int | None = None) -> set[int]:
 
 
 def _environment(pid: int, looks: int) -> bytes:
-    """The environment of a process, as the kernel shows it. During an exec the kernel shows nothing. A child that was
-    taken for no job's because of that would never be ended, so with several `looks` this waits for the exec to end.
-    Raises OSError."""
+    """Reads /proc/PID/environ, which is empty during an exec. Tries up to `looks` times, because a child that is not
+    assigned to its job would never be killed. Raises OSError."""
     for _ in range(looks):
         raw = Path(f"/proc/{pid}/environ").read_bytes()
         stat = read_stat(pid)
@@ -121,7 +117,7 @@ def mark_of(pid: int, *, looks: int = 1) -> JobMark | None:
     """The attempt that a process belongs to, by the environment it was started with; None if that names none."""
     try:
         entries = _environment(pid, looks).split(b"\0")
-    except OSError:  # it has ended, or belongs to another user
+    except OSError:  # it has exited, or belongs to another user
         return None
     values = {name: value for name, _, value in (entry.partition(b"=") for entry in entries)}
     try:
@@ -132,7 +128,6 @@ def mark_of(pid: int, *, looks: int = 1) -> JobMark | None:
 
 
 def name_of(pid: int) -> str:
-    """The kernel's short name of a process; "" if it has ended."""
     try:
         return Path(f"/proc/{pid}/comm").read_text(errors="replace").strip()
     except OSError:
@@ -140,7 +135,6 @@ def name_of(pid: int) -> str:
 
 
 def command_of(pid: int, most_bytes: int = COMMAND_BYTES) -> str:
-    """The command line of a process, with spaces between the arguments; "" if it has ended."""
     try:
         with Path(f"/proc/{pid}/cmdline").open("rb") as file:
             return file.read(most_bytes).replace(b"\0", b" ").decode(errors="replace").strip()
@@ -149,7 +143,7 @@ def command_of(pid: int, most_bytes: int = COMMAND_BYTES) -> str:
 
 
 def signal_exactly(pid: int, start: int, number: int) -> bool:
-    """Signals the process that started at ``start``, and no later one with its pid. False if it has ended."""
+    """Signals the process only if it started at ``start``. Returns False if it has exited."""
     try:
         with ProcessHandle(pid) as process:
             stat = read_stat(pid)
@@ -162,17 +156,17 @@ def signal_exactly(pid: int, start: int, number: int) -> bool:
 
 
 def signal_group(group: int, number: int) -> None:
-    """Only for a group that has a child of ours in it which is not reaped: no other group can have its id."""
+    """Safe only for a group that contains an unreaped child of this process."""
     try:
         os.killpg(group, number)
     except ProcessLookupError:
-        pass  # all its processes have ended
+        pass  # all its processes have exited
     except PermissionError:
-        pass  # a set-user-id program: it is not ours to end
+        pass  # a set-user-id program
 
 
 def signal_child(pid: int, number: int) -> None:
-    """Only for a child of ours that is not reaped: no other process can have its pid."""
+    """Safe only for an unreaped child of this process."""
     try:
         os.kill(pid, number)
     except (ProcessLookupError, PermissionError):
@@ -180,15 +174,14 @@ def signal_child(pid: int, number: int) -> None:
 
 
 def signal_rest(main: int, number: int) -> None:
-    """Signals all of a group but its main process, which is a child of ours and not reaped. Scans /proc."""
+    """Signals a group except for its leader, which must be an unreaped child of this process. Scans /proc."""
     for stat in scan():
         if stat.group == main and stat.pid != main:
             signal_exactly(stat.pid, stat.start, number)
 
 
 def adopt_orphans() -> bool:
-    """Makes this process the subreaper of its descendants: from now on those whose parent dies become its children, so
-    that it sees them and their end. Returns False if the kernel has no subreapers, as in older releases of gVisor."""
+    """Makes this process the subreaper of its descendants. Returns False if that is unsupported, as in older gVisor."""
     return bool(ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) == 0)
 
 

@@ -1,19 +1,15 @@
-"""The protocol between the orchestrator and the runner: frames, messages and their limits.
+"""The protocol between the node and the runner: frames, messages and their limits.
 
-A frame is a 4-byte big-endian length and a msgpack map with a ``kind``. The client begins with ``hello`` and receives a
-``hello`` and the ``known`` attempts. After that it sends ``start``, ``stop``, ``ack``, ``sample`` and ``shutdown``, and
-the runner sends ``reports`` whenever something changed. Anything else is a ``ProtocolError``: the connection is closed,
-the runner and its jobs go on. If its ``hello`` says ``shares_env``, a ``start`` may have an ``env`` of its own: what
-its specs, and those of the following ones, have in common (``environment.py``).
+A frame is a 4-byte big-endian length and a msgpack map with a ``kind``. The client sends ``hello`` and receives a
+``hello`` and the ``known`` attempts. It then sends ``start``, ``stop``, ``ack``, ``sample`` and ``shutdown``, and the
+runner sends ``reports``. Anything else is a ``ProtocolError``, which closes only the connection.
 
-Many short jobs are cheaper in ``rows``, which a side gets only if its ``hello`` says so. A report is then the list of
-its fields. A spec is the list of its first five if the others are those of the spec before it in the frame, and its
-``env`` may be a text (`Added`).
+A ``hello`` announces optional features:
 
-The runner's ``hello`` lists the ``fields`` of `StartSpec` that it knows. It ignores all others.
-
-Decides: frames, the shapes of messages, limits, errors. Does not decide: what a message does (``daemon.py``,
-``client.py``).
+- ``shares_env``: a ``start`` may have an ``env`` that is shared by its specs and later ones (``environment.py``).
+- ``rows``: a report is a list of its fields. A spec is a list of its first five fields if the others equal those of the
+  previous spec in the frame, and its ``env`` may be a string (`Added`).
+- ``fields``: the fields of `StartSpec` that the runner knows. It ignores all others.
 """
 
 from __future__ import annotations
@@ -27,14 +23,14 @@ import msgpack
 
 from p2p.runner.environment import NOTHING, Added, Environment
 
-PROTOCOL = 1  # to be raised when an older peer could misunderstand a newer one
+PROTOCOL = 1  # increment when an older peer could misunderstand a newer one
 VERSION = "0.9.0"  # of the runner's code; the orchestrator replaces a runner of another version once that is idle
 
 MAX_FRAME_BYTES = 32 * 1024 * 1024
 MAX_REPORTS_PER_FRAME = 1_000  # with 5 KB of error each, 5 MB: far below a frame
 MAX_START_BYTES_PER_FRAME = 8 * 1024 * 1024  # the client splits larger batches
-MAX_KNOWN_ATTEMPTS = 20_000  # running, or ended and not yet acknowledged
-MAX_FORGOTTEN = 10_000  # acknowledged attempts whose late duplicate start is still refused
+MAX_KNOWN_ATTEMPTS = 20_000  # running, or finished and not yet acknowledged
+MAX_FORGOTTEN = 10_000  # acknowledged attempts for which a late duplicate start is still rejected
 MAX_NAME_CHARACTERS = 512
 
 OWN_FIELDS = 5  # of a spec in a row
@@ -45,7 +41,7 @@ Key = tuple[str, int]  # (job, attempt)
 
 
 class RunnerError(Exception):
-    """The runner could not do what was asked."""
+    """A request to the runner failed."""
 
 
 class ProtocolError(RunnerError):
@@ -53,7 +49,7 @@ class ProtocolError(RunnerError):
 
 
 class RunnerUnavailable(RunnerError):
-    """No runner answers, or the connection to it was lost."""
+    """No runner responds, or the connection was lost."""
 
 
 class RunnerBusy(RunnerError):
@@ -67,35 +63,35 @@ class StartSpec(NamedTuple):
     attempt: int
     argv: list[str]
     env: Mapping[str, str]
-    directory: str  # absolute; made if missing; gets stdout and stderr
+    directory: str  # absolute; created if missing; receives stdout and stderr
     cwd: str | None = None  # absolute; None: the directory
     timeout_seconds: float | None = None  # running time; None: no limit
     grace_seconds: float = 30.0  # between SIGTERM and SIGKILL
     log_cap_bytes: int = 16 * 1024 * 1024  # kept per stream
     memory_limit_mb: int = 0  # MiB, of all its processes together; 0: no limit
-    memory_kill: bool = True  # it is ended if it uses more; False: that is only reported, in ``usage``
-    memory_group: bool = True  # a cgroup may enforce the limit; False: the runner measures
-    signal_group: bool = False  # SIGTERM goes to all of its processes at once; False: to the main process first
-    folders: Sequence[str] = ()  # names of folders that are made in the directory
-    bare: bool = False  # the directory is not made, and what the process prints is dropped
+    memory_kill: bool = True  # False: exceeding the limit is only reported, in ``usage``
+    memory_group: bool = True  # False: poll even if a cgroup could enforce the limit
+    signal_group: bool = False  # send SIGTERM to all processes together, not to the main process first
+    folders: Sequence[str] = ()  # subdirectories to create
+    bare: bool = False  # do not create the directory, and discard the output
 
     @property
     def key(self) -> Key:
         return (self.job, self.attempt)
 
     def to_wire(self, env: Mapping[str, str] | str | None = None) -> dict[str, Any]:
-        """`env`: that part of its environment which it does not share."""
+        """`env` is the unshared part of the environment."""
         return dict(zip(self._fields, self, strict=True), env=dict(self.env) if env is None else env)
 
     @classmethod
     def from_wire(cls, item: Mapping[str, Any], shared: Mapping[str, str] = NOTHING) -> StartSpec:
-        """`shared`: the rest of its environment. Raises ``ProtocolError`` for a shape that no correct client sends."""
+        """`shared` is the rest of the environment. Raises ``ProtocolError``."""
         _check(type(item) is dict, "a start is a map")
         get = item.get
         own = _own_fields(list(map(get, cls._fields[:OWN_FIELDS])), shared)
         cwd, timeout = get("cwd"), get("timeout_seconds")
         grace, cap = get("grace_seconds", -1), get("log_cap_bytes", -1)
-        # From here on: fields that older clients do not send.
+        # Older clients do not send the fields below.
         limit, folders = get("memory_limit_mb", 0), get("folders", [])
         flags = (get("memory_kill", True), get("memory_group", True), get("signal_group", False))
         bare = get("bare", False)
@@ -111,8 +107,7 @@ class StartSpec(NamedTuple):
 
 
 def start_fields(hello: Mapping[str, Any]) -> frozenset[str]:
-    """The fields of `StartSpec` that a runner knows. Released runners list none: that of the second release reads rows
-    and knows those up to ``bare``, that of the first knows those up to ``memory_group``."""
+    """The fields of `StartSpec` that a runner knows. The runners of 0.1.0 and 0.2.0 (which reads rows) list none."""
     if "fields" in hello:
         return frozenset(hello["fields"])
     last = "bare" if hello.get("rows") else "memory_group"
@@ -120,7 +115,6 @@ def start_fields(hello: Mapping[str, Any]) -> frozenset[str]:
 
 
 def specs_from_wire(items: Any, shared: Mapping[str, str]) -> list[StartSpec]:
-    """Those of one frame. Raises ``ProtocolError``."""
     _check(type(items) is list, "specs: a list")
     specs: list[StartSpec] = []
     others: tuple[Any, ...] = ()
@@ -145,13 +139,12 @@ def _own_fields(row: list[Any], shared: Mapping[str, str]) -> tuple[Any, ...]:
 
 
 class AttemptReport(NamedTuple):
-    """The state of one attempt, as the runner reports it.
+    """The state of one attempt: starting, running, exited, or forgotten (acknowledged, and never run again).
 
-    ``state``: starting, running, exited, or forgotten (it ended, was acknowledged, and will not run again).
-    ``reason`` of an end: exit, timeout, memory_limit (it exceeded its own limit), out_of_memory (by the kernel's log),
-    spawn_failed, runner_lost, machine_restarted, runner_stopped, or the reason given to ``stop``. ``exit_code`` and
-    ``signal`` are both None if the status is unknown. ``max_rss_mb`` is never below the runner's own 20 MB, as the
-    kernel counts the memory that a child shares with its parent before its exec.
+    ``reason`` is exit, timeout, memory_limit (its own limit), out_of_memory (from the kernel log), spawn_failed,
+    runner_lost, machine_restarted, runner_stopped, or the reason given to ``stop``. ``exit_code`` and ``signal`` are
+    both None if the status is unknown. ``max_rss_mb`` is at least the runner's own 20 MB, which the child shares before
+    its exec.
     """
 
     job: str
@@ -163,7 +156,7 @@ class AttemptReport(NamedTuple):
     exit_code: int | None = None  # 0-255
     signal: int | None = None
     reason: str = ""
-    error: str | None = None  # a sentence and the last lines of stderr; None after success
+    error: str | None = None  # a message and the last lines of stderr; None after success
     usage: Mapping[str, float] = MappingProxyType({})  # user_seconds, system_seconds, max_rss_mb, over_memory_mb
 
     @property
@@ -178,7 +171,7 @@ class AttemptReport(NamedTuple):
 
     @classmethod
     def from_wire(cls, item: Mapping[str, Any] | list[Any]) -> AttemptReport:
-        """A later runner may know more fields."""
+        """Ignores fields that a newer runner adds."""
         if isinstance(item, list):
             return cls._make(item[: len(cls._fields)])
         known = {**cls._field_defaults, **item}
@@ -187,16 +180,16 @@ class AttemptReport(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ActivitySample:
-    """Signs of life of one running attempt. It is stuck if none of them changes, not if it is old."""
+    """The activity of one running attempt. An attempt is stuck if none of these values changes."""
 
     job: str
     attempt: int
     cpu_seconds: float  # of all its processes and their reaped children, whatever session they moved to
     rss_mb: float
-    stdout_bytes: int  # ever written, with what the log cap has dropped since
+    stdout_bytes: int  # including what the log cap has dropped
     stderr_bytes: int
     progress_mtime_ms: int  # of progress.json; 0 if there is none
-    over_memory_mb: float = 0.0  # the most memory that it was seen to use, if that was more than its limit
+    over_memory_mb: float = 0.0  # the peak memory use, if it exceeded the limit
 
     def to_wire(self) -> dict[str, Any]:
         return {name: getattr(self, name) for name in _SAMPLE_FIELDS}
@@ -213,7 +206,7 @@ def pack(kind: str, **body: Any) -> bytes:
     """One frame. Strings keep bytes that are not UTF-8 (argv and environments may have them)."""
     message = {"kind": kind, **body}
     try:
-        payload: bytes = msgpack.packb(message)  # in half the time
+        payload: bytes = msgpack.packb(message)  # twice as fast as the fallback
     except UnicodeEncodeError:
         payload = msgpack.packb(message, unicode_errors="surrogateescape")
     if len(payload) > MAX_FRAME_BYTES:
@@ -261,7 +254,6 @@ def check_keys(items: Any) -> list[Key]:
 
 
 def check_env(env: Any) -> None:
-    """Raises ``ProtocolError``."""
     _check(type(env) is dict and {*map(type, env), *map(type, env.values())} <= _TEXT, "env: strings")
 
 

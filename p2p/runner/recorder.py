@@ -1,10 +1,7 @@
-"""The only writer of the runner's records: collects changes, commits them together, and then tells its listener.
+"""The only writer of the runner's records: batches changes into commits, and then notifies its listener.
 
-An attempt is recorded before its process is spawned (as an intent), and its end is on disk before it is reported. While
-one commit waits for the disk, the next changes are collected. If the disk fails or is full, ends stay in memory and are
-written again every second; new starts are refused meanwhile, with the reason.
-
-Decides: that an attempt is recorded first and acted on afterwards. Does not decide: what is written how (``store.py``).
+An attempt is recorded (as an intent) before it is spawned, and its result is on disk before it is reported. While the
+disk fails or is full, results stay in memory and are retried every second, and new starts are rejected.
 """
 
 from __future__ import annotations
@@ -32,8 +29,6 @@ class CommitListener(Protocol):
 
 
 class Recorder:
-    """``intend``, ``change`` and ``ack`` collect changes; ``run`` commits them."""
-
     def __init__(self, *, store: Store, thread: Executor, listener: CommitListener, log: Callable[[str], None]) -> None:
         self._store = store
         self._thread = thread
@@ -50,13 +45,12 @@ class Recorder:
         return not (self._busy or self._intents or self._changes or self._acks)
 
     def intend(self, attempts: list[Attempt]) -> None:
-        """Records starts. That waits for no sync of the disk, so if nothing else is being written it is done at once: a
-        start would lose more time on its way to the other thread."""
+        """Records starts. This needs no fsync, so it is done inline if the store's thread is idle, which is faster."""
         if self.idle:
             try:
                 refused = self._store.commit(intents=[attempt.row() for attempt in attempts], changes=(), acks=())
             except StoreCorrupt:
-                pass  # `run` begins a fresh record
+                pass  # `run` recreates the database
             except Exception as error:
                 self._refuse(attempts, error)
                 return
@@ -103,7 +97,7 @@ class Recorder:
         )
         try:
             refused = await asyncio.get_running_loop().run_in_executor(self._thread, commit)
-        except Exception as error:  # of the disk, or a defect in this program: in neither case may an end be lost
+        except Exception as error:  # a disk error or a bug; neither may lose a result
             self._acks = acks + self._acks
             self._changes = {attempt.key: attempt for attempt in changes} | self._changes
             self._refuse(intents, error)
@@ -122,8 +116,8 @@ class Recorder:
         try:
             await asyncio.get_running_loop().run_in_executor(self._thread, self._store.replace)
         except (StoreError, OSError) as second:
-            self._log(f"cannot begin a fresh record: {second}")
+            self._log(f"cannot recreate the database: {second}")
             await asyncio.sleep(RETRY_SECONDS)
             return
-        self._log("the record was broken; it was moved aside and begun afresh")
+        self._log("the database was corrupt; it was moved aside and recreated")
         self._changes = {attempt.key: attempt for attempt in self._listener.every_attempt()}

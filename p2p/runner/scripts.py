@@ -1,6 +1,4 @@
-"""Explains why a script does not run, and how to run it, where the errors of the kernel and of shells do not. Reads the
-beginning of the file, and only after it has failed.
-"""
+"""Explains why a script failed to run, in cases where the error of the kernel or shell is misleading."""
 
 from __future__ import annotations
 
@@ -10,18 +8,18 @@ import re
 _FIRST_LINE = 256  # bytes; the kernel reads no more of it
 # The error of a shell, or of env, about a name with a carriage return at its end.
 _RETURNS = re.compile(r"\\r['\u2019]|(?:^|\n): not found")
-WINDOWS_LINES = r"its lines end as on Windows, in CR LF; this mends it: sed -i 's/\r$//' FILE"
+WINDOWS_LINES = r"it has Windows line endings (CR LF); to fix that: sed -i 's/\r$//' FILE"
 
 
 def why_not_there(path: str) -> str:
-    """Why the kernel says that an existing file is not there; "" if it does not exist, or the reason is unknown."""
+    """Why executing an existing file gave ENOENT, or "" if the file is missing or the reason is unknown."""
     interpreter = _read_beginning(path).partition(b"\n")[0]
     if not interpreter.startswith(b"#!"):
         return ""
     if interpreter.endswith(b"\r"):
         return WINDOWS_LINES.replace("FILE", path)
     name = os.fsdecode(interpreter[2:].strip().split(b" ")[0])
-    return f"there is no {name!r}, which its first line names to run it"
+    return f"its first line names the interpreter {name!r}, which does not exist"
 
 
 def way_to_run(path: str) -> str:
@@ -37,7 +35,6 @@ def way_to_run(path: str) -> str:
 
 
 def why_it_failed(exit_code: int | None, last_lines: str) -> str:
-    """An explanation of a script's last lines, if they need one; "" otherwise."""
     return WINDOWS_LINES if exit_code in (2, 126, 127) and _RETURNS.search(last_lines) else ""
 
 

@@ -1,7 +1,4 @@
-"""Sets up the runner's process (lock, name, signals, umask), then runs the daemon.
-
-Decides: the attributes of the process. Does not decide: anything that it does (``daemon.py``).
-"""
+"""Sets up the runner's process (lock, name, signals, umask), then runs the daemon."""
 
 from __future__ import annotations
 
@@ -19,11 +16,11 @@ from p2p.runner.daemon import Daemon, write_log
 from p2p.runner.orphans import PROCESS_NAME
 from p2p.runner.store import Store
 
-OBJECTS_A_COLLECTION = 20_000  # are made before Python looks for cycles; by itself 700, which a few dozen starts make
+OBJECTS_A_COLLECTION = 20_000  # the GC threshold; a few dozen starts reach the default of 700
 
 
 def run(directory: Path, ready: Callable[[], None]) -> int:
-    """Runs until the daemon ends. Returns the exit code: 0, also if another runner already serves this directory."""
+    """Runs until the daemon exits. Also returns 0 if another runner already serves this directory."""
     umask = os.umask(0o077)
     os.chdir(directory)
     lock_fd = os.open(directory / LOCK_NAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)

@@ -1,8 +1,4 @@
-"""The daemon's side of one client connection.
-
-Decides: who may connect, and whether a message is legal; it turns each into a call. Does not decide: what the call does
-(``daemon.py``).
-"""
+"""The daemon's side of a client connection: checks the peer's user and each message, and calls the daemon."""
 
 from __future__ import annotations
 
@@ -34,8 +30,6 @@ MAX_UNSENT_BYTES = 256 * 1024 * 1024  # twice the reports of 20,000 failed attem
 
 
 class Host(Protocol):
-    """The daemon, as a session needs it."""
-
     def on_hello(self, session: Session) -> list[AttemptReport]: ...
     def on_disconnected(self, session: Session) -> None: ...
     def on_start(self, specs: Iterable[StartSpec]) -> None: ...
@@ -47,8 +41,6 @@ class Host(Protocol):
 
 
 class Session(asyncio.Protocol):
-    """One connection of a client. Closed at the first illegal message."""
-
     def __init__(self, host: Host) -> None:
         self._host = host
         self._reader = FrameReader()
@@ -62,7 +54,7 @@ class Session(asyncio.Protocol):
         self._transport = cast(asyncio.Transport, transport)
         user = _peer_user(transport.get_extra_info("socket"))
         if user not in (0, os.getuid()):
-            self._host.log(f"refused a connection of user {user}")
+            self._host.log(f"rejected a connection from user {user}")
             self._transport.abort()
 
     def data_received(self, data: bytes) -> None:
@@ -141,7 +133,6 @@ class Session(asyncio.Protocol):
         self._send("sample", number=number, items=[sample.to_wire() for sample in samples])
 
     def displace(self) -> None:
-        """Tells the client that a newer one has taken its place, and closes the connection."""
         self._send("displaced")
         self.close()
 

@@ -1,8 +1,6 @@
-"""The signals that the runner acts on, read from a descriptor (signalfd(2)).
+"""Receives the runner's signals through signalfd(2).
 
-asyncio's handlers write a byte for each signal into a socket that holds some 280 of them, and drop the rest. So many
-jobs can end in one turn of the event loop, and a SIGTERM among them would be lost. The kernel keeps one of each kind
-until it is read.
+asyncio's handlers queue about 280 signals and drop the rest, so a SIGTERM could be lost when many jobs exit together.
 """
 
 from __future__ import annotations
@@ -20,15 +18,14 @@ _SignalSet = ctypes.c_uint64 * 16
 
 
 def hold() -> None:
-    """Blocks these signals, and no others. To be called before there are threads, which inherit that. Jobs do not
-    (``posix_spawn.py``)."""
+    """Blocks only these signals. Call this before starting threads, which inherit the mask. Jobs do not."""
     signal.pthread_sigmask(signal.SIG_SETMASK, _HELD)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # where it is ignored, the kernel keeps no exit status
 
 
 def listen(*, on_sigchld: Callable[[], None], on_sigterm: Callable[[], None]) -> Callable[[bool], None]:
-    """Has the event loop call these from now on, also for what has come since `hold`. The returned function sets
-    whether it listens: while it does not, signals wait, and wake nobody."""
+    """Has the event loop call the handlers, including for signals since `hold`. The returned function pauses and
+    resumes delivery."""
     libc, held = ctypes.CDLL(None, use_errno=True), _SignalSet()
     for number in _HELD:
         libc.sigaddset(held, number)

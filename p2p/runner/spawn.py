@@ -1,8 +1,7 @@
-"""Prepares the main process of a job, begins it, and says why one could not be started.
+"""Prepares and starts the main process of a job, and explains failures.
 
-The child gets its own session and group, an empty stdin, its two log files opened for appending (so that truncating
-them later is safe) or /dev/null in their place, default signal dispositions, no descriptor of ours, and exactly the
-environment it was given.
+The child gets its own session, an empty stdin, its log files in append mode (so that truncating them is safe) or
+/dev/null, default signal dispositions, no descriptor of the runner, and exactly the given environment.
 """
 
 from __future__ import annotations
@@ -18,21 +17,19 @@ from p2p.runner import scripts
 from p2p.runner.posix_spawn import LOG_FLAGS, Process, inside
 from p2p.runner.protocol import StartSpec
 
-NOT_FOUND = 127  # as shells have it
+NOT_FOUND = 127  # as in shells
 NOT_RUNNABLE = 126
 
 
 class SpawnFailed(Exception):
-    """The process could not be started."""
-
     def __init__(self, exit_code: int, sentence: str) -> None:
         super().__init__(sentence)
         self.exit_code = exit_code
 
 
 class Start:
-    """What a process needs that can be worked out without a disk. For many in a row that costs a third of what it does
-    between two starts, each of which empties the processor's caches."""
+    """Does the preparation that needs no disk. In a batch this costs a third as much, as each spawn flushes CPU
+    caches."""
 
     __slots__ = ("_folders", "_logs", "_process", "_spec")
 
@@ -56,7 +53,7 @@ class Start:
         try:
             return self._begin()
         except SpawnFailed:
-            self._make_logs()  # they are there also without a process; and it may be these that the child failed at
+            self._make_logs()  # the logs must exist even without a process, and they may have caused the failure
             raise
 
     def _begin(self) -> int:
@@ -100,7 +97,7 @@ def _directory(spec: StartSpec) -> str:
 
 @contextlib.contextmanager
 def _entered(spec: StartSpec) -> Iterator[None]:
-    """Looks at the job's files from where it begins. Raises ``SpawnFailed`` if it cannot begin there."""
+    """Enters the job's working directory, or raises ``SpawnFailed``."""
     directory = _directory(spec)
     with contextlib.ExitStack() as stack:
         try:
@@ -109,9 +106,9 @@ def _entered(spec: StartSpec) -> Iterator[None]:
             sentence = f"cannot enter the directory {directory!r}: {_explain(error)}"
             if isinstance(error, FileNotFoundError):
                 if directory.startswith(f"{spec.directory}/"):
-                    sentence += "; the folder that was sent with the job has no such place"
+                    sentence += "; the folder that was uploaded with the job has no such directory"
                 else:
-                    sentence += "; `p2pctl submit --working-dir DIR` would bring the folder"
+                    sentence += "; `p2pctl submit --working-dir DIR` uploads a folder with the job"
             raise SpawnFailed(NOT_RUNNABLE, sentence) from error
         yield
 
@@ -123,7 +120,7 @@ def _find_program(spec: StartSpec) -> str:
         return program
     path = spec.env.get("PATH", os.defpath)
     places = [f"{folder or '.'}/{program}" for folder in path.split(os.pathsep)]
-    # A relative place is meant from where the job begins.
+    # Relative entries are resolved from the job's working directory.
     found = next(filter(_is_program, takewhile(lambda place: place.startswith("/"), places)), None)
     if found is not None:
         return found
@@ -132,7 +129,7 @@ def _find_program(spec: StartSpec) -> str:
         if found is not None:
             return found  # if it is not executable, the kernel reports that
         way = scripts.way_to_run(program)
-    here = f"; the file of that name here is run as: {way}" if way else ""
+    here = f"; to run the file of that name in the working directory, use: {way}" if way else ""
     raise SpawnFailed(NOT_FOUND, f"cannot run {program!r}: no such program in PATH={path!r}{here}")
 
 
@@ -144,7 +141,7 @@ def _why(error: OSError, program: str) -> str:
     if error.errno == errno.ENOENT and (why := scripts.why_not_there(program)):
         return why
     if error.errno == errno.EACCES and not os.access(program, os.X_OK) and (way := scripts.way_to_run(program)):
-        return f"{error.strerror}, it is not executable; chmod +x makes it so, or run it as: {way}"
+        return f"{error.strerror}, it is not executable; use chmod +x, or run it as: {way}"
     return _explain(error)
 
 

@@ -88,7 +88,6 @@ class Starts:
             self._deaths[pid] = Death(status, usage, time.monotonic())
 
     def take(self) -> Iterator[Outcome]:
-        """The outcomes since the last call."""
         while self._stopped:
             yield self._stopped.popleft()
         while self._begun:
@@ -129,7 +128,6 @@ class Starts:
         self._told(urgent)
 
     def _begin_all(self) -> None:
-        """Runs on each of the threads."""
         while True:
             prepared = self._prepared.get()
             self._begin(prepared)

@@ -1,12 +1,7 @@
 """The runner's durable records: a small SQLite file that is also the node's outbox of exit codes.
 
-An attempt's row is written before its process exists, and stays after its end until the orchestrator has acknowledged
-that. Intents are written without waiting for the disk: a power cut that loses them also ends the processes. Ends wait
-for the disk (``synchronous=FULL``), as the orchestrator never asks again for an end that was reported. One transaction
-takes all changes since the last one, so a slow disk makes larger transactions, not a longer queue.
-
-Decides: what is on disk, when it is synced. Does not decide: what the rows mean (``orphans.py``, ``supervisor.py``).
-Every method blocks; the daemon calls them on one thread of their own.
+An attempt's row is written before its process exists, and kept until the node acknowledges the result. Intents need no
+fsync, because a power failure that loses them also kills the processes. Results are fsynced. Every method blocks.
 """
 
 from __future__ import annotations
@@ -47,7 +42,7 @@ _PUT = f"INSERT OR REPLACE INTO attempts ({_COLUMNS}) VALUES {{}}"  # noqa: S608
 _DELETE = "DELETE FROM attempts WHERE (job, attempt) IN (SELECT * FROM (VALUES {}))"
 _FORGET = "INSERT OR REPLACE INTO forgotten (job, attempt) VALUES {}"
 _FORGOTTEN = "SELECT job, attempt FROM (VALUES {}) CROSS JOIN forgotten ON job = column1 AND attempt = column2"
-_AT_ONCE = (32, 4, 1)  # rows in one statement: with each, the thread lets go of the interpreter and waits for it again
+_AT_ONCE = (32, 4, 1)  # rows per statement; each statement releases and reacquires the GIL
 _STATE = RECORD_COLUMNS.index("state")
 
 Row = Sequence[Any]
@@ -57,24 +52,24 @@ StoreCorrupt = (apsw.CorruptError, apsw.NotADBError)
 
 
 class Store:
-    """Opens the file. Moves a broken one aside and makes a new one; ``lost_records`` then says so."""
+    """A corrupt file is moved aside and recreated, which ``lost_records`` then describes."""
 
     def __init__(self, directory: Path) -> None:
         self._path = directory / RECORDS_NAME
         self.lost_records: str | None = None
         self._log_pages = 0  # in the write-ahead log
-        self._syncs: bool | None = None  # whether a transaction waits for the disk; None: not set yet
+        self._syncs: bool | None = None  # whether transactions are fsynced; None until set
         self._open_or_replace()
 
     def load(self) -> list[Row]:
         return list(self._db.execute(f"SELECT {_COLUMNS} FROM attempts"))  # noqa: S608
 
     def commit(self, *, intents: Sequence[Row], changes: Sequence[Row], acks: Sequence[Key]) -> set[Key]:
-        """One transaction. Returns the intents that it refused: their attempts ended long ago and were acknowledged.
-        With intents alone it never waits for a sync of the disk."""
+        """Runs one transaction, and returns the intents that were rejected as already acknowledged. A transaction with
+        only intents never waits for an fsync."""
         self._sync(any(row[_STATE] == EXITED for row in changes))
         if self._log_pages > MAX_LOG_PAGES and (changes or acks):
-            self._db.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_PASSIVE)  # the write that follows begins the log anew
+            self._db.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_PASSIVE)  # the next write restarts the WAL
         with self._db:
             self._forget(acks)
             refused = set(self._run_for(_FORGOTTEN, [row[:2] for row in intents]))
@@ -82,7 +77,6 @@ class Store:
         return refused
 
     def _run_for(self, statement: str, rows: Sequence[Row]) -> list[Any]:
-        """Runs a statement for all of these rows, and returns what it finds."""
         found, at = [], 0
         for many in _AT_ONCE:
             while len(rows) - at >= many:
@@ -92,13 +86,12 @@ class Store:
         return found
 
     def _sync(self, syncs: bool) -> None:
-        """Whether the next transaction waits for the disk."""
         if syncs != self._syncs:
             self._db.execute("PRAGMA synchronous=FULL" if syncs else "PRAGMA synchronous=NORMAL")
             self._syncs = syncs
 
     def replace(self) -> None:
-        """Makes a new file, after the old one turned out to be broken while in use."""
+        """Recreates a file that became corrupt while in use."""
         self._db.close(True)
         self._set_aside()
         self._open()
@@ -120,7 +113,7 @@ class Store:
         except StoreCorrupt as error:
             self._set_aside()
             self._open()
-            self.lost_records = f"{self._path.name} was broken ({error}) and was moved aside"
+            self.lost_records = f"{self._path.name} was corrupt ({error}) and was moved aside"
 
     def _open(self) -> None:
         self._db = db = apsw.Connection(os.fspath(self._path))
@@ -145,7 +138,7 @@ class Store:
         return apsw.SQLITE_OK
 
     def _set_aside(self) -> None:
-        """Keeps the newest broken file, and only that one, for a person to look at."""
+        """Keeps only the newest corrupt file, for inspection."""
         for suffix in ("", "-wal", "-shm"):
             path = self._path.with_name(self._path.name + suffix)
             if path.exists():

@@ -1,14 +1,11 @@
-"""The files of one log stream of one attempt. An offset is the number of bytes that the job had written before it.
+"""The files of one log stream. The offset of a byte is the number of bytes that the job wrote before it.
 
-    stdout        written by the job, which only appends. What the cap has dropped is a hole at its beginning: the
-                  file's own offsets stay valid, nothing is copied, and no other byte is lost.
-    stdout.cut    only if the file system does not support holes, or the file grew beyond `MAX_FILE_BYTES`: the file was
-                  copied in part and truncated. Says how often, and the offset of the file's first byte since then.
-    stdout.old    the part that was copied
+    stdout      appended to by the job. Output that the cap has dropped is a hole at the start of the file.
+    stdout.cut  the number of truncations, and the offsets at which the other two files start. The file is truncated
+                only if holes are unsupported or it exceeds `MAX_FILE_BYTES`.
+    stdout.old  the part that was copied before the last truncation
 
-Offsets never change. A reader whose connection broke continues where it was, whatever the cap has dropped meanwhile; if
-that part is gone, it is told where the rest begins. Decides: where each byte is stored. Does not decide: how much is
-kept (``logs.py``). The orchestrator reads while the runner cuts; the two share nothing but these files.
+Offsets never change, so a reader can resume after a disconnect. The node reads these files while the runner cuts them.
 """
 
 from __future__ import annotations
@@ -25,8 +22,8 @@ from typing import NamedTuple
 from p2p.portable import READ_NO_FOLLOW
 
 CHUNK = 64 << 10
-MAX_FILE_BYTES = 1 << 40  # of a file with a hole; ext4 ends at 16 TiB, where the job's writes would fail
-CUTTING_SECONDS = 1.0  # a cut takes milliseconds; a longer one was interrupted when its runner ended
+MAX_FILE_BYTES = 1 << 40  # of a sparse file; ext4's limit is 16 TiB, where the job's writes would fail
+CUTTING_SECONDS = 1.0  # a cut takes milliseconds; a longer one was interrupted by the runner's exit
 _LOOK_AGAIN_SECONDS = 0.002
 
 
@@ -58,7 +55,6 @@ class Stream:
         self.path, self.old_path, self._cut_path = path, path + ".old", path + ".cut"
 
     def look(self) -> KeptRange:
-        """The offsets that are kept now."""
         for cut in self._between_cuts():
             with _opened(self.path) as live:
                 size = cut.live_from + _size(live)
@@ -69,16 +65,14 @@ class Stream:
         return KeptRange(start, size)
 
     def read(self, offset: int, most: int) -> tuple[int, bytes]:
-        """Up to ``most`` bytes from ``offset`` on, or from the first later byte that is kept. Returns the offset of the
-        first byte, and the bytes; none at the end."""
+        """Returns (offset, up to ``most`` bytes), starting at the first kept byte at or after ``offset``."""
         at, chunk = offset, b""
         for cut in self._between_cuts():
             at, chunk = self._read(cut, offset, most)
         return at, chunk
 
     def chunks(self, offset: int, end: int) -> Iterator[tuple[int, bytes]]:
-        """All of [offset, end) that is kept, in order. If a chunk does not begin where the last one ended, there is a
-        gap."""
+        """Yields the kept parts of [offset, end) with their offsets. There may be gaps between chunks."""
         while offset < end:
             offset, chunk = self.read(offset, min(CHUNK, end - offset))
             chunk = chunk[: max(end - offset, 0)]
@@ -101,12 +95,12 @@ class Stream:
                 if found == wanted:
                     return first + cut + 1
             if first != begin:
-                return first  # what lies before it was dropped
+                return first  # earlier output was dropped
             at = begin
         return kept.start
 
     def _unbroken(self, begin: int, end: int) -> tuple[int, bytes]:
-        """The newest part of [begin, end) without a gap, after its offset."""
+        """The offset and bytes of the last contiguous part of [begin, end)."""
         first, block = begin, b""
         for offset, piece in self.chunks(begin, end):
             if offset != first + len(block):
@@ -143,7 +137,7 @@ class Stream:
         return Cut(0, dropped + size, dropped)
 
     def _between_cuts(self) -> Iterator[Cut]:
-        """Yields the current cut, which the caller uses to read; and once more for each cut made meanwhile."""
+        """Yields the current cut, and yields again if the stream was cut while the caller was reading."""
         give_up = time.monotonic() + CUTTING_SECONDS
         cut = self.read_cut()
         while True:
@@ -218,5 +212,5 @@ def data_from(fd: int, at: int) -> int:
         return os.lseek(fd, at, os.SEEK_DATA)
     except OSError as error:
         if error.errno != errno.ENXIO:
-            return at  # a file system that does not report holes; so the runner has made none there
+            return at  # this file system does not report holes, so the runner has made none
         return max(at, size)

@@ -1,26 +1,17 @@
-"""The processes of every attempt on this machine, from the spawn to the end of the last one.
+"""Supervises the processes of every attempt, from the spawn until the last one exits.
 
-    requested --(intent recorded)--> starting --spawn--> running --main process reaped--> (strays are ended) --> exited
-                                        |                   |                                                      ^
-                                        |                   +-- timeout, stop: SIGTERM, grace, SIGKILL to groups --+
-                                        +-- spawn failed, or stopped before it began ------------------------------+
+An attempt goes from starting to running to exited, or directly to exited if the spawn fails or it is stopped first.
 
-SIGTERM goes to the main process first. It may need its workers to save its work (a training run with data loaders fails
-without them). The other processes get SIGTERM when the main process has ended, as a shell does that leaves its program
-behind; after a quarter of the grace if it is idle, as a script with a trap is that waits for its program; and when a
-quarter is left, whatever it does.
+SIGTERM goes to the main process first, because it may need its workers, such as data loaders, to save its state. The
+other processes get SIGTERM when the main process exits, after a quarter of the grace period if it is idle (like a shell
+script with a trap), and at the latest when a quarter remains. SIGKILL follows the grace period.
 
-A job is its main process and all descendants of that. The runner is a "child subreaper": a descendant whose parent died
-(a stray) becomes the runner's child. So the runner sees it, finds its attempt (by session, else by the environment),
-ends it after the main process, and gets a SIGCHLD when it ends. There is no polling, and no signal to a pid or group
-that the kernel could have given to another process.
+The runner is a child subreaper, so a descendant whose parent dies (a *stray*) becomes its child. The runner assigns it
+to an attempt by session or environment, and stops it after the main process. This needs no polling, and no signal goes
+to a pid that could have been reused.
 
-A job that uses more memory than its limit gets SIGKILL at once, without a grace, from the kernel (``groups.py``) or
-the runner (``memory.py``): whatever it allocated while it tidied up would be taken from other jobs. Slurm's
-OverMemoryKill and the OOM killer in a Kubernetes pod do the same.
-
-Decides: which process is signalled when, and the reason of an end. Does not decide: what is durable (``recorder.py``),
-what is reported (``daemon.py``).
+A job over its memory limit gets SIGKILL immediately, as with Slurm's OverMemoryKill, because memory that it allocated
+during a grace period would be taken from other jobs.
 """
 
 from __future__ import annotations
@@ -41,11 +32,11 @@ from p2p.runner.processes import JobMark
 from p2p.runner.protocol import Key, StartSpec
 from p2p.runner.starts import THREADS, Starts
 
-TOGETHER_SECONDS = 0.1  # for so long ends may wait for others while processes are started
+TOGETHER_SECONDS = 0.1  # exits are batched for this long while processes are being started
 LOOK_SECONDS = 0.5  # a process that saves its work uses some CPU within that, or waits for a disk
-LEFTOVER_GRACE_SECONDS = 5.0  # for the processes that are left when the main process has ended
-CLOCKS_APART_US = 2_000_000  # the kernel's log has a clock of its own
-UNKILLABLE_SECONDS = 30.0  # after SIGKILL a process may hang in the kernel; the attempt then ends without it
+LEFTOVER_GRACE_SECONDS = 5.0  # for the processes that remain after the main process exits
+CLOCKS_APART_US = 2_000_000  # tolerance for the kernel log's separate clock
+UNKILLABLE_SECONDS = 30.0  # a process may hang in the kernel after SIGKILL; the attempt then finishes without it
 
 
 class ProcessSupervisor:
@@ -60,8 +51,8 @@ class ProcessSupervisor:
         kernel_log: KernelLog | None,
     ) -> None:
         self._loop = asyncio.get_running_loop()
-        # What a thread starts is listed as the child of that thread, strays as those of the first one. Where the kernel
-        # has no such lists, nothing is started but when this looks at all children.
+        # The kernel lists children per thread, and strays under the main thread. Without such lists, strays cannot be
+        # distinguished from concurrent starts, so no threads are used.
         threads = THREADS if processes.lists_children() else 0
         self._starts = Starts(prepare=self._prepare, told=self._reap_soon, threads=threads)
         self._changed = changed
@@ -72,8 +63,8 @@ class ProcessSupervisor:
         self._strays: dict[int, Attempt | None] = {}  # by pid, until they are reaped; None: of no known attempt
         self._marks: dict[int, JobMark | None] = {}  # by pid, of strays whose attempt may be one that is being started
         self._reaping: asyncio.TimerHandle | None = None
-        self.set_listening: Callable[[bool], None] = lambda listens: None  # to signals, see ``signals.listen``
-        self.attempts: dict[Key, Attempt] = {}  # all that are known, also ended ones
+        self.set_listening: Callable[[bool], None] = lambda listens: None  # see ``signals.listen``
+        self.attempts: dict[Key, Attempt] = {}  # including finished ones
         self._find_groups, self._looked_for_groups = find_groups, False
         self.groups: Groups | None = None  # made when the first attempt needs one
         self._kernel_log = kernel_log
@@ -85,7 +76,6 @@ class ProcessSupervisor:
 
     @property
     def starting(self) -> int:
-        """How many attempts are being started, and are not among the `running` ones yet."""
         return self._starts.under_way
 
     def watched(self) -> list[Attempt]:
@@ -93,16 +83,14 @@ class ProcessSupervisor:
         return [a for a in self._sessions.values() if a.memory_limit_mb and (a.group is None or not a.group.holds)]
 
     def roots(self) -> dict[int, Attempt]:
-        """The unreaped main processes and strays, by pid: every process of a job is one of them or descends from one.
-        The kernel does not say when there is a new stray, so this looks for them."""
+        """The unreaped main processes and strays, by pid. Checks for new strays, which the kernel does not announce."""
         self._adopt()
         roots = {stray: owner for stray, owner in self._strays.items() if owner is not None}
         return {**roots, **self._main_processes}
 
-    # -- beginning
+    # -- starting ------------------------------------------------------------------------------------------------------
 
     def start(self, attempts: Iterable[Attempt]) -> None:
-        """Starts attempts when it is their turn. One that cannot be started ends with the reason."""
         self._starts.add(attempts)
 
     def _prepare(self, attempt: Attempt) -> None:
@@ -110,7 +98,7 @@ class ProcessSupervisor:
         attempt.group = self._group_for(attempt.spec)
 
     def _take_started(self) -> list[Attempt]:
-        """Returns those that have ended already, in the order of their starts."""
+        """Returns the attempts whose main process has already exited, in start order."""
         ended = []
         for outcome in self._starts.take():
             attempt, failure = outcome.attempt, outcome.failure
@@ -136,7 +124,6 @@ class ProcessSupervisor:
         return ended
 
     def _on_started(self, attempt: Attempt, pid: int, started_ms: int) -> StartSpec:
-        """Returns its spec, which the attempt drops."""
         spec, attempt.spec = attempt.spec, None
         assert spec is not None
         if attempt.group is not None and self.groups is not None:
@@ -147,7 +134,7 @@ class ProcessSupervisor:
         return spec
 
     def _watch(self, attempt: Attempt, timeout_seconds: float | None) -> None:
-        """Has the limits of an attempt enforced, and its start told. Most short ones are over before that."""
+        """Starts enforcing the limits of an attempt, and reports its start. Most short attempts finish before this."""
         attempt.logs = LogPair(attempt.directory, attempt.log_cap_bytes)
         if timeout_seconds is not None:
             attempt.timeout = self._loop.call_later(timeout_seconds, self._timed_out, attempt, timeout_seconds)
@@ -157,10 +144,9 @@ class ProcessSupervisor:
         self._changed(attempt)
 
     def identify(self, attempt: Attempt) -> bool:
-        """Notes when the kernel says that its main process began: with the pid, that names it for good. Returns False
-        instead if the process has ended and waits to be reaped with others."""
+        """Records the main process's start time. Returns False if it has exited and waits for a batched reap."""
         if attempt.pid_start is None and attempt.pid is not None and not attempt.reaped:
-            stat = processes.read_stat(attempt.pid)  # exists even if the process has ended, as it is not reaped yet
+            stat = processes.read_stat(attempt.pid)  # exists until the process is reaped
             if stat is not None and not stat.alive and self._reaping is not None:
                 return False
             attempt.pid_start = stat.start if stat else None
@@ -176,13 +162,13 @@ class ProcessSupervisor:
         try:
             return self.groups.make(spec.job, spec.attempt, spec.memory_limit_mb)
         except OSError as error:
-            self._log(f"{spec.key}: no memory cgroup ({error}); it is watched instead")
+            self._log(f"{spec.key}: no memory cgroup ({error}); polling its memory instead")
             return None
 
-    # -- bringing down
+    # -- stopping ------------------------------------------------------------------------------------------------------
 
     def exceeded(self, attempt: Attempt, used_mb: float) -> None:
-        """Is called when an attempt uses more memory than its limit."""
+        """Handles an attempt that exceeds its memory limit."""
         if attempt.state == EXITED or attempt.killing:
             return
         if not attempt.over_memory_mb:
@@ -202,7 +188,7 @@ class ProcessSupervisor:
         self._kill(attempt)
 
     def stop(self, attempt: Attempt, *, reason: str, grace_seconds: float, error: str | None = None) -> None:
-        """Ends an attempt. A second call can only shorten the grace; the reason stays that of the first."""
+        """Stops an attempt. A second call can shorten the grace period, but does not change the reason."""
         if attempt.state == EXITED:
             return
         if attempt.ending is None and not attempt.reaped:
@@ -232,8 +218,7 @@ class ProcessSupervisor:
         self._signal(attempt)
 
     def _check_main_process(self, attempt: Attempt, latest: float, cpu_before: float | None) -> None:
-        """Signals the other processes if the main one has slept since the last check, and at ``latest`` in any case.
-        ``cpu_before``: its CPU seconds at the last check."""
+        """Signals the other processes if the main one was idle since the last check, or at ``latest`` in any case."""
         stat = None if attempt.reaped else processes.read_stat(attempt.pid or 0)
         now = self._loop.time()
         if stat is None or now >= latest or (stat.state == "S" and stat.cpu_seconds == cpu_before):
@@ -243,7 +228,7 @@ class ProcessSupervisor:
             attempt.others = self._loop.call_at(again, self._check_main_process, attempt, latest, stat.cpu_seconds)
 
     def _signal_others(self, attempt: Attempt) -> None:
-        """Sends SIGTERM to all but the main process. To many programs a second SIGTERM means to hurry."""
+        """Sends SIGTERM to all but the main process, because many programs abort on a second SIGTERM."""
         attempt.signal_group = True
         if not attempt.reaped and not attempt.killing and attempt.pid is not None:
             attempt.signalled.add(attempt.pid)
@@ -257,9 +242,9 @@ class ProcessSupervisor:
 
     def _give_up(self, attempt: Attempt) -> None:
         if not attempt.reaped:
-            self._log(f"{attempt.key}: pid {attempt.pid} is still there {UNKILLABLE_SECONDS:g} s after SIGKILL")
+            self._log(f"{attempt.key}: pid {attempt.pid} still exists {UNKILLABLE_SECONDS:g} s after SIGKILL")
             return
-        self._log(f"{attempt.key}: gave up on {sorted(attempt.strays)}, still there after SIGKILL")
+        self._log(f"{attempt.key}: gave up on {sorted(attempt.strays)}, which survived SIGKILL")
         self._finish(attempt)
 
     def _signal(self, attempt: Attempt) -> None:
@@ -287,24 +272,23 @@ class ProcessSupervisor:
     # -- reaping
 
     def on_child_ended(self) -> None:
-        """Called at SIGCHLD."""
         self._reap_soon(not self._starts.under_way)
 
     def _reap_soon(self, urgent: bool) -> None:
-        """While others are started, those that end are reaped together: that is cheaper for all who hear of it."""
+        """Batches reaping while other attempts are starting, which makes reporting cheaper."""
         if urgent:
             self.reap()
         elif self._reaping is None:
             self._reaping = self._loop.call_later(TOGETHER_SECONDS, self.reap)
-            self.set_listening(False)  # else each end would wake this thread
+            self.set_listening(False)  # otherwise each exit would wake this thread
 
     def reap(self) -> None:
-        """Takes every child that has ended. Called also every second, in case a signal was missed."""
+        """Reaps every child that has exited."""
         if self._reaping is not None:
             self._reaping.cancel()
             self._reaping = None
             self.set_listening(True)
-        touched = []  # in order: the leader has less work with the ends of jobs that follow each other
+        touched = []  # in order, because the leader handles the results of consecutive jobs more cheaply
         while (dead := _next_dead()) is not None:
             pid, status, usage = dead
             if pid in self._main_processes:
@@ -322,7 +306,7 @@ class ProcessSupervisor:
             touched += self._adopt()
         for attempt in dict.fromkeys(touched):
             self._after_death(attempt)
-            if attempt.state == RUNNING and attempt.logs is None:  # what it has left behind runs on
+            if attempt.state == RUNNING and attempt.logs is None:  # its strays are still running
                 self._watch(attempt, None)
 
     def _on_main_death(self, pid: int, status: int, usage: resource.struct_rusage) -> Attempt:
@@ -347,11 +331,11 @@ class ProcessSupervisor:
         for pid in processes.children() - self._main_processes.keys() - self._strays.keys():
             owner = self._owner_of(pid)
             if owner is None and self._starts.under_way:
-                continue  # a job can leave a process behind before the thread that started it has told its pid
+                continue  # its job's pid may not have been reported by the starting thread yet
             self._marks.pop(pid, None)
             self._strays[pid] = owner
             if owner is None:
-                self._log(f"pid {pid} was left behind by no job that is known; it is left alone")
+                self._log(f"ignoring pid {pid}, which belongs to no known job")
             else:
                 owner.strays.add(pid)
                 owner.stray_commands[pid] = processes.command_of(pid)
@@ -362,7 +346,7 @@ class ProcessSupervisor:
         stat = processes.read_stat(pid)
         if stat is not None and stat.session in self._sessions:
             return self._sessions[stat.session]
-        if pid not in self._marks:  # read once, as an empty environment is waited for
+        if pid not in self._marks:  # read once, because reading an empty environment involves a wait
             self._marks[pid] = processes.mark_of(pid, looks=processes.EXEC_LOOKS)
         mark = self._marks[pid]
         owner = self.attempts.get((mark.job, mark.attempt)) if mark else None
@@ -371,7 +355,7 @@ class ProcessSupervisor:
     def _after_death(self, attempt: Attempt) -> None:
         if attempt.reaped and not attempt.strays:
             if self._kernel_log is not None and attempt.signal == signal.SIGKILL and attempt.ending is None:
-                self._loop.call_later(WRITE_SECONDS, self._finish, attempt)  # its log may say who did it
+                self._loop.call_later(WRITE_SECONDS, self._finish, attempt)  # the kernel log may name the killer
             else:
                 self._finish(attempt)
         elif attempt.killing or attempt.deadline is not None:
@@ -380,7 +364,7 @@ class ProcessSupervisor:
             self._end_within(attempt, min(attempt.grace_seconds, LEFTOVER_GRACE_SECONDS))
 
     def finish_orphan(self, attempt: Attempt) -> None:
-        """Ends an attempt of an earlier runner, of which no process is left."""
+        """Finishes an attempt of an earlier runner that has no process left."""
         self._finish(attempt)
 
     def _finish(self, attempt: Attempt) -> None:
@@ -404,8 +388,7 @@ class ProcessSupervisor:
         self._changed(attempt)
 
     def _ask_who_killed(self, attempt: Attempt) -> None:
-        """Finds out whether the OOM killer ended the attempt. Its cgroup also tells whether that was for its own limit;
-        the kernel's log has every process."""
+        """Checks for an OOM kill: first in the cgroup, which shows whether its own limit was hit, then in the log."""
         group, attempt.group = attempt.group, None
         if group is not None and self.groups is not None:
             kills = group.kills()
@@ -414,7 +397,7 @@ class ProcessSupervisor:
                 if kills.own:
                     attempt.ending, attempt.ending_error = "memory_limit", memory_sentence(attempt)
                 else:
-                    attempt.killed_by = "the kernel's OOM killer ended it, though it was within its own memory limit"
+                    attempt.killed_by = "the kernel's OOM killer killed it, although it was within its own memory limit"
         unknown = attempt.signal == signal.SIGKILL and attempt.ending is None and not attempt.killed_by
         if unknown and self._kernel_log is not None and attempt.pid is not None and attempt.spawned_at:
             since_us = int(attempt.spawned_at * 1e6) - CLOCKS_APART_US

@@ -1,8 +1,4 @@
-"""Who has this node's GPUs now: for each GPU the jobs that were given it, and the strangers that hold its memory.
-
-Decides when a GPU counts as free. What a job may have is decided by placement, and whose a process is by
-`p2p.worker.gpu.accounting`. `p2p.api.routes.gpus` puts the tables of all nodes together.
-"""
+"""Lists the jobs and foreign processes ("strangers") on each of this node's GPUs, for `p2p.api.routes.gpus`."""
 
 from __future__ import annotations
 
@@ -14,11 +10,10 @@ from p2p.worker.gpu.accounting import GpuGrant, ownership
 from p2p.worker.gpu.devices import MAX_HOLDERS, Gpu, Reading
 
 ALLOCATED, FREE, STRANGER, UNHEALTHY, UNKNOWN = STATES = ("allocated", "free", "stranger", "unhealthy", "unknown")
-SLIGHT_SHARE = 0.05  # of its memory: a desktop, or a monitoring agent, that a job does not notice
+SLIGHT_SHARE = 0.05  # a GPU is still free if foreign processes, such as a desktop, use at most this much of its memory
 
 
 def gpu_rows(reading: Reading, jobs: Sequence[LocalJob], grants: Sequence[GpuGrant]) -> list[dict[str, Any]]:
-    """A row for each GPU. `jobs` are the attempts that run here, `grants` what each of them was given."""
     owner = ownership(grants)
 
     def row(place: int, gpu: Gpu) -> dict[str, Any]:
@@ -49,7 +44,7 @@ def gpu_rows(reading: Reading, jobs: Sequence[LocalJob], grants: Sequence[GpuGra
 
 
 def unknown_rows(gpus: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
-    """The GPUs that a node is known to have, while it does not say who has them."""
+    """Rows for the GPUs of a node that does not report their use."""
     return [
         {
             "index": place,

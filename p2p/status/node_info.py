@@ -1,6 +1,4 @@
-"""Collects what this node has and does now, and which part of it every other node gets by gossip. Reads the parts of
-the node and changes nothing. `node_status` makes the pages of it.
-"""
+"""Collects this node's resources and current state, and the summary of them that is gossiped."""
 
 from __future__ import annotations
 
@@ -24,9 +22,9 @@ from p2p.worker.gpu.devices import Reading, free_mb, usage
 from p2p.worker.gpu.sampler import GpuSampler
 from p2p.worker.resources import Resources
 
-GPU_META_SECONDS = 30.0  # between two updates of the free GPU memory that all nodes get
+GPU_META_SECONDS = 30.0  # how often the gossiped free GPU memory is updated
 MAX_ALERTS_REPORTED = 999
-CODE = code_digest()  # as this module is imported: what runs, whatever is on the disk later
+CODE = code_digest()  # computed at import, so it describes the running code even if the files change
 
 
 class NodeInfo:
@@ -46,13 +44,12 @@ class NodeInfo:
 
     @property
     def draining(self) -> bool:
-        """Whether the leader has marked this node as draining."""
         worker = self.worker()
         return worker is not None and worker.mark == "draining"
 
     @property
     def takes_no_jobs(self) -> str:
-        """Why this node itself starts nothing new, whatever the leader has decided; empty if nothing is wrong."""
+        """Why this node starts no new jobs regardless of the leader, or ""."""
         worker = self.worker()
         return FULL if worker is not None and worker.allocations.disk_full else ""
 
@@ -60,14 +57,13 @@ class NodeInfo:
         worker = self.worker()
         return worker.running_jobs() if worker is not None else 0
 
-    # -- what it has ------------------------------------------------------------------------------------------------
+    # -- resources -----------------------------------------------------------------------------------------------------
 
     def gpu_reading(self) -> Reading:
-        """The newest reading of this node; an empty one if it runs no jobs."""
         return self.gpus.reading if self.gpus is not None else Reading()
 
     def gpu_free(self, reading: Reading) -> dict[str, int]:
-        """MB of each healthy GPU that a job could get, by UUID."""
+        """The MB that a job could get on each healthy GPU, by UUID."""
         worker = self.worker()
         if worker is not None:
             return worker.allocations.gpu_free_mb(reading)
@@ -75,14 +71,13 @@ class NodeInfo:
         return {gpu.uuid: free_mb(gpu, {}, lambda _: None) for gpu in reading.gpus if gpu.healthy}
 
     def capabilities(self) -> dict[str, Any] | None:
-        """What seldom changes. Since it travels to every node when it does, figures that change all the time are not in
-        it."""
+        """Facts that seldom change. Volatile figures are omitted, because each change is sent to every node."""
         if self.resources is None:
             return None
         return {**self.resources.as_json(self.gpu_reading()), "pid": os.getpid(), "start": self._start_line}
 
     def own_resources(self) -> dict[str, Any] | None:
-        """The capabilities with the present use of the GPUs, for this node's own pages."""
+        """The capabilities, plus the current use of the GPUs."""
         described, reading = self.capabilities(), self.gpu_reading()
         if described is not None:
             free, worker = self.gpu_free(reading), self.worker()
@@ -92,14 +87,13 @@ class NodeInfo:
         return described
 
     def gpu_rows(self) -> list[dict[str, Any]]:
-        """The GPUs of this node, and who has them."""
         worker = self.worker()
         if worker is None:
             return gpu_rows(self.gpu_reading(), (), ())
         jobs = [job for job in worker.allocations.jobs.values() if job.gpus and not job.ended]
         return gpu_rows(self.gpu_reading(), jobs, worker.allocations.gpu_grants())
 
-    # -- what travels to every node by gossip -----------------------------------------------------------------------
+    # -- gossip --------------------------------------------------------------------------------------------------------
 
     def meta(self) -> dict[str, Any]:
         """The summary that gossip carries to every node. Capabilities are in it only as a hash."""
@@ -110,14 +104,14 @@ class NodeInfo:
             meta["leaving"] = True
         meta |= self.gpu_meta()
         if standing := self._alerts.count_active():
-            meta["alerts"] = min(standing, MAX_ALERTS_REPORTED)  # left out if there is none: every node stores this
+            meta["alerts"] = min(standing, MAX_ALERTS_REPORTED)  # omitted when zero, because every node stores it
         if resources is not None:
             meta["caps"] = hashlib.sha256(json.dumps(resources, sort_keys=True).encode()).hexdigest()[:16]
             meta["zone"] = str(resources["labels"].get("zone", ""))[:60]
         return meta
 
     def gpu_meta(self) -> dict[str, Any]:
-        """How much of its GPUs is free, rounded and seldom updated, so that sending it to every node costs nothing."""
+        """The free GPU memory and utilization, rounded and rate-limited to keep gossip cheap."""
         reading = self.gpu_reading()
         if not reading.gpus:
             return {}

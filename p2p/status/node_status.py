@@ -1,6 +1,4 @@
-"""Makes the pages ``/status`` and ``/nodes``: this node, all it knows about the cluster, and whether it is ready.
-Decides only how this is presented and what is left out. Reads the parts of the node and changes nothing.
-"""
+"""Builds the responses of ``/status``, ``/nodes`` and ``/ready``."""
 
 from __future__ import annotations
 
@@ -27,13 +25,12 @@ from p2p.raft.effects import Config
 from p2p.status.node_info import NodeInfo
 from p2p.worker.usage_history import UsageHistory
 
-STALE_SECONDS = 3.0  # a copy that has not heard from its leader for so long counts as leaderless
+STALE_SECONDS = 3.0  # a follower that has not heard from its leader for this long counts as leaderless
 QUEUE_PART_SECONDS = 0.7
 NO_LEADER = "no leader"
 
 
 def _host_facts() -> dict[str, Any]:
-    """Facts about the machine that seldom change, for anybody who may read ``/status``."""
     return {
         "cpus": os.cpu_count(),
         "memory_mb": psutil.virtual_memory().total >> 20,
@@ -45,13 +42,13 @@ def _host_facts() -> dict[str, Any]:
 
 
 def alerts_of(meta: Mapping[str, Any]) -> int:
-    """How many alerts a node has, as its gossip reports."""
+    """The number of alerts that a node reports by gossip."""
     n = meta.get("alerts", 0)
     return n if isinstance(n, int) and not isinstance(n, bool) and n > 0 else 0
 
 
 class NodeStatus:
-    """`queue_status`, which describes the queue as this node's copy has it, is set once it is there."""
+    """`queue_status`, which reads this node's copy of the queue, is set after construction."""
 
     def __init__(
         self,
@@ -79,7 +76,7 @@ class NodeStatus:
         self._started_at = time.monotonic()
 
     def attempt_runs(self, job: str, attempt: int) -> bool | None:
-        """Whether an attempt runs on this node; None: that is not known yet."""
+        """Whether an attempt runs on this node, or None if that is not known yet."""
         worker = self.node_info.worker()
         if worker is not None:
             local = worker.allocations.jobs.get((job, attempt))
@@ -88,19 +85,17 @@ class NodeStatus:
             if not worker.restored:
                 return None
         elif self.settings.worker:
-            return None  # the API is up before the worker, which has not asked its runner yet
-        lease = self.dispatcher.leases.by_job.get(job)  # claimed by an outside worker
+            return None  # the API starts before the worker has queried its runner
+        lease = self.dispatcher.leases.by_job.get(job)  # claimed by an external worker
         return lease is not None and lease.attempt == attempt
 
-    # -- pages ------------------------------------------------------------------------------------------------------
+    # -- responses -----------------------------------------------------------------------------------------------------
 
     def _config(self) -> Config:
-        """The voters and learners. Empty on a node without a copy, which does not get them; one that was removed would
-        only know those of that time."""
+        """The voters and learners. Empty on a node without a copy, whose configuration would be missing or stale."""
         return self.driver.view.config if self.cluster.has_copy() else Config()
 
     def nodes(self) -> dict[str, Any]:
-        """Every member by id."""
         voters: set[str] = {node_of(voter) for voter in self._config().voters} or self.cluster.known_voters()
         return {str(m.node): self._member(m, voters) for m in sorted(self.cluster.members(), key=lambda m: m.node)}
 
@@ -171,7 +166,7 @@ class NodeStatus:
             return f"waiting: {self.cluster.waiting_for}"
         unfit, leader = self.driver.view.unfit, self.leadership.leader.node
         if leader is None and unfit:
-            return unfit  # the reason why nobody leads, for example the full disk of a single node
+            return unfit  # why there is no leader, such as the full disk of a single node
         if self.leaderless():
             return NO_LEADER
         if leader == self.settings.node_id and not self.dispatcher.leads:
@@ -179,7 +174,7 @@ class NodeStatus:
         return unfit or self.node_info.takes_no_jobs or ("draining" if self.node_info.draining else None)
 
     def leaderless(self) -> bool:
-        """Whether this node is in a cluster and knows no present leader."""
+        """Whether this node is in a cluster and knows no current leader."""
         if self._stopping() or self.cluster.waiting_for is not None:
             return False
         leader = self.leadership.leader.node
@@ -193,7 +188,7 @@ class NodeStatus:
         return {**self.status(), "work_queue": await self._queue_part()}
 
     async def _queue_part(self) -> dict[str, Any] | None:
-        """None on a node that has no copy and can ask no other."""
+        """Returns None on a node that has no copy and cannot reach one."""
         if self.dispatcher.leads:
             return await self.queue_status()
         leader = self.leadership.leader
@@ -207,7 +202,7 @@ class NodeStatus:
         return await self.queue_status() if self.cluster.has_copy() else None
 
     async def _queue_part_of(self, address: str) -> dict[str, Any] | None:
-        """The queue's part from another node, which answers from its own copy and asks no further."""
+        """Queries another node's copy. The request is not forwarded."""
         path = "/work_queue_status?consistency=stale"
         try:
             return dict(await self.peers.call("GET", address, path, seconds=QUEUE_PART_SECONDS))

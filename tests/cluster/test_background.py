@@ -104,7 +104,7 @@ def test_start_prints_the_error_of_a_node_that_exits_immediately(
     assert background.main(flags(inside)) == 1
     told = capsys.readouterr().err
     assert "the node ended at once" in told
-    assert f"the folder {inside.folder}/data/n1 cannot be made" in told
+    assert f"cannot create the folder {inside.folder}/data/n1" in told
 
 
 def test_start_reports_a_port_in_use(inside: NodeProcess, capsys: pytest.CaptureFixture[str]) -> None:

@@ -242,7 +242,7 @@ def test_full_disk_is_reported(tmp_path: Path) -> None:
         assert seen.code == WRONG
         found = {key: row for key, row in seen.wrong().items() if key[0] == "disk"}
         assert len(found) == 1, seen.told
-        assert "jobs are refused" in next(iter(found.values()))["says"]
+        assert "jobs are rejected" in next(iter(found.values()))["says"]
     finally:
         node.destroy()
 

@@ -171,7 +171,7 @@ def test_renewed_certificate_is_loaded_without_a_restart(made: Made) -> None:
     assert name() == "gpu-01"
     for kind in ("key", "pem"):
         shutil.copy(made.files / f"gpu-03.{kind}", made.files / f"gpu-01.{kind}")
-    wait_until(lambda: "the certificate has been read again" in made.node.log_text)
+    wait_until(lambda: "reloaded the certificate" in made.node.log_text)
     assert name() == "gpu-03"
 
 

@@ -175,6 +175,6 @@ jobs:
 
 def test_missing_cwd_error_suggests_working_dir(running_node: NodeProcess, project: Path) -> None:
     said = run(running_node, project, "--cwd", "nowhere", script="true")
-    assert "No such file or directory; `p2pctl submit --working-dir DIR` would bring the folder" in said.err
+    assert "No such file or directory; `p2pctl submit --working-dir DIR` uploads a folder" in said.err
     said = run(running_node, project, "--working-dir", ".", "--cwd", "run-{n}", "--param", "n=1", script="true")
-    assert "the folder that was sent with the job has no such place" in said.err
+    assert "the folder that was uploaded with the job has no such directory" in said.err

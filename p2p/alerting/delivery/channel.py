@@ -1,12 +1,8 @@
-"""Delivers notices to one receiver, one after another, and retries them.
+"""Delivers notices to one receiver in order, with retries.
 
-A notice is tried again after jittered exponential pauses (tenacity), or after the time that the receiver asked for,
-until it is `give_up_seconds` old; at least once, however old it is. Then it is postponed: the other notices are tried,
-and after one minute, two, four, up to ten, one of the postponed ones, until the receiver answers.
-
-So if an alert begins during an outage of the receiver and outlasts it, it is still delivered, and so is the end of an
-alert that began before. The log reports an outage when it is noticed and when it is over, not for every notice in
-between.
+A notice is tried at least once, and retried with jittered exponential backoff (or the receiver's Retry-After) until it
+is `give_up_seconds` old. It is then postponed so that other notices can be tried. One postponed notice is retried every
+1 to 10 minutes until the receiver responds. An outage is logged only when it starts and when it is over.
 """
 
 from __future__ import annotations
@@ -28,11 +24,11 @@ from p2p.tasks import wait_for_event
 log = logging.getLogger(__name__)
 
 FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 1.0, 60.0
-POSTPONED_PAUSES = (60.0, 600.0)  # shortest and longest pause between two tries of postponed notices, in first pauses
+POSTPONED_PAUSES = (60.0, 600.0)  # bounds of the pause between retries of postponed notices, in `pause_seconds`
 
 
 class Sink(Protocol):
-    """Sends one notice once. `name` is for the log and holds no secret."""
+    """Sends one notice once. `name` is logged and must not contain a secret."""
 
     name: str
 
@@ -43,7 +39,7 @@ class Sink(Protocol):
 
 
 class Channel:
-    """Belongs to the event loop. `run` lasts until `finish` is called, or until it is cancelled."""
+    """Not thread-safe. `run` continues until `finish` is called or it is cancelled."""
 
     def __init__(
         self,
@@ -60,7 +56,7 @@ class Channel:
         self._wake, self._closing = asyncio.Event(), asyncio.Event()
         self._postponed_pauses = [pause_seconds * pauses for pauses in POSTPONED_PAUSES]
         self._pause_seconds, self._requested_seconds = self._postponed_pauses[0], 0.0
-        self._given_up, self._unreachable = 0, False  # since the receiver last answered
+        self._given_up, self._unreachable = 0, False  # since the receiver last responded
 
     def put(self, notice: Notice) -> None:
         dropped = self.outbox.dropped
@@ -68,18 +64,17 @@ class Channel:
         if self.outbox.dropped > dropped:
             self._stats["alerts_dropped"] += 1
             if not dropped:
-                log.warning("%s: too many alerts wait; the oldest are dropped", self.sink.name)
+                log.warning("%s: too many alerts are queued; the oldest are dropped", self.sink.name)
         self._report()
         self._wake.set()
 
     def finish(self) -> None:
-        """Lets `run` deliver what waits, without pauses, and then end."""
+        """Makes `run` deliver the queued notices without pauses, and then return."""
         self.outbox.resume()
         self._closing.set()
         self._wake.set()
 
     async def run(self) -> None:
-        """Delivers notices as they come."""
         while True:
             notice = self.outbox.begin()
             if notice is None:
@@ -108,7 +103,7 @@ class Channel:
             self.outbox.resume(one=True)
 
     async def _deliver(self, notice: Notice) -> Outcome | None:
-        """None if the notice was postponed."""
+        """Returns None if the notice was postponed."""
         remaining_seconds = max(notice.at + self._give_up_seconds - time.time(), 0.0)
         maybe_delivered, out_of_time = False, stop_before_delay(remaining_seconds)
         try:
@@ -122,8 +117,8 @@ class Channel:
                 reraise=True,
             ):
                 with attempt:
-                    if notice.void:  # since the last try; the next leader may have reported the end of the alert by now
-                        raise DeliveryFailed("another node leads", retry=False)
+                    if notice.void:  # the next leader may already have reported that the alert is cleared
+                        raise DeliveryFailed("another node is the leader", retry=False)
                     try:
                         await self.sink.send(notice)
                     except DeliveryFailed as error:
@@ -133,12 +128,12 @@ class Channel:
         except DeliveryFailed as error:
             return self._failed(notice, error, maybe_delivered)
         except Exception as error:
-            # No receiver may end its channel for good. The error's text may hold the URL, so only its type is used.
+            # The channel must survive any error. The message may contain the URL, so only the type is used.
             return self._failed(notice, DeliveryFailed(type(error).__name__, retry=False), maybe_delivered)
         self._stats["alerts_told"] += 1
         if self._unreachable or self._given_up:
-            lost = f"; {self._given_up} alerts were not told" if self._given_up else ""
-            log.warning("%s answers again%s", self.sink.name, lost)
+            lost = f"; {self._given_up} alerts were not delivered" if self._given_up else ""
+            log.warning("%s is responding again%s", self.sink.name, lost)
             self._given_up, self._unreachable = 0, False
             self._pause_seconds, self._requested_seconds = self._postponed_pauses[0], 0.0
         self.outbox.resume()
@@ -153,13 +148,13 @@ class Channel:
         if error.retry and notice.state != "standing":
             self._stats["alerts_put_off"] += 1
             if first_failure:
-                log.error("%s: cannot tell yet that %s is %s: %s", self.sink.name, notice.key, notice.state, error)
+                log.error("%s: cannot yet report that %s is %s: %s", self.sink.name, notice.key, notice.state, error)
             self._unreachable, self._requested_seconds = True, error.retry_after
             self.outbox.postpone(maybe_delivered=maybe_delivered)
             return None
         self._stats["alerts_given_up"] += 1
         if first_failure:
-            log.error("%s: gave up telling that %s is %s: %s", self.sink.name, notice.key, notice.state, error)
+            log.error("%s: gave up reporting that %s is %s: %s", self.sink.name, notice.key, notice.state, error)
         self._given_up += 1
         return Outcome.DELIVERED if maybe_delivered else Outcome.UNDELIVERED
 
@@ -168,7 +163,7 @@ class Channel:
         return max(self._jitter(state), error.retry_after if isinstance(error, DeliveryFailed) else 0.0)
 
     async def _sleep(self, seconds: float) -> None:
-        """Ends early when this node stops."""
+        """Returns early when this node stops."""
         await wait_for_event(self._closing, seconds)
 
     def _report(self) -> None:

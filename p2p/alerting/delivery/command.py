@@ -1,8 +1,7 @@
 """Runs a command for each notice, with its JSON on standard input and its fields in ``P2P_ALERT_*``. No shell is used.
 
-Exit 0 means delivered. Exit 75 (``EX_TEMPFAIL`` of sysexits.h) means: try again. Any other code is final, and the
-notice is not tried again. At the timeout the whole process group is killed. The output of the command goes where the
-node's own output goes.
+Exit code 0 means delivered, 75 (``EX_TEMPFAIL``) requests a retry, and any other code is a permanent failure. On
+timeout the whole process group is killed. The command inherits the node's stdout and stderr.
 """
 
 from __future__ import annotations
@@ -21,15 +20,12 @@ _SECRETS = frozenset({"RINGRIFT_CLUSTER_AUTH_TOKEN"})  # a command that needs it
 
 
 class Command:
-    """One command line, run as the node's user."""
-
     def __init__(self, command: Sequence[str], *, timeout_seconds: float) -> None:
         self.name = f"command {command[0]}"
         program = os.path.expanduser(command[0])  # noqa: PTH111 - a Path would drop the dot of ./program
         self._command, self._timeout_seconds = [program, *command[1:]], timeout_seconds
 
     async def send(self, notice: Notice) -> None:
-        """Raises DeliveryFailed."""
         fields = notice.as_json()
         environment = {name: value for name, value in os.environ.items() if name not in _SECRETS}
         environment |= {f"P2P_ALERT_{name.upper()}": _as_variable(value) for name, value in fields.items()}
@@ -53,7 +49,7 @@ class Command:
         finally:
             await _end(process)
         if code:
-            reason = f"exit code {code}" if code > 0 else f"ended by signal {-code}"
+            reason = f"exit code {code}" if code > 0 else f"killed by signal {-code}"
             raise DeliveryFailed(reason, retry=code == RETRY_EXIT_CODE, maybe_delivered=False)
 
     @staticmethod
@@ -65,26 +61,25 @@ class Command:
             process.stdin.close()
             await process.stdin.wait_closed()
         except (BrokenPipeError, ConnectionResetError):
-            pass  # the command does not read its input; its exit code counts
+            pass  # the command need not read its input
         return await process.wait()
 
     async def close(self) -> None:
-        """Each run ends by itself."""
+        """There is nothing to close."""
 
 
 def _as_variable(value: str | float) -> str:
-    """The value as an environment variable can hold it. An error text may have a zero byte or half a character, and is
-    sent all the same."""
+    """Replaces NUL bytes and lone surrogates, which an environment variable cannot hold."""
     return str(value).replace("\0", "?").encode("utf-8", "replace").decode()
 
 
 async def _end(process: asyncio.subprocess.Process) -> None:
-    """Kills the process group of a command that has not ended in time."""
+    """Kills the command's process group if the command is still running."""
     if process.returncode is not None:
         return
     try:
         os.killpg(process.pid, signal.SIGKILL)
     except ProcessLookupError:
-        pass  # it has just ended
+        pass  # it has just exited
     reaped = asyncio.ensure_future(process.wait())
-    await asyncio.wait([reaped], timeout=REAP_SECONDS)  # a process that hangs in the kernel ends later
+    await asyncio.wait([reaped], timeout=REAP_SECONDS)  # a process that is stuck in the kernel exits later

@@ -1,4 +1,4 @@
-"""One message about an alert, which was raised, still stands, or is cleared; and the reason why sending it failed."""
+"""A notification that an alert was raised, is still active ("standing") or was cleared."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from coordination.events import EventType as E
 
 State = Literal["raised", "standing", "cleared"]
 OF_ALERTS = frozenset({E.ALERT_RAISED, E.ALERT_CLEARED})
-CLUSTER = "cluster/"  # prefix of the key of an alert that the leader reports, whichever node that is
+CLUSTER = "cluster/"  # key prefix of the alerts that the leader reports
 
 
 @dataclass(slots=True, eq=False)
 class Notice:
-    """`key` is the same for the raising and the clearing of an alert; for the cluster's alerts also whichever node
-    reports them. `was` is the previous severity of an alert that has grown worse, else "". `open` counts the channels
-    that have not settled the notice. `void` means that another node is now responsible for it."""
+    """`key` identifies the alert across its notices and, for cluster alerts, across leaders. `was` is the previous
+    severity if the alert has escalated. `open` counts the channels that have not settled the notice. `void` means that
+    another node is now responsible for it."""
 
     state: State
     key: str
@@ -35,7 +35,7 @@ class Notice:
 
     @classmethod
     def of(cls, state: State, fields: dict[str, Any], node: str, at: float) -> Notice:
-        """Makes a notice of an event's fields, or of a row of the standing alerts."""
+        """Builds a notice from an event's fields or from a row of the active alerts."""
         name, source = str(fields["alert"]), str(fields["source"])
         key = f"{CLUSTER if source in SHARED else f'{node}/'}{name}"
         since = float(fields.get("since", at))
@@ -44,18 +44,17 @@ class Notice:
 
     @property
     def id(self) -> str:
-        """The same for every repetition and every node that sends it, and different for each change of an alert."""
+        """An id that is stable across retries and senders, and differs for each change of an alert."""
         what = f"{self.state}:{round(self.at * 1000)}" if self.state == "standing" else self.state
         return f"{self.key}@{round(self.since * 1000)}/{what}/{self.severity}"
 
     @property
     def begins(self) -> bool:
-        """Whether a receiver that missed this notice does not know the alert at all."""
+        """Whether this is the first notice of its alert."""
         return self.state == "raised" and not self.was
 
     @classmethod
     def of_event(cls, event: Event, node: str) -> Notice | None:
-        """None for an event that is not about alerts."""
         if event.type is E.ALERT_RAISED:
             return cls.of("raised", event.fields, node, event.at_ms / 1000)
         if event.type is E.ALERT_CLEARED:
@@ -80,14 +79,12 @@ class Notice:
 
 
 def rank(severity: str) -> int:
-    """info < warning < critical."""
     return SEVERITIES.index(severity)
 
 
 class DeliveryFailed(Exception):
-    """A notice was not delivered. `retry`: another try may help; `maybe_delivered`: the receiver may have got it all
-    the same; `retry_after`: the receiver asked for a pause of so many seconds. The message goes to the log, and holds
-    no secret."""
+    """A notice was not delivered. The message is logged and must not contain a secret. `retry` means that a retry may
+    help, `maybe_delivered` that the notice may have arrived, and `retry_after` is the requested pause in seconds."""
 
     def __init__(self, why: str, *, retry: bool, maybe_delivered: bool = False, retry_after: float = 0.0) -> None:
         super().__init__(why)

@@ -1,8 +1,7 @@
-"""Distributes events about alerts to the channels, from any thread; starts and stops the channels.
+"""Distributes alert events from any thread to the channels, and starts and stops the channels.
 
-Alerts below `min_severity` are not sent; all others go to every channel, each of which works for itself. A stop waits a
-moment for notices that can be delivered at once. The others are sent after the next start of this node, which finds
-them marked as unsent.
+Alerts below `min_severity` are not sent. Notices that cannot be delivered promptly at shutdown remain marked as unsent,
+and are sent after the next start.
 """
 
 from __future__ import annotations
@@ -27,8 +26,8 @@ FLUSH_SECONDS = 2.0
 
 
 class AlertNotifier:
-    """`on_told(name, since, severity)` is called once no channel still has to deliver the raising of an alert.
-    `standing` returns the rows of the standing alerts, for repetitions."""
+    """`on_told(name, since, severity)` is called once every channel has settled the notice of a raised alert.
+    `standing` returns the active alerts, for reminders."""
 
     def __init__(
         self,
@@ -57,12 +56,12 @@ class AlertNotifier:
         self._repeating: asyncio.Task[None] | None = None
 
     def waiting(self) -> int:
-        """How many notices wait, over all channels."""
+        """The number of queued notices in all channels."""
         return sum(len(channel.outbox) for channel in self._channels)
 
     def on_events(self, batch: list[tuple[int, Event]]) -> None:
-        """Listens on an EventBus; runs on any thread."""
-        events = [event for _, event in batch if event.type in OF_ALERTS]  # of thousands hardly ever one
+        """An EventBus listener. May be called on any thread."""
+        events = [event for _, event in batch if event.type in OF_ALERTS]
         ours = [event for event in events if event.fields.get("leader", self._node) == self._node]
         notices = [notice for event in ours if (notice := Notice.of_event(event, self._node)) is not None]
         if not notices or self._loop is None:
@@ -80,11 +79,11 @@ class AlertNotifier:
             self._repeating = asyncio.create_task(self._repeat(self._settings.repeat_seconds), name="alerts-repeat")
 
     async def stop(self) -> None:
-        """Delivers what it can within FLUSH_SECONDS, and ends."""
+        """Delivers what it can within FLUSH_SECONDS, then stops."""
         if self._repeating is not None:
             self._repeating.cancel()
             await asyncio.wait([self._repeating])
-        await asyncio.sleep(0)  # lets the channels take what was published just before
+        await asyncio.sleep(0)  # lets the channels receive events that were just published
         for channel in self._channels:
             channel.finish()
         if self._tasks:
@@ -94,7 +93,7 @@ class AlertNotifier:
             await asyncio.gather(*self._tasks, return_exceptions=True)
         waiting = self.waiting()
         if waiting:
-            log.warning("%d alerts could not be told before this node stopped", waiting)
+            log.warning("%d alerts could not be delivered before this node stopped", waiting)
         for channel in self._channels:
             await channel.sink.close()
 
@@ -104,14 +103,13 @@ class AlertNotifier:
                 self._delivered(notice)
                 continue
             if notice.was and rank(notice.was) < rank(self._settings.min_severity):
-                notice.was = ""  # no receiver knows the alert with that severity
+                notice.was = ""  # no receiver saw the alert with that severity
             notice.open = len(self._channels)
             for channel in self._channels:
                 channel.put(notice)
 
     def on_leadership_lost(self) -> None:
-        """Called on any thread when this node has lost leadership. The events that it published before have reached the
-        channels by then."""
+        """May be called on any thread. Takes effect after the events published so far have reached the channels."""
         if self._loop is not None:
             for channel in self._channels:
                 self._loop.call_soon_threadsafe(channel.outbox.void_cluster_alerts)

@@ -1,9 +1,8 @@
-"""The queue of notices for one receiver. Decides which are worth sending and in what order, but not when. No I/O.
+"""The queue of notices for one receiver. Decides which are sent and in what order. Does no I/O.
 
-A receiver that comes back after an hour gets only what still makes sense. Of an alert that was raised and cleared
-meanwhile it gets nothing; of one that it knew, the clearing; of one that still stands, the raising. For that, a notice
-that could not be delivered for long is postponed: the others get their turn, and it waits until the receiver answers.
-When the queue is full, the oldest notice is dropped.
+After an outage the receiver gets only what is still relevant: an alert that was raised and cleared meanwhile is not
+sent at all. A notice that keeps failing is postponed, so that it does not block the others. When the queue is full, the
+oldest notice is dropped.
 """
 
 from __future__ import annotations
@@ -19,23 +18,22 @@ LIMIT = 1_000
 
 
 class Outcome(Enum):
-    """DELIVERED: the receiver has the notice. UNDELIVERED: it certainly has not, and another try would be useless."""
+    """UNDELIVERED means that the notice certainly did not arrive and will not be retried."""
 
     DELIVERED = "delivered"
     UNDELIVERED = "undelivered"
 
 
 class Outbox:
-    """Notices that wait for one receiver. `settled` collects those that need not wait any more, whatever their
-    outcome."""
+    """`settled` collects the notices that have left the queue, whatever their outcome."""
 
     def __init__(self, limit: int = LIMIT) -> None:
         self._limit = limit
         self._waiting: deque[Notice] = deque()
         self._postponed: deque[Notice] = deque()  # either all notices of an alert are here, or none
         self.current: Notice | None = None  # being sent now
-        self._undelivered: set[str] = set()  # standing alerts that the receiver certainly does not know
-        self._maybe_delivered: set[str] = set()  # alerts that it may know, although it confirmed none
+        self._undelivered: set[str] = set()  # active alerts that the receiver certainly has not seen
+        self._maybe_delivered: set[str] = set()  # alerts that it may have seen without confirming them
         self.dropped = 0
         self.settled: list[Notice] = []
 
@@ -44,7 +42,6 @@ class Outbox:
 
     @property
     def postponed(self) -> int:
-        """How many notices are postponed."""
         return len(self._postponed)
 
     def put(self, notice: Notice) -> None:
@@ -54,7 +51,7 @@ class Outbox:
         if notice.state == "standing" and self._holds(notice.key):
             self.settled.append(notice)
             return
-        for older in self._of(notice.key, self._postponed):  # the beginning goes before the end, however late
+        for older in self._of(notice.key, self._postponed):  # an alert's notices stay in order
             self._postponed.remove(older)
             self._waiting.append(older)
         self._waiting.append(notice)
@@ -63,8 +60,7 @@ class Outbox:
             self._settle((self._postponed or self._waiting).popleft(), Outcome.UNDELIVERED)
 
     def begin(self) -> Notice | None:
-        """The next notice to send; None if there is none."""
-        assert self.current is None, "one at a time: their order is part of what they say"
+        assert self.current is None, "notices must be sent one at a time, in order"
         self.current = self._waiting.popleft() if self._waiting else None
         return self.current
 
@@ -75,16 +71,15 @@ class Outbox:
         self._settle(notice, outcome)
         cleared = next((n for n in self._waiting if n.key == notice.key and n.state == "cleared"), None)
         if cleared is not None and notice.key in self._undelivered:
-            self._undelivered.discard(notice.key)  # the alert ended while the notice of its beginning failed
+            self._undelivered.discard(notice.key)  # the alert was cleared while its first notice was failing
             self._waiting.remove(cleared)
             self.settled.append(cleared)
         elif notice.void:
-            # The next leader sends it, so the receiver must get the end of the alert, whoever leads then.
+            # The next leader sends this notice, so the receiver must get the clearing too.
             self._undelivered.discard(notice.key)
 
     def postpone(self, *, maybe_delivered: bool) -> None:
-        """Postpones the notice that `begin` returned until `resume`, and with it all other notices of that alert.
-        `maybe_delivered`: the receiver may have got it."""
+        """Postpones the current notice, and all others of the same alert, until `resume`."""
         assert self.current is not None
         notice, self.current = self.current, None
         if maybe_delivered and notice.begins:
@@ -105,8 +100,7 @@ class Outbox:
         self._waiting.extendleft(reversed(called))
 
     def void_cluster_alerts(self) -> None:
-        """Drops standing alerts of the cluster, which the next leader will send. Ends of alerts stay: no other node
-        knows them."""
+        """Drops the notices of active cluster alerts, which the next leader sends. Only this node has the clearings."""
         for queue in (self._waiting, self._postponed, [self.current] if self.current is not None else []):
             for notice in [each for each in queue if each.source in SHARED and each.state != "cleared"]:
                 notice.void = True
@@ -130,13 +124,13 @@ class Outbox:
         self.settled.append(notice)
 
     def _cancel_out(self, cleared: Notice) -> bool:
-        """Whether the end of an alert need not be sent: its beginning still waited here, or was never delivered."""
+        """Whether a clearing need not be sent, because the raising was still queued or was never delivered."""
         queue = self._postponed if self._of(cleared.key, self._postponed) else self._waiting
         for last in reversed(self._of(cleared.key, queue)):
             if last.state == "cleared":
                 break
             queue.remove(last)
-            self.settled.append(last)  # that it still stands, or is worse, no longer matters
+            self.settled.append(last)  # reminders and escalations are obsolete
             if last.begins:
                 self._undelivered.discard(cleared.key)
                 if cleared.key in self._maybe_delivered:

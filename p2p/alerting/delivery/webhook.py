@@ -1,8 +1,7 @@
-"""Posts notices to incoming webhooks of Slack, whose format Mattermost, Rocket.Chat and others accept too.
+"""Posts notices to incoming webhooks in Slack's format, which Mattermost, Rocket.Chat and others also accept.
 
-``{"text": …, "metadata": {"event_type", "event_payload"}}``: the text is for people, with what Slack reads as markup
-escaped (&, <, >). Our own fields are in Slack's *message metadata*, which it accepts from incoming webhooks. Whoever
-knows a webhook's URL can write to the channel, so only its host is ever shown.
+The body has a human-readable ``text``, and the notice's fields as Slack *message metadata*. A webhook's URL is a
+credential, so only its host is ever shown.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ MAX_RETRY_AFTER_SECONDS = 86_400.0
 LATE_SECONDS = 90.0
 _MENTION = re.compile(r"@(?=(?:all|channel|everyone|here)\b)", re.IGNORECASE)
 ICONS = {"info": ":information_source:", "warning": ":warning:", "critical": ":rotating_light:"}
-_RETRY_STATUSES = frozenset({408, 425, 429})  # of the 4xx; the others are final
+_RETRY_STATUSES = frozenset({408, 425, 429})  # all other 4xx statuses are permanent failures
 
 
 class Webhook:
@@ -41,7 +40,7 @@ class Webhook:
         self._session: aiohttp.ClientSession | None = None
 
     async def send(self, notice: Notice) -> None:
-        """Raises DeliveryFailed. Its message holds neither the URL nor the response, which may repeat the URL."""
+        """Raises DeliveryFailed, whose message omits the URL and the response body, which may contain the URL."""
         if self._session is None:
             self._session = aiohttp.ClientSession(cookie_jar=aiohttp.DummyCookieJar())
         try:
@@ -62,13 +61,13 @@ class Webhook:
             who = "its proxy" if isinstance(error, aiohttp.ClientProxyConnectionError) else "it"
             raise DeliveryFailed(f"{who} cannot be reached: {why}", retry=True) from None
         except TimeoutError:
-            why = f"no answer within {self._timeout_seconds:g} s"
+            why = f"no response within {self._timeout_seconds:g} s"
             raise DeliveryFailed(why, retry=True, maybe_delivered=True) from None
         except (aiohttp.ClientError, OSError, ValueError) as error:
-            raise DeliveryFailed(f"no answer: {type(error).__name__}", retry=True, maybe_delivered=True) from None
+            raise DeliveryFailed(f"no response: {type(error).__name__}", retry=True, maybe_delivered=True) from None
         if status >= 300:
             retry = status >= 500 or status in _RETRY_STATUSES
-            raise DeliveryFailed(f"it answered {status}", retry=retry, retry_after=after if retry else 0.0)
+            raise DeliveryFailed(f"it responded with {status}", retry=retry, retry_after=after if retry else 0.0)
 
     async def close(self) -> None:
         if self._session is not None:
@@ -76,19 +75,18 @@ class Webhook:
 
 
 def proxy_of(url: str) -> str | None:
-    """The proxy that the environment names for this URL, by the rules of curl. aiohttp reads the environment only with
-    ``trust_env``, and then it also sends passwords from ``~/.netrc``."""
+    """The proxy for this URL from the environment, by curl's rules. aiohttp's ``trust_env`` is not used, because it
+    also sends passwords from ``~/.netrc``."""
     parts = urlsplit(url)
     host = parts.hostname or ""
     proxy = urllib.request.getproxies().get(parts.scheme)
     if not proxy or is_loopback(host) or urllib.request.proxy_bypass(host):
         return None
     proxy = proxy if "://" in proxy else f"http://{proxy}"
-    return proxy if urlsplit(proxy).scheme in ("http", "https") else None  # aiohttp speaks no SOCKS
+    return proxy if urlsplit(proxy).scheme in ("http", "https") else None  # aiohttp does not support SOCKS
 
 
 def body(notice: Notice) -> dict[str, object]:
-    """The JSON body of the request."""
     return {
         "text": text(notice, late_seconds=time.time() - notice.at),
         "metadata": {"event_type": f"p2p_alert_{notice.state}", "event_payload": notice.as_json()},
@@ -96,8 +94,7 @@ def body(notice: Notice) -> dict[str, object]:
 
 
 def text(notice: Notice, *, late_seconds: float = 0.0) -> str:
-    """One line for people. A late message says how late it is: "cleared" may be an hour old when the receiver was
-    away."""
+    """A human-readable line. A message that was delayed states its age."""
     where = f"`{escaped(notice.alert)}` on {escaped(notice.node)}"
     ago = f" ({duration(late_seconds)} ago)" if late_seconds >= LATE_SECONDS else ""
     if notice.state == "cleared":
@@ -116,14 +113,13 @@ def escaped(message: str) -> str:
 
 
 def duration(seconds: float) -> str:
-    """12 s, 5 min, 3.2 h."""
     if seconds < 90:
         return f"{max(seconds, 0):.0f} s"
     return f"{seconds / 60:.0f} min" if seconds < 5400 else f"{seconds / 3600:.1f} h"
 
 
 def seconds_of(retry_after: str | None) -> float:
-    """RFC 9110 §10.2.3: seconds or a date. 0 if it is neither."""
+    """Parses Retry-After (RFC 9110 §10.2.3), which is seconds or a date. Returns 0 if it is neither."""
     value = (retry_after or "").strip()
     if value.isascii() and value.isdigit():
         return min(float(value), MAX_RETRY_AFTER_SECONDS)

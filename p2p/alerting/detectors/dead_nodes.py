@@ -1,12 +1,9 @@
-"""Raises an alert for each node that died unexpectedly, with the GPUs and the jobs that were lost with it.
+"""Raises an alert for each node that died unexpectedly, listing the GPUs and jobs that were lost with it.
 
-The leader raises it when a node that worked or voted has been dead for a lease. A node that said farewell or drains has
-none, since somebody knows about it. A spot node or a leaving node has one only while it holds a vote. The alert ends
-when the node is back, when an operator drains it, takes its vote or clears the alert, and when gossip forgets the node,
-a day later.
-
-Followers remember which deaths have had an alert, so that a new leader does not repeat one that an operator has dealt
-with. When very many nodes die at once, somebody is paged twenty times and not a thousand.
+The leader raises it when a worker or voter has been dead for one lease period. Nodes that left cleanly or are draining
+get no alert, and spot or leaving nodes get one only while they are voters. The alert is cleared when the node returns,
+when an operator drains it, removes its vote or clears the alert, or when gossip forgets the node after a day. Followers
+track which deaths had an alert, so that a new leader does not repeat one that an operator cleared.
 """
 
 from __future__ import annotations
@@ -25,29 +22,27 @@ from p2p.ids import NodeId
 
 MAX_SEPARATE = 20  # dead nodes that have an alert of their own; the others share one
 SHARED_ALERT = NODE_DEAD.about("*")
-REMEMBERED_SECONDS = 86_400.0  # a death that gossip does not know, as after a restart of all nodes
+REMEMBERED_SECONDS = 86_400.0  # lifetime of an alert about a node that gossip does not know, as after a full restart
 
 
-_IN_WORDS = {  # what is wrong, and what to do
+_IN_WORDS = {  # the problem and the remedy
     Gone.FROZEN: (
-        "is frozen: its process takes connections and answers none",
-        "Wake its process, or end it and start it again",
+        "is frozen: its process has accepted connections without responding",
+        "Resume its process, or kill it and start it again",
     ),
-    Gone.ENDED: ("is dead: its machine answers, but no node has run there", "Start it again"),
+    Gone.ENDED: ("is dead: its machine responds, but no node has run there", "Start it again"),
     Gone.AWAY: (
-        "is dead: its machine has not answered",
-        "Look whether that runs and has a network, then start it again",
+        "is dead: its machine has not responded",
+        "Check the machine and its network, then start the node again",
     ),
-    Gone.UNKNOWN: ("is dead: nobody has heard of it", "Start it again"),
+    Gone.UNKNOWN: ("is dead: no node has heard from it", "Start it again"),
 }
 
 
 class Members(Protocol):
-    """What `DeadNodes` needs of `p2p.cluster.cluster`."""
-
     @property
     def given_up(self) -> Collection[tuple[str, str]]:
-        """(id, boot) of dead nodes whose vote an operator took."""
+        """(id, boot) of dead nodes whose vote an operator removed."""
         ...
 
     def members(self) -> list[Member]: ...
@@ -57,15 +52,13 @@ class Members(Protocol):
 
 
 class Death(NamedTuple):
-    """The death of a node. `boot` identifies its run; it is "" if no node has seen it since all nodes restarted."""
+    """`boot` identifies the node's process. It is "" if the node has not been seen since a full restart."""
 
     node: str
     boot: str
 
 
 class DeadNodes:
-    """See the module's docstring. Belongs to the event loop's thread."""
-
     def __init__(
         self,
         cluster: Members,
@@ -77,12 +70,12 @@ class DeadNodes:
     ) -> None:
         self._cluster, self._dispatcher, self._alerts = cluster, dispatcher, alerts
         self._missed_after_seconds, self._repair = missed_after_seconds, repair
-        self._gpus: dict[str, tuple[Any, str]] = {}  # of each node: the hash of its resources, and its GPUs in words
-        self._jobs: dict[Death, int] = {}  # most jobs since it fell silent: their leases may lapse before it is dead
-        self._alerted: set[Death] = set()  # which have had an alert
-        self._shared: set[Death] = set()  # which share one alert
+        self._gpus: dict[str, tuple[Any, str]] = {}  # by node: the hash of its resources, and a description of its GPUs
+        self._jobs: dict[Death, int] = {}  # peak job count since it went silent, as leases may lapse first
+        self._alerted: set[Death] = set()
+        self._shared: set[Death] = set()  # the deaths in SHARED_ALERT
         self._had_copy: set[str] = set()  # voters and standbys when last seen alive; they may be replaced by now
-        self.how_gone: Mapping[tuple[str, str], Gone] = {}  # as far as somebody has found out
+        self.how_gone: Mapping[tuple[str, str], Gone] = {}  # set by the health monitor
 
     def members(self) -> list[Member]:
         return self._cluster.members()
@@ -132,7 +125,7 @@ class DeadNodes:
     def _remaining(
         self, standing: dict[str, dict[str, Any]], dead: Collection[Death], now_ms: int
     ) -> dict[AlertName, str]:
-        """The standing alerts that remain, with their messages unchanged."""
+        """The active alerts that still apply, with their messages unchanged."""
         members = {member.node: member for member in self._cluster.members()}
         alive = members.keys() - {death.node for death in dead}
         deaths = {death.node: death for death in dead}
@@ -155,8 +148,8 @@ class DeadNodes:
                 yield Death(voter, ""), self._dispatcher.led_for_seconds()
 
     def _is_missed(self, node: str, member: Member | None) -> bool:
-        """Whether it held a copy of the queue or ran jobs. Any other node that announces a copy was removed before it
-        died."""
+        """Whether the node held a copy of the queue or ran jobs. Any other node that announces a copy was removed
+        before it died."""
         if node in self._cluster.voting() or node in self._had_copy:
             return True
         worked = member is not None and ("caps" in member.meta or node in self._dispatcher.leases.seen_at)
@@ -172,7 +165,7 @@ class DeadNodes:
     # -- what was lost with a node ----------------------------------------------------------------------------------
 
     def _note_gpus(self, members: Collection[Member]) -> None:
-        """Keeps the description of a node's GPUs, for gossip forgets it when the node dies."""
+        """Caches the description of each node's GPUs, because gossip drops it when the node dies."""
         known = {member.node for member in members}
         self._gpus = {node: described for node, described in self._gpus.items() if NodeId(node) in known}
         for member in members:
@@ -184,8 +177,7 @@ class DeadNodes:
                     self._gpus[member.node] = (caps, _in_words(models))
 
     def _gpus_of(self, node: str) -> str:
-        """From what the node told all others or, if it did not live long enough for that, from what it offered to this
-        leader."""
+        """Uses the node's gossip or, if it died too early for that, the capacity that it reported to this leader."""
         capacity = self._dispatcher.rounds.capacities.get(node)
         gpus = self._gpus.get(node)
         if gpus is not None or capacity is None:
@@ -202,7 +194,7 @@ class DeadNodes:
         which_run = "s, which run" if jobs != 1 else ", which runs"
         jobs_lost = f"{jobs} job{which_run} again elsewhere if it stays away" if jobs else ""
         lost = [part for part in (vote, self._gpus_of(node), jobs_lost) if part]
-        losses = f" It took along {' and '.join(filter(None, [', '.join(lost[:-1]), lost[-1]]))}." if lost else ""
+        losses = (f" The cluster lost {' and '.join(filter(None, [', '.join(lost[:-1]), lost[-1]]))}.") if lost else ""
         how = self.how_gone.get(death, Gone.UNKNOWN)
         says, fix = _IN_WORDS[how]
         line = ""
@@ -210,7 +202,7 @@ class DeadNodes:
             line = self._repair.wake(node) if how is Gone.FROZEN else self._repair.start(node)
         return (
             f"node {node} {says} since {since}.{losses} {fix}{f': {line}' if line else ''}; "
-            f"if nobody wants it back: p2pctl alerts clear {NODE_DEAD.about(node)}"
+            f"if it is no longer needed: p2pctl alerts clear {NODE_DEAD.about(node)}"
         )
 
 

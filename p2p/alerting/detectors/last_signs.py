@@ -1,7 +1,7 @@
-"""Finds out how a dead node is gone: its process is frozen, or has ended, or its machine cannot be reached.
+"""Determines whether a dead node's process is frozen or has exited, or its machine is unreachable.
 
-Each needs something else of a person, and gossip cannot tell them apart. The kernel can: it accepts connections for a
-process that is stopped, swapped out or hangs on a disk, and refuses them where no process listens.
+Gossip cannot distinguish these, but a TCP connection can: the kernel accepts it for a process that is stopped, swapped
+out or blocked on a disk, and refuses it if no process listens.
 """
 
 from __future__ import annotations
@@ -18,16 +18,14 @@ AT_ONCE = 20
 
 
 class Gone(StrEnum):
-    """How a node is gone."""
-
     FROZEN = "frozen"
     ENDED = "ended"
     AWAY = "away"
-    UNKNOWN = ""  # it has no address, or answers: then only gossip does not reach it
+    UNKNOWN = ""  # it has no address, or responds to everything except gossip
 
 
 class LastSigns:
-    """`how` has the dead nodes, by id and boot. Each is asked once, soon after it died."""
+    """Probes each dead node once. `how` holds the results by (id, boot)."""
 
     def __init__(self, peers: PeerClient) -> None:
         self._peers = peers

@@ -1,5 +1,4 @@
-"""Says why a voter sees no leader, and what brings one back: the text of the alert ``no_leader``. When there is that
-alert is decided by `p2p.loops.alert_watch`."""
+"""The message of the ``no_leader`` alert, with cause and remedy. `p2p.loops.alert_watch` raises the alert."""
 
 from __future__ import annotations
 
@@ -11,20 +10,18 @@ from p2p.cluster.membership.member import Member, State
 from p2p.ids import NodeId
 
 SHOWN = 5
-MEANS = "Nothing can be submitted; jobs run on."
-LOOK = f"{MEANS} Look with p2pctl doctor"
+MEANS = "Nothing can be submitted; running jobs continue."
+LOOK = f"{MEANS} Run p2pctl doctor"
 
 
 class Voters(Protocol):
-    """What is needed of `p2p.cluster.cluster`."""
-
     def members(self) -> list[Member]: ...
     def voting(self) -> Collection[str]: ...
     def unreached_voters(self) -> list[NodeId] | None: ...
 
 
 def no_leader_text(cluster: Voters, repair: RepairLines) -> Callable[[], str]:
-    """What says it, at any time; "" while it is not known yet which voters are there."""
+    """Returns a function that builds the message, or "" while it is unknown which voters are reachable."""
 
     def says() -> str:
         voters, unreached = cluster.voting(), cluster.unreached_voters()
@@ -33,12 +30,12 @@ def no_leader_text(cluster: Voters, repair: RepairLines) -> Callable[[], str]:
             return ""
         needed = len(voters) // 2 + 1 - (len(voters) - len(silent))
         if needed <= 0:
-            return f"there is no leader, though enough voters are there. {LOOK}"
+            return f"there is no leader, although enough voters are reachable. {LOOK}"
         names = sorted(silent)
         named = (
             " and ".join(names) if len(names) < 3 else ", ".join(names[:SHOWN]) + (", …" if len(names) > SHOWN else "")
         )
-        gone = f"there is no leader: {named} {'do' if len(names) > 1 else 'does'} not answer, and a majority needs "
+        gone = f"there is no leader: {named} {'do' if len(names) > 1 else 'does'} not respond, and a majority needs "
         gone += f"{needed} of them" if len(names) > 1 else "it"
         line = next(filter(None, map(repair.start, names)), "")
         start = f"Start {'one' if needed == 1 and len(names) > 1 else 'them' if len(names) > 1 else 'it'} again"

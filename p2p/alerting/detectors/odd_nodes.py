@@ -1,7 +1,7 @@
-"""Alerts about nodes that differ from the others: one that runs other code, one that cannot be let in.
+"""Alerts about nodes that run different code, have a wrong clock, or were rejected when they tried to join.
 
-The leader raises them. During an upgrade it is normal that code differs, so that alert begins as `info`, which only the
-pages show, and grows if it lasts. Any other node that has refused one tells the leader.
+The leader raises them, and followers report their rejections to it. Different code is normal during an upgrade, so that
+alert starts as `info` and escalates if it lasts.
 """
 
 from __future__ import annotations
@@ -23,8 +23,6 @@ SHOWN = 5
 
 
 class OddNodes:
-    """`look` is called every few seconds."""
-
     def __init__(self, cluster: Cluster, peers: PeerClient, alerts: AlertBook, repair: RepairLines) -> None:
         self._cluster, self._peers, self._alerts, self._repair = cluster, peers, alerts, repair
 
@@ -43,7 +41,7 @@ class OddNodes:
         wrong = self._cluster.clocks.wrong(len(self._cluster.names()))
         if not wrong:
             return {}
-        node, ahead = next(iter(wrong.items()))  # by name: which one it is must not waver
+        node, ahead = next(iter(wrong.items()))  # sorted by name, so the choice is stable
         more = f", and {len(wrong) - 1} more are wrong" if len(wrong) > 1 else ""
         which = "ahead of" if ahead > 0 else "behind"
         fix = f"Set it: {self._repair.on_machine(node, SET_CLOCK)}"
@@ -56,12 +54,12 @@ class OddNodes:
         try:
             await self._peers.call("POST", address, "/peer/refused", {"nodes": refused}, seconds=TELL_SECONDS)
         except (PeerUnreachable, PeerRefused):
-            pass  # it is told again in the next turn; a leader of an earlier release does not listen
+            pass  # retried in the next iteration; a leader of an older release has no such endpoint
 
 
 def other_code(members: Iterable[Member], restart: Callable[[str], str] = lambda node: "") -> str:
-    """Which living nodes run other code than most that have the same version; empty if none does. An upgrade to another
-    version is no riddle: the versions show it. `restart` has the line that restarts a node."""
+    """Describes the live nodes whose code differs from the majority of the same version, or returns "". `restart`
+    returns the command that restarts a node."""
     codes = {
         str(m.node): (m.meta.get("version"), m.meta["code"])
         for m in members
@@ -78,6 +76,6 @@ def other_code(members: Iterable[Member], restart: Callable[[str], str] = lambda
     runs = "runs" if len(odd) == 1 else "run"
     line = restart(odd[0]) if len(odd) == 1 else ""
     return (
-        f"{named} {runs} other code than the rest, under the same version. Install the same there and restart"
+        f"{named} {runs} different code from the other nodes with the same version. Install the same code and restart"
         f"{f': {line}' if line else ''}; in a fleet: p2pctl fleet upgrade"
     )

@@ -1,8 +1,7 @@
-"""The shell lines that repair another node, as alerts name them: start it, wake it, set its clock. Whoever pastes one
-may sit at any machine of the cluster, so a line for another machine goes there by ssh.
+"""The shell commands that alerts suggest for repairing another node. Commands for another machine use ssh.
 
-Nodes tell with their resources how they were started. What a node has told is kept here, for gossip forgets it when the
-node dies. A node that runs no jobs tells nothing.
+Workers announce how they were started along with their resources. That is cached here, because gossip drops it when the
+node dies.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from p2p.cluster.membership.member import Member, State
 
 
 class _Known(NamedTuple):
-    """What a node has told of its process. `told` changes when that does."""
+    """A node's process. `told` is the hash of the resources that this was read from."""
 
     told: Any
     pid: int
@@ -33,7 +32,7 @@ class RepairLines:
         self._hosts: dict[str, str] = {}
 
     def note(self, members: Iterable[Member]) -> None:
-        """Takes what the living nodes tell, and of a dead one what it had told, if that is not known yet."""
+        """Caches the announcements of live nodes, and of dead ones that are not cached yet."""
         members = list(members)
         names = {str(member.node) for member in members}
         self._known = {node: known for node, known in self._known.items() if node in names}
@@ -51,24 +50,24 @@ class RepairLines:
                 )
 
     def start(self, node: str) -> str:
-        """Starts it again; empty if nobody knows how."""
+        """The command that starts the node, or "" if it is unknown."""
         known = self._known.get(node)
         return self.on_machine(node, known.start) if known is not None and known.start else ""
 
     def restart(self, node: str) -> str:
-        """Ends it and starts it again; its jobs run on. Empty if nobody knows how."""
+        """The command that restarts the node while its jobs continue, or "" if it is unknown."""
         known = self._known.get(node)
         folder, _, start = known.start.partition(" && ") if known is not None else ("", "", "")
         stop = start.replace(" node start", " node stop", 1)
         return self.on_machine(node, f"{folder} && {stop} && {start}") if start else ""
 
     def wake(self, node: str) -> str:
-        """Continues its process, if that was stopped; empty if nobody knows which it is."""
+        """The command that resumes the node's stopped process, or "" if the pid is unknown."""
         known = self._known.get(node)
         return self.on_machine(node, f"kill -CONT {known.pid}") if known is not None and known.pid > 1 else ""
 
     def on_machine(self, node: str, command: str) -> str:
-        """The command as it is, if this node's machine is that one's too."""
+        """Wraps the command in ssh unless the node is on this machine."""
         host, own = self._hosts.get(node), (self._address() or "").rpartition(":")[0]
         return command if host is None or host == own else f"ssh {shlex.quote(host.strip('[]'))} {shlex.quote(command)}"
 

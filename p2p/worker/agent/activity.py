@@ -16,8 +16,7 @@ from p2p.worker.gpu.devices import IDLE_BELOW
 def activity_of(
     job: LocalJob, sample: ActivitySample | None, progress: bytes | None, gpu_use: float | None
 ) -> ActivityReport:
-    """What a heartbeat reports of one attempt. `gpu_use` is in per cent; None if it cannot be measured, and then the
-    job counts as busy."""
+    """`gpu_use` is in percent. If it is None (unknown), a job with GPUs counts as busy."""
     busy = bool(job.gpus) and (gpu_use is None or gpu_use >= IDLE_BELOW)
     if sample is None:
         return ActivityReport(job.id, job.attempt, busy=busy or job.moves_files, progress=job.held_progress)
@@ -38,7 +37,7 @@ def activity_of(
 
 
 def gpu_use_of(allocations: Allocations) -> dict[Key, float]:
-    """How much each attempt uses of its GPUs, in per cent. Attempts whose use cannot be measured are left out."""
+    """Each attempt's GPU utilization in percent, if it can be measured."""
     reading = allocations.read_gpus()
     if reading is None:
         return {}
@@ -49,11 +48,10 @@ def gpu_use_of(allocations: Allocations) -> dict[Key, float]:
 
 
 def changed_progress(jobs: list[LocalJob], samples: dict[Key, ActivitySample]) -> dict[Key, bytes]:
-    """The progress files that have changed since they were last read.
+    """Returns the progress files that have changed, and logs their numbers for curves.
 
-    A half-written file is read again next time. If it is still invalid then and has not changed, the error is reported
-    in place of the progress, since its author waits for it. A problem with the checkpoint is reported beside the
-    progress; once it is solved, the progress is reported again without it. The numbers are kept, for curves.
+    An invalid file may be half-written, so its error is reported only if it is unchanged at the next read. Checkpoint
+    problems are reported along with the progress, which is sent again when they change.
     """
     changed: dict[Key, bytes] = {}
     for job in jobs:

@@ -1,4 +1,4 @@
-"""Delivers the results of ended attempts to the leader: what is reported of each, and which it has not taken yet."""
+"""Builds the results of finished attempts and delivers them to the leader."""
 
 from __future__ import annotations
 
@@ -34,21 +34,20 @@ from p2p.worker.job_folders import note_end
 REPORT_BATCH = 500
 REPORT_BYTES = 4 << 20  # of results and checkpoints in one report
 OUTPUTS_NOT_STORED = "outputs_not_stored"
-NO_FAILURE = UNSPENT | {"cancelled", "stale", "lease_lost", "runner_stopped"}  # causes that somebody asked for
+NO_FAILURE = UNSPENT | {"cancelled", "stale", "lease_lost", "runner_stopped"}  # causes that were requested
 
 
 class _Looked(NamedTuple):
-    """What the folders of ended attempts hold."""
+    """The contents of the folders of finished attempts."""
 
-    left: list[AttemptReport]  # have files that are not kept yet
+    left: list[AttemptReport]  # have files that are not stored yet
     logs: list[LogSource]  # seen for the first time
     urgent: set[Key]  # whose results wait for these logs
     items: tuple[AttemptDone, ...]  # results that wait for nothing
 
 
 class ResultOutbox:
-    """Results that no leader has taken yet. The runner keeps each one on disk until it is acknowledged, so no result is
-    lost with a report."""
+    """Results that no leader has accepted yet. The runner keeps each one on disk until it is acknowledged."""
 
     def __init__(
         self,
@@ -58,7 +57,6 @@ class ResultOutbox:
         files: JobFiles | None = None,
         logs: JobLogs | None = None,
     ) -> None:
-        """`files` keeps what jobs have left, and `logs` their logs; without them nothing is kept."""
         self._dispatcher, self._allocations, self._stats = dispatcher, allocations, stats
         self._files, self._logs = files, logs
         self._logs_seen: set[Key] = set()
@@ -76,7 +74,7 @@ class ResultOutbox:
         self.added.set()
 
     def _save_files(self, files: JobFiles, report: AttemptReport) -> None:
-        """The end of an attempt that has left files is reported once they are kept."""
+        """Defers the result until the attempt's files are stored."""
         del self._reports[report.key]
         files.save(self._allocations.jobs[report.key], report, lambda: self.add(report))
 
@@ -113,8 +111,7 @@ class ResultOutbox:
         return _Looked(list(left.values()), sources, urgent, collect_results(self._allocations, ready))
 
     async def deliver(self, runner: RunnerClient) -> None:
-        """Reports a batch to the leader, then acknowledges it to the runner. If either raises, the batch stays in the
-        outbox."""
+        """Reports a batch to the leader, then acknowledges it to the runner. On any error it stays in the outbox."""
         keys = list(self._reports)[:REPORT_BATCH]
         ended = [(self._reports[key], self._allocations.jobs[key]) for key in keys]
         files, logs = self._files, self._logs
@@ -131,7 +128,7 @@ class ResultOutbox:
         answers = await self._dispatcher.finish(items)
         refused = sum(answer is not None for answer in answers)
         self._stats["jobs_reported"] += len(keys) - refused
-        self._stats["reports_refused"] += refused  # of stale attempts: another worker has the job, or it was cancelled
+        self._stats["reports_refused"] += refused  # stale attempts: the job was reassigned or cancelled
         await runner.ack(keys)
         self.ended.update(["completed" if item.ok else item.cause for item in items])
         for key in keys:
@@ -156,8 +153,7 @@ def collect_results(allocations: Allocations, ended: list[tuple[AttemptReport, L
 
 
 def result_of(allocations: Allocations, report: AttemptReport, job: LocalJob) -> AttemptDone:
-    """What the leader is told of an ended attempt. Reads ``result.json``, and ``checkpoint.json`` if the attempt did
-    not complete."""
+    """Builds an attempt's result. Reads ``result.json``, and ``checkpoint.json`` if the attempt did not complete."""
     ok = completed(report) and not job.storage_failure
     error = job.storage_failure or report.error
     result: bytes | None = None
@@ -167,7 +163,7 @@ def result_of(allocations: Allocations, report: AttemptReport, job: LocalJob) ->
         try:
             result = read_json(f"{job.directory}/result.json", MAX_RESULT_BYTES, warnings)
         except ValueError as problem:
-            # Exit 0 completes whatever its files hold: a day's training is not repeated for an unreadable result.
+            # Exit code 0 always completes the job: an unreadable result must not repeat a day of training.
             warnings.append(f"{job_warnings.RESULT_DROPPED}{problem}")
         try:
             if not ok:
@@ -177,11 +173,11 @@ def result_of(allocations: Allocations, report: AttemptReport, job: LocalJob) ->
         if ok and (gaps := progress_log.gaps(job.directory)):
             warnings.append(job_warnings.CURVES_INCOMPLETE + ", ".join(gaps))
     if not ok and error is None:
-        error = f"it ended with {report.reason}"
+        error = f"it finished with {report.reason}"
     if not ok and report.reason == "exit" and not job.gets_folder:
         error = f"{error}; submit it with a folder to see what it prints"
     if report.reason == "timeout" and python_stack.kept(job.folder):
-        error = f"{error}; where it was in its code: p2pctl logs ID --stack"
+        error = f"{error}; for its stack trace: p2pctl logs ID --stack"
     if job.stop_reason is not None and report.reason != "exit":
         error = f"{error}: {job.stop_reason}"
     over_mb = report.usage.get("over_memory_mb", 0)
@@ -218,7 +214,6 @@ def result_of(allocations: Allocations, report: AttemptReport, job: LocalJob) ->
 
 
 def _ran_out_of_gpu_memory(job: LocalJob, error: str) -> bool:
-    """Looks in the last lines that the runner kept and, if the job had a GPU, further back in its stderr."""
     if is_cuda_oom(error):
         return True
     return bool(job.gpus) and is_cuda_oom(read_end(job.folder / "stderr", TAIL_BYTES))

@@ -53,7 +53,6 @@ def start_folder(job: LocalJob) -> bytes:
 
 
 def record_start(job: LocalJob) -> None:
-    """Writes the manifest. Raises OSError."""
     if not has_work_folder(job):
         return
     found = {path: _version(status) for path, status in _walk(job)}

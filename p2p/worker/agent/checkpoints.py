@@ -1,8 +1,7 @@
-"""Sends the checkpoints of running jobs to the journal, so that they survive the death of their machine.
+"""Sends the ``checkpoint.json`` of running jobs to the journal, so that it survives the loss of their machine.
 
-Decides which ``checkpoint.json`` is sent, and when: one that is new and complete, of a gang only its first member's,
-and after the first one of an attempt at most about once a minute. What a job leaves when it ends travels with its
-result (`attempt_results`).
+A new and complete checkpoint is sent at most about once a minute, and for a gang only that of rank 0. The final
+checkpoint is sent with the result (`attempt_results`).
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ from p2p.worker.allocations import CHECKPOINT_FILE, MAX_CHECKPOINT_BYTES, Key, L
 log = logging.getLogger(__name__)
 
 INTERVAL_SECONDS = 60.0
-TOGETHER_SECONDS = 30.0  # after its last one, a job joins another that is due: one journal entry for both
+TOGETHER_SECONDS = 30.0  # this long after its last checkpoint, a job may join the journal entry of one that is due
 BATCH_BYTES = 4 << 20  # in one journal entry; the rest follows in the next one
 Stamp = tuple[int, int, int]
 
@@ -30,7 +29,7 @@ class _Sent:
     """The newest checkpoint of one attempt that the leader has."""
 
     body: bytes | None  # the newest one in the journal; at first the one that the previous attempt left
-    at: float | None = None  # when it was sent, in seconds of the clock; None: this attempt has sent none yet
+    at: float | None = None  # when it was sent; None if this attempt has sent none
     seen: Stamp | None = None  # the version of the file that need not be read again
     bad: Stamp | None = None  # the version of the file that could not be read
 
@@ -42,8 +41,7 @@ class _Checkpoint(NamedTuple):
 
 
 class Checkpoints:
-    """The checkpoints of all attempts on this node. The `send` that it is given writes some to the journal, and raises
-    if that failed."""
+    """`send` writes checkpoints to the journal, and raises on failure."""
 
     def __init__(self, send: Callable[[tuple[Began, ...]], Awaitable[None]], clock: Callable[[], float]) -> None:
         self._send, self._clock = send, clock
@@ -78,9 +76,9 @@ class Checkpoints:
         try:
             body = read_json(path, MAX_CHECKPOINT_BYTES)
         except ValueError as problem:
-            # A file that is still invalid at the second look is not half-written: the progress carries the problem.
+            # A file that is unchanged and still invalid is not half-written, so the problem is reported.
             if sent.bad == stamp != sent.seen:
-                log.warning("job %s, attempt %d: its checkpoint is not taken: %s", *job.key, problem)
+                log.warning("job %s, attempt %d: its checkpoint is rejected: %s", *job.key, problem)
                 job.checkpoint_problem, sent.seen = str(problem), stamp
             sent.bad = stamp
             return None
@@ -93,7 +91,7 @@ class Checkpoints:
         return _Checkpoint(job, body, stamp)
 
     async def send(self, checkpoints: list[_Checkpoint]) -> None:
-        """Raises what the leader's dispatcher raises; then they remain due."""
+        """If this raises, the checkpoints remain due."""
         await self._send(tuple(Began(*each.job.key, each.job.started_ms or 0, each.body) for each in checkpoints))
         now = self._clock()
         for each in checkpoints:
@@ -106,7 +104,6 @@ def _inherited(job: LocalJob) -> bytes | None:
 
 
 def _stamp(path: Path) -> Stamp | None:
-    """Identifies a version of the file: it stays the same until the file is written again."""
     try:
         status = path.lstat()
     except OSError:

@@ -1,10 +1,7 @@
-"""Lets the worker of any node call the leader's dispatcher: directly where this node leads, else over HTTP, as msgpack
-(``POST /peer/desk/<call>``).
+"""Calls the leader's dispatcher: directly on the leader, and otherwise as msgpack over ``POST /peer/desk/<call>``.
 
-A call that is under way when the leader changes ends at once, so that the worker asks the new leader as soon as this
-node knows it. Nothing is retried here; `WorkerPullLoop` knows which calls may be repeated.
-
-`serve` is the other side: it carries out such calls on the leader.
+A call in progress is aborted when the leader changes. Nothing is retried here, because only `WorkerPullLoop` knows
+which calls are safe to repeat. `serve` is the leader's side.
 """
 
 from __future__ import annotations
@@ -38,8 +35,6 @@ PATH = "/peer/desk"
 
 
 class LeaderDispatcher(Protocol):
-    """What a worker needs of the leader's dispatcher."""
-
     def update_capacity(self, capacity: WorkerCapacity) -> None: ...
     def claim(self, worker: str, *, wait_seconds: float) -> Awaitable[tuple[list[dict[str, Any]], list[Notice]]]: ...
     def heartbeat(
@@ -57,7 +52,7 @@ class LeaderDispatcher(Protocol):
 
 
 class DispatcherClient:
-    """Belongs to the event loop. Raises Refused (503) while nobody is known to lead."""
+    """Not thread-safe. Raises Refused (503) while no leader is known."""
 
     def __init__(self, node: str, dispatcher: Dispatcher, leadership: LeaderTracker, peers: PeerClient) -> None:
         self._node, self._local, self._leadership, self._peers = node, dispatcher, leadership, peers
@@ -68,7 +63,7 @@ class DispatcherClient:
 
     @property
     def mark(self) -> str:
-        """What the leader has decided about this node: "cordoned", "draining", or nothing."""
+        """This node's maintenance state: "cordoned", "draining" or ""."""
         return self._local.rounds.unschedulable.get(self._node, "") if self._local.leads else self._mark
 
     def mono_ms(self) -> int:
@@ -95,9 +90,9 @@ class DispatcherClient:
         if self._local.leads:
             if self._capacity is not None:
                 self._local.update_capacity(self._capacity)
-            self._mark = self.mark  # used between the loss of leadership and the first answer of the next leader
+            self._mark = self.mark  # used from the loss of leadership until the next leader responds
             return await self._local.claim(worker, wait_seconds=wait_seconds)
-        assert self._capacity is not None, "a worker states its room before it claims"
+        assert self._capacity is not None, "a worker must report its capacity before it claims"
         self._claiming = True
         try:
             body = {"worker": worker, **capacity_message(self._capacity), "wait_seconds": wait_seconds}
@@ -105,7 +100,7 @@ class DispatcherClient:
         finally:
             self._claiming = False
             if self._capacity_task is not None:
-                self._capacity_task.cancel()  # no claim waits there any more
+                self._capacity_task.cancel()
                 self._capacity_task = None
         self._mark = str(response.get("mark", ""))
         return response["jobs"], [Notice(*item) for item in response["doomed"]]
@@ -122,7 +117,7 @@ class DispatcherClient:
         return [AttemptId(*attempt) for attempt in stale], [AttemptId(*attempt) for attempt in cancelled]
 
     async def keep(self, worker: str, saved: tuple[Began, ...]) -> None:
-        """Makes the checkpoints of running attempts durable. A leader of an earlier build refuses this (404)."""
+        """Makes the checkpoints of running attempts durable. An older leader responds with 404."""
         if self._local.leads:
             await self._local.keep(worker, saved)
             return
@@ -136,7 +131,7 @@ class DispatcherClient:
         return SnapshotReceipt(response["serials"], response["clock_ms"])
 
     async def keep_logs(self, worker: str, root: str, items: Sequence[AttemptLog]) -> None:
-        """See `log_keeper.keep_logs`. A leader of an earlier build refuses this (404)."""
+        """See `log_keeper.keep_logs`. An older leader responds with 404."""
         if self._local.leads:
             await keep_logs(self._local, worker, root, items)
             return
@@ -149,8 +144,7 @@ class DispatcherClient:
         return {(job["id"], job["attempt"]): job for job in response["jobs"]}
 
     async def leave(self, worker: str, seconds: float) -> None:
-        """The machine of this node is taken away in `seconds`: it gets no new jobs, and what still runs then goes
-        elsewhere."""
+        """Announces that this machine is reclaimed in `seconds`. It gets no new jobs, and the rest are moved."""
         if self._local.leads:
             await self._local.leave(worker, seconds)
             return
@@ -179,7 +173,7 @@ class DispatcherClient:
         return dict((await self._call("holders", {"roots": list(roots)}, CALL_SECONDS))["holders"])
 
     async def needed_files(self, roots: Sequence[str]) -> set[str]:
-        """Those of these trees that a name or a job needs."""
+        """The trees among `roots` that a name or a job needs."""
         if self._local.leads:
             return await self._local.ask(lambda reader: reader.files.needed(roots))
         return set((await self._call("needed_files", {"roots": list(roots)}, CALL_SECONDS, "needed"))["needed"])
@@ -192,7 +186,7 @@ class DispatcherClient:
         return set((await self._call("surplus_files", body, CALL_SECONDS, "surplus"))["surplus"])
 
     async def missing_files(self, roots: Sequence[str]) -> dict[str, Absence]:
-        """Those of these needed trees that no live node has, and why."""
+        """The needed trees among `roots` that no live node has, and why."""
         body = {"roots": list(roots)}
         if self._local.leads:
             response = await _missing_files(self._local, body)
@@ -208,11 +202,10 @@ class DispatcherClient:
         return [Refused(no[0], no[1], field=no[2]) if no is not None else None for no in response["answers"]]
 
     async def _call(self, call: str, body: dict[str, Any], seconds: float, *required: str) -> dict[str, Any]:
-        """Calls the leader; the response must have lists under the `required` names. Gives up as soon as another node
-        leads."""
+        """Calls the leader. The response must have a list under each `required` key."""
         leader = self._leadership.leader
         if leader.node is None or leader.address is None or leader.node == self._node:
-            raise Refused(503, "nobody is known to lead; nothing was done")
+            raise Refused(503, "no leader is known; nothing was done")
         request = self._peers.call("POST", leader.address, f"{PATH}/{call}", body, seconds=seconds)
         try:
             response = await self._leadership.unless_deposed(request)
@@ -227,13 +220,12 @@ class DispatcherClient:
                 raise OutcomeUnknown(error.detail) from None
             raise Refused(error.status, error.detail, field=error.field or "") from None
         if not isinstance(response, dict) or any(not isinstance(response.get(name), list) for name in required):
-            raise OutcomeUnknown(f"leader {leader.node} gives an answer that this version cannot read")
+            raise OutcomeUnknown(f"leader {leader.node} sent a response that this version cannot read")
         return response
 
 
 def _shortened(item: Began | AttemptDone, later: int) -> tuple[Any, ...]:
-    """Without those of its last fields that are not set: leaders of an earlier build do not know these `later` ones,
-    and could not read the report."""
+    """Drops up to `later` unset trailing fields, which older leaders cannot read."""
     length = len(item)
     while length > len(item) - later and item[length - 1] is None:
         length -= 1
@@ -241,8 +233,7 @@ def _shortened(item: Began | AttemptDone, later: int) -> tuple[Any, ...]:
 
 
 def capacity_message(capacity: WorkerCapacity) -> dict[str, Any]:
-    """The capacity as a call carries it. Leaders of an earlier build ignore every field but ``room``, and could not
-    read more fields inside it."""
+    """Encodes a capacity. New fields go beside ``room``, because older leaders reject unknown fields inside it."""
     offers = [offer for offer in (capacity.free, capacity.total) if offer is not None]
     alone = sorted({gpu.uuid for offer in offers for gpu in offer.gpus if gpu.alone})
     features = sorted(capacity.free.features)
@@ -250,7 +241,7 @@ def capacity_message(capacity: WorkerCapacity) -> dict[str, Any]:
 
 
 def capacity_of(body: dict[str, Any]) -> WorkerCapacity:
-    """Raises KeyError, TypeError or ValueError for what `capacity_message` does not make."""
+    """Decodes `capacity_message`. Raises KeyError, TypeError or ValueError."""
     capacity, alone = unpack_capacity(body["room"]), frozenset(body.get("alone", ()))
     # The first two releases send no features. Only the second one sends ports.
     features = frozenset(map(str, body.get("features", SECOND_RELEASE if "ports" in body else FIRST_RELEASE)))
@@ -278,7 +269,6 @@ def _packed(offer: Offer) -> dict[str, Any]:
 
 
 def unpack_capacity(value: Any) -> WorkerCapacity:
-    """Raises KeyError, TypeError or ValueError for what `pack_capacity` does not make."""
     free, total, max_jobs = value
     return WorkerCapacity(_offer(free), _offer(total) if total is not None else None, int(max_jobs))
 
@@ -317,9 +307,8 @@ async def _heartbeat(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, 
 
 
 def _oldest(beats: list[Beat], ids: list[str]) -> list[tuple[str, int]]:
-    """The attempts that a leader of an earlier build means by a list of job ids. A node may hold two attempts of a job
-    while the older one, which is fenced off, is still being ended. An id that is listed once means the oldest attempt;
-    one that is listed twice means the two oldest."""
+    """Maps the job ids in an older leader's response to attempts. A node may hold two attempts of a job while the
+    fenced one is still stopping, so an id that is listed n times means the n oldest."""
     left = sorted((beat.activity.job, beat.activity.attempt) for beat in beats)
     found = []
     for id in ids:

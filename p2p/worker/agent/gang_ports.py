@@ -1,9 +1,7 @@
-"""Ports where the members of a gang can reach its first member: known to be free, and kept free until its process
-starts.
+"""Reserves the ports at which the members of a gang reach rank 0.
 
-The leader tells all members of a gang one port before any of them runs. So each node that may run the first member
-reports beforehand which ports it holds. A port that was only computed might belong to another program; then the whole
-gang would fail, again and again.
+The leader assigns the port before any member runs, so each node reports in advance which ports it holds. An unchecked
+port might belong to another program, and the gang would then fail on every attempt.
 """
 
 from __future__ import annotations
@@ -12,10 +10,9 @@ import random
 import socket
 from collections.abc import Collection, Sequence
 
-# Right below those that kernels hand out to outgoing connections, and above what people choose for their services: a
-# node that is down must find its own port free when it starts again.
+# Just below the ephemeral range, and above the ports that services (including a restarting node) usually use.
 PORTS: Sequence[int] = range(32_000, 32_768)
-AT_ONCE = 4  # gangs whose first member one claim may bring here; a further gang gets an unchecked port
+AT_ONCE = 4  # ports held; further gangs in the same claim get an unchecked port
 TRIES = 100
 
 
@@ -30,8 +27,8 @@ class GangPorts:
         return tuple(self._held)
 
     def refill(self, promised: Collection[int]) -> None:
-        """Takes new ports, but none of `promised`: those of gangs that have started here and may not listen yet."""
-        if len(self._held) >= AT_ONCE:  # as nearly always: no ports need be drawn
+        """Reserves new ports, except for `promised`: those of gangs that have started but may not be listening yet."""
+        if len(self._held) >= AT_ONCE:
             return
         for port in random.sample(PORTS, min(TRIES, len(PORTS))):
             if len(self._held) >= AT_ONCE:
@@ -51,7 +48,7 @@ class GangPorts:
 
 
 def _bound(port: int) -> socket.socket | None:
-    """A socket on every address of this machine, of both families where there are two; None if the port is taken."""
+    """A socket bound to all addresses (dual-stack if possible), or None if the port is in use."""
     dual_stack = socket.has_dualstack_ipv6()
     bound = socket.socket(socket.AF_INET6 if dual_stack else socket.AF_INET)
     try:

@@ -15,12 +15,12 @@ from p2p.worker.agent.activity import activity_of, changed_progress, gpu_use_of
 from p2p.worker.agent.dispatcher_client import LeaderDispatcher
 from p2p.worker.allocations import Allocations, Key, LocalJob
 
-BEAT_GAP_SECONDS = 0.05  # a start is reported at once, together with others of that moment
+BEAT_GAP_SECONDS = 0.05  # starts within this time are reported together
 STRICT_SHARE = 0.8  # of a lease: a strict job is stopped this long after the last renewal
 
 
 class Heartbeats:
-    """Reports all attempts every `heartbeat_seconds`, and one that has just started at once."""
+    """Reports all attempts every `heartbeat_seconds`, and a newly started one immediately."""
 
     def __init__(
         self,
@@ -33,8 +33,6 @@ class Heartbeats:
         stop: Callable[[list[Notice]], Awaitable[None]],
         on_error: Callable[[Exception], None],
     ) -> None:
-        """`sample` measures all running attempts, `stop` ends some of them, `on_error` is given the failure of a
-        heartbeat."""
         self._dispatcher, self._allocations = dispatcher, allocations
         self._heartbeat_seconds, self._lease_seconds = heartbeat_seconds, lease_seconds
         self._sample, self._stop, self._on_error = sample, stop, on_error
@@ -43,7 +41,7 @@ class Heartbeats:
         self._renewed_at = 0  # when the last complete heartbeat that got a response was sent
 
     def poke(self) -> None:
-        """Reports at once that an attempt has started."""
+        """Triggers a report of newly started attempts."""
         self._attempt_started.set()
 
     @property
@@ -59,7 +57,6 @@ class Heartbeats:
         await wait_for_event(self._renewed, self._heartbeat_seconds)
 
     async def run(self) -> None:
-        """Renews all leases each period, and reports starts as they happen."""
         loop = asyncio.get_running_loop()
         next_full = loop.time()
         while True:

@@ -40,8 +40,8 @@ from p2p.worker.job_folders import INPUT_COPIES
 BLOCK_BYTES = 4096
 REUSED_BYTES = 16 << 20  # a smaller input is simply copied for each job
 LARGE_BYTES = 256 << 20
-IDLE_SECONDS, LARGE_IDLE_SECONDS = 600.0, 86_400.0  # an unused copy is kept for so long
-FREE_SHARE = 0.1  # unused copies are deleted while less of the disk is free
+IDLE_SECONDS, LARGE_IDLE_SECONDS = 600.0, 86_400.0  # how long an unused copy is kept
+FREE_SHARE = 0.1  # unused copies are deleted while less than this fraction of the disk is free
 RESERVE_BYTES = 256 << 20  # a copy leaves this much of the disk free
 BACKDATE_SECONDS = 2  # a write changes a file's time even where timestamps are this coarse
 
@@ -180,7 +180,7 @@ class InputCopies:
     # -- deleting ----------------------------------------------------------------------------------------------------
 
     def free(self, free_bytes: int, *, parked_only: bool = False) -> int:
-        """Deletes idle copies, the oldest first, until so much of the disk is free. Returns the bytes still lacking.
+        """Deletes idle copies, oldest first, until `free_bytes` are free. Returns the bytes still lacking.
         `parked_only` spares the attempts' folders, and is safe before the node knows which attempts are running."""
         with self._lock:
             names = [name for name in self._idle() if name.endswith("+") or not parked_only]
@@ -242,7 +242,6 @@ class InputCopies:
 
 
 def _make_skeleton(tree: Tree, top: bytes) -> None:
-    """Creates the directories and links of a tree."""
     for path, entry in sorted(item for item in tree.by_path().items() if item[1] is None or item[1].is_link):
         if entry is None:
             with suppress(FileExistsError):

@@ -1,9 +1,8 @@
-"""The files of jobs on this node: what must be in place before an attempt starts, and what is kept when it has ended.
+"""Prepares an attempt's files before it starts, and stores them after it finishes.
 
-`work_folder` builds the directory that a job starts in, and `job_snapshots` restores and protects what it writes. Its
-outputs (`job_outputs`) are published together with its result, once as many nodes have them as the settings say.
-If other nodes refuse their copies, the job completes with a warning. If this node cannot store the outputs at all, the
-attempt fails and says where they are.
+`work_folder` builds the working directory, and `job_snapshots` restores and protects what the job writes. Its outputs
+(`job_outputs`) are published with its result once they are replicated. If other nodes reject their copies, the job
+completes with a warning. If this node cannot store the outputs, the attempt fails and its error gives their location.
 """
 
 from __future__ import annotations
@@ -36,14 +35,14 @@ from p2p.worker.snapshots.watcher import Final
 
 log = logging.getLogger(__name__)
 
-AGAIN_SECONDS = 5.0  # between two tries to keep outputs for which there is no room
+AGAIN_SECONDS = 5.0  # between retries to store outputs on a full disk
 TRIES_WITHOUT_ROOM = 7
 UPGRADE_CHECK_SECONDS = 0.5
 TRIES_WHILE_CHANGING = 3  # a process that has outlived the job may still be writing
 
 
 class JobFiles:
-    """Belongs to the event loop. A job has at most one task here at a time: before it starts, or after it has ended."""
+    """Not thread-safe. A job has at most one task here at a time: before it starts, or after it has finished."""
 
     def __init__(
         self, files: NodeFiles, work: WorkFolders, snapshots: JobSnapshots, undeclared: UndeclaredFiles | None = None
@@ -55,8 +54,7 @@ class JobFiles:
     # -- before a job starts -----------------------------------------------------------------------------------------
 
     def prepare(self, job: LocalJob, ready: Callable[[LocalJob, str], Awaitable[None]]) -> None:
-        """Begins to make the job's folder, unless that is under way. `ready` is told when it is there, or why it cannot
-        be."""
+        """Prepares the job's folder in the background, then calls `ready` with an error message or ""."""
         if job.key not in self._tasks:
             self._begin(job, self._prepare(job, ready))
 
@@ -81,10 +79,13 @@ class JobFiles:
         except SetupFailed as error:
             job.unprepared_cause, problem = SETUP_FAILED, str(error)
         except (NotPrepared, Unavailable, Missing, OSError) as error:
-            problem = f"its files could not be brought here: {error}"
+            problem = f"its files could not be prepared on the node: {error}"
         except Exception as error:
             log.exception("the files of job %s", job.id)
-            problem = f"its files could not be brought here, by a defect of this node: {type(error).__name__}: {error}"
+            problem = (
+                "its files could not be prepared on the node, because of an internal error: "
+                f"{type(error).__name__}: {error}"
+            )
         await ready(job, problem)
 
     async def _make_folder(self, job: LocalJob) -> None:
@@ -96,21 +97,20 @@ class JobFiles:
         await self._files.run(self.undeclared.mark_start, job)
 
     def cancel(self, key: Key) -> bool:
-        """Ends what is done for a job that has not started; returns whether there was anything."""
+        """Cancels the preparation of a job. Returns whether one was in progress."""
         task = self._tasks.get(key)
         return task is not None and task.cancel()
 
-    # -- after it has ended ------------------------------------------------------------------------------------------
+    # -- after it has finished -----------------------------------------------------------------------------------------
 
     def has_left(self, job: LocalJob, report: AttemptReport) -> bool:
-        """Whether an ended attempt has left something that is not kept yet. Blocks."""
+        """Whether a finished attempt has files that are not stored yet. Blocks."""
         if job.outputs is not None or not _is_worth_reading(job, report):
             return False
         return self.snapshots.has_files(job) or (_publishes(job, report, None) and self.undeclared.has_any(job))
 
     def save(self, job: LocalJob, report: AttemptReport, saved: Callable[[], None]) -> None:
-        """Begins to keep what the job has left, unless that is under way; calls `saved` once that is done, and
-        `job.outputs` is set."""
+        """Stores the job's files in the background, then sets `job.outputs` and calls `saved`."""
         if job.key not in self._tasks:
             self._begin(job, self._save(job, report, saved))
 
@@ -141,8 +141,7 @@ class JobFiles:
             job.held_progress = b"null"
 
     async def _take_patiently(self, job: LocalJob, report: AttemptReport) -> tuple[Outputs | None, list[str]]:
-        """Outputs wait a while for room, and are not deleted meanwhile. A job that continues elsewhere does not
-        wait."""
+        """Retries for a while if the disk is full, unless the job continues elsewhere."""
         tries, waits = TRIES_WHILE_CHANGING, TRIES_WITHOUT_ROOM
         while True:
             try:
@@ -158,7 +157,7 @@ class JobFiles:
                 waits -= 1
                 if not waits:
                     return None, self._give_up(job, report, error.strerror or str(error))
-                log.warning("the outputs of job %s wait: %s", job.id, error.strerror)
+                log.warning("the outputs of job %s will be retried: %s", job.id, error.strerror)
                 await asyncio.sleep(AGAIN_SECONDS)
 
     def _give_up(self, job: LocalJob, report: AttemptReport, cause: str) -> list[str]:
@@ -190,7 +189,7 @@ class JobFiles:
         return outputs, [*more, *warnings]
 
     async def stop(self) -> None:
-        """What was under way is begun again when the worker is back."""
+        """Interrupted work is started again when the worker returns."""
         await cancel_all(self._tasks.values())
         await self.snapshots.stop()
 
@@ -219,8 +218,8 @@ def _is_worth_reading(job: LocalJob, report: AttemptReport) -> bool:
 
 
 def _publishes(job: LocalJob, report: AttemptReport, final: Final | None) -> bool:
-    """Whether the end of an attempt carries outputs. One that made way publishes only what its snapshot lacks. One
-    that was given up publishes none, except in a gang, whose members are given up when one of them fails."""
+    """Whether an attempt's result includes outputs. A preempted attempt publishes only what its snapshot lacks. A stale
+    one publishes nothing, except in a gang, whose members become stale when one of them fails."""
     if report.reason in UNSPENT:
         return final is None or bool(final.interruption) or not final.written
     return report.reason != "stale" or job.nodes > 1

@@ -1,8 +1,7 @@
-"""Stores the logs and curves of this node's attempts on two nodes, and has the queue record them.
+"""Stores the logs and curves of this node's attempts on two nodes, and records them in the queue.
 
-Decides when: before the result is reported if the attempt was long or has left files, in a batch shortly afterwards
-for other attempts, and periodically while one runs. `p2p.worker.log_trees` has the format, and docs/internals/logs.md
-the design.
+Logs are stored periodically while an attempt runs. The result of a long attempt, or one with files, waits for its logs,
+and the others are batched. `p2p.worker.log_trees` has the format, and docs/internals/logs.md the design.
 """
 
 from __future__ import annotations
@@ -31,9 +30,9 @@ from p2p.worker.log_trees import TreeWriter, Written, written_in
 
 log = logging.getLogger(__name__)
 
-LONG_SECONDS = 3.0  # the result of an attempt that ran so long waits for its logs
-BATCH_SECONDS = 1.0  # the logs of shorter attempts are collected for so long
-FIRST_COPY_SECONDS, COPY_SECONDS = 10.0, 30.0  # of a running attempt: its age at the first copy, and between two
+LONG_SECONDS = 3.0  # the result of an attempt that ran this long waits for its logs
+BATCH_SECONDS = 1.0  # the logs of shorter attempts are batched for this long
+FIRST_COPY_SECONDS, COPY_SECONDS = 10.0, 30.0  # a running attempt's age at its first copy, and the interval
 LOOK_SECONDS = 5.0
 BATCH_ATTEMPTS, BATCH_BYTES = 1_000, 2 << 20
 OWN_TREE_BYTES = 256 << 10  # larger logs are not batched, so that deleting their job frees their space
@@ -46,7 +45,7 @@ Record = Callable[[str, str, Sequence[AttemptLog]], Awaitable[None]]
 
 @dataclass(slots=True)
 class _Task:
-    """A copy that is to be made. Times are monotonic."""
+    """A pending copy. Times are monotonic."""
 
     source: LogSource
     due_at: float
@@ -72,31 +71,30 @@ class _Found(NamedTuple):
 
 
 class JobLogs:
-    """Belongs to the event loop, unless a method blocks. Nothing is stored except while `run` runs."""
+    """Use on the event loop, except for methods that block. Logs are stored only while `run` is running."""
 
     def __init__(
         self, files: NodeFiles, allocations: Allocations, record: Record, is_possible: Callable[[], bool]
     ) -> None:
-        """`record` has the leader record a tree. `is_possible`: whether every voter can, as far as this node knows."""
+        """`record` records a tree at the leader. `is_possible` returns whether all voters support that."""
         self._files, self._allocations, self._record, self.is_possible = files, allocations, record, is_possible
         self._pending = PendingLogs(files.store.folder / "pending-logs")
         self._tasks: dict[Key, _Task] = {}
         self._periodic: dict[Key, _Periodic] = {}
         self._replaced: dict[str, Collection[str]] = {}  # periodic trees to delete, and the nodes that have them
-        self._batches = 0  # under way
+        self._batches = 0  # in progress
         self._is_loaded = False
         self._wake, self._progress = asyncio.Event(), asyncio.Event()
         self._wake_at = math.inf
 
     @property
     def unstored(self) -> Collection[Key]:
-        """The attempts whose logs wait to be stored."""
         return self._tasks.keys()
 
-    # -- ended attempts ----------------------------------------------------------------------------------------------
+    # -- finished attempts ---------------------------------------------------------------------------------------------
 
     def note(self, ended: Sequence[tuple[LocalJob, AttemptReport]]) -> list[LogSource]:
-        """Those of these attempts that have written something. A restart does not forget them. Blocks."""
+        """Returns the attempts that have written logs, and saves that list for a restart. Blocks."""
         sources = [
             LogSource(job.id, job.attempt, job.rank, final=report.reason != "machine_restarted")
             for job, report in ended
@@ -107,8 +105,7 @@ class JobLogs:
         return sources
 
     def add(self, source: LogSource, then: Callable[[], None] | None = None) -> None:
-        """Stores the logs with the next batch; or with `then`, immediately, and calls that once it is done or has
-        failed."""
+        """Stores the logs with the next batch. With `then`, stores them now and calls it on success or failure."""
         due_at = time.monotonic() + (BATCH_SECONDS if then is None else 0.0)
         earlier = self._tasks.get(source.key)
         waiters = [*(earlier.waiters if earlier is not None else ()), *([then] if then is not None else ())]
@@ -136,7 +133,7 @@ class JobLogs:
                 self._tasks.setdefault(source.key, _Task(source, 0.0))
             self._is_loaded = True
 
-    # -- when ----------------------------------------------------------------------------------------------------------
+    # -- scheduling ----------------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
         await self.load()
@@ -182,7 +179,7 @@ class JobLogs:
             await self._copy_running(everything=False)
             for root, nodes in list(self._replaced.items()):
                 del self._replaced[root]
-                with suppress(*TRANSIENT_ERRORS):  # a tree that stays now is deleted later, as any unused one
+                with suppress(*TRANSIENT_ERRORS):  # on failure it is deleted later, like any unused tree
                     await self._files.old.discard([root], nodes)
 
     async def _copy_running(self, *, everything: bool) -> None:
@@ -232,7 +229,7 @@ class JobLogs:
                 job.logs_problem = f"{job_warnings.FEW_LOG_COPIES}{problem}. To free space, see p2pctl files usage"
 
     def _postpone(self, batch: list[_Found]) -> list[_Found]:
-        """Results do not wait for another try. Returns the attempts that are given up."""
+        """Schedules a retry and releases the waiting results. Returns the attempts that are given up."""
         now = time.monotonic()
         for one in batch:
             one.task.due_at, one.task.failed_at = now + RETRY_SECONDS, min(one.task.failed_at, now)
@@ -260,7 +257,6 @@ class JobLogs:
                 last.files, last.root, last.nodes = one.files, root, nodes
 
     def _write(self, batch: list[_Found]) -> tuple[str, list[AttemptLog]]:
-        """Blocks."""
         now_ns, items = time.time_ns(), []
         with TreeWriter(self._files.store) as writer:
             for task, folder, files in batch:
@@ -281,11 +277,10 @@ class JobLogs:
                 if isinstance(error, Refused) and error.status not in _NOT_NOW:
                     raise
             await asyncio.sleep(LEADER_RETRY_SECONDS)
-            await self._files.run(self._files.store.touch, root)  # an unused tree that nothing needs is deleted
+            await self._files.run(self._files.store.touch, root)  # or the tree would be deleted as unused
 
 
 def is_long(report: AttemptReport) -> bool:
-    """Whether an attempt ran for so long that its result waits for its logs."""
     ended_ms = report.ended_ms or time.time() * 1000
     return report.started_ms is not None and ended_ms - report.started_ms >= LONG_SECONDS * 1000
 

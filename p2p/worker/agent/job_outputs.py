@@ -1,7 +1,7 @@
-"""Decides what the outputs of an ended attempt are, and which warnings go with them. Blocks.
+"""Determines the outputs of a finished attempt, and the warnings about them. Blocks.
 
-They are $P2P_OUTPUT_DIR and the declared outputs. If the job wrote to neither, they are the files that it wrote in
-its working directory, together with those in $P2P_CHECKPOINT_DIR.
+They are $P2P_OUTPUT_DIR and the declared outputs. If the job wrote to neither, they are the files that it wrote in its
+working directory, together with those in $P2P_CHECKPOINT_DIR.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ from p2p.worker.snapshots.watcher import Final, summary
 def outputs_of(
     job: LocalJob, final: Final | None, undeclared: UndeclaredFiles, store: Store, *, completed: bool
 ) -> tuple[Outputs | None, list[str]]:
-    """The outputs, in the store, and the warnings. `final` is None if the job has no files in its places. Raises
-    BadTree, BadPart if a file changes meanwhile, and OSError if there is no room."""
+    """Stores the outputs, and returns them with the warnings. `final` is None if the job has no snapshot files. Raises
+    BadTree, BadPart if a file changes meanwhile, and OSError if the disk is full."""
     warnings = _unwritten(job, final) if completed else []
     if os.path.lexists(job.outputs_folder) and not os.access(f"{job.outputs_folder}/.", os.R_OK):
         problem = "$P2P_OUTPUT_DIR is not a readable directory"

@@ -1,11 +1,9 @@
-"""What is done once a node before the jobs of a folder run in copies of it: their `setup`, a shell line.
+"""Runs a job's `setup` shell command, once per node and uploaded folder.
 
-The line runs in a copy of the folder, in the environment of the job that comes first, and the jobs get copies of what
-it leaves. Jobs that begin meanwhile wait for the same run. It ends with all its processes when the last job that waits
-for it is cancelled, when the time limit of the job that began it has passed, and when the node stops. A failure is
-remembered, so that the next jobs fail at once and with the same sentence.
-
-A line that starts with ``uv pip install`` first gets a virtual environment (`job_environment.venv_variables`).
+The command runs in a copy of the folder with the first job's environment, and each job gets a copy of the result.
+Concurrent jobs wait for the same run. It is killed when the last waiting job is cancelled, the first job's timeout
+passes, or the node stops. A failure is cached, so that the next jobs fail immediately with the same message. A command
+that starts with ``uv pip install`` first gets a virtual environment (`job_environment.venv_variables`).
 """
 
 from __future__ import annotations
@@ -30,19 +28,19 @@ from p2p.worker import side_process, uv_guard
 from p2p.worker.allocations import LocalJob, read_end
 from p2p.worker.job_environment import VENV
 
-REMEMBERED_SECONDS = 600.0  # a failure; then the line is tried again
-KEPT, KEPT_SECONDS = 10, 7 * 86_400.0  # folders that were set up: so many, and so long after their last use
-YOUNG_SECONDS = 3_600.0  # jobs may still be copying a folder that was used so lately
+REMEMBERED_SECONDS = 600.0  # how long a failure is cached
+KEPT, KEPT_SECONDS = 10, 7 * 86_400.0  # how many prepared folders are kept, and how long after their last use
+YOUNG_SECONDS = 3_600.0  # jobs may still be copying a folder that was used this recently
 TAIL_BYTES = 2_000  # of the output, in the error of a job
-MOST_SHOWN = 200  # characters of the line there
-WORK, DONE, LOG = "work", "done", "log"  # in the folder of a line; without DONE it is running, or was interrupted
-# Other variables that begin with P2P_ belong to an attempt, and what is set up is not for one attempt.
+MOST_SHOWN = 200  # characters of the command in that error
+WORK, DONE, LOG = "work", "done", "log"  # without DONE, the setup is running or was interrupted
+# The other P2P_ variables are specific to an attempt, and a setup is shared.
 _OF_NODE = ("P2P_NODE_ID", "P2P_URL", "P2P_TLS_CA", uv_guard.VARIABLE)
 _MAKE_VENV = f"unset VIRTUAL_ENV; uv venv --quiet --allow-existing {VENV} && . {VENV}/bin/activate || exit\n"
 
 
 class SetupFailed(Exception):
-    """The `setup` of a job has failed; the sentence is for the job's author."""
+    """The `setup` of a job has failed. The message is shown to the user."""
 
 
 class _Failure(NamedTuple):
@@ -51,25 +49,24 @@ class _Failure(NamedTuple):
 
 
 class JobSetup:
-    """The folders of this node that were set up, below `folder`. Belongs to the event loop."""
+    """Manages the prepared folders below `folder`. Not thread-safe."""
 
     def __init__(self, files: NodeFiles, folder: Path, environment: Callable[[LocalJob], Mapping[str, str]]) -> None:
-        """`environment`: that of a job's process."""
         self._files, self._folder, self._environment = files, folder, environment
         self._runs = SharedWork[None]()
         self._failures: dict[str, _Failure] = {}
-        self._lock = threading.Lock()  # held by whoever deletes folders, or relies on one
+        self._lock = threading.Lock()  # protects folders from deletion while they are being checked
 
     async def folder_for(self, job: LocalJob) -> Path | None:
-        """The folder that this job gets a copy of; None if it has no `setup`. Its tree must be here. Raises
-        SetupFailed; the job's stderr then has what the line wrote."""
+        """Returns the folder to copy for this job, or None without `setup`. Its tree must be in the store. Raises
+        SetupFailed, with the command's output in the job's stderr."""
         root, line = job.description.get("working_dir"), job.description.get("setup")
         if root is None or line is None:
             return None
         has_venv = self._environment(job).get("VIRTUAL_ENV") == str(job.work / VENV)
         script = _MAKE_VENV + line if has_venv else line
         links = [word for link in sorted((job.description.get("links") or {}).items()) for word in link]
-        key = _key(root, script, str(self._folder), *links)  # what a line makes may contain its own path
+        key = _key(root, script, str(self._folder), *links)  # the result may contain its own path
         folder = self._folder / key
         if not self._has_failed(key) and not await self._files.run(self._is_done, folder):
             await self._runs.result(key, partial(self._set_up, key, root, script, job))
@@ -94,13 +91,13 @@ class JobSetup:
             await self._files.run((folder / DONE).touch)
             return
         output = await self._files.run(read_end, folder / LOG, TAIL_BYTES)
-        where = f"all that it wrote is the stderr of this attempt, and on its node {folder / LOG}"
+        where = f"its full output is in the stderr of this attempt, and on its node in {folder / LOG}"
         sentence = f"its setup {problem}: {line[:MOST_SHOWN]} ({where})\n{output}".strip()
         self._failures = {key: failure for key, failure in self._failures.items() if self._has_failed(key)}
         self._failures[key] = _Failure(sentence, time.monotonic())
 
     async def _run(self, command: Sequence[str], folder: Path, job: LocalJob) -> str:
-        """Returns what went wrong, or ""."""
+        """Returns an error message, or ""."""
         work, seconds = folder / WORK, job.description.get("timeout_seconds")
         given = self._environment(job).items()
         env = {name: value for name, value in given if not name.startswith("P2P_") or name in _OF_NODE}
@@ -109,11 +106,10 @@ class JobSetup:
                 command, env={**env, "PWD": str(work)}, cwd=work, log=folder / LOG, seconds=seconds
             )
         except TimeoutError:
-            return f"was ended after {seconds:g} s, the time limit of the job"
-        return f"ended with exit code {code}" if code else ""
+            return f"was killed after {seconds:g} s, the time limit of the job"
+        return f"failed with exit code {code}" if code else ""
 
     def _lay_out(self, folder: Path, root: str) -> None:
-        """Makes the folder in which a line runs. Blocks."""
         with self._lock:
             delete(folder)  # of a run that was interrupted, or failed
         folder.mkdir(mode=0o700, parents=True)
@@ -121,14 +117,14 @@ class JobSetup:
             unpack(tree, folder / WORK, self._files.store.copy_object)
 
     def _is_done(self, folder: Path) -> bool:
-        """Whether a line has run to its end there. Asking counts as a use. Blocks."""
+        """Whether the setup has succeeded. Also marks the folder as used. Blocks."""
         with self._lock, suppress(OSError):
             os.utime(folder / DONE)
             return True
         return False
 
     def tidy(self) -> None:
-        """Deletes what was interrupted, and what no job has used for long. Blocks."""
+        """Deletes interrupted and long-unused setups. Blocks."""
         with self._lock, suppress(FileNotFoundError):
             used: list[tuple[float, Path]] = []
             for folder in self._folder.iterdir():
@@ -149,7 +145,7 @@ def _key(*words: str) -> str:
 
 
 def _show(log: Path, folder: Path) -> None:
-    """Makes a log that of an attempt. Blocks."""
+    """Links the setup's log as the attempt's stderr. Blocks."""
     with suppress(OSError):
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         (folder / "stderr").hardlink_to(log)

@@ -40,13 +40,13 @@ log = logging.getLogger(__name__)
 TURN_SECONDS = 1.0
 SLOT_SECONDS = 8.0  # a job has at most one snapshot in each; the members of a gang have the same slots
 AGAIN_SECONDS = 1.0
-STOP_SECONDS = 1.0  # a look at the files delays a request to stop by at most this
+STOP_SECONDS = 1.0  # the longest that checking a job's files may delay its stop
 GANG_OFFERS_PER_SECOND = 50  # of all members together
 GANG_OVERDUE_SECONDS = 120.0
 RESTORED = ("output_paths", "snapshots", "checkpoints")  # a job with one of these fields needs `restore`
 NO_ANSWER = (Refused, OutcomeUnknown, Overloaded)
 PREDATES_SNAPSHOTS = (404, 409)  # the status from an older leader, and from one that has an older voter
-# The job has not failed, and may go on elsewhere. A released attempt ends as "cancelled" or "stale".
+# The job has not failed, and may continue elsewhere. A released attempt finishes as "cancelled" or "stale".
 STOPPED_FOR = UNSPENT | {"cancelled", "stale", "lease_lost", "runner_stopped"}
 ASKED_FOR = STOPPED_FOR | {"timeout"}
 
@@ -60,14 +60,12 @@ class _Attempt:
     copying: asyncio.Task[None] | None = None
     due_at: float = -math.inf
     offered_at: float = -math.inf
-    told_at: float = math.inf  # to stop
+    told_at: float = math.inf  # when it was signalled to stop
     copy_problem: str = ""
-    results: set[str] = field(default_factory=set)  # trees that its end is about to publish
+    results: set[str] = field(default_factory=set)  # trees that its result is about to publish
 
 
 class JobSnapshots:
-    """Belongs to the event loop."""
-
     def __init__(self, files: NodeFiles, node: str) -> None:
         self._files, self._node = files, node
         self._attempts: dict[Key, _Attempt] = {}
@@ -93,7 +91,6 @@ class JobSnapshots:
         return self._attempts[job.key]
 
     def _processes(self, job: LocalJob) -> list[Stat]:
-        """Blocks."""
         if job.pid is None or job.ended:
             return []
         return [stat for stat, _ in job_processes.members({job.pid: job.key}, self.runner_pid())]
@@ -104,7 +101,7 @@ class JobSnapshots:
             if not task.cancelled() and (error := task.exception()) is not None:
                 log.error("the snapshots of job %s: %r", job.id, error, exc_info=error)
                 if (attempt := self._attempts.get(job.key)) is not None:
-                    attempt.copy_problem = f"snapshots have failed because of a defect of this node: {error!r}"
+                    attempt.copy_problem = f"snapshots have failed because of an internal error: {error!r}"
 
         self._tasks.add(task := asyncio.create_task(work, name=f"snapshots-of-{job.id}"))
         task.add_done_callback(ended)
@@ -122,8 +119,8 @@ class JobSnapshots:
     # -- while it runs -------------------------------------------------------------------------------------------------
 
     async def turn(self, jobs: Collection[LocalJob]) -> None:
-        """Starts watching the jobs that have files, and offers what has been copied. Raises `NO_ANSWER`; the next turn
-        then offers the same again."""
+        """Starts watching jobs that have files, and offers copied snapshots. After `NO_ANSWER`, the next call
+        retries."""
         self._running = running = [job for job in jobs if job.started_ms is not None and not job.ended]
         unknown = [job for job in running if job.key not in self._attempts]
         for job in await asyncio.to_thread(list, filter(self.has_files, unknown)) if unknown else ():
@@ -171,7 +168,7 @@ class JobSnapshots:
             attempt.copy_problem = ""
         except Unavailable as error:
             attempt.copy_problem, attempt.watcher.is_wanted = f"the newest snapshot is not kept: {error}", True
-        if attempt.copy_problem or attempt.job.nodes > 1:  # nothing may be recorded for long
+        if attempt.copy_problem or attempt.job.nodes > 1:  # it may be long until a snapshot is recorded
             self._spawn(attempt.copies.discard_old(), attempt.job)
 
     async def _offer(self, attempts: Sequence[_Attempt]) -> None:
@@ -191,7 +188,7 @@ class JobSnapshots:
                 self._spawn(attempt.copies.discard_old(), attempt.job)
 
     async def _keep_as_checkpoints(self, attempts: Sequence[_Attempt]) -> None:
-        """The last checkpoint of an attempt travels with its result."""
+        """For voters that predate snapshots. An attempt's last checkpoint is sent with its result."""
         items = []
         for attempt in attempts:
             job, saved = attempt.job, attempt.copies.as_checkpoint()
@@ -202,10 +199,10 @@ class JobSnapshots:
         if items:
             await self._files.leader.keep(self._node, tuple(items))
 
-    # -- when it ends --------------------------------------------------------------------------------------------------
+    # -- when it finishes ----------------------------------------------------------------------------------------------
 
     async def before_stop(self, jobs: Collection[LocalJob]) -> None:
-        """Notes whether these jobs are saving, just before they are told to stop."""
+        """Notes whether these jobs are saving, just before they are signalled to stop."""
 
         async def look(job: LocalJob) -> None:
             if await self._files.run(self.has_files, job) and not job.ended:
@@ -217,8 +214,7 @@ class JobSnapshots:
             await asyncio.wait(looks, timeout=STOP_SECONDS)
 
     async def finish(self, job: LocalJob, report: AttemptReport, *, completed: bool) -> Final:
-        """Reads what an ended attempt has left, and returns once its last snapshot is recorded. Raises what
-        `Watcher.finish` raises."""
+        """Takes and records the final snapshot of an attempt. Raises the errors of `Watcher.finish`."""
         attempt = await self._attempt(job)
         if attempt.watching is not None:
             attempt.watching.cancel()
@@ -254,19 +250,18 @@ class JobSnapshots:
             await asyncio.sleep(AGAIN_SECONDS)
 
     def reported(self, job: LocalJob) -> None:
-        """The leader knows that the attempt has ended."""
+        """Cleans up after the leader has accepted the result."""
         if (attempt := self._attempts.pop(job.key, None)) is not None:
             self._spawn(attempt.copies.discard_old(is_over=True), job)
 
     async def stop(self) -> None:
-        """What was under way is begun again when the worker is back."""
         for attempt in self._attempts.values():
             attempt.watcher.capture.is_aborted = True
         await cancel_all(self._tasks)
 
 
 def _graceful_from(attempt: _Attempt, report: AttemptReport, ended_at: float) -> float:
-    """See `End.graceful_from`. The runner applies the time limit by itself."""
+    """See `End.graceful_from`. The runner enforces timeouts without notifying this class."""
     description, told_at = attempt.job.description, attempt.told_at
     if report.reason == "timeout" and report.started_ms is not None:
         told_at = _monotonic(report.started_ms) + (description.get("timeout_seconds") or math.inf)
@@ -283,4 +278,4 @@ def _has_entries(folder: str) -> bool:
         with os.scandir(folder) as entries:
             return next(entries, None) is not None
     except OSError:
-        return os.path.lexists(folder)  # the job has replaced it or made it unreadable, which is reported at its end
+        return os.path.lexists(folder)  # the job replaced it or made it unreadable, which its result reports

@@ -1,9 +1,7 @@
-"""Takes a last look at a job before it is ended for its time limit, or for showing no sign of life: the stacks of its
-Python processes are kept with the attempt, as its end would take them along.
+"""Saves the Python stack traces of a job before it is killed for a timeout or for inactivity.
 
-The runner ends an attempt at its time limit, and knows nothing of Python; so the look comes a few seconds before, and
-delays nothing. For a job without a sign of life the leader asks before it gives the attempt up
-(`p2p.loops.job_reaper`).
+The runner enforces timeouts independently, so the stacks are taken a few seconds earlier. For an inactive job, the
+leader requests them before it expires the attempt (`p2p.loops.job_reaper`).
 """
 
 from __future__ import annotations
@@ -18,22 +16,19 @@ from p2p.worker.inspection import python_stack
 
 log = logging.getLogger(__name__)
 
-AHEAD_SECONDS = 4.0  # before its time limit: a look takes up to three
-MOST_AT_ONCE = 4  # more jobs that reach their limits at the same time get none
+AHEAD_SECONDS = 4.0  # before the timeout; taking the stacks needs up to 3 s
+MOST_AT_ONCE = 4  # further jobs that time out at the same time get no stacks
 
 
 class LastLooks:
-    """The stacks of this node's jobs. Belongs to the event loop."""
-
     def __init__(self, allocations: Allocations, pids: Callable[[Key], Awaitable[list[int]]]) -> None:
-        """`pids`: the processes of an attempt, those that are most likely Python first."""
+        """`pids` returns the processes of an attempt, likely Python processes first."""
         self._allocations, self._pids = allocations, pids
         self._planned: dict[Key, asyncio.Task[None]] = {}
         self._under_way = 0
 
     async def take(self, key: Key, why: str) -> str | None:
-        """Takes and keeps the stacks of an attempt, and returns them; None if it does not run here. Raises Refused
-        (503) if the kernel does not answer."""
+        """Saves and returns an attempt's stacks, or None if it does not run here. Raises Refused (503) on timeout."""
         job = self._allocations.jobs.get(key)
         if job is None or job.ended or not (pids := await self._pids(key)):
             return None
@@ -43,7 +38,7 @@ class LastLooks:
         return await asyncio.to_thread(python_stack.keep, job.folder, why, text)
 
     def plan(self, within_seconds: float) -> None:
-        """Plans a look at each job whose time limit comes so soon."""
+        """Schedules `take` for each job that times out within this time."""
         self._planned = {key: task for key, task in self._planned.items() if key in self._allocations.jobs}
         for key, job in self._allocations.jobs.items():
             left = _seconds_left(job)
@@ -57,18 +52,16 @@ class LastLooks:
         self._under_way += 1
         try:
             await self.take(key, "shortly before its time limit")
-        except Exception as error:  # it ends either way
+        except Exception as error:  # the job is killed either way
             log.info("no stack of %s, attempt %d: %s", *key, error)
         finally:
             self._under_way -= 1
 
     def stop(self) -> None:
-        """Gives up what is planned."""
         for task in self._planned.values():
             task.cancel()
 
 
 def _seconds_left(job: LocalJob) -> float | None:
-    """Until its time limit; None if it has none, or does not run."""
     limit = job.description.get("timeout_seconds")
     return None if not limit or job.started_ms is None or job.ended else job.started_ms / 1000 + limit - time.time()

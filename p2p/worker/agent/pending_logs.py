@@ -1,6 +1,6 @@
-"""The file that lists the ended attempts whose logs are not stored yet, so that a restarted node still stores them.
+"""A file that lists the finished attempts whose logs are not stored yet, so that a restarted node still stores them.
 
-Like the logs themselves, it is not synced to the disk. Blocks; may be called from any thread.
+Like the logs themselves, it is not fsynced. Blocks. Thread-safe.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ log = logging.getLogger(__name__)
 
 
 class LogSource(NamedTuple):
-    """An attempt whose logs are to be stored. `final`: its process has ended, and its files are whole."""
+    """An attempt whose logs are to be stored. `final` means that it has finished and its files are complete."""
 
     job: str
     attempt: int

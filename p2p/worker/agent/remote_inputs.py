@@ -1,7 +1,7 @@
-"""Inputs of jobs that are URLs: each is fetched once a node, into the store, and is a tree like any other.
+"""Fetches URL inputs into the store, once per node. `remote_fetch` does the download in a separate process.
 
-Before a job starts the server is asked whether there is something newer, unless that was asked a moment ago. If it no
-longer gives it, the copy that is here serves. `remote_fetch` does the fetching, in a process of its own.
+Before a job starts, the cached copy is revalidated unless that was done recently. If the server fails, the copy is
+used.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ from p2p.worker import job_environment, side_process
 
 log = logging.getLogger(__name__)
 
-FRESH_SECONDS = 60.0  # the jobs of an array begin one after the other, and mean the same files
-UNMARKED_SECONDS = 3_600.0  # of a server that does not say whether something has changed
+FRESH_SECONDS = 60.0  # so that the jobs of an array, which start in quick succession, get the same files
+UNMARKED_SECONDS = 3_600.0  # for a server that offers no way to detect changes
 RECORD, LOG = "record.json", "log"
 
 
 class Copy(NamedTuple):
-    """What a URL has named. `mark`: see `remote_fetch`."""
+    """The cached content of a URL. For `mark`, see `remote_fetch`."""
 
     root: str
     mark: str
@@ -42,14 +42,12 @@ class Copy(NamedTuple):
 
 
 class RemoteInputs:
-    """Belongs to the event loop."""
-
     def __init__(self, files: NodeFiles) -> None:
         self._files, self._folder = files, files.store.folder / "remote"
         self._fetches = SharedWork[str]()
 
     async def brought(self, inputs: Mapping[str, Mapping[str, Any]]) -> dict[str, Mapping[str, Any]]:
-        """The inputs of a job, each with the root of its tree; those that were URLs are here. Raises Unavailable."""
+        """Fetches the URL inputs, and returns all inputs with the roots of their trees. Raises Unavailable."""
         return {
             path: {**one, "root": await self._root_of(one["url"])} if "url" in one else one
             for path, one in inputs.items()
@@ -82,15 +80,15 @@ class RemoteInputs:
         return copy if self._files.store.has(copy.root) else None
 
     def _take(self, url: str, folder: Path, known: Copy | None) -> str:
-        """Puts what has come into the store. Blocks."""
+        """Adds the download to the store. Blocks."""
         try:
             answer = json.loads((folder / ANSWER).read_text(encoding="utf-8"))
         except (OSError, ValueError):
-            answer = {"problem": f"{shown(url)}: its fetch was ended"}
+            answer = {"problem": f"{shown(url)}: the download was interrupted"}
         if "problem" in answer:
             if known is None:
                 raise Unavailable(answer["problem"])
-            log.warning("jobs get the copy that is here: %s", answer["problem"])
+            log.warning("using the cached copy: %s", answer["problem"])
             answer = {"changed": False, "mark": known.mark}
         root = known.root if known is not None else ""
         if answer["changed"]:

@@ -1,7 +1,7 @@
-"""The way of one attempt's snapshots from this node's store into the journal, and the deletion of the older ones.
+"""Replicates one attempt's snapshots, offers them to the journal, and deletes the older ones.
 
-A snapshot is offered to the leader only once another node has it. So whichever machine dies, what the journal names can
-be restored, and the previous snapshot stays until then.
+A snapshot is offered only once another node has it, and the previous one is kept until then. The snapshot in the
+journal therefore survives the loss of any one machine.
 """
 
 from __future__ import annotations
@@ -31,11 +31,9 @@ def _roots(snapshots: Iterable[Snapshot | None]) -> set[str]:
 
 
 class SnapshotCopies:
-    """Belongs to the event loop."""
-
     def __init__(self, files: NodeFiles, job: LocalJob) -> None:
         self._files, self._job = files, job
-        self._copied: list[_Copied] = []  # from the newest that is recorded on
+        self._copied: list[_Copied] = []  # starting with the newest recorded one
         self._newest: Snapshot | None = None  # the next capture reuses its files
         self._recorded = 0
         self._nodes: list[str] = []  # that have the newest copy
@@ -66,7 +64,7 @@ class SnapshotCopies:
         for tree in dict.fromkeys(taken.snapshot.trees.values()) if taken.snapshot is not None else ():
             nodes = await self._files.spread(tree.root, copies, near=self._nodes)
             if len(nodes) < copies and self._files.others() and not is_final:
-                raise Unavailable("no other node takes a copy")
+                raise Unavailable("no other node accepts a copy")
             self._nodes = nodes
         serial = self._copied[-1].serial + 1 if self._copied else 1
         others = [one for one in self._copied if one.taken.period is not taken.period] if self._job.nodes > 1 else []
@@ -95,7 +93,7 @@ class SnapshotCopies:
         return Saved(snapshot.name, *snapshot.checkpoints).packed() if snapshot and snapshot.checkpoints else None
 
     def note_recorded(self, serial: int) -> bool:
-        """Returns whether that is news."""
+        """Returns whether `serial` is newly recorded."""
         if serial <= self._recorded or serial > self._copied[-1].serial:  # or it is from before this node's restart
             return False
         self._recorded = serial
@@ -104,8 +102,7 @@ class SnapshotCopies:
         return True
 
     async def discard_old(self, *, is_over: bool = False) -> None:
-        """Has the trees deleted that the journal does not name, here and on other nodes. When a member of a gang is
-        over, the leader may still record what it has offered."""
+        """Deletes unrecorded trees on all nodes. The leader may still record the offers of a finished gang member."""
         old = self._made if is_over and self._job.nodes == 1 else self._made - self.in_use()
         self._made = self._made - old
         self._made |= await self._files.old.discard(old, self._nodes)

@@ -67,7 +67,6 @@ async def restore(files: NodeFiles, job: LocalJob, others: Collection[LocalJob])
 
 
 def _make_folders(job: LocalJob) -> None:
-    """Blocks."""
     job.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     if job.cwd == job.work:
         job.work.mkdir(exist_ok=True)
@@ -88,7 +87,7 @@ async def _bring(
         return await files.run(_lay_out, files, job, source, others)
     for root in source.roots.values():
         with suppress(Missing):
-            await files.verify(root)  # what is damaged on this disk is fetched again
+            await files.verify(root)  # corrupt objects are fetched again
         await files.ensure(root)
     return await files.run(_lay_out, files, job, source, others)
 
@@ -96,7 +95,6 @@ async def _bring(
 def _lay_out(
     files: NodeFiles, job: LocalJob, source: _Source, others: Collection[LocalJob]
 ) -> tuple[Contents, list[str]]:
-    """Blocks."""
     places, warnings = Places(job), []
     in_use = [place for other in others for place in Places(other).declared]
     writer = Restore(places, files.store, job.folder.name)
@@ -136,7 +134,6 @@ def _write_borrowed(job: LocalJob, contents: Contents) -> None:
 
 
 def read_borrowed(job: LocalJob) -> Borrowed:
-    """Blocks."""
     with suppress(OSError, ValueError, TypeError):
         return dict(msgpack.unpackb((job.folder / BORROWED_FILE).read_bytes(), use_list=False))
     return {}

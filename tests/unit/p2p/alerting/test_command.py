@@ -72,7 +72,7 @@ async def test_words_that_no_environment_can_hold_are_told_all_the_same(tmp_path
     [
         ("exit 3", "exit code 3", False),
         ("exit 75", "exit code 75", True),
-        ("kill -9 $$", "ended by signal 9", False),
+        ("kill -9 $$", "killed by signal 9", False),
     ],
 )
 async def test_how_it_ended_is_told(tmp_path: Path, text: str, words: str, again: bool) -> None:

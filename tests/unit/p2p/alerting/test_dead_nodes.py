@@ -89,7 +89,7 @@ async def test_a_dead_worker_is_told_with_what_it_took_along(watch: Watch) -> No
     assert watch.look() == {}, "it may be restarting"
     watch.gossip.gone_for = MISSED
     (said,) = watch.look().values()
-    assert said.startswith("node w is dead: nobody has heard of it since 2023-11-14 22:12 UTC. It took along ")
+    assert said.startswith("node w is dead: no node has heard from it since 2023-11-14 22:12 UTC. The cluster lost ")
     assert "2 GPUs (NVIDIA H100) and 3 jobs, which run again elsewhere if it stays away." in said
     watch.gossip.gone_for = 3_600.0
     assert watch.look() == {"node_dead:w": said}
@@ -101,7 +101,7 @@ async def test_a_node_that_died_before_it_told_everybody_what_it_has_is_missed_t
     offer = Offer(node="young", cpus=4, gpus=(GpuOffer(uuid="g"),))
     watch.office.dispatcher.update_capacity(WorkerCapacity(offer, offer, 8))
     watch.gossip.put("young", State.DEAD)
-    assert "It took along 1 GPU." in watch.look()["node_dead:young"]
+    assert "The cluster lost 1 GPU." in watch.look()["node_dead:young"]
 
 
 async def test_a_dead_voter_is_told_also_one_that_nobody_has_seen_since_all_restarted(watch: Watch) -> None:
@@ -202,7 +202,7 @@ async def test_when_very_many_die_at_once_most_share_one_alert(watch: Watch) -> 
 
 def test_the_queue_is_unwell_for_an_hour_and_the_dead_are_said_for_as_long_as_they_are() -> None:
     well = {"is_healthy": True, "message": "healthy", "details": {"breaches": {}}}
-    dead = {"alert": "node_dead:w", "message": "node w is dead: silent. It took along 2 GPUs", "since": 1_000.0}
+    dead = {"alert": "node_dead:w", "message": "node w is dead: silent. The cluster lost 2 GPUs", "since": 1_000.0}
     fresh = with_dead_nodes(well, [dead], 1_001.0)
     assert (fresh["is_healthy"], fresh["message"]) == (False, "node w is dead: silent")
     assert fresh["details"]["breaches"] == {"node_dead:w": "node w is dead: silent"}

@@ -137,12 +137,12 @@ async def test_what_an_outage_held_up_is_told_after_it_if_it_is_still_true(caplo
             await receiver.until(lambda: len(receiver.bodies) >= tried + 2)  # it is asked now and then
             assert told == ["before", "a0"], "the next leader, or the next life of this node, has them to tell"
             assert len(caplog.records) == 1
-            assert "cannot tell yet that cluster/before is cleared: it answered 500" in caplog.text
+            assert "cannot yet report that cluster/before is cleared: it responded with 500" in caplog.text
             receiver.then = 200
             await until(lambda: len(told) == 5)
         after = receiver.told[1:]
         assert sorted(after) == [("cleared", "before"), ("raised", "a1"), ("raised", "a2"), ("raised", "a3")]
-        assert [r.getMessage() for r in caplog.records[1:]] == ["webhook 1 (127.0.0.1) answers again"]
+        assert [r.getMessage() for r in caplog.records[1:]] == ["webhook 1 (127.0.0.1) is responding again"]
     assert teller.stats["alerts_given_up"] == teller.stats["alerts_dropped"] == 0
 
 

@@ -97,7 +97,7 @@ def _folder_of(pid: Path) -> str:
 
 
 async def test_it_is_held_to_the_time_limit_of_the_job(place: Workplace) -> None:
-    with pytest.raises(SetupFailed, match=r"its setup was ended after 0\.5 s, the time limit of the job: sleep 1000"):
+    with pytest.raises(SetupFailed, match=r"its setup was killed after 0\.5 s, the time limit of the job: sleep 1000"):
         await place.setup.folder_for(place.job("a", "sleep 1000", timeout_seconds=0.5))
 
 

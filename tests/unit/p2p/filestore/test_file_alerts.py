@@ -84,7 +84,7 @@ async def test_a_name_that_stays_short_of_copies_is_an_alert(watch: Watch) -> No
     assert await watch.look() == {} and watch.loop.short == 1, "a copy is on its way"
     assert await watch.look(after=PATIENCE_SECONDS - 1) == {}
     severity, told = (await watch.look(after=1))["files_few_copies"]
-    assert (severity, told) == ("warning", "files are on fewer nodes than asked: data/a@1 (1 of 2)")
+    assert (severity, told) == ("warning", "files have too few copies: data/a@1 (1 of 2)")
     watch.has("n3", "data/a", "data/everywhere")
     assert await watch.look() == {} and watch.loop.short == 0
 
@@ -118,6 +118,6 @@ async def test_files_that_stay_over_their_share_of_the_disk_are_an_alert(watch: 
     watch.files.store.used_bytes = 10**12
     assert await watch.look() == {}, "the next sweep may free enough"
     severity, told = (await watch.look(after=PATIENCE_SECONDS))["files_over_share"]
-    assert severity == "warning" and told.startswith("files take 1000.0 GB, ")
+    assert severity == "warning" and told.startswith("files use 1000.0 GB, ")
     watch.files.store.used_bytes = 0
     assert await watch.look() == {}

@@ -60,7 +60,7 @@ async def test_a_drain_ends_with_the_notice(worker: Any, caplog: pytest.LogCaptu
     shutdown = Shutdown(WorkerSettings(drain_on_sigterm=True, notice_seconds=0.01))
     shutdown.on_sigterm()
     await shutdown.drain(worker)
-    assert caplog.messages[-1] == "the notice is over; not safe to stop: 3 jobs have not finished or moved"
+    assert caplog.messages[-1] == "the notice has expired; not safe to stop: 3 jobs have not finished or moved"
 
 
 @pytest.mark.parametrize(

@@ -26,7 +26,7 @@ async def test_signal_is_reported(running, number):
     report = await running.run("job", f"kill -{int(number)} $$")
     assert (report.exit_code, report.signal, report.reason) == (None, number, "exit")
     assert report.error is not None and report.error.startswith("killed by ")
-    assert ("it used memory that it does not have" in report.error) == (number == signal.SIGSEGV)
+    assert ("invalid memory access" in report.error) == (number == signal.SIGSEGV)
     assert "OOM" not in report.error, "nobody knows who sent it, so nothing is said"
 
 
@@ -110,10 +110,10 @@ async def test_script_without_interpreter_line_is_refused_with_advice(running):
         ("true\n", 0o755, ["job"], "is run as: sh job"),
         ("#!/bin/sh\n", 0o644, ["./job.sh"], "chmod +x makes it so, or run it as: sh ./job.sh"),
         ("#!/no/such/python -u\n", 0o755, ["./job.py"], "there is no '/no/such/python', which its first line names"),
-        ("#!/bin/sh\r\ntrue\r\n", 0o755, ["./job.sh"], r"this mends it: sed -i 's/\r$//' ./job.sh"),
-        ("#!/usr/bin/env bash\r\ntrue\r\n", 0o755, ["./job.sh"], "end as on Windows"),
-        ("nothing\r\n", 0o644, ["sh", "job.sh"], "end as on Windows"),
-        ("nothing\r\n", 0o644, ["bash", "job.sh"], "end as on Windows"),
+        ("#!/bin/sh\r\ntrue\r\n", 0o755, ["./job.sh"], r"to fix that: sed -i 's/\r$//' ./job.sh"),
+        ("#!/usr/bin/env bash\r\ntrue\r\n", 0o755, ["./job.sh"], "Windows line endings"),
+        ("nothing\r\n", 0o644, ["sh", "job.sh"], "Windows line endings"),
+        ("nothing\r\n", 0o644, ["bash", "job.sh"], "Windows line endings"),
     ],
 )
 async def test_who_has_written_a_script_reads_why_it_does_not_run(running, text, mode, argv, words):
@@ -281,7 +281,7 @@ async def test_jobs_go_on_while_the_runner_is_frozen(running):
     [
         (
             'sleep 1000 & until [ "$(cat /proc/$!/comm)" = sleep ]; do :; done',
-            "it ended while 'sleep 1000' still ran in the background",
+            "it exited while 'sleep 1000' still ran in the background",
         ),
         ("(trap 'exit 0' TERM; : > ready; while :; do sleep 0.05; done) & until [ -e ready ]; do :; done", None),
         ("true", None),

@@ -145,7 +145,7 @@ async def test_why_limits_are_only_watched_is_told_once(running):
         await running.run(f"job{index}", "true", memory_limit_mb=100)
     lines = [line for line in (running.directory / "runner.log").read_text().splitlines() if "memory limits" in line]
     assert len(lines) == 1
-    assert (f"watched, not held by cgroups: {WHY_NOT}" if WHY_NOT else "held by cgroups below") in lines[0]
+    assert (f"enforced by polling, not by cgroups: {WHY_NOT}" if WHY_NOT else "enforced by cgroups below") in lines[0]
 
 
 # -- any cgroup that can be written ------------------------------------------------------------------------------------
@@ -200,7 +200,7 @@ def test_moving_a_process_that_has_gone_is_nothing(bare):
 
 
 def base_of(running) -> Path:
-    (found,) = re.findall(r"held by cgroups below (\S+)", (running.directory / "runner.log").read_text())
+    (found,) = re.findall(r"enforced by cgroups below (\S+)", (running.directory / "runner.log").read_text())
     return Path(found)
 
 
@@ -362,7 +362,7 @@ async def test_the_kernels_word_on_its_oom_killer_is_passed_on(running, small_cg
     report = await running.run("job", script)
     assert (report.reason, report.signal) == ("out_of_memory", 9)
     assert report.error == (
-        "killed by SIGKILL (the kernel's OOM killer ended it: the memory cgroup it was in was full)"
+        "killed by SIGKILL (the kernel's OOM killer killed it: its memory cgroup was full)"
     )  # fmt: skip
     # By hand is by hand, also for one that gets the same pid's place in the log.
     assert (await running.run("other", "kill -9 $$")).error == "killed by SIGKILL"

@@ -141,7 +141,7 @@ async def test_loss_is_told_once_and_connect_starts_a_new_runner(running):
 
 
 async def test_connect_without_spawn_says_that_nobody_is_there(node):
-    with pytest.raises(RunnerUnavailable, match="no runner answers"):
+    with pytest.raises(RunnerUnavailable, match="no runner responds"):
         await node.client.connect(spawn=False)
 
 
@@ -151,7 +151,7 @@ async def test_frozen_runner_is_unavailable_not_replaced(running):
     await running.client.close()
     os.kill(pid, signal.SIGSTOP)
     try:
-        with pytest.raises(RunnerUnavailable, match="did not answer within"):
+        with pytest.raises(RunnerUnavailable, match="did not respond within"):
             await running.client.connect(timeout=0.5)
     finally:
         os.kill(pid, signal.SIGCONT)

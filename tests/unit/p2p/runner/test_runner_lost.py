@@ -29,7 +29,7 @@ async def test_orphans_of_a_killed_runner_are_ended_and_reported(running, new_si
     assert known == {"job": "running", "barrier": "exited"}
     report = await running.exited("job")
     assert (report.reason, report.exit_code, report.signal) == ("runner_lost", None, None)
-    assert report.error == "the runner was killed while this job ran; its orphaned process group was ended"
+    assert report.error == "the runner was killed while this job ran; its orphaned process group was stopped"
     for pid in pids:
         await running.gone(pid)
 
@@ -55,7 +55,7 @@ async def test_orphan_in_its_own_session_is_found_by_its_environment(running, ne
     os.kill(leader, 9)
     await running.gone(leader)
     await running.connect()
-    assert (await running.exited("job")).error.endswith("was ended")
+    assert (await running.exited("job")).error.endswith("was stopped")
     await running.gone(escaped)
 
 
@@ -83,7 +83,7 @@ async def test_process_of_an_intent_without_pid_is_found_by_its_environment(runn
     edit(running, "UPDATE attempts SET state = 'starting', pid = NULL, pid_start = NULL WHERE job = 'job'")
     await running.connect()
     report = await running.exited("job")
-    assert (report.reason, report.error.split(";")[1]) == ("runner_lost", " its orphaned process group was ended")
+    assert (report.reason, report.error.split(";")[1]) == ("runner_lost", " its orphaned process group was stopped")
     await running.gone(leader)
 
 

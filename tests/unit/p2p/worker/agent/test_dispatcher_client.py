@@ -148,7 +148,7 @@ async def test_nobody_leads(led: Boxes, desk: DispatcherClient) -> None:
         Leader(Term(11), NodeId("h"), None),
     ):
         led.b.leadership.leader = leader
-        with pytest.raises(Refused, match="nobody is known to lead") as error:
+        with pytest.raises(Refused, match="no leader is known") as error:
             await desk.claim(WORKER, wait_seconds=30)
         assert error.value.status == 503
 

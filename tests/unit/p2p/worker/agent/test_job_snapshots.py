@@ -270,7 +270,7 @@ async def test_job_completes_with_a_warning_if_no_node_takes_a_copy_of_its_outpu
     assert "only on n1, instead of 2 nodes (n2: its disk is full)" in done.error
 
 
-@pytest.mark.parametrize("error", [OSError(28, "No space left on device"), RuntimeError("a defect")])
+@pytest.mark.parametrize("error", [OSError(28, "No space left on device"), RuntimeError("an internal error")])
 async def test_attempt_fails_and_names_its_folder_if_its_outputs_cannot_be_stored(node, monkeypatch, error):
     def fail(*arguments, **options):
         raise error

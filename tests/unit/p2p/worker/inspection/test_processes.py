@@ -137,7 +137,7 @@ async def test_a_process_that_hangs_its_reader_holds_up_nobody(monkeypatch: pyte
     monkeypatch.setattr(process_watch.job_processes, "members", hang)
     watch = watch_of(os.getpid())
     for _ in range(2):
-        with pytest.raises(Refused, match="does not tell within"):
+        with pytest.raises(Refused, match="took more than"):
             await watch.look(("j", 1))
     threads = [thread for thread in threading.enumerate() if thread.name == "processes"]
     assert len(threads) == 1, "nobody else is sent after it"

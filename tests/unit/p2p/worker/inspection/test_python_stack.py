@@ -118,5 +118,5 @@ async def test_a_job_is_looked_at_before_its_time_limit_and_its_error_says_so(
     for one in jobs.values():
         report = AttemptReport(job=one.id, attempt=1, state="exited", reason="timeout", error="timeout after 3 s")
         errors[one.id] = result_of(allocations, report, one).error
-    assert errors["soon"] == "timeout after 3 s; where it was in its code: p2pctl logs ID --stack"
+    assert errors["soon"] == "timeout after 3 s; for its stack trace: p2pctl logs ID --stack"
     assert errors["later"] == errors["free"] == "timeout after 3 s"
