@@ -1,8 +1,4 @@
-"""Keeps account of the attempts that run on this node: what they leave free, and how each process is started.
-
-Decides the environment and the folder of an attempt. The leader decides whether it runs at all, and the runner runs it.
-Uses no sockets.
-"""
+"""Tracks the attempts on this node and the resources they leave free, and builds each attempt's `StartSpec`."""
 
 from __future__ import annotations
 
@@ -39,9 +35,9 @@ MAX_RESULT_BYTES = 1 << 20
 MAX_PROGRESS_BYTES = 64 << 10
 MAX_CHECKPOINT_BYTES = 64 << 10
 CHECKPOINT_FILE = "checkpoint.json"
-OUTPUTS = "outputs"  # in the folder of an attempt: what it leaves here is kept
-CHECKPOINTS = "checkpoints"  # and what it saves here is the next attempt's
-SCARCE_MB = 256  # with less free space, a write tests whether there is room for a job
+OUTPUTS = "outputs"  # in an attempt's folder; stored as its outputs
+CHECKPOINTS = "checkpoints"  # in an attempt's folder; restored for the next attempt
+SCARCE_MB = 256  # below this, a test write checks whether a job still fits
 JOB_BYTES = 1 << 20
 MAX_GAVE_BACK = 10_000
 Key = tuple[str, int]
@@ -54,43 +50,43 @@ class LocalJob:
     id: str
     attempt: int
     description: dict[str, Any]
-    directory: str  # its folder as text: making a Path takes a tenth of what this node spends on a short job
-    given_ms: int | None = None  # when it was given its GPUs; None: before this start of the node
+    directory: str  # a string, because building a Path costs a tenth of the node's work for a short job
+    given_ms: int | None = None  # when it got its GPUs; None if it was adopted after a restart
     started_ms: int | None = None
-    pid: int | None = None  # of its first process
+    pid: int | None = None  # of its main process
     ended_ms: int | None = None
     start_reported: bool = False
     ended: bool = False
-    stop_requested: bool = False  # of the runner, over its present connection
-    stop_reason: str | None = None  # a sentence, if this node ends the attempt by itself
+    stop_requested: bool = False  # over the current connection to the runner
+    stop_reason: str | None = None  # a message, if this node stops the attempt itself
     memory_excess_logged: bool = False
     progress_mtime_ms: int = 0
     cpu_work: CpuWork | None = None  # of a job with GPUs
     gpu_unattributed_mb: dict[str, int] = field(default_factory=dict)  # see `unattributed_mb`, when it was claimed
     progress_bad_mtime_ms: int = 0  # of a file that could not be read
-    checkpoint_problem: str = ""  # why the present file is not accepted
+    checkpoint_problem: str = ""  # why the current file is rejected
     snapshot_problem: str = ""  # why its newest files are in no snapshot
     unprotected_warning: str = ""  # about large files in its working directory that no snapshot covers
     reported_checkpoint_problem: str = ""  # the one that the leader knows
-    has_folder: bool = True  # False: it was given none, and had made none when it ended
+    has_folder: bool = True  # False if it was given none and created none
     prepared: bool = False  # its files are in its folder
     mounts: list[overlays.Mount] = field(default_factory=list)  # of its inputs, made when its process starts
-    unprepared_cause: str = "files_missing"  # of its end, if they cannot be
-    moves_files: bool = False  # it has not started, or not quite ended, because its files are on their way
+    unprepared_cause: str = "files_missing"  # the failure reason if its files cannot be prepared
+    moves_files: bool = False  # its start or its result is waiting for a file transfer
     held_progress: bytes | None = None  # JSON: why its files cannot be stored yet, shown as its progress
-    outputs: bytes | None = None  # what it has left, once that is kept; empty: nothing could be
+    outputs: bytes | None = None  # set once its outputs are stored; empty if there are none
     outputs_problem: str = ""
     logs_problem: str = ""  # why its final logs are not on two nodes
     storage_failure: str = ""  # why it fails although its process succeeded
     saved: bytes | None = None  # its last $P2P_CHECKPOINT_DIR, while some voter predates snapshots
     saved_problem: str = ""  # warnings from the restoration of its snapshot
     gang_interface: dict[str, str] = field(default_factory=dict)  # see `p2p.worker.gang_interface`
-    # What is read of each job whenever another one comes or goes.
+    # Cached, because they are read whenever any job starts or finishes.
     key: Key = field(init=False)
     shape: Shape = field(init=False)
     gpus: tuple[str, ...] = field(init=False)
     gang: dict[str, Any] | None = field(init=False)
-    gets_folder: bool = field(init=False)  # if not, its process may make one, and then it counts as any other
+    gets_folder: bool = field(init=False)  # if False, its process may still create one, which is then used as usual
 
     def __post_init__(self) -> None:
         get = self.description.get
@@ -103,7 +99,7 @@ class LocalJob:
 
     @property
     def work(self) -> Path:
-        """Where a job with files of its own starts."""
+        """The private working directory of a job with uploaded files."""
         return self.folder / "work"
 
     @property
@@ -131,7 +127,7 @@ class LocalJob:
 
     @property
     def since_ms(self) -> int | None:
-        """Since when it has its GPUs; None while that is not known."""
+        """When it got its GPUs, or None if that is unknown."""
         return self.given_ms or self.started_ms
 
     @property
@@ -158,15 +154,15 @@ class Allocations:
         gpus: Callable[[], Reading | None] = lambda: None,
         commands: Path | None = None,
     ) -> None:
-        """`gpus` returns the newest GPU reading; if that is None, the GPUs are those of `total`, and only used by our
-        jobs. `commands`: see `job_environment`."""
+        """`gpus` returns the latest GPU reading, or None to assume that only jobs use the GPUs of `total`."""
         self.node, self._total, self.folder, self.url, self.max_jobs = node, total, folder, url, max_jobs
         self.read_gpus = gpus
         self.jobs: dict[Key, LocalJob] = {}
-        self.gave_back: deque[LocalJob] = deque(maxlen=MAX_GAVE_BACK)  # ended jobs with GPUs, until they are recorded
+        # finished jobs with GPUs, until they are recorded
+        self.gave_back: deque[LocalJob] = deque(maxlen=MAX_GAVE_BACK)
         self._folders = JobFolders(folder)
         self.disk_free_mb = total.disk_mb  # as last measured, since jobs write
-        self.disk_full = False  # as last measured: a job could not even begin its log
+        self.disk_full = False  # as last measured
         self.tls_ca: str | None = None  # the certificate authority that a job must trust to talk to this node
         self.traces = False  # whether jobs get the trace context in their environment
         self._environment = job_environment.environment(os.environ, commands)
@@ -176,7 +172,7 @@ class Allocations:
 
     @property
     def total(self) -> Offer:
-        """All resources, as if nothing ran; an unhealthy GPU counts for nothing."""
+        """All resources, as if nothing ran. An unhealthy GPU offers nothing."""
         reading = self.read_gpus()
         return self._total if reading is None else replace(self._total, gpus=reading.offers())
 
@@ -208,7 +204,6 @@ class Allocations:
         return replace(left, gpus=tuple(measured))
 
     def gpu_grants(self) -> list[GpuGrant]:
-        """The GPUs, memory and share that each running attempt was given."""
         return [
             GpuGrant(job.key, job.gpus, job.shape["gpu_memory_mb"], job.shape["gpu_share"], job.pid, job.folder)
             for job in list(self.jobs.values())
@@ -247,18 +242,16 @@ class Allocations:
         return free_mb
 
     def free_slots(self) -> int:
-        """How many more jobs may run, whatever they ask for. None on a full disk, where each would fail at once."""
+        """How many more jobs may run. Zero on a full disk, where each would fail immediately."""
         return 0 if self.disk_full else max(self.max_jobs - sum([not job.ended for job in self.jobs.values()]), 0)
 
     def attempt_folder(self, job: str, attempt: int) -> Path:
         return attempt_folder(self.folder, job, attempt)
 
     def directory_of(self, job: str, attempt: int) -> str:
-        """`attempt_folder` as text, which costs less."""
         return f"{self.folder}/{_folder_name(job, attempt)}"
 
     def add(self, description: dict[str, Any]) -> LocalJob:
-        """Registers a claimed job."""
         job_id, attempt = description["id"], description["attempt"]
         directory = self.directory_of(job_id, attempt)
         job = LocalJob(id=job_id, attempt=attempt, description=description, directory=directory)
@@ -270,8 +263,8 @@ class Allocations:
         return job
 
     def adopt(self, job_id: str, attempt: int, description: dict[str, Any] | None) -> LocalJob:
-        """Registers an attempt that the runner has from before this start, as the queue describes it. One that the
-        queue no longer knows uses no resources; its end is reported all the same, and refused."""
+        """Registers an attempt from before the node's restart. One that the queue no longer knows uses no resources,
+        and its result is reported but rejected."""
         for member in description.get("members", ()) if description is not None else ():
             if member["worker"] == self.node:  # each member of a gang has its own GPUs and rank
                 description = {**(description or {}), "gpus": member["gpus"], "rank": member["rank"]}
@@ -284,7 +277,6 @@ class Allocations:
         return job
 
     def start_spec(self, job: LocalJob, settings: WorkerSettings) -> StartSpec:
-        """The order to the runner, which also makes the attempt's folder."""
         description = job.description
         folder = job.directory
         cwd = job.chosen_cwd()
@@ -310,7 +302,7 @@ class Allocations:
         )
 
     def _own_environment(self, job: LocalJob, cwd: str) -> dict[str, str]:
-        """What an attempt has beyond the environment of all jobs here, or in its place."""
+        """The variables that extend or override the environment shared by all jobs."""
         description, folder = job.description, job.directory
         defaults = experiment_trackers.variables(description) | job.gang_interface
         env = {
@@ -334,7 +326,7 @@ class Allocations:
         if description.get("name"):
             env["P2P_JOB_NAME"] = description["name"]
         if description.get("user"):
-            env[submitter.VARIABLE] = description["user"]  # of what it submits
+            env[submitter.VARIABLE] = description["user"]  # the owner of jobs that this one submits
         if job.shape["memory_mb"]:
             env["P2P_MEMORY_MB"] = str(job.shape["memory_mb"])
         if description.get("setup"):
@@ -350,8 +342,7 @@ class Allocations:
         return env
 
     def _gpu_environment(self, gpus: Sequence[str], *, by_index: bool) -> dict[str, str]:
-        """The GPUs that CUDA shows to the job, and their indexes on this machine as nvidia-smi has them, if each has
-        one."""
+        """Selects the job's GPUs for CUDA, and passes their nvidia-smi indexes if each has one."""
         if not gpus:
             return {"CUDA_VISIBLE_DEVICES": ""}
         reading = self.read_gpus()
@@ -374,20 +365,18 @@ class Allocations:
         return self._folders.prune(busy, keep=keep, hours=hours, disk_share=disk_share)
 
     def make_room(self, free_bytes: int) -> int:
-        """See `JobFolders.make_room`."""
         return self._folders.make_room({_folder_name(*key) for key in list(self.jobs)}, free_bytes)
 
 
 def memory_limit_mb(shape: Shape, settings: WorkerSettings) -> int:
-    """How much memory a job of this shape may use; 0: no limit, as for a job that asked for none."""
+    """The memory limit of a job of this shape. 0 means no limit, as for a job that requested no memory."""
     if settings.memory_policy == "off":
         return 0
     return math.ceil(int(shape["memory_mb"]) * settings.memory_headroom)
 
 
 def attempt_folder(root: Path, job: str, attempt: int) -> Path:
-    """``<root>/<job>.<attempt>``. There is only one folder for each attempt, because making an inode is the largest
-    part of the file cost of a short job."""
+    """Each attempt has only one folder, because creating inodes dominates the file cost of a short job."""
     return root / _folder_name(job, attempt)
 
 
@@ -396,8 +385,7 @@ def _folder_name(job: str, attempt: int) -> str:
 
 
 def _gang_environment(gang: Mapping[str, Any] | None) -> dict[str, str]:
-    """How the members of a gang find each other, in the variables that torchrun and similar programs read. There is one
-    process for each node, so its rank is the rank of its node."""
+    """The rendezvous variables of torchrun and similar programs. There is one process per node."""
     if gang is None:
         return {}
     rank = str(gang["rank"])
@@ -412,9 +400,8 @@ def _gang_environment(gang: Mapping[str, Any] | None) -> dict[str, str]:
 
 
 def write_input_files(jobs: list[LocalJob]) -> None:
-    """Writes the standard input of each job, and the checkpoint of its previous attempt, into its folder before its
-    process starts. A file that cannot be written is left out: the runner writes there next, and reports the reason.
-    Blocks."""
+    """Writes each job's stdin and previous checkpoint into its folder. Errors are only logged, because the runner
+    writes there next and reports the cause. Blocks."""
     for job in jobs:
         description = job.description
         if description.get("stdin") is not None:
@@ -432,7 +419,7 @@ def _write_input(job: LocalJob, name: str, text: str) -> None:
         draft.write_text(text, encoding="utf-8", newline="")
         draft.rename(path)
     except OSError as error:
-        log.warning("the %s of %s could not be put into its folder: %s", name, job.id, error)
+        log.warning("cannot write the %s of %s to its folder: %s", name, job.id, error)
 
 
 def read_end(path: Path, max_bytes: int) -> str:
@@ -453,8 +440,8 @@ def read_end(path: Path, max_bytes: int) -> str:
 
 
 def read_json(path: str | Path, limit: int, notes: list[str] | None = None) -> bytes | None:
-    """The file's content as compact JSON; None if there is no file. Adds a sentence to `notes` if a value was changed.
-    Raises ValueError with a sentence if the content is not JSON or too large."""
+    """Returns the file as compact JSON, or None if it is missing. Changed values are reported in `notes`. Raises
+    ValueError if the content is invalid or too large."""
     try:
         # Neither blocks nor follows links: a job may leave a pipe or a link of that name.
         handle = os.open(path, READ_NO_FOLLOW)

@@ -1,11 +1,8 @@
-"""Reads how much CPU and memory the cgroups of this process leave it, for both versions of cgroups and both at once.
+"""Reads the CPU and memory limits of this process from cgroup v1, v2 or both (man 7 cgroups).
 
-A limit holds for everything below it, so the lowest limit on the way from our own group up to the root counts: a quota
-is as often set on a parent (a pod, a slice) as on the group itself. Only four kinds of files are read.
-
-Sources: Linux `Documentation/admin-guide/cgroup-v2.rst` and `cgroup-v1/`, man 7 cgroups. In a container the group named
-in ``/proc/self/cgroup`` may be the host's, while the mount shows only what is below the container's own group. The root
-of the mount (`/proc/self/mountinfo`, man 5 proc) says which part of the path to remove.
+The lowest limit between this process's group and the root applies, because quotas are often set on a parent such as a
+pod or slice. In a container, ``/proc/self/cgroup`` may give the host's path while the mount shows only the container's
+subtree, so the mount's root (``/proc/self/mountinfo``) is removed from the path.
 """
 
 from __future__ import annotations
@@ -16,20 +13,18 @@ from pathlib import Path, PurePosixPath
 from typing import NamedTuple, TypeVar
 
 T = TypeVar("T")
-UNLIMITED_BYTES = 1 << 60  # cgroup v1 says "no limit" as the largest page-aligned number
+UNLIMITED_BYTES = 1 << 60  # cgroup v1 reports "no limit" as the largest page-aligned number
 CPU, MEMORY = "cpu", "memory"
 
 
 class Limits(NamedTuple):
-    """The lowest limits; None: no limit. `cpus` is a number of cores, possibly with a fraction."""
+    """None means no limit. `cpus` may be fractional."""
 
     cpus: float | None = None
     memory_bytes: int | None = None
 
 
 class Memory(NamedTuple):
-    """Limit and use of the group with the lowest memory limit."""
-
     limit_bytes: int
     used_bytes: int
 
@@ -52,9 +47,8 @@ def limits(root: Path = Path("/")) -> Limits:
 
 
 def memory(root: Path = Path("/")) -> Memory | None:
-    """The use of the group that limits this process; None if nothing limits it, or if the use cannot be read. Memory
-    that the kernel would free at once, such as file pages not used lately, is not counted (as in kubelet's working
-    set)."""
+    """The limit and use of the group with the lowest memory limit, or None if there is none or it is unreadable.
+    Inactive file pages are not counted, as in kubelet's working set."""
     limited = [
         (limit, version, folder)
         for version, folder in _folders(root)

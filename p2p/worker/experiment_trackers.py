@@ -1,8 +1,8 @@
-"""What the trackers of experiments find in a job's environment: its name, and which runs belong together.
+"""Environment variables that give experiment trackers a job's name and run group.
 
-Nothing here says where a tracker writes, or that it goes on with an earlier run (``WANDB_DIR``, ``WANDB_RUN_ID``,
-``MLFLOW_RUN_ID``, ``MLFLOW_EXPERIMENT_NAME``). A program that worked before would log elsewhere, and one that starts
-several runs would write them all into one. docs/how-to/experiments.md has the lines for it.
+Variables that set a destination or resume a run (``WANDB_DIR``, ``WANDB_RUN_ID``, ``MLFLOW_RUN_ID``,
+``MLFLOW_EXPERIMENT_NAME``) are left unset: they would redirect existing programs' logs, or merge their runs. See
+docs/how-to/experiments.md.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from typing import Any
 
 from config import json_text
 
-WANDB_NAME_BYTES = 128  # its server refuses a run with a longer name, and the program ends
+WANDB_NAME_BYTES = 128  # the server rejects a longer run name, and the program fails
 
 
 def variables(description: Mapping[str, Any]) -> dict[str, str]:
-    """For an attempt, as the leader described it. What its author or the node's user has set must win over these."""
+    """Defaults for an attempt. The job's and the node's own variables must override them."""
     job, name, gang = description["id"], description.get("name"), description.get("gang")
     array = (description.get("array") or {}).get("id")
     tags = {
@@ -26,7 +26,7 @@ def variables(description: Mapping[str, Any]) -> dict[str, str]:
         **({"p2p.array": array} if array else {}),
         **({"p2p.rank": str(gang["rank"])} if gang else {}),
     }
-    # Not `mlflow.runName`: a program that names its run in `MlflowClient.create_run` would be refused for having two.
+    # Not `mlflow.runName`, which would conflict with a name passed to `MlflowClient.create_run`.
     found = {"MLFLOW_RUN_CONTEXT": json_text.compact(tags).decode()}
     if name and len(name.encode()) <= WANDB_NAME_BYTES:
         found["WANDB_NAME"] = name

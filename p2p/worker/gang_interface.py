@@ -1,7 +1,7 @@
-"""The network interface on which this host reaches the other members of a gang.
+"""Finds the network interface on which this host reaches the other members of a gang.
 
-Left to themselves, Gloo listens on the address of the host's name, which is 127.0.1.1 on Debian and Ubuntu, and NCCL
-may choose an interface that leads to no other host. Interface names differ between hosts, so each node decides.
+By default Gloo listens on the address of the host name, which is 127.0.1.1 on Debian and Ubuntu, and NCCL may choose an
+interface that leads to no other host. Interface names differ between hosts, so each node decides.
 """
 
 from __future__ import annotations

@@ -1,12 +1,9 @@
-"""The environment of a job's process: what a user's shell has on this machine, without what belongs to the node.
+"""Builds a job's environment: that of a user's shell on this machine, without the node's own variables.
 
-A node usually runs in a Python environment that was made for it. Jobs must not use its packages or install into it, so
-its folder is removed from ``PATH``. The last folder in ``PATH`` holds `COMMANDS`, which a job can rely on wherever it
-runs. If the user has installed the node into an environment that they work in, jobs can use its packages, but
-`p2p.worker.uv_guard` and `p2p.installed` stop uv and pip from changing them.
-
-One of the commands is uv, which builds the Python environment of a project. The node has one uv cache, beside the job
-folders, so that uv can link packages into them. ``UV_CACHE_DIR`` in the node's environment selects another place.
+Jobs must not use or modify a Python environment that was made for the node, so it is removed from ``PATH``. If the node
+is installed in the user's active environment, jobs can use its packages, but `p2p.worker.uv_guard` and `p2p.installed`
+stop uv and pip from changing them. The last folder in ``PATH`` holds `COMMANDS`, which exist on every node. The node's
+uv cache is beside the job folders, so that uv can hard-link packages, unless the node has ``UV_CACHE_DIR``.
 """
 
 from __future__ import annotations
@@ -29,8 +26,8 @@ from p2p.worker import uv_guard
 log = logging.getLogger(__name__)
 
 ROOT = Path(__file__).resolve().parents[2]
-# A job is its user's program, so it must not see the cluster secret or the node's own settings. The variables of uv
-# that name a project would have all jobs build one environment, and perhaps that of the node.
+# A job must not see the cluster secret or the node's settings. uv's project variables would make all jobs build the
+# same environment, perhaps the node's.
 _HIDDEN = re.compile(
     r"^(RINGRIFT_CLUSTER_AUTH_TOKEN|P2P_|"
     r"(UV|UV_PROJECT|UV_PROJECT_ENVIRONMENT|UV_WORKING_DIR|UV_WORKING_DIRECTORY|UV_RUN_RECURSION_DEPTH)$)"
@@ -64,8 +61,8 @@ fi
 
 
 def environment(node: Mapping[str, str], commands: Path | None = None) -> dict[str, str]:
-    """The environment of a job, made from that of the `node`. Python's output is unbuffered, so that it counts as a
-    sign of life at once. `commands` is the folder of `COMMANDS`."""
+    """Derives a job's environment from the `node`'s. Python's output is unbuffered, so that it counts as activity
+    immediately. `commands` is the folder of `COMMANDS`."""
     env = {name: value for name, value in node.items() if not _HIDDEN.match(name)}
     folders = env.get("PATH", os.defpath).split(os.pathsep)
     own = _own_environment(node)
@@ -108,8 +105,7 @@ def _borrows_from_base() -> bool:
 
 
 def _own_environment(node: Mapping[str, str]) -> Path | None:
-    """The Python environment that belongs to this node alone. None if the node runs in no environment, or in one that
-    its user has activated, for jobs are then meant to use it too."""
+    """The node's dedicated virtual environment. None if there is none, or if the user activated it for jobs too."""
     prefix = Path(sys.prefix)
     if sys.prefix == sys.base_prefix:
         return None
@@ -143,7 +139,7 @@ def make_commands(folder: Path, node: Mapping[str, str]) -> Path | None:
                 (folder / name).unlink(missing_ok=True)
         _write_script(folder.parent / GUARDS / "uv", uv_guard.script(_sites()))
     except OSError as error:
-        log.warning("jobs do without %s: %s", ", ".join(COMMANDS), error)
+        log.warning("jobs will not have %s: %s", ", ".join(COMMANDS), error)
         return None
     return folder
 
@@ -159,19 +155,19 @@ def _write_script(script: Path, body: str) -> None:
 
 
 def _cloudpickle() -> str:
-    """Where this node's is, for a Python that has none."""
+    """The path of this node's cloudpickle, for a Python that lacks it."""
     spec = importlib.util.find_spec("cloudpickle")
     return shlex.quote(str(spec.origin)) if spec is not None else ""
 
 
 def _uv_scripts() -> dict[str, str]:
-    """uv is installed with this package. Where its program has gone, jobs need one of their own."""
+    """Wrappers for the uv that is installed with this package. If it is missing, jobs need their own."""
     try:
         import uv
 
         program = shlex.quote(os.fspath(uv.find_uv_bin()))
     except (ImportError, FileNotFoundError) as error:
-        log.warning("jobs do without uv: %s", str(error).partition("\n")[0])
+        log.warning("jobs will not have uv: %s", str(error).partition("\n")[0])
         return {}
     return {"uv": f'exec {program} "$@"', "uvx": f'exec {program} tool uvx "$@"'}
 
@@ -214,8 +210,7 @@ def venv_variables(setup: str, work: Path, env: Mapping[str, str]) -> dict[str, 
 
 
 def can_run(jobs_file: Path | None) -> bool:
-    """Whether the kinds of this file can run here. Those that come with the project need OpenSpiel, which a node needs
-    for nothing else."""
+    """Whether the kinds in this file can run here. The bundled kinds need the optional OpenSpiel."""
     shipped = jobs_file is not None and _real(jobs_file) == _real(ROOT / "config/jobs.yaml")
     return not shipped or importlib.util.find_spec("pyspiel") is not None
 
@@ -230,6 +225,6 @@ def _with_home(path: str) -> str:
 
 
 def home() -> str:
-    """Where a job without a folder begins: the home of the node's user, or ``/`` if there is none, as with ssh."""
+    """Where a job without a folder starts: the home of the node's user, or ``/`` if there is none, as with ssh."""
     found = folder("~") or ""
     return found if Path(found).is_absolute() and Path(found).is_dir() else "/"

@@ -1,9 +1,7 @@
-"""Keeps the folders of ended attempts for a while, and then deletes them. Blocks; no sockets.
+"""Retention of the folders of finished attempts. Blocks.
 
-A folder itself records the end of its attempt: its time of change is the time of the end, and its sticky bit means that
-the attempt failed. Its set-user-ID bit, which has no effect on a directory, means that it holds the only copy of some
-results. None of these costs a short job an inode, and all outlive this process. The caller knows which folders are in
-use.
+The folder's own metadata records the outcome, which survives restarts and costs no inode. Its mtime is the finish time,
+the sticky bit means that the attempt failed, and the set-user-ID bit that it holds the only copy of some results.
 """
 
 from __future__ import annotations
@@ -24,7 +22,7 @@ SHORT_DISK_SHARE = 0.25  # while more of the disk is free, folders with results 
 
 
 class Ended(NamedTuple):
-    """The folder of an ended attempt."""
+    """The folder of a finished attempt."""
 
     at: float  # unix seconds
     name: str
@@ -33,8 +31,7 @@ class Ended(NamedTuple):
 
 
 def note_end(folder: str | Path, *, failed: bool) -> None:
-    """Records on the folder that its attempt has ended. The times of its files say less: a job that wrote nothing for
-    days leaves old ones."""
+    """Records the finish time and outcome on the folder. The times of its files may be days older."""
     with suppress(OSError):  # there is no folder, or its disk is full
         os.utime(folder)
         if failed:
@@ -48,15 +45,15 @@ def protect(folder: Path) -> None:
 
 
 class JobFolders:
-    """The job folders under `root`. One thread at a time."""
+    """The job folders under `root`. Not thread-safe."""
 
     def __init__(self, root: Path) -> None:
         self._root = root
         self._sizes: dict[Ended, int] = {}  # in bytes; these folders no longer grow
 
     def prune(self, busy: Collection[str], *, keep: int, hours: float, disk_share: float) -> int:
-        """Deletes folders that are too old, too many or too large, and returns how many. `busy` are the names of
-        folders in use; all others may take `disk_share` of their disk. Reads every folder, which is slow."""
+        """Deletes folders that are too old, too many or too large, and returns how many. Folders not named in `busy`
+        may use `disk_share` of the disk. Reads every folder, which is slow."""
         found = self._ended(busy)
         cutoff = time.time() - hours * 3600
         recent = sorted((ended for ended in found if ended.at >= cutoff), key=lambda ended: not ended.has_results)
@@ -67,8 +64,8 @@ class JobFolders:
         return len(expired)
 
     def make_room(self, busy: Collection[str], free_bytes: int) -> int:
-        """Deletes folders that are not in use until so much of the disk is free, and returns how many. `busy` has all
-        that are in use: what has just ended may be what fills the disk, and is not spared for its youth."""
+        """Deletes folders not named in `busy` until `free_bytes` are free, and returns how many. Even the newest are
+        deleted, because they may be what fills the disk."""
         disk = os.statvfs(self._root)
         found = self._ended(busy, youngest_seconds=0.0)
         kept = self._without(found, free_bytes - disk.f_bavail * disk.f_frsize)
@@ -83,7 +80,7 @@ class JobFolders:
         youngest = time.time() - youngest_seconds
         with suppress(FileNotFoundError), os.scandir(self._root) as entries:
             for entry in entries:
-                with suppress(FileNotFoundError):  # somebody else has deleted it
+                with suppress(FileNotFoundError):  # it was deleted concurrently
                     status = entry.stat()
                     if entry.name not in busy and entry.name != INPUT_COPIES and status.st_mtime <= youngest:
                         failed, has_results = bool(status.st_mode & stat.S_ISVTX), bool(status.st_mode & stat.S_ISUID)
@@ -91,7 +88,7 @@ class JobFolders:
         return sorted(found, reverse=True)
 
     def _within(self, ended: list[Ended], disk_share: float) -> Collection[Ended]:
-        """Those of the given folders, newest first, that fit into this share of the disk."""
+        """The folders that fit into this share of the disk, newest first."""
         if not ended:
             return ()
         disk = os.statvfs(self._root)
@@ -108,8 +105,8 @@ class JobFolders:
         return sizes
 
     def _without(self, ended: list[Ended], too_much: int) -> Collection[Ended]:
-        """What is left of these folders, newest first, without `too_much` bytes: older ones are deleted first, then
-        recent failures, and folders with results last."""
+        """The folders that remain after freeing `too_much` bytes. The oldest go first, then recent failures, and
+        folders with results last."""
         sizes = self._measure(ended)
         failures = [folder for folder in ended if folder.failed and not folder.has_results][:PROTECTED_FAILURES]
         protected = [folder for folder in ended if folder.has_results] + failures

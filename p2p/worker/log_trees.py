@@ -37,7 +37,7 @@ SEGMENT_BYTES = 1 << 20
 SMALL_BYTES = 4_096  # such a file has no hole, and is read without the checks of `Stream`
 STREAMS = ("stdout", "stderr")
 CURVES = (progress_log.FILE, progress_log.PROGRESS, report_file.REPORTS)
-# The runner caps the streams. Of the other files, their readers use at most so many bytes at the end.
+# The runner caps the streams. Readers of the other files use at most this many bytes at the end.
 _MOST_BYTES = {
     progress_log.FILE: 2 * progress_log.MOST_BYTES,
     progress_log.PROGRESS: MAX_PROGRESS_BYTES,
@@ -49,8 +49,6 @@ _MODE = stat.S_IFREG | 0o600
 
 
 class Written(NamedTuple):
-    """A file in an attempt's folder that is to be stored."""
-
     name: str
     size: int
     mtime_ns: int
@@ -205,7 +203,7 @@ class StoredAttempt:
             raise Missing(f"the tree {tree.root[:12]} has no readable logs of this attempt: {error}") from None
 
     def stream(self, name: str) -> StoredStream:
-        """Empty if the attempt has not written this file."""
+        """Returns an empty stream if the attempt did not write this file."""
 
         def segment(offset: int) -> bytes:
             return self._content(self._entries[f"{self._key}/{name}/{offset}".encode()])

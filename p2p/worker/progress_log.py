@@ -1,10 +1,8 @@
-"""Keeps what each attempt has reported in its ``progress.json`` over time, in a file of its folder: a line each time.
+"""Logs the numbers in each attempt's ``progress.json`` over time, for `coordination.reads.curves`.
 
-Only the numbers are kept, for `coordination.reads.curves`. The file has at most `MOST_BYTES`: then every other line
-goes, so that a month of training takes no more room than a day, and its curve keeps its shape.
-
-Between two heartbeats a job may report many times. One that wants every report to be kept writes them itself, a JSON
-object a line, into ``reports.jsonl`` (`p2p.client.in_job`). Then that file counts alone; `report_file` reads it.
+When the log exceeds `MOST_BYTES` it is thinned by half, which preserves the shape of the curve. ``progress.json`` is
+read only once per heartbeat. A job that needs every report kept writes ``reports.jsonl`` (`p2p.client.in_job`), which
+is then used instead (`report_file`).
 """
 
 from __future__ import annotations
@@ -25,7 +23,7 @@ PROGRESS = "progress.json"
 
 
 class Reported(NamedTuple):
-    """What an attempt has reported: its numbers over time, the whole of what it reported last, and what was skipped."""
+    """An attempt's numbers over time, its last full report, and what was skipped."""
 
     samples: list[Sample]
     last: Any = None
@@ -33,8 +31,7 @@ class Reported(NamedTuple):
 
 
 def add(folder: Path, at_ms: int, progress: bytes) -> None:
-    """Keeps the numbers of a ``progress.json`` that was written at that time. Blocks. Without room on the disk nothing
-    is kept: a curve with a gap harms nobody."""
+    """Appends the numbers of a ``progress.json``. Disk errors only leave a gap in the curve. Blocks."""
     if not (numbers := numbers_of(json.loads(progress))):
         return
     line = json.dumps([at_ms, numbers], separators=(",", ":")).encode() + b"\n"
@@ -50,7 +47,7 @@ def add(folder: Path, at_ms: int, progress: bytes) -> None:
 
 
 def _thin_out(file: Path) -> None:
-    """Of lines that are close to each other in time one stays, so that all of the story is equally dense."""
+    """Drops samples so that the rest are evenly spaced in time."""
     samples = _samples(file)
     least = (samples[-1].at - samples[0].at) / (len(samples) / 2) if samples else 0.0
     kept = samples[:1]
@@ -64,8 +61,8 @@ def _thin_out(file: Path) -> None:
 
 
 def read(folder: Path, files: ReportFiles | None = None, wanted: Window | None = None) -> Reported | None:
-    """What is known of the attempt in that folder; None if there is no such folder. `files` remembers what was read
-    before. Without a window, the samples may be thinned to as many as a chart needs. Blocks."""
+    """Reads an attempt's reports, or returns None if its folder is gone. `files` is a cache. Without a window, the
+    samples may be thinned for a chart. Blocks."""
     if not folder.is_dir():
         return None
     samples, skipped = (files or ReportFiles()).read(folder, wanted)
@@ -83,7 +80,7 @@ def read(folder: Path, files: ReportFiles | None = None, wanted: Window | None =
 
 
 def gaps(folder: str) -> list[str]:
-    """What the curves of a finished attempt lack of what it has reported. Blocks."""
+    """Describes the reported data that is missing from a finished attempt's curves. Blocks."""
     found = gaps_in(folder)
     return found if found is not None else _last_progress(f"{folder}/{PROGRESS}")[1]
 
@@ -99,7 +96,7 @@ def _last_progress(file: str | Path) -> tuple[Any, list[str]]:
 
 
 def _end_of(file: Path, most: int) -> bytes:
-    """The last so many bytes of a file; none if it cannot be read."""
+    """The last `most` bytes of a file, or b"" if it cannot be read."""
     try:
         handle = os.open(file, os.O_RDONLY | FLAGS)
         with open(handle, "rb") as lines:  # noqa: PTH123 - a handle
@@ -113,13 +110,13 @@ def _samples(file: Path) -> list[Sample]:
     raw = _end_of(file, 2 * MOST_BYTES)
     samples: list[Sample] = []
     for line in raw.splitlines():
-        with suppress(ValueError, TypeError):  # half a line, of a machine that died
+        with suppress(ValueError, TypeError):  # a partial line after a crash
             at_ms, told = json.loads(line)
             at, numbers = at_ms / 1000, numbers_of(told)
             if samples and at <= samples[-1].at:
                 if numbers == samples[-1].numbers:
-                    continue  # a node that has started anew reads the same file again
-                # The file was replaced between a look at its time and at its content.
+                    continue  # a restarted node reads the same file again
+                # The file was replaced between reading its time and its content.
                 at = samples[-1].at + TICK_SECONDS
             samples.append(Sample(at, numbers))
     return samples

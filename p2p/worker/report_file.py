@@ -49,7 +49,6 @@ class Window(NamedTuple):
 
     @classmethod
     def of(cls, after: float | None = None, limit: int | None = None) -> Window:
-        """None stands for no bound."""
         return cls(-1.0 if after is None else after, limit or sys.maxsize)
 
 
@@ -80,7 +79,7 @@ class _Series:
 
 
 class ReportFile:
-    """What has been read of one file. Not thread-safe."""
+    """The parsed state of one file. Not thread-safe."""
 
     def __init__(self) -> None:
         self._restart(inode=0, offset=0)
@@ -101,7 +100,6 @@ class ReportFile:
         return sorted(kept, key=lambda sample: sample.at) + unfinished
 
     def window(self, handle: int, wanted: Window) -> list[Sample]:
-        """All samples in the window."""
         self._catch_up(handle)
         later = bisect_right(self._bookmarks, wanted.after, lo=1, key=lambda bookmark: bookmark.at or 0.0)
         start = self._bookmarks[later - 1] if self._bookmarks else _Bookmark(None, self._offset)
@@ -184,7 +182,7 @@ class ReportFiles:
 
 
 def gaps_in(folder: str) -> list[str] | None:
-    """What the curves of a finished job lack, found without parsing every line; None if it has no such file."""
+    """Describes the gaps in a finished job's curves without parsing every line. None if it has no such file."""
     with opened(f"{folder}/{REPORTS}") as handle:
         if handle is None:
             return None
@@ -248,7 +246,6 @@ def _samples_from(handle: int, start: _Bookmark) -> Iterator[Sample]:
 
 
 def _parse(line: bytes) -> Any:
-    """Raises ValueError."""
     try:
         report = json.loads(line)
     except RecursionError:

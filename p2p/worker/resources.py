@@ -1,11 +1,6 @@
-"""Detects what this node has: CPUs and memory as far as cgroups allow, disk, labels, and a function that reads its
-GPUs.
+"""Detects this node's CPUs, memory and disk, within its cgroup limits. ``--resources`` overrides what is detected.
 
-An operator's file (``--resources``) overrides what is detected. The GPUs that it lists, or a recording of some, replace
-those of the machine in tests and on shared machines.
-
-Who gets the resources is decided elsewhere. No GPU is read here either, since that may block for as long as a broken
-driver likes: `detect` returns the function `look`, and `p2p.worker.gpu.sampler` calls it.
+GPUs are not read here, because a broken driver may block forever. `p2p.worker.gpu.sampler` calls `Resources.look`.
 """
 
 from __future__ import annotations
@@ -29,16 +24,16 @@ from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading
 from p2p.worker.gpu.nvml import Library, NvmlReader, Recorded
 
 MIB = 1 << 20
-MAX_MIB = 1 << 40  # sizes travel to other nodes in 64 bits
+MAX_MIB = 1 << 40  # sizes are sent to other nodes as 64-bit integers
 
 
 class ResourcesError(Exception):
-    """The resources file is wrong; the message names file, line and field."""
+    """The resources file is invalid. The message names the file, line and field."""
 
 
 def _each(value: Any) -> Any:
     if isinstance(value, int | str):
-        raise ValueError("is a list that says what each is, such as [{model: A100, memory_mb: 80G}]; [] offers none")
+        raise ValueError("must be a list of GPUs, such as [{model: A100, memory_mb: 80G}]; [] offers none")
     return value
 
 
@@ -48,14 +43,16 @@ class _GpuFile(BaseModel):
     memory_mb: int = Field(gt=0, le=MAX_MIB)
     compute_capability: Annotated[str, Field(pattern=r"^\d+\.\d+$")] = "0.0"
     uuid: str | None = None
-    memory_used_mb: int = Field(0, ge=0, le=MAX_MIB, description="held by strangers")
+    memory_used_mb: int = Field(0, ge=0, le=MAX_MIB, description="GPU memory that foreign processes use, in MiB")
     numa_node: int = Field(-1, ge=-1)
-    nvlink: str | None = Field(None, description="GPUs of one group are each other's NVLink peers")
-    utilization: float | None = Field(None, ge=0, le=100, description="per cent; absent: it cannot be measured")
+    nvlink: str | None = Field(None, description="name of a group of GPUs that are connected by NVLink")
+    utilization: float | None = Field(
+        None, ge=0, le=100, description="utilization in percent (default: not measurable)"
+    )
 
 
 class ResourcesFile(BaseModel):
-    """``--resources``: what is absent is detected."""
+    """The ``--resources`` file. Omitted fields are detected."""
 
     model_config = ConfigDict(extra="forbid")
     cpus: float | None = Field(None, gt=0)
@@ -63,14 +60,14 @@ class ResourcesFile(BaseModel):
     disk_mb: int | None = Field(None, gt=0, le=MAX_MIB)
     gpus: Annotated[list[_GpuFile], BeforeValidator(_each)] | None = None
     fixture: Annotated[Path, AfterValidator(with_home)] | None = Field(
-        None, description="a recording of NVML, replayed in its place; beside this file"
+        None, description="NVML recording to replay in place of the real GPUs, relative to this file"
     )
     labels: dict[str, str] = Field(default_factory=dict)
 
     @model_validator(mode="after")
     def _gpus_once(self) -> ResourcesFile:
         if self.gpus is not None and self.fixture is not None:
-            raise ValueError("fixture: says what GPUs there are, and so does gpus; leave one of them out")
+            raise ValueError("fixture: cannot be combined with gpus; remove one of them")
         uuids = [gpu.uuid or f"GPU-{n}" for n, gpu in enumerate(self.gpus or ())]
         twice = next((uuid for uuid in uuids if uuids.count(uuid) > 1), None)
         if twice is not None:
@@ -80,8 +77,7 @@ class ResourcesFile(BaseModel):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Resources:
-    """All resources of a node but its GPUs. `look` takes one reading of those, and may block; `close` ends the
-    readings."""
+    """A node's resources other than GPUs. `look` reads the GPUs and may block, and `close` releases NVML."""
 
     cpus: float
     memory_mb: int
@@ -91,7 +87,6 @@ class Resources:
     close: Callable[[], None] = lambda: None
 
     def offer(self, node: str, gpus: Reading) -> Offer:
-        """All resources, as an offer with nothing running."""
         return Offer(
             node=node,
             cpus=self.cpus,
@@ -102,7 +97,7 @@ class Resources:
         )
 
     def as_json(self, gpus: Reading) -> dict[str, Any]:
-        """What seldom changes. Other nodes fetch it when its hash changes."""
+        """The facts that seldom change. Other nodes fetch them when their hash changes."""
         return {
             "cpus": self.cpus,
             "memory_mb": self.memory_mb,
@@ -116,8 +111,7 @@ class Resources:
 
 
 def detect(data_dir: Path, override: Path | None) -> Resources:
-    """Detects what the machine has, then applies the file. Blocks for moments; raises ResourcesError for an invalid
-    file."""
+    """Detects the machine's resources and applies the file. Blocks briefly. Raises ResourcesError."""
     file = _read(override) if override is not None else ResourcesFile()
     limits = cgroups.limits()
     found = Resources(
@@ -143,7 +137,7 @@ def _uuid(n: int, gpu: _GpuFile) -> str:
 
 def _gpu(n: int, gpu: _GpuFile, all_gpus: list[_GpuFile]) -> Gpu:
     peers = [(m, other) for m, other in enumerate(all_gpus) if m != n and gpu.nvlink and other.nvlink == gpu.nvlink]
-    stranger = Holder(0, gpu.memory_used_mb, None, ProcessInfo(0, 0, "a stranger"))
+    stranger = Holder(0, gpu.memory_used_mb, None, ProcessInfo(0, 0, "a foreign process"))
     return Gpu(
         uuid=_uuid(n, gpu),
         model=gpu.model,

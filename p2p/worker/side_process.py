@@ -1,8 +1,6 @@
-"""Runs a program for the node, and ends it with all that it has started: when it has ended itself, when nobody waits
-for it any more, and when the node is killed.
+"""Runs a helper program, and kills all its descendants when it exits, when it is cancelled, or when the node dies.
 
-Between the node and the program stands a small process, `main`. It holds one end of a pipe, which closes when the node
-wants the program ended or is gone itself. Descendants whose parents die become its children, so it finds them all.
+The program runs under a small subreaper, `main`, which watches a pipe that closes when the node cancels or dies.
 """
 
 from __future__ import annotations
@@ -19,12 +17,12 @@ from p2p.runner import processes
 from p2p.startup import import_path
 from p2p.syscalls import ProcessHandle, first_ready
 
-NOT_FOUND, NOT_RUNNABLE = 127, 126  # as shells have them
+NOT_FOUND, NOT_RUNNABLE = 127, 126  # as in shells
 
 
 async def run(command: Sequence[str], *, env: Mapping[str, str], cwd: Path, log: Path, seconds: float | None) -> int:
-    """The exit code of the command; 128 and the signal if one has ended it. What it writes goes into `log`. Raises
-    TimeoutError after `seconds`. On that and on a cancellation the program has ended when this returns."""
+    """Returns the command's exit code (128 + signal if it was killed), with its output in `log`. Raises TimeoutError
+    after `seconds`. The program is gone by the time this returns or raises."""
     with log.open("ab") as output:
         process = await asyncio.create_subprocess_exec(
             *import_path.isolated_command(__name__),
@@ -45,7 +43,7 @@ async def run(command: Sequence[str], *, env: Mapping[str, str], cwd: Path, log:
 
 
 def main() -> int:
-    """Runs the command in the arguments until it ends, or until standard input does."""
+    """Runs the command in the arguments until it exits or standard input closes."""
     processes.adopt_orphans()
     try:
         child = subprocess.Popen(sys.argv[1:], stdin=subprocess.DEVNULL, start_new_session=True)
@@ -61,11 +59,10 @@ def main() -> int:
 
 
 def _end_all() -> None:
-    """Returns when no descendant is left."""
     while True:
         for pid in processes.children():
             processes.signal_child(pid, signal.SIGKILL)
         try:
-            os.wait()  # whatever the dead one has started is our child now
+            os.wait()  # its children are reparented to this process
         except ChildProcessError:
             return

@@ -1,6 +1,4 @@
-"""The past hour of one node: a ring of samples, and the page made from them. `p2p.loops.node_history` takes the
-samples.
-"""
+"""A ring buffer with the past hour of a node's resource use. `p2p.loops.node_history` takes the samples."""
 
 from __future__ import annotations
 
@@ -14,7 +12,7 @@ MINUTES = int(SAMPLES * INTERVAL_SECONDS) // 60
 
 
 class GpuUse(NamedTuple):
-    """One GPU at one sample. Utilisation is in per cent; None if it cannot be measured."""
+    """`utilization` is in percent, or None if it cannot be measured."""
 
     model: str
     memory_mb: int
@@ -23,7 +21,7 @@ class GpuUse(NamedTuple):
 
 
 class Sample(NamedTuple):
-    """The figures of one moment. `at` is in unix seconds; None stands for what could not be measured then."""
+    """`at` is in unix seconds. A figure is None if it could not be measured."""
 
     at: float
     cpu_percent: float | None
@@ -35,8 +33,6 @@ class Sample(NamedTuple):
 
 
 class UsageHistory:
-    """The newest `SAMPLES` samples."""
-
     def __init__(self) -> None:
         self._samples: deque[Sample] = deque(maxlen=SAMPLES)
 
@@ -48,8 +44,7 @@ class UsageHistory:
         return self._samples[-1] if self._samples else None
 
     def page(self, node: str, minutes: int) -> dict[str, Any]:
-        """The body of ``/nodes/{id}/history``: the samples of the last `minutes` before the newest one, as one list for
-        each figure. A GPU that was missing from a sample has null in its place."""
+        """The response of ``/nodes/{id}/history``: one list per figure, with null where a GPU was missing."""
         newest = self.newest
         samples = [s for s in self._samples if newest is not None and s.at > newest.at - 60 * minutes]
         known: dict[str, GpuUse] = {}

@@ -165,7 +165,7 @@ def test_hung_nvml_blocks_nothing_and_gpus_recover(node: GpuNode) -> None:
     assert threads_of(node) <= threads + 4, "threads pile up"
     assert node.kill(signal.SIGTERM) == 0
     node.start()
-    assert (gpus(node), me(node)["resources"]["gpu_error"]) == ([], "NVML has not answered for over 1 s")
+    assert (gpus(node), me(node)["resources"]["gpu_error"]) == ([], "NVML has not responded for over 1 s")
     node.wait_for(node.submit(command=["true"]), "completed")
     assert node.job(wants_one)["state"] == "pending"
     node.change(lambda body: body.update(hangs=False))

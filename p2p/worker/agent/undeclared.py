@@ -28,7 +28,7 @@ from p2p.worker.snapshots.weights import is_weights
 
 log = logging.getLogger(__name__)
 
-LARGE_BYTES = 5_000_000  # files that are not kept cause a warning from this total size, and those of a model always
+LARGE_BYTES = 5_000_000  # unkept files cause a warning from this total size; model weights always do
 KEEP_SCRIPT, KEEP_LIST = "keep-files", "keep-files.list"  # in the attempt's folder
 
 

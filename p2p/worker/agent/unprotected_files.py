@@ -15,7 +15,6 @@ CPU_SHARE = 0.0025  # of one core, for all jobs of the node: large directories l
 
 
 async def watch(undeclared: UndeclaredFiles, allocations: Allocations) -> None:
-    """Checks the node's jobs until it is cancelled."""
     pause = CHECK_SECONDS
     while True:
         await asyncio.sleep(pause)

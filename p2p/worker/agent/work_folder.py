@@ -44,7 +44,7 @@ class NotPrepared(Exception):
 
 
 class WorkFolders:
-    """Belongs to the event loop. The methods that block may run on any thread."""
+    """Use on the event loop. The synchronous methods block, and may run on any thread."""
 
     def __init__(self, files: NodeFiles, setup: JobSetup, allocations: Allocations) -> None:
         self._files, self._setup, self._allocations = files, setup, allocations
@@ -84,7 +84,6 @@ class WorkFolders:
         return any(held.size >= input_copies.LARGE_BYTES for held in self._files.store.held() if held.root in roots)
 
     def _lay_out(self, work: Path, root: str | None, was_set_up: Path | None) -> None:
-        """Blocks."""
         store = self._files.store
         delete(work)  # of a start that was interrupted
         work.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -97,7 +96,6 @@ class WorkFolders:
             work.mkdir()
 
     def _place_inputs(self, job: LocalJob, inputs: Mapping[str, str], stop: threading.Event) -> None:
-        """Blocks."""
         notes, job.mounts = InputNotes([], {}), []
         for path, root in inputs.items():
             try:
@@ -111,7 +109,6 @@ class WorkFolders:
         input_notes.write(job.folder, notes)
 
     def _place(self, job: LocalJob, path: str, tree: Tree, notes: InputNotes, stop: threading.Event) -> None:
-        """Blocks."""
         target = make_parents(job.work, path)
         if replaced := [repr(f"{path}/{below}" if below else path) for below in remove_conflicts(tree, target)]:
             notes.warnings.append(f"{path!r} replaced {job_warnings.first_of(replaced)} in the job's directory")
@@ -126,7 +123,7 @@ class WorkFolders:
             written = self.copies.place(tree, target, job.folder.name, stop)
         except NoRoom as error:
             why = f". It is not mounted because {obstacle}" if obstacle else ""
-            raise NotPrepared(f"there is no room for the input {path!r}: {error}{why}") from None
+            raise NotPrepared(f"there is not enough disk space for the input {path!r}: {error}{why}") from None
         if obstacle and (mode == "overlay" or written >= input_copies.LARGE_BYTES):
             notes.warnings.append(f"{path!r} was copied ({written / 1e9:.1f} GB), not mounted, because {obstacle}")
             log.warning("job %s: the input %s", job.id, notes.warnings[-1])

@@ -1,10 +1,7 @@
-"""Assigns the processes on a GPU to jobs: what each job uses, which one uses too much, and what ended jobs left behind.
+"""Attributes GPU processes to jobs, and finds jobs over their memory grant and processes left by finished jobs.
 
-A process belongs to a job if its environment names the job, its attempt and its folder, or if it is in the session of
-the attempt's first process. The runner uses the same two signs (`p2p.runner.processes`). Any other process is a
-stranger's and is never touched.
-
-Only `identify` does I/O: it reads `/proc`, and may block for a moment.
+As in the runner, a process belongs to an attempt if its environment names the job, attempt and folder, or if it is in
+the session of the attempt's main process. Any other process is foreign and is never touched.
 """
 
 from __future__ import annotations
@@ -20,7 +17,7 @@ from p2p.worker.gpu.devices import IDLE_BELOW, Gpu, Holder, ProcessInfo, Reading
 
 Key = tuple[str, int]
 
-SPINNING_CORES = 1.1  # that a job uses for each of its GPUs while it only waits
+SPINNING_CORES = 1.1  # CPU use per GPU of a job that only busy-waits
 LATE_SECONDS = 0.1
 
 
@@ -31,13 +28,11 @@ class GpuGrant(NamedTuple):
     gpus: tuple[str, ...]
     memory_mb: int
     share: float
-    pid: int | None  # of its first process, whose session all its processes are in
+    pid: int | None  # of its main process, which is also its session id
     folder: Path
 
 
 class Excess(NamedTuple):
-    """An attempt that uses more of a GPU's memory than it was granted."""
-
     key: Key
     gpu: str
     used_mb: int
@@ -51,7 +46,7 @@ class Excess(NamedTuple):
 
 
 class Leftover(NamedTuple):
-    """A process of an attempt that has ended, which still holds memory of a GPU."""
+    """A process of a finished attempt that still holds GPU memory."""
 
     pid: int
     start: int
@@ -67,7 +62,7 @@ class Leftover(NamedTuple):
 
 
 def identify(pid: int) -> ProcessInfo | None:
-    """Describes a process; None if it cannot be seen from here."""
+    """Reads a process from /proc, or returns None if it is not visible. May block briefly."""
     stat = processes.read_stat(pid)
     if stat is None or not stat.alive:
         return None
@@ -80,7 +75,7 @@ def identify(pid: int) -> ProcessInfo | None:
 
 
 def ownership(grants: Iterable[GpuGrant]) -> Callable[[Holder], Key | None]:
-    """A function that returns the attempt to which a process belongs; None for a stranger."""
+    """Returns a function that maps a process to its attempt, or to None if it is foreign."""
     marks = {(grant.key, str(grant.folder)): grant.key for grant in grants}
     sessions = {grant.pid: grant.key for grant in grants if grant.pid is not None}
 
@@ -95,10 +90,10 @@ def ownership(grants: Iterable[GpuGrant]) -> Callable[[Holder], Key | None]:
 
 
 def utilization(grant: GpuGrant, reading: Reading, owner: Callable[[Holder], Key | None]) -> float | None:
-    """How much of its busiest GPU this attempt uses, in per cent; None if that cannot be measured for all of its GPUs.
+    """The attempt's utilization of its busiest GPU in percent, or None unless all its GPUs can be measured.
 
-    Measured by process where NVML samples that. Otherwise, and where NVML names processes that cannot be seen from
-    here, the use of the whole GPU counts. A GPU that is lost counts as idle, even if a process waits for it.
+    Per-process samples are used if NVML has them and the processes are visible, and otherwise the figure for the whole
+    GPU. A lost GPU counts as idle.
     """
     if reading.error is not None or not reading.sampled:
         return None
@@ -124,8 +119,7 @@ def _use_of(key: Key, gpu: Gpu, owner: Callable[[Holder], Key | None]) -> float 
 
 
 def excesses(grants: Collection[GpuGrant], reading: Reading) -> list[Excess]:
-    """Attempts that use more GPU memory than they were granted, at the expense of others: on a GPU of which the job has
-    only a share, or which it has beside another job. A job that is alone on a GPU may use all of it."""
+    """Attempts that exceed their memory grant on a shared GPU. A job that has a whole GPU may use all its memory."""
     if reading.error is not None:
         return []
     owner = ownership(grants)
@@ -143,11 +137,8 @@ def excesses(grants: Collection[GpuGrant], reading: Reading) -> list[Excess]:
 
 
 def leftovers(grants: Collection[GpuGrant], known: Collection[Key], reading: Reading, folder: Path) -> list[Leftover]:
-    """Processes that carry the mark of an attempt of this node (its folder is under `folder`) which has ended.
-
-    `known` are all attempts that have not ended. A process in the session of a running attempt belongs to that one,
-    whatever its environment says.
-    """
+    """Processes marked with a finished attempt of this node. `known` are the unfinished attempts. A process in the
+    session of a running attempt belongs to that attempt, whatever its environment says."""
     owner = ownership(grants)
     found = {}
     for gpu in reading.gpus:
@@ -166,12 +157,10 @@ def leftovers(grants: Collection[GpuGrant], known: Collection[Key], reading: Rea
 
 @dataclass(slots=True)
 class CpuWork:
-    """The CPU time of a GPU job that counts as a sign of life while its GPUs idle; in seconds, always growing.
+    """The cumulative CPU seconds of a GPU job that count as activity while its GPUs are idle.
 
-    A process that waits for its GPU uses CPU time: CUDA's default synchronisation and NCCL's watch of a collective each
-    use up to a core for as long as they wait, even for ever. So one core for each GPU counts as waiting, and a little
-    more for differences in the time of measurement. Only what goes beyond that is work: loading data, preparing
-    batches, compiling.
+    CUDA's default synchronization and NCCL collectives busy-wait, possibly forever. About one core per GPU is therefore
+    discounted, and only the rest counts as work, such as data loading.
     """
 
     gpus: int
@@ -180,7 +169,7 @@ class CpuWork:
     _at: float = 0.0
 
     def add(self, cpu_seconds: float, now: float) -> float:
-        """Takes the CPU seconds that the attempt has used by `now` (monotonic seconds); returns what counts so far."""
+        """Takes the attempt's total CPU seconds at `now` (monotonic), and returns the total that counts."""
         if self._seconds >= 0:
             idle_seconds = self.gpus * SPINNING_CORES * (now - self._at) + LATE_SECONDS
             self.counted += max(cpu_seconds - self._seconds - idle_seconds, 0.0)

@@ -1,6 +1,6 @@
-"""Turns the record of a node's GPUs into what people ask of it: bars over time, and hours by group, kind or user. Pure.
+"""Turns a node's GPU usage record into timeline bars, and into hours by group, kind or user.
 
-Decides how much detail a picture has: what is shorter than a 240th of it is drawn together with what is beside it.
+Bars shorter than 1/`CELLS` of the timeline are merged with their neighbours.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _TOLD = ("name", "kind", "group", "user")
 
 
 def bars(pieces: Iterable[Piece], since_ms: int, now_ms: int) -> list[dict[str, Any]]:
-    """Of each GPU when it was there, and the jobs that had it, in the order of time. `pieces` are by GPU and time."""
+    """For each GPU, when it was present and which jobs held it. `pieces` must be sorted by GPU and time."""
     cell = (now_ms - since_ms) / 1000 / CELLS
     gpus: dict[str, dict[str, Any]] = {}
     for piece in pieces:
@@ -52,13 +52,12 @@ def _bar(piece: Piece, since_ms: int) -> dict[str, Any]:
 
 
 def _part(piece: Piece, since_ms: int) -> float:
-    """How much of a piece counts: of the first hour only what lies in the span that is asked for."""
+    """The fraction of a piece that is after `since_ms`."""
     return min((piece.ended - since_ms) / max(piece.ended - piece.began, 1), 1.0)
 
 
 def _add(found: list[dict[str, Any]], bar: dict[str, Any], cell: float) -> None:
-    """Appends the bar, or makes it part of one before it: of the same attempt an hour ago, or of what is too short to
-    be seen by itself."""
+    """Appends the bar, or merges it with an earlier one if they are of the same attempt or too short to see."""
     for other in reversed(found[-8:]):  # a GPU that is shared has several at a time
         if bar["job"] and (other["job"], other["attempt"]) == (bar["job"], bar["attempt"]):
             _unite(other, bar, jobs=0)
@@ -93,7 +92,7 @@ def hours(pieces: Iterable[Piece], by: str, since_ms: int) -> dict[str, Any]:
 
 
 def together(parts: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
-    """The sum of several answers of `hours`, those who had most first."""
+    """Sums several results of `hours`, with the largest rows first."""
     found: dict[str | None, dict[str, float]] = {}
     there = 0.0
     for part in parts:

@@ -1,8 +1,6 @@
-"""GPUs as this node sees them: their data types, which of them are healthy, and how much memory of each is free.
+"""Data types for GPUs, their health, and their free memory. Does no I/O.
 
-A `Reading` describes all GPUs at one moment; `Health` compares readings and decides which GPUs are not to be offered,
-and why; `free_mb` computes what a further job could get. Nothing here does I/O: `p2p.worker.gpu.nvml` takes a reading,
-`p2p.worker.gpu.sampler` decides when and on which thread, and `p2p.worker.gpu.accounting` assigns processes to jobs.
+A `Reading` describes all GPUs at one moment. `Health` compares readings to decide which GPUs are not offered.
 """
 
 from __future__ import annotations
@@ -15,9 +13,8 @@ from coordination.scheduling.fit import GpuOffer
 
 K = TypeVar("K", bound=Hashable)
 
-# Errors whose "immediate action" in NVIDIA's catalogue (https://docs.nvidia.com/deploy/xid-errors/) is a reset of the
-# GPU, a restart of the machine, or a workflow that may end with one. After any other, 13, 31 or 45 among them, only the
-# program has to be started again: a job with a wild pointer must not take the GPU away from the others.
+# Errors for which NVIDIA's catalogue (https://docs.nvidia.com/deploy/xid-errors/) may require a GPU reset or a reboot.
+# Others, such as 13, 31 and 45, only require restarting the program, so a buggy job must not disable the GPU.
 FATAL_XIDS: Mapping[int, str] = {
     46: "the GPU stopped processing",
     48: "an uncorrectable (double bit) ECC error",
@@ -28,7 +25,7 @@ FATAL_XIDS: Mapping[int, str] = {
     95: "an uncontained memory error",
     109: "a context switch timed out",
     110: "a security fault",
-    119: "its system processor (GSP) does not answer",
+    119: "its system processor (GSP) does not respond",
     120: "its system processor (GSP) failed",
     136: "link training failed",
     140: "an unrecovered ECC error",
@@ -37,14 +34,14 @@ FATAL_XIDS: Mapping[int, str] = {
     156: "a part of it was retired",
     158: "a fatal timeout",
 }
-CONTAINED = 94  # a memory error that harms only the program that met it
+CONTAINED = 94  # a memory error that affects only the program that hit it
 GONE = "NVML does not list it any more: lost off the bus"
-MAX_HOLDERS = 16  # listed on a page
-IDLE_BELOW = 5.0  # per cent; a GPU below it counts as idle
+MAX_HOLDERS = 16  # per GPU in a response
+IDLE_BELOW = 5.0  # percent; a GPU below this counts as idle
 
 
 class ProcessInfo(NamedTuple):
-    """A process as the kernel describes it, with the mark of the job that started it if it has one."""
+    """A process, with the mark of the job that started it, if any."""
 
     start: int  # clock ticks after boot; together with the pid this identifies a process
     session: int
@@ -55,8 +52,8 @@ class ProcessInfo(NamedTuple):
 
 
 class Holder(NamedTuple):
-    """A process that holds memory of a GPU. A field is None if NVML does not report it; `process` is None for one that
-    cannot be seen from here, because it has ended or lives in another PID namespace."""
+    """A process that holds GPU memory. Fields that NVML does not report are None. `process` is None if it has exited or
+    is in another PID namespace."""
 
     pid: int
     memory_mb: int | None
@@ -80,7 +77,7 @@ class Gpu:
     links: tuple[str, ...] = ()  # uuids of its NVLink peers
     parent: str | None = None  # of a MIG instance: the GPU that it is a part of
     alone: bool = False  # a process that uses it can use no other GPU
-    utilization: float | None = None  # per cent
+    utilization: float | None = None  # percent
     temperature: int | None = None  # degrees Celsius
     uncorrected: int | None = None
     remap_failed: bool = False
@@ -96,12 +93,11 @@ class Gpu:
 
     @property
     def processes(self) -> int:
-        """How many processes hold some of its memory."""
         return sum(holder.memory_mb != 0 for holder in self.holders)
 
     @property
     def uses_by_process(self) -> bool:
-        """Whether NVML reports the use of single processes."""
+        """Whether NVML reports utilization per process."""
         return any(holder.utilization is not None for holder in self.holders)
 
 
@@ -114,17 +110,16 @@ class Reading:
     cuda: str | None = None
     error: str | None = None
     sampled: bool = True  # False: before the first reading
-    undivided: tuple[str, ...] = ()  # uuids of GPUs in MIG mode that have no instance: present, but nobody can use them
+    undivided: tuple[str, ...] = ()  # uuids of GPUs in MIG mode without instances, which are unusable
 
     def by_uuid(self, uuid: str) -> Gpu | None:
         return next((gpu for gpu in self.gpus if gpu.uuid == uuid), None)
 
     def all_unhealthy(self, why: str) -> Reading:
-        """The same GPUs, none of them to be offered."""
         return replace(self, error=why, gpus=tuple(replace(gpu, why=gpu.why or why) for gpu in self.gpus))
 
     def offers(self) -> tuple[GpuOffer, ...]:
-        """Each GPU as if none of our jobs ran on it. An unhealthy one has nothing free."""
+        """Each GPU as if no job ran on it. An unhealthy one has nothing free."""
         return tuple(
             GpuOffer(
                 uuid=gpu.uuid,
@@ -143,7 +138,7 @@ class Reading:
         )
 
     def described(self) -> list[dict[str, Any]]:
-        """What seldom changes, as JSON. Other nodes fetch it when its hash changes."""
+        """The facts that seldom change. Other nodes fetch them when their hash changes."""
         return [
             {
                 "uuid": gpu.uuid,
@@ -161,8 +156,8 @@ class Reading:
 
 
 class Health:
-    """Decides over many readings which GPUs are healthy. Not thread-safe. A GPU that had a fatal Xid stays unhealthy
-    for as long as this node runs: a reset needs every user of the GPU gone, and this node is one."""
+    """Tracks GPU health across readings. Not thread-safe. A fatal Xid lasts until this node restarts, because a GPU
+    reset requires all its users to exit, including this node."""
 
     def __init__(self) -> None:
         self._known: dict[str, Gpu] = {}
@@ -171,13 +166,13 @@ class Health:
         self._contained: set[str] = set()  # GPUs that had such an error at the last reading
 
     def judge(self, reading: Reading) -> Reading:
-        """The same reading with `why` filled in, and with the GPUs that have disappeared since an earlier one."""
+        """Returns the reading with `why` filled in, plus the GPUs that have disappeared."""
         if reading.error is not None:
             known = (replace(gpu, holders=(), utilization=None) for gpu in self._known.values())
             return replace(reading, gpus=tuple(known)).all_unhealthy(reading.error)
         seen = {gpu.uuid for gpu in reading.gpus} | {gpu.parent for gpu in reading.gpus} | {*reading.undivided}
         checked = [replace(gpu, why=self._problem(gpu)) for gpu in reading.gpus]
-        # A MIG instance disappears when the GPU is reconfigured, which is no defect.
+        # A MIG instance disappears when the GPU is reconfigured, which is not a fault.
         gone = [gpu for uuid, gpu in self._known.items() if uuid not in seen and gpu.parent is None]
         checked += [replace(gpu, holders=(), utilization=None, why=GONE, fault=GONE) for gpu in gone]
         self._known = {gpu.uuid: gpu for gpu in checked}
@@ -199,8 +194,7 @@ class Health:
         return None
 
     def _ecc_errors(self, gpu: Gpu) -> int:
-        """How many uncorrected errors count against the GPU. A contained one does not; it may be counted one reading
-        later."""
+        """The number of new uncorrected errors, excluding contained ones, which NVML may count one reading late."""
         contained = CONTAINED in gpu.xids or gpu.uuid in self._contained
         self._contained.discard(gpu.uuid)
         if CONTAINED in gpu.xids:
@@ -218,20 +212,16 @@ class Health:
 
 
 def unattributed_mb(gpu: Gpu) -> int:
-    """MiB that NVML counts as used but assigns to no process that can be seen from here: it is one of another PID
-    namespace or of a MIG instance, or the driver does not report it."""
+    """Used MiB that belong to no visible process, as with other PID namespaces, MIG instances or some drivers."""
     named = sum(holder.memory_mb or 0 for holder in gpu.holders if holder.process is not None)
     return max(gpu.used_mb - named, 0)
 
 
 def free_mb(gpu: Gpu, grants: Mapping[K, int], owner: Callable[[Holder], K | None], *, before: int = 0) -> int:
-    """MiB that a further job could get. `grants` are our running jobs on this GPU with what each declared (0: nothing).
+    """The MiB that another job could get. `grants` has the declared MiB of each job on this GPU.
 
-    A job uses what it declared or what its processes hold, whichever is more, so that neither is counted twice. Memory
-    of processes that belong to none of these jobs is a stranger's.
-
-    Unattributed memory counts as our jobs' own, as far as it has appeared since they started (`before` is how much
-    there was) and they have not used what they declared. The rest counts as a stranger's.
+    A job occupies what it declared or what it holds, whichever is more. Unattributed memory that appeared since the
+    jobs started (`before` is the earlier amount) counts towards their unused grants. All other memory is foreign.
     """
     used = dict.fromkeys(grants, 0)
     strangers = 0
@@ -253,8 +243,7 @@ def free_mb(gpu: Gpu, grants: Mapping[K, int], owner: Callable[[Holder], K | Non
 def usage(
     gpus: Iterable[Gpu], free: Callable[[Gpu], int], owner: Callable[[Holder], tuple[str, int] | None]
 ) -> dict[str, dict[str, Any]]:
-    """What changes all the time, by uuid, for the node's own pages. `job` is null for a process of no running job, and
-    `name` for a process that cannot be seen from here."""
+    """The current use of each GPU, by uuid. `job` is null for a foreign process, and `name` for an invisible one."""
 
     def described(holder: Holder) -> dict[str, Any]:
         job = owner(holder)

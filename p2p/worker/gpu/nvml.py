@@ -1,15 +1,8 @@
-"""Reads the GPUs through NVML, or through a recording of it in a file.
+"""Reads the GPUs through NVML (https://docs.nvidia.com/deploy/nvml-api/), or from a recording of it.
 
-`NvmlReader` makes a `Reading` of NVML's answers. It calls the library through a protocol of six methods, `Nvml`:
-`Library` is the real one (`pynvml`, imported when it is first opened), and `Recorded` replays a file. So machines
-without a GPU run the same code as machines with one. ``python -m p2p.worker.nvml > recording.json`` records this
-machine.
-
-Every call may block for as long as a broken driver likes, so only the thread of `p2p.worker.gpu.sampler` makes them.
-What the figures mean for a GPU's health is decided in `p2p.worker.gpu.devices`.
-
-Source: NVML API reference, https://docs.nvidia.com/deploy/nvml-api/. If an optional figure is missing, that is never a
-failure, whatever the reason.
+`NvmlReader` builds a `Reading` through the `Nvml` protocol, which `Library` implements with pynvml and `Recorded` with
+a file. ``python -m p2p.worker.nvml > recording.json`` records this machine. A missing optional figure is never an
+error. A broken driver can block any call forever, so only the thread of `p2p.worker.gpu.sampler` makes them.
 """
 
 from __future__ import annotations
@@ -31,10 +24,10 @@ from p2p.worker.gpu.devices import Gpu, Holder, Reading
 
 MIB = 1 << 20
 MAX_LINKS = 18  # NVML_NVLINK_MAX_LINKS
-SWITCH = 2  # NVML_NVLINK_DEVICE_TYPE_SWITCH: behind it are all GPUs that have links to one
+SWITCH = 2  # NVML_NVLINK_DEVICE_TYPE_SWITCH; all GPUs with links to a switch are peers
 SEES_SEVERAL_MIG = 570  # the first driver under which a process sees several MIG instances
 PART_OF_INSTANCE = re.compile(r"\bMIG \d+c\.")
-MAX_EVENTS = 64  # taken in one reading; more come with the next
+MAX_EVENTS = 64  # per reading
 HUNG_POLL_SECONDS = 0.05
 
 # nvmlReturn_t
@@ -54,8 +47,6 @@ class NvmlAbsent(Exception):
 
 
 class NvmlError(Exception):
-    """NVML returned an error; `code` is its nvmlReturn_t."""
-
     def __init__(self, code: int, text: str = "") -> None:
         super().__init__(text or f"NVML error {code}")
         self.code = code
@@ -82,7 +73,7 @@ class Nvml(Protocol):
 
 
 class _Fixed(NamedTuple):
-    """What does not change while a GPU is present; read once."""
+    """The properties that do not change while a GPU is present."""
 
     model: str
     compute_capability: str
@@ -92,7 +83,7 @@ class _Fixed(NamedTuple):
 
 
 class NvmlReader:
-    """`read` takes one reading, and opens NVML when necessary. One thread at a time."""
+    """Opens NVML on demand. Not thread-safe."""
 
     def __init__(self, nvml: Nvml) -> None:
         self._nvml = nvml
@@ -169,7 +160,7 @@ class NvmlReader:
         return replace(gpu, links=links, xids=xids)
 
     def _optional(self, name: str, *arguments: Any) -> Any:
-        """None if this GPU, driver or user does not get the figure."""
+        """Returns None if the figure is not available for this GPU, driver or user."""
         try:
             return self._nvml.call(name, *arguments)
         except NvmlError as error:
@@ -306,8 +297,6 @@ def _is_alone(gpu: Gpu, driver: str | None) -> bool:
 
 
 class Library:
-    """The real NVML, through pynvml."""
-
     def __init__(self) -> None:
         self._nvml: ModuleType | None = None
         self._events: Any = None
@@ -390,7 +379,7 @@ def _address(handle: Any) -> int:
 
 
 def _plain(value: Any) -> Any:
-    """Converts the structures and bytes of pynvml to dicts and texts. Handles stay as they are."""
+    """Converts pynvml's structures and bytes to dicts and strings. Handles are unchanged."""
     if isinstance(value, bytes):
         return value.decode(errors="replace")
     if isinstance(value, list | tuple):
@@ -408,13 +397,11 @@ def _plain(value: Any) -> Any:
 class Recorded:
     """Replays a recording in place of the library.
 
-    The file is a JSON object of answers by function name. Those of each GPU are under ``devices``, and those of its MIG
-    instances under its ``mig``. A function with arguments beyond the handle may name them, as in
-    ``nvmlDeviceGetNvLinkState(0)``. ``{"error": 15}`` stands for that nvmlReturn_t; a function that is left out is not
-    supported. Each of a GPU's ``xids`` is reported once; ``numa_node`` and ``machine_memory`` stand for what the kernel
-    reports.
-
-    The file is read again whenever it changes. While it contains ``"hangs": true``, every call blocks.
+    The file is a JSON object of return values by function name, with each GPU under ``devices`` and its MIG instances
+    under ``mig``. A key may include further arguments, as in ``nvmlDeviceGetNvLinkState(0)``. ``{"error": 15}`` raises
+    that nvmlReturn_t, and a missing function is unsupported. Each of a GPU's ``xids`` is reported once. ``numa_node``
+    and ``machine_memory`` replace the kernel's values. The file is reloaded when it changes, and every call blocks
+    while it contains ``"hangs": true``.
     """
 
     def __init__(self, path: Path) -> None:
@@ -478,7 +465,7 @@ class Recorded:
             if (stamp := (stat.st_mtime_ns, stat.st_ino)) != self._stamp:
                 body = json.loads(self._path.read_text(encoding="utf-8"))
                 if not isinstance(body, dict):
-                    raise ValueError("it is no JSON object")
+                    raise ValueError("it is not a JSON object")
                 self._body, self._stamp = body, stamp
         except (OSError, ValueError) as error:
             raise NvmlError(999, f"the recording {self._path} cannot be read: {error}") from None
@@ -496,14 +483,12 @@ def _fields(device: dict[str, Any], name: str) -> dict[str, Any]:
 
 
 class _RecordedHandle(NamedTuple):
-    """A handle, and where the answers of its GPU are recorded."""
-
     handle: Any
     notes: dict[str, Any]
 
 
 class Recorder:
-    """Forwards every call to the library, and records the answer."""
+    """Forwards every call to the library, and records the result."""
 
     def __init__(self, nvml: Nvml) -> None:
         self._nvml = nvml
@@ -569,7 +554,6 @@ class _Opened:
 
 
 def main(write: Callable[[str], Any] = sys.stdout.write) -> int:
-    """Writes a recording of this machine's GPUs."""
     try:
         body = record(Library())
     except NvmlAbsent:

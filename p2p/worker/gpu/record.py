@@ -1,12 +1,7 @@
-"""Who had this node's GPUs, hour by hour, on its own disk: 30 days of it, and at most 8 MB.
+"""A local SQLite record of which jobs held this node's GPUs, limited to 30 days and 8 MB. Every method blocks.
 
-One row has what an attempt did with a GPU within one hour. So the last day of a job that has run for weeks can be told
-from its other days, and a full month of eight GPUs is some ten thousand rows. Short jobs of one kind, group and user
-become one row together once they are over: a thousand of them an hour leave no more than ten. Rows without a job say
-that the GPU was there.
-
-SQLite keeps the file whole when the node is killed. A file that is damaged all the same is begun anew: it is a record
-for people, and nothing decides by it. Every function blocks. `p2p.loops.gpu_recorder` writes it, `gpu_bars` reads it.
+There is one row per attempt, GPU and hour. Finished short jobs of the same kind, group and user are merged into one
+row. The record is only informational, so a corrupt file is recreated. `p2p.loops.gpu_recorder` writes it.
 """
 
 from __future__ import annotations
@@ -24,8 +19,8 @@ log = logging.getLogger(__name__)
 HOUR_MS = 3_600_000
 KEPT_HOURS = 30 * 24
 MAX_BYTES = 8 << 20
-SHORT_MS = 300_000  # jobs that had a GPU for less are put together
-SETTLED_MS = 600_000  # after their end
+SHORT_MS = 300_000  # jobs that held a GPU for less than this are merged
+SETTLED_MS = 600_000  # this long after they finish
 _COLUMNS = "hour, gpu, job, attempt, place, name, kind, grp, user, began, ended, held, busy, measured, jobs"
 _SCHEMA = f"""CREATE TABLE IF NOT EXISTS held ({_COLUMNS}, PRIMARY KEY (hour, gpu, job, attempt)) WITHOUT ROWID"""
 _ADD = f"""
@@ -46,9 +41,9 @@ _TOGETHER = f"""
 
 
 class Piece(NamedTuple):
-    """What one attempt did with one GPU within one hour. Times are unix milliseconds; `held`, `busy` and `measured` are
-    milliseconds of a whole GPU, so that half a GPU for an hour is half an hour. `busy` was seen within `measured`.
-    `jobs` is more than 1, and `attempt` 0, for short jobs together. Without a `job` the GPU was there."""
+    """One attempt's use of one GPU within one hour. Times are unix ms. `held`, `busy` and `measured` are ms of a whole
+    GPU, and `busy` is part of `measured`. Merged short jobs have `attempt` 0. An empty `job` records the GPU's
+    presence."""
 
     hour: int
     gpu: str
@@ -68,20 +63,18 @@ class Piece(NamedTuple):
 
 
 class GpuRecord:
-    """Safe on any thread."""
+    """Thread-safe."""
 
     def __init__(self, path: Path) -> None:
         self._path, self._lock = path, threading.Lock()
         self._db: apsw.Connection | None = None
 
     def add(self, pieces: Sequence[Piece]) -> None:
-        """Adds to what is known of the same hours. Raises apsw.Error, such as for a full disk; then nothing was
-        added."""
+        """Adds the pieces to their rows atomically. Raises apsw.Error, for example on a full disk."""
         with self._lock, self._open() as db:
             db.executemany(_ADD, pieces)
 
     def known_until(self, job: str, attempt: int, gpu: str) -> int | None:
-        """Until when this attempt is recorded on this GPU."""
         with self._lock:
             found = self._open().execute(
                 "SELECT max(ended) FROM held WHERE gpu = ? AND job = ? AND attempt = ?", (gpu, job, attempt)
@@ -89,7 +82,7 @@ class GpuRecord:
             return next(iter(found))[0]  # type: ignore[no-any-return]
 
     def since(self, since_ms: int) -> list[Piece]:
-        """All that ended later, by GPU and time."""
+        """The pieces that extend past `since_ms`, sorted by GPU and time."""
         with self._lock:
             rows = self._open().execute(
                 f"SELECT {_COLUMNS} FROM held WHERE hour >= ? AND ended > ? ORDER BY gpu, began",  # noqa: S608
@@ -98,7 +91,7 @@ class GpuRecord:
             return [Piece(*row) for row in rows]
 
     def tidy(self, now_ms: int) -> None:
-        """Puts short jobs together, and forgets what is too old or too much, the oldest first."""
+        """Merges short jobs, and deletes the oldest rows to meet the limits on age and size."""
         with self._lock, self._open() as db:
             db.execute("DELETE FROM held WHERE hour < ?", (now_ms // HOUR_MS - KEPT_HOURS,))
             db.execute(_TOGETHER, {"settled": now_ms - SETTLED_MS})
@@ -121,7 +114,7 @@ class GpuRecord:
             try:
                 self._db = self._connected()
             except (apsw.CorruptError, apsw.NotADBError) as error:
-                log.warning("%s is damaged (%s) and is begun anew", self._path, error)
+                log.warning("%s is corrupt (%s) and is recreated", self._path, error)
                 for suffix in ("", "-wal", "-shm"):
                     self._path.with_name(self._path.name + suffix).unlink(missing_ok=True)
                 self._db = self._connected()
@@ -131,7 +124,7 @@ class GpuRecord:
         db = apsw.Connection(str(self._path))
         try:
             db.pragma("journal_mode", "wal")
-            db.pragma("synchronous", 1)  # NORMAL: a power cut may take the last minutes, and leaves the rest whole
+            db.pragma("synchronous", 1)  # NORMAL: a power failure may lose the last minutes, but corrupts nothing
             db.pragma("journal_size_limit", 1 << 20)
             if (verdict := db.execute("PRAGMA quick_check(1)").fetchall()) != [("ok",)]:
                 raise apsw.CorruptError(str(verdict))

@@ -1,8 +1,6 @@
-"""Reads the GPUs every few seconds on a thread of its own; callers get the newest reading at once.
+"""Reads the GPUs every few seconds on a dedicated thread, so that a hung driver blocks nothing else.
 
-A hung driver blocks only that thread. There is never a second one and nobody waits for it; after the deadline every GPU
-counts as unhealthy, for that reason. When NVML answers again, readings go on. What the readings mean is decided in
-`p2p.worker.gpu.devices`.
+If a reading misses its deadline, every GPU counts as unhealthy until NVML responds again.
 """
 
 from __future__ import annotations
@@ -17,11 +15,11 @@ from p2p.worker.gpu.devices import Gpu, Health, ProcessInfo, Reading
 
 log = logging.getLogger(__name__)
 
-STOP_SECONDS = 2.0  # to wait for a reading that is under way; a hung one lasts until the process ends
+STOP_SECONDS = 2.0  # how long `stop` waits for a reading in progress
 
 
 class GpuSampler:
-    """`reading` is safe on any thread and never blocks."""
+    """`reading` is thread-safe and never blocks."""
 
     def __init__(
         self,
@@ -32,11 +30,11 @@ class GpuSampler:
         deadline_seconds: float = 10.0,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """`read` takes one reading, `identify` describes a process; both are called on the sampling thread."""
+        """`read` and `identify` are called on the sampling thread."""
         self._read, self._identify, self._clock = read, identify, clock
         self._interval, self._deadline = interval_seconds, deadline_seconds
         self._newest = Reading(sampled=False)
-        self._reading_since: float | None = None  # since when a reading is under way
+        self._reading_since: float | None = None  # when the reading in progress started
         self._health = Health()
         self._wake, self._first = threading.Event(), threading.Event()
         self._stopping = False
@@ -45,19 +43,17 @@ class GpuSampler:
 
     @property
     def late(self) -> str:
-        """The reason while the driver hangs. It does not change meanwhile, because it is part of what other nodes are
-        told."""
-        return f"NVML has not answered for over {self._deadline:g} s"
+        """The error while the driver hangs. It is constant, because each change is sent to the other nodes."""
+        return f"NVML has not responded for over {self._deadline:g} s"
 
     def start(self) -> None:
-        """Starts the thread. Blocks until the first reading is there, or is late."""
+        """Starts the thread, and waits for the first reading or its deadline."""
         self._thread = threading.Thread(target=self._run, name="gpu-sampler", daemon=True)
         self._thread.start()
         self._first.wait(self._deadline)
 
     def stop(self) -> bool:
-        """Ends the thread, and returns whether it has ended. Blocks for a moment; a hung thread stays until the process
-        ends."""
+        """Stops the thread, and returns False if it hangs. Blocks briefly."""
         self._stopping = True
         self._wake.set()
         if self._thread is None:
@@ -66,7 +62,7 @@ class GpuSampler:
         return not self._thread.is_alive()
 
     def poke(self) -> None:
-        """Takes the next reading soon, because something has changed."""
+        """Triggers the next reading."""
         self._wake.set()
 
     @property
@@ -84,9 +80,9 @@ class GpuSampler:
             self._reading_since = self._clock()
             try:
                 newest = self._check(self._read())
-            except Exception as error:  # whatever the error, the thread goes on and the GPUs are not offered
-                log.exception("looking at the GPUs failed")
-                newest = self._newest.all_unhealthy(f"looking at the GPUs failed: {type(error).__name__}: {error}")
+            except Exception as error:  # the thread must survive any error
+                log.exception("reading the GPUs failed")
+                newest = self._newest.all_unhealthy(f"reading the GPUs failed: {type(error).__name__}: {error}")
             self._newest, self._reading_since = newest, None
             self._first.set()
             self.on_sample()

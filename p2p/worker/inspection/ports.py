@@ -1,4 +1,4 @@
-"""The TCP ports on which the processes of a job listen, as the kernel tells them."""
+"""Finds the TCP ports on which the processes of a job listen."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from p2p.runner import processes
 
 
 class Port(NamedTuple):
-    """A port, and the process that listens there. `hosts`: where it can be reached on this machine; one will do."""
+    """A listening port. `hosts` are alternative local addresses at which it can be reached."""
 
     port: int
     hosts: tuple[str, ...]
@@ -24,14 +24,14 @@ class Port(NamedTuple):
 
 @dataclass(slots=True)
 class Connection:
-    """To a port of a job. `received`: how many bytes have come for it."""
+    """A connection to a job's port. `received` counts the bytes received for it."""
 
     writer: StreamWriter
     received: int = 0
 
 
 def listening(pids: Collection[int]) -> list[Port]:
-    """The ports of these processes. Those in another network, as of a container, are not seen. Blocks."""
+    """Does not see other network namespaces, such as those of containers. Blocks."""
     found = {}
     for one in psutil.net_connections("tcp"):
         if one.status == psutil.CONN_LISTEN and one.pid is not None and one.pid in pids and one.laddr:
@@ -41,5 +41,5 @@ def listening(pids: Collection[int]) -> list[Port]:
 
 
 def _hosts(address: str) -> tuple[str, ...]:
-    """One that listens everywhere by IPv6 usually listens by IPv4 too, and the machine may have only that."""
+    """An IPv6 wildcard usually accepts IPv4 too, and the machine may have only IPv4."""
     return ("127.0.0.1", "::1") if ip_address(address.partition("%")[0]).is_unspecified else (address,)

@@ -1,8 +1,6 @@
-"""The processes of the jobs that run here, as the kernel describes them: which there are, and what each does.
+"""Describes the processes of running jobs from /proc.
 
-Whose a process is, is decided by descent, as the runner does it (`p2p.runner.process_tree`). What they do together is
-said by `process_story`. Everything here blocks, and a process that hangs in the kernel may hang whoever reads about it:
-see `p2p.loops.process_watch`.
+Everything here blocks, possibly forever if a process is stuck in the kernel. See `p2p.loops.process_watch`.
 """
 
 from __future__ import annotations
@@ -22,15 +20,14 @@ from p2p.worker.inspection.waits import Wait, wait_of
 Key = tuple[str, int]
 
 COMMAND_BYTES = 400
-MOST_THREADS = 256  # of a process: one of them may wait for a disk while the first one waits for it
+MOST_THREADS = 256  # per process; any thread may be the one that waits for a disk
 LEAST_CPU_SHARE = 0.01  # of a core: a process that only polls uses less
-LEAST_BYTES = 4_096  # read or written in a second: less is no work
+LEAST_BYTES = 4_096  # per second; less I/O counts as idle
 WORKS, WAITS, STOPPED, ENDED = "works", "waits", "stopped", "ended"
 
 
 def members(pids: Mapping[int, Key], runner: int | None) -> list[tuple[Stat, Key]]:
-    """All processes of these attempts, each with its attempt. `pids`: of their first processes; `runner`: the process
-    whose children those become whose parent has died."""
+    """All processes of these attempts. `pids` are their main processes, and `runner` is their subreaper."""
     roots, known = dict(pids), set(pids.values())
     for pid in processes.children(runner) - roots.keys() if runner is not None else ():
         mark = processes.mark_of(pid)
@@ -40,7 +37,7 @@ def members(pids: Mapping[int, Key], runner: int | None) -> list[tuple[Stat, Key
 
 
 class Sample(NamedTuple):
-    """What a process has used up to one moment. Bytes are None where this user may not know."""
+    """A process's cumulative resource use. The byte counts are None without permission to read them."""
 
     at: float  # monotonic
     stat: Stat
@@ -49,7 +46,6 @@ class Sample(NamedTuple):
 
 
 def sample_of(stat: Stat) -> Sample:
-    """Measures a process whose `stat` has just been read."""
     try:
         lines = Path(f"/proc/{stat.pid}/io").read_bytes().splitlines()
     except OSError:
@@ -59,13 +55,13 @@ def sample_of(stat: Stat) -> Sample:
 
 
 def command_of(stat: Stat) -> str:
-    """The command line of a process, without the folder of its program; only a name if it has ended."""
+    """The command line without the program's directory, or only the name of a process that has exited."""
     program, space, arguments = processes.command_of(stat.pid, COMMAND_BYTES).partition(" ")
     return f"{program.rpartition('/')[2]}{space}{arguments}" or processes.name_of(stat.pid)
 
 
 class Idle(NamedTuple):
-    """For how long a process has done nothing, or has been over; `at_least`: nobody had looked before."""
+    """How long a process has been idle or a zombie. `at_least` means that it was not observed before that."""
 
     seconds: float = 0.0
     at_least: bool = False
@@ -73,13 +69,11 @@ class Idle(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Process:
-    """What one process of a job does now."""
-
     pid: int
     parent: int
-    depth: int  # how many processes of the job it descends from
+    depth: int  # in the job's process tree
     command: str
-    state: str  # works, waits, stopped, or ended while its parent has not asked how
+    state: str  # works, waits, stopped, or ended (a zombie)
     wait: Wait | None  # if it waits
     idle: Idle
     threads: int
@@ -93,7 +87,7 @@ class Process:
 def describe(
     sample: Sample, earlier: Sample | None, *, depth: int, command: str, idle: Idle, holders: list[Holder]
 ) -> Process:
-    """What a process did between two looks. `holders`: all that have memory of the GPUs here."""
+    """Describes a process between two samples. `holders` are all processes with GPU memory on this node."""
     stat = sample.stat
     if earlier is None or earlier.stat.start != stat.start:
         earlier = sample
@@ -127,7 +121,6 @@ def _rate(before: int | None, now: int | None, seconds: float) -> int | None:
 
 
 def _threads(pid: int) -> dict[int, str]:
-    """The state of each thread, by its id."""
     try:
         ids = sorted(map(int, os.listdir(f"/proc/{pid}/task")))[:MOST_THREADS]  # noqa: PTH208
     except OSError:
@@ -137,7 +130,7 @@ def _threads(pid: int) -> dict[int, str]:
 
 
 def _wait(pid: int, threads: Mapping[int, str]) -> Wait:
-    """What a process waits for: if one of its threads waits for a disk, all of it probably does."""
+    """What a process waits for. A thread that waits for a disk takes precedence."""
     hangs = next((thread for thread, state in threads.items() if state == "D"), None)
     return wait_of(pid, pid if hangs is None else hangs, disk=hangs is not None)
 

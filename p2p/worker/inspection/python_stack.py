@@ -1,8 +1,6 @@
-"""Where in their code the Python processes of a job are: read by py-spy, and kept in a file of the attempt's folder.
+"""Reads the stack traces of a job's Python processes with py-spy, and saves them in the attempt's folder.
 
-py-spy only reads the memory of a process, and does not even pause it, so it harms none. It has to be allowed to: Linux
-and containers often allow that to a process's parents only, and then one line says what to do. Decides the bounds, and
-the words where nothing can be told; does not decide when a stack is taken (`p2p.worker.agent.last_looks`).
+py-spy does not pause the process. It needs ptrace permission, and the returned text explains how to grant that.
 """
 
 from __future__ import annotations
@@ -24,7 +22,7 @@ from p2p.worker.allocations import read_end
 FILE = ".stack.txt"
 MOST_BYTES = 256 << 10  # of all stacks of an attempt
 MOST_PROCESSES = 8
-SECONDS = 3.0  # for all of them: they are read at the same time
+SECONDS = 3.0  # in total, as the processes are read concurrently
 SCOPE = Path("/proc/sys/kernel/yama/ptrace_scope")
 _DENIED = ("Permission Denied", "Operation not permitted", "EPERM")
 NO_PYTHON = "none of its processes is Python"
@@ -33,8 +31,7 @@ _INTERPRETER = re.compile(rb"/(lib)?python\d[^/\n]*$", re.MULTILINE)  # among th
 
 
 async def stacks(pids: Sequence[int]) -> str:
-    """The stacks of these processes as text, without those that are not Python; or a line that says why there is none.
-    Takes `SECONDS` at most."""
+    """Returns the stacks of the Python processes among `pids`, or why there are none. Takes at most `SECONDS`."""
     program = _program()
     if program is None:
         return "py-spy is not installed beside this node: pip install py-spy"
@@ -83,18 +80,17 @@ async def _dump(program: str, pid: int) -> str:
         text += f"Process {pid}: it could not be read within {SECONDS:g} s\n".encode()
     finally:
         with suppress(ProcessLookupError):
-            process.kill()  # it has ended, or takes too long, or says too much
-        await process.communicate()  # `wait` alone would wait for ever if there is something left to read
+            process.kill()  # it has exited, timed out or printed too much
+        await process.communicate()  # `wait` alone would hang if there is unread output
     return text.decode(errors="replace")
 
 
 def may_not_look() -> str:
-    """Why this node may not read the memory of its jobs, and what to do."""
     try:
         scope = SCOPE.read_text().strip()
     except OSError:
         scope = "0"
-    container = "in a container, start that with --cap-add SYS_PTRACE"
+    container = "in a container, start the container with --cap-add SYS_PTRACE"
     if scope == "0":
         return f"this node may not read the memory of its jobs: {container}; else run it as the same user, or as root"
     return (
@@ -104,8 +100,7 @@ def may_not_look() -> str:
 
 
 def keep(folder: Path, why: str, text: str) -> str:
-    """Writes the stacks into the folder of an attempt, in place of earlier ones; returns them with a first line that
-    says when and why they were taken. Blocks. Without room on the disk nothing is kept."""
+    """Saves the stacks with a header, replacing earlier ones, and returns that text. Ignores disk errors. Blocks."""
     whole = f"{time.strftime('%Y-%m-%d %H:%M:%S UTC', time.gmtime())}, {why}\n\n{text.strip()}\n"
     draft = folder / f"{FILE}.new"
     with suppress(OSError):
@@ -118,5 +113,5 @@ def keep(folder: Path, why: str, text: str) -> str:
 
 
 def kept(folder: Path) -> str:
-    """What was kept there; "" if nothing. Blocks."""
+    """The saved stacks, or "". Blocks."""
     return read_end(folder / FILE, MOST_BYTES + 1_000)

@@ -1,7 +1,6 @@
-"""Says in a sentence what a job does now, for somebody who wonders why nothing comes.
+"""Summarizes in one sentence what a job is doing, to explain why it seems stuck.
 
-The processes of a job mostly wait for each other, so what counts is the one at the end of that chain: it waits for
-something else. Decides the words only; what each process does comes from `job_processes`.
+A job's processes mostly wait for each other, so the summary names the process at the end of that chain.
 """
 
 from __future__ import annotations
@@ -16,15 +15,14 @@ from p2p.worker.inspection.waits import CHILD
 
 MOST_COMMAND = 60  # characters
 WORTH_TELLING_SECONDS = 10.0  # shorter pauses are usual
-SPINNING = 0.5  # cores: with less, a process waits quietly
+SPINNING = 0.5  # cores; below this, a process is not busy-waiting
 
 
 def story(found: Sequence[Process], *, gpus: int = 0, gpu_percent: float | None = None) -> str:
-    """What these processes of one job do. `gpus`: how many it was given; `gpu_percent`: how much it uses of the busiest
-    one, None if that is not measured."""
+    """`gpus` is the job's GPU count, and `gpu_percent` its utilization of the busiest one, if that is known."""
     living = [process for process in found if process.state != ENDED]
     if not living:
-        return "none of its processes runs any more, and its end is about to be reported"
+        return "all its processes have exited, and its result is about to be reported"
     if any(process.state == WORKS for process in living):
         return _work(living, gpus, gpu_percent)
     idle = min((process.idle for process in living), key=lambda idle: idle.seconds)
@@ -33,11 +31,10 @@ def story(found: Sequence[Process], *, gpus: int = 0, gpu_percent: float | None 
 
 
 def says(process: Process) -> str:
-    """What one process does."""
     if process.state == ENDED:
-        return "has ended, and its parent has not asked how"
+        return "has exited, and its parent has not reaped it"
     if process.state == STOPPED:
-        return f"is stopped; `kill -CONT {process.pid}` lets it go on"
+        return f"is stopped; `kill -CONT {process.pid}` resumes it"
     return str(process.wait or "works")
 
 
@@ -48,14 +45,14 @@ def _work(living: Sequence[Process], gpus: int, gpu_percent: float | None) -> st
     idle = bool(gpus) and gpu_percent is not None and gpu_percent < IDLE_BELOW
     if idle and SPINNING <= cores <= gpus * SPINNING_CORES:
         return (
-            f"its GPUs idle, and {busiest} keeps {used} busy, as a process does that only waits for its GPU, or for "
-            "the others of its group"
+            f"its GPUs are idle, and {busiest} keeps {used} busy, which is typical of a process that only waits for "
+            "its GPU or for the other ranks"
         )
     moved = sum((one.read_bytes_per_second or 0) + (one.written_bytes_per_second or 0) for one in living)
-    words = [used, *([f"{moved / 1e6:.0f} MB/s of its disks"] if moved >= 1e6 else [])]
+    words = [used, *([f"{moved / 1e6:.0f} MB/s of disk I/O"] if moved >= 1e6 else [])]
     if gpus and gpu_percent is not None:
         words.append(f"{gpu_percent:.0f} % of its busiest GPU")
-    return f"it works, and uses {', '.join(words)}; most by {busiest}"
+    return f"it is working, and uses {', '.join(words)}; the busiest process is {busiest}"
 
 
 def _reason(found: Sequence[Process], living: Sequence[Process]) -> str:
@@ -65,7 +62,7 @@ def _reason(found: Sequence[Process], living: Sequence[Process]) -> str:
         parent = by_pid.get(process.parent)
         if process.state == ENDED and parent is not None and parent.pid not in parents:
             ago = f" {_span(process.idle)} ago" if process.idle.seconds >= WORTH_TELLING_SECONDS else ""
-            return f"{_name(process)} has ended{ago}, and {_name(parent)}, which started it, still {says(parent)}"
+            return f"{_name(process)} has exited{ago}, and {_name(parent)}, which started it, still {says(parent)}"
     ends = [process for process in living if process.wait is None or process.wait.kind != CHILD] or list(living)
     last = next((process for process in ends if process.pid not in parents), ends[0])
     return f"{_name(last)} {says(last)}"
@@ -77,5 +74,4 @@ def _name(process: Process) -> str:
 
 
 def _span(idle: Idle) -> str:
-    """``40 min``, ``at least 40 min``"""
     return f"{'at least ' * idle.at_least}{span(idle.seconds)}"

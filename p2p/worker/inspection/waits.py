@@ -1,8 +1,7 @@
-"""What a process that does nothing waits for, as the kernel tells it, in words for a person.
+"""Describes what an idle process is waiting for. Blocks.
 
-The kernel names the function in which each thread sleeps (``/proc/PID/task/TID/wchan``), and the system call that led
-there (``syscall``), whose file is named where this user may look. Both are hints: a name that is not known here says
-nothing, and then the process just sleeps. Decides the words only. Blocks.
+``/proc/PID/task/TID/wchan`` names the kernel function in which a thread sleeps, and ``syscall`` identifies the file
+involved. Both are only hints, and an unknown function is reported as "sleeps".
 """
 
 from __future__ import annotations
@@ -12,17 +11,17 @@ import platform
 import re
 from typing import NamedTuple
 
-CHILD = "child"  # the kind of a wait that only says: look at its children
+CHILD = "child"  # the process only waits for its children
 PATH_BYTES = 1_024
 _WAITS: tuple[tuple[str, str, str], ...] = (
-    # (what the kernel's function contains, kind, words)
-    (r"wait_for_partner|fifo_open", "pipe", "waits for somebody to open the other end of a pipe"),
+    # (pattern for the kernel function, kind, description)
+    (r"wait_for_partner|fifo_open", "pipe", "waits for another process to open the other end of a pipe"),
     (r"pipe_read|pipe_wait", "pipe", "waits for data from a pipe"),
-    (r"pipe_write", "pipe", "waits for somebody to read what it wrote to a pipe"),
-    (r"^do_wait|^kernel_wait", CHILD, "waits for its child to end"),
+    (r"pipe_write", "pipe", "waits for another process to read from a full pipe"),
+    (r"^do_wait|^kernel_wait", CHILD, "waits for its child to exit"),
     (r"locks_lock|flock|posix_lock|nlm", "file lock", "waits for a lock on a file, which another process holds"),
     (r"futex", "lock", "waits for a lock, or for another thread or process"),
-    (r"nanosleep|nsleep", "pause", "pauses by itself, as `sleep` does"),
+    (r"nanosleep|nsleep", "pause", "sleeps on a timer, as `sleep` does"),
     (r"^nfs|^rpc_|cifs|smb|ceph|lustre|^ll_|^cl_", "network disk", "waits for a network file system"),
     (r"fuse|request_wait_answer", "network disk", "waits for a file system that another program provides (FUSE)"),
     (r"poll_schedule|ep_poll|do_select|do_poll|io_cqring", "input", "waits for input, or for a connection"),
@@ -32,7 +31,7 @@ _WAITS: tuple[tuple[str, str, str], ...] = (
     (r"nvidia|^uvm|_nv\d+rm|os_acquire", "driver", "waits for the GPU's driver"),
 )  # fmt: skip
 _KNOWN = tuple((re.compile(pattern), kind, words) for pattern, kind, words in _WAITS)
-# By number: where the arguments have a descriptor (fd) or a path. Other architectures do without names of files.
+# By system call number: which argument is a descriptor or a path. On other architectures no file is named.
 _CALLS: dict[str, dict[int, tuple[str, int]]] = {
     "x86_64": {
         0: ("fd", 0), 1: ("fd", 0), 17: ("fd", 0), 18: ("fd", 0), 72: ("fd", 0), 73: ("fd", 0), 74: ("fd", 0),
@@ -47,7 +46,7 @@ _HERE = _CALLS.get(platform.machine(), {})
 
 
 class Wait(NamedTuple):
-    """What a thread waits for: a word for programs, words for people, and the file in question if it is known."""
+    """What a thread waits for: an identifier, a description, and the file if it is known."""
 
     kind: str = ""
     words: str = "sleeps"
@@ -58,7 +57,7 @@ class Wait(NamedTuple):
 
 
 def wait_of(pid: int, thread: int, *, disk: bool) -> Wait:
-    """What this thread waits for. `disk`: it sleeps so that no signal wakes it, as for a disk."""
+    """`disk` means that the thread is in uninterruptible sleep."""
     function = _read(f"/proc/{pid}/task/{thread}/wchan").decode(errors="replace")
     otherwise = ("disk", "waits for the disk") if disk else ("", "sleeps")
     kind, words = next(((kind, words) for known, kind, words in _KNOWN if known.search(function)), otherwise)
@@ -66,7 +65,7 @@ def wait_of(pid: int, thread: int, *, disk: bool) -> Wait:
 
 
 def _file(pid: int, thread: int) -> str:
-    """The file that its system call is about; "" if that is none, or this user may not know."""
+    """The file of the thread's current system call, or "" if there is none or permission is denied."""
     fields = _read(f"/proc/{pid}/task/{thread}/syscall").split()
     if len(fields) < 3 or not fields[0].isdigit():
         return ""  # it runs, or is in no system call
@@ -80,17 +79,17 @@ def _file(pid: int, thread: int) -> str:
         name = os.readlink(f"/proc/{pid}/fd/{value}")  # noqa: PTH115  (pathlib would resolve it no better)
     except OSError:
         return ""
-    return name if name.startswith("/") else ""  # pipe:[4026] says nothing to a person
+    return name if name.startswith("/") else ""  # pipe:[4026] is not useful to a user
 
 
 def _text_at(pid: int, address: int) -> str:
-    """The name that a process has given to the kernel, out of its memory."""
+    """Reads a path from the memory of a process."""
     try:
         fd = os.open(f"/proc/{pid}/mem", os.O_RDONLY | os.O_CLOEXEC)
     except OSError:
         return ""
     try:
-        # Within its page: what follows may not be there.
+        # Stay within the page, because the next one may be unmapped.
         raw = os.pread(fd, min(PATH_BYTES, 4_096 - address % 4_096), address)
     except (OSError, OverflowError):
         return ""

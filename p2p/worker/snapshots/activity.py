@@ -1,7 +1,7 @@
-"""Follows the changes in a job's places from look to look, and judges whether a save is in progress or was cut short.
+"""Tracks the changes to a job's files between scans, and judges whether a save is in progress or was interrupted.
 
-Times are seconds of a monotonic clock. When a file changed is read from its timestamps, so it is known more exactly
-than the interval between two looks.
+Times are monotonic seconds. The time of a change comes from the file's timestamps, so it is finer than the scan
+interval.
 """
 
 from __future__ import annotations
@@ -20,19 +20,20 @@ from p2p.worker.snapshots.rhythm import Change, Rhythm
 from p2p.worker.snapshots.weights import is_weights
 from p2p.worker.snapshots.writers import Writers
 
-# A file that stays open for so long, and grows more slowly than a save would, is not being saved: a memory map, say.
+# A file that stays open this long and grows more slowly than a save, such as a memory map, is not being saved.
 OPEN_SECONDS, WEIGHTS_OPEN_SECONDS, SAVE_BYTES_PER_SECOND = 30.0, 600.0, 1e6
-DOUBT_SECONDS, CUT_OFF_SECONDS = 20.0, 120.0  # the wait for a save that looks incomplete, and for a file that is
+DOUBT_SECONDS, CUT_OFF_SECONDS = 20.0, 120.0  # the wait for a save that looks incomplete, and for a truncated file
 SIGNAL_SECONDS = 0.25  # within this, a signal has reached all processes of a job
 Borrowed = Mapping[bytes, tuple[int, int]]  # size and modification time, by path
 
 
 class End(NamedTuple):
-    """How a process ended. `was_asked`: it had been told to stop. `was_killed`: it died of a signal. `is_unsynced`: its
-    machine restarted, so its last writes may not have reached the disk.
+    """How a process exited. `was_asked` means that it was signalled to stop, `was_killed` that it died of a signal, and
+    `is_unsynced` that its machine restarted, so its last writes may be lost.
 
-    `graceful_from` is when it got SIGTERM, if all of its processes ended within the grace period. A shell script dies
-    of that signal while the program that it started still saves."""
+    `graceful_from` is when it got SIGTERM, if all its processes exited within the grace period. A shell script dies of
+    that signal while the program that it started is still saving.
+    """
 
     at: float
     was_asked: bool = False
@@ -47,7 +48,7 @@ class _Open(NamedTuple):
 
 
 class _Stop(NamedTuple):
-    """What was seen just before the job was told to stop."""
+    """The state just before the job was signalled to stop."""
 
     at: float
     was_settled: bool
@@ -64,8 +65,7 @@ class Period:
 
 
 class Activity:
-    """One attempt. `borrowed` are the files that a member of a gang was given of the others': they count as its own
-    only once it changes them."""
+    """`borrowed` are the files that a gang member got from the others. They count as its own once it changes them."""
 
     def __init__(
         self,
@@ -82,8 +82,8 @@ class Activity:
         self.rhythm, self._growth = Rhythm(started), Growth()
         self.listing: Listing = {}
         self._base: Listing = {}  # of the last snapshot
-        self.looked = started  # when the last look began
-        self.changed_at = -math.inf  # when a look last found changes other than in logs
+        self.looked = started  # when the last scan started
+        self.changed_at = -math.inf  # when a scan last found changes other than in logs
         self.logs_grew = False  # since the last snapshot
         self.period = Period(started, started)
         self.open: dict[bytes, _Open] = {}  # files that were open for writing when that was last checked
@@ -103,7 +103,7 @@ class Activity:
         return listing
 
     def look(self, *, is_due: bool = True, latest: float = math.inf) -> None:
-        """Notes what has changed since the last look, and no later than `latest`."""
+        """Scans for changes, which are dated no later than `latest`."""
         began, before = self._clock(), self.listing
         self.listing = self._list()
         if self.listing != before:
@@ -210,7 +210,7 @@ class Activity:
         saved = (series.settles_at for series in self.rhythm.changed.values() if not series.is_chatter)
         return max(saved, default=self.looked)
 
-    # -- when it ends --------------------------------------------------------------------------------------------------
+    # -- when it finishes ----------------------------------------------------------------------------------------------
 
     def before_stop(self) -> None:
         self.look()
@@ -229,15 +229,14 @@ class Activity:
         return ""
 
     def stopped_between_saves(self, end: End) -> bool:
-        """Whether the job was told to stop when it was not saving. Whatever it saved after that, it did on purpose."""
+        """Whether the job was signalled to stop while it was not saving, so that any later save was deliberate."""
         stop = self._stop
         if stop is None or not stop.was_settled or stop.writing:
             return end.was_asked and self._is_settled(end.at)
         return not end.was_killed or end.graceful_from < math.inf or self._is_settled(end.at)
 
     def interruption(self, end: End) -> str:
-        """Why the files that a process left are probably those of half a save; "" if there is no sign of that. Call it
-        after a last look."""
+        """Why the remaining files are probably a partial save, or "". Call this after a final `look`."""
         if end.is_unsynced:
             return "its machine restarted"
         if not self.rhythm.changed:

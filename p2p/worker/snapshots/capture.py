@@ -1,7 +1,6 @@
-"""Takes the files of a listing into the node's store, exactly as they were listed, and builds a snapshot's trees.
+"""Copies the files of a listing into the node's store, exactly as they were listed, and builds a snapshot's trees.
 
-Only files that differ from the previous capture are read. They are copied to a staging directory first, so that a job
-which has to be paused for that does not also wait for hashing.
+Only changed files are read. They are staged first, so that a job that is paused for the copy does not wait for hashing.
 """
 
 from __future__ import annotations
@@ -28,16 +27,16 @@ from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, OUTPUTS, Listing, Places, Stamp, user_path
 
 STAGING = "staging"  # in the store's folder
-PINNED = 100  # the newest files are opened at once, so that the job can replace or delete them during the copy
+PINNED = 100  # this many of the newest files are opened first, so the job can replace them during the copy
 
 
 class Changed(Exception):
-    """A file is not as it was listed."""
+    """A file has changed since it was listed."""
 
 
 @dataclass
 class Files:
-    """The files of a listing, read. `skipped` has a sentence for each path that no tree of outputs can hold."""
+    """The contents of a listing. `skipped` has a message for each path that a tree cannot hold."""
 
     listing: Listing
     staging: Path
@@ -81,7 +80,7 @@ class Files:
 
 
 class Capture:
-    """The captures of one attempt. `make_room` raises OSError if the store cannot take so many bytes."""
+    """The captures of one attempt. `make_room` raises OSError if the store lacks the space."""
 
     def __init__(self, places: Places, store: Store, make_room: Callable[[int], None]) -> None:
         self._places, self._store, self._make_room = places, store, make_room
@@ -109,7 +108,7 @@ class Capture:
         return sorted(unknown, key=lambda path: -files.listing[path].ctime_ns)
 
     def reserve(self, listing: Listing) -> None:
-        """Raises OSError if there is no room for a copy of what has changed. That may ask the leader."""
+        """Raises OSError if there is no space for the changed files. May query the leader."""
         changed = (stamp for path, stamp in listing.items() if stamp != self.known.get(path, (None,))[0])
         self._make_room(sum(stamp.size for stamp in changed if stamp.is_file))
 
@@ -127,9 +126,9 @@ class Capture:
                         self._copy(files, path, handle, log_tail(path))
 
     def link(self, files: Files, is_log: Callable[[bytes], bool]) -> None:
-        """Stages the files of a job that has ended. Those in its own folder are linked instead of copied, and become
-        read-only. Another process may append to a log during the copy, and any other write raises Changed. Also raises
-        OSError, and BadTree if there is no room for files that stay on the host anyway."""
+        """Stages the files of a finished job. Those in its own folder are hard-linked and become read-only. Raises
+        Changed for a concurrent write other than an append to a log, OSError, and BadTree if there is no space for
+        files that stay on the host anyway."""
         shared = [place for place in self._places.all if not self._places.is_private(place)]
         self._read_links(files)
         unknown = self._unknown(files)

@@ -1,4 +1,4 @@
-"""Finds signs that a save was interrupted, in files that nobody is writing."""
+"""Finds signs that a save was interrupted, in files that are not being written."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ SMALLER = 0.9  # of the size that the previous save had
 
 
 class Sign(NamedTuple):
-    """`is_certain`: the file is unusable. Otherwise the save merely looks incomplete beside the previous one."""
+    """`is_certain` means that the file is unusable, and not merely suspicious compared with the previous save."""
 
     path: bytes
     reason: str

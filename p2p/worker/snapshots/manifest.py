@@ -1,6 +1,6 @@
-"""What a snapshot holds beyond a tree of files: modification times, and links that lead out of their place.
+"""A snapshot's metadata: modification times, and links that point outside their directory.
 
-Programs find their newest checkpoint by its time, so a restored file must have the time that it had.
+Programs find their newest checkpoint by its modification time, so that must be restored.
 """
 
 from __future__ import annotations
@@ -26,11 +26,10 @@ class Manifest(NamedTuple):
 
     @classmethod
     def unpacked(cls, raw: bytes) -> Self:
-        """Raises BadTree."""
         try:
             version, times, links, *_ = msgpack.unpackb(raw)
             if version == VERSION:
                 return cls(dict(times), dict(links))
         except (ValueError, TypeError, msgpack.UnpackException) as error:
-            raise BadTree(f"the manifest of the snapshot is damaged: {type(error).__name__}") from None
+            raise BadTree(f"the manifest of the snapshot is corrupt: {type(error).__name__}") from None
         raise BadTree(f"the snapshot has version {version}; this build reads {VERSION}")

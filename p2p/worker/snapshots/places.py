@@ -1,4 +1,4 @@
-"""The places whose files a job keeps, and a listing of everything in them.
+"""Lists the files in a job's *places*: its output and checkpoint directories, and its declared outputs.
 
 A path in a listing starts with the prefix of its place: ``outputs/…``, ``checkpoints/…`` or ``declared/PATH/…``.
 """
@@ -23,7 +23,7 @@ _GONE = (FileNotFoundError, NotADirectoryError)
 
 
 class Stamp(NamedTuple):
-    """What identifies one version of a file, link or directory."""
+    """Identifies one version of a file, link or directory."""
 
     mode: int
     size: int
@@ -61,8 +61,6 @@ class Place(NamedTuple):
 
 
 class Places:
-    """The places of one attempt."""
-
     def __init__(self, job: LocalJob) -> None:
         self._folder = job.folder
         given = (path for field in ("inputs", "links") for path in job.description.get(field) or ())

@@ -30,7 +30,7 @@ ASIDE = ".p2p-replaced"  # beside an output in a directory of the host
 
 @dataclass
 class Contents:
-    """What is to be restored. `own` are the paths of this member; `conflicts`, those that differ between members."""
+    """The files to restore. `own` are this member's paths, and `conflicts` those that differ between members."""
 
     entries: dict[bytes, Entry] = field(default_factory=dict)
     directories: set[bytes] = field(default_factory=set)
@@ -39,7 +39,7 @@ class Contents:
     conflicts: set[bytes] = field(default_factory=set)
 
     def add(self, entry: Entry, mtime_ns: int | None) -> None:
-        """Adds an entry unless it conflicts with those before it. So nothing ever lies below a link."""
+        """Adds an entry unless it conflicts with an earlier one, so no path is ever below a link."""
         path, is_directory = entry.path, stat.S_ISDIR(entry.mode)
         above = [path] if is_directory else []
         while (path := parent_of(path)) and path not in self.directories:

@@ -1,4 +1,4 @@
-"""Tells the pauses between saves from the pauses within a save, by when files change. Pure; times are in seconds.
+"""Distinguishes pauses between saves from pauses within a save, by when files change. Times are in seconds.
 
 A save is a burst of changes. It is over once each series of files (`names.series_of`) that it changed has been quiet
 for half of that series' longest recent pause. Each series has its own rhythm, so a status file that is rewritten ten
@@ -34,7 +34,7 @@ class Change(NamedTuple):
 
 @dataclass(slots=True)
 class Series:
-    """The files that have one pattern."""
+    """The files that share one name pattern."""
 
     pattern: bytes
     is_directory: bool
@@ -51,14 +51,14 @@ class Series:
 
     @property
     def quiet(self) -> float:
-        """For how long it must stay unchanged. That shrinks while it waits, since series that take turns are never all
-        quiet for half of their pauses."""
+        """How long it must stay unchanged. This shrinks over time, because alternating series are never all quiet for
+        half of their pauses."""
         haste = min(max(self.revisions - 1, 1), MOST_HASTE)
         return max(min(self.pause / 2, LONGEST_QUIET_SECONDS) / haste, SHORTEST_QUIET_SECONDS)
 
     @property
     def patience(self) -> float:
-        """If it keeps changing for this long, then that is no single save, and its pauses have become shorter."""
+        """Changes that continue for this long are not one save, so the pauses must have become shorter."""
         least = SHARDS_PATIENCE_SECONDS if names.is_shard(self.pattern) and not self.has_repeated else PATIENCE_SECONDS
         return min(max(self.pause, least), LONGEST_PATIENCE_SECONDS)
 
@@ -98,13 +98,13 @@ class Rhythm:
         return series is not None and path in series.paths
 
     def note(self, changes: Iterable[Change], *, looked: float, now: float, is_due: bool) -> None:
-        """Notes what has changed between the look at `looked` and this one. `is_due`: a snapshot is waiting."""
+        """Records the changes since the scan at `looked`. `is_due` means that a snapshot is waiting."""
         grouped = defaultdict[bytes, list[Change]](list)
         for change in sorted(changes, key=lambda change: change.at):
             grouped[names.series_of(change.path)].append(change)
         for pattern, some in grouped.items():
             series = self._series.get(pattern) or self._add(pattern, some[0])
-            # A file that changes between every two looks may have changed many times: only the quiet seen is certain.
+            # A file that changes in every scan may have changed many times, so only observed pauses count.
             is_measured = looked - series.last >= now - looked
             for n, change in enumerate(some):
                 pause = change.at - series.last if n or is_measured else min(change.at, looked) - series.last
@@ -140,7 +140,7 @@ class Rhythm:
             series.pause, series.inner_pause = max(series.pause, pause), max(series.inner_pause, pause)
             if (change.is_repeat and is_measured) or (pause >= NEXT_SAVE_SECONDS and series.is_next(change.path)):
                 series.pause, series.has_repeated = series.inner_pause, True
-        # A status file stands still during each save of the weights. That one long pause is not its rhythm.
+        # A status file pauses during each save of the weights. That one long pause is not its rhythm.
         is_rewrite = change.is_repeat and is_measured and len(series.paths) == 1 and change.path in series.paths
         series.rewrites = (*series.rewrites[1 - REWRITES :], pause) if is_rewrite else ()
         if len(series.rewrites) == REWRITES and not names.may_be_weights(series.pattern):
@@ -149,7 +149,7 @@ class Rhythm:
         series.paths.add(change.path)
 
     def forget(self, path: bytes) -> None:
-        """A path does not differ from the last snapshot after all: it was a temporary file, or it is a log."""
+        """Discards the change of a path that turned out to be a temporary file or a log."""
         pattern = names.series_of(path)
         if (series := self.changed.get(pattern)) is not None:
             series.paths.discard(path)
@@ -185,7 +185,6 @@ class Rhythm:
         return None
 
     def taken(self) -> None:
-        """A snapshot has been taken."""
         together = frozenset(pattern for pattern, series in self.changed.items() if not series.is_directory)
         shared: dict[frozenset[bytes], frozenset[bytes]] = {}  # thousands of series may have the same partners
         for series in self.changed.values():

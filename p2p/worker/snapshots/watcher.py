@@ -1,4 +1,4 @@
-"""Takes the snapshots of one attempt: when `activity` finds no save in progress, and once more when it has ended."""
+"""Takes the snapshots of one attempt: whenever `activity` finds no save in progress, and after it has finished."""
 
 from __future__ import annotations
 
@@ -22,16 +22,13 @@ from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, Listing, user_pat
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.writers import Writers
 
-IDLE_SECONDS, BUSY_SECONDS, SHORTEST_SECONDS = 1.0, 0.05, 0.01  # between two looks
-IDLE_SHARE, BUSY_SHARE = 0.005, 0.05  # of a core, for looking
+IDLE_SECONDS, BUSY_SECONDS, SHORTEST_SECONDS = 1.0, 0.05, 0.01  # between scans
+IDLE_SHARE, BUSY_SHARE = 0.005, 0.05  # CPU budget for scanning, as a fraction of one core
 LEAD_SECONDS = 2.0  # before a snapshot is due, the rhythm of the changes is measured
-LOGS_SECONDS, LOGS_SHARE = (
-    10.0,
-    0.03,
-)  # a snapshot for logs alone: so long after the last, and at most this share of time
+LOGS_SECONDS, LOGS_SHARE = 10.0, 0.03  # least interval and largest share of time for snapshots of logs alone
 RESTLESS_SECONDS = 0.1  # files that change more often than this have no pause that could be waited for
 TRIES_UNPAUSED, PAUSE_SHARE, PAUSE_AGAIN_SECONDS = 2, 0.05, 0.2
-OVERDUE_SECONDS = 60.0  # then the user is told what a snapshot waits for
+OVERDUE_SECONDS = 60.0  # after this, the reason for the delay is reported to the user
 ERROR_SECONDS = 10.0
 
 
@@ -44,17 +41,16 @@ class Taken(NamedTuple):
 
 
 class Step(NamedTuple):
-    """`delay`: seconds until the next look."""
+    """`delay` is the seconds until the next scan."""
 
     delay: float
     taken: Taken | None = None
 
 
 class Final(NamedTuple):
-    """What an ended attempt has left. `outputs` and `checkpoints` are in the store, and show the files as they are.
-    `taken` is None if no snapshot is needed, or if `interruption` says why the files cannot be trusted. `skipped` has
-    sentences about outputs that could not be kept, and `outside_links` about links that lead out of a declared output:
-    tools such as wandb make those in every run."""
+    """The files of a finished attempt. `outputs` and `checkpoints` are in the store. `taken` is None if no snapshot is
+    needed, or if there was an `interruption`. `skipped` has messages about outputs that could not be kept, and
+    `outside_links` about links that point outside a declared output, which tools such as wandb always create."""
 
     taken: Taken | None
     outputs: Tree
@@ -67,7 +63,7 @@ class Final(NamedTuple):
 
 
 class Watcher:
-    """Any thread may call it, one call at a time. `in_gang`: the first snapshot needs no change."""
+    """May be called from any thread. With `in_gang`, the first snapshot is taken even if nothing has changed."""
 
     def __init__(
         self,
@@ -84,7 +80,7 @@ class Watcher:
         self._given: Listing | None = None  # what the working directory had in the places, if that is known
         self._is_as_restored = False  # and no snapshot has been taken since
         self._obstacle = self._unreadable = ""
-        self._costs = (0.0, 0.0)  # CPU seconds of the last two looks
+        self._costs = (0.0, 0.0)  # CPU seconds of the last two scans
         self._failures = 0
         self._waits_since = math.inf
         self._logs_at = self._pause_at = self._watch_until = -math.inf
@@ -96,7 +92,7 @@ class Watcher:
 
     @property
     def _cost(self) -> float:
-        """The usual cost of a look. A single one that finds many new files costs more."""
+        """The usual cost of a scan. One that finds many new files costs more."""
         return min(self._costs)
 
     def start_from(self, contents: Contents) -> None:
@@ -113,7 +109,8 @@ class Watcher:
         }
 
     def before_stop(self) -> None:
-        """The job is about to be told to stop. Does nothing during a capture, which must not delay that."""
+        """Call this just before the job is signalled. Does nothing during a capture, so that the stop is not
+        delayed."""
         if self._lock.acquire(timeout=BUSY_SECONDS):
             try:
                 self._activity.before_stop()
@@ -123,7 +120,7 @@ class Watcher:
     # -- while the job runs --------------------------------------------------------------------------------------------
 
     def step(self, due_in: float) -> Step:
-        """Looks at the files, and takes a snapshot if one is due and possible. `due_in` is in seconds."""
+        """Scans the files, and takes a snapshot if one is due and possible. `due_in` is in seconds."""
         with self._lock:
             activity, cpu = self._activity, thread_time()
             activity.look(is_due=due_in <= 0)
@@ -158,7 +155,7 @@ class Watcher:
         return max(IDLE_SECONDS, self._cost / IDLE_SHARE)
 
     def _delay(self) -> float:
-        """The interval between looks while a snapshot waits: short enough to measure the pauses, and to hit one."""
+        """The interval between scans while a snapshot waits: short enough to measure the pauses, and to hit one."""
         activity, now = self._activity, self._clock()
         unsettled = [series for series in activity.rhythm.changed.values() if series.settles_at > now]
         delay = min((series.quiet / 4 for series in activity.rhythm.changed.values()), default=IDLE_SECONDS)
@@ -211,7 +208,7 @@ class Watcher:
         return Taken(snapshot, activity.looked, activity.taken())
 
     def _pause(self, stack: ExitStack) -> None:
-        """Pauses the job until the stack is closed, and looks at its files again."""
+        """Pauses the job until the stack is closed, and scans its files again."""
         began = self._clock()
 
         def note_end() -> None:
@@ -257,11 +254,11 @@ class Watcher:
             ending=ending,
         )
 
-    # -- when it has ended ---------------------------------------------------------------------------------------------
+    # -- when it has finished ------------------------------------------------------------------------------------------
 
     def finish(self, end: End, ending: str) -> Final:
-        """Reads the files of an ended attempt. `ending` is a `Snapshot.ending`. Raises Changed, BadTree, BadPart, and
-        OSError if there is no room; it may be called again."""
+        """Reads the files of a finished attempt. `ending` is a `Snapshot.ending`. Raises Changed, BadTree, BadPart, or
+        OSError if the disk is full. May be retried."""
         with self._lock:
             activity = self._activity
             if ending == COMPLETED and not self._in_gang:

@@ -1,4 +1,4 @@
-"""The processes of a job as writers of files: what they have open, and how to hold them still."""
+"""Finds the files that a job's processes have open for writing, and pauses those processes."""
 
 from __future__ import annotations
 
@@ -17,19 +17,17 @@ from p2p.runner.processes import Stat
 from p2p.worker.snapshots.places import Places
 
 STOP_SECONDS, STOP_CHECK_SECONDS = 1.0, 0.001  # for processes to act on SIGSTOP
-# Continues the processes when its input ends, also if that is because the node has died.
+# Resumes the processes when its input closes, even if the node has died.
 _CONTINUE = 'read line; kill -s CONT "$@"'
 
 
 class Writers(Protocol):
-    """What a watcher needs to know of a job's processes."""
-
     def open_files(self, places: Places) -> dict[bytes, bool]:
         """The paths in these places that are open for writing, each with whether it is open for appending."""
 
     @contextmanager
     def paused(self) -> Iterator[None]:
-        """Within it, the job writes nothing, as far as that can be arranged."""
+        """Pauses the job's writes, as far as possible."""
         yield
 
 
@@ -52,7 +50,7 @@ class JobWriters:
 
     @contextmanager
     def paused(self) -> Iterator[None]:
-        """Processes that somebody else has stopped stay stopped."""
+        """Processes that were already stopped stay stopped."""
         running = [process for process in self._members() if process.alive and process.state not in "Tt"]
         command = ["/bin/sh", "-c", _CONTINUE, "p2p-pause", *(str(process.pid) for process in reversed(running))]
         quiet = subprocess.DEVNULL
@@ -72,7 +70,7 @@ def _runs(process: Stat) -> bool:
 
 
 def _written(pid: int) -> Iterator[tuple[str, bytes]]:
-    """The descriptors of a process that are open for writing, with their targets. The link's mode tells which."""
+    """The descriptors of a process that are open for writing, according to the link's mode, with their targets."""
     with suppress(OSError), os.scandir(f"/proc/{pid}/fd") as entries:
         for entry in entries:
             with suppress(OSError):

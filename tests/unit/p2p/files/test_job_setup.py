@@ -63,7 +63,7 @@ async def test_a_failure_is_one_run_and_one_sentence_and_is_tried_again_later(
     ends = await asyncio.gather(*map(place.setup.folder_for, jobs), return_exceptions=True)
     assert {type(end) for end in ends} == {SetupFailed}
     (sentence,) = set(map(str, ends))
-    assert sentence.startswith("its setup ended with exit code 3: ") and sentence.endswith("first\nno compiler")
+    assert sentence.startswith("its setup failed with exit code 3: ") and sentence.endswith("first\nno compiler")
     assert {(job.folder / "stderr").read_text() for job in jobs} == {"first\nno compiler\n"}
     with pytest.raises(SetupFailed):
         await place.setup.folder_for(place.job("next", line))

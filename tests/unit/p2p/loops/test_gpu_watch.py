@@ -102,7 +102,7 @@ async def test_an_unhealthy_gpu_is_one_alert_and_its_recovery_another(box: Box) 
 
 
 async def test_a_node_whose_nvml_hangs_tells_so_once_and_not_of_each_gpu(box: Box) -> None:
-    box.reading = Reading(gpus=(GPU,)).all_unhealthy("NVML has not answered for over 10 s")
+    box.reading = Reading(gpus=(GPU,)).all_unhealthy("NVML has not responded for over 10 s")
     await box.loop.run_once()
     assert list(box.standing) == ["gpu_error"]
 

@@ -133,7 +133,7 @@ def test_of_an_unhealthy_gpu_nothing_is_free_whoever_runs_there(tmp_path: Path) 
 
 
 def test_gpus_that_appear_while_the_node_runs_are_offered(tmp_path: Path) -> None:
-    told = [Reading(error="NVML has not answered for over 10 s")]
+    told = [Reading(error="NVML has not responded for over 10 s")]
     place = place_of(tmp_path, told)
     assert place.free().gpus == ()
     told[0] = reading()

@@ -96,7 +96,7 @@ def test_a_node_whose_uv_is_gone_goes_on_without(
     monkeypatch.setattr(uv, "find_uv_bin", gone)
     assert job_environment.make_commands(tmp_path / "bin", {"PATH": "/bin"}) == tools
     assert sorted(path.name for path in tools.iterdir()) == ["p2p-call", "p2p-engine", "p2p-python", "p2pctl", "python"]
-    assert "jobs do without uv: Could not find the uv binary" in caplog.text
+    assert "jobs will not have uv: Could not find the uv binary" in caplog.text
 
 
 def test_the_demos_program_is_run_by_the_nodes_python() -> None:

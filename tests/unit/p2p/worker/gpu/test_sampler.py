@@ -73,7 +73,7 @@ def test_while_it_hangs_no_gpu_is_healthy_and_then_they_are_again(driver: Driver
     threads = threading.active_count()
     driver.answer.clear()
     wait_until(lambda: sampler.reading.error)
-    assert sampler.reading.error == "NVML has not answered for over 0.2 s"
+    assert sampler.reading.error == "NVML has not responded for over 0.2 s"
     assert [gpu.why for gpu in sampler.reading.gpus] == [sampler.reading.error]
     for _ in range(50):
         sampler.poke()

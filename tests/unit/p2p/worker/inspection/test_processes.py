@@ -25,7 +25,7 @@ from p2p.worker.inspection.waits import CHILD, Wait, wait_of
 from tests.support.nodes import wait_until
 from tests.support.patience import HUNG
 
-FOR_CHILD, LOCK = Wait(CHILD, "waits for its child to end"), Wait("lock", "waits for a lock")
+FOR_CHILD, LOCK = Wait(CHILD, "waits for its child to exit"), Wait("lock", "waits for a lock")
 
 
 def process(pid: int, command: str, state: str = WAITS, *, parent: int = 1, **more: Any) -> Process:
@@ -58,9 +58,9 @@ def process(pid: int, command: str, state: str = WAITS, *, parent: int = 1, **mo
         ),
         (
             [process(5, "a"), process(6, "b", WORKS, parent=5, cpu_percent=250.0, read_bytes_per_second=5_000_000)],
-            "it works, and uses 2.5 cores, 5 MB/s of its disks; most by `b` (pid 6)",
+            "it is working, and uses 2.5 cores, 5 MB/s of disk I/O; the busiest process is `b` (pid 6)",
         ),
-        ([process(5, "a", ENDED)], "none of its processes runs any more, and its end is about to be reported"),
+        ([process(5, "a", ENDED)], "all its processes have exited, and its result is about to be reported"),
     ],
     ids=["the end of a chain", "a dead worker", "one worker of two is dead", "stopped", "works", "over"],
 )
@@ -100,7 +100,7 @@ def test_the_kernel_tells_which_file_a_process_waits_for(tmp_path: Path) -> None
     os.mkfifo(pipe)
     with waiting("cat", str(pipe)) as pid:
         found = wait_until(lambda: (wait := wait_of(pid, pid, disk=False)).kind == "pipe" and wait)
-        assert found.words == "waits for somebody to open the other end of a pipe"
+        assert found.words == "waits for another process to open the other end of a pipe"
         assert found.file in (str(pipe), ""), "empty where this user may not know"
 
 
