@@ -111,7 +111,7 @@ class Stream:
     def read_cut(self) -> Cut:
         """All numbers are zero if the stream was never cut by copying."""
         try:
-            with open(self._cut_path, encoding="ascii") as file:  # noqa: PTH123  (once a job: a Path costs more)
+            with open(self._cut_path, encoding="ascii") as file:  # noqa: PTH123  (once per job: a Path costs more)
                 number, live_from, old_from = map(int, file.read().split())
         except (FileNotFoundError, NotADirectoryError, ValueError):
             return self._older_cut()
@@ -167,7 +167,7 @@ class Stream:
             at = data_from(live, offset - cut.live_from)
             while True:
                 chunk = os.pread(live, most, at)
-                # A hole reads as zeros. What was dropped just before this read must not be taken for the log.
+                # A hole reads as zeros. Bytes that were dropped just before this read must not be returned.
                 begins = data_from(live, at) if chunk else at
                 if begins == at:
                     return cut.live_from + at, chunk

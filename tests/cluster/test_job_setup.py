@@ -153,7 +153,7 @@ def test_failed_setup_is_reported_in_the_job_log_and_error(node: NodeProcess, pr
     line = "echo 'no compiler here' >&2; exit 2"
     for job in together(node, 3, working_dir=send(node, project), setup=line, command=["true"]):
         record = node.wait_for(job, "failed")
-        assert record["error"].startswith("its setup ended with exit code 2: echo 'no compiler here'")
+        assert record["error"].startswith("its setup failed with exit code 2: echo 'no compiler here'")
         assert record["failed_attempts"] == 1, "no other node could run it"
         status, text = node.request("GET", f"/jobs/{job}/logs?stream=stderr")
         assert (status, text) == (200, "no compiler here\n")

@@ -223,7 +223,7 @@ def nvml_hangs(d: Deployment) -> Steps:
     wait_until(lambda: "alert=gpu_error" in log(d))
     d.wait_for(d.submit("true"), "completed")
     done = yield
-    assert "gpu_error" in done.output and "NVML has not answered for over 1 s" in done.output
+    assert "gpu_error" in done.output and "NVML has not responded for over 1 s" in done.output
     change(d, lambda body: body.update(hangs=False))
     wait_until(lambda: "ALERT_CLEARED alert=gpu_error" in log(d))
     d.wait_for(d.submit("true", requires={"gpus": 2}), "completed")

@@ -402,7 +402,7 @@ def memory_limits(f: Fleet) -> Steps:
     done = yield
     assert "killed: used more than its memory limit of 50 MB" in done.output
     done = yield
-    assert re.search(r"memory limits are (held by cgroups below|watched, not held)", done.output)
+    assert re.search(r"memory limits are enforced by (cgroups below|polling)", done.output)
     yield
     assert f.here.settings["work"]["memory_policy"] == "kill"
     f.quick()

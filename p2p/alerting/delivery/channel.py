@@ -117,7 +117,7 @@ class Channel:
                 reraise=True,
             ):
                 with attempt:
-                    if notice.void:  # the next leader may already have reported that the alert is cleared
+                    if notice.void:  # since the last try; the next leader may already have cleared the alert
                         raise DeliveryFailed("another node is the leader", retry=False)
                     try:
                         await self.sink.send(notice)

@@ -84,7 +84,7 @@ def changes(job: LocalJob) -> Iterator[Change]:
 
 def strays(job: LocalJob) -> Iterator[Change]:
     """The files that a job wrote into its inputs or into directories beside its working directory, relative to the
-    attempt's folder. What is written into a mounted input is in the overlay's scratch directory."""
+    attempt's folder. Writes to a mounted input are in the overlay's scratch directory."""
     if not has_work_folder(job) or job.started_ms is None:
         return
     own = (job.work, job.outputs_folder, job.checkpoints_folder)

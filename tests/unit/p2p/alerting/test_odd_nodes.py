@@ -41,7 +41,9 @@ def test_nodes_with_other_code_are_named_but_not_those_of_another_version() -> N
     same = [member(f"n{i}", version="1", code="aa") for i in range(3)]
     assert other_code([*same, member("n9", version="2", code="bb"), member("old", version="1")]) == ""
     assert other_code([*same, member("gone", version="1", code="bb", state=State.DEAD)]) == ""
-    assert other_code([*same, member("n4", version="1", code="bb")]).startswith("n4 runs different code from the other nodes")
+    assert other_code([*same, member("n4", version="1", code="bb")]).startswith(
+        "n4 runs different code from the other nodes"
+    )
 
 
 def test_who_cannot_join_is_remembered_with_the_reason_while_it_asks() -> None:

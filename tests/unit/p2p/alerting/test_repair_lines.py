@@ -68,8 +68,8 @@ def test_without_a_leader_it_is_said_who_is_missing_and_how_one_is_started() -> 
     repair = RepairLines(lambda: "h:1", lambda _: {"pid": 1, "start": "cd /srv && p2pctl node start"})
     repair.note([member("n3", "h", caps="1")])
     assert no_leader_text(Voters("n2", "n3"), repair)() == (
-        "there is no leader: n2 and n3 do not respond, and a majority needs 1 of them. Nothing can be submitted; jobs "
-        "run on. Start one again: cd /srv && p2pctl node start"
+        "there is no leader: n2 and n3 do not respond, and a majority needs 1 of them. Nothing can be submitted; "
+        "running jobs continue. Start one again: cd /srv && p2pctl node start"
     )
     assert "enough voters are reachable" in no_leader_text(Voters("n2"), repair)()
 

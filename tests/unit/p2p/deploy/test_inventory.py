@@ -133,7 +133,7 @@ def test_tls_is_the_fleets_or_somebodys_own(tmp_path: Path) -> None:
         ),
         pytest.param(
             "defaults:\n  resources: {gpus: []}\nhosts:\n  a: {resources: {fixture: x}}\n",
-            ":4: hosts.a.resources.fixture: says what GPUs there are, and so does gpus",
+            ":4: hosts.a.resources.fixture: cannot be combined with gpus",
             id="resources-together",
         ),
         pytest.param("hosts:\n  a: {labels: {zone: }}\n", ":2: hosts.a.labels.zone: has no value", id="label"),

@@ -104,12 +104,17 @@ async def test_script_without_interpreter_line_is_refused_with_advice(running):
 @pytest.mark.parametrize(
     ("text", "mode", "argv", "words"),
     [
-        ("#!/bin/sh\n", 0o755, ["job.sh"], "PATH='/usr/bin:/bin'; the file of that name here is run as: ./job.sh"),
-        ("#!/usr/bin/env -S bash -e\n", 0o644, ["job.sh"], "is run as: bash job.sh"),
-        ("import os\n", 0o644, ["job.py"], "is run as: python job.py"),
-        ("true\n", 0o755, ["job"], "is run as: sh job"),
-        ("#!/bin/sh\n", 0o644, ["./job.sh"], "chmod +x makes it so, or run it as: sh ./job.sh"),
-        ("#!/no/such/python -u\n", 0o755, ["./job.py"], "there is no '/no/such/python', which its first line names"),
+        (
+            "#!/bin/sh\n",
+            0o755,
+            ["job.sh"],
+            "PATH='/usr/bin:/bin'; to run the file of that name in the working directory, use: ./job.sh",
+        ),
+        ("#!/usr/bin/env -S bash -e\n", 0o644, ["job.sh"], "working directory, use: bash job.sh"),
+        ("import os\n", 0o644, ["job.py"], "working directory, use: python job.py"),
+        ("true\n", 0o755, ["job"], "working directory, use: sh job"),
+        ("#!/bin/sh\n", 0o644, ["./job.sh"], "use chmod +x, or run it as: sh ./job.sh"),
+        ("#!/no/such/python -u\n", 0o755, ["./job.py"], "its first line names the interpreter '/no/such/python'"),
         ("#!/bin/sh\r\ntrue\r\n", 0o755, ["./job.sh"], r"to fix that: sed -i 's/\r$//' ./job.sh"),
         ("#!/usr/bin/env bash\r\ntrue\r\n", 0o755, ["./job.sh"], "Windows line endings"),
         ("nothing\r\n", 0o644, ["sh", "job.sh"], "Windows line endings"),

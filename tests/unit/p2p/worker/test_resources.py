@@ -58,7 +58,7 @@ def test_what_people_write_is_what_they_mean(tmp_path: Path) -> None:
     ("body", "message"),
     [
         ({"gpu": []}, "resources.yaml:1: unknown key `gpu`; did you mean `gpus`?"),
-        ({"gpus": 2}, "resources.yaml:1: gpus: is a list that says what each is, such as [{model: A100"),
+        ({"gpus": 2}, "resources.yaml:1: gpus: must be a list of GPUs, such as [{model: A100"),
         (
             {"gpus": [{"memory_mb": 1, "model": "A40", "vram": 2}]},
             "resources.yaml:4: gpus[0]: unknown key `vram`; there",
@@ -68,7 +68,7 @@ def test_what_people_write_is_what_they_mean(tmp_path: Path) -> None:
         ({"gpus": [{"model": "A40", "memory_mb": 1, "numa_node": -2}]}, "gpus[0].numa_node"),
         ({"memory_mb": "a lot"}, "memory_mb: must be a size such as 500M, 16G"),
         ("memory_mb: 999999999999999999999999G", "memory_mb: must be a whole number, not '9999"),
-        ({"gpus": [], "fixture": "x.json"}, "leave one of them out"),
+        ({"gpus": [], "fixture": "x.json"}, "remove one of them"),
         (
             {"gpus": [{"model": "A", "memory_mb": 1, "uuid": "G"}, {"model": "A", "memory_mb": 1, "uuid": "G"}]},
             "uuid G",

@@ -136,7 +136,7 @@ async def test_a_snapshot_is_offered_only_once_another_node_has_it(node):
     job, node.takes = node.add("a"), []
     await node.save(job, name="step-1")
     await node.turn()
-    assert (node.entries, job.snapshot_problem) == ([], "the newest snapshot is not kept: no other node takes a copy")
+    assert (node.entries, job.snapshot_problem) == ([], "the newest snapshot is not kept: no other node accepts a copy")
     node.takes = ["n3"]
     await node.save(job, name="step-1")
     await node.turn()
@@ -233,7 +233,7 @@ async def test_a_result_with_files_waits_until_every_voter_can_record_them(node,
     ],
 )
 async def test_what_is_kept_of_an_attempt_depends_on_its_end(node, how, endings, has_outputs):
-    """The last snapshot is recorded even though no other node takes a copy."""
+    """The last snapshot is recorded even though no other node accepts a copy."""
     job, node.takes = node.add("a"), []
     (job.checkpoints_folder / "step").write_text("1")
     (job.outputs_folder / "model").write_text("1")

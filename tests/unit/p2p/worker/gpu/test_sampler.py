@@ -109,7 +109,7 @@ def test_a_look_that_fails_is_not_the_end(driver: Driver, sampling: Sampling) ->
     sampler.start()
     driver.error = ValueError("what is this?")
     wait_until(lambda: sampler.reading.error)
-    assert sampler.reading.error == "looking at the GPUs failed: ValueError: what is this?"
+    assert sampler.reading.error == "reading the GPUs failed: ValueError: what is this?"
     assert not sampler.reading.gpus[0].healthy
     driver.error = None
     wait_until(lambda: sampler.reading.gpus[0].healthy)

@@ -45,7 +45,7 @@ def process(pid: int, command: str, state: str = WAITS, *, parent: int = 1, **mo
         ),
         (
             [process(5, "python main.py"), process(6, "python", ENDED, parent=5, idle=Idle(180.0, at_least=True))],
-            "it has done nothing for 40 min: `python` (pid 6) has ended at least 3 min ago, and `python main.py` "
+            "it has done nothing for 40 min: `python` (pid 6) has exited at least 3 min ago, and `python main.py` "
             "(pid 5), which started it, still waits for a lock",
         ),
         (
@@ -54,7 +54,7 @@ def process(pid: int, command: str, state: str = WAITS, *, parent: int = 1, **mo
         ),
         (
             [process(5, "python train.py", STOPPED)],
-            "it has done nothing for 40 min: `python train.py` (pid 5) is stopped; `kill -CONT 5` lets it go on",
+            "it has done nothing for 40 min: `python train.py` (pid 5) is stopped; `kill -CONT 5` resumes it",
         ),
         (
             [process(5, "a"), process(6, "b", WORKS, parent=5, cpu_percent=250.0, read_bytes_per_second=5_000_000)],
