@@ -1,17 +1,15 @@
-"""Alerts: an alert stands from when it is raised until it is cleared, and each of the two publishes one event.
+"""Alerts. An alert is active from when it is raised until it is cleared, and both changes publish an event.
 
-`emit_alert` and `clear_alert` are for operators' scripts. `AlertBook` decides which alerts stand and which changes are
-published; who is notified of them, and how often that is tried, is decided by `p2p.alerting`.
+`emit_alert` and `clear_alert` are for operators' scripts. `AlertBook` tracks the active alerts and decides which
+changes are published. `p2p.alerting` delivers the notifications and retries them.
 
-A condition that comes and goes is damped here: its alert is cleared only after the condition has been over for a while,
-and that while is longer each time the condition came back within the hour.
-
-The severity of a standing alert only grows. An increase is published, as the beginning was. A decrease is not: a
-condition that wavers between two severities would flood everybody, so its alert has the worse one until it ends.
+To damp flapping, an alert is cleared only after its condition has been absent for a quiet period, which doubles each
+time the alert is raised within an hour. For the same reason, the severity of an active alert never decreases. An
+increase is published like a new alert.
 
 Alerts about the cluster (`SHARED`) belong to the leader. Every voter keeps a copy of them, the *shadow*, and restores
-it when it becomes leader. So no notification is sent twice, and the new leader reports the end of alerts that the old
-one raised (docs/decisions/0023).
+it when it becomes leader. As a result, no notification is sent twice, and the new leader clears the alerts that the
+previous one raised (docs/decisions/0023).
 """
 
 from __future__ import annotations
@@ -43,8 +41,8 @@ LONGEST_CALM_SECONDS = 1_800.0
 
 @dataclass(slots=True)
 class Alert:
-    """An alert that stands. `since` is unix seconds. `told`: its notification has been sent, or never will be. Until
-    then `was` is the severity of the last notification, if the alert has grown worse since."""
+    """An active alert. `since` is in unix seconds. `told` is set once its notification has been sent or abandoned.
+    Until then, `was` is the severity of the previous notification, if the severity has increased since."""
 
     alert: str
     severity: str
@@ -56,7 +54,7 @@ class Alert:
 
     @classmethod
     def parse(cls, fields: Any) -> Alert | None:
-        """An alert from another node or a file, as `kept` wrote it; None if the value is no alert."""
+        """Parses the output of `kept`, from another node or a file. Returns None if it is invalid."""
         try:
             alert = cls(**fields)
             sound = alert.severity in SEVERITIES and all(
@@ -72,13 +70,13 @@ class Alert:
         return {**shown, "since": self.since}
 
     def kept(self) -> dict[str, Any]:
-        """The alert as `parse` reads it. An empty `was` is left out, for earlier releases do not know that field."""
+        """Serializes the alert for `parse`. An empty `was` is omitted, because earlier releases reject that field."""
         row = asdict(self)
         return row if self.was else {name: value for name, value in row.items() if name != "was"}
 
 
 class AlertBook:
-    """The alerts that stand. A condition that persists is one alert, not one a minute. Thread-safe."""
+    """The active alerts, with one alert for each condition however often it is reported. Thread-safe."""
 
     MAX_STANDING = 1_000
 
@@ -90,22 +88,21 @@ class AlertBook:
         calm_seconds: float = 0.0,
         monotonic: Callable[[], float] = time.monotonic,
     ) -> None:
-        """`node` is the id of this node. `calm_seconds`: how long a condition must be over before its alert is
-        cleared."""
+        """`node` is this node's id. `calm_seconds` is the initial quiet period before an alert is cleared."""
         self._bus, self._node, self._calm_seconds, self._monotonic = bus, node, calm_seconds, monotonic
         self._lock = threading.RLock()
         self._standing: dict[str, Alert] = {}
         self._shadow: dict[str, Alert] = {}
-        self._over_since: dict[str, float] = {}  # of standing alerts whose condition is over: since when
+        self._over_since: dict[str, float] = {}  # start of the quiet period of each resolved condition
         self._raised_at: dict[str, deque[float]] = {}
-        self.changes = 0  # how many changes there were; a copy with another number is out of date
+        self.changes = 0  # a version counter, for detecting outdated copies
         self.on_change: Callable[[], None] = lambda: None  # called on any thread; must not block
 
     def _changed(self) -> None:
         self.changes += 1
         self.on_change()
 
-    # -- what stands --------------------------------------------------------------------------------------------------
+    # -- active alerts -------------------------------------------------------------------------------------------------
 
     def update(self, name: AlertName, message: str, now_ms: int, *, severity: str | None = None) -> None:
         """Raises an alert of the catalogue, or clears it immediately if `message` is empty."""
@@ -123,8 +120,8 @@ class AlertBook:
     def reconcile(
         self, source: str, breaches: Mapping[AlertName, str], now_ms: int, *, severity: str | None = None
     ) -> None:
-        """Makes `breaches` (name -> message) the active alerts of `source`. Its other alerts are cleared after the
-        delay that the module's docstring describes. `severity` overrides that of the catalogue."""
+        """Makes `breaches` (name -> message) the active alerts of `source`. Its other alerts are cleared after their
+        quiet period. `severity` overrides that of the catalogue."""
         for name, message in breaches.items():
             self.update(name, message, now_ms, severity=severity)
         with self._lock:
@@ -154,7 +151,7 @@ class AlertBook:
             self._bus.publish([worse])
             return True
         if dropped is not None:
-            log.warning("there are more than %d alerts: %s is not kept", self.MAX_STANDING, dropped)
+            log.warning("more than %d alerts are active: dropping %s", self.MAX_STANDING, dropped)
             self.clear_alert(dropped, now_ms)
         alert = Alert(name, severity, message, source, now_ms / 1000)
         with self._lock:
@@ -166,16 +163,16 @@ class AlertBook:
         return True
 
     def _least_urgent_if_full(self) -> str | None:
-        """If there is no room for another alert, the one to drop: the oldest of the least severe. Its message then says
-        that it was dropped, so that the event does not read as the end of the condition."""
+        """Returns the oldest of the least severe alerts if the book is full. Its message is changed to say that it was
+        dropped, so that the event is not mistaken for a recovery."""
         if len(self._standing) < self.MAX_STANDING:
             return None
         least = min(self._standing.values(), key=lambda alert: SEVERITIES.index(alert.severity))
-        least.message = f"not kept, for there are more than {self.MAX_STANDING} alerts; it was: {least.message}"
+        least.message = f"dropped, because more than {self.MAX_STANDING} alerts are active: {least.message}"
         return least.alert
 
     def clear_alert(self, name: str, now_ms: int) -> bool:
-        """Clears a standing alert; returns whether it stood."""
+        """Clears an alert. Returns whether it was active."""
         with self._lock:
             alert = self._standing.pop(name, None)
             self._over_since.pop(name, None)
@@ -192,8 +189,8 @@ class AlertBook:
         return Event(type, now_ms, {**alert.fields(), **({"was": was} if was else {}), **by})
 
     def standing(self) -> list[dict[str, Any]]:
-        """The alerts that stand, oldest first. `over`: the condition is over, and the alert is cleared unless it comes
-        back soon; `rank`: its place among others (`coordination.troubles`)."""
+        """The active alerts, oldest first. `over` marks an alert in its quiet period, and `rank` is its sort key (see
+        `coordination.troubles`)."""
         with self._lock:
             return [self._shown(alert) for alert in self._standing.values()]
 
@@ -207,19 +204,19 @@ class AlertBook:
         return {**alert.fields(), "over": over, "rank": rank(alert.alert, alert.severity, over=over)}
 
     def names(self, source: str) -> frozenset[str]:
-        """The names of the standing alerts of `source`."""
+        """The names of the active alerts of `source`."""
         with self._lock:
             return frozenset(name for name, alert in self._standing.items() if alert.source == source)
 
     # -- damping ------------------------------------------------------------------------------------------------------
 
     def _may_clear(self, name: str) -> bool:
-        """Whether the condition of this alert has been over for long enough."""
+        """Whether the alert's quiet period has passed."""
         now = self._monotonic()
         return now - self._over_since.setdefault(name, now) >= self._quiet_seconds(name, now)
 
     def _quiet_seconds(self, name: str, now: float) -> float:
-        """How long the condition must be over: twice as long with each time the alert was raised within the hour."""
+        """The quiet period, which doubles each time the alert is raised within an hour."""
         times = sum(now - at <= FLAPPING_SECONDS for at in self._raised_at.get(name, ()))
         longest = max(LONGEST_CALM_SECONDS, self._calm_seconds)
         return min(self._calm_seconds * 2.0 ** max(times - 1, 0), longest)
@@ -234,7 +231,7 @@ class AlertBook:
         while len(self._raised_at) > 2 * self.MAX_STANDING:
             del self._raised_at[next(iter(self._raised_at))]
 
-    # -- from one leader to the next, and over a restart ---------------------------------------------------------------
+    # -- leader changes and restarts -----------------------------------------------------------------------------------
 
     def shared(self) -> list[dict[str, Any]]:
         """The alerts about the cluster, which followers copy from the leader."""
@@ -251,8 +248,7 @@ class AlertBook:
                 self._changed()
 
     def on_leadership_gained(self, now_ms: int) -> None:
-        """Called when this node becomes leader: restores the alerts of the last leader. Only those whose notification
-        had not been sent yet are published."""
+        """Restores the previous leader's alerts. Only those with an unsent notification are published."""
         with self._lock:
             restored = [alert for name, alert in self._shadow.items() if name not in self._standing]
             self._standing.update((alert.alert, alert) for alert in restored)
@@ -262,8 +258,7 @@ class AlertBook:
         self._bus.publish(unsent)
 
     def on_leadership_lost(self) -> None:
-        """Called when this node stops being leader: alerts about the cluster become the shadow, for the next leader
-        clears them."""
+        """Moves the alerts about the cluster to the shadow, because the next leader is responsible for them."""
         with self._lock:
             for name in [name for name, alert in self._standing.items() if alert.source in SHARED]:
                 self._shadow[name] = self._standing.pop(name)
@@ -271,7 +266,7 @@ class AlertBook:
                 self._changed()
 
     def mark_notified(self, name: str, since: float, severity: str) -> None:
-        """Records that the notification of this alert with this severity has been sent, or never will be."""
+        """Records that the notification for this alert and severity has been sent or abandoned."""
         with self._lock:
             alert = self._standing.get(name) or self._shadow.get(name)
             if alert is not None and (alert.since, alert.severity) == (since, severity) and not alert.told:
@@ -284,8 +279,8 @@ class AlertBook:
             return [alert.kept() for alert in {**self._shadow, **self._standing}.values()]
 
     def restore(self, kept: Iterable[Any], now_ms: int) -> None:
-        """Restores what `as_json` returned before a restart: this node's own alerts stand again, those about the
-        cluster only if it becomes leader again."""
+        """Restores the output of `as_json` after a restart. This node's own alerts become active immediately, and
+        alerts about the cluster only if it becomes leader."""
         alerts = [alert for alert in map(Alert.parse, kept) if alert is not None][: self.MAX_STANDING]
         with self._lock:
             self._shadow = {alert.alert: alert for alert in alerts if alert.source in SHARED}
@@ -301,16 +296,16 @@ _MEASURED = re.compile(
 
 
 def _stable_name(name: str) -> str:
-    """The name of an alert without the measured values that change from call to call: ``f"queue stalled for {age}s"``
-    is one condition, however often a script checks it. A number without a unit stays: box 1 is not box 2."""
+    """Removes measured values from an alert's name, so that ``f"queue stalled for {age}s"`` is always the same alert.
+    Numbers without a unit are kept, because they may identify a host."""
     return _MEASURED.sub("…", name) if " " in name else name
 
 
 def emit_alert(name: str, message: str = "", *, severity: str = "warning", **details: Any) -> Answer:
-    """Raises an alert on the running node: an event, a log line and a notification (docs/how-to/alerts.md). While the
-    alert stands, another call does nothing, unless its severity is higher. Shape: ``{"raised": bool}``.
+    """Raises an alert on the running node, with an event, a log line and a notification (docs/how-to/alerts.md). While
+    the alert is active, only a higher severity is published again. Returns ``{"raised": bool}``.
 
-    Details are appended to the message as ``key=value``. Raises NodeUnreachable if no node answers here.
+    Details are appended to the message as ``key=value``. Raises NodeUnreachable if no node responds.
     """
     if severity not in SEVERITIES:
         raise InvalidInput("severity", f"must be one of {', '.join(SEVERITIES)}")
@@ -321,15 +316,15 @@ def emit_alert(name: str, message: str = "", *, severity: str = "warning", **det
 
 
 def _printable(value: Any) -> str:
-    """The value on one line: scripts pass what they have caught, and a traceback has many lines."""
+    """Formats the value on one line. Scripts often pass tracebacks."""
     text = value if isinstance(value, str) else str(value)
     return text if text.isprintable() else json.dumps(text)
 
 
 def clear_alert(name: str) -> Answer:
-    """Clears a standing alert, so that the next one of this name is reported again. Shape: ``{"cleared": bool}``.
+    """Clears an alert, so that the next one with this name is reported. Returns ``{"cleared": bool}``.
 
-    Raises NodeUnreachable if no node answers here.
+    Raises NodeUnreachable if no node responds.
     """
     return live.backend().call("clear_alert", name=_stable_name(name))
 

@@ -1,7 +1,7 @@
-"""What the operators' API returns: ``h.is_healthy`` and ``h["is_healthy"]`` both work, with ``await`` or without.
+"""Return values of the operators' API. ``h.is_healthy`` and ``h["is_healthy"]`` both work, with or without ``await``.
 
-Runbooks written over the years use all four forms, so the objects support all four. They also behave as coroutines that
-return at their first step, because ``asyncio.run(…)`` and ``create_task(…)`` take nothing else.
+Existing runbooks use all four forms. The objects also behave as coroutines that return at their first step, because
+``asyncio.run(…)`` and ``create_task(…)`` accept only coroutines.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import Any, Never, Self
 
 
 class _Ready:
-    """The methods of a coroutine that `asyncio` calls. This one returns itself at once."""
+    """A coroutine that immediately returns itself."""
 
     def __await__(self) -> Generator[Any, None, Self]:
         return self
@@ -33,13 +33,13 @@ Coroutine.register(_Ready)
 
 
 class Answer(_Ready, dict[str, Any]):
-    """A JSON object whose keys are attributes too; nested objects likewise. Awaiting it returns the object itself."""
+    """A JSON object whose keys are also attributes, at every level. Awaiting it returns the object itself."""
 
     def __init__(self, body: dict[str, Any]) -> None:
         super().__init__({key: _wrap(value) for key, value in body.items()})
 
     def __hash__(self) -> int:  # type: ignore[override]
-        """``asyncio.gather`` uses its arguments as keys of a dict, and a dict itself has no hash."""
+        """``asyncio.gather`` requires hashable arguments."""
         return id(self)
 
     def __getattr__(self, name: str) -> Any:
@@ -47,7 +47,7 @@ class Answer(_Ready, dict[str, Any]):
             return self[name]
         except KeyError:
             known = ", ".join(sorted(self))
-            raise AttributeError(f"there is no {name!r} here; there is: {known}") from None
+            raise AttributeError(f"no field {name!r}; the fields are: {known}") from None
 
 
 class Count(_Ready, int):

@@ -1,4 +1,4 @@
-"""The two clocks that `coordination` reads, behind an interface so that tests can stop the time."""
+"""The two clocks that `coordination` reads, behind an interface so that tests can control time."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Protocol
 
 
 class Clock(Protocol):
-    """`now_ms` is unix time, for data only. `mono_ms` measures leases; it must go on while the machine is suspended."""
+    """`now_ms` is unix time, for timestamps only. `mono_ms` measures leases, so it must advance during a suspend."""
 
     def now_ms(self) -> int: ...
     def mono_ms(self) -> int: ...

@@ -1,7 +1,7 @@
-"""Supervises the node's background loops: restarts one that has ended, after a backoff, and gives it up after too many
-failures, with an event. Operators start, stop and restart loops by name.
+"""Supervises the node's background loops (daemons). A loop that exits is restarted after a backoff, and is marked as
+failed if it keeps crashing. Operators start, stop and restart loops by name.
 
-`Supervisor` does this inside a node. `get_daemon_manager()` is the operators' handle from any shell.
+`Supervisor` runs inside a node. `get_daemon_manager()` gives operators access to it from any process.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ MAX_QUICK_DEATHS = 5
 
 @dataclass(slots=True)
 class Daemon:
-    """One supervised loop. `run` goes on until it is cancelled; any other end counts as a failure ("death")."""
+    """A supervised loop. `run` must continue until it is cancelled. Any other exit is a failure ("death")."""
 
     type: DaemonType
     run: Callable[[], Awaitable[None]]
@@ -57,11 +57,12 @@ def backoff_seconds(quick_deaths: int) -> float:
 
 
 class Supervisor:
-    """Owns a task per daemon. Use inside a running event loop; `stop_all` before it ends."""
+    """Owns one task per daemon. Use it inside a running event loop, and call `stop_all` before the loop closes."""
 
     def __init__(self, clock: Clock, bus: EventBus, *, backoff: Callable[[int], float] = backoff_seconds) -> None:
         self._clock, self._bus, self._backoff = clock, bus, backoff
-        self.on_failed: Callable[[Daemon, bool], None] = lambda daemon, failed: None  # True: given up; False: no longer
+        # called on entering or leaving FAILED
+        self.on_failed: Callable[[Daemon, bool], None] = lambda daemon, failed: None
         self._loop: asyncio.AbstractEventLoop | None = None
         self.daemons: dict[DaemonType, Daemon] = {}
         self._commands: set[asyncio.Task[None]] = set()
@@ -71,7 +72,7 @@ class Supervisor:
         self.daemons[type] = Daemon(type, run)
 
     def get(self, name: str) -> Daemon:
-        """The daemon of this name, in upper or lower case. Raises Refused (404) with the known names."""
+        """Looks up a daemon by name, ignoring case. Raises Refused (404) with the known names."""
         daemon = self.daemons.get(name.lower())  # type: ignore[call-overload]  # a StrEnum key equals its value
         if daemon is None:
             known = ", ".join(sorted(self.daemons))
@@ -80,7 +81,7 @@ class Supervisor:
         return daemon
 
     def start(self, daemon: Daemon) -> None:
-        """Starts a daemon that is not running. One that was given up may fail as often as a new one."""
+        """Starts a daemon unless it is running, and resets its failure count."""
         if daemon.task is not None and not daemon.task.done():
             return
         self._loop = asyncio.get_running_loop()
@@ -117,12 +118,12 @@ class Supervisor:
         return {str(daemon.type): daemon.as_json() for daemon in self.daemons.values()}
 
     async def on_loop(self, work: Callable[[], Awaitable[None]]) -> None:
-        """Runs `work` on the loop that owns the tasks, from whichever loop asks."""
+        """Runs `work` on the event loop that owns the tasks. May be called from any loop."""
         loop = self._loop or asyncio.get_running_loop()
         if loop is asyncio.get_running_loop():
             await work()
         else:
-            # A caller that blocks the node's own loop cannot wait for it: the work is begun, not awaited.
+            # The caller may be blocking the node's loop, so waiting for the work could deadlock.
             loop.call_soon_threadsafe(self._begin, loop, work)
 
     def _begin(self, loop: asyncio.AbstractEventLoop, work: Callable[[], Awaitable[None]]) -> None:
@@ -138,16 +139,16 @@ class Supervisor:
             self._set_state(daemon, DaemonState.RUNNING)
             try:
                 await daemon.run()
-                daemon.last_error = "it ended without being asked to"
+                daemon.last_error = "exited unexpectedly"
             except asyncio.CancelledError:
                 if own_task.cancelling():
                     raise
-                daemon.last_error = "something it waited for was cancelled"
+                daemon.last_error = "a task that it awaited was cancelled"
             except Exception as error:
                 log.exception("daemon %s died", daemon.type)
                 daemon.last_error = in_words(error)
             if own_task.cancelling():
-                raise asyncio.CancelledError  # it was asked to stop, and ended in another way than by this error
+                raise asyncio.CancelledError  # the daemon swallowed the cancellation or raised another error
             quick = self._clock.mono_ms() - began < QUICK_DEATH_SECONDS * 1000
             daemon.quick_deaths = daemon.quick_deaths + 1 if quick else 1
             if daemon.quick_deaths >= MAX_QUICK_DEATHS:
@@ -175,7 +176,7 @@ async def _run(work: Callable[[], Awaitable[None]]) -> None:
 
 
 class DaemonManager:
-    """The operators' handle on the daemons; every call may be awaited or not."""
+    """The operators' interface to the daemons. Every call works with or without ``await``."""
 
     def status(self) -> Answer:
         """Daemon -> ``{state, since, restarts, quick_deaths, last_error}``."""
@@ -196,5 +197,5 @@ _manager = DaemonManager()
 
 
 def get_daemon_manager() -> DaemonManager:
-    """The daemon manager of the node beside (or around) this process."""
+    """Returns the daemon manager of the node in this process, or of the node at ``P2P_URL``."""
     return _manager

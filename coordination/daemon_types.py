@@ -30,7 +30,7 @@ class DaemonType(StrEnum):
 
 
 class DaemonState(StrEnum):
-    """stopped -> running <-> backoff -> failed; any of them -> stopped or running by hand."""
+    """stopped -> running <-> backoff -> failed. An operator can stop or start a daemon in any state."""
 
     STOPPED = "stopped"
     RUNNING = "running"

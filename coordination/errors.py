@@ -1,4 +1,4 @@
-"""The errors of the work layer. Each one's message is a sentence its reader can act on."""
+"""The exceptions of `coordination`. Their messages are written for users."""
 
 from __future__ import annotations
 
@@ -39,8 +39,7 @@ class OutcomeUnknown(CoordinationError):
 
 
 def in_words(error: BaseException) -> str:
-    """``Type: message`` of an error. For a group of errors it is the first one inside: the group's message names no
-    cause."""
+    """Formats an error as ``Type: message``. For an exception group, uses the first error inside it."""
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     return f"{type(error).__name__}: {error}"

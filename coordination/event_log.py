@@ -1,9 +1,9 @@
-"""Writes events to ``coordination.log``, and the troubles of jobs also to ``work_queue.log``, in a thread of its own.
+"""Writes events to ``coordination.log``, and job failures and stalls also to ``work_queue.log``.
 
-That thread formats and writes events in batches, so twenty thousand events a second cost the queue no more than
-appending them to a list. The files rotate at 50 MB, five are kept, and several nodes may share them
-(`coordination.shared_log`). ``work_queue.log`` has one JSON object a line. Its ordinary lines never contain the words
-stall, stuck or timeout, so a grep for those finds only trouble.
+A background thread formats and writes events in batches, so the queue only pays for appending them to a list. The files
+rotate at 50 MB, five are kept, and several nodes may share them (`coordination.shared_log`). ``work_queue.log`` has one
+JSON object per line. Its ordinary lines never contain the words stall, stuck or timeout, so a grep for those finds only
+real problems.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ ROTATE_BYTES = 50 << 20
 KEPT = 5
 MAX_WAITING = 200_000  # events; beyond it the oldest are dropped and counted
 BATCH = 2_000  # events in one write
-# A write takes a dozen system calls, however few its lines. After so many events, more are gathered for a moment.
+# Each write takes a dozen system calls. With at least MANY events, the thread waits briefly to batch more.
 MANY, GATHER_SECONDS = 100, 0.05
 TROUBLES = frozenset({E.WORK_FAILED, E.WORK_RETRIED, E.WORK_TIMEOUT, E.WORK_STALLED})
 
 
 class RotatingFile:
-    """A log file: text is appended, and a full file is renamed to .1 … .5. Only one thread may write."""
+    """An append-only log file that is rotated to .1 … .5 when full. Only one thread may write."""
 
     def __init__(self, path: Path, *, limit: int = ROTATE_BYTES, kept: int = KEPT) -> None:
         self._path, self._limit, self._kept = path, limit, kept
@@ -46,7 +46,7 @@ class RotatingFile:
         self._open()
 
     def _open(self) -> None:
-        self._file = self._path.open("ab", buffering=0)  # a buffer would keep what a full disk refused
+        self._file = self._path.open("ab", buffering=0)  # a buffer would retain data that did not fit on the disk
         status = os.fstat(self._file.fileno())
         self._inode, self._device = status.st_ino, os.major(status.st_dev)  # device 0: it may be on another machine
 
@@ -56,8 +56,7 @@ class RotatingFile:
         self.append(data)
 
     def end(self) -> LogEnd:
-        """The end of the file now. Other nodes may write to it and rotate it too. If somebody has removed the file, it
-        is created again."""
+        """The current end of the file, which other nodes may also write and rotate. Recreates a deleted file."""
         try:
             status = self._path.stat()
         except FileNotFoundError:
@@ -69,8 +68,8 @@ class RotatingFile:
 
     @contextlib.contextmanager
     def nfs_lock(self) -> Iterator[None]:
-        """Holds a lock on the file if it may be on another machine. Over NFS a client sees what others have written
-        only when it takes the lock, and they see what it has written when it gives the lock back."""
+        """Locks the file if it may be remote. An NFS client sees the writes of other clients only after it takes the
+        lock, and its own writes become visible when it releases the lock."""
         if self._device:
             yield
             return
@@ -83,7 +82,7 @@ class RotatingFile:
                 fcntl.flock(self._file, fcntl.LOCK_UN)
 
     def rotate_if_full(self, size: int, end: LogEnd) -> LogEnd:
-        """Rotates the file if `size` more bytes would be too many. Returns where they will begin."""
+        """Rotates the file if `size` more bytes would exceed the limit. Returns the position of the next write."""
         if not end.size or end.size + size <= self._limit:
             return end
         self._rotate()
@@ -125,7 +124,7 @@ def line(event: Event) -> str:
     event has a line for each job."""
     words = [_iso(event.at_ms), "WARNING" if event.type in WARNINGS else "INFO", event.type]
     for key, value in event.fields.items():
-        if type(value) is int or (type(value) is str and value.isalnum()):  # most are
+        if type(value) is int or (type(value) is str and value.isalnum()):  # the common case
             words.append(f"{key}={value}")
         elif value is not None:
             words.append(f"{key}={_plain(value)}")
@@ -153,9 +152,9 @@ def _is_plain(text: str) -> bool:
 
 
 def trouble(event: Event) -> str:
-    """A line of ``work_queue.log``: one JSON object. The runbook greps for ``"error": "…"``, so `error` is short: the
-    outcome and the last line that the job wrote, where a Python traceback names the exception. It has no double quotes,
-    at which the grep would stop. The full text is then in ``detail``."""
+    """Formats a line of ``work_queue.log``. The runbook greps for ``"error": "…"``, so `error` has no double quotes and
+    is cut to the outcome and the job's last line, where a Python traceback names the exception. The full text is then
+    in ``detail``."""
     body = {"at": _iso(event.at_ms), "event": str(event.type), **event.fields}
     error = body.get("error")
     if isinstance(error, str) and (short := _short(error)) != error:
@@ -172,7 +171,7 @@ def _short(error: str) -> str:
 
 
 class SharedLog:
-    """A log file that several nodes may write to, with each event of the queue once."""
+    """A log file that several nodes may write to. Each event of the queue is written only once."""
 
     def __init__(self, path: Path, format_event: Callable[[Event], str]) -> None:
         self._file, self._written, self._format_event = RotatingFile(path), WrittenEvents(path), format_event
@@ -193,7 +192,7 @@ class SharedLog:
         try:
             self._file.append(data)
         except OSError:
-            self._written.record(end, 0)  # the lines that found room stay, the others are lost
+            self._written.record(end, 0)  # the lines that fitted stay, and the rest are lost
             raise
 
     def close(self) -> None:
@@ -202,16 +201,15 @@ class SharedLog:
 
 
 class EventLog:
-    """A listener of the event bus, and the thread that writes the logs. `close` writes the events that wait and ends
-    the thread. `cluster` returns the id of the cluster whose journal the events are from, for nodes of several clusters
-    may share a folder."""
+    """An event listener that writes the logs in its own thread. `close` flushes pending events and stops the thread.
+    `cluster` returns the cluster's id, which is needed because nodes of several clusters may share a folder."""
 
     def __init__(self, directory: Path) -> None:
         self.cluster: Callable[[], str] = lambda: ""
         self._events = SharedLog(directory / "coordination.log", line)
         self._queue = SharedLog(directory / "work_queue.log", trouble)
         self._waiting: deque[Event] = deque()
-        self._many = 0  # how many events those stand for
+        self._many = 0  # the number of waiting events, with joined events expanded
         self._wake = threading.Condition()
         self._closing = False
         self._gathers = False
@@ -220,7 +218,7 @@ class EventLog:
         self._thread.start()
 
     def on_events(self, batch: list[tuple[int, Event]]) -> None:
-        """Takes events from the EventBus, joined or not; never waits for a disk."""
+        """Queues events from the EventBus, including joined ones. Never waits for the disk."""
         with self._wake:
             for _, event in batch:
                 self._waiting.append(event)
@@ -253,8 +251,7 @@ class EventLog:
             self._write(self._queue, [one for event in batch if event.type in TROUBLES for one in event.each()])
 
     def _next_batch(self) -> list[Event]:
-        """The next events to write: up to `BATCH`, and then the rest of the last journal entry, for all events of an
-        entry belong to one batch."""
+        """Takes up to `BATCH` events, plus the rest of the last journal entry, so that no entry is split."""
         waiting, left = self._waiting, self._many - BATCH
         batch = [self._take()]
         while waiting and (self._many > left or waiting[0].entry == batch[-1].entry != 0):

@@ -1,11 +1,11 @@
-"""Events, which say under stable names what happened, and the bus that delivers them inside one node.
+"""Event types, and the bus that delivers events inside one node.
 
-The state machine returns events; the leader's loops add those about nodes and daemons. Listeners are the event log
-(`coordination.event_log`), ``GET /events`` and the dispatcher. The bus keeps a bounded number of the newest events. A
-slow listener loses the oldest, and learns how many, so that it does not slow the queue down.
+The state machine returns the events of jobs, and the leader's loops add those of nodes and daemons. The listeners are
+`coordination.event_log`, ``GET /events`` and the dispatcher. The bus retains a bounded number of recent events. A slow
+listener misses the oldest, and can find out how many, instead of slowing down the queue.
 
-What an entry does alike to many jobs is one *joined* event (`Event.also`), so that it costs a listener the same for 500
-jobs as for one. Outside the node there are no joined events: each job has its own, with a number of its own.
+When a journal entry changes many jobs in the same way, it produces one *joined* event (`Event.also`), so the cost to a
+listener is independent of the number of jobs. Outside the node, each job has its own numbered event.
 """
 
 from __future__ import annotations
@@ -68,107 +68,111 @@ WARNINGS = frozenset(
 
 
 class EventDoc(NamedTuple):
-    """The documentation of an event: when it is published, and what each of its fields means. An event has no other
-    fields than these; one whose text says "if" may be missing."""
+    """When an event is published, and the meaning of all its fields. A field described with "if" is optional."""
 
     when: str
     fields: dict[str, str]
 
 
-_JOB = {"job": "its id", "kind": "its kind"}
-_ATTEMPT = {**_JOB, "attempt": "which attempt of it", "worker": "the node that has or had it"}
+_JOB = {"job": "job id", "kind": "job kind"}
+_ATTEMPT = {**_JOB, "attempt": "attempt number", "worker": "node of the attempt"}
 _FAILED = {
     **_ATTEMPT,
-    "error": "what went wrong, in words",
-    "exit_code": "of its process; null: it has none",
-    "cause": "what went wrong, in a word",
-    "ran_ms": "how long it ran, in milliseconds, if it did",
+    "error": "error message",
+    "exit_code": "exit code of the process, or null",
+    "cause": "cause of the failure, as an identifier",
+    "ran_ms": "run time in milliseconds, if the process started",
 }
 _ALERT = {
-    "alert": "what it is called",
+    "alert": "alert name",
     "severity": "info, warning or critical",
-    "message": "a sentence",
-    "source": "who raised it: operator, or a part of the node",
-    "since": "when it was raised, unix seconds",
+    "message": "description of the problem",
+    "source": "`operator`, or the check that raised the alert",
+    "since": "time when the alert was raised, in unix seconds",
 }
-_BY_LEADER = {"leader": "if it is about the cluster: the node that leads and tells it"}
+_BY_LEADER = {"leader": "the reporting leader, if the alert concerns the cluster"}
 
 EVENTS: dict[EventType, EventDoc] = {
     EventType.WORK_QUEUED: EventDoc(
-        "a job was taken, its array made it, or somebody had it begin anew",
+        "a job was submitted, created by its array, or retried manually",
         {
             **_JOB,
-            "state": "pending, waiting, or cancelled if what it depends on has failed already",
-            "priority": "its priority, if it was submitted",
-            "reason": "why it is here again, if it is",
+            "state": "pending, waiting, or cancelled (when a dependency has already failed)",
+            "priority": "priority, if the job was just submitted",
+            "reason": "reason, if the job was requeued",
         },
     ),
     EventType.WORK_CLAIMED: EventDoc(
-        "a job was placed on a node: a new attempt",
+        "a job was placed on a node, which starts a new attempt",
         {
             **_ATTEMPT,
-            "timeout_ms": "its running time may be this long; 0: for ever",
-            "waited_ms": "how long it was pending",
-            "workers": "if it is a gang: the nodes of all its members",
+            "timeout_ms": "run time limit in milliseconds, or 0 for no limit",
+            "waited_ms": "time spent pending, in milliseconds",
+            "workers": "nodes of all members, if the job is a gang",
         },
     ),
     EventType.WORK_STARTED: EventDoc(
-        "the attempt's process runs", {**_ATTEMPT, "started_ms": "since when, unix milliseconds, by its node's clock"}
+        "the attempt's process started", {**_ATTEMPT, "started_ms": "start time on the worker, in unix milliseconds"}
     ),
-    EventType.WORK_COMPLETED: EventDoc("a job is done", {**_ATTEMPT, "ran_ms": _FAILED["ran_ms"]}),
-    EventType.WORK_FAILED: EventDoc("a job failed for good", _FAILED),
+    EventType.WORK_COMPLETED: EventDoc("a job completed successfully", {**_ATTEMPT, "ran_ms": _FAILED["ran_ms"]}),
+    EventType.WORK_FAILED: EventDoc("a job failed and will not be retried", _FAILED),
     EventType.WORK_RETRIED: EventDoc(
-        "an attempt failed and another will follow", {**_FAILED, "backoff_seconds": "not before so many seconds"}
+        "an attempt failed, and the job will be retried",
+        {**_FAILED, "backoff_seconds": "minimum delay before the retry"},
     ),
-    EventType.WORK_TIMEOUT: EventDoc("an attempt ran longer than it may; WORK_RETRIED or WORK_FAILED follows", _FAILED),
+    EventType.WORK_TIMEOUT: EventDoc(
+        "an attempt exceeded its time limit (WORK_RETRIED or WORK_FAILED follows)", _FAILED
+    ),
     EventType.WORK_RELEASED: EventDoc(
-        "a job was taken from its worker; no attempt is spent", {**_ATTEMPT, "reason": "why"}
+        "a job returned to the queue without using up an attempt", {**_ATTEMPT, "reason": "explanation"}
     ),
     EventType.WORK_CANCELLED: EventDoc(
-        "a job was cancelled, or what it depends on has failed",
+        "a job was cancelled, on request or because a dependency failed",
         {
             **_JOB,
-            "reason": "why",
-            "attempt": "if somebody cancelled it: its newest attempt; 0: it was never placed",
-            "worker": "if somebody cancelled it: the node that had it, or null",
+            "reason": "explanation",
+            "attempt": "latest attempt (0 for a job that was never placed), if cancelled on request",
+            "worker": "node of that attempt or null, if cancelled on request",
         },
     ),
     EventType.WORK_STALLED: EventDoc(
-        "an attempt in progress shows no life, once until it does",
-        {**_ATTEMPT, "error": "how that is known, in words", "leader": "the node that leads and tells it"},
+        "a running attempt became inactive (published once per period of inactivity)",
+        {**_ATTEMPT, "error": "description of the inactivity", "leader": "the reporting leader"},
     ),
     EventType.NODE_JOINED: EventDoc(
-        "a node is there, or there again", {"node": "its id", "version": "if it is the one that tells: what it runs"}
+        "a node joined or rejoined the cluster",
+        {"node": "node id", "version": "version, if the event is about the reporting node"},
     ),
-    EventType.NODE_SUSPECT: EventDoc("a node does not answer", {"node": "its id"}),
-    EventType.NODE_DEAD: EventDoc("a node has not answered for long enough to be given up", {"node": "its id"}),
-    EventType.NODE_LEFT: EventDoc("a node said that it goes", {"node": "its id"}),
+    EventType.NODE_SUSPECT: EventDoc("a node stopped responding", {"node": "node id"}),
+    EventType.NODE_DEAD: EventDoc("an unresponsive node was declared dead", {"node": "node id"}),
+    EventType.NODE_LEFT: EventDoc("a node left the cluster gracefully", {"node": "node id"}),
     EventType.LEADER_ELECTED: EventDoc(
-        "the node that tells knows of a new leader", {"node": "who leads", "term": "since which term"}
+        "the reporting node learned of a new leader", {"node": "id of the leader", "term": "election term"}
     ),
     EventType.LEADER_LOST: EventDoc(
-        "the node that tells knows of no leader any more", {"term": "the last one's", "reason": "how that is known"}
+        "the reporting node lost its leader", {"term": "term of the last leader", "reason": "how the loss was detected"}
     ),
-    EventType.VOTER_ADDED: EventDoc("a node became a voter", {"node": "its id"}),
-    EventType.VOTER_REMOVED: EventDoc("a node is no voter any more", {"node": "its id"}),
+    EventType.VOTER_ADDED: EventDoc("a node became a voter", {"node": "node id"}),
+    EventType.VOTER_REMOVED: EventDoc("a node stopped being a voter", {"node": "node id"}),
     EventType.DAEMON_RESTARTED: EventDoc(
-        "a background loop was started again", {"daemon": "which", "reason": "what it died of, or: by hand"}
+        "a background loop was restarted", {"daemon": "name of the loop", "reason": "its last error, or `by hand`"}
     ),
     EventType.DAEMON_FAILED: EventDoc(
-        "a background loop died too often and stays down", {"daemon": "which", "error": "what it died of"}
+        "a background loop crashed repeatedly and will not be restarted",
+        {"daemon": "name of the loop", "error": "its last error"},
     ),
     EventType.ALERT_RAISED: EventDoc(
-        "an alert stands from now on, or is worse than it was",
-        {**_ALERT, "was": "if it has grown worse: its severity until now", **_BY_LEADER},
+        "an alert was raised, or its severity increased",
+        {**_ALERT, "was": "previous severity, if the severity increased", **_BY_LEADER},
     ),
-    EventType.ALERT_CLEARED: EventDoc("an alert that stood is over", {**_ALERT, **_BY_LEADER}),
+    EventType.ALERT_CLEARED: EventDoc("an active alert was cleared", {**_ALERT, **_BY_LEADER}),
 }
 
 
 class Event(NamedTuple):
-    """One event. `at_ms` is unix milliseconds; `fields` are JSON values, `job` first where there is one. `entry` is the
-    index of the journal entry that caused it, the same on every copy of the queue; 0: no entry did. `also`: the
-    jobs after ``fields["job"]`` of which it says the same."""
+    """An event. `at_ms` is in unix milliseconds. `fields` are JSON values, with `job` first if present. `entry` is the
+    index of the journal entry that caused the event (the same on every voter), or 0. `also` lists further jobs that the
+    event applies to."""
 
     type: EventType
     at_ms: int
@@ -178,16 +182,16 @@ class Event(NamedTuple):
 
     @property
     def many(self) -> int:
-        """How many events it stands for."""
+        """The number of single events that this one represents."""
         return 1 + len(self.also)
 
     @property
     def jobs(self) -> tuple[str, ...]:
-        """The jobs that it is about. Only for an event of a job."""
+        """The ids of the affected jobs. Valid only for job events."""
         return (self.fields["job"], *self.also)
 
     def each(self) -> list[Event]:
-        """The events that it stands for."""
+        """Expands a joined event into one event per job."""
         if not self.also:
             return [self]
         return [Event(self.type, self.at_ms, {**self.fields, "job": job}, self.entry) for job in self.jobs]
@@ -198,8 +202,7 @@ class Event(NamedTuple):
 
     @classmethod
     def parse(cls, body: dict[str, Any]) -> Event:
-        """The event that another node published, out of its `as_json`. Raises KeyError, TypeError or ValueError if
-        `body` is no event."""
+        """Parses the output of `as_json`. Raises KeyError, TypeError or ValueError if `body` is invalid."""
         fields = {name: value for name, value in body.items() if name not in ("event", "at")}
         return cls(EventType(body["event"]), round(body["at"] * 1000), fields)
 
@@ -208,30 +211,29 @@ Listener = Callable[[list[tuple[int, Event]]], None]
 
 
 class EventBus:
-    """Delivers batches of numbered events to listeners, in order. Thread-safe; listeners must not block.
+    """Delivers batches of numbered events to listeners, in order. Thread-safe. Listeners must not block.
 
-    A batch has reached every listener when `publish` returns. Only if a listener itself publishes, its batch follows
-    once all listeners have the batch before. An exception of a listener is logged and does not stop the others.
+    A batch has reached every listener when `publish` returns. The exception is a batch that a listener publishes, which
+    is delivered after the current one. A listener's exception is logged and does not affect the others.
 
-    Events of jobs and all others (of nodes, leaders, daemons, alerts) are remembered apart: a thousand jobs that fail
-    do not make it forget the node that died before.
+    Job events are retained separately from all other events, so that a thousand failed jobs do not evict the death of
+    the node that caused them.
     """
 
     TAIL = 2_000  # events of jobs
     OTHERS = 500
 
     def __init__(self, *, first: int = 1) -> None:
-        """`first` is the number of the first event. A node begins with the unix microsecond of its start, so that
-        numbers grow over a restart: a listener that comes back with a number from before it gets all that is new, and
-        nothing twice."""
+        """`first` is the number of the first event. A node uses its start time in unix microseconds, so numbers
+        increase across restarts, and a listener that reconnects gets each new event exactly once."""
         self._lock = threading.Lock()
         self._delivery = threading.RLock()
         self._undelivered: deque[list[tuple[int, Event]]] = deque()
         self._delivering = False
-        self._tail: deque[tuple[int, Event]] = deque()  # joined, so the oldest may stand for more than are remembered
-        self._in_tail = 0  # how many events those stand for
+        self._tail: deque[tuple[int, Event]] = deque()  # the oldest joined event may extend beyond TAIL
+        self._in_tail = 0  # the number of events in `_tail`, with joined events expanded
         self._others: deque[tuple[int, Event]] = deque(maxlen=self.OTHERS)
-        self._listeners: list[tuple[Listener, bool]] = []  # each with whether it takes joined events
+        self._listeners: list[tuple[Listener, bool]] = []  # (listener, whether it accepts joined events)
         self._first = self._next = first
 
     def publish(self, events: Iterable[Event]) -> None:
@@ -276,9 +278,8 @@ class EventBus:
                 log.exception("a listener failed on events %d to %d", batch[0][0], batch[-1][0])
 
     def subscribe(self, listener: Listener, *, joined: bool = False) -> Callable[[], None]:
-        """Adds a listener; the returned function removes it again. `joined`: it understands `Event.also`, and is given
-        such an event with the number of its first job's. While a single listener does not, the publisher makes an event
-        for each job."""
+        """Adds a listener, and returns a function that removes it. With `joined`, the listener receives joined events
+        under the number of their first job. If any listener lacks `joined`, the publisher has to expand them."""
         with self._lock:
             self._listeners.append((listener, joined))
 
@@ -290,18 +291,17 @@ class EventBus:
         return unsubscribe
 
     def tail(self, after: int = 0) -> list[tuple[int, Event]]:
-        """The remembered events numbered above `after`, oldest first, none of them joined. If `after` is a number that
-        is yet to come, it is from an earlier run of this node, and the clock has been set back since: then all
-        remembered events are new."""
+        """The retained events numbered above `after`, expanded and oldest first. An `after` in the future means that
+        the clock was set back since an earlier run of this node, so all retained events are returned."""
         return self._since(after)[1]
 
     def forgotten(self, after: int) -> int:
-        """How many events of this run numbered above `after` are not remembered any more."""
+        """The number of events of this run, numbered above `after`, that have been evicted."""
         published, remembered = self._since(after)
         return published - len(remembered)
 
     def _since(self, after: int) -> tuple[int, list[tuple[int, Event]]]:
-        """How many events above this number there were, and those that are remembered."""
+        """The number of events published after `after`, and those of them that are retained."""
         with self._lock:
             begin = max(after + 1, self._first) if after < self._next else self._first
             published, others = self._next - begin, list(self._others)

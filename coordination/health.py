@@ -1,11 +1,10 @@
-"""Judges whether the queue is healthy. Pure functions: numbers in, verdict out. The alerts are `coordination.alerts`.
+"""Pure functions that decide whether the queue is healthy. `coordination.alerts` raises the resulting alerts.
 
-A dead node counts as a breach for an hour. By then its operators know of it, and a machine that nobody wants back must
-not hide what happens to the queue. The message goes on naming it.
+A dead node counts as a breach for only an hour, so that an abandoned machine does not mask other problems. The message
+continues to name it.
 
-Some thresholds are about how long something lasts, and a new leader has not watched for that long. It goes on from the
-alerts that stand: a breach that stood under the last leader ends when its cause is seen to be gone, not because another
-leader began to watch.
+Some thresholds are durations that a new leader has not had time to observe. It therefore starts from the active alerts,
+and clears a breach only when it has seen that the cause is gone.
 """
 
 from __future__ import annotations
@@ -21,25 +20,25 @@ from coordination.wording import count, span
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QueueFigures:
-    """The numbers by which health is judged. Ages are seconds; None = never."""
+    """The inputs of the health check. Ages are in seconds, and None means never."""
 
     pending: int
     stuck: int
     completed_hour: int
     failed_hour: int
     since_completion: float | None
-    since_pending: float | None  # for how long there has been pending work without a break
-    depth_over_for: float  # for how long the depth has been over its limit
+    since_pending: float | None  # how long work has been pending continuously
+    depth_over_for: float  # how long the depth has been over its limit
     in_progress: int = 0
-    workers: int = 0  # nodes that ask for work
-    join_at: str = ""  # an address at which another node joins
-    watched_for: float = float("inf")  # for how long this leader has watched the jobs for signs of life
-    stuck_seconds: float = 3600.0  # a job without a sign of life for so long is stuck
+    workers: int = 0  # nodes that are requesting work
+    join_at: str = ""  # an address that new nodes can join
+    watched_for: float = float("inf")  # how long this leader has monitored the activity of jobs
+    stuck_seconds: float = 3600.0  # a job that is inactive for this long is stuck
 
 
 @dataclass(frozen=True, slots=True)
 class HealthVerdict:
-    """The result of `judge`. `breaches` maps the name of each alert that should stand to its message."""
+    """The result of `judge`. `breaches` maps the name of each alert that should be active to its message."""
 
     breaches: dict[alerts.AlertName, str] = field(default_factory=dict)
 
@@ -67,7 +66,7 @@ class HealthVerdict:
         }
 
 
-NEWS_SECONDS = 3600.0  # for how long a dead node counts as a breach
+NEWS_SECONDS = 3600.0  # how long a dead node counts as a breach
 MAX_DEAD_NAMED = 5
 
 
@@ -90,22 +89,24 @@ def with_dead_nodes(health: dict[str, Any], active: Iterable[Mapping[str, Any]],
     }
 
 
-OLD_SECONDS = 5.0  # an election takes one or two; an older copy says nothing about the queue now
+OLD_SECONDS = 5.0  # an election takes 1 to 2 s, so an older copy may be outdated
 
 
 def from_a_copy(health: dict[str, Any], age: float | None) -> dict[str, Any]:
-    """Corrects a verdict (as JSON) that was made from a copy of the queue while no leader answers: from an old copy
-    nothing is called healthy. `age`: seconds since the copy was known to be complete; None if it never was."""
+    """Marks a verdict (as JSON) as unhealthy if it comes from an outdated copy of the queue while there is no leader.
+    `age` is the number of seconds since the copy was known to be current, or None if it never was."""
     if age is not None and age <= OLD_SECONDS:
         return health
-    reason = "no leader answers; " + ("how the queue is, is not known" if age is None else f"this was {age:.0f} s ago")
+    reason = "no leader is reachable; " + (
+        "the state of the queue is unknown" if age is None else f"this data is {age:.0f} s old"
+    )
     message = reason if health["is_healthy"] else f"{reason}: {health['message']}"
     details = {**health["details"], "breaches": {alerts.NO_LEADER.name: reason, **health["details"]["breaches"]}}
     return {"is_healthy": False, "message": message, "details": details}
 
 
 def judge(figures: QueueFigures, limits: HealthSettings, standing: Set[str] = frozenset()) -> HealthVerdict:
-    """Finds every threshold that is crossed. `standing`: the names of the queue's alerts that stand already."""
+    """Finds every threshold that is exceeded. `standing` has the names of the queue's active alerts."""
     breaches: dict[alerts.AlertName, str] = {}
     deep_for = figures.depth_over_for
     if figures.pending > limits.queue_depth and deep_for >= limits.queue_depth_seconds:
@@ -118,12 +119,10 @@ def judge(figures: QueueFigures, limits: HealthSettings, standing: Set[str] = fr
         )
     if figures.stuck > limits.stuck_jobs:
         breaches[alerts.STUCK_JOBS.name] = (
-            f"{figures.stuck} jobs without a sign of life, more than {limits.stuck_jobs}: p2pctl stuck"
+            f"{figures.stuck} jobs are inactive, more than {limits.stuck_jobs}: p2pctl stuck"
         )
     elif alerts.STUCK_JOBS.name in standing and not _can_judge_stuck_jobs(figures, limits):
-        breaches[alerts.STUCK_JOBS.name] = (
-            f"more than {limits.stuck_jobs} jobs were without a sign of life under the last leader"
-        )
+        breaches[alerts.STUCK_JOBS.name] = f"more than {limits.stuck_jobs} jobs were inactive under the previous leader"
     finished = figures.completed_hour + figures.failed_hour
     if finished >= limits.failure_rate_least and figures.failed_hour / finished > limits.failure_rate:
         breaches[alerts.FAILURE_RATE.name] = f"{figures.failed_hour} of {finished} jobs failed in the last hour"
@@ -137,24 +136,25 @@ def judge(figures: QueueFigures, limits: HealthSettings, standing: Set[str] = fr
 
 
 def _pace(figures: QueueFigures) -> str:
-    """Whether the queue will ever be empty, and what helps."""
+    """Estimates how long the pending jobs will take, and explains how to add a node."""
     ended = figures.completed_hour + figures.failed_hour
     pace = (
-        f"at the pace of the last hour they take {span(3600 * figures.pending / ended)}" if ended else "none has ended"
+        f"at the last hour's rate they will take {span(3600 * figures.pending / ended)}"
+        if ended
+        else "none has finished"
     )
     peers = f" --peers {figures.join_at}" if figures.join_at else ""
-    return f"{pace} on {count(figures.workers, 'node')}. Add a node, on its machine: p2pctl node start{peers}"
+    return f"{pace} on {count(figures.workers, 'node')}. To add a node, run on its machine: p2pctl node start{peers}"
 
 
 def _can_judge_stuck_jobs(figures: QueueFigures, limits: HealthSettings) -> bool:
-    """Whether this leader can tell that few jobs are stuck: it has watched for long enough, or so few are in progress
-    that no more can be stuck."""
+    """Whether this leader has monitored jobs for long enough, or too few are running to exceed the limit."""
     return figures.watched_for >= figures.stuck_seconds or figures.in_progress <= limits.stuck_jobs
 
 
 def _idle_for(figures: QueueFigures, stood: bool) -> float:
-    """For how many seconds nothing has completed while work was pending. `stood`: the alert stands already, and then it
-    does not matter for how long work has been pending."""
+    """The seconds without a completion while work was pending. If the alert is already active (`stood`), the time for
+    which work has been pending is ignored."""
     since_completion, since_pending = figures.since_completion, figures.since_pending
     if stood and since_completion is not None:
         return since_completion

@@ -1,7 +1,7 @@
-"""The backends of the operators' API: live objects inside a node, and HTTP to a node from any other process.
+"""The backends of the operators' API: direct calls inside a node, and HTTP from any other process.
 
-`Backend.call(name, **arguments)` carries out an operation of `coordination.operations`; `HttpBackend` makes a request
-of it. The node sets the live backend when it starts; every other process calls the node at ``P2P_URL``.
+`Backend.call(name, **arguments)` runs an operation of `coordination.operations`. A node installs the live backend when
+it starts. Every other process calls the node at ``P2P_URL``.
 """
 
 from __future__ import annotations
@@ -61,17 +61,18 @@ NODE_OPERATIONS = frozenset({"status", "daemons", "daemon_restart", "daemon_star
 
 
 class Backend(Protocol):
-    """Carries out one operation and returns its JSON object. Blocks for as long as that takes."""
+    """Runs one operation, blocking until it is done, and returns its JSON result."""
 
     def call(self, operation: str, **arguments: Any) -> Answer: ...
 
 
 class LiveBackend:
-    """Carries out operations in this process. A call from inside the node's event loop must not wait for that loop, so
-    each call runs on a short-lived loop in its own thread; the operations need nothing of the main loop.
+    """Runs operations in this process. Each call uses a short-lived event loop in its own thread, so that a call from
+    the node's event loop cannot deadlock.
 
-    `elsewhere(operation)` returns the backend of the leader for an operation that this node does not carry out itself,
-    else None. It may raise Refused (503)."""
+    `elsewhere(operation)` returns the leader's backend if this node cannot run the operation itself, and None
+    otherwise. It may raise Refused (503).
+    """
 
     def __init__(self, operations: Any, *, elsewhere: Callable[[str], Backend | None] = lambda operation: None) -> None:
         self._operations, self._elsewhere = operations, elsewhere

@@ -1,6 +1,6 @@
-"""Every operation that a person or a script can request of the queue, carried out in one place for the HTTP API and the
-operators' Python API alike. Each takes plain values and returns a JSON object; errors are those of
-`coordination.errors`.
+"""The operations on the queue, implemented once for both the HTTP API and the operators' Python API.
+
+Each operation takes plain values, returns a JSON object and raises the errors of `coordination.errors`.
 """
 
 from __future__ import annotations
@@ -41,23 +41,21 @@ from coordination.unified_queue_populator import Populator
 
 DEFAULT_STUCK_SECONDS = 3600.0
 FAILURES_LOOKED_AT, SHAPES_LOOKED_AT, MOST_REASONS = 2_000, 10, 20
-FAILURES_NAMED = 200  # the newest, for the commonest error in an alert
-SHARE_SECONDS = 0.5  # how long an order about an alert waits for the nodes that may lead next to have the change
-# Environment variables whose values are never shown: who may read the queue need not know the credentials of every job.
+FAILURES_NAMED = 200  # recent failures that are searched for the most common error
+SHARE_SECONDS = 0.5  # how long an alert command waits for the other voters to get the change
+# Environment variables whose values are masked, so that readers of the queue do not see credentials.
 _SECRET = re.compile(r"KEY|TOKEN|SECRET|PASSW|CREDENTIAL|AUTH", re.IGNORECASE)
 
 
 class Depth:
-    """How long the queue has been over its limit, or has had pending work, without a break. Whoever reads the queue's
-    status updates it."""
+    """Tracks how long the queue has been over its limit, and non-empty. Updated on each read of the status."""
 
     def __init__(self) -> None:
         self._deep_since: int | None = None
         self._pending_since: int | None = None
 
     def note(self, pending: int, limit: int, now: int) -> tuple[float, float | None]:
-        """Takes the number of pending jobs; returns (seconds over the limit, seconds with pending work or None). `now`
-        is monotonic ms."""
+        """Returns (seconds over the limit, seconds with pending work or None). `now` is monotonic milliseconds."""
         self._deep_since = (self._deep_since or now) if pending > limit else None
         self._pending_since = (self._pending_since or now) if pending else None
         deep = (now - self._deep_since) / 1000 if self._deep_since else 0.0
@@ -65,16 +63,16 @@ class Depth:
 
 
 def check_number(name: str, value: Any, *, least: float = 0.0, most: float = 1e9) -> float:
-    """A finite number in range. Raises InvalidInput naming it."""
+    """Returns `value` if it is a number in range, and raises InvalidInput otherwise."""
     if isinstance(value, bool) or not isinstance(value, int | float) or not least <= value <= most:
         raise InvalidInput(name, f"must be a number from {least:,.10g} to {most:,.10g}")
     return float(value)
 
 
 def check_text(name: str, value: Any, *, most: int = 500) -> str:
-    """A short text. Raises InvalidInput naming it."""
+    """Returns `value` if it is a short printable string, and raises InvalidInput otherwise."""
     if not isinstance(value, str) or not value or len(value) > most or not value.isprintable():
-        raise InvalidInput(name, f"must be a printable text of 1 to {most} characters")
+        raise InvalidInput(name, f"must be a printable string of 1 to {most} characters")
     return value
 
 
@@ -85,8 +83,6 @@ def check_flag(name: str, value: Any) -> bool:
 
 
 class Operations:
-    """See the module's docstring."""
-
     def __init__(
         self,
         dispatcher: Dispatcher,
@@ -102,7 +98,7 @@ class Operations:
         gpu_idle_seconds: float = 600.0,
         join_at: str | None = None,
     ) -> None:
-        """`join_at`: the address at which other nodes reach this one."""
+        """`join_at` is the address at which other nodes reach this one."""
         self._dispatcher, self._populator, self._supervisor, self._alerts = dispatcher, populator, supervisor, alerts
         self._limits, self._join_at = limits, join_at or ""
         self._node_status = node_status
@@ -111,7 +107,7 @@ class Operations:
         self._depth = Depth()
         self.stalls = Stalls(dispatcher, gpu_idle_seconds=gpu_idle_seconds)
 
-    # -- what the queue looks like --------------------------------------------------------------------------------
+    # -- queries -------------------------------------------------------------------------------------------------------
 
     async def status(self) -> dict[str, Any]:
         """The body of ``/status``."""
@@ -165,7 +161,7 @@ class Operations:
         verdict = judge(figures, self._limits, self._alerts.names(FAILURE_RATE.source))
         if FAILURE_RATE.name in verdict.breaches:
             verdict.breaches[FAILURE_RATE.name] += await self._commonest_error(hour_ago * 60_000)
-            verdict.breaches[FAILURE_RATE.name] += "; all of them: p2pctl failures"
+            verdict.breaches[FAILURE_RATE.name] += "; list them with: p2pctl failures"
         health = verdict.as_json(figures)
         return {
             "pending": by_state["pending"],
@@ -187,7 +183,7 @@ class Operations:
         }
 
     async def _commonest_error(self, since_ms: int) -> str:
-        """What most of the newest failures say, to follow a sentence about them."""
+        """The most common error of recent failures, as a suffix for the alert's message."""
         failed = await self._dispatcher.ask(lambda reader: reader.failed_since(since_ms, FAILURES_NAMED))
         groups = error_groups(failed)
         if not groups or not groups[0].error:
@@ -230,15 +226,15 @@ class Operations:
         return dict(sorted(rows.items()))
 
     async def history(self, minutes: Any = 60) -> dict[str, Any]:
-        """The body of ``/work_queue/history``: the queue minute by minute, the oldest first, the last one not over yet.
-        Waiting times, running times and depths are those that this node has seen since its process started."""
+        """The body of ``/work_queue/history``: statistics per minute, oldest first, including the current minute.
+        Waiting times, run times and depths cover only the time since this node started."""
         count, last = int(check_number("minutes", minutes, least=1, most=MINUTES)), self._dispatcher.now_ms() // 60_000
         ends = await self._dispatcher.ask(lambda reader: reader.ends_since(last - count + 1))
         return await asyncio.to_thread(history, ends, self._queue_stats, last, count)
 
     async def stuck(self, threshold_seconds: Any = None) -> dict[str, Any]:
-        """``{"jobs": […]}``: the jobs that are in progress for at least the threshold and have a reason; without a
-        threshold those that ``stalled`` counts."""
+        """``{"jobs": […]}``: the stuck jobs that have been in progress for at least the threshold. Without a threshold,
+        returns the jobs that ``stalled`` counts."""
         if threshold_seconds is None:
             found = await self.stalls.now(int(DEFAULT_STUCK_SECONDS * 1000))
         else:
@@ -257,8 +253,7 @@ class Operations:
         return {"jobs": await self._dispatcher.ask(lambda reader: reader.recent_failures(n))}
 
     async def failed_attempts(self, node: str | None = None, hours: Any = 24, limit: Any = 20) -> dict[str, Any]:
-        """The attempts that failed within so many hours, the newest first, and how many on each node. `node`: only
-        those there."""
+        """The attempts that failed in the last `hours`, newest first, with counts per node. `node` filters them."""
         n = int(check_number("limit", limit, least=1, most=MAX_PAGE))
         since = self._dispatcher.now_ms() - round(check_number("hours", hours) * 3_600_000)
         found, whole = await self._dispatcher.ask(lambda reader: reader.failed_attempts(since))
@@ -270,9 +265,8 @@ class Operations:
         }
 
     async def reasons(self, minutes: Any = 60) -> dict[str, Any]:
-        """Why jobs failed in the last `minutes`, and why others are pending: each reason once, with the number of its
-        jobs. If there are very many, only the newest failures count, and the requirements that most pending jobs
-        have."""
+        """The distinct reasons for failures in the last `minutes` and for pending jobs, with job counts. Only the
+        newest failures and the most common requirements are examined."""
         span = int(check_number("minutes", minutes, least=1, most=MINUTES)) * 60_000
         since = self._dispatcher.now_ms() - span
         failed = await self._dispatcher.ask(lambda reader: reader.failed_since(since, FAILURES_LOOKED_AT))
@@ -284,8 +278,7 @@ class Operations:
         }
 
     async def pending_reasons(self) -> list[dict[str, Any]]:
-        """Why jobs are pending: each reason once, with the number of its jobs, the commonest first. Empty unless this
-        node leads."""
+        """The distinct reasons why jobs are pending, with job counts, most common first. Empty on a follower."""
         next_jobs = await self._dispatcher.ask(lambda reader: reader.next_in_line(SHAPES_LOOKED_AT))
         waiting: dict[str, dict[str, Any]] = {}
         for jobs, record in next_jobs if self._dispatcher.leads else ():
@@ -323,7 +316,7 @@ class Operations:
         return record
 
     async def _array(self, id: str) -> dict[str, Any]:
-        """The summary of an array, or of a member of one that has no record yet."""
+        """The summary of an array, or of an array member that has not been created yet."""
         record = await self._dispatcher.ask(lambda reader: reader.array(id) or reader.member_to_come(id))
         if record is None:
             limit = self._dispatcher.retention.count_limit
@@ -334,7 +327,7 @@ class Operations:
         return _hide_secrets(record)
 
     async def ids(self, prefix: str, limit: int) -> dict[str, Any]:
-        """``{"ids": [{id, name, kind, state}], "more"}``: the jobs and arrays whose id begins so, the newest first."""
+        """``{"ids": [{id, name, kind, state}], "more"}``: the jobs and arrays with this id prefix, newest first."""
         found, more = await self._dispatcher.ask(lambda reader: reader.ids(prefix, limit))
         return {"ids": found, "more": more}
 
@@ -347,7 +340,7 @@ class Operations:
         array: str | None = None,
         text: str | None = None,
     ) -> dict[str, Any]:
-        """A page of jobs: ``{"jobs", "cursor"}``; a cursor of null ends the list."""
+        """A page of jobs: ``{"jobs", "cursor"}``. The cursor is null on the last page."""
         found, cursor = await self._dispatcher.ask(
             lambda reader: reader.jobs(filters=filters, limit=limit, before=before, array=array, text=text)
         )
@@ -362,11 +355,11 @@ class Operations:
         q: str | None = None,
         **filters: Any,
     ) -> dict[str, Any]:
-        """`jobs`, by the parameters of ``GET /jobs``."""
+        """Like `jobs`, with the parameters of ``GET /jobs``."""
         columns = {"state": "state", "kind": "kind", "group": "grp", "worker": "worker"}
         for name in filters:
             if name not in columns:
-                raise InvalidInput(name, f"there is no such filter; there is: {', '.join(columns)}, array, q")
+                raise InvalidInput(name, f"unknown filter; the filters are: {', '.join(columns)}, array, q")
         wanted = {columns[name]: check_text(name, value) for name, value in filters.items()}
         if "kind" in wanted:
             wanted["kind"] = self._dispatcher.kinds.canonical(wanted["kind"])
@@ -378,8 +371,8 @@ class Operations:
     async def ended(
         self, after: Mark, limit: int, *, filters: dict[str, str], ids: Collection[str] | None = None
     ) -> dict[str, Any]:
-        """The jobs that ended after the mark, as a page like that of `jobs`; its cursor is the mark to go on from.
-        Raises Refused (404) for an id that there is not."""
+        """A page of the jobs that finished after the mark, with the next mark as its cursor. Raises Refused (404) for
+        an unknown id."""
         try:
             found, mark = await self._dispatcher.ask(
                 lambda reader: reader.ended(after, limit, filters=filters, ids=ids)
@@ -390,8 +383,8 @@ class Operations:
         return {"jobs": found, "cursor": str(mark)}
 
     async def job_list(self, filters: dict[str, str], limit: int, after: Place = FIRST) -> dict[str, Any]:
-        """A page of the list for people (`coordination.reads.job_list`): ``{"jobs", "cursor"}``. An array of which
-        nothing runs says why the next of its members waits."""
+        """A page of `coordination.reads.job_list`: ``{"jobs", "cursor"}``. An array with no running member includes the
+        reason why its next member is pending."""
 
         def read(reader: QueueReader) -> tuple[list[dict[str, Any]], Place | None, dict[str, dict[str, Any]]]:
             found, next_ = reader.list.page(filters, limit, after)
@@ -409,7 +402,7 @@ class Operations:
         return {"jobs": found, "cursor": str(next_) if next_ else None}
 
     async def _annotate_all(self, found: list[dict[str, Any]]) -> None:
-        known_reasons: dict[str, list[Any]] = {}  # equal jobs wait for the same reasons
+        known_reasons: dict[str, list[Any]] = {}  # identical jobs wait for the same reasons
         for record in found:
             count = len(known_reasons)
             self._annotate(record, known_reasons=known_reasons)
@@ -419,7 +412,7 @@ class Operations:
     def _annotate(
         self, record: dict[str, Any], ahead: int | None = None, known_reasons: dict[str, list[Any]] | None = None
     ) -> dict[str, Any]:
-        """Adds what only the leader's memory knows: why it waits, its progress, its last sign of life."""
+        """Adds the fields that only the leader's memory has: pending reason, progress and last activity."""
         _hide_secrets(record)
         for step in record.get("history", ()):
             step["says"] = in_words(step["reason"]) if step["reason"] else None
@@ -436,7 +429,7 @@ class Operations:
             record["warnings"] += snapshot_warnings.of_job(self._dispatcher.leases, record["id"])
         return record
 
-    # -- changing it ----------------------------------------------------------------------------------------------
+    # -- changes -------------------------------------------------------------------------------------------------------
 
     async def submit(
         self,
@@ -448,9 +441,9 @@ class Operations:
         env: Mapping[str, str] | None = None,
         user: str | None = None,
     ) -> dict[str, Any]:
-        """Submits a job, or with `batch` several. `user`: who does, for jobs that do not say it. Returns ``{"id",
-        "created"}``, or ``{"ids", "created": [bool]}`` of a batch. If there are arrays among them, also how many
-        members each has: ``"count"``, or ``"counts"`` with null for a job that is no array."""
+        """Submits one job, or several with `batch`. `user` is the default for jobs that name none. Returns ``{"id",
+        "created"}``, or ``{"ids", "created": [bool]}`` for a batch. Arrays add their number of members as ``"count"``,
+        or as ``"counts"`` with null for a job that is not an array."""
         key = key or new_key()
         if not batch and isinstance(body, dict) and set(body) == {"jobs"}:  # as ``POST /jobs`` takes it
             batch, body = True, body["jobs"]
@@ -485,8 +478,8 @@ class Operations:
         max_age_hours: Any = 24 * 365,
         limit: Any = 1_000_000,
     ) -> dict[str, Any]:
-        """Gives failed jobs all their attempts again, the newest first: those of this kind, group or array, or with the
-        same error as `error`. Returns ``{"retried": n}``."""
+        """Requeues failed jobs with a fresh set of attempts, newest first. They can be filtered by kind, group, array,
+        or by having the same error as `error`. Returns ``{"retried": n}``."""
         hours = check_number("max_age_hours", max_age_hours, most=1e6)
         retried = await self._dispatcher.retry_failed(
             kind=self._dispatcher.kinds.canonical(check_text("kind", kind)) if kind is not None else None,
@@ -553,8 +546,7 @@ class Operations:
         return _mark(mark, self._jobs_left(node))
 
     async def node_marks(self, names: Iterable[str]) -> dict[str, dict[str, Any]]:
-        """The marks of these nodes (cordoned, draining, …), from the leader's memory or from this node's copy of the
-        queue."""
+        """The marks of these nodes (cordoned, draining, …), from the leader's memory or the local queue."""
         if self._dispatcher.leads:
             known = {mark.node: mark for mark in self._dispatcher.maintenance.marks.values()}
             return {name: _mark(known.get(name), self._jobs_left(name)) for name in names}
@@ -624,8 +616,7 @@ class Operations:
         return {"alert": name, "cleared": cleared}
 
     async def _share_alerts(self) -> None:
-        """Waits until the nodes that may lead next know of the change, before it is answered as done. A node that does
-        not answer at once is not waited for."""
+        """Waits briefly until the other voters have the change, so that it survives a change of leader."""
         if self._leader_events is not None:
             await self._leader_events.is_shared(SHARE_SECONDS)
 
@@ -635,13 +626,13 @@ def _has_in_progress(array: dict[str, Any]) -> bool:
 
 
 def _how_far(lease: Lease, progress: Any, now: int) -> dict[str, Any] | None:
-    """``{"share", "says", "seconds_left"}``, if the job says how far it is. Its pace is measured from the first report
-    to the newest, for it may have gone on from a checkpoint."""
+    """``{"share", "says", "seconds_left"}``, if the job reports progress. The rate is measured between the first and
+    the latest report, because the job may have resumed from a checkpoint."""
     far = how_far(progress)
     if far is None:
         return None
     first = how_far(json.loads(lease.first_progress)) if lease.first_progress else None
-    if first is None:  # it did not say so at first
+    if first is None:  # the first report had no measurable progress
         lease.first_progress, lease.first_progress_at, first = lease.progress, lease.progress_at, far
     left = seconds_left(Report(lease.first_progress_at, first.share), Report(lease.progress_at, far.share), now)
     return {**far._asdict(), "seconds_left": left}
@@ -664,7 +655,7 @@ def _without_passwords(value: Any) -> Any:
 
 
 def _shown_schedule(row: dict[str, Any]) -> dict[str, Any]:
-    """The schedule as everybody may see it: without the credentials of its job."""
+    """The schedule, with the credentials of its job masked."""
     body = row["schedule"]
     return {**row, "schedule": {**body, "job": _hide_secrets({**body["job"]})}}
 
@@ -677,8 +668,8 @@ def _nest(totals: dict[tuple[str, str], int]) -> dict[str, dict[str, int]]:
 
 
 def _mark(mark: NodeMark | None, jobs_left: int) -> dict[str, Any]:
-    """The marks of a node, as JSON. If they come from a copy of the queue, they are as current as the copy. A draining
-    node gets no more jobs, so its `jobs_left` only falls."""
+    """The marks of a node, as JSON. They may come from an outdated copy of the queue. That is safe for `drained`,
+    because the `jobs_left` of a draining node only decreases."""
     return {
         "cordoned": bool(mark and mark.cordoned),
         "draining": bool(mark and mark.draining),
@@ -740,5 +731,5 @@ def _why_waiting(record: dict[str, Any], now_ms: int) -> str:
         n = record["unfinished_dependencies"]
         return f"waits for {n} unfinished dependenc{'ies' if n > 1 else 'y'}"
     left = max((record["not_before"] or 0) - now_ms / 1000, 0.0)
-    why = in_words(record["reason"]) if record["reason"] else "not before its time"
+    why = in_words(record["reason"]) if record["reason"] else "scheduled for later"
     return f"{why}; due in {left:.0f} s"

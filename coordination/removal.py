@@ -12,7 +12,7 @@ from coordination.wording import plain
 
 JsonObject = dict[str, Any]
 DONE = "; removed"  # suffix of the reason of a drain whose node has been declared gone
-SURVEY_SECONDS = 7.0  # the leader has looked at the copies twice this long after a death
+SURVEY_SECONDS = 7.0  # by this time after a death, the leader has checked the copies twice
 LOSS_SECONDS = 75.0  # a new leader may need a minute to hear from all nodes
 SHOWN = 20
 
@@ -53,7 +53,7 @@ def checking_line(nodes: Iterable[str]) -> str:
 
 def loss_lines(lost: list[JsonObject] | None) -> list[str]:
     if lost is None:
-        return ["warning: the leader cannot say whether files were lost; check later: p2pctl files missing"]
+        return ["warning: the leader cannot tell yet whether files were lost; check later: p2pctl files missing"]
     lines = [plain(f"lost: {one['kind']} {one['id']}") for one in lost[:SHOWN]] or ["no files were lost"]
     return lines + [f"and {len(lost) - SHOWN} more: p2pctl files missing"] * (len(lost) > SHOWN)
 

@@ -1,18 +1,16 @@
-"""The record of what a shared log file already contains, so that several nodes write each event of the queue only once.
+"""Records what a shared log file contains, so that several nodes write each event of the queue only once.
 
-Nodes that share a folder for logs apply the same journal, and each would write the same lines. Therefore they take
-turns, by a kernel lock on a small file beside the log; the kernel releases the lock when its holder ends, in whatever
-way. That file records, for each cluster, up to which journal entry the log is complete. The node that comes first
-writes an event, and the others leave it out.
+Nodes that share a log folder apply the same journal and would write the same lines. They therefore lock a small file
+beside the log, which records for each cluster the last journal entry that has been logged. The first node to get the
+lock writes an event, and the others skip it. The kernel releases the lock if its holder dies.
 
-A node records each batch before it writes it, with its place in the log. From the length of the log the next node sees
-whether the batch is there. So a node that is killed while it writes leaves neither half a batch nor a batch that nobody
-writes again.
+A node records each batch, with its offset in the log, before writing it. The next node can tell from the log's size
+whether the batch is complete, so a node that is killed while writing leaves neither a partial batch nor a gap.
 
-An event is lost if a node is killed before it has written it, and no other node had the event yet, or only one so far
-behind that later entries were in the log before its turn came. No event waits for a node that may never come back.
+No event waits for a node that may never return. An event is therefore lost if a node is killed before writing it and no
+other node has it, or if later entries are logged before a lagging node reaches it.
 
-Decides which lines are new. Does not write them (`coordination.event_log`).
+`coordination.event_log` does the writing.
 """
 
 from __future__ import annotations
@@ -32,9 +30,9 @@ from coordination.events import Event
 
 PATIENCE_SECONDS = 30.0  # after this the holder of the lock counts as frozen, and the others write without the lock
 RETRY_SECONDS = 0.002
-PAGE_BYTES = 4096  # the kernel writes so much completely or not at all, even for a process that is being killed
+PAGE_BYTES = 4096  # a write of this size is atomic, even if the process is being killed
 MAX_CLUSTERS = 8  # how many clusters are recorded
-# Lines that only the leader reports, and every copy of the queue repeats: so many checksums of them fit in a page.
+# How many checksums of lines from the leader are kept, to detect repeats. This many fit in a page.
 LEADER_LINES = 250
 
 
@@ -55,7 +53,7 @@ class _Record(NamedTuple):
     size: int = 0
     cluster: str = ""
     previous: list[int] | None = None  # the cluster's `up_to` before the newest batch
-    added: int = 0  # how many of `checksums` are of the newest batch
+    added: int = 0  # how many of `checksums` belong to the newest batch
 
     def without_last_batch(self) -> _Record:
         """The record as it was before the newest batch."""
@@ -64,13 +62,12 @@ class _Record(NamedTuple):
 
 
 class WrittenEvents:
-    """The events that one log file contains, as one of its writers knows them. All methods but `close` are called
-    within a `turn`."""
+    """One writer's view of which events a log file contains. All methods except `close` are called within a `turn`."""
 
     def __init__(self, path: Path) -> None:
         self._path = path.with_name(f".{path.name}.written")
         self._file = self._open()
-        self._locked = True  # False: the last turn went on without the lock
+        self._locked = True  # False if the last turn ran without the lock
         self._record, self._text = _Record({}, []), b""
 
     def _open(self) -> FileIO | None:
@@ -86,7 +83,7 @@ class WrittenEvents:
 
     @contextlib.contextmanager
     def turn(self) -> Iterator[None]:
-        """Keeps other nodes from writing meanwhile, unless the file system has no locks or the holder is frozen."""
+        """Excludes other writers, unless the file system has no locks or the lock's holder is frozen."""
         if self._file is None or not os.fstat(self._file.fileno()).st_nlink:  # the file may have been deleted
             self.close()
             self._file = self._open()
@@ -127,9 +124,8 @@ class WrittenEvents:
         return end.size
 
     def new_lines(self, cluster: str, events: Iterable[Event], format_event: Callable[[Event], str]) -> list[str]:
-        """The lines of those events that are not in the log yet. All events of an entry must come together. Two entries
-        with the same index are told apart by their time: a disk that was restored from a copy goes on with other
-        entries than it once had."""
+        """The lines of the events that are not in the log yet. All events of an entry must be passed together. Entries
+        with the same index are distinguished by time, because a restored disk reuses indexes."""
         up_to, checksums = self._record.up_to, list(self._record.checksums)
         entry, at_ms = previous = up_to.get(cluster, [0, 0])
         lines, newest = [], previous
@@ -152,7 +148,7 @@ class WrittenEvents:
         return lines
 
     def record(self, end: LogEnd, size: int) -> None:
-        """Records that the new lines are about to be written there, `size` bytes of them."""
+        """Records that `size` bytes of new lines are about to be written at `end`."""
         self._record = self._record._replace(file=end.file, offset=end.size, size=size)
         self._text = json.dumps(self._record).encode()
         if self._file is not None:

@@ -1,8 +1,8 @@
-"""Keeps the queue stocked, and training loops going, as ``config/jobs.yaml`` asks. `coordination.leader.population`
-decides how many jobs of which kind are missing, and this module submits them; the loops are the business of
-`coordination.leader.loop_keeper`.
+"""Keeps the queue stocked and training loops running, as configured in ``config/jobs.yaml``.
 
-`Populator` is the live one, inside a node; `get_queue_populator()` is the operators' handle from any shell.
+`coordination.leader.population` decides which jobs are missing, and this module submits them.
+`coordination.leader.loop_keeper` runs the loops. `Populator` runs inside a node, and `get_queue_populator()` gives
+operators access to it from any process.
 """
 
 from __future__ import annotations
@@ -35,14 +35,13 @@ class Populator:
         totals: Mapping[str, int] | None = None,
         stocks_kinds: bool = True,
     ) -> None:
-        """`stocks_kinds`: false where the kinds cannot run. Loops are kept going there, and a person may still fill the
-        queue."""
+        """`stocks_kinds` is false where the kinds cannot run. Loops and manual calls of `populate` still work."""
         self._dispatcher = dispatcher
         self.loops = LoopKeeper(dispatcher)
         self.enabled, self._stocks_kinds = enabled, stocks_kinds
         self._totals = dict(totals or {})
         self._added_at: dict[str, int] = {}  # kind -> monotonic ms
-        self._filling = threading.Lock()  # not asyncio's: the operators' calls run on event loops of their own
+        self._filling = threading.Lock()  # not an asyncio lock, because operators' calls run on their own event loops
         self.last_populate_ms: int | None = None
         self.last_error: str | None = None
         self._added: list[tuple[int, int]] = []  # (unix ms, jobs), of the last hour
@@ -54,15 +53,15 @@ class Populator:
         return self._dispatcher.leads
 
     async def populate_by_itself(self) -> int:
-        """As `populate`, but leaves alone what this node need not stock."""
+        """The periodic form of `populate`, which respects `stocks_kinds`."""
         return await self._one_by_one(force=False, kinds=self._stocks_kinds)
 
     async def populate(self, *, force: bool = False) -> int:
-        """Submits the jobs that are missing; returns how many. Raises what submitting raises."""
+        """Submits the missing jobs and returns their number. Errors of the submission propagate."""
         return await self._one_by_one(force=force, kinds=True)
 
     async def _one_by_one(self, *, force: bool, kinds: bool) -> int:
-        """Two calls that look before either submits would fill the queue twice."""
+        """Serializes calls, because two concurrent ones would fill the queue twice."""
         while not self._filling.acquire(blocking=False):  # noqa: ASYNC110 - the holder may be on another loop
             await asyncio.sleep(WAIT_SECONDS)
         try:
@@ -142,7 +141,7 @@ class Populator:
 
 
 class QueuePopulator:
-    """The operators' handle on the populator; every call may be awaited or not."""
+    """The operators' interface to the populator. Every call works with or without ``await``."""
 
     def health_check(self) -> Answer:
         """``.is_healthy .message .details["last_populate_time"] .details["items_added_hour"]``."""
@@ -157,5 +156,5 @@ _populator = QueuePopulator()
 
 
 def get_queue_populator() -> QueuePopulator:
-    """The populator of the node beside (or around) this process."""
+    """Returns the populator of the node in this process, or of the node at ``P2P_URL``."""
     return _populator

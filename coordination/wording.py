@@ -1,17 +1,16 @@
-"""How sentences for users are written: alerts, refusals, the reasons why a job waits or ended, what the doctor finds,
-what `p2pctl` and the dashboard say. Whoever reads one is tired, may not know this project, and wants to go back to bed.
+"""Style rules and formatting helpers for messages: alerts, errors, pending reasons, and the output of `p2pctl` and the
+dashboard. Assume that the reader is in a hurry and does not know this project.
 
-- The subject first, then what is wrong with it, then what that means: ``node n3 is dead since 03:12``.
-- What to do comes last, as a command that works when it is pasted, after a colon, up to a semicolon or the end of the
-  sentence: ``Start it again: p2pctl …``. A command that only shows more is no fix: say ``Look with …``.
-- The field's usual word (docs/glossary.md), one word for one thing. No names of classes, loops or modules.
-- Figures as people say them: ``10 min`` and not ``600 s``, ``2 TB`` and not ``2.09715e+06 MB``, ``no time limit`` and
-  not ``0.0 s``. `span` and `size` do that.
-- A clause that others build into a sentence begins small and has no full stop; so does a message that a name stands
-  before. One that has a second sentence ends the first.
-- What users gave, a name or an error, stays as it is and is shortened, never interpreted.
+- Name the subject, then the problem, then its consequence: ``node n3 is dead since 03:12``.
+- Put the remedy last, as a command that can be pasted. It follows a colon and runs to a semicolon or the end of the
+  sentence: ``Start it again: p2pctl …``. Introduce a command that only inspects with ``Look with …``.
+- Use the field's usual term (docs/glossary.md), and only one term per concept. Do not name classes, loops or modules.
+- Use readable figures: ``10 min`` rather than ``600 s``, ``2 TB`` rather than ``2.09715e+06 MB``, and ``no time limit``
+  rather than ``0.0 s``. `span` and `size` format them.
+- A message that is embedded in another, or follows a name, starts in lower case and has no final full stop.
+- Text from users, such as a name or an error, may be shortened but is never interpreted.
 
-``scripts/test -s tests/unit/test_sentences.py`` prints all of them for reading, and holds what a machine can check.
+``scripts/test -s tests/unit/test_sentences.py`` prints all messages and checks the rules that can be automated.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ def span(seconds: float) -> str:
 
 
 def size(mb: float) -> str:
-    """Memory or disk that is counted in MiB, as placement does: ``16000 MB``; what has seven digits is read in TB."""
+    """Formats memory or disk space given in MiB: ``16000 MB``, or in TB from seven digits on."""
     return f"{mb:.0f} MB" if mb < 1_000_000 else f"{mb / (1 << 20):.4g} TB"
 
 

@@ -1,7 +1,7 @@
-"""The operators' handle on the queue: works in any Python shell beside a running node.
+"""The operators' interface to the queue, for any Python shell that can reach a running node.
 
-``from coordination.work_queue import get_work_queue``. Every method blocks briefly and may be called inside a running
-event loop. What each decides is documented where it is decided: `coordination.operations`.
+Start with ``from coordination.work_queue import get_work_queue``. Every method blocks briefly and may be called inside
+a running event loop. `coordination.operations` implements and documents the operations.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from coordination import live
 from coordination.answers import Answer, Count
 from coordination.reads.ended_jobs import STATES as ENDED
 
-MOST = 1_000  # jobs of a page
+MOST = 1_000  # jobs per page
 
 
 class WorkQueue:
-    """A handle on the queue. It holds no connection and no state, so it may be kept for as long as one likes."""
+    """A handle on the queue. It holds no connection or state, so it can be kept indefinitely."""
 
     def _call(self, operation: str, **arguments: Any) -> Answer:
         return live.backend().call(operation, **arguments)
@@ -42,14 +42,14 @@ class WorkQueue:
         return list(self.get_stats()["workers"])
 
     def get_stuck_jobs(self, threshold_seconds: float = 3600) -> list[Answer]:
-        """Jobs in progress for at least the threshold *and* with a reason to call them stuck; never merely old ones.
+        """Jobs that have been in progress for at least the threshold *and* appear stuck. Age alone is not enough.
 
         ``[{id, kind, worker, attempt, claimed_at, started_at, seconds_in_progress, reason}]``.
         """
         return list(self._call("stuck", threshold_seconds=threshold_seconds)["jobs"])
 
     def release_job(self, id: str, reason: str = "operator") -> Answer:
-        """Puts a job back to pending; the old attempt is fenced off and its process killed. No attempt is spent."""
+        """Returns a job to pending without using up an attempt. The old attempt is fenced off and killed."""
         return self._call("release", id=id, reason=reason)
 
     def get_recent_failures(self, limit: int = 20) -> list[Answer]:
@@ -57,11 +57,11 @@ class WorkQueue:
         return list(self._call("failures", limit=limit)["jobs"])
 
     def clear_inactive_workers(self, threshold_seconds: float = 300) -> Count:
-        """Forgets workers silent for that long, and puts their jobs back to pending; returns how many workers."""
+        """Removes workers that have been silent for this long and requeues their jobs. Returns their number."""
         return Count(self._call("clear_inactive_workers", threshold_seconds=threshold_seconds)["cleared"])
 
     def purge_failed_jobs(self, max_age_hours: float = 24) -> Count:
-        """Forgets jobs that failed longer ago; returns how many."""
+        """Deletes failed jobs older than `max_age_hours`, and returns their number."""
         return Count(self._call("purge_failed", max_age_hours=max_age_hours)["purged"])
 
     def retry_failed_jobs(
@@ -72,13 +72,13 @@ class WorkQueue:
         max_age_hours: float | None = None,
         limit: int | None = None,
     ) -> Count:
-        """Starts failed jobs over with all their attempts, the newest first; returns how many."""
+        """Requeues failed jobs with a fresh set of attempts, newest first, and returns their number."""
         filters = {"kind": kind, "group": group, "array": array, "max_age_hours": max_age_hours, "limit": limit}
         given = {name: value for name, value in filters.items() if value is not None}
         return Count(self._call("retry_failed", **given)["retried"])
 
     def clear_all(self, include_running: bool = False) -> Count:
-        """Cancels everything that has not started, and with `include_running` the rest too; returns how many."""
+        """Cancels all jobs that have not started, or all jobs with `include_running`. Returns their number."""
         return Count(self._call("clear", include_running=include_running)["cleared"])
 
     def release_stuck_jobs(self, threshold_seconds: float = 3600) -> Count:
@@ -98,8 +98,7 @@ class WorkQueue:
         return str(self._call("submit", body=job, key=key)["id"])
 
     def add_jobs(self, jobs: Iterable[dict[str, Any]], *, idempotency_key: str | None = None) -> list[str]:
-        """Submits many jobs at once, of which all are accepted or none; returns their ids. ``"#0"`` in `depends_on` is
-        the first of them."""
+        """Submits several jobs atomically and returns their ids. ``"#0"`` in `depends_on` refers to the first."""
         return list(self._call("submit", body={"jobs": list(jobs)}, key=idempotency_key)["ids"])
 
     def list_jobs(self, limit: int | None = None, **filters: str) -> list[Answer]:
@@ -116,7 +115,7 @@ class WorkQueue:
         return found[:limit]
 
     def wait(self, id: str, timeout_seconds: float = math.inf) -> Answer:
-        """The record of a job or array once it has ended. Raises TimeoutError."""
+        """Waits until a job or array has finished, and returns its record. Raises TimeoutError."""
         began = time.monotonic()
         while (record := self.get_job(id))["state"] not in ENDED:
             waited = time.monotonic() - began
@@ -142,5 +141,5 @@ _queue = WorkQueue()
 
 
 def get_work_queue() -> WorkQueue:
-    """The queue of the node beside (or around) this process."""
+    """Returns the queue of the node in this process, or of the node at ``P2P_URL``."""
     return _queue

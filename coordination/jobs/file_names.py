@@ -9,14 +9,14 @@ MAX_NAME = 200
 
 
 def check_name(name: str) -> str:
-    """The name. Raises ValueError with a sentence."""
+    """Returns the name if it is valid. Raises ValueError with a message for the user."""
     if len(name) > MAX_NAME or not NAME.fullmatch(name):
-        raise ValueError(f"{name[:80]!r} is no name for files, which is letters, digits, . _ - and /: models/best")
+        raise ValueError(f"{name[:80]!r} is not a valid name: use letters, digits, . _ - and /, as in models/best")
     return name
 
 
 def split_version(text: str) -> tuple[str, int]:
-    """``name@3`` -> the name and the version; 0, the newest, if there is none. Raises ValueError with a sentence."""
+    """Splits ``name@3`` into name and version. Version 0, the default, means the newest. Raises ValueError."""
     name, at, version = text.partition("@")
     number = version.removeprefix("v")
     if at and not (number.isascii() and number.isdigit() and 0 < len(number) <= 9 and int(number)):

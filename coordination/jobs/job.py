@@ -71,7 +71,7 @@ def _plain(text: str) -> str:
     if "\0" in text:
         raise ValueError("must not contain a NUL character")
     if not text.isascii() and _SURROGATE.search(text):
-        raise ValueError("must not contain a lone surrogate: no process could be given it")
+        raise ValueError("must not contain a lone surrogate, which cannot be passed to a process")
     return text
 
 
@@ -103,7 +103,7 @@ def _not_bool(value: Any) -> Any:
 def _written(value: Any) -> Any:
     """Accepts a number or a boolean where a string is expected, and keeps the way it was written."""
     if value is None:
-        raise ValueError('must be a string, and nothing is given; "", "~" and "null" are text in quotes only')
+        raise ValueError('must be a string, but has no value; put "", "~" and "null" in quotes')
     if isinstance(value, bool):
         return "true" if value else "false"
     return getattr(value, "written", str(value)) if isinstance(value, int | float) else value
@@ -137,14 +137,16 @@ def _command(value: Any) -> Any:
 def _regex(text: str) -> str:
     """Accepts only patterns that match quickly. A pattern such as (a+)+ would block the apply thread."""
     if "(?" in text:
-        raise ValueError("must not contain (?: groups, comments and flags of that kind are not needed here")
+        raise ValueError("must not contain (?: extension groups, comments and inline flags are not supported")
     try:
         re.compile(text)
     except (re.error, OverflowError, RecursionError) as error:
         raise ValueError(f"is not a pattern: {error}") from None
     bare = _LITERALS.sub("x", text)
     if re.search(r"\)[*+{]", bare) or len(_REPEATS.findall(bare)) > MAX_REPEATS:
-        raise ValueError(f"repeats too much; no group may be repeated, and at most {MAX_REPEATS} of * + ? {{ are taken")
+        raise ValueError(
+            f"repeats too much: no group may be repeated, and at most {MAX_REPEATS} of * + ? {{ are allowed"
+        )
     return text
 
 

@@ -1,9 +1,8 @@
-"""The identity of a lane: what placement must know of a job, as one canonical text. Pure.
+"""The identity of a lane: everything that placement needs to know about a job, as canonical JSON text. Pure.
 
-The queue keeps equal texts once (`shapes`) and does not look inside. In it are the requirements as their author gave
-them, the `features` that its node must have, the hints of failed attempts (`avoid`, `gpu_memory_above_mb`), and under
-``lane`` what else makes jobs equal to placement: their group, their kind, how long one may run, and whether it may be
-preempted.
+The queue stores each distinct text once (`shapes`) and does not interpret it. It contains the submitted requirements,
+the required `features`, the hints from failed attempts (`avoid`, `gpu_memory_above_mb`), and a `LaneKey` under
+``lane``.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from typing import Any, NamedTuple
 from config import json_text
 
 HINTS = ("avoid", "gpu_memory_above_mb")
-_OWN = ("lane", "nodes", "prefer", "files", "features", *HINTS)  # not the author's requirements of one node
+_OWN = ("lane", "nodes", "prefer", "files", "features", *HINTS)  # keys that are not submitted requirements
 
 
 class LaneKey(NamedTuple):
@@ -47,7 +46,7 @@ def lane_text(requires: Mapping[str, Any], key: LaneKey, *, nodes: int = 1, pref
 
 
 def beside_files(text: str, roots: Collection[str]) -> str:
-    """The lane of jobs that are better placed where these trees of files are."""
+    """The lane of jobs that prefer nodes which have these file trees."""
     return json.dumps({**json.loads(text), "files": sorted(roots)}, sort_keys=True, separators=(",", ":"))
 
 
@@ -62,12 +61,12 @@ def with_features(text: str, features: Collection[str]) -> str:
 
 @lru_cache(maxsize=32_768)
 def lane_key(text: str) -> LaneKey:
-    """The key that `lane_text` was given; defaults for a text from before there were lanes."""
+    """The key that `lane_text` was given, or the defaults for a text from a version without lanes."""
     return LaneKey(*json_text.read(text).get("lane", ()))
 
 
 def shown_requires(text: str) -> dict[str, Any]:
-    """The author's requirements of one node, for the API."""
+    """The submitted per-node requirements, for the API."""
     return {name: value for name, value in json.loads(text).items() if name not in _OWN}
 
 

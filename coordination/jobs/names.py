@@ -1,8 +1,8 @@
-"""Finds nodes and GPU models by the names that people write (``a100``, ``RTX-4090``, ``A100-80GB``).
+"""Matches nodes and GPU models by the names that users write (``a100``, ``RTX-4090``, ``A100-80GB``).
 
-Neither the case of letters matters, nor whether the parts are joined by blanks, dashes or nothing. The memory size at
-the end of a model's name may come later in the GPU's own name. Anything but names with ``|`` between them is a pattern,
-searched as it is written, in upper or lower case.
+Matching ignores case, and whether parts are joined by spaces, dashes or nothing. A memory size at the end of a model
+name may appear later in the GPU's own name. Any text other than names separated by ``|`` is used as a case-insensitive
+regular expression.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ def model_pattern(model: str) -> re.Pattern[str]:
 
 
 def _loosely(name: str) -> str:
-    """The pattern of one name. At most one of its repeats takes any letter, so a search cannot take for ever."""
+    """The pattern for one name. It has at most one wildcard repeat, so matching cannot backtrack excessively."""
     memory = _MEMORY.fullmatch(name)
     if memory is not None:
         return rf"{_joined(memory[1])}(?:[ _-].*)?[ _-]{memory[2]} ?G"
@@ -41,21 +41,21 @@ def _joined(name: str) -> str:
         if part[0] in " _-":
             found += "[ _-]*" if 0 < n < len(parts) - 1 else "[ _-]"
         elif before.isdigit() or (before.isalpha() and len(before) > 1):
-            found += f"[ _-]?{part}"  # 3090Ti, RTX4090; but the end of GT 430 is no T4
+            found += f"[ _-]?{part}"  # matches 3090Ti and RTX4090, but T4 must not match GT 430
         else:
             found += part
     return found
 
 
 def shortened_list(names: Iterable[str]) -> str:
-    """The existing names, in one short text: for an error about a name that does not exist."""
+    """A sorted, truncated list of names, for error messages."""
     existing = sorted(set(names) - {""})
     more = f" and {len(existing) - MOST_NAMED} more" if len(existing) > MOST_NAMED else ""
     return ", ".join(existing[:MOST_NAMED]) + more
 
 
 class NameIndex:
-    """The existing names, found by what people write for them."""
+    """Looks up existing names, ignoring case and separators."""
 
     def __init__(self, names: Iterable[str]) -> None:
         self._own = set(names)

@@ -1,4 +1,4 @@
-"""How a job ended, as one sentence and one exit code. Users rely on the codes (``p2pctl wait --help``)."""
+"""The result of a job as one message and one exit code. Users rely on the codes (``p2pctl wait --help``)."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ JsonObject = dict[str, Any]
 
 
 def is_over(record: JsonObject) -> bool:
-    """Whether a job or an array has ended."""
+    """Whether a job or an array has finished."""
     return record.get("state") in FINISHED
 
 

@@ -1,7 +1,6 @@
-"""Training loops: iterations of the same jobs, each of which goes on from what the one before has left.
+"""The definition of a training loop: repeated iterations of the same jobs, each starting from the previous outputs.
 
-Decides whether a loop of ``config/jobs.yaml`` is well formed. What comes next in one is decided by
-`coordination.leader.iterations`, and submitted by `coordination.leader.loop_keeper`.
+`coordination.leader.iterations` decides a loop's next step, and `coordination.leader.loop_keeper` executes it.
 """
 
 from __future__ import annotations
@@ -14,12 +13,12 @@ from coordination.jobs import output_paths
 from coordination.jobs.job import JobSpec, Number, StrictModel
 
 MAX_JOBS = 1_000
-STATE = "state"  # where the jobs find it, in the folder that they start in
+STATE = "state"  # the path of the state in each job's folder
 ITERATION = "iteration"
 DECIDED = {  # fields that such a job cannot have, and why
     "group": "each loop has a group of its own",
-    "unique_key": "the loop gives each of its jobs one",
-    "not_before": "an iteration begins when the one before has ended",
+    "unique_key": "the loop assigns one to each job",
+    "not_before": "an iteration starts when the previous one has finished",
 }
 LoopName = Annotated[str, Field(max_length=40, pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]*$")]
 NumberName = Annotated[str, Field(max_length=40, pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]*$")]
@@ -50,5 +49,5 @@ class TrainingLoop(StrictModel):
             except ValueError as error:  # the first iteration has no state, so only the second would be rejected
                 raise ValueError(f"jobs: output {error}") from None
         if self.jobs[-1].array is not None:
-            raise ValueError("jobs: the last one cannot be an array: what it leaves is the state of the loop")
+            raise ValueError("jobs: the last one cannot be an array, because its outputs become the state of the loop")
         return self

@@ -1,4 +1,4 @@
-"""Turns a pydantic failure into one field and one sentence, with the nearest right name for a wrong one."""
+"""Turns a pydantic error into one field and one message, and suggests the nearest name for a misspelled key."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _SHOULD = re.compile(r"^(?:Input|String|List|Dictionary|Value|Tuple|Set) should 
 
 
 def first_problem(error: ValidationError, model: type[BaseModel], *, prefix: str = "") -> tuple[str, str]:
-    """(field, sentence) of the first problem. The field reads as people write it: ``jobs[3].requires.gpus``."""
+    """The (field, message) of the first problem. The field looks like ``jobs[3].requires.gpus``."""
     problems = error.errors(include_url=False, include_context=False)
     problem = min(problems, key=lambda p: p["type"] != "extra_forbidden")
     location = steps_of(model, problem["loc"])
@@ -33,14 +33,14 @@ def first_problem(error: ValidationError, model: type[BaseModel], *, prefix: str
     elif problem["type"] == "missing":
         sentence = "is required"
     elif sentence.partition(": ")[0] in fields_at(model, location):
-        # A whole-model check names its field in its sentence.
+        # A model-level validator names the field in its message.
         name, _, sentence = sentence.partition(": ")
         location = (*location, name)
     return join(prefix, *location) or "(body)", sentence
 
 
 def _sentence(problem: Any) -> str:
-    """Pydantic's message in the style of our own, with the value that was given if that is a text or a number."""
+    """Pydantic's message in this project's style, with the given value if it is a string or a number."""
     given, kind = problem["input"], str(problem["type"])
     sentence = _PARSED.get(kind) or _SHOULD.sub("must ", problem["msg"].removeprefix("Value error, "))
     if given is None and kind != "value_error":
@@ -53,12 +53,11 @@ def _sentence(problem: Any) -> str:
 
 
 MAX_DEPTH = 64
-_NESTED = frozenset({dict, list})  # what parsers of JSON and msgpack make
+_NESTED = frozenset({dict, list})  # the containers that JSON and msgpack parsers produce
 
 
 def nested_deeper(value: Any, levels: int) -> bool:
-    """Whether a JSON value is nested more than so many levels. No request needs that, and code that recurses over such
-    a value would fail."""
+    """Whether a JSON value is nested more than `levels` deep, which could overflow recursive code."""
     level = [value] if isinstance(value, dict | list) else []
     for _ in range(levels):
         level = [

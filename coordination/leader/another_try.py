@@ -1,14 +1,14 @@
-"""Decides whether a failed job is worth another attempt. The leader does so before an end is journaled, and writes the
-decision into the entry (`commands.AttemptDone`): voters of every build then do the same.
+"""Decides whether a failed job is worth retrying. The leader writes the decision into the journal entry
+(`commands.AttemptDone`), so that voters of every version act alike.
 
-A program or a module that is missing may exist on another node, and another node may have more memory than this one had
-in all: the job is tried again as long as it fits a node on which it has not failed for that reason. A job that was
-killed for its own memory limit would be killed again on any node, and a `setup` that has failed on two nodes fails on
-the others too. But one that left a newer checkpoint, or that ran for
-long and may have saved something itself, gets further the next time; and a job that ended for an unknown reason is
-always tried again. The author's word on exit codes goes before all that. What the queue itself does not see of it is
-decided here: a signal N counts as 128 + N, as shells have it. Only codes above 128 mean signals, for ``1-255`` has
-always meant what a program itself ends with.
+- A job that lacked a program or module, or exhausted the node's memory, is retried while it fits a node on which it has
+  not failed for that reason.
+- A job that exceeded its own memory limit is not retried, nor is one whose `setup` has failed on two nodes.
+- A job that ran out of memory is always retried if it saved a newer checkpoint or ran long enough to save its own.
+- A job that failed for an unknown reason is retried.
+
+The job's `no_retry_exit_codes` take precedence. The queue checks ordinary exit codes, and this module checks signals:
+signal N counts as 128 + N, as in a shell. Only ranges that start above 128 match signals, so ``1-255`` does not.
 """
 
 from __future__ import annotations
@@ -32,18 +32,18 @@ from coordination.scheduling.fit import need_of
 
 T = TypeVar("T")
 
-NOT_FOUND = 127  # as shells have it, and our runner
+NOT_FOUND = 127  # the exit code that shells and the runner use
 MEMORY = ("memory_limit", "out_of_memory")
-TIME_LIMIT = 128 + signal.SIGTERM  # whatever a job does when it is told to end
-LONG_MS = 600_000  # an attempt that ran for so long may have saved something itself
+TIME_LIMIT = 128 + signal.SIGTERM  # regardless of how the job handles the signal
+LONG_MS = 600_000  # an attempt that ran this long may have saved its own state
 MOST_NAMED = 5  # nodes
 MOST_WORDS = 120  # characters of what was missing
-MOST_ERROR = 7_500  # characters, so that there is room behind them for why there is no other try
+MOST_ERROR = 7_500  # characters; leaves space to append why the job is not retried
 _IMPORT = re.compile(r"(?:ModuleNotFoundError|ImportError): ")
 
 
 class DispatcherState(Protocol):
-    """What is needed of the dispatcher."""
+    """The part of the dispatcher that this module uses."""
 
     leases: LeaseTable
     rounds: PlacementRounds
@@ -54,7 +54,7 @@ class DispatcherState(Protocol):
 
 
 class FittingNodes(NamedTuple):
-    """The nodes that could take a job. `whole`: no further node that could is about to ask for work."""
+    """The nodes that could take a job. `whole` means that no further node is expected to request work soon."""
 
     nodes: frozenset[str]
     at_once: int = 1  # how many of them it needs
@@ -62,8 +62,8 @@ class FittingNodes(NamedTuple):
 
 
 def missing(done: c.AttemptDone, *, alone: bool = True) -> str:
-    """What the attempt lacked, in the same words for the same thing on every node; "" if that is not why it failed.
-    `alone`: no other job ran on the node when its memory was full."""
+    """What the attempt lacked, worded identically on every node, or "" if it failed for another reason. The text is
+    stored and compared, so do not reword it. `alone` means that no other job ran on the node."""
     error = done.error or ""
     if done.cause == "out_of_memory":
         return "more memory than the node has" if alone else ""
@@ -82,7 +82,7 @@ def missing(done: c.AttemptDone, *, alone: bool = True) -> str:
 
 
 def signal_code(done: c.AttemptDone) -> int | None:
-    """The exit code that a shell has for an attempt that a signal ended, or its time limit; None for any other end."""
+    """The shell's exit code for an attempt that was killed by a signal or its time limit, and otherwise None."""
     if done.cause == "timeout":
         return TIME_LIMIT
     was_killed = done.cause in ("exit", *MEMORY) and (done.exit_code or 0) < 0
@@ -90,12 +90,12 @@ def signal_code(done: c.AttemptDone) -> int | None:
 
 
 def _of_signals(codes: str) -> str:
-    """The codes and ranges that begin above 128."""
+    """The codes and ranges that start above 128."""
     return ",".join(span for span in codes.split(",") if span and int(span.partition("-")[0]) > 128)
 
 
 def decide(done: c.AttemptDone, job: TriedJob, fitting: FittingNodes, *, ran_ms: int, alone: bool) -> c.AttemptDone:
-    """The end of an attempt, completed with whether the job is tried again."""
+    """Returns the attempt's result, with the decision whether to retry the job."""
     code = signal_code(done)
     if is_exit_code_of(_of_signals(job.no_retry), code):
         return _final(done, f"{code} is one of no_retry_exit_codes")
@@ -103,7 +103,7 @@ def decide(done: c.AttemptDone, job: TriedJob, fitting: FittingNodes, *, ran_ms:
     if done.cause in MEMORY and (ran_ms >= LONG_MS or got_further):
         return done
     if done.cause == "memory_limit":
-        return _final(done, "any node would hold it to the same limit: ask for more memory")
+        return _final(done, "the same limit would apply on any node: request more memory")
     lacks = missing(done, alone=alone)
     if not lacks or (done.cause == "exit" and is_exit_code_of(job.no_retry, done.exit_code)):
         return done
@@ -112,14 +112,14 @@ def decide(done: c.AttemptDone, job: TriedJob, fitting: FittingNodes, *, ran_ms:
     failed_on = {step.worker for step in job.steps if step.reason == f"{RETRY}{done.cause}" and step.worker}
     left = fitting.nodes - failed_on - {done.worker}
     if cause == c.SETUP_FAILED and failed_on - {done.worker}:
-        return _final(done, f"it failed so on two nodes: {', '.join(sorted(failed_on | {done.worker}))}")
+        return _final(done, f"it failed in the same way on two nodes: {', '.join(sorted(failed_on | {done.worker}))}")
     if len(left) >= fitting.at_once or not fitting.whole:
         return done
     tried = sorted(failed_on | {done.worker})
     if len(tried) == 1:
         return _final(done, f"it fits no other node than {tried[0]} now")
     named = ", ".join(tried[:MOST_NAMED]) + (" and others" if len(tried) > MOST_NAMED else "")
-    return _final(done, f"it failed so on every node that it fits: {named}")
+    return _final(done, f"it failed in the same way on every node that it fits: {named}")
 
 
 def _final(done: c.AttemptDone, why: str) -> c.AttemptDone:
@@ -131,7 +131,7 @@ def _got_further(saved: bytes | None, received: bytes | None) -> bool:
 
 
 async def decide_retries(dispatcher: DispatcherState, items: tuple[c.AttemptDone, ...]) -> tuple[c.AttemptDone, ...]:
-    """Completes these ends of attempts with whether their jobs are tried again."""
+    """Applies `decide` to these results."""
     failed = [done for done in items if not done.ok and done.retryable]
     ids = {done.id for done in failed if done.cause in MEMORY or signal_code(done) or missing(done)}
     if not ids:

@@ -1,10 +1,9 @@
-"""Prepares a large batch on the leader, so that its entry has only to store the parts of it.
+"""Prepares a large batch on the leader, so that applying its entry only has to store the parts.
 
-All reads and other writes wait while the apply thread deals with an entry. So the leader does the slow work before, a
-slice at a time: it looks up the jobs that the batch depends on and the holders of its unique keys, and cuts it into
-parts. Two things may change before the entry is applied. Another job may take a unique key: the entry names the holder
-of each, and does nothing if one has changed. And a job that the batch depends on could be deleted: the leader lets none
-be deleted meanwhile.
+Reads and writes wait while the apply thread processes an entry, so the leader does the slow work beforehand, in slices.
+It looks up the batch's dependencies and the holders of its unique keys, and splits it into parts. Two things could
+change before the entry is applied. Another job could take a unique key, so the entry names each holder and does nothing
+if one has changed. A dependency could be deleted, so the leader blocks deletions in the meantime.
 """
 
 from __future__ import annotations
@@ -22,15 +21,15 @@ from coordination.queue.parts import Made, cut, made_of, not_made, share_keys, w
 from coordination.reads.reader import QueueReader
 
 T = TypeVar("T")
-MOST_ITEMS = 500  # in an entry that deals with each by itself: the apply threads do nothing else meanwhile
-MOST_ENDS = 250  # of attempts, in one entry: each may release jobs that waited for it
-MOST_NAMED = 2_000  # dependencies of the jobs that one entry makes, about
-AGAIN = 10  # naming a list that earlier jobs have named costs so many times less
-LOOKED_UP = 1_000  # in one query: others wait behind it
+MOST_ITEMS = 500  # per entry, if each is processed separately, because an entry blocks the apply thread
+MOST_ENDS = 250  # results per entry; each may release dependent jobs
+MOST_NAMED = 2_000  # approximate number of dependencies per entry
+AGAIN = 10  # a dependency list that was already looked up is this many times cheaper
+LOOKED_UP = 1_000  # per query, because other queries wait
 
 
 class AskReader(Protocol):
-    """Puts a question to the queue's reader."""
+    """Runs a query on the queue's reader."""
 
     def __call__(self, question: Callable[[QueueReader], T]) -> Awaitable[T]: ...
 
@@ -60,7 +59,7 @@ def parts_of(jobs: Sequence[c.NewJob], lists: Sequence[c.Needs]) -> list[int]:
 
 
 async def laid_out(command: c.Submit, ask: AskReader) -> tuple[c.Lay, Made]:
-    """The entry of a batch, and what its caller is answered once it is applied."""
+    """Returns the entry for a batch, and the result for its caller."""
     holders: dict[str | None, str] = {}
     keys = list(dict.fromkeys(job.unique_key for job in command.jobs if job.unique_key is not None))
     for names in _slices(keys):
@@ -88,9 +87,9 @@ async def laid_out(command: c.Submit, ask: AskReader) -> tuple[c.Lay, Made]:
 def _choose(
     command: c.Submit, holders: Mapping[str | None, str], states: Mapping[str, str]
 ) -> tuple[dict[str, str], tuple[str, ...]]:
-    """The jobs that will not be made, each with the holder of its unique key, where jobs of the batch share keys. The
-    first with a key holds it, unless a broken dependency cancels that job at once. Such dependencies come second: the
-    choice is right as long as they are broken."""
+    """Resolves unique keys that jobs of the batch share. The first job with a key holds it, unless a broken dependency
+    cancels that job immediately. Returns the jobs to skip, each with the holder of its key, and those broken
+    dependencies. The choice is valid as long as they remain broken."""
     lists = {at: needs.ids for needs in command.lists for at in needs.jobs}
     holders, instead = dict(holders), dict[str, str]()
     cancelled: dict[str, str] = {}  # job -> the dependency outside the batch that is the reason
@@ -110,7 +109,7 @@ def _choose(
 
 
 async def _refusal(command: c.Submit, unknown: set[str], ask: AskReader) -> tuple[int, str, str] | None:
-    """Why the batch is refused, if it names `unknown` jobs: the first of them, and where it is named."""
+    """The rejection (status, message, field) for the first of the `unknown` dependencies, or None."""
     if not unknown:
         return None
     places = [(at, job.depends_on) for at, job in enumerate(command.jobs)]

@@ -1,12 +1,11 @@
-"""The dispatcher of the leader: takes submissions, places jobs on workers, keeps leases, records results.
+"""The leader's dispatcher, which accepts submissions, places jobs, keeps leases and records results.
 
-It decides which requests wait and which commands are proposed to the journal; `proposals` sends them. The rules of the
-queue are in `state_machine`, the choice of jobs is in `coordination.scheduling`, lost attempts are found by `leases`,
-and operators' orders are in `operator_orders`. One event loop owns it.
+It decides which requests wait and which commands `proposals` sends to the journal. The rules of the queue are in
+`state_machine`, placement is in `coordination.scheduling`, `leases` finds lost attempts, and operators' commands are in
+`operator_orders`.
 
-What it knows beyond the queue is in memory only: `begin_term` gives every attempt in progress a full lease, and
-`end_term` forgets everything. While this node does not lead, whatever would propose or place is refused with 503, and
-has certainly not been done.
+All state beyond the queue is in memory only. `begin_term` gives every attempt in progress a full lease, and `end_term`
+discards everything. On a follower, every call that would propose or place fails with 503 and has no effect.
 """
 
 from __future__ import annotations
@@ -57,24 +56,24 @@ from coordination.scheduling.scoring import RoomScoring
 
 T = TypeVar("T")
 
-LAY_TRIES = 3  # of a large batch, if its unique keys change hands meanwhile; then its entry does all the work
-TOGETHER = 2  # large entries in one write: the apply thread does nothing else between them
+LAY_TRIES = 3  # for a large batch whose unique keys keep changing; after that, its entry does all the work
+TOGETHER = 2  # large entries per write; the apply thread does nothing else between them
 FEW = 16  # pending jobs
 VALIDATE_SLICE = 100  # jobs validated between two turns of the event loop
 MAX_WORKERS = 10_000
-# A claimed job that its worker does not list is taken for lost after this share of a lease, or after this long.
+# A claimed job that its worker does not list counts as lost after this fraction of a lease, up to this limit.
 ARRIVAL_SHARE, LONGEST_ARRIVAL_MS = 1 / 6, 30_000
-GATHER_MS = 5_000  # into a term: by then the workers of a healthy cluster have asked for work
-KEEP_EVERY_MS = 60_000  # between two checkpoints of a running attempt in the journal
-UNMOVED_SLACK_MS = 60_000  # beyond its grace, for an attempt that was asked to make way
+GATHER_MS = 5_000  # by this time in a term, the workers of a healthy cluster have requested work
+KEEP_EVERY_MS = 60_000  # minimum interval between journaled checkpoints of an attempt
+UNMOVED_SLACK_MS = 60_000  # how long a preempted attempt may outlast its grace period
 LONGEST_ENDING_MS = 3_600_000 + ENDS_SLACK_MS  # a job may ask for an hour of grace
-NODES_FAULT = frozenset({"exit", "spawn_failed"})  # ends that may be the node's fault
-AWAY = "lease_lapsed"  # its attempt may go on once its worker is back: see `Dispatcher._resume`
+NODES_FAULT = frozenset({"exit", "spawn_failed"})  # failure causes that may be the node's fault
+AWAY = "lease_lapsed"  # the attempt may continue when its worker returns; see `Dispatcher._resume`
 LAPSES = frozenset({AWAY, "timeout", "never_started", "no_sign_of_life"})
 
 
 class ReadQueue(Protocol):
-    """Runs a question on the read-only connection."""
+    """Runs a query on the read-only connection."""
 
     def __call__(self, question: Callable[[QueueReader], T]) -> Future[T]: ...
 
@@ -87,8 +86,8 @@ class Beat(NamedTuple):
 
 
 class _Seen(NamedTuple):
-    """The lanes that had changed since `since`, with up to `limit` jobs of each; and jobs whose attempts earlier
-    leaders gave up, which may still be ending."""
+    """The lanes that changed after `since`, with up to `limit` jobs each, and the attempts that earlier leaders gave up
+    and that may still be exiting."""
 
     limit: int
     since: int
@@ -97,7 +96,7 @@ class _Seen(NamedTuple):
 
 
 class Dispatcher:
-    """See the module's docstring. All methods are called on the event loop's thread, but for `on_events`."""
+    """All methods except `on_events` are called on the event loop's thread."""
 
     def __init__(
         self,
@@ -121,22 +120,22 @@ class Dispatcher:
         self._max_unfinished = max_unfinished
         self._proposals = Proposals(journal, level=lambda: self.level(), translate=translate)  # noqa: PLW0108 - it is set later
         self.leads = False
-        self.claims = {"jobs": 0, "nothing": 0}  # answered since the start: with jobs, or without
+        self.claims = {"jobs": 0, "nothing": 0}  # claim responses since the start, with and without jobs
         self.jobs_handed_out = 0
         self._unsubscribe: Callable[[], None] = lambda: None
         self.address_of: Callable[[str], str] = lambda node: node  # where a node's processes can be reached
-        self.level: Callable[[], int] = lambda: c.LEVEL  # of entries that every voter reads, see `commands.LATER`
+        self.level: Callable[[], int] = lambda: c.LEVEL  # the entry format that all voters read; see `commands.LATER`
         self.voters_below: Callable[[int], Sequence[str]] = lambda level: ()  # those known to read a lower level
-        self.members: Callable[[], Iterable[str]] = lambda: ()  # nodes that may have asked nobody for work yet
+        self.members: Callable[[], Iterable[str]] = lambda: ()  # includes nodes that have not requested work yet
         self.on_waiting: Callable[[], None] = lambda: None  # called when a job starts to wait: see `wake_due`
         self.on_completed: Callable[[str], None] = lambda job: None
         self._steady_offset = clock.now_ms() - clock.mono_ms()
         self._began_at = clock.mono_ms()
         self._took_over_ms = 0  # the queue's time when the term began
         self._precedent: Precedent | None = None  # the job that was submitted last
-        self._answers: dict[Callable[..., Any], tuple[int, Any]] = {}  # see `ask_again`: as of which entry, and what
-        self._forgetting = asyncio.Lock()  # held while finished jobs are deleted, and while none may be
-        self._ended: set[AttemptId] = set()  # attempts that workers still list, though they are over for good
+        self._answers: dict[Callable[..., Any], tuple[int, Any]] = {}  # cache of `ask_again`: (entry index, result)
+        self._forgetting = asyncio.Lock()  # held to delete finished jobs, or to block their deletion
+        self._ended: set[AttemptId] = set()  # attempts that workers still list, but that cannot be resumed
         self._loop: asyncio.AbstractEventLoop | None = None
         self._policy, self._group_weights = policy, dict(group_weights or {})
         self.rounds = self._new_rounds()
@@ -144,7 +143,7 @@ class Dispatcher:
         self.files = FileHolders()
         self.maintenance = NodeMaintenance(self, clock)
         self.snapshots = SnapshotKeeper(self)
-        # These orders are given to the dispatcher, and carried out there.
+        # Operators' commands are exposed as methods of the dispatcher.
         orders = OperatorOrders(self, state, self._forgetting)
         self.release = orders.release
         self.release_in_progress = orders.release_in_progress
@@ -158,7 +157,7 @@ class Dispatcher:
         self.forget_machines = orders.forget_machines
 
     def _new_rounds(self) -> PlacementRounds:
-        """Placement as a term begins with it: without nodes, running attempts or past use."""
+        """The placement state for a new term, with no nodes, running attempts or past usage."""
         self._scoring = RoomScoring()
         floors = {name: kind.floor for name, kind in self.kinds.by_name.items() if kind.floor is not None}
         candidates = Candidates(self._scoring)
@@ -176,10 +175,10 @@ class Dispatcher:
         )
 
     async def _changed_lanes(self, limit: int, since: int) -> ChangedLanes:
-        """The lanes that have changed, read on the apply thread between batches.
+        """Reads the changed lanes, on the apply thread between batches.
 
-        In the first hour of a term it is also looked up which of their jobs an earlier leader has given up. Their
-        attempts may still be ending on workers; `rounds` leaves such jobs out.
+        In the first hour of a term, it also looks up which of their jobs an earlier leader gave up. Those attempts may
+        still be exiting on workers, so `rounds` skips the jobs.
         """
         ahead, self._ahead = self._ahead, None
         while True:
@@ -191,7 +190,7 @@ class Dispatcher:
             found = sum(map(self._still_ends, given_up))
             if not found:
                 return changed
-            limit += found  # as many jobs behind them are read instead
+            limit += found  # read further jobs in place of the skipped ones
 
     def _look(self, limit: int, since: int) -> _Seen:
         """Runs on the apply thread."""
@@ -206,7 +205,7 @@ class Dispatcher:
         return self.rounds.capacities
 
     def weigh_groups(self, weights: Mapping[str, float]) -> None:
-        """The weights of groups in fair share, until the next call or the next leader. Those of the settings stay."""
+        """Sets fair-share weights until the next call or leader change. Weights from the settings take precedence."""
         self.rounds.planner.shares.weights = {**weights, **self._group_weights}
 
     def nodes(self) -> Iterator[str]:
@@ -215,8 +214,7 @@ class Dispatcher:
         yield from self.members()
 
     async def begin_term(self) -> None:
-        """Begins to lead: restores the attempts in progress, each with a full lease from now, and subscribes to
-        events."""
+        """Starts leading: subscribes to events and gives every attempt in progress a full lease."""
         self.end_term()
         self._loop = asyncio.get_running_loop()
         self._steady_offset = self._clock.now_ms() - self._clock.mono_ms()
@@ -234,7 +232,7 @@ class Dispatcher:
         """Grants a full lease from now to an attempt that began before this term, or that was given up."""
         known = self.leases.by_job.get(row.job)
         if known is not None and not (row.gang and known.gang and known.attempt == row.attempt):
-            return  # an event that came meanwhile is newer
+            return  # an event that arrived in the meantime is newer
         now, job = self._clock.mono_ms(), json.loads(row.spec)
         grace_ms = _grace_ms(job)
         ran_ms = self.steady_ms() - row.started_ms if row.started_ms is not None else 0
@@ -260,7 +258,7 @@ class Dispatcher:
         self.rounds.restore(row, self.steady_ms(), grace_ms)
 
     def end_term(self) -> None:
-        """Stops leading, if this node did: forgets whatever is not in the queue."""
+        """Stops leading, and discards all state that is not in the queue."""
         self.leads = False
         self._ended.clear()
         self._unsubscribe()
@@ -272,25 +270,24 @@ class Dispatcher:
         self.maintenance.end_term()
 
     def led_for_seconds(self) -> float:
-        """For how long this node has led, without a break; 0 if it does not."""
+        """How long this node has been leader continuously, or 0 on a follower."""
         return (self._clock.mono_ms() - self._began_at) / 1000 if self.leads else 0.0
 
     def knows_all_workers(self, worked: Iterable[str]) -> bool:
-        """Whether every worker that could take jobs has asked this leader for some. `worked`: those that had jobs
-        before."""
+        """Whether every available worker has requested work from this leader. `worked` are the previous workers."""
         led = self.led_for_seconds() * 1000
         return led >= self.leases.lease_ms or (led >= GATHER_MS and self.capacities.keys() >= set(worked))
 
     def check_leads(self) -> None:
         """Raises Refused (503) unless this node leads and `begin_term` is done."""
         if not self.leads:
-            raise Refused(503, "this node does not lead; nothing was done")
+            raise Refused(503, "this node is not the leader; nothing was done")
 
     # -- the journal -------------------------------------------------------------------------------------------
 
     async def propose(self, command: Command) -> Any:
-        """Journals a command and returns the state machine's result. Raises Refused if that is the result, or if
-        nothing was done, and OutcomeUnknown if no result came in time."""
+        """Journals a command and returns the state machine's result. Raises Refused if it was rejected or not proposed,
+        and OutcomeUnknown on a timeout."""
         (sent,) = await self._send_together([command])
         return await self._proposals.answer(sent)
 
@@ -306,8 +303,8 @@ class Dispatcher:
         return await asyncio.wrap_future(self._read(question))
 
     async def ask_again(self, question: Callable[[QueueReader], T]) -> T:
-        """As `ask`, for a question that is put every second and depends on nothing but the queue. While no entry is
-        applied the last answer is given, and no thread is woken."""
+        """Like `ask`, but cached until the next entry is applied. For frequent queries that depend only on the
+        queue."""
         index, last = self._state.applied_index, self._answers.get(question)
         if last is None or last[0] != index:
             last = self._answers[question] = (index, await self.ask(question))
@@ -320,9 +317,8 @@ class Dispatcher:
         return self._clock.mono_ms()
 
     def steady_ms(self) -> int:
-        """Unix milliseconds as they were when the term began, carried on by the monotonic clock. How long an attempt
-        has run is measured with it: a machine that boots three hours slow and is then corrected must not end every job
-        that has a timeout."""
+        """Unix milliseconds at the start of the term, advanced by the monotonic clock. Run times are measured with it,
+        so that a correction of the system clock does not time out running jobs."""
         return self._clock.mono_ms() + self._steady_offset
 
     # -- submissions -------------------------------------------------------------------------------------------
@@ -340,7 +336,7 @@ class Dispatcher:
         """Validates and queues jobs, all or none: ``{"ids", "created"}``. Raises InvalidInput or Refused."""
         self.check_leads()
         if self.disk_low:
-            raise Refused(507, "the disk is nearly full; submits wait, running work goes on")
+            raise Refused(507, "the disk is nearly full: submissions are rejected, but running jobs continue")
         submission = Submission(self.kinds, self._clock.now_ms(), batch=batch, env=env, nodes=self.nodes(), user=user)
         submission.follow(self._precedent)
         n = 0
@@ -360,7 +356,9 @@ class Dispatcher:
         if level < c.LEVEL:
             older_voters.check_jobs(jobs, level, self.voters_below)
         if not bounded and any(":" in dep for job in jobs for dep in job.depends_on):
-            raise Refused(503, "a voter of an earlier version knows no :ended and :failed; upgrade it first")
+            raise Refused(
+                503, "a voter runs an earlier version that does not support :ended and :failed; upgrade it first"
+            )
         unfinished = self._state.unfinished_total + self._state.array_backlog
         if unfinished + sum(parse(job.array).size if job.array else 1 for job in jobs) > self._max_unfinished:
             raise Refused(429, f"the queue holds {unfinished} unfinished jobs; try again later")
@@ -371,7 +369,7 @@ class Dispatcher:
         try:
             await self._finish_batches()
         except Refused as refused:  # the next leader has the jobs, and creates them
-            raise OutcomeUnknown("its jobs are still being made; ask again with the same key") from refused
+            raise OutcomeUnknown("the jobs are still being created; retry with the same idempotency key") from refused
         return result
 
     def report_files(self, report: FilesReport) -> bool:
@@ -381,8 +379,7 @@ class Dispatcher:
         return taken
 
     async def versions_of(self, submission: Submission) -> dict[str, Version]:
-        """The versions of files that these jobs name as inputs, by name. Raises InvalidInput for one that there is
-        not."""
+        """Resolves the named files that these jobs use as inputs. Raises InvalidInput for an unknown name."""
         named = submission.named_files
         if not named:
             return {}
@@ -432,15 +429,14 @@ class Dispatcher:
         upto = parts.laid
         while parts.made < upto:
             await self.propose(c.Wake(self._clock.now_ms(), 0))
-            if parts is not self._state.parts:  # state.db was read anew, after a write that found no room on the disk
+            if parts is not self._state.parts:  # state.db was reloaded after a write failed on a full disk
                 parts = self._state.parts
                 upto = parts.laid
 
     # -- claims ------------------------------------------------------------------------------------------------
 
     def update_capacity(self, capacity: WorkerCapacity) -> None:
-        """Takes the capacity that a worker reports; its parked claim is looked at again. Raises Refused (429) for one
-        worker too many."""
+        """Records a worker's capacity and reconsiders its parked claim. Raises Refused (429) beyond MAX_WORKERS."""
         self.check_leads()
         worker = capacity.free.node
         if worker not in self.capacities and len(self.capacities) >= MAX_WORKERS:
@@ -451,11 +447,11 @@ class Dispatcher:
     async def claim(
         self, worker: str, *, wait_seconds: float, gone: Callable[[], bool] = lambda: False
     ) -> tuple[list[dict[str, Any]], list[Notice]]:
-        """Returns jobs for the capacity that a worker has reported, and the attempts it must end; waits up to
-        `wait_seconds` until there is either. One claim a worker at a time: before the next one it reports its capacity
-        with these jobs.
+        """Waits up to `wait_seconds` for jobs that fit a worker's reported capacity, or for attempts that it must stop.
+        A worker has one claim at a time, and reports its new capacity before the next.
 
-        `gone` says whether the worker has hung up: what was claimed for it meanwhile is released at once.
+        `gone` returns whether the worker has disconnected. Jobs claimed for it in the meantime are released
+        immediately.
         """
         until = self._clock.mono_ms() + int(wait_seconds * 1000)
         excluded = self.rounds.unschedulable.get(worker)
@@ -465,7 +461,7 @@ class Dispatcher:
                 return [], []  # before anything is placed: an attempt that no worker received would stay in the history
             self._note_contact(worker)
             notices = self.leases.take_notices(worker, now := self._clock.mono_ms())
-            # Notices cannot wait until there is work. What work there is now is sent along.
+            # Notices must not wait for work, so only jobs that are available now are sent with them.
             jobs = await self.rounds.wait(worker, now if notices else until, gone)
             if jobs and gone():
                 await self.release_in_progress([job["id"] for job in jobs], HUNG_UP)
@@ -483,19 +479,18 @@ class Dispatcher:
                 return jobs, notices
 
     def _complete_gang(self, job: dict[str, Any]) -> None:
-        """Adds where the members of a gang meet: the address of each, rank 0 first, as far as they are known."""
+        """Adds the addresses of a gang's members, in rank order."""
         gang = job.get("gang")
         if gang is not None:
             gang["addresses"] = [self.address_of(member) for member in gang["members"]]
             gang["master_addr"] = gang["addresses"][0]
 
     def wake_parked(self) -> None:
-        """Answers every parked claim, so that its worker claims again."""
+        """Responds to every parked claim, so that its worker claims again."""
         self.rounds.nudge_all()
 
     def _note_contact(self, worker: str) -> None:
-        """A worker has sent a request. Raises Refused (429) for one worker too many: callers can make up any number of
-        names."""
+        """Records a worker's request. Raises Refused (429) beyond MAX_WORKERS, because clients can invent names."""
         if worker not in self.leases.seen_at and len(self.leases.seen_at) >= MAX_WORKERS:
             raise Refused(429, f"{MAX_WORKERS} workers are known already; clear the inactive ones", field="worker")
         self.leases.note_contact(worker, self._clock.mono_ms(), self._clock.now_ms())
@@ -505,17 +500,16 @@ class Dispatcher:
     async def heartbeat(
         self, worker: str, beats: list[Beat], *, first: bool, whole: bool = False, moving: Collection[AttemptId] = ()
     ) -> tuple[list[AttemptId], list[AttemptId]]:
-        """Renews leases and records starts; returns the attempts that the worker kills: (stale, cancelled).
+        """Renews leases and records starts. Returns the attempts that the worker must kill, as (stale, cancelled).
 
-        `first` marks a worker's first heartbeat after a start, which lists all attempts it has. Any other attempt in
-        its name is lost: see `_end_forgotten`.
+        `first` marks the first heartbeat after the worker started, which lists all its attempts. Any other attempt
+        assigned to it is lost (see `_end_forgotten`).
 
-        `whole` says that this heartbeat, though not the first, lists all attempts that the worker has. One that was
-        given to it a while ago, has not started and is not listed was lost with the response to its claim, say because
-        the leader changed. It is released too, rather than wait for its lease to run out. Should the response arrive
-        after all, its attempt is stale.
+        `whole` marks a later heartbeat that also lists all attempts. If an attempt was assigned a while ago, has not
+        started and is not listed, the claim's response was lost, for example in a change of leader. The attempt is
+        released without waiting for its lease to expire, and is stale if the response arrives after all.
 
-        `moving`: the attempts whose files are on their way (`Lease.moves_files`).
+        `moving` are the attempts that are transferring files (`Lease.moves_files`).
         """
         self.check_leads()
         now = self._clock.mono_ms()
@@ -534,14 +528,13 @@ class Dispatcher:
         stale = [attempt for attempt in stale if attempt not in resumed]
         for part in entry_slices(began):
             await self.propose(c.Begin(self._clock.now_ms(), worker, part))
-            for item in part:  # of a gang only the first start is an event
+            for item in part:  # only the first start in a gang produces an event
                 member = self.leases.of(worker, item.id)
                 if member is not None and member.gang and member.attempt == item.attempt:
                     member.started_ms = self.steady_ms()
         if first:
             await self.maintenance.is_back(worker)
-            # Claims from before its restart come before this entry in the journal: once it is applied, they have their
-            # leases.
+            # An empty entry acts as a barrier: once it is applied, all claims from before the restart have leases.
             await self.propose(c.Begin(self._clock.now_ms(), worker, ()))
             listed = {AttemptId(beat.activity.job, beat.activity.attempt) for beat in beats}
             leases = self.leases.by_worker.get(worker, {})
@@ -560,14 +553,14 @@ class Dispatcher:
         return stale, cancelled
 
     def end_unlisted(self, worker: str, beats: list[Beat]) -> None:
-        """A worker has no other attempts than these: any other that it was to end has ended."""
+        """Stops waiting for the exit of any attempt that the worker's complete heartbeat does not list."""
         if self.rounds.endings:
             listed = {AttemptId(beat.activity.job, beat.activity.attempt) for beat in beats}
             self._wake_if(self.rounds.endings.end_unlisted(worker, listed))
 
     async def _end_forgotten(self, leases: list[Lease]) -> None:
-        """Ends attempts that their worker does not list after a restart. Those that never started are released,
-        unspent. The others have failed: the worker has lost its records, with its disk or in a power cut."""
+        """Ends the attempts that a restarted worker does not list. Those that never started are released without
+        counting. The others fail, because the worker lost its records with its disk or in a power cut."""
         reason = "its worker restarted without it"
         if unstarted := [lease.job for lease in leases if lease.started_ms is None]:
             await self.release_in_progress(unstarted, reason)
@@ -595,8 +588,8 @@ class Dispatcher:
         return returning
 
     async def _resume(self, worker: str, attempts: Mapping[AttemptId, int]) -> set[AttemptId]:
-        """Resumes attempts that were given up while their worker was silent, if nothing else has begun in their place.
-        `attempts` has the start time of each (0: not started). Returns those that were resumed."""
+        """Resumes attempts that were given up while their worker was silent, unless a new attempt has started.
+        `attempts` maps each to its start time (0 if not started). Returns those that were resumed."""
         if not attempts or (level := self.level()) < 2:
             return set()
         returning = tuple(
@@ -621,15 +614,17 @@ class Dispatcher:
         """Journals checkpoints of running attempts. Raises Refused (503) while a voter runs a build that cannot read
         them."""
         if self.level() < c.LATER["Began"]["checkpoint"]:
-            raise Refused(503, "a voter of an earlier build cannot keep checkpoints of running jobs; nothing was done")
+            raise Refused(
+                503, "a voter runs an earlier version that cannot store running checkpoints; nothing was done"
+            )
         if any(item.saved is not None for item in saved) and self.level() < c.FILES:
-            raise Refused(503, "a voter of an earlier build knows no checkpoints with files; nothing was done")
+            raise Refused(503, "a voter runs an earlier version that cannot store checkpoint files; nothing was done")
         _check_trees(saved)
         await self.propose(c.Begin(self._clock.now_ms(), worker, saved))
 
     async def keep_some(self, worker: str, saved: list[c.Began]) -> None:
-        """As `keep`, for a worker that sends the checkpoints of its jobs with every heartbeat: journals those that are
-        new, of each job about once a minute. What is left out now comes again."""
+        """Like `keep`, for a worker that sends checkpoints with every heartbeat. Journals new ones at most once a
+        minute per job. Skipped checkpoints arrive again with a later heartbeat."""
         now, new = self._clock.mono_ms(), []
         for item in saved:
             lease = self.leases.of(worker, item.id)
@@ -651,8 +646,7 @@ class Dispatcher:
         return lease is not None and lease.attempt == beat.activity.attempt and lease.started_ms is None
 
     async def describe(self, keys: list[tuple[str, int]]) -> dict[tuple[str, int], dict[str, Any]]:
-        """The attempts of a worker that has restarted, as they were sent to it when it claimed them. Those that are no
-        longer the newest of their job are left out."""
+        """The claim responses of a restarted worker's attempts. Superseded attempts are omitted."""
         self.check_leads()
 
         def read(reader: QueueReader) -> list[dict[str, Any] | None]:
@@ -666,10 +660,11 @@ class Dispatcher:
         return found
 
     async def finish(self, items: tuple[c.AttemptDone, ...]) -> list[Refused | None]:
-        """Records the ends of attempts; returns for each None, or why it was refused (a stale attempt: 409).
+        """Records the results of attempts. Returns None for each, or its rejection (409 for a stale attempt).
 
         While a voter cannot read results with files, only the others are recorded, and OutcomeUnknown is raised. The
-        worker then keeps all of them and reports them again."""
+        worker then keeps all of them and reports them again.
+        """
         self.check_leads()
         _check_trees(items)
         if self.level() < c.FILES and (held := [item for item in items if older_voters.has_files(item)]):
@@ -734,12 +729,12 @@ class Dispatcher:
             self._wake_if(any(ended))
         for item, refusal in zip(items, refusals, strict=True) if self.leases.gangs else ():
             if item.ok and refusal is None:
-                self.leases.drop_member(item.id, item.attempt, item.worker)  # of a gang: the others go on
+                self.leases.drop_member(item.id, item.attempt, item.worker)  # the other members of the gang continue
 
-    # -- leases that run out, and jobs whose time comes ----------------------------------------------------------
+    # -- expired leases and due jobs -----------------------------------------------------------------------------------
 
     async def expire(self, verdicts: list[Verdict]) -> int:
-        """Gives attempts up: each is spent, and its job goes back or fails. See `commands.Expire` for
+        """Gives up attempts. Each counts as a failure, and its job is retried or fails. See `commands.Expire` for
         attempts without a reported start."""
         items = tuple(map(_lapse, verdicts))
         for item in items:
@@ -749,8 +744,8 @@ class Dispatcher:
         for part in entry_slices(items):
             n += await self.propose(c.Expire(self._clock.now_ms(), part))
         for verdict in verdicts:
-            # Whatever the result, this attempt is over. One that had ended before makes no event, and would otherwise
-            # be given up again and again.
+            # Drop the lease regardless of the result. An attempt that had already finished produces no event, and would
+            # otherwise expire repeatedly.
             known = self.leases.by_job.get(verdict.lease.job)
             if known is not None and known.attempt == verdict.lease.attempt:
                 self.leases.drop(verdict.lease.job, tell=verdict.cause != AWAY or known.started_ms is None)
@@ -758,7 +753,7 @@ class Dispatcher:
 
     @property
     def array_backlog(self) -> int:
-        """Members of arrays that are still to be made, by this node's copy."""
+        """The number of array members that have not been created yet, according to the local queue."""
         return self._state.array_backlog
 
     @property
@@ -767,7 +762,7 @@ class Dispatcher:
         return self.leads and (self._state.waiting_total > 0 or self._state.is_behind)
 
     async def wake_due(self, limit: int = 1_000) -> int:
-        """Makes waiting jobs pending whose time has come, and creates members of arrays that entries have left over."""
+        """Makes due jobs pending, and creates the array members that earlier entries deferred."""
         while self._state.is_behind:
             await self.propose(c.Wake(self._clock.now_ms(), limit))
         if not self._state.waiting_total:
@@ -785,10 +780,10 @@ class Dispatcher:
     def why_pending(
         self, record: Mapping[str, Any], ahead: int | None = None, cache: dict[str, list[Any]] | None = None
     ) -> str:
-        """Explains in words and numbers why a pending job has not been placed. `ahead`: how many pending jobs come
-        before it. `cache` keeps, from one job of a page to the next, what was found out about all nodes."""
+        """Explains why a pending job has not been placed. `ahead` is the number of pending jobs before it. `cache`
+        shares the results of node scans between the jobs of a page."""
         if not self.leads:
-            return "placement is the leader's business; nobody is known to lead now"
+            return "no leader is known, and only the leader places jobs"
         if ending := self.rounds.endings.workers(record["number"]):
             return f"its last attempt is still ending on {', '.join(ending)}"
         planner = self.rounds.planner
@@ -804,7 +799,7 @@ class Dispatcher:
         return reasons.why(record, ahead, {} if cache is None else cache)
 
     def _absent(self) -> Iterator[AbsentNode]:
-        """The known nodes on which placement does not count at the moment."""
+        """The known nodes that are currently excluded from placement."""
         for name in sorted(set(self.nodes())):
             present, capacity = self._is_present(name), self.capacities.get(name)
             if not present or name not in self.rounds.planner.candidates.nodes:
@@ -813,11 +808,11 @@ class Dispatcher:
                 yield AbsentNode(name, total, silent_ms, self.maintenance.marks.get(name))
 
     def _is_present(self, worker: str) -> bool:
-        """Whether a worker waits for work now, or was heard of within a lease."""
+        """Whether a worker has a parked claim or has made contact within a lease period."""
         return not self._is_silent(worker) or self.rounds.parked(worker)
 
     def last_heard_at(self, worker: str) -> int:
-        """When a worker was last heard of, in monotonic ms; if never in this term, when the term began."""
+        """The time of a worker's last contact in monotonic ms, or the start of the term if there was none."""
         return self.leases.seen_at.get(worker, self._began_at)
 
     def _is_gone(self, worker: str) -> bool:
@@ -831,14 +826,13 @@ class Dispatcher:
     # -- nodes -------------------------------------------------------------------------------------------------
 
     async def leave(self, worker: str, seconds: float) -> None:
-        """Drains a worker whose machine will be taken away: what still runs there after `seconds` is asked to make way.
-        The drain ends when the worker comes back; what operators have ordered for its node stays."""
+        """Drains a worker whose machine is being reclaimed, and preempts its remaining jobs after `seconds`. The drain
+        is lifted when the worker returns. Marks set by operators are not affected."""
         await self.maintenance.leave(worker, seconds)
         await self.tick()
 
     async def tick(self) -> None:
-        """The periodic work, about once a second: silent nodes are no longer counted on, attempts that must make way
-        are asked to, and every lane is looked at again."""
+        """Runs about once a second: drops silent nodes, preempts on overdue drains and reconsiders every lane."""
         if not self.leads:
             return
         now = self._clock.mono_ms()
@@ -872,9 +866,9 @@ class Dispatcher:
     # -- events of the queue -----------------------------------------------------------------------------------
 
     def on_events(self, batch: list[tuple[int, Event]]) -> None:
-        """Called on the apply thread, before the commands that caused the events are answered."""
+        """Called on the apply thread, before the commands that caused the events return."""
         if self._loop is not None and not self._loop.is_closed():
-            # With few jobs and idle workers, the round that follows would have to wait for this thread.
+            # With few jobs and idle workers, read ahead, so that the next round need not wait for this thread.
             ahead = self._look(*wanted) if self._state.pending_total <= FEW and (wanted := self.rounds.wanted) else None
             self._loop.call_soon_threadsafe(self._note, batch, ahead)
 
@@ -917,8 +911,8 @@ class Dispatcher:
             self.rounds.nudge(worker)
 
     def _give_up(self, job: str, *, tell: bool) -> None:
-        """The attempt is over for the queue. `tell`: its workers must still end it, and no other attempt begins before
-        they have, as long as they have grace. Those whose grace is over, or that are gone, are not waited for."""
+        """Drops an attempt that the queue considers finished. With `tell`, its workers must still stop it, and the
+        job's next attempt waits until they have, their grace period expires, or they are gone."""
         now = self._clock.mono_ms()
         for lease in self.leases.members(job) if tell else ():
             asked = lease.preempted_at if lease.preempt_reason is not None else now
@@ -933,7 +927,8 @@ class Dispatcher:
         self.leases.drop(job, tell=tell)
 
     def _still_ends(self, gone: GivenUp) -> bool:
-        """Whether an attempt that an earlier leader gave up may still be ending, and this is news."""
+        """Registers an attempt that an earlier leader gave up, if it may still be exiting. Returns whether it is
+        new."""
         until = gone.at_ms + _grace_ms(json.loads(gone.spec)) + ENDS_SLACK_MS - self._steady_offset
         ending = Ending(gone.job, gone.attempt, gone.worker)
         return self._clock.mono_ms() < until and self.rounds.endings.add(gone.seq, ending, until)
@@ -979,12 +974,12 @@ def _lapse(verdict: Verdict) -> c.Lapse:
 
 
 def _may_be_the_nodes_fault(cause: str) -> bool:
-    """Whether a node may be to blame for a failure: not if the author has said that this exit code is the job's own."""
+    """Whether a node may be to blame for a failure. An exit code in `no_retry_exit_codes` is the job's fault."""
     return cause.partition(":")[0] in NODES_FAULT and not cause.endswith("is not retried")
 
 
 def _check_trees(items: Iterable[c.Began | c.AttemptDone]) -> None:
-    """Refuses a description of files that voters could not apply. Raises Refused (422)."""
+    """Raises Refused (422) for a description of files that voters could not apply."""
     for item in items:
         try:
             if item.saved is not None:
@@ -996,7 +991,7 @@ def _check_trees(items: Iterable[c.Began | c.AttemptDone]) -> None:
 
 
 def _grace_ms(job: Mapping[str, Any]) -> int:
-    """How long a job may take to end once it is asked to."""
+    """A job's grace period in milliseconds."""
     return round(float(job.get("grace_seconds", DEFAULTS["grace_seconds"])) * 1000)
 
 

@@ -1,9 +1,8 @@
-"""Attempts that were given up and are still ending on their workers: within their grace they may save what they did.
+"""Attempts that were given up but are still in their grace period on a worker. Pure, in monotonic milliseconds.
 
-Until they have ended, no other attempt of the same job begins. Two at once would write to the same files, and what the
-older one saves would come too late for the newer. This is in the leader's memory only, as `leases` are: a new leader
-reads in the queue what earlier ones gave up, when the turn of such a job comes. There is no I/O here, and times are
-arguments: monotonic milliseconds.
+The next attempt of the job waits until they have exited. Otherwise both would write to the same files, and the older
+attempt's checkpoint would arrive too late. Like `leases`, this state is in the leader's memory only. A new leader looks
+up abandoned attempts in the queue when their job is next in line.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from coordination.leader.leases import AttemptId
 
 
 class Ending(NamedTuple):
-    """One process that is being ended; of a gang there are several."""
+    """A process that is being stopped. A gang has several."""
 
     job: str
     attempt: int
@@ -24,27 +23,26 @@ class Ending(NamedTuple):
 
 
 class Endings:
-    """The processes that are being ended, by the number of their job, by which placement knows it."""
+    """The processes that are being stopped, by the number that identifies their job in placement."""
 
     def __init__(self) -> None:
-        self._by_seq: defaultdict[int, dict[Ending, int]] = defaultdict(dict)  # of each process, until when it has time
+        self._by_seq: defaultdict[int, dict[Ending, int]] = defaultdict(dict)  # process -> deadline
         self._seqs: dict[Ending, int] = {}
-        self._known: dict[Ending, int] = {}  # the same times, also of those that ended before
+        self._known: dict[Ending, int] = {}  # the same deadlines, including processes that have exited
 
     def __len__(self) -> int:
-        """How many jobs wait for their last attempt to end."""
+        """The number of jobs that wait for their last attempt to exit."""
         return len(self._by_seq)
 
     def __contains__(self, seq: object) -> bool:
         return seq in self._by_seq
 
     def workers(self, seq: int) -> list[str]:
-        """On which this job's last attempt is still ending."""
+        """The workers on which the job's last attempt is still exiting."""
         return sorted(ending.worker for ending in self._by_seq.get(seq, ()))
 
     def add(self, seq: int, ending: Ending, until: int) -> bool:
-        """Notes that a process is being ended. Returns False if that was known: one that has ended is not waited for
-        again."""
+        """Records that a process is being stopped. Returns False if it is already known, even if it has exited."""
         if ending in self._known:
             return False
         self._known[ending] = self._by_seq[seq][ending] = until
@@ -57,7 +55,7 @@ class Endings:
             self._known[ending] = self._by_seq[seq][ending] = max(until, self._by_seq[seq][ending])
 
     def ended(self, ending: Ending) -> bool:
-        """A process has ended. Returns whether its job need not wait any more."""
+        """Records a process's exit. Returns whether its job is now unblocked."""
         seq = self._seqs.pop(ending, None)
         if seq is None:
             return False
@@ -67,14 +65,13 @@ class Endings:
         return seq not in self._by_seq
 
     def end_unlisted(self, worker: str, listed: Collection[AttemptId]) -> bool:
-        """A worker has listed all attempts that it has: the others have ended. Returns whether any job need not wait
-        any more."""
+        """Records the exit of all attempts that the worker does not list. Returns whether any job is unblocked."""
         return self._all_ended(
             [e for e in self._seqs if e.worker == worker and AttemptId(e.job, e.attempt) not in listed]
         )
 
     def tidy(self, now: int, is_silent: Callable[[str], bool]) -> bool:
-        """Drops what has had its grace, or whose worker is gone. Returns whether any job need not wait any more."""
+        """Drops processes whose deadline has passed or whose worker is gone. Returns whether any job is unblocked."""
         self._known = {ending: until for ending, until in self._known.items() if now < until}
         return self._all_ended(
             [e for e, seq in self._seqs.items() if now >= self._by_seq[seq][e] or is_silent(e.worker)]

@@ -1,7 +1,7 @@
-"""Which node has which trees of files, as the nodes report it. In the leader's memory only: a new leader is told anew.
+"""Tracks which nodes have which file trees, from their reports. In memory only: nodes report again to a new leader.
 
-What a dead node had is remembered, for it may come back with it, and is not counted meanwhile.
-`p2p.loops.file_copies` records here which trees are missing, and which have more copies than they need.
+A dead node's trees are remembered in case it returns, but they do not count as copies. `p2p.loops.file_copies` records
+here which trees are missing and which have surplus copies.
 """
 
 from __future__ import annotations
@@ -17,10 +17,12 @@ ARCHIVE = "(archive)"  # listed among the holders of a tree that is in the archi
 
 
 class FilesReport(NamedTuple):
-    """What has changed on a node since its report before this one. `life` is one run of its process, and `number`
-    counts its reports. With `whole`, `gained` is all that it has, or the beginning of that if there is `more`: nothing
-    counts before the last report of it has come. `free_bytes` is the node's free space for files.
-    `lacking_bytes` is how much more it needs than it can free itself, if it has measured that since its last report."""
+    """The changes on a node since its previous report. `life` identifies a run of its process, and `number` counts its
+    reports. With `whole`, `gained` is a full list, which takes effect once a report without `more` completes it.
+
+    `free_bytes` is the node's free space for files. `lacking_bytes` is how much more it needs than it can free itself,
+    if it has measured that since its last report.
+    """
 
     node: str
     life: str
@@ -34,19 +36,19 @@ class FilesReport(NamedTuple):
 
 
 class FileHolders:
-    """By the roots of trees."""
+    """Trees are identified by their root hash."""
 
     def __init__(self) -> None:
         self._newest: dict[str, tuple[str, int]] = {}  # node -> life and number of its newest report
         self._by_root: defaultdict[str, set[str]] = defaultdict(set)  # node ids
         self._by_node: defaultdict[str, set[str]] = defaultdict(set)
-        self._beginnings: dict[str, set[str]] = {}  # of all that a node has, while there is more to come
+        self._beginnings: dict[str, set[str]] = {}  # full lists that have only partly arrived
         self._away: frozenset[str] = frozenset()
         self._safe: Mapping[str, bool] = {}
         self.free_bytes: dict[str, int] = {}  # for files, by node
         self.lacking_bytes: dict[str, int] = {}  # by node; see `file_expiry`
         self.missing: Mapping[str, Absence] = {}  # needed trees that no live node had in the last survey
-        self.surplus: Mapping[str, int] = {}  # trees that had more copies than this number, which they need
+        self.surplus: Mapping[str, int] = {}  # required number of copies, for trees that had more
         self.short: Set[str] = frozenset()  # trees that had too few copies
         self.is_surveyed = False
         self.on_missing: Callable[[], None] = lambda: None  # called when `missing` has changed
@@ -54,9 +56,9 @@ class FileHolders:
         self.awaits_archive = False  # there is an archive, and this leader has not read it yet
 
     def report(self, report: FilesReport) -> bool:
-        """Takes a report. False: one before it is missing, and the node has to send all that it has."""
+        """Applies a report. Returns False if an earlier one is missing, so that the node must send a full list."""
         if not report.whole and self._newest.get(report.node) != (report.life, report.number - 1):
-            return self._newest.get(report.node) == (report.life, report.number)  # it came twice
+            return self._newest.get(report.node) == (report.life, report.number)  # a duplicate
         self._newest[report.node] = (report.life, report.number)
         if report.free_bytes is not None:
             self.free_bytes[report.node] = report.free_bytes
@@ -78,7 +80,7 @@ class FileHolders:
         return True
 
     def forget(self, node: str) -> None:
-        """The node is gone for good."""
+        """Forgets a node that is permanently gone."""
         self._newest.pop(node, None)
         self._beginnings.pop(node, None)
         self.free_bytes.pop(node, None)
@@ -94,11 +96,11 @@ class FileHolders:
             self._by_node.get(node, set()).discard(root)
 
     def note_away(self, nodes: Collection[str]) -> None:
-        """These nodes are dead now, and all others are not."""
+        """Sets which nodes are dead."""
         self._away = frozenset(nodes)
 
     def note_safe(self, nodes: Mapping[str, bool]) -> None:
-        """These nodes are alive and staying. The value says whether a node is marked as spot."""
+        """Sets which nodes are alive and not leaving. The value is whether the node is a spot instance."""
         self._safe = nodes
 
     def note_survey(self, missing: Mapping[str, Absence], short: Set[str], surplus: Mapping[str, int]) -> None:
@@ -125,16 +127,16 @@ class FileHolders:
         return len(ahead) >= self.surplus[root]
 
     def holders(self, root: str) -> Set[str]:
-        """The nodes that have it, without those that are dead, and `ARCHIVE` if it is archived."""
+        """The live nodes that have the tree, plus `ARCHIVE` if it is archived."""
         nodes = self.ever_had(root) - self._away
         return nodes | {ARCHIVE} if root in self.archived else nodes
 
     def ever_had(self, root: str) -> Set[str]:
-        """The nodes that have it, and the dead ones that had it when they died."""
+        """The nodes that have the tree, including dead ones."""
         return self._by_root.get(root, frozenset())
 
     def note_copy(self, root: str, node: str) -> None:
-        """The node has just taken it; its report says so too, a moment later."""
+        """Records a new copy ahead of the node's own report."""
         if node in self._by_node:
             self._by_root[root].add(node)
             self._by_node[node].add(root)
@@ -148,5 +150,5 @@ class FileHolders:
         return len(self._by_node.get(node, ()))
 
     def counts(self) -> dict[str, int]:
-        """How many trees each node has that has reported to this leader."""
+        """The number of trees on each node that has reported to this leader."""
         return {node: len(roots) for node, roots in self._by_node.items()}

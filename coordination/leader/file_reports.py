@@ -1,4 +1,4 @@
-"""Combines what the leader knows about copies (`file_holders`) with whom the trees belong to (`queue.file_owners`)."""
+"""Combines the locations of trees (`file_holders`) with their owners (`coordination.reads.file_owners`)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from coordination.reads.file_owners import INPUTS, LOGS, NAME, OUTPUTS, SCHEDULE
 from coordination.reads.reader import QueueReader
 
 T = TypeVar("T")
-REPORTED_MS = 10_000  # a node has reported its copy of a log so long after the job has finished
+REPORTED_MS = 10_000  # a node has reported its copy of a log within this time after the job finished
 
 
 class Leader(Protocol):
@@ -49,7 +49,7 @@ def _missing(holders: FileHolders, owners: Iterable[Owner]) -> list[MissingFiles
 
 
 async def all_missing(leader: Leader) -> list[MissingFiles]:
-    """Everything that was missing in the last survey, is still missing, and still belongs to something."""
+    """The trees that were missing in the last survey, are still missing, and still have an owner."""
     roots = list(leader.files.missing)
     return _missing(leader.files, await leader.ask(lambda reader: reader.files.owners.of_trees(roots)) if roots else ())
 

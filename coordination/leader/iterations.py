@@ -1,18 +1,18 @@
-"""What comes next in a training loop. Pure.
+"""Decides the next step of a training loop. Pure.
 
-The queue has all that there is to know of a loop, so any leader can go on with it:
+All of a loop's state is in the queue, so any leader can continue it:
 
-- the newest version of the files ``loops/NAME`` is its state, and the tags of that version say how far it is;
-- the newest job of the group ``loops/NAME`` whose unique key ends with ``/last`` says what was submitted last, and from
-  which state that began.
+- The newest version of the named files ``loops/NAME`` is its state, and that version's tags record its progress.
+- The newest job in the group ``loops/NAME`` whose unique key ends with ``/last`` identifies the latest iteration and
+  the state that it started from.
 
-                     the newest last job began with the newest state …
-    no:  start      (`until` is reached: over)
-    yes: under way -> completed: keep what it has left as the next version, and look again
-                   -> failed, cancelled: paused
+    Did that job start from the newest state?
+    no:   start the next iteration, unless `until` is reached
+    yes:  wait for it -> completed: store its outputs as the next version, and decide again
+                      -> failed, cancelled: pause
 
-A leader may die between any two of these steps; the next one finds what was done. When somebody drops the state, or
-puts another in its place, the newest job has begun with something else, and so the loop starts from what is there now.
+If a leader dies between two steps, the next one sees what was done. If a user drops or replaces the state, the newest
+job no longer matches it, so the loop starts from the current state.
 """
 
 from __future__ import annotations
@@ -26,26 +26,26 @@ from coordination.reads.files import Version
 
 LAST = "last"
 DONE = "done"
-MOST_LAG = 4.0  # times the weight of the loop that is ahead
+MOST_LAG = 4.0  # maximum weight relative to the loop that is furthest ahead
 
 
 class Step(Enum):
-    """What a loop needs now."""
+    """The next step of a loop."""
 
     START = "the next iteration"
     UNDER_WAY = "to wait for its jobs"
-    KEEP = "to keep what its last job has left"
-    PAUSED = "somebody who looks at what has failed"
+    KEEP = "to store the outputs of its last job"
+    PAUSED = "an operator to inspect the failure"
     OVER = "nothing"
 
 
 class Progress(NamedTuple):
-    """How far a loop is, by the newest version of its state."""
+    """A loop's progress, according to the newest version of its state."""
 
     version: int = 0  # 0: there is none
     root: str = ""
-    iteration: int = 0  # 0 also for a state that a person has put there without a tag
-    numbers: Mapping[str, float] = {}  # of those in `until`
+    iteration: int = 0  # also 0 for a state that a user stored without a tag
+    numbers: Mapping[str, float] = {}  # the metrics that `until` names
 
     @classmethod
     def of(cls, loop: TrainingLoop, state: Version | None) -> Self:
@@ -57,7 +57,7 @@ class Progress(NamedTuple):
         return cls(state.version, state.root, int(numbers.pop(ITERATION, 0)), numbers)
 
     def is_enough(self, loop: TrainingLoop) -> bool:
-        """Whether `until` is reached, as it stands in the file now: who raises it later has the loop go on."""
+        """Whether the currently configured `until` is reached. Raising it later resumes the loop."""
         reached = {**self.numbers, ITERATION: self.iteration}
         return self.version > 0 and any(reached.get(name, float("-inf")) >= least for name, least in loop.until.items())
 
@@ -73,11 +73,11 @@ class LastJob(NamedTuple):
 
     id: str
     state: str
-    batch: str  # what the unique keys of its iteration begin with
+    batch: str  # the prefix of its iteration's unique keys
     iteration: int
-    root: str  # of the state that it began with
+    root: str  # of the state that it started from
     result: Any
-    record: Mapping[str, Any] = {}  # all that the queue says of it
+    record: Mapping[str, Any] = {}  # the job's full record
 
     @classmethod
     def of(cls, record: Mapping[str, Any]) -> Self:
@@ -87,8 +87,8 @@ class LastJob(NamedTuple):
 
 
 def next_step(loop: TrainingLoop, progress: Progress, last: LastJob | None, kept: str = "") -> Step:
-    """`kept`: the last job whose outputs this leader has kept. If somebody drops what came of them, and no other
-    iteration has begun since, nothing else tells that job from one whose outputs are still to be kept."""
+    """`kept` is the last job whose outputs this leader stored. Without it, a job whose version was dropped would look
+    like one whose outputs have not been stored yet."""
     if last is None or last.id == kept or (last.iteration, last.root) != (progress.iteration + 1, progress.root):
         return Step.OVER if progress.is_enough(loop) else Step.START
     match last.state:
@@ -100,7 +100,7 @@ def next_step(loop: TrainingLoop, progress: Progress, last: LastJob | None, kept
 
 
 def name_of(loop: str) -> str:
-    """Of the files that are its state, and of the group that its jobs are in."""
+    """The name of both the loop's state files and its job group."""
     return f"loops/{loop}"
 
 
@@ -122,7 +122,7 @@ def jobs_of(name: str, loop: TrainingLoop, batch: str, progress: Progress) -> li
 
 
 def tags_of(loop: TrainingLoop, last: LastJob) -> tuple[str, ...]:
-    """What this job's version of the state is found by, and what `Progress` reads: ``iteration-12 accuracy-0.93``."""
+    """The tags of the version that this job produces, for `Progress`: ``iteration-12 accuracy-0.93``."""
     result = last.result if isinstance(last.result, dict) else {}
     numbers = {name: result[name] for name in loop.until if name != ITERATION and _is_number(result.get(name))}
     tags = [
@@ -134,8 +134,8 @@ def tags_of(loop: TrainingLoop, last: LastJob) -> tuple[str, ...]:
 
 
 def weights_of(reached: Mapping[str, int]) -> dict[str, float]:
-    """Of the groups of these loops, in fair share: more for those that are behind. Together they have no more than
-    groups of weight 1. `reached`: iterations by group."""
+    """Fair-share weights for the groups of loops, with a mean of 1 and more for loops that lag. `reached` maps each
+    group to its iteration."""
     ahead = max(reached.values(), default=0)
     lag = {group: min((ahead + 1) / (number + 1), MOST_LAG) for group, number in reached.items()}
     return {group: one * len(lag) / sum(lag.values()) for group, one in lag.items()}
@@ -152,12 +152,12 @@ def _tagged(tags: str, name: str) -> float | None:
             try:
                 return float(tag.removeprefix(f"{name}-"))
             except ValueError:
-                continue  # a longer name that begins so
+                continue  # a longer name with this prefix
     return None
 
 
 def _filled(value: Any, iteration: str) -> Any:
-    """The value with `{iteration}` filled in, wherever there is text."""
+    """The value with `{iteration}` substituted in every string."""
     if isinstance(value, str):
         return value.replace("{iteration}", iteration)
     if isinstance(value, list):

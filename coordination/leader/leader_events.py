@@ -1,12 +1,11 @@
-"""Copies the leader's events that are not in the journal to the other replicas: events with a field `leader`.
+"""Replicates the leader's events that are not in the journal, which are those with a `leader` field.
 
-The journal has neither attempts that show no sign of life nor changes of the cluster's alerts. Every other node with a
-copy of the queue therefore asks the leader for them (`p2p.loops.alert_watch`). The response comes as soon as there is
-something new, and has all standing alerts (docs/decisions/0023). A node publishes the new events on its own bus, so
-that its events are as complete as the leader's. Each node keeps the newest ones, whichever leader they are from: the
-next leader passes on those of the last one, and no event is published twice.
+Stalled attempts and changes of the cluster's alerts are not journaled, so every other node with a copy of the queue
+long-polls the leader for them (`p2p.loops.alert_watch`). Each response also has all active alerts
+(docs/decisions/0023). The node publishes the new events on its own bus. It retains the newest events of any leader, so
+that a new leader can pass on those of its predecessor and no event is published twice.
 
-This module decides which events are new, and knows what each node has received. It sends no requests.
+This module decides which events are new and tracks what each node has received. It sends no requests.
 """
 
 from __future__ import annotations
@@ -23,15 +22,14 @@ from coordination.alerts import AlertBook
 from coordination.events import Event
 
 KEPT = 500  # events, the newest
-KNOWN = 4 * KEPT  # events that are recognized, so that none is published twice: more than any node keeps
-GONE_SECONDS = 5.0  # a node that has not asked for so long is not waited for
+KNOWN = 4 * KEPT  # keys kept to detect duplicates; more than the events that any node retains
+GONE_SECONDS = 5.0  # a node that has not polled for this long is not waited for
 
 Key = tuple[Any, ...]
 
 
 class HeardUpTo(NamedTuple):
-    """Up to where a node has received the events of another: since which start of it, up to which event, with which
-    alerts."""
+    """A node's position in another's events: that node's run, the event number and the version of the alerts."""
 
     life: str = ""
     number: int = 0
@@ -45,8 +43,8 @@ def key_of(event: Event) -> Key:
 
 
 class LeaderEvents:
-    """Thread-safe; its coroutines belong to the event loop. `floor_ms`: events that are no newer were published before
-    this node restarted."""
+    """Thread-safe, but its coroutines run on the event loop. Events up to `floor_ms` were published before this node
+    restarted."""
 
     def __init__(self, node: str, alerts: AlertBook, *, floor_ms: int = 0) -> None:
         self._node, self._alerts = node, alerts
@@ -57,14 +55,14 @@ class LeaderEvents:
         self._number = 0
         self._known: dict[Key, None] = {}
         self._waiting: set[tuple[asyncio.AbstractEventLoop, asyncio.Event]] = set()
-        self._received: dict[str, tuple[int, float]] = {}  # node -> (which alerts it has, when it last asked)
+        self._received: dict[str, tuple[int, float]] = {}  # node -> (version of its alerts, time of its last poll)
         alerts.on_change = self.wake
 
     def begin_at(self, floor_ms: int) -> None:
         """Sets `floor_ms`, before any event is published."""
         self.floor_ms = self.newest_ms = floor_ms
 
-    # -- what is published ---------------------------------------------------------------------------------------
+    # -- publishing ----------------------------------------------------------------------------------------------------
 
     def on_events(self, batch: list[tuple[int, Event]]) -> None:
         """An EventBus listener. The events are this node's own, while it leads, or copies of another leader's."""
@@ -82,19 +80,19 @@ class LeaderEvents:
         self.wake()
 
     def news(self, events: Iterable[Event]) -> list[Event]:
-        """Those of the leader's events that this node has not published. Its own, of a time when it led, it did
-        publish, even if that was before a restart."""
+        """The leader's events that this node has not published. Its own events count as published, even if they predate
+        a restart."""
         new = [e for e in events if e.fields.get("leader", self._node) != self._node and e.at_ms > self.floor_ms]
         with self._lock:
             return [event for event in new if key_of(event) not in self._known]
 
-    # -- what other nodes receive --------------------------------------------------------------------------------
+    # -- serving other nodes -------------------------------------------------------------------------------------------
 
     async def more(self, node: str, upto: HeardUpTo, seconds: float, stopping: Callable[[], bool]) -> dict[str, Any]:
-        """Returns the events that `node` has not received from this one, as soon as there are any, or none after so
-        many seconds. Shape: ``{"life", "number", "changes", "alerts", "events"}``."""
+        """Waits up to `seconds` for events that `node` has not received. Returns ``{"life", "number", "changes",
+        "alerts", "events"}``."""
         known = upto if upto.life == self.life else HeardUpTo(self.life)
-        if node:  # earlier releases do not name themselves, and want an answer at once
+        if node:  # earlier releases send no name, and expect an immediate response
             self._received[node] = (known.changes, time.monotonic())
             self.wake()
         await self._until(lambda: stopping() or known != self._position(), seconds)
@@ -107,8 +105,7 @@ class LeaderEvents:
         return HeardUpTo(self.life, self._number, self._alerts.changes)
 
     async def is_shared(self, seconds: float) -> bool:
-        """Waits until all nodes that ask have received the alerts as they are now; returns whether all have, in
-        time."""
+        """Waits up to `seconds` until all polling nodes have the current alerts. Returns whether they do."""
         wanted = self._alerts.changes
 
         def done() -> bool:
@@ -135,7 +132,7 @@ class LeaderEvents:
         return True
 
     def wake(self) -> None:
-        """Has all coroutines that wait check again."""
+        """Wakes all waiting coroutines."""
         with self._lock:
             waiting = list(self._waiting)
         for loop, event in waiting:

@@ -1,8 +1,7 @@
-"""Leases: which worker has which attempt, when it last reported, and which attempts are to be given up.
+"""Leases: which worker has which attempt, when it last reported, and which attempts must be given up. Pure.
 
-They are in the leader's memory only, never in the journal: a new leader reads the attempts in progress from the queue
-and gives each a full lease. Monotonic times here are milliseconds of a clock that runs through suspend
-(CLOCK_BOOTTIME); they are compared only with each other. There is no I/O here, and time is an argument.
+Leases are in the leader's memory only. A new leader reads the attempts in progress from the queue and gives each a full
+lease. Monotonic times are milliseconds of a clock that advances during a suspend (CLOCK_BOOTTIME).
 """
 
 from __future__ import annotations
@@ -24,8 +23,8 @@ class AttemptId(NamedTuple):
 
 @dataclass(slots=True, kw_only=True)
 class Lease:
-    """An attempt in progress, as the leader knows it. Times are milliseconds: `*_at` monotonic, `*_ms` unix time that
-    does not follow steps of the clock, so that none of them ends a job (see `Dispatcher.steady_ms`)."""
+    """The leader's record of an attempt in progress. Times are in milliseconds. `*_at` is monotonic, and `*_ms` is unix
+    time that ignores clock steps (see `Dispatcher.steady_ms`)."""
 
     job: str
     attempt: int
@@ -35,28 +34,28 @@ class Lease:
     claimed_ms: int
     started_ms: int | None
     renewed_at: int
-    alive_at: int  # last sign of life: output, progress, CPU or GPU use
-    gang: bool = False  # one of several members of the attempt, each on a worker of its own
-    preempt_reason: str | None = None  # why it has been asked to make way: "preempted" or "drained"
-    preempted_at: int = 0  # when it was asked to
-    notified_at: int | None = None  # when its worker was last sent that
+    alive_at: int  # last activity: output, progress, CPU or GPU use
+    gang: bool = False  # a member of a gang; each has its own worker
+    preempt_reason: str | None = None  # "preempted" or "drained", once it is being stopped
+    preempted_at: int = 0  # when preemption was requested
+    notified_at: int | None = None  # when the request was last sent to its worker
     grace_ms: int = 0  # between SIGTERM and SIGKILL: part of the time an attempt may take to end
     seq: int = 0  # the job's number; 0: not known
     saved: bytes | None = None  # its newest checkpoint that `Dispatcher.keep_some` has journaled, and when
     saved_at: int = 0
-    grace_until_ms: int = 0  # not given up before: a new leader gives every attempt a full lease
-    own_limit: bool = False  # its author gave it a time limit: within that it may show no activity
+    grace_until_ms: int = 0  # not given up before this time, because a new leader grants a full lease
+    own_limit: bool = False  # the job has an explicit time limit, within which it may be inactive
     cpu_seconds: float = -1.0
     output_bytes: int = -1
     progress_mtime_ms: int = -1
     progress: bytes | None = None
-    progress_at: int = 0  # when that came
-    first_progress: bytes | None = None  # the first that this leader has had, and when: how fast it goes on since
+    progress_at: int = 0  # when `progress` arrived
+    first_progress: bytes | None = None  # the first report to this leader, for measuring the rate
     first_progress_at: int = 0
     stalled: bool = False  # WORK_STALLED was published
     began_at: int | None = None  # monotonic: when its process started
-    moves_files: bool = False  # its worker brings its files, or keeps what it has left: that may take long
-    lost_after_ms: int = 0  # how long its worker may be silent, if its author said so; 0: see `LeaseTable.patience_ms`
+    moves_files: bool = False  # its worker is fetching inputs or storing outputs, which may take long
+    lost_after_ms: int = 0  # the job's `lost_after_seconds`, or 0; see `LeaseTable.patience_ms`
 
 
 def lost_after_ms(job: Mapping[str, Any]) -> int:
@@ -65,19 +64,19 @@ def lost_after_ms(job: Mapping[str, Any]) -> int:
 
 
 class ActivityReport(NamedTuple):
-    """What a heartbeat reports of one attempt. Output and progress only ever grow; growth is a sign of life."""
+    """A heartbeat's report on one attempt. Output and progress never decrease, and an increase is activity."""
 
     job: str
     attempt: int
     cpu_seconds: float = -1.0
     output_bytes: int = -1
     progress_mtime_ms: int = -1
-    busy: bool = False  # the worker counts it as active: its GPU works, or the worker cannot tell
+    busy: bool = False  # its GPU is in use, or the worker cannot measure its activity
     progress: bytes | None = None
 
 
 class Notice(NamedTuple):
-    """An attempt that its worker must end, and why: cancelled, preempted, drained."""
+    """An attempt that its worker must stop, and the reason: cancelled, preempted or drained."""
 
     job: str
     attempt: int
@@ -92,12 +91,12 @@ class Verdict(NamedTuple):
     reason: str
 
 
-MOST_FIRST_BYTES = 4_096  # of a first report that is kept for the pace of a job
-TELL_AGAIN_MS = 5_000  # between two requests to make way
-# The longer an attempt has run, the longer its worker may be silent: once it is given up, another attempt begins anew
-# while the first may still run, out of reach.
+MOST_FIRST_BYTES = 4_096  # maximum size of `Lease.first_progress`
+TELL_AGAIN_MS = 5_000  # interval between repeated preemption notices
+# The longer an attempt has run, the longer its worker may be silent. Giving it up restarts the job, while the
+# unreachable attempt may still be running.
 INVESTED_SHARE, MOST_PATIENCE_MS = 0.1, 600_000
-# A process that only polls burns a few milliseconds a second; one per cent of a core is the least we call work.
+# A process that only polls uses a few milliseconds per second, so less than 1 % of a core is not activity.
 LEAST_CPU_SHARE = 0.01
 
 
@@ -117,12 +116,12 @@ class LeaseTable:
     # worker -> claims that lapsed before their start was reported, and that the worker has not mentioned since
     unconfirmed: dict[str, set[AttemptId]] = field(default_factory=dict)
     on_drop: Callable[[Lease], None] = lambda lease: None  # called when an attempt is over on its worker
-    gone: Collection[str] = ()  # workers whose machines were to be taken away: once silent, they are gone
+    gone: Collection[str] = ()  # reclaimed machines, which get no extra time once they are silent
 
     # -- changes in the queue -------------------------------------------------------------------------------------
 
     def grant(self, lease: Lease) -> None:
-        """An attempt began; of a gang, each member by itself."""
+        """Adds the lease of an attempt, or of one member of a gang."""
         known = self.by_job.get(lease.job)
         if known is not None and (known.attempt != lease.attempt or not lease.gang):
             self.drop(lease.job)
@@ -135,15 +134,14 @@ class LeaseTable:
             self.gangs[lease.job].append(lease)
 
     def started(self, job: str, attempt: int, started_ms: int, now: int) -> None:
-        """The attempt's process runs. Of a gang this is known of one member only: see `Dispatcher.heartbeat`."""
+        """Records that the attempt's process started. For gangs, see `Dispatcher.heartbeat`."""
         lease = self.by_job.get(job)
         if lease is not None and lease.attempt == attempt and not lease.gang:
             lease.started_ms, lease.began_at = started_ms, now
             lease.alive_at = max(lease.alive_at, now)
 
     def drop(self, job: str, *, tell: bool = False) -> Lease | None:
-        """The attempt in progress of this job is over. `tell`: its worker does not know that yet and must kill it.
-        Returns the lease of one of its members."""
+        """Removes the leases of a job and returns one of them. With `tell`, its workers are told to kill it."""
         lease = self.by_job.pop(job, None)
         if lease is not None:
             for member in self.gangs.pop(job, None) or [lease]:
@@ -165,7 +163,7 @@ class LeaseTable:
         self.on_drop(lease)
 
     def drop_member(self, job: str, attempt: int, worker: str) -> None:
-        """One member of a gang has ended well; the others go on."""
+        """Removes the lease of a gang member that succeeded. The others continue."""
         members = self.gangs.get(job, [])
         for lease in members:
             if lease.worker == worker and lease.attempt == attempt and len(members) > 1:
@@ -190,14 +188,14 @@ class LeaseTable:
         return True
 
     def request_preemption(self, lease: Lease, reason: str, now: int) -> None:
-        """Asks an attempt to make way: its worker is sent notices until it has ended."""
+        """Preempts an attempt. Its worker receives notices until the attempt has exited."""
         if lease.preempt_reason is None:
             lease.preempt_reason, lease.preempted_at, lease.notified_at = reason, now, None
 
     # -- reports of workers ---------------------------------------------------------------------------------------
 
     def note_contact(self, worker: str, now: int, now_ms: int) -> None:
-        """A worker has sent an authenticated request, whatever it was."""
+        """Records any authenticated request from a worker."""
         self.seen_at[worker] = now
         self.seen_ms[worker] = now_ms
 
@@ -217,7 +215,7 @@ class LeaseTable:
         return stale, cancelled
 
     def note_moving(self, worker: str, moving: Collection[AttemptId]) -> None:
-        """`moving`: the attempts of this worker whose files are on their way."""
+        """`moving` are the attempts of this worker that are transferring files."""
         for lease in self.by_worker.get(worker, {}).values():
             lease.moves_files = AttemptId(lease.job, lease.attempt) in moving
 
@@ -237,15 +235,15 @@ class LeaseTable:
         lease.output_bytes = max(lease.output_bytes, report.output_bytes)
         lease.progress_mtime_ms = max(lease.progress_mtime_ms, report.progress_mtime_ms)
         if report.cpu_seconds >= 0:
-            lease.cpu_seconds = report.cpu_seconds  # may fall, when a process has gone that its parent did not wait for
+            lease.cpu_seconds = report.cpu_seconds  # may decrease, when a process exits and its parent does not reap it
         if report.progress is not None:
             lease.progress, lease.progress_at = report.progress, now
             if lease.first_progress is None and len(report.progress) <= MOST_FIRST_BYTES:
                 lease.first_progress, lease.first_progress_at = report.progress, now
 
     def undelivered(self, worker: str, listed: Collection[str], now: int, patience_ms: int) -> list[str]:
-        """The jobs given to a worker at least `patience_ms` ago that have not started and that it does not list among
-        all its jobs: it never received them. What it has once listed was renewed since, and is none of them."""
+        """The jobs that a worker never received: assigned at least `patience_ms` ago, not started, and not `listed`. A
+        job that it listed earlier was renewed then, and so does not qualify."""
         return [
             lease.job
             for lease in self.by_worker.get(worker, {}).values()
@@ -253,8 +251,8 @@ class LeaseTable:
         ]
 
     def take_notices(self, worker: str, now: int) -> list[Notice]:
-        """The attempts that this worker must end and has not been sent yet. Should the response be lost, `renew`
-        repeats them for as long as the worker lists them; a request to make way is repeated every `TELL_AGAIN_MS`."""
+        """The attempts that this worker must stop and has not been notified of. If the response is lost, `renew`
+        repeats them while the worker lists them. A preemption notice is repeated every `TELL_AGAIN_MS`."""
         found = [Notice(*claimant) for claimant in sorted(self.notices.pop(worker, set()))]
         for lease in self.by_worker.get(worker, {}).values():
             if lease.preempt_reason is not None and (
@@ -265,7 +263,7 @@ class LeaseTable:
         return found
 
     def orders(self, worker: str) -> list[Notice]:
-        """The attempts that this worker has been asked to end for the sake of others, and has not ended yet."""
+        """The attempts on this worker that are being preempted."""
         leases = self.by_worker.get(worker, {}).values()
         return [
             Notice(lease.job, lease.attempt, lease.preempt_reason)
@@ -274,19 +272,19 @@ class LeaseTable:
         ]
 
     def extend_after_pause(self, now: int) -> None:
-        """Gives every attempt a full lease and a fresh sign of life. The leader itself was paused (a frozen process, a
-        suspended machine), so it may have missed the heartbeats of that time."""
+        """Renews every lease and resets its inactivity. Called after the leader itself was frozen or suspended, because
+        it may have missed heartbeats."""
         for lease in self._all():
             lease.renewed_at = lease.alive_at = now
 
     # -- verdicts ---------------------------------------------------------------------------------------------------
 
     def _all(self) -> list[Lease]:
-        """A copy, made in one step: the operators' API asks from threads of its own."""
+        """An atomic copy, because the operators' API calls from other threads."""
         return [lease for leases in list(self.by_worker.values()) for lease in list(leases.values())]
 
     def unmoved(self, now: int, slack_ms: int) -> list[Lease]:
-        """Attempts that were asked to make way, and have not ended well after their grace."""
+        """Preempted attempts that are still running `slack_ms` after their grace period."""
         return [
             lease
             for lease in self._all()
@@ -342,15 +340,14 @@ class LeaseTable:
         ]
 
     def stuck(self, now: int, now_ms: int, threshold_ms: int, slack_ms: int = 0) -> list[Verdict]:
-        """Attempts in progress for at least `threshold_ms` *and* with a reason. Age alone is none: a healthy 20-hour
-        training run that was declared stuck by its age ran twice, which is why this rule exists."""
+        """Attempts that have been in progress for at least `threshold_ms` *and* have lapsed, are overdue or are
+        inactive. Age alone is not enough, because a healthy training run can take many hours."""
         found: list[Verdict] = []
         for lease in self._all():
             if now_ms - lease.claimed_ms < threshold_ms:
                 continue
             verdict = self._lapse(lease, now) or self._overdue(lease, now_ms, slack_ms)
-            # Activity is known up to the last heartbeat only: that there is none since means nothing, whatever the
-            # threshold.
+            # Activity is known only up to the last heartbeat, so the time since then does not count.
             quiet = lease.renewed_at - lease.alive_at
             if verdict is None and not lease.own_limit and quiet >= max(threshold_ms, 1):
                 reason = f"no output, progress, CPU or GPU use for {span(quiet / 1000)}"

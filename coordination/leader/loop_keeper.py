@@ -1,9 +1,8 @@
-"""Keeps the training loops of ``config/jobs.yaml`` going, on the leader. What comes next in each is decided by
-`iterations`; this module looks, and does it.
+"""Runs the training loops of ``config/jobs.yaml`` on the leader, by executing the steps that `iterations` chooses.
 
-Nothing of a loop is in memory only, so it survives every leader. An iteration is submitted once: a leader that begins
-has applied all that the ones before it have written, and sees their jobs. Only a leader that does not know the outcome
-of its own submission may repeat it, and it does so with the same idempotency key.
+A loop's state is in the queue, so it survives a change of leader. Each iteration is submitted once, because a new
+leader has applied all earlier entries and sees their jobs. A submission is repeated only if its outcome is unknown, and
+then with the same idempotency key.
 """
 
 from __future__ import annotations
@@ -30,26 +29,26 @@ from coordination.queue import commands as c
 from coordination.reads.reader import QueueReader
 
 KEPT_VERSIONS = 5
-REPORTED_SECONDS = 60.0  # into a term: by then the nodes have said which files they have
+REPORTED_SECONDS = 60.0  # by this time in a term, the nodes have reported their files
 _ENDED = {"failed": "failed", "cancelled": "been cancelled"}
-_DEPENDENCY = re.compile(r"dependency (\S+) (failed|cancelled)$")  # as the queue says why it has cancelled a job
+_DEPENDENCY = re.compile(r"dependency (\S+) (failed|cancelled)$")  # matches the queue's reason for a cancellation
 
 
 class _Waits(Exception):
-    """Nothing can be done for a loop now, and nobody has to look after it."""
+    """The loop cannot advance now, but needs no intervention."""
 
 
 class LoopKeeper:
-    """One call at a time."""
+    """Calls must not overlap."""
 
     def __init__(self, dispatcher: Dispatcher) -> None:
         self._dispatcher = dispatcher
         self._kept: dict[str, str] = {}  # loop -> the job whose outputs became its state
-        self.why: dict[str, str] = {}  # by group: how it is
-        self.paused: list[str] = []  # what somebody has to look at, a sentence a loop
+        self.why: dict[str, str] = {}  # status message by group
+        self.paused: list[str] = []  # a message for each loop that needs an operator
         self._awaited: dict[str, str] = {}  # loop -> the last job of the iteration that is under way
         self._reached: dict[str, int] = {}  # group -> iterations, of the loops that are under way
-        self.on_ready: Callable[[], None] = lambda: None  # called when an iteration has ended: there is a next one
+        self.on_ready: Callable[[], None] = lambda: None  # called when an iteration has completed
         dispatcher.on_completed = self._completed
 
     def _completed(self, job: str) -> None:
@@ -57,8 +56,8 @@ class LoopKeeper:
             self.on_ready()
 
     async def turn(self, *, force: bool = False) -> int:
-        """Takes every loop as far as it can go now; returns how many jobs were submitted. `force`: iterations that have
-        failed begin again."""
+        """Advances every loop as far as possible, and returns the number of submitted jobs. `force` restarts failed
+        iterations."""
         if not self._dispatcher.leads:
             return 0
         added, self.paused = 0, []
@@ -68,8 +67,8 @@ class LoopKeeper:
                 added += await self._advance(name, loop, force=force)
             except _Waits as waits:
                 self.why[name_of(name)] = f"waits: {waits}"
-            except (InvalidInput, Refused, OutcomeUnknown) as error:  # and stops no other loop
-                self._pause(name, f"cannot go on: {error}")
+            except (InvalidInput, Refused, OutcomeUnknown) as error:  # the other loops continue
+                self._pause(name, f"cannot continue: {error}")
         self._dispatcher.weigh_groups(weights_of(self._reached))
         return added
 
@@ -79,7 +78,7 @@ class LoopKeeper:
 
     async def _advance(self, name: str, loop: TrainingLoop, *, force: bool) -> int:
         if self._dispatcher.level() < c.FILES:
-            raise _Waits("a voter of an earlier version knows no files; upgrade it")
+            raise _Waits("a voter runs an earlier version that does not support files; upgrade it")
         progress, record = await self._dispatcher.ask(
             lambda reader: (
                 Progress.of(loop, reader.files.find(name_of(name), 0)),
@@ -105,15 +104,14 @@ class LoopKeeper:
         return 0
 
     async def _keep(self, name: str, loop: TrainingLoop, last: LastJob, version: int) -> str:
-        """Makes what the last job has left the newest version of the state, after this one. Returns why that is
-        impossible, or ""."""
+        """Stores the last job's outputs as the version after `version`. Returns an error message, or ""."""
         left = next((one for one in last.record["outputs"] if one["ok"]), None)
         if left is None:
-            return f"job {last.id} has left nothing in $P2P_OUTPUT_DIR"
+            return f"job {last.id} wrote nothing to $P2P_OUTPUT_DIR"
         if not self._dispatcher.files.holders(left["root"]):
             if self._dispatcher.led_for_seconds() < REPORTED_SECONDS:
-                raise _Waits(f"no node has told this leader yet that it has what job {last.id} has left")
-            return f"no node has what job {last.id} has left"
+                raise _Waits(f"no node has reported the outputs of job {last.id} to this leader yet")
+            return f"no node has the outputs of job {last.id}"
         command = c.PutFiles(
             self._dispatcher.now_ms(),
             name_of(name),
@@ -128,13 +126,13 @@ class LoopKeeper:
         made = await self._dispatcher.propose(command)
         self._kept[name] = last.id
         if made["version"] != version + 1 and (made["created"] or made["version"] != version):
-            # Somebody has dropped the state, or put another there, since this leader looked. That is what counts.
+            # A user dropped or replaced the state in the meantime, and that change takes precedence.
             await self._dispatcher.propose(c.DropFiles(self._dispatcher.now_ms(), name_of(name), made["version"]))
         return ""
 
     async def _what_failed(self, record: Mapping[str, Any]) -> str:
-        """Why an iteration has not completed; "" if it goes on. When a job has failed, those that depend on it are
-        cancelled: once somebody has retried it, so are they."""
+        """Why an iteration has not completed, or "" if it continues. Jobs that were cancelled because a dependency
+        failed are retried here once a user has retried that dependency."""
         found, is_mended = await self._dispatcher.ask(lambda reader: culprit(reader, record))
         if is_mended:
             try:
@@ -146,34 +144,34 @@ class LoopKeeper:
         return f"{found['id']} has {_ENDED[found['state']]}: {why[:200]}; retry it, or populate with force"
 
     async def _start(self, name: str, loop: TrainingLoop, progress: Progress, last: LastJob | None) -> int:
-        """Submits the next iteration. What is left of one that led nowhere is cancelled."""
+        """Submits the next iteration, after cancelling the rest of an abandoned one."""
         if last is not None and last.state != "completed":
             keys = keys_of(loop, last.batch)
             left = await self._dispatcher.ask(lambda reader: reader.holders(keys))
             if left:
-                await self._dispatcher.cancel([*left.values()], "its loop has begun another iteration", key="")
+                await self._dispatcher.cancel([*left.values()], "its loop started another iteration", key="")
         added = await self._submit(name, loop, progress, after=last.id if last is not None else "new")
         self.why[name_of(name)] = progress.in_words(loop)
         self._reached[name_of(name)] = progress.iteration
         return added
 
     async def _submit(self, name: str, loop: TrainingLoop, progress: Progress, *, after: str) -> int:
-        """`after`: the last job of the iteration before. With it the keys of an iteration are its own, even if somebody
-        has the loop begin anew, and it comes to the same iteration and version again."""
+        """`after` is the last job of the previous iteration. It keeps the keys unique even if a restarted loop reaches
+        the same iteration and version again."""
         batch = f"{name_of(name)}/{progress.iteration + 1}/{after}"
         answer = await self._dispatcher.submit(
             jobs_of(name, loop, batch, progress), batch=True, key=batch, digest="", user=f"loop {name}"
         )
         newest = self._awaited[name] = answer["ids"][-1]
         if not any(answer["created"]) and not await self._dispatcher.ask(lambda reader: reader.states([newest])):
-            # A key is remembered for a day. Where very many jobs end, they are forgotten sooner.
+            # The key is remembered for a day, but in a busy queue its jobs may be deleted sooner.
             return await self._submit(name, loop, progress, after=newest)
         return sum(answer["created"])
 
 
 def culprit(reader: QueueReader, record: Mapping[str, Any]) -> tuple[Mapping[str, Any], bool]:
-    """The job or array for whose end this job was cancelled, or the job itself. True: what it was cancelled for is no
-    longer broken."""
+    """The job or array whose failure cancelled this job (or the job itself), and whether that dependency has since been
+    retried."""
     while found := _DEPENDENCY.match(record["reason"] or ""):
         above = reader.job(found[1], history=False) or reader.array(found[1])
         if above is None or above["state"] not in _ENDED:

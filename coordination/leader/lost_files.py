@@ -12,7 +12,8 @@ _ARE_LOST = "are lost"
 
 
 class Absence(NamedTuple):
-    """Why a tree cannot be read. `nodes` held it. If not `is_certain`, they went before this leader heard from them."""
+    """Why a tree cannot be read. `nodes` held it. `is_certain` is false if they left before reporting to this
+    leader."""
 
     state: str
     nodes: tuple[str, ...] = ()

@@ -1,11 +1,11 @@
-"""The maintenance state of nodes: cordoned, draining, about to be taken away. One event loop owns it.
+"""The maintenance marks of nodes: cordoned, draining, or about to be reclaimed.
 
-It is changed by operators, by a node whose machine will be taken away, and by the leader for a node that makes jobs
-fail (`failing_nodes`, `blame`). Each change is an entry of the journal and outlives leaders.
+Marks are set by operators, by a node that has a spot notice, and by the leader for a node on which jobs keep failing
+(`failing_nodes`, `blame`). Each change is a journal entry, so it survives a change of leader.
 
-This module decides how a change combines with the state before it, so that two operators do not undo each other's.
-`rounds` places nothing new on such nodes, and the dispatcher asks attempts there to end. What an operator has ordered
-stands until an operator takes it back; a cordon by the leader itself ends after a while, and is longer the next time.
+This module merges a change with the previous mark, so that two operators do not undo each other's changes. `rounds`
+places nothing on marked nodes, and the dispatcher preempts their attempts when a drain is overdue. An operator's mark
+stays until an operator removes it. An automatic cordon expires, and lasts longer if it is repeated.
 """
 
 from __future__ import annotations
@@ -32,16 +32,16 @@ T = TypeVar("T")
 
 LEAVING = "its machine is being taken away"  # a drain that ends when the node comes back
 CORDONED_BEFORE = f"{LEAVING}; cordoned before that: "
-BY_ITSELF = "by itself: "  # the reason of a cordon begins so if the leader has ordered it by itself
+BY_ITSELF = "by itself: "  # prefix of the reason of an automatic cordon
 LACKING_MS = 5_000
-FIRST_PAUSE_MS, LONGEST_PAUSE_MS = 900_000, 14_400_000  # such a cordon lasts so long, and twice as long each time
+FIRST_PAUSE_MS, LONGEST_PAUSE_MS = 900_000, 14_400_000  # duration of an automatic cordon, which doubles each time
 
 
 class MaintenanceQueue(Protocol):
-    """What is needed of the dispatcher."""
+    """The part of the dispatcher that this module uses."""
 
     leads: bool
-    rounds: PlacementRounds  # another one each term
+    rounds: PlacementRounds  # replaced each term
     kinds: Kinds
 
     def check_leads(self) -> None: ...
@@ -51,7 +51,7 @@ class MaintenanceQueue(Protocol):
 
 
 class NodeMaintenance:
-    """See the module's docstring."""
+    """Used only on the event loop."""
 
     def __init__(self, dispatcher: MaintenanceQueue, clock: Clock) -> None:
         self._dispatcher, self._clock = dispatcher, clock
@@ -59,16 +59,16 @@ class NodeMaintenance:
         self.departures = DepartureReports(clock)
         self._marking = asyncio.Lock()  # each change of a node builds on the one before it
         self._failing, self._black_holes = FailingNodes(), set[str]()
-        self.lacking: dict[str, str] = {}  # what many jobs did not find on a node, and find elsewhere; "" if nothing
-        self._lacking_due = 0  # monotonic: when that is looked at again
-        self._cordoned: dict[str, str] = {}  # nodes that the leader has cordoned by itself, as last reported
-        self._pauses: dict[str, int] = {}  # how long their last such cordon was, until something goes well there
-        # Called with a node that the leader has cordoned by itself, or that a new leader finds so, and why; with ""
-        # once that is over, or this node no longer leads.
+        self.lacking: dict[str, str] = {}  # node -> the program or module that many jobs lack only there, or ""
+        self._lacking_due = 0  # monotonic time of the next update of `lacking`
+        self._cordoned: dict[str, str] = {}  # automatically cordoned nodes, as last reported
+        self._pauses: dict[str, int] = {}  # duration of each node's last automatic cordon, until a job succeeds there
+        # Called with an automatically cordoned node and the reason, also for cordons that a new leader finds. The
+        # reason is "" when the cordon is lifted or this node stops being leader.
         self.on_trouble: Callable[[str, str], None] = lambda node, why: None
 
     def take(self, marks: Iterable[NodeMark]) -> None:
-        """Takes over the marks of all nodes as the queue has them."""
+        """Replaces all marks with those from the queue."""
         self.marks = {mark.node: mark for mark in marks}
         self._dispatcher.rounds.exclude(_states(self.marks.values()))
         own = [mark for mark in self.marks.values() if _is_own(mark)]
@@ -76,7 +76,7 @@ class NodeMaintenance:
         self._report_trouble({mark.node: mark.reason.removeprefix(BY_ITSELF) for mark in own})
 
     def end_term(self) -> None:
-        """Forgets what was counted in this term: the next leader counts for itself."""
+        """Discards the failure counts of this term."""
         self._failing, self._black_holes = FailingNodes(), set()
         self._pauses, self.lacking = {}, {}
         self.departures.clear()
@@ -84,7 +84,7 @@ class NodeMaintenance:
 
     @property
     def cordoned(self) -> Set[str]:
-        """The nodes that the leader has cordoned by itself."""
+        """The automatically cordoned nodes."""
         return self._cordoned.keys()
 
     def marked(self, capacities: dict[str, WorkerCapacity]) -> list[NodeMark]:
@@ -92,12 +92,12 @@ class NodeMaintenance:
         return [mark for name, mark in self.marks.items() if name in capacities]
 
     def overdue(self) -> list[str]:
-        """Nodes whose drain has a deadline that is over."""
+        """The nodes whose drain deadline has passed."""
         now = self._clock.now_ms()
         return [m.node for m in self.marks.values() if m.draining and m.deadline_ms and now >= m.deadline_ms]
 
     def leaving(self) -> list[NodeMark]:
-        """Machines that were to be taken away and have not come back."""
+        """The marks of machines that had a spot notice and have not returned."""
         return [mark for mark in self.marks.values() if _is_leaving(mark)]
 
     def removal_ms(self, node: str) -> int:
@@ -110,7 +110,7 @@ class NodeMaintenance:
         return tuple(mark.node for mark in self.marks.values() if _is_leaving(mark) or _is_removed(mark))
 
     def _report_trouble(self, cordoned: dict[str, str]) -> None:
-        """Reports which nodes the leader has cordoned by itself since the last time, and which no longer are."""
+        """Calls `on_trouble` for each automatic cordon that was added or lifted."""
         before, self._cordoned = self._cordoned, cordoned
         for node in sorted(before.keys() - cordoned.keys()):
             self.on_trouble(node, "")
@@ -118,7 +118,7 @@ class NodeMaintenance:
             self.on_trouble(node, cordoned[node])
 
     async def look(self) -> None:
-        """Reads the marks again: a change whose entry gave no answer in time may have been applied all the same."""
+        """Reloads the marks, because a change that timed out may still have been applied."""
         if self._marking.locked():
             return
         async with self._marking:
@@ -140,13 +140,13 @@ class NodeMaintenance:
         deadline_ms: int = 0,
         reason: str,
     ) -> NodeMark | None:
-        """Cordons or drains a node, or ends that; None leaves it as it is, and what remains keeps its reason. Returns
-        the mark that the node has then."""
+        """Sets or lifts a node's cordon and drain, and returns the new mark. None leaves a flag and its reason as
+        is."""
         async with self._marking:
             known = self.marks.get(node)
             cordon = bool(known and known.cordoned) if cordoned is None else cordoned
             if draining and cordoned is None and known is not None and _is_own(known):
-                cordon = False  # the operator's drain replaces it: the node is free once that is over
+                cordon = False  # the operator's drain replaces the automatic cordon
             drains = bool(known and known.draining) if draining is None else draining
             if draining is None and known is not None and known.draining:
                 deadline_ms = known.deadline_ms
@@ -161,8 +161,8 @@ class NodeMaintenance:
         return self.marks.get(node)
 
     async def _write(self, change: c.MarkNode) -> None:
-        """Journals a change. Nothing new is placed on a node from the moment that its cordon or drain is proposed:
-        earlier decisions come before it in the journal, and are counted once it is applied."""
+        """Journals a change. Placement on the node stops as soon as a cordon or drain is proposed, so all earlier
+        placements precede it in the journal and are counted once it is applied."""
         self._dispatcher.check_leads()
         if change.cordoned or change.draining:
             mark = NodeMark(
@@ -191,7 +191,7 @@ class NodeMaintenance:
             await self._write(c.MarkNode(now, worker, cordoned, True, deadline_ms, reason))
 
     async def is_back(self, worker: str) -> None:
-        """Ends the drain of a machine that was to be taken away."""
+        """Lifts the drain of a machine that had a spot notice."""
         async with self._marking:
             known = self.marks.get(worker)
             if known is not None and _is_leaving(known):
@@ -201,7 +201,7 @@ class NodeMaintenance:
     # -- nodes that make jobs fail ----------------------------------------------------------------------------------
 
     def ended(self, node: str, job: str, *, well: bool) -> None:
-        """An attempt ended by itself; see `coordination.scheduling.failing_nodes`."""
+        """Records an attempt that exited on its own; see `coordination.scheduling.failing_nodes`."""
         if well:
             self._pauses.pop(node, None)
             self.lacking.pop(node, None)
@@ -209,7 +209,7 @@ class NodeMaintenance:
             self._black_holes.add(node)
 
     async def look_for_trouble(self) -> None:
-        """Cordons nodes that make jobs fail, and ends such cordons when their time is over."""
+        """Cordons nodes on which jobs keep failing, and lifts automatic cordons that have expired."""
         now_ms = self._clock.now_ms()
         for mark in [mark for mark in self.marks.values() if _is_own(mark) and now_ms >= _until_ms(mark)]:
             if await self._mark_by_itself(mark, c.MarkNode(now_ms, mark.node, False, False, 0, "")):
@@ -217,7 +217,7 @@ class NodeMaintenance:
         await self._cordon_black_holes()
 
     async def _cordon_black_holes(self) -> None:
-        """Cordons never more than a third of the nodes: if so many fail, it is not the nodes."""
+        """Never cordons more than a third of the nodes, because widespread failures have another cause."""
         now, capacities = self._clock.mono_ms(), self._dispatcher.rounds.capacities
         self._failing.forget_old(now)
         found = self._failing.black_holes(now)
@@ -231,7 +231,7 @@ class NodeMaintenance:
                 await self._cordon(node, error)
 
     async def _look_what_lacks(self, nodes: Set[str], now: int) -> None:
-        """Keeps `lacking` of these nodes, now and then: to read what became of their jobs costs something."""
+        """Updates `lacking` for these nodes, at most every `LACKING_MS`, because it has to read their jobs."""
         self.lacking = {node: what for node, what in self.lacking.items() if node in nodes}
         if not nodes or len(self._dispatcher.rounds.capacities) < 2 or now < self._lacking_due:
             return
@@ -243,7 +243,7 @@ class NodeMaintenance:
             self.lacking[node] = lacking(node, tried, now_ms=now_ms)
 
     async def _fault_of(self, node: str) -> str | None:
-        """What most jobs say that failed there, if the node is to blame for that (`coordination.scheduling.blame`)."""
+        """The most common error on the node, or None if the node is not to blame (`coordination.scheduling.blame`)."""
         jobs, now_ms = self._failing.failed_last(node, MOST_LOOKED_AT), self._clock.now_ms()
         made_of_kinds = {name for name, kind in self._dispatcher.kinds.by_name.items() if kind.command is not None}
 
@@ -267,11 +267,11 @@ class NodeMaintenance:
         until_ms = now_ms + pause_ms
         again = datetime.fromtimestamp(until_ms / 1000, UTC).strftime("%Y-%m-%d %H:%M UTC")
         mostly = f", mostly with: {error}" if error else ""
-        why = f"everything failed on it in a row that succeeds on others{mostly}; it gets work again at {again}"
+        why = f"several jobs in a row failed on it and succeed on other nodes{mostly}; it gets work again at {again}"
         await self._mark_by_itself(None, c.MarkNode(now_ms, node, True, False, until_ms, BY_ITSELF + why))
 
     async def _mark_by_itself(self, known: NodeMark | None, change: c.MarkNode) -> bool:
-        """Journals a change by the leader itself, unless the mark of the node has changed meanwhile."""
+        """Journals an automatic change, unless the node's mark has changed in the meantime."""
         async with self._marking:
             if self.marks.get(change.node) != known:
                 return False
@@ -280,12 +280,12 @@ class NodeMaintenance:
 
 
 def _is_own(mark: NodeMark) -> bool:
-    """Whether this is a cordon that the leader has ordered, and nobody else."""
+    """Whether this is an automatic cordon."""
     return bool(mark.cordoned) and not mark.draining and mark.reason.startswith(BY_ITSELF)
 
 
 def _until_ms(mark: NodeMark) -> int:
-    """When such a cordon is over. Earlier builds set no time."""
+    """When an automatic cordon expires. Earlier versions stored no deadline."""
     return mark.deadline_ms or mark.since_ms + FIRST_PAUSE_MS
 
 

@@ -1,8 +1,7 @@
-"""What operators order about many jobs or workers at once: cancel, release, retry, clear, purge, forget.
+"""Operators' commands for many jobs or workers: cancel, release, retry, clear, purge and forget.
 
-Each order becomes entries of the journal. An order that concerns many jobs is cut into several entries, because all
-reads and other writes wait while the apply thread deals with one. What an order does to a single job is decided by
-`state_machine`; which values are valid, by `coordination.operations`.
+A command that affects many jobs is split into several journal entries, because reads and writes wait while the apply
+thread processes one. `state_machine` defines the effect on each job, and `coordination.operations` validates the input.
 """
 
 from __future__ import annotations
@@ -29,13 +28,13 @@ RETRY_SLICE = 500
 
 
 class OrderedQueue(Protocol):
-    """What the orders need of the dispatcher."""
+    """The part of the dispatcher that this module uses."""
 
     files: FileHolders
-    leases: LeaseTable  # another one each term, as `rounds`
+    leases: LeaseTable  # replaced each term, like `rounds`
     rounds: PlacementRounds
     maintenance: NodeMaintenance
-    level: Callable[[], int]  # of entries that every voter reads
+    level: Callable[[], int]  # the entry format that all voters read
 
     def now_ms(self) -> int: ...
     def mono_ms(self) -> int: ...
@@ -46,23 +45,23 @@ class OrderedQueue(Protocol):
 
 
 class OperatorOrders:
-    """See the module's docstring. `forgetting` is held while finished jobs are deleted: a large batch that is being
-    submitted holds it too, so that no job it names is deleted meanwhile."""
+    """`forgetting` is held while finished jobs are deleted. The submission of a large batch also holds it, so that its
+    dependencies are not deleted in the meantime."""
 
     def __init__(self, dispatcher: OrderedQueue, state: QueueState, forgetting: asyncio.Lock) -> None:
         self._dispatcher, self._state, self._forgetting = dispatcher, state, forgetting
 
     async def release(self, ids: list[str], reason: str, *, key: str) -> list[str]:
-        """Ends the attempts in progress of these jobs without spending them; the jobs are pending again."""
+        """Returns these jobs to pending without using up an attempt."""
         command = c.Release(self._dispatcher.now_ms(), tuple(ids), reason, key)
         released: list[str] = await self._dispatcher.propose(command)
         return released
 
     async def release_in_progress(self, ids: list[str], reason: str) -> list[str]:
-        """Releases those of the jobs that are in progress; the others have moved on and are passed over."""
+        """Releases the jobs that are in progress, and skips the others."""
         released = []
         for some in entry_slices(tuple(ids)):
-            # An earlier build refuses a single id that is invalid, and skips those of a longer list.
+            # Earlier versions reject a single invalid id, but skip invalid ids in a longer list.
             listed = some if self._dispatcher.level() >= c.LATER["Release"]["skip_invalid"] else (*some, some[0])
             command = c.Release(self._dispatcher.now_ms(), listed, reason, skip_invalid=True)
             released += await self._dispatcher.propose(command)
@@ -72,7 +71,7 @@ class OperatorOrders:
         command = c.Cancel(self._dispatcher.now_ms(), tuple(ids), reason, key)
         cancelled: list[str] = await self._dispatcher.propose(command)
         if self._state.is_behind:
-            # An array's members are cancelled in slices. The leader's maintenance would get to them a little later.
+            # An array's members are cancelled in slices. Do that now instead of waiting for the maintenance loop.
             await self._dispatcher.wake_due()
         return cancelled
 
@@ -92,8 +91,8 @@ class OperatorOrders:
         limit: int,
         error: str | None = None,
     ) -> int:
-        """Retries failed jobs by the thousand, the newest first: those that failed before now and within `max_age_ms`.
-        Returns how many; what cannot be retried (a broken dependency, a unique key that is held) is passed over."""
+        """Retries the jobs that failed within `max_age_ms`, newest first and in slices, and returns their number. Jobs
+        with a broken dependency or a taken unique key are skipped."""
         now = self._dispatcher.now_ms()
         since, total = max(now - max_age_ms, 0), 0
         cursor: tuple[int, int] | None = (now, 1 << 62)
@@ -112,7 +111,7 @@ class OperatorOrders:
         return total
 
     async def clear(self, *, include_running: bool) -> int:
-        """Cancels what has not started (and, if asked, what has); jobs submitted meanwhile are spared."""
+        """Cancels all jobs that have not started, or all jobs with `include_running`. Later submissions are spared."""
         upto = await self._dispatcher.ask(lambda reader: reader.last_seq())
         total = 0
         while True:
@@ -123,7 +122,7 @@ class OperatorOrders:
                 return total
 
     async def purge(self, states: tuple[str, ...], *, older_than_ms: int, keep: int = -1) -> int:
-        """Deletes finished jobs of these states that ended longer ago, and the oldest beyond `keep` (-1: no limit)."""
+        """Deletes jobs in these states that are older than `older_than_ms`, or beyond the newest `keep` (-1: all)."""
         before = self._dispatcher.now_ms() - older_than_ms
         total = 0
         while True:
@@ -136,15 +135,15 @@ class OperatorOrders:
                 return total
 
     async def clear_inactive_workers(self, threshold_ms: int) -> int:
-        """Drops workers not heard of for `threshold_ms`; what they hold goes back to pending, unspent."""
+        """Drops workers that have been silent for `threshold_ms`, and releases their jobs."""
         dispatcher = self._dispatcher
         now, now_ms = dispatcher.mono_ms(), dispatcher.now_ms()
         records = await dispatcher.ask(lambda reader: reader.workers())
         known = (
             {record.worker for record in records} | set(dispatcher.leases.seen_at) | set(dispatcher.rounds.capacities)
         )
-        # Workers that this term has not heard of count from its beginning: just after a restart nobody has been heard
-        # of, and taking their jobs away would run each of them twice.
+        # Silence counts from the start of the term at the earliest. Otherwise a new leader would release the jobs of
+        # every worker, and they would all run twice.
         inactive = sorted(worker for worker in known if now - dispatcher.last_heard_at(worker) >= threshold_ms)
         if not inactive:
             return 0
@@ -157,8 +156,8 @@ class OperatorOrders:
         return len(inactive)
 
     async def forget_machines(self, threshold_ms: int) -> None:
-        """Drops the notices of machines that have not come back for `threshold_ms`: spot instances come with a new name
-        each time."""
+        """Drops the spot notices of machines that have been gone for `threshold_ms`. A spot instance gets a new name
+        each time, so they would accumulate."""
         now, now_ms = self._dispatcher.mono_ms(), self._dispatcher.now_ms()
         for mark in self._dispatcher.maintenance.leaving():
             silent = now - self._dispatcher.last_heard_at(mark.node)

@@ -9,12 +9,12 @@ from typing import Any
 from coordination.jobs.kinds import Kinds, Populate
 
 MAX_ADDED_AT_ONCE = 1_000
-PAUSE_AFTER_FAILURES = 10  # in the last hour, with no completion: more of the same would only waste the machine
+PAUSE_AFTER_FAILURES = 10  # in the last hour, with no completion; more jobs would only waste resources
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KindCounts:
-    """What the queue has of one kind: unfinished now, submitted ever, ends of the last hour."""
+    """The job counts of one kind: unfinished now, submitted in total, and finished in the last hour."""
 
     unfinished: int = 0
     submitted_ever: int = 0
@@ -25,7 +25,7 @@ class KindCounts:
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """Jobs to add: bodies of ``POST /jobs``, and an explanation for the populator's page."""
+    """Jobs to add, as bodies of ``POST /jobs``, with a status message for ``/populator``."""
 
     kind: str
     jobs: list[dict[str, Any]]
@@ -35,8 +35,8 @@ class Wanted:
 def wanted(
     kinds: Kinds, counts: dict[str, KindCounts], *, force: bool, totals: Mapping[str, int] | None = None
 ) -> list[Wanted]:
-    """What each populated kind lacks. `force` overrides the pauses of a kind, never its total. `totals` takes the
-    place of the kinds' own."""
+    """The missing jobs of each populated kind. `force` overrides a kind's pauses, but not its total. `totals` overrides
+    the kinds' own totals."""
     plan = []
     for name, kind in sorted(kinds.by_name.items()):
         if kind.populate is None:
@@ -61,7 +61,7 @@ def wanted(
 def targets(
     kinds: Kinds, counts: dict[str, KindCounts], *, totals: Mapping[str, int] | None = None
 ) -> dict[str, dict[str, Any]]:
-    """By kind: what it is stocked to, and what there is of it now. For the populator's page."""
+    """The target and current counts of each kind, for ``/populator``."""
     found = {}
     for name, kind in sorted(kinds.by_name.items()):
         if kind.populate is not None:

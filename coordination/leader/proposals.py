@@ -86,7 +86,7 @@ class Proposals:
         if sent.cancelled():
             raise Refused(503, "the journal is too slow; nothing was done")
         if not sent.done():
-            raise OutcomeUnknown("no answer from the journal in time: it may have been done")
+            raise OutcomeUnknown("the journal did not respond in time; the change may have been applied")
         try:
             result = sent.result()
         except Exception as error:

@@ -1,13 +1,11 @@
-"""Statistics of the queue: how long jobs waited and ran, and how many were pending. Kept in memory.
+"""In-memory statistics of the queue: waiting times, run times and the number of pending jobs.
 
-They are made of the queue's events (``waited_ms`` of a claim, ``ran_ms`` of an end), in two forms: for each of the last
-`MINUTES` minutes, from which quantiles can be read, and as sums by kind since this process started, as Prometheus wants
-its histograms. Every node with a copy of the queue sees the same events, but none from before it started. How many jobs
-ended in each minute is not kept here: that is in the queue (`QueueReader.ends_since`).
+They are computed from events (``waited_ms`` and ``ran_ms``) in two forms: per minute for the last `MINUTES` minutes,
+for quantiles, and as totals per kind, for Prometheus histograms. A node sees only the events since it started. The
+number of finished jobs per minute is stored in the queue instead (`QueueReader.ends_since`).
 
-Durations of a minute are counted in buckets an eighth of an octave wide, so that a quantile is off by 6 % at most
-however many jobs there were (the idea is HDR Histogram's, https://hdrhistogram.github.io/HdrHistogram/); fewer than
-`BUCKETS` numbers a minute are kept, whatever happens.
+Each minute has `BUCKETS` counters that are an eighth of an octave wide, as in HDR Histogram
+(https://hdrhistogram.github.io/HdrHistogram/). A quantile is therefore off by at most 6 %, for any number of jobs.
 """
 
 from __future__ import annotations
@@ -28,7 +26,7 @@ MAX_KINDS = 100  # beyond that many, kinds are counted together as `OTHER`
 OTHER = "(other)"
 LONGEST_MS = (1 << 32) - 1  # 49 days
 BUCKETS = 240
-# Upper bounds of the sums by kind, in seconds: from a claim that was parked for the job to a training run.
+# Upper bounds of the per-kind histograms in seconds, ranging from an immediate claim to a training run.
 BOUNDS_SECONDS = (
     0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0, 900.0, 3_600.0, 14_400.0, 43_200.0, 86_400.0,
 )  # fmt: skip
@@ -52,7 +50,7 @@ def middle_of(bucket: int) -> float:
 
 
 def quantile(counts: Sequence[int], q: float) -> float | None:
-    """The duration in seconds that a share `q` of those counted do not exceed; None of none."""
+    """The `q` quantile in seconds, or None if the counts are empty."""
     upto = list(accumulate(counts))
     if not upto or not upto[-1]:
         return None
@@ -61,20 +59,20 @@ def quantile(counts: Sequence[int], q: float) -> float | None:
 
 
 class Histogram(NamedTuple):
-    """Durations since this process started. `counts` has one number for each of `BOUNDS_SECONDS`, not cumulative, and
-    a last one for what was longer."""
+    """Durations since this process started. `counts` has one non-cumulative count for each of `BOUNDS_SECONDS`, and a
+    last one for longer durations."""
 
     counts: tuple[int, ...]
     sum_seconds: float
 
     @property
     def cumulative(self) -> tuple[int, ...]:
-        """How many were no longer than each bound; last of all how many there were."""
+        """The cumulative count for each bound, followed by the total."""
         return tuple(accumulate(self.counts))
 
 
 class Minutes(NamedTuple):
-    """A stretch of minutes, the oldest first. None: nothing of the kind in that minute, or not known here."""
+    """Values per minute, oldest first. None means that there is no data for that minute."""
 
     pending: list[int | None]
     wait_median: list[float | None]
@@ -105,7 +103,7 @@ class _Series:
         sums[-1] += ms * many
 
     def _turn_to(self, minute: int) -> None:
-        """Entries come in order of time, or nearly: a clock that was put right may go back."""
+        """Switches to another minute, which may be an earlier one after a clock correction."""
         if minute not in self.by_minute:
             self.by_minute[minute] = array("I", bytes(4 * BUCKETS))
             for old in sorted(self.by_minute)[:-MINUTES]:
@@ -122,17 +120,16 @@ class _Series:
 
 
 class QueueStats:
-    """See the module's docstring. `on_events` listens to the bus; everything else may be asked on any thread."""
+    """Thread-safe. Subscribe `on_events` to the event bus."""
 
     def __init__(self, pending: Callable[[], int], now_ms: Callable[[], int]) -> None:
-        """`pending`: how many jobs are, by the newest applied entry; safe on any thread."""
+        """`pending` returns the current number of pending jobs, and must be thread-safe."""
         self._pending_now, self._now_ms = pending, now_ms
         self._lock = threading.Lock()
         self._waits, self._runs = _Series(), _Series()
         self._depths: dict[int, int] = {now_ms() // 60_000: pending()}  # minute -> pending jobs at its last event
 
     def on_events(self, batch: Sequence[tuple[int, Event]]) -> None:
-        """An EventBus listener: what the apply thread has just applied, or what happened to nodes."""
         waits, runs = self._waits, self._runs
         with self._lock:
             for _, event in batch:
@@ -152,17 +149,17 @@ class QueueStats:
         self._depths[minute] = self._pending_now()
 
     def waits(self) -> dict[str, Histogram]:
-        """By kind: from the moment a job could have been placed to its claim."""
+        """Per kind, the time from becoming pending to being claimed."""
         with self._lock:
             return self._waits.histograms()
 
     def runs(self) -> dict[str, Histogram]:
-        """By kind: from the start of an attempt's process to its end, however it ended."""
+        """Per kind, the run time of attempts, regardless of their result."""
         with self._lock:
             return self._runs.histograms()
 
     def minutes(self, first: int, count: int) -> Minutes:
-        """Of `count` minutes from number `first` on (unix seconds // 60). Takes some milliseconds for a whole day."""
+        """The values of `count` minutes from `first` (unix seconds // 60). A whole day takes a few milliseconds."""
         numbers = range(first, first + count)
         with self._lock:
             self._note_depth(self._now_ms() // 60_000)
@@ -177,7 +174,7 @@ class QueueStats:
 
 
 def _carried_forward(depths: dict[int, int], numbers: range) -> list[int | None]:
-    """Pending jobs at the end of each minute. Nothing happened in a minute that is not there: it ended as it began."""
+    """The pending jobs at the end of each minute. A minute without events repeats the previous value."""
     known = sorted(depths)
     found: list[int | None] = []
     for number in numbers:

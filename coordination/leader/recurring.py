@@ -1,7 +1,7 @@
-"""Submits the jobs of schedules when they are due, on the leader.
+"""Submits the jobs of schedules when they are due. Runs on the leader.
 
-The schedules, and when each is due next, are in the queue. `schedule_table` makes sure that a run happens once: a run
-names the due time it is for, and only the newest one counts.
+The schedules and their next due times are in the queue. Each run names its due time, and `schedule_table` accepts it
+only if that time is current, so a run happens only once.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ LATE_MS = 60_000  # a run that is this late was missed, not merely slow
 
 
 class Scheduler:
-    """Belongs to the event loop."""
+    """Used only on the event loop."""
 
     def __init__(self, dispatcher: Dispatcher) -> None:
         self._dispatcher = dispatcher
@@ -62,13 +62,13 @@ class Scheduler:
         return await self.row(name)
 
     async def switch(self, name: str, enabled: bool) -> dict[str, Any]:
-        """Pauses a schedule or lets it go on; returns it. It is made of the stored text, which has what no page shows:
-        the credentials of its job. Raises Refused: 404 unknown, 409 of jobs.yaml."""
+        """Pauses or resumes a schedule, and returns it. It uses the stored text, because responses mask credentials.
+        Raises Refused: 404 if the schedule is unknown, and 409 if it comes from jobs.yaml."""
         body = (await self.row(name))["schedule"]
         return await self.put(name, {**body, "enabled": enabled})
 
     async def drop(self, name: str, *, origin: str = API) -> None:
-        """Raises Refused: 404 unknown, 409 of jobs.yaml."""
+        """Raises Refused: 404 if the schedule is unknown, and 409 if it comes from jobs.yaml."""
         await self._dispatcher.propose(c.DropSchedule(self._dispatcher.now_ms(), name, origin))
 
     def _validate(self, body: Any, field: str = "") -> Schedule:
@@ -101,8 +101,8 @@ class Scheduler:
         return job
 
     async def sync(self, from_file: Mapping[str, Schedule]) -> None:
-        """Makes the queue's schedules of origin `FILE` equal to those of this node's jobs.yaml. One whose times stay
-        the same keeps its next due time."""
+        """Synchronizes the queue's schedules of origin `FILE` with this node's jobs.yaml. A schedule whose timing is
+        unchanged keeps its next due time."""
         existing = {row["name"]: row for row in await self.rows()}
         for name, schedule in from_file.items():
             body = schedule.model_dump(mode="json", exclude_unset=True)
@@ -112,14 +112,14 @@ class Scheduler:
                     await self.put(name, body, origin=FILE)
                 except (InvalidInput, Refused) as error:
                     if isinstance(error, Refused) and error.status >= 500:
-                        raise  # no leader could take it now; the next turn tries again
-                    log.error("schedule %s of jobs.yaml is left out: %s", name, error)  # and stops no other
+                        raise  # no leader accepted it; the next iteration retries
+                    log.error("schedule %s of jobs.yaml is skipped: %s", name, error)  # the others continue
         for name, row in existing.items():
             if row["origin"] == FILE and name not in from_file:
                 await self.drop(name, origin=FILE)
 
     async def run_due(self) -> int:
-        """Submits what is due; returns how many jobs that made."""
+        """Submits the jobs that are due, and returns their number."""
         first = await self._dispatcher.ask_again(QueueReader.next_schedule_ms)
         now = self._dispatcher.now_ms()
         if first is None or first > now:
@@ -141,8 +141,7 @@ class Scheduler:
             else:
                 jobs = (await self._job(name, schedule),)
         except (InvalidInput, ValidationError) as error:
-            # Its kind was removed or changed. The schedule goes on being due, so that it runs again once that is
-            # mended.
+            # Its kind was removed or changed. The schedule stays active, so that it runs once that is fixed.
             note = f"cannot be submitted: {error}"
             next_ms = next_ms or now + LATE_MS
             log.error("schedule %s %s", name, note)

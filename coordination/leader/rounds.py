@@ -1,12 +1,12 @@
-"""Placement rounds: they give jobs to all workers whose claims wait, together. One event loop owns it.
+"""Placement rounds, which assign jobs to all waiting workers together. Used only on the event loop.
 
-A worker's claim is parked: it waits at the leader for its answer. Whatever may change a decision (a job that comes in,
-another claim, capacity that falls free, the end of an attempt) asks for a round. A round reads what has changed, has
-the planner decide for all parked claims together, and journals the decisions. The claims that got jobs are answered
-once those entries are committed. Further rounds do not wait for that: a job in a decision under way is not placed
-again, and its worker gets nothing more until it claims again.
+A worker's claim is *parked* at the leader until there is a response. Any change that may affect placement (a new job or
+claim, freed capacity, a finished attempt) requests a round. A round reads the changes, runs the planner for all parked
+claims and journals its decisions. Claims that received jobs return once those entries are committed. Later rounds do
+not wait for the commit: a job in an uncommitted decision is not placed again, and its worker gets nothing more until it
+claims again.
 
-All of this is in memory only: a new leader begins with the attempts that are in progress by the queue.
+This state is in memory only. A new leader starts from the attempts that the queue lists as in progress.
 """
 
 from __future__ import annotations
@@ -32,15 +32,15 @@ from coordination.scheduling.late_features import LateFeatures
 from coordination.scheduling.planner import Assignment, Lane, Plan, Planner, spared_until
 from coordination.scheduling.running_usage import NEVER, Running, StartedAttempt
 
-LEAST_HEADS, MOST_HEADS = 16, 1_000  # of a lane, read at a time: no fewer than one worker could take
+LEAST_HEADS, MOST_HEADS = 16, 1_000  # heads read per lane at a time; at least as many as one worker could take
 NEW = -1  # the lane of a job that is still to be submitted
 HUNG_UP = "its worker hung up before it was told"
-ENDS_SLACK_MS = 5_000  # what ending takes beyond the time limit and the grace
+ENDS_SLACK_MS = 5_000  # time for an attempt to exit, beyond its time limit and grace period
 
 
 class WorkerCapacity(NamedTuple):
-    """What a worker can take, as it last reported. `total` is what it would have with nothing running, if it reports
-    that; `ports` are free there, for gangs to meet at."""
+    """A worker's last reported capacity. `total` is its capacity when idle, if it reports that. `ports` are free ports
+    for the rendezvous of gangs."""
 
     free: Offer
     total: Offer | None
@@ -49,7 +49,7 @@ class WorkerCapacity(NamedTuple):
 
 
 class Parked:
-    """One claim that waits. Its future gets the jobs; `until` is monotonic ms."""
+    """A waiting claim. Its future receives the jobs. `until` is monotonic ms."""
 
     __slots__ = ("future", "gone", "until", "worker")
 
@@ -60,15 +60,15 @@ class Parked:
 
 
 class Placed(NamedTuple):
-    """The decision for a job that is still to be submitted. `settle` takes what will be the result of `claim`."""
+    """The placement of a job that is about to be submitted. Call `settle` with the pending result of `claim`."""
 
     claim: c.Command
     settle: Callable[[Awaitable[Any]], asyncio.Task[None]]
 
 
 class _Decided(NamedTuple):
-    """Decisions to carry out. `entries`: the same by the journal entry that each belongs to: one for the jobs
-    of each worker, then one for each gang. `claims`: what they answer, by worker."""
+    """Decisions to execute. `entries` groups them into journal entries: one per worker, then one per gang. `claims` are
+    the claims that they respond to, by worker."""
 
     assignments: list[Assignment]
     entries: list[list[Assignment]]
@@ -76,8 +76,6 @@ class _Decided(NamedTuple):
 
 
 class PlacementRounds:
-    """See the module's docstring."""
-
     def __init__(
         self,
         planner: Planner,
@@ -90,22 +88,22 @@ class PlacementRounds:
         now_ms: Callable[[], int],
         arrived: Callable[[Need, int], None] = lambda need, nodes: None,
     ) -> None:
-        """`lanes(limit, since)` reads the pending jobs that have changed; `give_back` releases jobs that no worker has
-        received; `arrived` is called for every job that is placed."""
+        """`lanes(limit, since)` reads the changed lanes. `give_back` releases jobs that no worker received. `arrived`
+        is called for every placed job."""
         self.planner, self._leases = planner, leases
         self._lanes, self._propose, self._give_back = lanes, propose, give_back
         self._mono_ms, self._now_ms, self._arrived = mono_ms, now_ms, arrived
         self.capacities: dict[str, WorkerCapacity] = {}
         self.unschedulable: dict[str, str] = {}  # nodes that get nothing new, and why
         self._parked: dict[str, list[Parked]] = {}
-        self._impatient: list[Parked] = []  # claims that the next round answers, whatever it finds
+        self._impatient: list[Parked] = []  # claims that return after the next round, even without jobs
         self._heads = LEAST_HEADS
-        self._stale: set[str] = set()  # workers whose node is to be set anew
-        self._wanted = self._all = True  # whether a round is wanted, and one that looks at every lane
-        self._lanes_upto = 0  # up to which change the lanes are known; 0: not at all
+        self._stale: set[str] = set()  # workers whose node must be updated in the planner
+        self._wanted = self._all = True  # whether a round is requested, and whether a thorough one is
+        self._lanes_upto = 0  # the last change of the lanes that has been read; 0 forces a full read
         self.endings = Endings()
         self.late_features = LateFeatures()
-        # By number, as the queue has them: lanes of which jobs were left out, as their last attempt is still ending.
+        # Lanes, by number, in which jobs were skipped because their last attempt is still exiting.
         self._thinned: dict[int, ReadyLane] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._rounds_task: asyncio.Task[None] | None = None
@@ -125,8 +123,7 @@ class PlacementRounds:
 
     @property
     def wanted(self) -> tuple[int, int] | None:
-        """What the next round will ask for the lanes with, if there is somebody to give jobs to. Any thread may read
-        it."""
+        """The arguments of the next round's read of the lanes, or None if no claim is parked. Thread-safe."""
         return (self._heads + len(self.endings), self._lanes_upto) if self._parked and not self._closed else None
 
     def parked(self, worker: str) -> bool:
@@ -137,9 +134,8 @@ class PlacementRounds:
         return sum(map(len, self._parked.values()))
 
     async def wait(self, worker: str, until: int, gone: Callable[[], bool]) -> list[dict[str, Any]]:
-        """Parks a claim of a worker that has reported its capacity, and returns the jobs that it gets. There are none
-        after `until` (monotonic ms), once the worker is `gone`, or when it must be sent notices. However short the
-        time, one round looks for jobs."""
+        """Parks a worker's claim and returns the jobs that it receives. The result is empty after `until` (monotonic
+        ms), if the worker is `gone`, or if it has notices. At least one round runs, however short the wait."""
         claim = Parked(worker, until, gone, asyncio.get_running_loop().create_future())
         self._parked.setdefault(worker, []).append(claim)
         self._stale.add(worker)
@@ -160,10 +156,10 @@ class PlacementRounds:
             if too_late is not None:
                 too_late.cancel()
             self._unpark(claim)
-            claim.future.cancel()  # jobs that it is given from now on would reach nobody; see `_answer`
+            claim.future.cancel()  # jobs assigned from now on must be released; see `_answer`
 
     def _give_up(self, claim: Parked) -> None:
-        """There were no jobs in time. If a decision for it is being committed, it is waited for all the same."""
+        """Times out a claim, unless a decision for it is being committed."""
         if self._is_parked(claim):
             self._answer_empty(claim)
 
@@ -179,7 +175,7 @@ class PlacementRounds:
                 self.planner.close(claim.worker)
 
     def nudge(self, worker: str) -> None:
-        """Answers the parked claims of a worker, so that it gets its notices and claims again."""
+        """Ends a worker's parked claims, so that it receives its notices and claims again."""
         for claim in list(self._parked.get(worker, ())):
             self._answer_empty(claim)
 
@@ -188,12 +184,12 @@ class PlacementRounds:
             self.nudge(worker)
 
     def close(self) -> None:
-        """The term is over. Claims whose decisions are being committed are answered when the outcome is known."""
+        """Ends the term. Claims whose decisions are being committed return when the outcome is known."""
         self._closed = True
         self._leases.on_drop = lambda held: None
         self.nudge_all()
 
-    # -- what runs --------------------------------------------------------------------------------------------------
+    # -- running attempts ----------------------------------------------------------------------------------------------
 
     def restore(self, row: HeldRow, steady_ms: int, grace_ms: int) -> None:
         """An attempt that was in progress when the term began."""
@@ -227,7 +223,7 @@ class PlacementRounds:
     # -- rounds -----------------------------------------------------------------------------------------------------
 
     def wake(self, *, everything: bool = False) -> None:
-        """Asks for a round. `everything`: every lane is looked at, as time alone may have changed what is allowed."""
+        """Requests a round. With `everything`, it considers every lane, because decisions also depend on time."""
         self._wanted = True
         self._all = self._all or everything
         if self._rounds_task is None and not self._closed and (self._parked or self._all):
@@ -261,7 +257,7 @@ class PlacementRounds:
                 self.wake()
 
     async def _round(self) -> bool:
-        """Makes one round. Returns whether everything has been decided that can be decided now."""
+        """Runs one round. Returns False if another round must follow."""
         update = await self._lanes(self._heads + len(self.endings), self._lanes_upto)
         if self._closed:
             return True
@@ -284,9 +280,8 @@ class PlacementRounds:
         return not plan.unfinished
 
     def place_new(self, seq: int, job: c.NewJob) -> Placed | None:
-        """Decides for a job that is about to be submitted and will get this number, if nothing else waits and a worker
-        can take it at once. The claim must become the entry right behind the one that submits the job: then it finds
-        this job or none."""
+        """Places a job that is about to be submitted as number `seq`, if no other job is pending and a worker can take
+        it now. The claim must be the entry directly after the submission, so that it finds this job or none."""
         if self._closed or not self._parked or self.planner.lanes:
             return None
         self._set_nodes()
@@ -361,7 +356,7 @@ class PlacementRounds:
                     self.nudge(victim.node)
 
     def _take_claims(self, plan: list[Assignment]) -> _Decided:
-        """Takes the claims that are answered by the decisions of a plan out of those that wait."""
+        """Unparks the claims that a plan assigns jobs to."""
         workers = {worker for assignment in plan for worker, _ in assignment.members}
         claims = {worker: self._parked[worker][0] for worker in sorted(workers)}
         decided = self._without_gone(plan, claims, self._mono_ms())
@@ -374,7 +369,7 @@ class PlacementRounds:
         return _Decided(decided, _by_entry(decided), claims)
 
     def _without_gone(self, plan: list[Assignment], claims: dict[str, Parked], now: int) -> list[Assignment]:
-        """The decisions whose workers are all still connected. For the others another round decides anew."""
+        """Drops the decisions whose workers have disconnected. The next round plans those jobs again."""
         gone = {worker for worker, claim in claims.items() if claim.gone()}
         if not gone:
             return plan
@@ -397,8 +392,8 @@ class PlacementRounds:
         return [_command(at, entry) for entry in decided.entries]
 
     async def _commit(self, decided: _Decided, answers: list[Awaitable[Any]]) -> None:
-        """Waits until these decisions are journaled, and answers the claims they are for. `answers`: what will be the
-        results of their `_commands`."""
+        """Waits until these decisions are journaled, then responds to their claims. `answers` are the pending results
+        of their `_commands`."""
         planner = self.planner
         jobs: defaultdict[str, list[dict[str, Any]]] = defaultdict(list)
         failed: dict[str, BaseException] = {}
@@ -425,7 +420,7 @@ class PlacementRounds:
                         planner.safety_net.record(job.id, assignment.members[0][0], now)
                 planner.settled(assignment, began, now)
                 if not began:
-                    self._lanes_upto = 0  # it may be pending all the same
+                    self._lanes_upto = 0  # the job may still be pending
         unsupported = self._unsupported(jobs)
         if unsupported:
             self._own(self._take_back(unsupported, "its worker needs an upgrade to run it"))
@@ -451,7 +446,7 @@ class PlacementRounds:
         return list(found.values())
 
     def _meeting_port(self, decision: Assignment, claimed: Claimed) -> int:
-        """The port at which rank 0 of a gang is to listen: one that its node keeps free, if it has reported any."""
+        """The port on which rank 0 of a gang listens: one that its node reported as free, if there is any."""
         first = decision.members[0][0]
         capacity = self.capacities.get(first)
         if capacity is None or not capacity.ports:
@@ -462,8 +457,8 @@ class PlacementRounds:
     def _job_to_send(
         self, claimed: Claimed, decision: Assignment, rank: int, began: list[StartedAttempt], now: int, port: int
     ) -> dict[str, Any]:
-        """A claimed job as it is sent to its worker. If this is still the newest attempt of the job, it is added to
-        `began`, and its limits to its lease."""
+        """Builds the job that is sent to a worker. If the attempt is still current, it is also added to `began`, and
+        its limits are stored in its lease."""
         worker, gpus = decision.members[rank]
         job = for_worker(claimed, gpus)
         if len(decision.members) > 1:
@@ -482,7 +477,7 @@ class PlacementRounds:
         return job
 
     def _answer(self, claim: Parked, jobs: list[dict[str, Any]], error: BaseException | None) -> None:
-        if claim.future.done():  # its worker has hung up
+        if claim.future.done():  # its worker has disconnected
             if jobs:
                 self._own(self._take_back(jobs))
         elif jobs or error is None:
@@ -497,7 +492,7 @@ class PlacementRounds:
             pass
 
     def _own(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Keeps a task until it has ended."""
+        """Starts a task, and holds a reference to it until it is done."""
         task = asyncio.ensure_future(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -505,7 +500,7 @@ class PlacementRounds:
 
 
 async def _all(answers: list[Awaitable[Any]]) -> list[Any]:
-    """The results or exceptions. A single one, which most are, needs no task of its own."""
+    """The results or exceptions. The common case of a single one avoids creating a task."""
     if len(answers) > 1:
         return await asyncio.gather(*answers, return_exceptions=True)
     try:
@@ -540,14 +535,13 @@ def _json(gpus: Iterable[str]) -> str | None:
 
 
 def master_port(token: int) -> int:
-    """The port at which rank 0 of a gang listens if its worker has reported none: below those that kernels hand out,
-    and another one for each attempt."""
+    """The fallback port of a gang's rank 0. It is below the ephemeral range and differs between attempts."""
     return 20_000 + token % 12_000
 
 
 @lru_cache(maxsize=4_096)
 def _sent_requires(text: str) -> dict[str, Any]:
-    """The requirements that a worker is sent with a job: how much its process may have."""
+    """The requirements that are sent to a worker with a job."""
     return {name: value for name, value in json_text.read(text).items() if name not in ("lane", "files", "features")}
 
 

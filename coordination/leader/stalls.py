@@ -1,9 +1,9 @@
-"""Stalled attempts: those in progress with a reason to give them up (`LeaseTable.stuck`), and jobs with GPUs sooner.
+"""Finds stalled attempts: those from `LeaseTable.stuck`, plus GPU jobs under a shorter threshold.
 
-A GPU that idles costs more than a core that does, and a job that waits for a collective operation which never ends
-looks alive to whoever counts CPU time. So a job with GPUs counts as stalled after ten minutes without GPU use, output,
-progress or work beyond waiting (its node decides what counts: `p2p.worker.gpu.accounting.CpuWork`), others after the
-hour of `stuck`. They are only reported here: the reaper gives attempts up, by its own threshold.
+An idle GPU is expensive, and a job that hangs in a collective operation still uses CPU time. A GPU job therefore counts
+as stalled after ten minutes without GPU use, output, progress or real CPU work (as defined by
+`p2p.worker.gpu.accounting.CpuWork`), and other jobs after an hour. This module only reports them. The reaper gives up
+attempts by its own threshold.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ GPUS_IDLE = "its GPUs idle below 5 %"
 
 
 class Stalls:
-    """Finds stalled attempts, and remembers which of the long silent ones have GPUs."""
+    """Finds stalled attempts, and caches which of the inactive ones have GPUs."""
 
     def __init__(self, dispatcher: Dispatcher, *, gpu_idle_seconds: float = 600.0) -> None:
         self._dispatcher, self._gpu_idle_ms = dispatcher, int(gpu_idle_seconds * 1000)
@@ -37,7 +37,7 @@ class Stalls:
         for claimant in claimants.values():
             if claimant not in has_gpus:
                 has_gpus[claimant] = await self._uses_gpus(claimant.job)
-        self._has_gpus = has_gpus  # the others have shown life or ended
+        self._has_gpus = has_gpus  # the others became active or finished
         return [_in_words(v) for v in silent if has_gpus.get(AttemptId(v.lease.job, v.lease.attempt))]
 
     async def _uses_gpus(self, job: str) -> bool:

@@ -104,7 +104,7 @@ class Submission:
         """Validates one job. Raises InvalidInput; its field is prefixed with ``jobs[n]`` in a batch."""
         n = len(self._jobs)
         if n >= MAX_BATCH_JOBS:
-            raise InvalidInput("jobs", f"at most {MAX_BATCH_JOBS} jobs a batch")
+            raise InvalidInput("jobs", f"at most {MAX_BATCH_JOBS} jobs per batch")
         if self._pattern is not None and type(body) is dict:
             alike = self._pattern.with_own(body, self._new_id)
             if alike is not None:
@@ -164,7 +164,7 @@ class Submission:
             if members * size > MAX_ARRAY_BYTES:
                 raise InvalidInput(
                     "array",
-                    f"{members} members may carry {MAX_ARRAY_BYTES // members} bytes each; this one's carry {size}: "
+                    f"each of {members} members may have at most {MAX_ARRAY_BYTES // members} bytes, but has {size}: "
                     "put long data into a file that they read",
                 )
         return NewJob(

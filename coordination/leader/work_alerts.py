@@ -1,6 +1,6 @@
 """Alerts about single jobs: those that fit on no node, that placement overlooked, or that are stalled. Pure.
 
-`coordination.health` judges the queue by its sums, so one forgotten job that holds all GPUs is no breach there.
+`coordination.health` only checks totals, so it would miss one forgotten job that holds all GPUs.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from coordination.scheduling.safety_net import OVERDUE_MS, SlowPlacements
 from coordination.wording import count
 
 MOST_NAME = 60
-_MORE_REASONS = re.compile(r" \(fails on |; (?:needs|asks|must|keeps) |; \d+ nodes? (?:is|are) cordoned")
+_MORE_REASONS = re.compile(r" \(fails on |; (?:needs|asks|must|avoids) |; \d+ nodes? (?:is|are) cordoned")
 
 
 def work_alerts(
@@ -31,18 +31,21 @@ def work_alerts(
     lacking: Mapping[str, str] = MappingProxyType({}),
     slow: SlowPlacements | None = None,
 ) -> dict[AlertName, str]:
-    """Name -> message. `pending`: why jobs wait, as `Operations.pending_reasons` has it; `stalled`: the longest silent
-    first, whose name is `name`; `workers`: how many nodes ask for work; `lacking`: what jobs do not find on a node;
-    `slow`: the jobs that the slow path has placed recently."""
+    """Returns alert name -> message. `pending` comes from `Operations.pending_reasons`. `stalled` starts with the
+    longest stalled job, whose name is `name`. `workers` counts the nodes that request work. `lacking` maps nodes to
+    what jobs miss there, and `slow` has the recent placements of the slow path."""
     found = {}
     never = [row for row in pending if NEVER_FITS in row["why"]]
     if pending and not workers:
         found[NO_WORKER.name] = (
-            f"{_jobs(pending)} and no node takes work: {pending[0]['why']}. See what they are: p2pctl nodes"
+            f"{_jobs(pending)} and no node accepts work: {pending[0]['why']}. List the nodes: p2pctl nodes"
         )
     elif never:
         job, many = never[0]["next"], sum(row["jobs"] for row in never)
-        reason, fix = _nearest(never[0]["why"]), f"Add one that it fits, or ask for less: p2pctl cancel {job}"
+        reason, fix = (
+            _nearest(never[0]["why"]),
+            f"Add a suitable node, or cancel it and request less: p2pctl cancel {job}",
+        )
         if UPGRADE in reason:
             fix = "Finish the upgrade: p2pctl fleet upgrade"
         found[FITS_NOWHERE.name] = f"{count(many, 'job')} fit{'s' * (many == 1)} on no node: {job} {reason}. {fix}"
@@ -59,8 +62,8 @@ def work_alerts(
         wait = sum(row["jobs"] for row in pending if "GPU" in row["why"] and NEVER_FITS not in row["why"])
         others = f", while {_jobs_wait(wait)} for GPUs" if wait and reason.startswith(GPUS_IDLE) else ""
         found[SILENT_JOBS.name] = (
-            f"{named} does nothing: {reason}{others}{more}. Look with p2pctl why {lease.job}; "
-            f"end it: p2pctl cancel {lease.job}"
+            f"{named} is inactive: {reason}{others}{more}. Look with p2pctl why {lease.job}; "
+            f"to stop it: p2pctl cancel {lease.job}"
         )
     for node, what in lacking.items():
         found[NODE_LACKS.about(node)] = (
@@ -71,7 +74,7 @@ def work_alerts(
 
 
 def _nearest(why: str) -> str:
-    """Of the reasons why a job fits on no node the first: ``needs 8 GPUs; the most on one node is 4``."""
+    """The first reason why a job fits on no node: ``needs 8 GPUs; the most on one node is 4``."""
     return _MORE_REASONS.split(why.partition(f"{NEVER_FITS}: ")[2], maxsplit=1)[0]
 
 

@@ -1,11 +1,11 @@
-"""What the queue stores for each job array. `state_machine` creates the members.
+"""The stored state of job arrays. `state_machine` creates the members.
 
-An array is one row and a template. Its members are ordinary jobs, ``<array's id>.<index>``. Their numbers (`seq`) are
-set aside when the array is submitted, so that they have their place in line from then on. Their rows are made a window
-at a time, as earlier members start (`MOST_AHEAD`) or end (``%K``: at most K at once, as Slurm writes it). So 100,000
-members cost the journal one entry of the size of one job, and no entry makes or cancels more than `MOST_AT_ONCE`.
+An array is one row and a template. Its members are ordinary jobs with the ids ``ARRAY.INDEX``. Their numbers (`seq`)
+are reserved at submission, which fixes their place in the queue. Their rows are created a window at a time, as earlier
+members start (`MOST_AHEAD`) or finish (Slurm's ``%K`` limit). An array of 100,000 members therefore takes one journal
+entry the size of a single job, and no entry creates or cancels more than `MOST_AT_ONCE` members.
 
-What is to be made or cancelled next follows from the rows alone, never from how entries were cut into batches.
+The remaining work depends only on the rows, never on how entries were batched.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ import msgpack
 from coordination.jobs.indexes import PLACEHOLDER, Indexes, parse
 from coordination.queue.commands import NewJob
 
-MOST_AHEAD = 1_000  # members that are made and have not started
-MOST_AT_ONCE = 500  # members made or cancelled by one entry
+MOST_AHEAD = 1_000  # members that have been created but have not started
+MOST_AT_ONCE = 500  # members created or cancelled by one entry
 CACHED = 1_000  # finished arrays kept in memory
 UNSTARTED, UNFINISHED = ("waiting", "pending"), ("waiting", "pending", "claimed", "running")
 STATES = (*UNFINISHED, "completed", "failed", "cancelled")
@@ -29,7 +29,7 @@ STATES = (*UNFINISHED, "completed", "failed", "cancelled")
 
 @dataclass(slots=True)
 class Array:
-    """What the queue keeps of one array. The state is "" until it is finished."""
+    """The state of one array. `state` is "" until it has finished."""
 
     seq: int
     id: str
@@ -42,15 +42,15 @@ class Array:
     reason: str | None = None
     finished_ms: int | None = None
     blockers: int = 0  # its unfinished dependencies
-    closed: int = 0  # 1: no more members are made; 2: the existing ones are being cancelled
+    closed: int = 0  # 1: no more members are created; 2: the existing ones are also being cancelled
     made: int = 0
-    parked: int = 0  # members that were retried by hand and wait for their turn
+    parked: int = 0  # manually retried members that wait for a free slot
     pruned: int = 0
     counts: dict[str, int] = field(default_factory=lambda: dict.fromkeys(STATES, 0))
 
     @property
     def to_come(self) -> int:
-        """Members that are still to be made."""
+        """The number of members that have not been created yet."""
         return 0 if self.closed or self.state else self.size - self.made
 
     @property
@@ -59,7 +59,7 @@ class Array:
 
     @property
     def room(self) -> int:
-        """How many more members may join those that wait to be placed."""
+        """How many more members may be queued now."""
         room = MOST_AHEAD - sum(self.counts[state] for state in UNSTARTED) + self.parked
         if self.indexes.at_once:
             room = min(room, self.indexes.at_once - self.unfinished + self.parked)
@@ -67,7 +67,7 @@ class Array:
 
     @property
     def has_work(self) -> bool:
-        """Whether the next entry has members to make, to let go on, or to cancel."""
+        """Whether the next entry has members to create, unpark or cancel."""
         if self.closed == 2 and self.unfinished:
             return True
         return bool(not self.state and not self.blockers and self.room and (self.parked or self.to_come))
@@ -84,7 +84,7 @@ class Array:
 
 
 def standing(state: str, blockers: int, counts: Mapping[str, int]) -> str:
-    """The state of an array as people are told it. `state`: how it ended, "" until then."""
+    """The state of an array as shown to users. `state` is its final state, or "" while it is unfinished."""
     if state:
         return state
     started = counts["claimed"] + counts["running"] + counts["completed"] + counts["failed"]
@@ -92,8 +92,8 @@ def standing(state: str, blockers: int, counts: Mapping[str, int]) -> str:
 
 
 class ArrayTable:
-    """The table ``arrays`` on the state machine's connection. Counts are written by `flush`. What later statements read
-    (how an array ended, whether it is closed) is written at once."""
+    """The table ``arrays`` on the state machine's connection. `flush` writes the counts. Columns that later statements
+    read (the final state, `closed`) are written immediately."""
 
     def __init__(self, run: Callable[..., Any], statements: dict[str, str]) -> None:
         self._run, self._q = run, statements
@@ -102,9 +102,9 @@ class ArrayTable:
         self._known: dict[int, Array] = {}
         self._dirty: dict[int, Array] = {}
         self._templates: dict[int, NewJob] = {}
-        self.touched: dict[int, Array] = {}  # by the entry in hand
+        self.touched: dict[int, Array] = {}  # by the current entry
         self.with_work: list[int] = []  # those that have work for the next entry, the oldest first
-        self.to_come = 0  # members that are still to be made, of all arrays
+        self.to_come = 0  # uncreated members of all arrays
         for (seq,) in run("SELECT seq FROM arrays WHERE finished_ms IS NULL").fetchall():
             array = self.at(seq)
             self.to_come += array.to_come
@@ -139,7 +139,7 @@ class ArrayTable:
         return self.at(cast(int, row[0])) if row else None
 
     def unmade(self, job_id: str) -> Array | None:
-        """The array of the member with this id, if the member is still to be made."""
+        """The array of the member with this id, if the member has not been created yet."""
         id, dot, index = job_id.rpartition(".")
         if not dot or not (index.isascii() and index.isdigit() and len(index) <= 8):
             return None
@@ -148,10 +148,10 @@ class ArrayTable:
         return array if array is not None and position is not None and position >= array.made else None
 
     def add(self, seq: int, job: NewJob, now_ms: int) -> Array:
-        """Adds a new array; its row is written at once."""
+        """Adds a new array, and writes its row immediately."""
         indexes = parse(job.array)
         array = Array(seq, job.id, indexes.size, indexes, job.kind, job.group, job.unique_key)
-        member = job._replace(depends_on=(), unique_key=None, array="")[:-1]  # the files it needs are the array's
+        member = job._replace(depends_on=(), unique_key=None, array="")[:-1]  # the needed files belong to the array
         self._run(
             self._q["insert_array"],
             (seq, job.id, array.size, job.array, job.kind, job.group, job.unique_key, now_ms, msgpack.packb(member)),
@@ -226,7 +226,7 @@ class ArrayTable:
         self.touch(array)
 
     def template(self, array: Array) -> NewJob:
-        """The job that its members are copies of, but for their ids and indexes."""
+        """The job from which members are copied, with their own ids and indexes."""
         template = self._templates.get(array.seq)
         if template is None:
             (packed,) = self._run("SELECT template FROM arrays WHERE seq = ?", (array.seq,)).fetchone()
@@ -234,7 +234,7 @@ class ArrayTable:
         return template
 
     def next_member(self, array: Array) -> tuple[int, NewJob]:
-        """The member to be made next: its number and the job. Follows from the array's row alone."""
+        """The number and job of the next member to create. Depends only on the array's row."""
         template = self.template(array)
         index = array.indexes.at(array.made)
         array.made += 1
@@ -244,7 +244,7 @@ class ArrayTable:
         return array.seq + array.made, template._replace(id=f"{array.id}.{index}", spec=spec[:-1] + membership)
 
     def close(self, array: Array, *, cancel: bool, reason: str) -> int:
-        """Stops making members; with `cancel` the existing ones are cancelled. Returns how many are never made."""
+        """Stops creating members, and with `cancel` cancels the existing ones. Returns how many are never created."""
         left = array.to_come
         self.to_come -= left
         array.closed = 2 if cancel else max(array.closed, 1)
@@ -261,7 +261,7 @@ class ArrayTable:
         self.save(array)
 
     def waiting_for_their_turn(self, array: Array, limit: int) -> Iterator[int]:
-        """The numbers of parked members, the first in line first."""
+        """The numbers of parked members, in queue order."""
         for (seq,) in self._run(
             "SELECT seq FROM deps WHERE dep = ? ORDER BY seq LIMIT ?", (-array.seq, limit)
         ).fetchall():

@@ -1,7 +1,7 @@
-"""New jobs, claims and successful ends, in one statement for many jobs. A statement for each costs three times as much,
-and holds up the interpreter's other threads in between.
+"""Bulk statements for new jobs, claims and completions. One statement per job would cost three times as much, and would
+contend for the GIL in between.
 
-Decides nothing: `state_machine` says which jobs, and keeps the sums.
+`state_machine` chooses the jobs and maintains the counters.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ import orjson
 
 from coordination.queue.commands import NewJob, Pick, is_plain
 
-ROWS = (100, 10, 1)  # new jobs that one statement writes: each number is a statement that SQLite keeps compiled
+ROWS = (100, 10, 1)  # rows per INSERT; SQLite caches one compiled statement for each size
 _AMONG = "IN (SELECT value FROM json_each(?))"
 _SHARED = attrgetter(*(name for name in NewJob._fields if name not in ("id", "spec")))
 
 
 class Claims(NamedTuple):
-    """The jobs whose attempts have begun, column by column (``claimable``), in the order of their picks."""
+    """The claimed jobs by column (``claimable``), in the order of their picks."""
 
     seq: Sequence[int]
     id: Sequence[str]
@@ -53,7 +53,7 @@ class Bulk:
         self._run, self._q = run, statements
 
     def insert(self, rows: Sequence[tuple[Any, ...]]) -> None:
-        """Writes new jobs (``insert_job``) with the first transition of each. No other job has a number between those
+        """Inserts new jobs (``insert_job``) with their first history rows. No other job may have a number between those
         of the first and the last."""
         self._insert("insert_job", (), rows)
 
@@ -73,7 +73,7 @@ class Bulk:
         self._run(self._q["insert_first_history"], (rows[0][0], rows[-1][0]))
 
     def claim(self, token: int, worker: str, picks: Sequence[Pick], now_ms: int) -> Claims | None:
-        """Begins an attempt of each pick that is still pending; None if there is none."""
+        """Starts an attempt of each pick that is still pending. Returns None if there is none."""
         pending = self._run(self._q["claimable"], (_json([seq for seq, _ in picks]), now_ms)).fetchall()
         found = {row[0]: row for row in pending}
         taken = [(*found.pop(seq), gpus) for seq, gpus in picks if seq in found]
@@ -89,8 +89,8 @@ class Bulk:
         return claims
 
     def complete(self, ends: Iterable[tuple[int, bool, int | None, int, bytes | None]], now_ms: int) -> None:
-        """Completes jobs. Of each: its number, whether its start is news too, its exit code, when it started if that is
-        news, and its result, which is JSON in ASCII."""
+        """Completes jobs. Each item is (number, whether its start is also new, exit code, start time if new, result as
+        ASCII JSON)."""
         alike: defaultdict[tuple[bool, int | None], dict[int, tuple[int, str | None]]] = defaultdict(dict)
         for seq, begins, exit_code, started_ms, result in ends:
             alike[begins, exit_code][seq] = (started_ms, None if result is None else result.decode())
@@ -101,7 +101,7 @@ class Bulk:
             self._run_for(jobs, "insert_moves", 0, now_ms, "completed")
 
     def _run_for(self, numbers: Collection[int], statement: str, *values: Any) -> None:
-        """Runs a statement that ends with `_AMONG`. Jobs in a row, as most are, are found without a search for each."""
+        """Runs a statement that ends with `_AMONG`. Consecutive numbers, the common case, use a range scan."""
         first, last = min(numbers), max(numbers)
         if last - first + 1 == len(numbers):
             self._run(self._q[statement].removesuffix(_AMONG) + "BETWEEN ? AND ?", (*values, first, last))
@@ -110,13 +110,13 @@ class Bulk:
 
 
 def are_alike(jobs: Sequence[NewJob]) -> bool:
-    """Whether these are several jobs that wait for nothing but a worker, and differ in their ids and specs alone."""
+    """Whether these are several plain jobs (`is_plain`) that differ only in their ids and specs."""
     return len(jobs) > 1 and is_plain(jobs[0]) and not jobs[0].files and len({*map(_SHARED, jobs)}) == 1
 
 
 @cache
 def _for_many(statement: str, rows: int) -> str:
-    """Turns a statement with the VALUES of one row into one with those of so many rows."""
+    """Repeats the VALUES row of a statement `rows` times."""
     before, values, rest = statement.partition("VALUES ")
     row, end, after = rest.partition(")")
     return before + values + ", ".join([row + end] * rows) + after

@@ -1,5 +1,4 @@
-"""Why attempts end, in words for people. The words of the table are the causes that a node reports; `reason` in a job's
-record has them as they are, for programs."""
+"""Descriptions of the causes that end an attempt. A job's `reason` has the keys unchanged, for programs."""
 
 from __future__ import annotations
 
@@ -8,27 +7,27 @@ CAUSES = {
     "exit": "its process failed",
     "timeout": "it reached its time limit",
     "cuda_oom": "it ran out of GPU memory",
-    "memory_limit": "it used more memory than it may",
+    "memory_limit": "it exceeded its memory limit",
     "out_of_memory": "its machine ran out of memory",
-    "gpu_memory": "its GPU had too little memory free",
+    "gpu_memory": "its GPU had too little free memory",
     "spawn_failed": "its process could not be started",
-    "runner_lost": "the runner that had it is gone",
-    "runner_stopped": "the runner that had it was stopped",
+    "runner_lost": "its runner was lost",
+    "runner_stopped": "its runner was stopped",
     "machine_restarted": "its machine was restarted",
     "lease_lapsed": "its node was silent for too long",
     "lease_lost": "its node was cut off for too long",
-    "never_started": "its node took it and did not start it",
-    "no_sign_of_life": "it showed no sign of life",
-    "preempted": "it made way for more urgent work",
+    "never_started": "its node claimed it but never started it",
+    "no_sign_of_life": "it was inactive for too long",
+    "preempted": "it was preempted by more urgent work",
     "drained": "its node was drained",
-    "files_missing": "files that it needs could not be had",
+    "files_missing": "its files were unavailable",
     "outputs_not_stored": "its outputs could not be stored",
     "setup_failed": "its setup failed",
 }
 
 
 def in_words(reason: str) -> str:
-    """The reason of a change in a job's story, for people. What a person gave as a reason stays as it is."""
+    """Describes a reason from a job's history. A reason that a user gave is returned unchanged."""
     cause, colon, more = reason.removeprefix(RETRY).partition(": ")
     words = CAUSES.get(cause, cause) + colon + more
     return f"{words}, will retry" if reason.startswith(RETRY) else words

@@ -1,16 +1,16 @@
-"""The commands, which are the only ways to change the queue. Each is one journal entry: opaque bytes to `p2p`, applied
-by `state_machine`.
+"""The commands, which are the only way to change the queue. Each is one journal entry, which is opaque to `p2p` and is
+applied by `state_machine`.
 
-Everything undetermined is decided before a command is made and travels inside it: the time (`at_ms`, unix
-milliseconds), the ids, which job goes to which worker. Applying one is then the same computation on every voter.
-Wire form: a msgpack array ``[version, name, field, field, …]`` in the order of the dataclass. A field that comes later
-goes to the end and has a default, so that the entries of earlier builds can still be read. Where it has its default it
-is left out, so that an earlier build can read an entry that asks for nothing new.
+A command contains everything nondeterministic: the time (`at_ms`, unix milliseconds), new ids, and which job goes to
+which worker. Applying it is then the same computation on every voter.
 
-During an upgrade, voters of two builds apply the same entries, and a voter may apply entries that an earlier build has
-made. So what an entry does never changes: a new rule comes as a new field, and applies only where that field is set.
-`LATER` names these fields, each with the level at which builds read it. Every node reports the level that it reads, and
-the leader writes for the lowest.
+The wire format is a msgpack array ``[version, name, field, field, …]`` in the order of the dataclass. A new field goes
+at the end and has a default, so that older entries stay readable. It is omitted when it has that default, so that
+earlier versions can read an entry that uses nothing new.
+
+During an upgrade, voters of two versions apply the same entries, so the effect of an entry must never change. A new
+rule is added as a new field, and applies only where that field is set. `LATER` lists these fields with the *level* that
+introduced them. Every node reports its level, and the leader writes for the lowest.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ from coordination.queue.rows import rows_as
 
 COMMANDS_VERSION = 1
 BOUNDED = 3  # the level of `Submit.bounded` and `Submit.lists`
-IN_PARTS = 4  # that of `Submit.at_once`
-LAID = 5  # that of `Lay`, which earlier builds do not know
-FILES = 6  # that of jobs with files, and of names for files
-UNCONFIRMED = 7  # that of `Lapse.may_have_started` and `Begin.claims`
-SNAPSHOTS = 8  # that of snapshots, and of jobs with declared outputs
-KEEPING = 9  # that of stored logs, pinned jobs and deleted outputs
+IN_PARTS = 4  # `Submit.at_once`
+LAID = 5  # `Lay`
+FILES = 6  # jobs with files, and named files
+UNCONFIRMED = 7  # `Lapse.may_have_started` and `Begin.claims`
+SNAPSHOTS = 8  # snapshots and declared outputs
+KEEPING = 9  # stored logs, pinned jobs and deleted outputs
 # The level of this build. The first release has 1. A new command field or a new feature takes the next number.
 LEVEL = max(KEEPING, *(feature.level for feature in FEATURES.values()))
 LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level that reads it
@@ -47,9 +47,9 @@ LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level th
     "NewJob": {"files": FILES},
     "AttemptDone": {"outputs": FILES, "saved": FILES},
 }
-# Why an attempt was asked to end for the sake of other jobs: that spends no attempt.
+# Causes that stop an attempt for the sake of other jobs. They do not count towards `max_attempts`.
 UNSPENT = frozenset({"preempted", "drained"})
-SETUP_FAILED = "setup_failed"  # cause: the line that prepares its folder has failed; no node is to blame for that
+SETUP_FAILED = "setup_failed"  # the job's `setup` command failed, which is not the node's fault
 
 
 class UnknownCommand(Exception):
@@ -57,7 +57,7 @@ class UnknownCommand(Exception):
 
 
 class NewJob(NamedTuple):
-    """A job as it enters the queue: the columns the queue decides by, then `spec`, the JSON it only carries."""
+    """A new job: the columns that the queue uses, and `spec`, which is JSON that it only stores."""
 
     id: str
     kind: str
@@ -71,18 +71,18 @@ class NewJob(NamedTuple):
     unique_key: str | None
     depends_on: tuple[str, ...]
     spec: bytes
-    no_retry: str = ""  # exit codes that fail it at once, see `job.exit_codes`
-    array: str = ""  # the indexes of an array, whose members are made of the rest, see `indexes.parse`
-    files: tuple[str, ...] = ()  # roots of the trees that it needs, which are kept for as long as it is known
+    no_retry: str = ""  # exit codes that fail it without a retry; see `job.exit_codes`
+    array: str = ""  # the indexes, if this is the template of an array; see `indexes.parse`
+    files: tuple[str, ...] = ()  # roots of the trees that it needs, which are kept as long as its record
 
 
 def is_plain(job: NewJob) -> bool:
-    """Whether a new job certainly waits for nothing but a worker."""
+    """Whether a new job is certain to become pending immediately."""
     return not (job.array or job.depends_on or job.not_before_ms or job.unique_key is not None)
 
 
 class Needs(NamedTuple):
-    """A list of dependencies that jobs of one batch share: the ids, and the places of those jobs in the batch."""
+    """A list of dependencies that jobs of one batch share: the ids, and the positions of those jobs in the batch."""
 
     ids: tuple[str, ...]
     jobs: tuple[int, ...]
@@ -103,7 +103,7 @@ class Place(NamedTuple):
 
 
 class AttemptDone(NamedTuple):
-    """The end of one attempt as its worker reports it."""
+    """The result of one attempt, as its worker reports it."""
 
     id: str
     attempt: int
@@ -117,13 +117,13 @@ class AttemptDone(NamedTuple):
     cause: str  # "exit", "timeout", "runner_lost", …: becomes part of the reason. See `UNSPENT`
     gpu_memory_mb: int = 0  # of the smallest GPU it had; 0 when it had none
     checkpoint: bytes | None = None  # JSON, for the attempt that follows
-    outputs: bytes | None = None  # JSON: the tree of the files that it has left, see `file_table.Outputs`
+    outputs: bytes | None = None  # JSON: the tree of its outputs; see `file_table.Outputs`
     saved: bytes | None = None  # as in `Began`
 
 
 class Began(NamedTuple):
-    """The process of one attempt has started. `checkpoint` and `saved` are what it has saved since. The next attempt
-    gets that, if this one reports nothing later."""
+    """The process of an attempt has started. `checkpoint` and `saved` are its latest checkpoint, which the next attempt
+    receives unless a newer one is reported."""
 
     id: str
     attempt: int
@@ -148,32 +148,33 @@ class AttemptLog(NamedTuple):
     attempt: int
     rank: int
     size: int  # its own bytes in the tree
-    at_ms: int  # the copy has what was written until then
-    final: bool  # the process had ended
+    at_ms: int  # the time of the copy
+    final: bool  # the process had exited
 
 
 class Lapse(NamedTuple):
-    """An attempt that the leader has given up: its lease lapsed, its timeout passed, or it shows no sign of life."""
+    """An attempt that the leader has given up, because its lease lapsed, its time limit passed, or it is inactive."""
 
     id: str
     attempt: int
     cause: str
     worker: str = ""  # of a gang: the worker whose member was given up
-    may_return: bool = False  # its process may still run, and go on later: see `Begin.back`
+    may_return: bool = False  # its process may still be running, and may be resumed; see `Begin.back`
     may_have_started: bool = False  # no start was reported, but its worker is silent: see `Expire`
 
 
 @dataclass(frozen=True, slots=True)
 class Submit:
-    """Adds jobs, all or none. `key` and `digest` make a repetition return the first answer.
+    """Adds jobs atomically. A repetition with the same `key` and `digest` returns the first result.
 
-    `ask`, here and below: the name of the caller's request. The same request may arrive again after it was refused, and
-    is then refused again. `asked_ms`: when the caller sent it, if the key is the caller's own. After a refusal, an
-    older request with the same key is refused too.
+    `ask`, here and in other commands, identifies the caller's request, so that a rejected request is rejected again if
+    it arrives twice. `asked_ms` is when the caller sent it, if the caller supplied the key. After a rejection, older
+    requests with the same key are also rejected.
 
-    `bounded`: from this entry on, no entry does more at once than the limits in `dependencies`. `lists`: dependencies
-    that jobs share; these are not in the jobs' own `depends_on`. `at_once`: if there are more jobs than that, each of
-    the entries that follow makes a part of them (`parts`)."""
+    `bounded` turns on the per-entry limits in `dependencies` for this and all later entries. `lists` are shared
+    dependencies, which are not in the jobs' own `depends_on`. With more than `at_once` jobs, the following entries
+    create them in `parts`.
+    """
 
     at_ms: int
     jobs: tuple[NewJob, ...]
@@ -188,13 +189,13 @@ class Submit:
 
 @dataclass(frozen=True, slots=True)
 class Lay:
-    """Adds a large batch of jobs, which the leader has checked and cut into parts (`coordination.leader.batches`). Each
-    part is an encoded Submit, and each of the entries that follow applies one. `answer` is what a repetition with this
-    `key` gets, as JSON.
+    """Adds a large batch that the leader has validated and split (`coordination.leader.batches`). Each part is an
+    encoded Submit, and each following entry applies one. `answer` is the JSON result for a repetition of `key`.
 
-    `keys`: the unique keys of its jobs, each with the unfinished job that has it, or "". `broken`: dependencies for
-    which some of its jobs are cancelled at once. If either is no longer so, nothing is done, and the result is False.
-    `refused`: why the batch is refused, as the fields of `Refused`."""
+    `keys` maps the batch's unique keys to the unfinished jobs that hold them, or "". `broken` are the dependencies that
+    cancel some of its jobs immediately. If either has changed, the entry does nothing and returns False. `refused`
+    holds the fields of `Refused` if the batch is rejected.
+    """
 
     at_ms: int
     parts: tuple[bytes, ...]
@@ -210,7 +211,7 @@ class Lay:
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """Starts an attempt of each picked job on `worker`. A pick that is no longer pending is left out of the answer."""
+    """Starts an attempt of each picked job on `worker`. Picks that are not pending are omitted from the result."""
 
     at_ms: int
     worker: str
@@ -219,7 +220,7 @@ class Claim:
 
 @dataclass(frozen=True, slots=True)
 class ClaimGang:
-    """Starts one attempt of one job on several workers at once, in the order of their ranks, if it is pending."""
+    """Starts one attempt of a pending job on several workers, which are in rank order."""
 
     at_ms: int
     seq: int
@@ -228,11 +229,12 @@ class ClaimGang:
 
 @dataclass(frozen=True, slots=True)
 class Begin:
-    """Attempts have started: claimed -> running. With `back` they were given up while their worker was away, and still
-    run there. Each of them goes on if no other attempt has been claimed since; the result is the ids of those.
+    """Records that attempts have started: claimed -> running. With `back`, they were given up while their worker was
+    away but are still running. Each is resumed unless a new attempt has been claimed, and their ids are returned.
 
     `claims` extends `back` to attempts that were given up before their start was recorded. If the item's `started_ms`
-    is 0, the process has not started yet, and the job is claimed again."""
+    is 0, the process has not started yet, and the job is claimed again.
+    """
 
     at_ms: int
     worker: str
@@ -243,16 +245,17 @@ class Begin:
 
 @dataclass(frozen=True, slots=True)
 class Finish:
-    """Ends attempts, with success or without. An item whose attempt is not the newest is refused and changes nothing.
+    """Records the results of attempts. An item whose attempt is not the newest is rejected and changes nothing.
 
-    `inherits`: two rules for checkpoints. The next attempt of a gang gets what the first member has saved, whichever
-    member failed. And what an attempt saves after it was given up is kept until another begins, though its end is
-    refused.
+    `inherits` enables two checkpoint rules. A gang's next attempt gets the checkpoint of its first member, whichever
+    member failed. A checkpoint from an attempt that was given up is kept until another starts, although its result is
+    rejected.
 
-    `gang_warnings`: a gang keeps the warnings of every member, and not only those of the last one to complete.
+    `gang_warnings` keeps the warnings of every member of a gang, instead of only those of the last to complete.
 
-    `late_outputs`: the outputs of a cancelled attempt, and of all members of a gang that has failed, are published
-    although their ends are refused. So are those of an attempt that made way."""
+    `late_outputs` publishes the outputs of a cancelled attempt and of all members of a failed gang, although their
+    results are rejected. It also publishes those of a preempted attempt.
+    """
 
     at_ms: int
     items: tuple[AttemptDone, ...]
@@ -283,8 +286,8 @@ class KeepLogs:
 
 @dataclass(frozen=True, slots=True)
 class Expire:
-    """Ends attempts that the leader has given up, because no worker renews them or they are stuck. An attempt whose
-    process had started is spent. So is one that `may_have_started`, if it is the job's last. Others are released."""
+    """Ends attempts that the leader has given up because their lease lapsed or they are stuck. An attempt counts as a
+    failure if its process had started, or if it `may_have_started` and is the job's last. Others are released."""
 
     at_ms: int
     items: tuple[Lapse, ...]
@@ -292,8 +295,7 @@ class Expire:
 
 @dataclass(frozen=True, slots=True)
 class Release:
-    """An operator (or a returning worker) gives jobs back. They are pending again, and their old attempts are fenced
-    off. No attempt is spent."""
+    """Returns jobs to pending and fences off their old attempts, which do not count as failures."""
 
     at_ms: int
     ids: tuple[str, ...]
@@ -306,7 +308,7 @@ class Release:
 
 @dataclass(frozen=True, slots=True)
 class Cancel:
-    """Ends unfinished jobs and arrays for good."""
+    """Cancels unfinished jobs and arrays."""
 
     at_ms: int
     ids: tuple[str, ...]
@@ -318,8 +320,8 @@ class Cancel:
 
 @dataclass(frozen=True, slots=True)
 class Retry:
-    """A failed or cancelled job starts over with all its attempts; with `rerun`, also a completed one. The job forgets
-    its outputs, snapshots and logs in the `lost` trees."""
+    """Requeues a failed or cancelled job with a fresh set of attempts, or with `rerun` also a completed one. The job
+    drops its outputs, snapshots and logs in the `lost` trees."""
 
     at_ms: int
     id: str
@@ -332,7 +334,7 @@ class Retry:
 
 @dataclass(frozen=True, slots=True)
 class Wake:
-    """Makes jobs pending that waited for a time that has come (`at_ms`), at most `limit` of them."""
+    """Makes up to `limit` waiting jobs pending whose start time has come."""
 
     at_ms: int
     limit: int
@@ -350,12 +352,13 @@ class Clear:
 
 @dataclass(frozen=True, slots=True)
 class Prune:
-    """Deletes finished jobs (never others): those of `states` that ended before `before_ms`, and the oldest ones beyond
-    `keep`. At most `limit` jobs; repeated until the result is 0. Idempotency keys that no caller gave (`keys`) are
-    deleted if they are older than `made_before_ms`. Pinned jobs and arrays are never deleted.
+    """Deletes the finished jobs in `states` that finished before `before_ms` or are beyond the newest `keep`. It
+    deletes at most `limit`, and is repeated until the result is 0. Generated idempotency keys (`keys`) older than
+    `made_before_ms` are also deleted. Pinned jobs and arrays are never deleted.
 
-    `only`: the numbers of the jobs to delete, in place of those that the limits select. A job that is unfinished or
-    finished after `only_until_ms` has been retried meanwhile, and stays. The result is how many were deleted."""
+    `only` names the jobs to delete by number, instead of the limits. A job that is unfinished or finished after
+    `only_until_ms` was retried in the meantime, and stays. The result is the number of deleted jobs.
+    """
 
     at_ms: int
     states: tuple[str, ...]
@@ -388,8 +391,8 @@ class ForgetWorkers:
 
 @dataclass(frozen=True, slots=True)
 class MarkNode:
-    """Cordons or drains a node, or ends that, for an operator or the leader. Nothing new is placed on a node that is
-    cordoned or draining. What runs there goes on; if the node drains, until `deadline_ms` at most (0: no limit)."""
+    """Sets or lifts a node's cordon and drain. No new job is placed on a marked node. Running jobs continue, on a
+    draining node until `deadline_ms` at most (0: no limit)."""
 
     at_ms: int
     node: str
@@ -401,7 +404,7 @@ class MarkNode:
 
 @dataclass(frozen=True, slots=True)
 class RetryMany:
-    """Those of these jobs that have failed start over with all their attempts. The others are left as they are."""
+    """Requeues the failed jobs among these with a fresh set of attempts, and skips the others."""
 
     at_ms: int
     ids: tuple[str, ...]
@@ -420,18 +423,18 @@ class PutSchedule:
 
 @dataclass(frozen=True, slots=True)
 class DropSchedule:
-    """Deletes a schedule. One that comes from jobs.yaml can be deleted only by taking it out of there."""
+    """Deletes a schedule. One from jobs.yaml can be deleted only by removing it from that file."""
 
     at_ms: int
     name: str
-    origin: str  # "file" or "api": where the order to delete it comes from
+    origin: str  # "file" or "api": the source of this command
 
 
 @dataclass(frozen=True, slots=True)
 class RunSchedule:
-    """Submits the jobs of a schedule for its due time `due_ms`, and sets when it is due next. A command for any other
-    due time than the schedule's newest is stale, so each due time makes its jobs once, whichever node leads. Without
-    jobs, this due time is skipped, and `note` says why."""
+    """Submits a schedule's jobs for the due time `due_ms`, and sets the next due time. The command is ignored unless
+    `due_ms` is the current due time, so each run happens once across leaders. Without jobs, the run is skipped and
+    `note` gives the reason."""
 
     at_ms: int
     name: str
@@ -443,8 +446,8 @@ class RunSchedule:
 
 @dataclass(frozen=True, slots=True)
 class PutFiles:
-    """Gives a tree of files a name: it becomes the newest version of that name. The newest version that has this root
-    already only gets the other fields. Beyond `keep` versions the oldest are forgotten (0: none is)."""
+    """Adds a file tree as the newest version of a name. If the newest version already has this root, only its other
+    fields are updated. Versions beyond the newest `keep` are dropped (0 keeps all)."""
 
     at_ms: int
     name: str
@@ -453,13 +456,13 @@ class PutFiles:
     files: int
     kind: str
     tags: tuple[str, ...]
-    copies: int  # on so many nodes; 0: as the settings say, -1: on every node
+    copies: int  # number of nodes; 0: the configured default, -1: every node
     keep: int
 
 
 @dataclass(frozen=True, slots=True)
 class DropFiles:
-    """Forgets a version of a name; 0: all of them."""
+    """Drops one version of a name, or all versions if `version` is 0."""
 
     at_ms: int
     name: str
@@ -514,7 +517,7 @@ _DEFAULTS: dict[str, list[tuple[str, Any]]] = {  # command or item -> its fields
 
 
 def encode(command: Command, level: int = LEVEL) -> bytes:
-    """The bytes of one journal entry, as builds of `level` can read it: without the fields that came later."""
+    """Encodes a journal entry for versions of this `level`, omitting newer fields."""
     name = type(command).__name__
     defaults = _DEFAULTS[name]
     values = [getattr(command, field) for field, _ in defaults]
@@ -525,7 +528,7 @@ def encode(command: Command, level: int = LEVEL) -> bytes:
 
 
 def _all_shortened(items: Sequence[tuple[Any, ...]], name: str, level: int) -> Sequence[Sequence[Any]]:
-    """`_shortened` of each. Most have nothing but defaults in their later fields."""
+    """Applies `_shortened` to each item, with a fast path for items whose newer fields are all defaults."""
     if name not in LATER:
         return items
     first = len(_DEFAULTS[name]) - len(LATER[name])
@@ -534,8 +537,8 @@ def _all_shortened(items: Sequence[tuple[Any, ...]], name: str, level: int) -> S
 
 
 def _shortened(values: Sequence[Any], name: str, level: int) -> Sequence[Any]:
-    """The values up to the last one that has to be written: one that the first release has, or a later one that this
-    `level` reads and that differs from its default."""
+    """Drops the trailing fields that are newer than the first release and either have their default or are beyond
+    `level`."""
     later, defaults = LATER.get(name, {}), _DEFAULTS[name]
     length = len(values)
     while length:
@@ -551,7 +554,7 @@ def decode(body: bytes) -> Command:
     try:
         version, name, *values = msgpack.unpackb(body, use_list=False, strict_map_key=False)
     except (ValueError, TypeError, msgpack.UnpackException) as error:
-        raise UnknownCommand(f"a journal entry of {len(body)} bytes is no command: {error}") from None
+        raise UnknownCommand(f"a journal entry of {len(body)} bytes is not a command: {error}") from None
     kind = _TYPES.get(name)
     if kind is None or version != COMMANDS_VERSION:
         raise UnknownCommand(f"journal entry {name!r} of version {version}: this build knows {COMMANDS_VERSION}")
@@ -566,7 +569,7 @@ def decode(body: bytes) -> Command:
 
 
 def _items(kind: type[Any], rows: Sequence[Any]) -> tuple[Any, ...]:
-    """The items of an entry. Where all lack the same fields, the defaults are found once. Raises TypeError."""
+    """Decodes an entry's items, looking up the defaults once if all lack the same fields. Raises TypeError."""
     if {*map(type, rows)} != {tuple} or len({*map(len, rows)}) > 1:
         return tuple(kind(*row) for row in rows)
     defaults = kind(*rows[0])[len(rows[0]) :]

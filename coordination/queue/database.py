@@ -1,7 +1,6 @@
-"""``state.db`` as SQLite keeps it: how it is opened, and how its write-ahead log is folded into it.
+"""Opens ``state.db`` and checkpoints its SQLite write-ahead log (WAL).
 
-Decides nothing about the queue, whose rows are `coordination.queue.state_machine`'s, nor when the log is folded in,
-which is `p2p.raft.journal.checkpoints`'.
+`state_machine` owns the rows, and `p2p.raft.journal.checkpoints` decides when to checkpoint.
 """
 
 from __future__ import annotations
@@ -13,18 +12,18 @@ from pathlib import Path
 
 import apsw
 
-KEPT_LOG_BYTES = 32 << 20  # of the log's file, which is written anew from its beginning; a larger one is cut off
+KEPT_LOG_BYTES = 32 << 20  # a WAL file up to this size is reused, and a larger one is truncated
 _FAILED_SYNC = (apsw.SQLITE_IOERR_FSYNC, apsw.SQLITE_IOERR_DIR_FSYNC)
 
 
 class QueueFile:
-    """The one connection that writes. Any thread may read `log_bytes`."""
+    """The only writing connection. Any thread may read `log_bytes`."""
 
     def __init__(self, path: str) -> None:
         """Opens or creates the file at `path`. Raises OSError (ENOSPC) on a full disk."""
         self._path = path
         self.db = apsw.Connection(path)
-        self.db.set_busy_timeout(100)  # for the end of a log beside a reader; nobody else writes
+        self.db.set_busy_timeout(100)  # for truncating the WAL beside a reader; there is no other writer
         with self.room():
             for pragma in (
                 "journal_mode=WAL",
@@ -35,12 +34,12 @@ class QueueFile:
                 "temp_store=MEMORY",
             ):
                 self.db.execute(f"PRAGMA {pragma}").fetchall()
-        self.log_bytes = self._log_file_bytes()  # of the write-ahead log that are still to be folded in
+        self.log_bytes = self._log_file_bytes()  # WAL bytes that await a checkpoint
         self.db.set_wal_hook(self._count_log)
 
     @contextmanager
     def room(self) -> Iterator[None]:
-        """Within it, SQLite's errors about a full disk are raised as OSError (ENOSPC)."""
+        """A context that raises SQLite's disk-full errors as OSError (ENOSPC)."""
         try:
             yield
         except apsw.Error as error:
@@ -49,9 +48,9 @@ class QueueFile:
             raise OSError(errno.ENOSPC, f"no room for this write: {error}", self._path) from error
 
     def checkpoint(self) -> bool:
-        """Folds the log in. Returns whether all that is committed is durable in the main file now; the next commit then
-        begins the log anew. That fails while a reader (a snapshot, a person's tool) holds on to an older view, while
-        another connection folds the log in, and on a full disk."""
+        """Checkpoints the WAL. Returns whether all commits are now durable in the main file, so that the next commit
+        restarts the WAL. That fails while a reader (a snapshot or an external tool) holds an older view, during a
+        checkpoint by another connection, and on a full disk."""
         if not _fold_in(self.db):
             return False
         if self._log_file_bytes() > KEPT_LOG_BYTES:
@@ -61,11 +60,11 @@ class QueueFile:
         return True
 
     def close(self) -> None:
-        """Closes the file, and leaves no log behind if nobody else reads it."""
+        """Closes the file, and removes the WAL unless there is a reader."""
         try:
             self._cut_log()
         except apsw.ConnectionClosedError:
-            return  # the node stops while another file is put in place of this one
+            return  # the node is stopping while this file is being replaced
         self.db.close()
 
     def _cut_log(self) -> None:
@@ -85,13 +84,13 @@ class QueueFile:
 
 
 def fold_in(path: str) -> bool:
-    """Folds the log in from any thread, on a connection of its own beside the one that writes. Returns whether all that
-    was committed at the call is durable now, in the main file or in a log that is synced."""
+    """Checkpoints the WAL from any thread, on a separate connection. Returns whether everything committed before the
+    call is now durable, in the main file or in a synced WAL."""
     db = apsw.Connection(path, flags=apsw.SQLITE_OPEN_READWRITE)
     try:
         # Closing this connection must not remove the log: the other one still writes to it.
         db.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
-        db.execute("SELECT count(*) FROM sqlite_master").fetchall()  # only after a first read it sees the log
+        db.execute("SELECT count(*) FROM sqlite_master").fetchall()  # a connection sees the WAL only after a first read
         return _fold_in(db)
     finally:
         db.close()
@@ -108,14 +107,13 @@ def _fold_in(db: apsw.Connection) -> bool:
 
 
 def _is_put_off(error: apsw.Error, db: apsw.Connection) -> bool:
-    """Whether the log could not be folded in now, beside a reader or on a full disk. That is no failure: what is in the
-    log is committed."""
+    """Whether a reader or a full disk postponed the checkpoint. This is harmless, because the WAL is committed."""
     return isinstance(error, apsw.BusyError) or found_no_room(error, db.system_errno)
 
 
 def found_no_room(error: BaseException, system_errno: int) -> bool:
-    """Whether SQLite failed because the disk is full, for the queue and for the journal (`p2p.raft.storage.disk`)
-    alike. A failed fsync does not count, even if the disk was full: after one, nobody knows what the disk holds."""
+    """Whether SQLite failed because the disk is full. `p2p.raft.storage.disk` also uses this. A failed fsync never
+    counts, because the contents of the disk are unknown afterwards."""
     if isinstance(error, apsw.IOError) and getattr(error, "extendedresult", 0) not in _FAILED_SYNC:
         return system_errno in (errno.ENOSPC, errno.EDQUOT)
     return isinstance(error, apsw.FullError)

@@ -1,19 +1,18 @@
-"""Dependencies between jobs: the rows of the table ``deps``, and how the end of a job releases its dependents.
+"""Dependencies between jobs: the table ``deps``, and how a finished job releases its dependents.
 
-A row ``(dep, seq)`` says that number `seq` waits for number `dep`. These are numbers of jobs and arrays, and of these:
+A row ``(dep, seq)`` means that number `seq` waits for number `dep`. Besides jobs and arrays, a number can be:
 
-* **lists**. Jobs that name many others name a list of them (`commands.Needs`). The list waits for each of the others,
-  and the jobs wait for the list. So 1,000 jobs that need 1,000 others are 2,000 rows, not a million. A list's number is
-  `LIST` or more.
-* **other ends**. ``ID:ended`` waits for any end of a job, ``ID:failed`` for one without success (Slurm's afterany and
-  afternotok). Their numbers are the job's number plus `ANY_END`, or plus `NO_SUCCESS`.
-* `UNREAD`. Jobs wait for it while their own dependencies are still to be looked up.
-* `UNSETTLED`. Jobs that have ended "wait" for it while some of their dependents are still to be released.
-* minus an array's number. Members of the array wait for it until it is their turn (`arrays`).
+- A **list** (`LIST` or above). Jobs with many dependencies share a list (`commands.Needs`). The list waits for each
+  dependency and the jobs wait for the list, so 1,000 jobs that need 1,000 others take 2,000 rows instead of a million.
+- A **condition**. ``ID:ended`` waits for any final state, and ``ID:failed`` for an unsuccessful one (Slurm's afterany
+  and afternotok). The number is the job's plus `ANY_END` or `NO_SUCCESS`.
+- `UNREAD`. Jobs wait for it until their own dependencies have been looked up.
+- `UNSETTLED`. Finished jobs "wait" for it until all their dependents have been released.
+- The negated number of an array. Its members wait for it until a slot is free (`arrays`).
 
-No entry looks up more than about `MOST_READ` dependencies or releases more than `MOST_RELEASED` dependents. The entries
-that follow do the rest, whatever they are (`QueueState._catch_up`). What is left over follows from the rows alone,
-never from how entries were cut into batches.
+One entry looks up about `MOST_READ` dependencies and releases `MOST_RELEASED` dependents at most. The following
+entries, of any type, do the rest (`QueueState._catch_up`). The remaining work depends only on the rows, never on how
+entries were batched.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ from typing import Any, NamedTuple, cast
 from coordination.queue.arrays import ArrayTable
 from coordination.queue.commands import NewJob
 
-# What an entry does never changes (`commands`), so these two stay as they are.
+# These two limits must not change, because the effect of an entry never changes (`commands`).
 MOST_READ = 10_000
 MOST_RELEASED = 1_000
 LIST = 1 << 40
@@ -40,19 +39,19 @@ _NAMES_LIST = re.compile(rb',"depends_on_list":([0-9]+)}$')  # the end of a job'
 _OVER = ("completed", "failed", "cancelled")
 _ENDS = {"ended": ANY_END, "failed": NO_SUCCESS}
 DID_NOT_FAIL = "did not fail"
-TOGETHER = 10  # from so many on, dependencies are looked up with one statement
+TOGETHER = 10  # this many dependencies or more are looked up in one statement
 _JOB = "SELECT seq, id, state FROM jobs WHERE id = ?"
 BROKEN = ("failed", "cancelled", DID_NOT_FAIL)
 
 
 def split(dep: str) -> tuple[str, str]:
-    """``ID:ended`` -> the id, and the end that is waited for: "" is success."""
+    """Splits ``ID:ended`` into the id and the condition, which is "" for success."""
     id, colon, end = dep.rpartition(":")
     return (id, end) if colon and end in _ENDS else (dep, "")
 
 
 def no_job(id: str, array: str | None) -> str:
-    """The error text for a job that does not exist. `array`: the one that is still to make it."""
+    """The error for an unknown job. `array` is the array that has yet to create it, if any."""
     if array is not None:
         return f"job {id} is not made yet: it is a member of array {array}, whose turn has not come"
     hint = "; after an id there may be :ended or :failed" if ":" in id else ""
@@ -60,8 +59,7 @@ def no_job(id: str, array: str | None) -> str:
 
 
 def stands_for(dep: str, instead: Mapping[str, str]) -> str:
-    """The dependency on a job that may not have been made. `instead` maps such jobs to those that hold their unique
-    keys, on which the dependents depend in their place."""
+    """Redirects a dependency on a job that was not created to the holder of its unique key, as given by `instead`."""
     id, end = split(dep)
     return instead.get(id, id) + (f":{end}" if end else "")
 
@@ -76,15 +74,14 @@ def renamed(job: NewJob, instead: Mapping[str, str]) -> NewJob:
 
 
 def seen_as(end: str, state: str) -> str:
-    """A job's state as it counts for dependents that wait for this end of it: "completed" releases them."""
+    """A job's state as seen by dependents with this condition. "completed" releases them."""
     if not end or state not in _OVER:
         return state
     return "completed" if end == "ended" or state != "completed" else DID_NOT_FAIL
 
 
 class Dependency(NamedTuple):
-    """A job, array or list that others wait for, with its state as it counts for them. The state of an unfinished array
-    is ""."""
+    """A job, array or list that others wait for, with its state as they see it ("" for an unfinished array)."""
 
     seq: int
     id: str
@@ -92,13 +89,13 @@ class Dependency(NamedTuple):
 
 
 def _for(end: str, found: Dependency) -> Dependency:
-    """The dependency on this end of the job that was found."""
+    """Applies a condition to a dependency."""
     return Dependency(_ENDS[end] + found.seq, found.id, seen_as(end, found.state)) if end else found
 
 
 class Found(NamedTuple):
-    """What a job has to wait for. `broken`: the first of its dependencies that failed or was cancelled. `waits`: the
-    numbers of the unfinished ones, for ``deps``."""
+    """A job's resolved dependencies. `broken` is the first that failed or was cancelled. `waits` has the numbers of the
+    unfinished ones, for ``deps``."""
 
     broken: Dependency | None
     waits: tuple[int, ...]
@@ -118,25 +115,25 @@ class Dependencies:
         arrays: ArrayTable,
         new: Mapping[str, Sequence[Any]],
     ) -> None:
-        """`run` executes a statement once, `many` for each of some rows. `new`: the rows of jobs that are still to be
-        written, by id (`QueueState._write_new`)."""
+        """`run` executes a statement once, and `many` once per row. `new` has the rows of jobs that have not been
+        written yet, by id (`QueueState._write_new`)."""
         self._run, self._many, self._q, self._arrays, self._new = run, many, statements, arrays, new
-        # Entries of earlier builds do all their work at once. What an entry does never changes: see `commands`.
+        # Entries from earlier versions are unbounded, and their effect must not change (see `commands`).
         self.bounded = run("SELECT 1 FROM meta WHERE key = 'bounded'").fetchone() is not None
         self.unsettled: list[int] = [seq for (seq,) in run(self._q["dependents"], (UNSETTLED, -1))]
         self._unread = bool(run(self._q["dependents"], (UNREAD, 1)).fetchall())
         other_ends = "SELECT 1 FROM deps WHERE dep > ? AND dep < ? LIMIT 1"
         self._other_ends = run(other_ends, (ANY_END, UNREAD)).fetchone() is not None
-        self.anybody_waits = True  # False: there are no dependents, so an end need not look for any
+        self.anybody_waits = True  # False if there are no dependents, which saves a lookup per finished job
         self.begin()
 
     def begin(self) -> None:
-        """Called before each entry: it may do as much as the limits allow."""
+        """Resets the work limits before each entry."""
         self.anybody_waits = self.anybody_waits and self._run("SELECT 1 FROM deps LIMIT 1").fetchone() is not None
         self._may_read, self._may_release = (MOST_READ, MOST_RELEASED) if self.bounded else (1 << 62, 1 << 62)
 
     def bound(self) -> None:
-        """From here on the work of an entry is bounded."""
+        """Turns on the work limits permanently."""
         if not self.bounded:
             self._run("INSERT INTO meta VALUES ('bounded', 1)")
             self.bounded = True
@@ -144,7 +141,7 @@ class Dependencies:
 
     @property
     def behind(self) -> bool:
-        """Whether earlier entries have left something for later ones."""
+        """Whether earlier entries have deferred work."""
         return self._unread or bool(self.unsettled)
 
     # -- what a job waits for ----------------------------------------------------------------------------------------
@@ -156,7 +153,7 @@ class Dependencies:
         return found if found is None else _for(end, found)
 
     def is_broken(self, dep: str) -> bool:
-        """Whether what names this is cancelled at once."""
+        """Whether a job with this dependency is cancelled immediately."""
         found = self.find(dep)
         return found is not None and found.state in BROKEN
 
@@ -178,7 +175,7 @@ class Dependencies:
         return Dependency(array.seq, id, array.state) if array is not None else None
 
     def of(self, ids: Sequence[str], known: dict[str, Dependency | None] | None = None) -> Found:
-        """What a job with these dependencies has to wait for. `known`: those that have been looked up already."""
+        """Resolves a job's dependencies. `known` caches earlier lookups."""
         if not ids:
             return NOTHING
         if self._may_read <= 0:
@@ -196,7 +193,7 @@ class Dependencies:
             if id not in known:
                 known[id] = self.find(id)
             found = known[id]
-            if found is None:  # completed and since pruned: a job that is retried long after
+            if found is None:  # completed and pruned before this job was retried
                 continue
             if found.state in BROKEN:
                 broken = broken or found
@@ -205,8 +202,8 @@ class Dependencies:
         return Found(broken, tuple(waits))
 
     def of_list(self, number: int, ids: Sequence[str], known: dict[str, Dependency | None] | None = None) -> Found:
-        """The same for a job that names a list. While any job waits for the list, the list waits for those of its ids
-        that are unfinished."""
+        """Like `of`, for a job that names a list. While any job waits for the list, the list waits for its unfinished
+        ids."""
         at = LIST + number
         if not self._waits(at):
             found = self.of(ids, known)
@@ -216,7 +213,7 @@ class Dependencies:
         return Found(None, (at,))
 
     def wait(self, seq: int, waits: Sequence[int]) -> int:
-        """Records that a number waits for these; returns how many they are."""
+        """Records that `seq` waits for these numbers, and returns their count."""
         self.anybody_waits = self.anybody_waits or bool(waits)
         self._other_ends = self._other_ends or any(ANY_END < dep < UNREAD for dep in waits)
         self._many("INSERT INTO deps VALUES (?, ?)", [(dep, seq) for dep in waits])
@@ -228,7 +225,7 @@ class Dependencies:
     # -- lists -------------------------------------------------------------------------------------------------------
 
     def take_list(self, ids: Sequence[str]) -> int:
-        """The number of the list of these ids, new or not."""
+        """The number of the list with these ids. Creates the list if necessary."""
         text = json.dumps(ids, separators=(",", ":"))
         digest = blake2b(text.encode(errors="surrogatepass"), digest_size=16).hexdigest()
         (number,) = self._run(self._q["take_list"], (digest, text)).fetchone()
@@ -251,7 +248,7 @@ class Dependencies:
             self._run("DELETE FROM deps WHERE seq = ?", (LIST + number,))
 
     def named(self, spec: bytes) -> Found:
-        """What a job with this spec has to wait for now."""
+        """Resolves the dependencies in a spec."""
         carried = json.loads(spec)
         number = carried.get("depends_on_list")
         return self.of(carried.get("depends_on", ())) if number is None else self.of_list(number, self._listed(number))
@@ -260,10 +257,10 @@ class Dependencies:
         (text,) = self._run("SELECT ids FROM lists WHERE list = ?", (number,)).fetchone()
         return cast(list[str], json.loads(text))
 
-    # -- what has ended ----------------------------------------------------------------------------------------------
+    # -- finished jobs -------------------------------------------------------------------------------------------------
 
     def ends(self, seq: int, id: str, state: str) -> list[Dependency]:
-        """The end of a job, once for each kind of end that dependents may wait for: success, any end, failure."""
+        """A finished job's dependency for each condition: success, any final state, and failure."""
         if not self._other_ends:
             return [Dependency(seq, id, state)]
         others = (Dependency(number + seq, id, seen_as(end, state)) for end, number in _ENDS.items())
@@ -302,7 +299,7 @@ class Dependencies:
                 of_list, is_all = self._release(seq, completed)
                 released += of_list
                 if not is_all:
-                    break  # the list goes on waiting for this job, and the next entry goes on with the rest of the list
+                    break  # the list keeps waiting for this job, and the next entry continues with it
                 self._run("DELETE FROM deps WHERE seq = ?", (seq,))
             last = seq
         else:
@@ -315,7 +312,7 @@ class Dependencies:
         return [seq for (seq,) in self._run(self._q["dependents"], (dep, most)).fetchall()]
 
     def unsettled_ends(self) -> Iterator[Dependency]:
-        """The ends whose dependents earlier entries have not all released, as long as this entry may release more."""
+        """Yields the finished dependencies that still have unreleased dependents, within this entry's limit."""
         while self.unsettled and self._may_release > 0:
             seq = self.unsettled.pop(0)
             self._run("DELETE FROM deps WHERE dep = ? AND seq = ?", (UNSETTLED, seq))
@@ -324,7 +321,8 @@ class Dependencies:
                 yield ended
 
     def _ended(self, seq: int) -> Dependency | None:
-        """The end with this number. None if the job is tried again: the dependents that are left wait for that."""
+        """The finished dependency with this number. None if the job was retried, so that its dependents keep
+        waiting."""
         if LIST <= seq < ANY_END:
             return Dependency(seq, "", "completed")
         end = next((end for end, number in _ENDS.items() if number <= seq < 2 * number), "")
@@ -337,12 +335,12 @@ class Dependencies:
         return Dependency(seq, id, seen_as(end, state)) if state in _OVER else None
 
     def is_awaited(self, seq: int) -> bool:
-        """Whether this job or array has ended and some of its dependents are still to be released."""
+        """Whether this job or array has finished but still has unreleased dependents."""
         return bool(self.unsettled) and any(number + seq in self.unsettled for number in (0, *_ENDS.values()))
 
     def unread(self) -> Iterator[tuple[int, Found]]:
-        """Looks up the dependencies that earlier entries have not, as long as this entry may look up more. Yields each
-        number with what was found. By then ``deps`` has a row for all that it waits for, and for a broken one."""
+        """Resolves the dependencies that earlier entries deferred, within this entry's limit. Yields each number with
+        its result, after adding its rows to ``deps``, including one for a broken dependency."""
         known: dict[str, Dependency | None] = {}
         while self._unread and self._may_read > 0:
             for seq in self._waiting_for(UNREAD, 1):

@@ -1,5 +1,6 @@
-"""The events that one entry causes, gathered while it is applied. Decides which of them are joined (`Event.also`): that
-follows from the entry and the tables alone, for voters compare a digest of these events.
+"""Collects the events of one journal entry, and decides which are joined (`Event.also`).
+
+Voters compare a digest of these events, so joining must depend only on the entry and the tables.
 """
 
 from __future__ import annotations
@@ -18,23 +19,23 @@ _JOB, _VALUES = itemgetter(0), itemgetter(slice(1, None))
 
 
 class EntryEvents:
-    """Gathers what it is told, until `take` ends the entry."""
+    """Collects events until `take` is called at the end of the entry."""
 
     def __init__(self) -> None:
         self._told: list[tuple[EventType, dict[str, Any], list[str]]] = []
         self._pack, self._pack_any = msgpack.Packer().pack, msgpack.Packer(unicode_errors="surrogatepass").pack
 
     def tell(self, type: EventType, job: str, kind: str, **fields: Any) -> None:
-        """An event of one job."""
+        """Adds an event for one job."""
         self._told.append((type, {"job": job, "kind": kind, **fields}, []))
 
     def tell_all(self, type: EventType, jobs: list[str], fields: dict[str, Any]) -> None:
-        """The same event of each of these jobs."""
+        """Adds the same event for each of these jobs."""
         self._told.append((type, {"job": jobs[0], **fields}, jobs[1:]))
 
     def tell_each(self, type: EventType, names: Sequence[str], rows: Iterable[tuple[Any, ...]]) -> None:
-        """An event for each row: a job, and the values of the fields with these names. A field whose value is None is
-        left out. Jobs in a row with equal values share one event."""
+        """Adds an event for each row of (job, values of the named fields). None values are omitted. Consecutive jobs
+        with equal values share one event."""
         for values, alike in groupby(rows, _VALUES):
             fields = {name: value for name, value in zip(names, values, strict=True) if value is not None}
             self.tell_all(type, list(map(_JOB, alike)), fields)
@@ -47,5 +48,5 @@ class EntryEvents:
         events = [Event(type, now_ms, fields, entry, also or ()) for type, fields, also in told]
         try:
             return events, crc32(self._pack(told), digest)
-        except UnicodeEncodeError:  # half a surrogate pair: the other packer takes it, and twice as long
+        except UnicodeEncodeError:  # a lone surrogate; the other packer accepts it, but is twice as slow
             return events, crc32(self._pack_any(told), digest)

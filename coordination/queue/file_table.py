@@ -1,7 +1,7 @@
-"""Files as the queue knows them: names with versions, what jobs have saved and left, and which trees jobs need.
+"""The queue's records of files: named versions, jobs' outputs and checkpoints, and the trees that jobs need.
 
-Only the roots of trees are here (`p2p.files`); their bytes are on the nodes. A tree that one of these tables names is
-kept, any other may be deleted. Decides which versions a name has, and which checkpoints of a job are known.
+Only the roots of trees are stored here (`p2p.files`), and the data is on the nodes. A tree is kept while one of these
+tables refers to it, and may be deleted otherwise.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from coordination.queue import commands as c
 
 _ROOT = re.compile(r"[0-9a-f]{64}")
 MAX_VERSIONS = 100_000  # of all names together
-KEPT = 2  # checkpoints of a job: nobody may have the newest one when it is wanted
-MAX_SAVED_NAME = 1_020  # bytes; those of a name that are no text are written as \\x..
+KEPT = 2  # checkpoints per job, in case the newest is unavailable
+MAX_SAVED_NAME = 1_020  # bytes; undecodable bytes of a name are written as \\x..
 
 
 class Outputs(NamedTuple):
-    """The tree of what an attempt has left in its output folder."""
+    """The tree of an attempt's output folder."""
 
     root: str
     size: int
@@ -32,7 +32,7 @@ class Outputs(NamedTuple):
 
     @classmethod
     def unpacked(cls, raw: bytes) -> Self:
-        """Raises ValueError for what `packed` does not make. Other fields are those of a later build."""
+        """Raises ValueError for invalid input. Unknown fields are from a later version and are ignored."""
         return cls.of(json.loads(raw))
 
     @classmethod
@@ -44,7 +44,7 @@ class Outputs(NamedTuple):
 class Saved(NamedTuple):
     """The tree of a job's $P2P_CHECKPOINT_DIR, as it is recorded where some node predates snapshots."""
 
-    name: str  # for people
+    name: str  # for display
     root: str
     size: int
     files: int
@@ -109,7 +109,7 @@ class FileTable:
         return {"name": command.name, "version": version, "created": is_new}
 
     def drop(self, command: c.DropFiles) -> int | Refused:
-        """Returns how many versions are forgotten."""
+        """Returns the number of dropped versions."""
         known = [version for (version,) in self._run("SELECT version FROM files WHERE name = ?", (command.name,))]
         if not known:
             return Refused(404, f"there are no files {command.name!r}", field="name")
@@ -127,7 +127,7 @@ class FileTable:
             self._run("INSERT OR IGNORE INTO needed_files VALUES (?, ?)", (seq, root))
 
     def publish(self, seq: int, item: c.AttemptDone, rank: int, now_ms: int) -> None:
-        """Records what an attempt has left."""
+        """Records an attempt's outputs."""
         if item.outputs is not None:
             left = Outputs.unpacked(item.outputs)
             self._run(
@@ -136,7 +136,7 @@ class FileTable:
             )
 
     def forget_lost(self, seq: int, roots: Iterable[str]) -> None:
-        """Job number `seq` forgets what it has in these trees. A snapshot is forgotten as a whole."""
+        """Drops the references of job number `seq` to these trees. A snapshot is dropped as a whole."""
         for root in roots:
             for table in ("outputs", "saved_files", "stored_logs"):
                 self._run(f"DELETE FROM {table} WHERE seq = ? AND root = ?", (seq, root))  # noqa: S608 - a constant

@@ -1,6 +1,6 @@
-"""Idempotency keys that no caller gave: those that this project makes, and what refused requests are kept under.
+"""Internal idempotency keys: generated ones, and those that record rejected requests.
 
-They are asked with again within minutes, if at all, and are forgotten after an hour; a caller's own are kept a day.
+They are reused within minutes if at all, so they expire after an hour. A caller's own keys are kept for a day.
 """
 
 from __future__ import annotations
@@ -9,10 +9,9 @@ import secrets
 
 PREFIX = "p2p-"
 GLOB = PREFIX + "[0-9a-f]" * 24
-REFUSED = "\x01"  # before the name of a request that was refused, twice before its key; no caller's key has it
+REFUSED = "\x01"  # prefixes a rejected request's name, and twice its key; never in a caller's key
 AGE_MS = 3_600_000
 
 
 def new_key() -> str:
-    """A key that nobody has used."""
     return PREFIX + secrets.token_hex(12)

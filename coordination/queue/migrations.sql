@@ -1,12 +1,12 @@
--- From each version of schema.sql to the next: `-- to: N` begins the step that leads to version N.
--- A step says what differs and gives new columns their defaults; it is applied once, in one transaction, at the opening.
+-- Migrations between versions of schema.sql. `-- to: N` starts the step to version N.
+-- A step gives new columns their defaults. It is applied once, in one transaction, when the file is opened.
 
 -- to: 2
 ALTER TABLE jobs ADD COLUMN no_retry TEXT NOT NULL DEFAULT '';
 ALTER TABLE jobs ADD COLUMN asked TEXT;
 ALTER TABLE jobs ADD COLUMN failed_on TEXT;
 ALTER TABLE jobs ADD COLUMN checkpoint BLOB;
--- The members of a gang's newest attempt, by rank. A job of one node has none: its worker stands in its row.
+-- The members of a gang's newest attempt, by rank. A single-node job has its worker in its own row instead.
 CREATE TABLE members (
     seq INTEGER NOT NULL, rank INTEGER NOT NULL, attempt INTEGER NOT NULL, worker TEXT NOT NULL, gpus TEXT,
     state TEXT NOT NULL, started_ms INTEGER, result BLOB,
@@ -14,7 +14,7 @@ CREATE TABLE members (
 ) WITHOUT ROWID;
 CREATE INDEX members_of ON members (worker, seq) WHERE state <> 'ended';
 
--- What operators, or the leader itself, have said of nodes. A node of which nothing is said has no row.
+-- Cordons and drains, by operators or the leader. An unmarked node has no row.
 CREATE TABLE nodes (
     node TEXT PRIMARY KEY, cordoned INTEGER NOT NULL, draining INTEGER NOT NULL, deadline_ms INTEGER NOT NULL,
     since_ms INTEGER NOT NULL, reason TEXT NOT NULL
@@ -28,15 +28,15 @@ CREATE TABLE arrays (
     grp         TEXT NOT NULL,
     unique_key  TEXT,
     created_ms  INTEGER NOT NULL,
-    template    BLOB NOT NULL,                 -- what its members are made of (commands.NewJob)
-    state       TEXT NOT NULL DEFAULT '',      -- how it ended; empty until then
+    template    BLOB NOT NULL,                 -- the job that members are copied from (commands.NewJob)
+    state       TEXT NOT NULL DEFAULT '',      -- the final state, or empty
     reason      TEXT,
     finished_ms INTEGER,
     blockers    INTEGER NOT NULL DEFAULT 0,    -- unfinished dependencies
-    closed      INTEGER NOT NULL DEFAULT 0,    -- 1: no more members are made; 2: those there are are being cancelled
-    made        INTEGER NOT NULL DEFAULT 0,    -- members that have come to be
-    parked      INTEGER NOT NULL DEFAULT 0,    -- members that wait for their turn: in deps under -seq
-    pruned      INTEGER NOT NULL DEFAULT 0,    -- members that are forgotten; they still count below
+    closed      INTEGER NOT NULL DEFAULT 0,    -- 1: no more members are created; 2: members are being cancelled
+    made        INTEGER NOT NULL DEFAULT 0,    -- members created
+    parked      INTEGER NOT NULL DEFAULT 0,    -- members that wait for a slot: in deps under -seq
+    pruned      INTEGER NOT NULL DEFAULT 0,    -- deleted members, which still count below
     waiting INTEGER NOT NULL DEFAULT 0, pending INTEGER NOT NULL DEFAULT 0, claimed INTEGER NOT NULL DEFAULT 0,
     running INTEGER NOT NULL DEFAULT 0, completed INTEGER NOT NULL DEFAULT 0, failed INTEGER NOT NULL DEFAULT 0,
     cancelled INTEGER NOT NULL DEFAULT 0
@@ -47,20 +47,20 @@ CREATE INDEX arrays_unique ON arrays (unique_key) WHERE unique_key IS NOT NULL A
 
 CREATE TABLE schedules (
     name        TEXT PRIMARY KEY,
-    body        TEXT NOT NULL,                 -- JSON, as its author wrote it
+    body        TEXT NOT NULL,                 -- JSON, as submitted
     origin      TEXT NOT NULL,                 -- 'file' (jobs.yaml) or 'api'
     due_ms      INTEGER NOT NULL,
     changed_ms  INTEGER NOT NULL,
-    runs        INTEGER NOT NULL DEFAULT 0,    -- jobs it has made
-    skipped     INTEGER NOT NULL DEFAULT 0,    -- due times that made none
+    runs        INTEGER NOT NULL DEFAULT 0,    -- jobs submitted
+    skipped     INTEGER NOT NULL DEFAULT 0,    -- due times without a job
     last_due_ms INTEGER,
     last_job    TEXT,
-    note        TEXT NOT NULL DEFAULT ''       -- why its newest due time made no job
+    note        TEXT NOT NULL DEFAULT ''       -- why the last due time had no job
 ) WITHOUT ROWID;
 CREATE INDEX schedules_due ON schedules (due_ms, name) WHERE due_ms > 0;
 
 -- also:
--- What came later to the newest version: tables that its earlier builds do not look at, and indexes. Run at every opening.
+-- Tables and indexes that were added without a new version, which earlier builds ignore. Run at every opening.
 CREATE INDEX IF NOT EXISTS jobs_of_loops ON jobs (grp) WHERE grp >= 'loops/' AND grp < 'loops0';
 CREATE TABLE IF NOT EXISTS lists (list INTEGER PRIMARY KEY, digest TEXT NOT NULL UNIQUE, ids TEXT NOT NULL, jobs INTEGER NOT NULL);
 CREATE TABLE IF NOT EXISTS parts (n INTEGER PRIMARY KEY, body BLOB NOT NULL);

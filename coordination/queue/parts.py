@@ -1,11 +1,11 @@
-"""Large batches of jobs, which are made a part at a time, so that no entry keeps the apply thread for long.
+"""Creates large batches of jobs one part at a time, so that no entry blocks the apply thread for long.
 
-A `Lay`, or a submit of more than `Submit.at_once` jobs, only stores the parts in the table ``parts``, as submits of
-their own. Each entry that follows makes the jobs of one part before it does its own work. The batch still acts as a
-whole: its caller gets the response when all jobs are made (`Dispatcher.submit`), and before a command that could notice
-missing jobs (one that is not `is_blind`) all parts are made.
+A `Lay`, or a Submit of more than `Submit.at_once` jobs, only stores its parts in the table ``parts``, each as a Submit.
+Every following entry creates the jobs of one part before doing its own work. The batch still appears atomic: its caller
+waits until all jobs exist (`Dispatcher.submit`), and all parts are created before any command that could notice missing
+jobs (see `is_blind`).
 
-What is left over follows from the rows alone, never from how entries were cut into batches.
+The remaining work depends only on the rows, never on how entries were batched.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ _BLIND = (c.Claim, c.ClaimGang, c.Finish, c.Expire, c.Wake, c.KeepSnapshots, c.K
 
 
 def is_blind(command: c.Command) -> bool:
-    """Whether a command does the same however many jobs of a batch are still to be made. One that names a unique key
-    does not: a job that is still to be made may hold the key."""
+    """Whether a command is unaffected by the uncreated jobs of a batch. One that names a unique key is affected,
+    because an uncreated job may hold that key."""
     if isinstance(command, c.Submit):
         return all(job.unique_key is None for job in command.jobs)
     if isinstance(command, c.Lay):
@@ -34,20 +34,20 @@ def is_blind(command: c.Command) -> bool:
 
 
 def share_keys(jobs: Sequence[c.NewJob]) -> bool:
-    """Whether two of them have the same unique key: which of them is made shows only when the first one is."""
+    """Whether two of the jobs have the same unique key."""
     keys = [job.unique_key for job in jobs if job.unique_key is not None]
     return len(set(keys)) < len(keys)
 
 
 class Made(NamedTuple):
-    """The response to a batch, by place: the id, whether it is new, and for an array the number of its members."""
+    """The response to a batch, by position: the id, whether it is new, and the size of an array."""
 
     ids: list[str]
     created: list[bool]
     counts: dict[int, int]
 
     def remembered(self) -> dict[str, Any]:
-        """The part of the response that is kept with the idempotency key, for whoever asks again with it."""
+        """The part of the response that is stored with the idempotency key."""
         answer: dict[str, Any] = {"ids": self.ids}
         if self.counts:
             answer["counts"] = [self.counts.get(at) for at in range(len(self.ids))]
@@ -55,12 +55,12 @@ class Made(NamedTuple):
 
 
 def not_made(jobs: Sequence[c.NewJob], holders: Mapping[str | None, str]) -> dict[str, str]:
-    """The jobs that will not be made, each with the holder of its unique key. No two of them share one."""
+    """Maps the jobs that will not be created to the holders of their unique keys. The keys must be distinct."""
     return {job.id: holders[job.unique_key] for job in jobs if job.unique_key in holders}
 
 
 def made_of(jobs: Sequence[c.NewJob], instead: Mapping[str, str]) -> Made:
-    """What the response will be. `instead`: the jobs that will not be made, each with the holder of its unique key."""
+    """The response to a batch. `instead` comes from `not_made`."""
     return Made(
         [instead.get(job.id, job.id) for job in jobs],
         [job.id not in instead for job in jobs],
@@ -69,8 +69,7 @@ def made_of(jobs: Sequence[c.NewJob], instead: Mapping[str, str]) -> Made:
 
 
 def without(command: c.Submit, instead: Mapping[str, str]) -> c.Submit:
-    """The submit without the jobs that are not to be made. `instead`: those, each with the job that holds its unique
-    key."""
+    """The Submit without the jobs in `instead`, whose dependents are redirected to the holders of their keys."""
     if not instead:
         return command
     jobs = [renamed(job, instead) for job in command.jobs if job.id not in instead]
@@ -83,7 +82,7 @@ def without(command: c.Submit, instead: Mapping[str, str]) -> c.Submit:
 
 
 def cut(command: c.Submit, starts: Sequence[int]) -> Iterator[c.Submit]:
-    """The parts. `starts`: the place of the first job of each."""
+    """Splits a Submit into parts. `starts` has the position of the first job of each."""
     needs: list[list[c.Needs]] = [[] for _ in starts]
     for ids, places in command.lists:
         for part, in_part in groupby(sorted(places), lambda at: bisect_right(starts, at) - 1):
@@ -94,8 +93,8 @@ def cut(command: c.Submit, starts: Sequence[int]) -> Iterator[c.Submit]:
 
 class Parts:
     """The table ``parts`` on the state machine's connection. Other threads read `laid` and `made`. `laid` counts the
-    parts that were stored since the file was opened, with those that it had then; `made` counts those whose jobs are
-    made and can be read."""
+    parts that were present when the file was opened or have been stored since. `made` counts those whose jobs are
+    committed."""
 
     def __init__(self, run: Callable[..., Any]) -> None:
         self._run = run

@@ -1,8 +1,7 @@
 """The pending jobs as placement sees them: lanes, the first jobs of each, and which lanes have changed.
 
-The text of a lane (`coordination.jobs.lane`) is kept once, under a number: its *shape*. So what a round of placement
-costs depends on how many shapes there are, not on how many jobs. Decides nothing: `QueueState` counts the jobs that
-come and go, and `coordination.leader.rounds` places them.
+Each lane's text (`coordination.jobs.lane`) is stored once under a number, its *shape*, so the cost of a round depends
+on the number of shapes and not of jobs. `QueueState` maintains the counts, and `coordination.leader.rounds` reads them.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ import orjson
 from coordination.jobs.lane import Head
 from coordination.queue.rows import rows_as
 
-REMEMBERED_LANES = 1_024  # that have nothing pending; beyond twice as many those longest unchanged are forgotten
+REMEMBERED_LANES = 1_024  # empty lanes whose last change is remembered; trimmed at twice this number
 
 
 class ReadyLane(NamedTuple):
@@ -31,8 +30,8 @@ class ReadyLane(NamedTuple):
 
 
 class ChangedLanes(NamedTuple):
-    """Lanes whose pending jobs have changed, with those that have none any more. `whole`: these are all the lanes with
-    pending jobs. `upto`: the number to ask with the next time."""
+    """The lanes whose pending jobs have changed, including those that are now empty. With `whole`, these are all
+    non-empty lanes. `upto` is the `since` for the next call."""
 
     upto: int
     whole: bool
@@ -40,7 +39,7 @@ class ChangedLanes(NamedTuple):
 
 
 class GivenUp(NamedTuple):
-    """An attempt that was taken from this worker at `at_ms`, while it ran; of a gang there are several."""
+    """A running attempt that was taken from this worker at `at_ms`. A gang has several."""
 
     seq: int
     job: str
@@ -61,24 +60,24 @@ class PendingLanes:
         statements: dict[str, str],
         change_numbers: Iterator[int],
     ) -> None:
-        """`run` executes a statement once, `many` for each of some rows. `change_numbers` numbers the changes. When the
-        tables are read anew, the numbers go on, so that whoever asks with an older one gets all lanes."""
+        """`run` executes a statement once, and `many` once per row. `change_numbers` keeps counting when the tables are
+        reloaded, so that a caller with an older number gets all lanes."""
         self._run, self._many, self._q = run, many, statements
         self._shapes: dict[str, int] = dict(run("SELECT requires, shape FROM shapes ORDER BY shape").fetchall())
         self.requires: dict[int, str] = {shape: requires for requires, shape in self._shapes.items()}
         self._jobs: dict[int, int] = dict(run("SELECT shape, jobs FROM shapes").fetchall())  # in whatever state
         self.pending: dict[int, int] = dict(run("SELECT shape, n FROM shape_counts").fetchall())  # shape -> jobs
-        self._resized: set[int] = set()  # shapes that have more jobs since the last `flush`, or fewer
+        self._resized: set[int] = set()  # shapes whose job count has changed since the last `flush`
         self._pending_delta: defaultdict[int, int] = defaultdict(int)  # since the last `flush`
         self._change_numbers = change_numbers
         self._newest = next(change_numbers)
         self._forgotten = self._newest - 1
         self._changed: dict[int, int] = {}  # shape -> number of the last change of its pending jobs, in that order
 
-    # -- what the state machine counts -------------------------------------------------------------------------------
+    # -- updates from the state machine --------------------------------------------------------------------------------
 
     def add_job(self, requires: str, many: int = 1) -> int:
-        """The shape of these requirements, which has so many jobs more from now on."""
+        """Adds `many` jobs to the shape of these requirements, and returns the shape."""
         shape = self._shapes.get(requires)
         if shape is None:
             shape = next(reversed(self.requires), 0) + 1  # they are in order
@@ -90,7 +89,7 @@ class PendingLanes:
         return shape
 
     def remove_job(self, shape: int) -> None:
-        """This shape has one job less from now on. It is deleted with the last one."""
+        """Removes one job from a shape. The shape is deleted with its last job."""
         self._resized.add(shape)
         self._jobs[shape] -= 1
         if not self._jobs[shape]:
@@ -99,10 +98,10 @@ class PendingLanes:
             self._run("DELETE FROM shapes WHERE shape = ?", (shape,))
 
     def add_pending(self, shape: int, n: int) -> None:
-        """Counts so many pending jobs more of this shape, or fewer if `n` is negative."""
+        """Adds `n`, which may be negative, to the pending count of a shape."""
         self.pending[shape] = self.pending.get(shape, 0) + n
         if not self.pending[shape]:
-            del self.pending[shape]  # what a claim looks at is the shapes that wait now, not all there ever were
+            del self.pending[shape]  # so that a round visits only shapes with pending jobs
         self._pending_delta[shape] += n
         self._changed.pop(shape, None)
         self._newest = self._changed[shape] = next(self._change_numbers)
@@ -120,12 +119,11 @@ class PendingLanes:
         self._pending_delta.clear()
         self._resized.clear()
 
-    # -- what placement asks -----------------------------------------------------------------------------------------
+    # -- queries from placement ----------------------------------------------------------------------------------------
 
     def changed(self, limit: int, since: int) -> ChangedLanes:
-        """The lanes whose pending jobs have changed since an earlier result's `upto`, each with its first `limit` jobs.
-        If that was too long ago: all lanes that have pending jobs. The caller keeps the number it has reached, so one
-        caller's questions take nothing from another's, such as the leader of the term before or after."""
+        """The lanes that changed after an earlier result's `upto`, each with its first `limit` jobs, or all non-empty
+        lanes if `since` is too old. Callers keep their own position, so they do not affect each other."""
         whole = not self._forgotten < since <= self._newest
         shapes = list(self.pending) if whole else self._changed_since(since)
         heads = self._heads_of([shape for shape in shapes if shape in self.pending], limit)
@@ -145,13 +143,14 @@ class PendingLanes:
         return list(takewhile(lambda shape: self._changed[shape] > since, reversed(self._changed)))
 
     def heads(self, shape: int, limit: int) -> list[Head]:
-        """The best `limit` pending jobs of a shape: priority, then first come first served."""
+        """The first `limit` pending jobs of a shape, by priority and then by age."""
         return self._heads_of([shape], limit)[shape]
 
     def _heads_of(self, shapes: list[int], limit: int) -> dict[int, list[Head]]:
         if not shapes:
             return {}
-        # One statement and one row: each of them releases the GIL, and waits to get it back from a busy event loop.
+        # Use one statement and one row, because each of them releases the GIL and has to win it back from a busy event
+        # loop.
         ((found,),) = self._run(self._q["ready_heads"], (orjson.dumps(shapes).decode(), limit)).fetchall()
         return {
             shape: rows_as(Head, zip(numbers, priorities, repeat(shape)))
@@ -159,7 +158,7 @@ class PendingLanes:
         }
 
     def given_up(self, lanes: Iterable[ReadyLane], since_ms: int, upto_ms: int) -> list[GivenUp]:
-        """Attempts that may still be ending: the last attempts of these lanes' first jobs, as far as they were given up
-        between the two times and no end of them has been reported."""
+        """The last attempts of these lanes' first jobs, if they were given up between the two times and have not
+        reported a result. They may still be exiting."""
         heads = json.dumps([head.seq for lane in lanes for head in lane.heads])
         return [GivenUp(*row) for row in self._run(self._q["given_up"], (heads, since_ms, upto_ms))]

@@ -1,7 +1,7 @@
-"""What the queue forgets: finished jobs and arrays, idempotency keys, and the sums of minutes long past.
+"""Deletes old rows: finished jobs and arrays, idempotency keys, and per-minute counters.
 
-Decides what is old enough to be deleted. Unfinished and pinned jobs never are, nor jobs with dependents that are still
-to be released. The command (`commands.Prune`) limits how much one entry deletes; the leader repeats it as needed.
+Unfinished jobs, pinned jobs and jobs with unreleased dependents are never deleted. `commands.Prune` limits how much one
+entry deletes, and the leader repeats it as needed.
 """
 
 from __future__ import annotations
@@ -44,8 +44,7 @@ class Pruning:
         self._arrays, self._deps, self._lanes = arrays, deps, lanes
 
     def prune(self, command: c.Prune, now_ms: int) -> tuple[int, list[tuple[str, str, str]]]:
-        """Returns how many jobs were old enough, at most as many as the command allows, and the state, kind and group
-        of each that was deleted."""
+        """Returns how many jobs were selected, and the state, kind and group of each deleted job."""
         old = self._old_jobs(command)
         gone = self._delete([seq for seq in old if not self._deps.is_awaited(seq)])
         for (seq,) in self._run(self._q["empty_arrays"], (command.before_ms, command.limit)).fetchall():
@@ -84,7 +83,7 @@ class Pruning:
         return _oldest_first(oldest)[:excess]
 
     def _delete(self, jobs: list[int]) -> list[tuple[str, str, str]]:
-        """Deletes these jobs, with one statement a table: a full queue forgets a job for each that ends."""
+        """Deletes these jobs with one statement per table. A full queue deletes a job for each one that finishes."""
         numbers, gone = (json.dumps(jobs),), []
         for seq, state, kind, group, shape, end_of_spec in self._run(self._q["forgotten_jobs"], numbers).fetchall():
             self._deps.forget(end_of_spec)
@@ -106,7 +105,7 @@ class Pruning:
     def _forget_keys(self, made_before_ms: int, now_ms: int) -> None:
         self._run("DELETE FROM keys WHERE at_ms < ?", (now_ms - KEY_AGE_MS,))
         if made_before_ms:
-            # Only those of one hour: this runs every minute, and what it misses is deleted after a day.
+            # Only one hour's keys, because this runs every minute. Any that it misses are deleted after a day.
             span = (made_before_ms - keys.AGE_MS, made_before_ms)
             self._run(self._q["forget_made_keys"], (*span, keys.GLOB, f"{keys.REFUSED}*"))
         self._run(self._q["keys_beyond"], (MAX_KEYS,))

@@ -1,4 +1,4 @@
-"""When a failed attempt may be tried again. Pure: the jitter is a hash, so every voter computes the same delay."""
+"""The backoff before a retry. Pure."""
 
 from __future__ import annotations
 
@@ -8,12 +8,11 @@ MAX_BACKOFF_MS = 600_000
 
 
 def backoff_ms(base_ms: int, failures: int, job_id: str) -> int:
-    """The wait before the next attempt, in ms: `base_ms` doubled for each failure beyond the first, capped at ten
-    minutes, then jittered down by up to a half so that a thousand jobs that failed of one cause do not return together
-    (Brooker, "Exponential Backoff and Jitter", AWS 2015).
+    """The delay before the next attempt in ms: `base_ms`, doubled for each failure after the first and capped at ten
+    minutes. Jitter reduces it by up to half, so that jobs that failed together do not retry together (Brooker,
+    "Exponential Backoff and Jitter", AWS 2015).
 
-    The jitter comes from ``crc32(job_id:failures)`` and not from a random source: `state_machine.apply` must give
-    the same result on every voter.
+    The jitter is a hash of the job id and failure count, because every voter must compute the same delay.
     """
     if base_ms <= 0:
         return 0

@@ -1,4 +1,4 @@
-"""Many named tuples at once. Calling their class takes three times as long for each, and a job is half a dozen."""
+"""Builds named tuples in bulk, three times as fast as calling their class. Each job needs about six."""
 
 from __future__ import annotations
 
@@ -10,5 +10,5 @@ Named = TypeVar("Named", bound=tuple[Any, ...])
 
 
 def rows_as(kind: type[Named], rows: Iterable[Iterable[Any]]) -> list[Named]:
-    """These rows as tuples of this kind. Each must have all of its fields, for nothing is checked."""
+    """Converts rows to tuples of this type. Nothing is checked, so each row must have all fields."""
     return list(map(tuple.__new__, repeat(kind), rows))

@@ -1,8 +1,7 @@
-"""The schedules that the queue keeps: when each is due next, and what became of its last run.
+"""The stored schedules, with the next due time and the last run of each.
 
-Decides whether a run is the one that is due. A run names its due time, and any other than the newest is stale, so each
-due time makes its jobs once, whoever leads. What a schedule is, and which time comes next, is
-`coordination.jobs.schedules`; the leader runs what is due (`coordination.leader.recurring`).
+A run names its due time and is ignored unless that time is current, so each run happens once across leaders.
+`coordination.jobs.schedules` defines schedules, and `coordination.leader.recurring` submits their runs.
 """
 
 from __future__ import annotations
@@ -25,8 +24,8 @@ class ScheduleTable:
         statements: dict[str, str],
         make_jobs: Callable[[Sequence[c.NewJob]], tuple[list[str], str | None]],
     ) -> None:
-        """`make_jobs` adds the jobs of one run to the queue. It returns the ids of the new ones, and an unfinished job
-        that holds the unique key of one that was not made."""
+        """`make_jobs` adds the jobs of one run. It returns the new ids, and the unfinished job that holds the unique
+        key of a skipped one, if any."""
         self._run, self._q, self._make_jobs = run, statements, make_jobs
 
     def put(self, command: c.PutSchedule, now_ms: int) -> Refused | None:
@@ -53,10 +52,10 @@ class ScheduleTable:
         return None
 
     def run(self, command: c.RunSchedule) -> int:
-        """Makes the jobs of one run; returns how many."""
+        """Creates the jobs of one run, and returns their number."""
         known = self._run("SELECT due_ms FROM schedules WHERE name = ?", (command.name,)).fetchone()
         if known is None or known[0] != command.due_ms:
-            return 0  # dropped, changed, or run by the leader before
+            return 0  # dropped, changed, or already run by the previous leader
         made, holder = self._make_jobs(command.jobs)
         self._run(
             self._q["ran_schedule"],
@@ -74,6 +73,6 @@ class ScheduleTable:
 
 
 def _times(body: str) -> tuple[Any, Any]:
-    """What decides when a schedule is due."""
+    """The fields that determine when a schedule is due."""
     schedule = json.loads(body)
     return schedule["cron"], schedule.get("timezone")

@@ -4,8 +4,8 @@
 
 CREATE TABLE meta (key TEXT PRIMARY KEY, value) WITHOUT ROWID;
 
--- Equal requirements are one shape: what a claim costs depends on shapes, not on jobs.
--- A shape that no job has any more (`jobs` = 0) goes when those jobs are pruned.
+-- Equal requirements share one shape, so that the cost of placement depends on shapes and not on jobs.
+-- A shape is deleted with its last job.
 CREATE TABLE shapes (shape INTEGER PRIMARY KEY, requires TEXT NOT NULL UNIQUE, jobs INTEGER NOT NULL);
 
 CREATE TABLE jobs (
@@ -17,8 +17,8 @@ CREATE TABLE jobs (
     priority     INTEGER NOT NULL,
     shape        INTEGER NOT NULL,
     attempt      INTEGER NOT NULL DEFAULT 0,   -- number of the newest attempt: the fence
-    token        INTEGER NOT NULL DEFAULT 0,   -- journal index of the claim that began it
-    failures     INTEGER NOT NULL DEFAULT 0,   -- attempts spent
+    token        INTEGER NOT NULL DEFAULT 0,   -- journal index of the claim that started it
+    failures     INTEGER NOT NULL DEFAULT 0,   -- failed attempts
     max_attempts INTEGER NOT NULL,
     backoff_ms   INTEGER NOT NULL,
     timeout_ms   INTEGER NOT NULL,             -- running time of one attempt; 0 = none
@@ -37,13 +37,13 @@ CREATE TABLE jobs (
     exit_code    INTEGER,
     spec         BLOB NOT NULL,                -- JSON: command, env, cwd, params, … as resolved at submit
     result       BLOB,                         -- JSON
-    no_retry     TEXT NOT NULL DEFAULT '',     -- exit codes that fail it at once: '2,64-78'
-    asked        TEXT,                         -- what its author required, where `shape` has come to add hints to that
+    no_retry     TEXT NOT NULL DEFAULT '',     -- exit codes that are not retried: '2,64-78'
+    asked        TEXT,                         -- the submitted requirements, if `shape` has added hints
     failed_on    TEXT,                         -- JSON list of the last workers that an attempt failed on, oldest first
-    checkpoint   BLOB                          -- JSON: what its newest attempt left to the one that follows
+    checkpoint   BLOB                          -- JSON: the checkpoint for the next attempt
 );
 
--- One partial index per question the queue is asked, so that a row pays only for the state it is in.
+-- One partial index per query, so that a row is indexed only for its current state.
 CREATE INDEX jobs_ready ON jobs (shape, priority DESC, seq) WHERE state = 'pending';
 CREATE INDEX jobs_due ON jobs (ready_ms, seq) WHERE state = 'waiting' AND blockers = 0;
 CREATE INDEX jobs_held ON jobs (worker, seq) WHERE state IN ('claimed', 'running');
@@ -53,7 +53,7 @@ CREATE UNIQUE INDEX jobs_unique ON jobs (unique_key)
 CREATE INDEX jobs_by_state ON jobs (state, seq);
 CREATE INDEX jobs_of_loops ON jobs (grp) WHERE grp >= 'loops/' AND grp < 'loops0';
 
--- Job arrays. Members are jobs, numbered from seq + 1 on and made a window at a time from `template` (coordination/queue/arrays).
+-- Job arrays. Members are jobs, numbered from seq + 1 and created gradually from `template` (coordination/queue/arrays).
 CREATE TABLE arrays (
     seq         INTEGER PRIMARY KEY,
     id          TEXT NOT NULL UNIQUE,
@@ -63,15 +63,15 @@ CREATE TABLE arrays (
     grp         TEXT NOT NULL,
     unique_key  TEXT,
     created_ms  INTEGER NOT NULL,
-    template    BLOB NOT NULL,                 -- what its members are made of (commands.NewJob)
-    state       TEXT NOT NULL DEFAULT '',      -- how it ended; empty until then
+    template    BLOB NOT NULL,                 -- the job that members are copied from (commands.NewJob)
+    state       TEXT NOT NULL DEFAULT '',      -- the final state, or empty
     reason      TEXT,
     finished_ms INTEGER,
     blockers    INTEGER NOT NULL DEFAULT 0,    -- unfinished dependencies
-    closed      INTEGER NOT NULL DEFAULT 0,    -- 1: no more members are made; 2: those there are are being cancelled
-    made        INTEGER NOT NULL DEFAULT 0,    -- members that have come to be
-    parked      INTEGER NOT NULL DEFAULT 0,    -- members that wait for their turn: in deps under -seq
-    pruned      INTEGER NOT NULL DEFAULT 0,    -- members that are forgotten; they still count below
+    closed      INTEGER NOT NULL DEFAULT 0,    -- 1: no more members are created; 2: members are being cancelled
+    made        INTEGER NOT NULL DEFAULT 0,    -- members created
+    parked      INTEGER NOT NULL DEFAULT 0,    -- members that wait for a slot: in deps under -seq
+    pruned      INTEGER NOT NULL DEFAULT 0,    -- deleted members, which still count below
     waiting INTEGER NOT NULL DEFAULT 0, pending INTEGER NOT NULL DEFAULT 0, claimed INTEGER NOT NULL DEFAULT 0,
     running INTEGER NOT NULL DEFAULT 0, completed INTEGER NOT NULL DEFAULT 0, failed INTEGER NOT NULL DEFAULT 0,
     cancelled INTEGER NOT NULL DEFAULT 0
@@ -83,15 +83,15 @@ CREATE INDEX arrays_unique ON arrays (unique_key) WHERE unique_key IS NOT NULL A
 -- Recurring jobs (coordination/jobs/schedules). `due_ms` is the next time, 0 = never.
 CREATE TABLE schedules (
     name        TEXT PRIMARY KEY,
-    body        TEXT NOT NULL,                 -- JSON, as its author wrote it
+    body        TEXT NOT NULL,                 -- JSON, as submitted
     origin      TEXT NOT NULL,                 -- 'file' (jobs.yaml) or 'api'
     due_ms      INTEGER NOT NULL,
     changed_ms  INTEGER NOT NULL,
-    runs        INTEGER NOT NULL DEFAULT 0,    -- jobs it has made
-    skipped     INTEGER NOT NULL DEFAULT 0,    -- due times that made none
+    runs        INTEGER NOT NULL DEFAULT 0,    -- jobs submitted
+    skipped     INTEGER NOT NULL DEFAULT 0,    -- due times without a job
     last_due_ms INTEGER,
     last_job    TEXT,
-    note        TEXT NOT NULL DEFAULT ''       -- why its newest due time made no job
+    note        TEXT NOT NULL DEFAULT ''       -- why the last due time had no job
 ) WITHOUT ROWID;
 CREATE INDEX schedules_due ON schedules (due_ms, name) WHERE due_ms > 0;
 
@@ -101,14 +101,14 @@ CREATE TABLE history (
     PRIMARY KEY (seq, n)
 ) WITHOUT ROWID;
 
--- dependency -> dependent, for what an end unblocks (coordination/queue/dependencies); the spec keeps what the author gave.
+-- Unresolved dependencies (coordination/queue/dependencies). The spec keeps the submitted list.
 CREATE TABLE deps (dep INTEGER NOT NULL, seq INTEGER NOT NULL, PRIMARY KEY (dep, seq)) WITHOUT ROWID;
 CREATE INDEX deps_of ON deps (seq);
 
 -- The ids in `depends_on` that many jobs share. In deps such a list has the number (1 << 40) + `list`.
 CREATE TABLE lists (list INTEGER PRIMARY KEY, digest TEXT NOT NULL UNIQUE, ids TEXT NOT NULL, jobs INTEGER NOT NULL);
 
--- What is still to be made of large batches (coordination/queue/parts): submits, as the journal has them.
+-- The uncreated parts of large batches (coordination/queue/parts), as encoded Submit commands.
 CREATE TABLE parts (n INTEGER PRIMARY KEY, body BLOB NOT NULL);
 
 -- Names for trees of files, each with versions (coordination/queue/file_table). The bytes are on the nodes' disks.
@@ -119,7 +119,7 @@ CREATE TABLE files (
 ) WITHOUT ROWID;
 CREATE INDEX files_by_root ON files (root);
 
--- What attempts have left in their output folders; of a gang, each member.
+-- The outputs of attempts, with a row for each member of a gang.
 CREATE TABLE outputs (
     seq INTEGER NOT NULL, attempt INTEGER NOT NULL, rank INTEGER NOT NULL, root TEXT NOT NULL, size INTEGER NOT NULL,
     files INTEGER NOT NULL, ok INTEGER NOT NULL, at_ms INTEGER NOT NULL,
@@ -127,7 +127,7 @@ CREATE TABLE outputs (
 ) WITHOUT ROWID;
 CREATE INDEX outputs_by_root ON outputs (root);
 
--- What jobs have saved for the attempt that follows: the newest checkpoints of each, numbered as they came.
+-- The newest checkpoints of each job, numbered in order of arrival.
 CREATE TABLE saved_files (
     seq INTEGER NOT NULL, n INTEGER NOT NULL, attempt INTEGER NOT NULL, name TEXT NOT NULL, root TEXT NOT NULL,
     size INTEGER NOT NULL, files INTEGER NOT NULL, at_ms INTEGER NOT NULL,
@@ -135,14 +135,14 @@ CREATE TABLE saved_files (
 ) WITHOUT ROWID;
 CREATE INDEX saved_by_root ON saved_files (root);
 
--- The newest snapshots of each job, numbered as they came, with a row for each member of a gang. `body` is JSON.
+-- The newest snapshots of each job, numbered in order, with a row for each member of a gang. `body` is JSON.
 CREATE TABLE snapshots (
     seq INTEGER NOT NULL, n INTEGER NOT NULL, rank INTEGER NOT NULL, attempt INTEGER NOT NULL, at_ms INTEGER NOT NULL,
     resumes INTEGER NOT NULL, body BLOB NOT NULL,
     PRIMARY KEY (seq, n, rank)
 ) WITHOUT ROWID;
 
--- Their trees. `is_result`: the checkpoints that a process left when it completed, which outlast the snapshot's use.
+-- Their trees. `is_result`: the final checkpoints of a completed process, which are kept as results.
 CREATE TABLE snapshot_trees (
     seq INTEGER NOT NULL, n INTEGER NOT NULL, root TEXT NOT NULL, is_result INTEGER NOT NULL,
     PRIMARY KEY (seq, n, root)
@@ -173,7 +173,7 @@ CREATE TABLE deleted_files (
 CREATE TABLE needed_files (seq INTEGER NOT NULL, root TEXT NOT NULL, PRIMARY KEY (seq, root)) WITHOUT ROWID;
 CREATE INDEX needed_by_root ON needed_files (root);
 
--- The members of a gang's newest attempt, by rank. A job of one node has none: its worker stands in its row.
+-- The members of a gang's newest attempt, by rank. A single-node job has its worker in its own row instead.
 CREATE TABLE members (
     seq INTEGER NOT NULL, rank INTEGER NOT NULL, attempt INTEGER NOT NULL, worker TEXT NOT NULL, gpus TEXT,
     state TEXT NOT NULL, started_ms INTEGER, result BLOB,
@@ -181,17 +181,17 @@ CREATE TABLE members (
 ) WITHOUT ROWID;
 CREATE INDEX members_of ON members (worker, seq) WHERE state <> 'ended';
 
--- What operators, or the leader itself, have said of nodes. A node of which nothing is said has no row.
+-- Cordons and drains, by operators or the leader. An unmarked node has no row.
 CREATE TABLE nodes (
     node TEXT PRIMARY KEY, cordoned INTEGER NOT NULL, draining INTEGER NOT NULL, deadline_ms INTEGER NOT NULL,
     since_ms INTEGER NOT NULL, reason TEXT NOT NULL
 ) WITHOUT ROWID;
 
--- Idempotency keys and the answer each one got; kept a day.
+-- Idempotency keys and their results, kept for a day.
 CREATE TABLE keys (key TEXT PRIMARY KEY, at_ms INTEGER NOT NULL, digest TEXT NOT NULL, answer TEXT NOT NULL) WITHOUT ROWID;
 CREATE INDEX keys_age ON keys (at_ms);
 
--- Sums kept as the queue moves, so that a status page never counts rows.
+-- Counters, updated with each transition so that status queries never count rows.
 CREATE TABLE counts (state TEXT NOT NULL, kind TEXT NOT NULL, grp TEXT NOT NULL, n INTEGER NOT NULL,
     PRIMARY KEY (state, kind, grp)) WITHOUT ROWID;
 CREATE TABLE shape_counts (shape INTEGER PRIMARY KEY, n INTEGER NOT NULL);

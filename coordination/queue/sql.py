@@ -1,5 +1,4 @@
-"""Loads the named statements of ``queries.sql``: SQL is text with a name and a purpose, not strings in code
-(the idea is procrastinate's ``procrastinate/sql/``)."""
+"""Loads the schema, the migrations, and the named statements of ``queries.sql`` (as in ``procrastinate/sql/``)."""
 
 from __future__ import annotations
 
@@ -35,7 +34,7 @@ def migrations() -> dict[int, str]:
 
 @cache
 def additions() -> str:
-    """The script that adds tables which the newest version got later, where they are missing."""
+    """The script that creates any missing tables that were added without a new schema version."""
     return (
         resources.files("coordination.queue").joinpath("migrations.sql").read_text(encoding="utf-8").partition(_ALSO)[2]
     )
@@ -43,5 +42,5 @@ def additions() -> str:
 
 @cache
 def schema() -> str:
-    """The script that makes an empty queue."""
+    """The script that creates an empty queue."""
     return resources.files("coordination.queue").joinpath("schema.sql").read_text(encoding="utf-8")

@@ -1,13 +1,12 @@
-"""The work queue as a deterministic state machine: ``apply(index, command) -> outcome`` on SQLite.
+"""The work queue as a deterministic state machine on SQLite: ``apply(index, command) -> outcome``.
 
-Decides every rule of a job's life: which transition is legal, what a finish unblocks, what a failure costs. Decides
-nothing about time, ids or placement: those come inside the command (`coordination.queue.commands`). It reads no clock
-and no random source, and every SELECT that feeds a decision has a total order, so that each voter that applies the same
-entries holds the same rows. One thread owns the connection.
+This module defines a job's life cycle: which transitions are legal, what a completion unblocks, and what a failure
+costs. Times, ids and placements come from the command (`coordination.queue.commands`). It reads no clock or random
+source, and every SELECT that feeds a decision has a total order, so all voters that apply the same entries have the
+same rows. Voters of different versions also compare the text that it stores and returns, so do not reword it.
 
-Tables with rules of their own are in modules of their own, on the same connection: `arrays`, `dependencies`,
-`file_table`, `parts` (large batches), `pending_lanes` (what placement sees), `schedule_table` and `pruning`. Reading
-for people is `coordination.reads.reader`; how entries get here is `p2p.raft.driver`.
+`arrays`, `dependencies`, `file_table`, `parts`, `pending_lanes`, `schedule_table` and `pruning` manage their own tables
+on the same connection. `p2p.raft.driver` delivers the entries, and `coordination.reads.reader` serves queries.
 """
 
 from __future__ import annotations
@@ -63,47 +62,52 @@ from coordination.queue.sql import additions, migrations, schema, statements
 
 S = JobState
 SCHEMA_VERSION = 2
-MARK_EVERY = 1024  # entries between two marks by which voters compare their states
-DIGEST_RULES = 4  # one more whenever other events or sums go into the digest (`_apply`): builds then cannot compare
-MAX_HISTORY = 100  # transitions kept of one job; its first ten stay for ever
+MARK_EVERY = 1024  # entries between the marks at which voters compare digests
+DIGEST_RULES = 4  # increment when the digest's inputs change (`_apply`), so that unlike digests are not compared
+MAX_HISTORY = 100  # transitions kept per job; the first ten are always kept
 MAX_ERROR_CHARS = 8_000
-MAX_HELD = 20_000  # jobs in progress whose rows are in memory too
-MAX_BULK_BYTES = 4_096  # of a result that is written together with others
-MAX_AVOIDED = 3  # workers that a failed job keeps away from
-MAX_HINTED_SHAPES = 1_000  # beyond so many shapes a failed job gets no hints: what placement costs depends on shapes
-CLOCK_STEP_MS = 60_000  # nodes whose clocks differ by 30 s are refused, so this is no disagreement
+MAX_HELD = 20_000  # cached rows of jobs in progress
+MAX_BULK_BYTES = 4_096  # largest result that is written in bulk
+MAX_AVOIDED = 3  # workers that a failed job avoids
+MAX_HINTED_SHAPES = 1_000  # with more shapes than this, failed jobs get no hints, because each shape slows placement
+CLOCK_STEP_MS = 60_000  # a larger step is a clock correction, because nodes with a 30 s skew cannot join
 
-# Requirements without this word are of no gang. Looking for members of every job would cost each a statement.
+# Only the requirements of a gang contain this text. Checking for it saves a query for every other job.
 GANG = '"nodes":'
 BACK = "its worker was away, and is back with it"
-# The legal transitions and what each one means. tests/unit/coordination draw this table into docs/architecture.md.
+# The legal transitions and their meanings. A test generates the table in docs/architecture.md from this.
 EDGES: dict[tuple[JobState | None, JobState], str] = {
     (None, S.PENDING): "submitted",
     (None, S.WAITING): "submitted with dependencies or not_before",
     (None, S.CANCELLED): "submitted after a dependency had failed",
-    (S.WAITING, S.PENDING): "its time came, or its last dependency completed",
+    (S.WAITING, S.PENDING): "its start time arrived, or its last dependency completed",
     (S.WAITING, S.CANCELLED): "cancelled, or a dependency failed",
-    (S.PENDING, S.CLAIMED): "placed on a worker: a new attempt; or its worker is back with it, not yet started",
+    (
+        S.PENDING,
+        S.CLAIMED,
+    ): "a new attempt was placed on a worker, or an unstarted one was resumed when its worker returned",
     (S.PENDING, S.CANCELLED): "cancelled",
     (S.CLAIMED, S.RUNNING): "its process started",
     (S.CLAIMED, S.PENDING): "released, or the attempt failed without backoff",
-    (S.CLAIMED, S.WAITING): "the attempt failed; backoff",
+    (S.CLAIMED, S.WAITING): "the attempt failed, and the retry has a backoff",
     (S.CLAIMED, S.FAILED): "the last attempt failed",
     (S.CLAIMED, S.CANCELLED): "cancelled",
     (S.RUNNING, S.PENDING): "released, or the attempt failed without backoff",
-    (S.RUNNING, S.WAITING): "the attempt failed; backoff",
+    (S.RUNNING, S.WAITING): "the attempt failed, and the retry has a backoff",
     (S.RUNNING, S.COMPLETED): "exit 0",
     (S.RUNNING, S.FAILED): "the last attempt failed",
     (S.RUNNING, S.CANCELLED): "cancelled",
-    (S.FAILED, S.PENDING): "retried by hand",
-    (S.FAILED, S.WAITING): "retried by hand while its array has no turn for it",
-    **dict.fromkeys(((S.PENDING, S.RUNNING), (S.WAITING, S.RUNNING), (S.FAILED, S.RUNNING)), BACK),
-    (S.FAILED, S.CLAIMED): f"{BACK}, not yet started",
-    (S.COMPLETED, S.PENDING): "retried by hand, because its files are lost",
-    (S.COMPLETED, S.WAITING): "the same, while a dependency is unfinished or its array has no turn for it",
-    (S.CANCELLED, S.PENDING): "retried by hand",
-    (S.CANCELLED, S.WAITING): "retried by hand while a dependency is unfinished, or its array has no turn for it",
-}  # An attempt that ended before its start was reported passes through running.
+    (S.FAILED, S.PENDING): "retried manually",
+    (S.FAILED, S.WAITING): "retried manually while its array has no free slot",
+    **dict.fromkeys(
+        ((S.PENDING, S.RUNNING), (S.WAITING, S.RUNNING), (S.FAILED, S.RUNNING)), "resumed when its worker returned"
+    ),
+    (S.FAILED, S.CLAIMED): "an unstarted attempt was resumed when its worker returned",
+    (S.COMPLETED, S.PENDING): "retried manually, because its files are lost",
+    (S.COMPLETED, S.WAITING): "retried for lost files, while a dependency is unfinished or its array has no free slot",
+    (S.CANCELLED, S.PENDING): "retried manually",
+    (S.CANCELLED, S.WAITING): "retried manually while a dependency is unfinished or its array has no free slot",
+}  # An attempt that finishes before its start is reported still passes through running.
 
 
 class Claimed(NamedTuple):
@@ -122,7 +126,7 @@ class Claimed(NamedTuple):
     priority: int
     made_way: int  # how often the job was preempted
     saved: tuple[Saved, ...] = ()  # checkpoints with weights, the newest first
-    snapshots: tuple[Recorded, ...] = ()  # that it is restored from, the newest first
+    snapshots: tuple[Recorded, ...] = ()  # to restore from, the newest first
 
 
 class _Row(NamedTuple):
@@ -146,7 +150,7 @@ class _Row(NamedTuple):
 
 
 class _Hints(NamedTuple):
-    """What decides whether and where a failed job is tried again."""
+    """The columns that decide whether and where a failed job is retried."""
 
     no_retry: str
     asked: str | None
@@ -154,7 +158,7 @@ class _Hints(NamedTuple):
 
 
 class QueueState:
-    """Owns the tables of ``schema.sql`` on one writing connection. Not thread-safe: one thread applies."""
+    """Owns the tables of ``schema.sql`` on the writing connection. Only the apply thread may call it."""
 
     def __init__(self, path: str) -> None:
         """Opens or creates the database file at `path`."""
@@ -205,36 +209,36 @@ class QueueState:
         }
 
     def _restore(self) -> None:
-        """Reads the tables into memory: at the opening, and after a batch that failed on a full disk."""
+        """Loads the in-memory state from the tables, on opening and after a batch that failed on a full disk."""
         meta = {str(key): int(cast(int, value)) for key, value in self._run("SELECT key, value FROM meta")}
-        self._new: dict[str, tuple[Any, ...]] = {}  # id -> row, of new jobs that `_write_new` has still to write
+        self._new: dict[str, tuple[Any, ...]] = {}  # id -> row, for new jobs that `_write_new` has yet to write
         self._arrays = ArrayTable(self._run, self._q)
         self._deps = Dependencies(self._run, self._db.executemany, self._q, self._arrays, self._new)
         self.parts = Parts(self._run)
-        # The applied index and term are committed to the file; the other two are of the newest entry of this batch.
+        # `applied_index` and `applied_term` are committed. `_index` and `_term` include the current batch.
         self.applied_index = self._index = meta["applied"]
         self.applied_term = self._term = meta["term"]
         self._durable_index = 0  # as of the last checkpoint
         self.now_ms = meta["now"]
         self._seq = meta["seq"]
         self.mark = self._mark = (0, 0)  # the newest index at a multiple of MARK_EVERY, and a digest
-        # Since the last such index: a digest of what entries did and of the sums after each, and how many they were.
+        # A digest of the entries' events and counters since the last mark, and the number of those entries.
         self._digest = self._digested = 0
         self._lanes = PendingLanes(self._run, self._db.executemany, self._q, self._change_numbers)
         self._pruning = Pruning(self._run, self._q, self._count, self._arrays, self._deps, self._lanes)
-        # Sums that other threads may read as hints: each is a single integer, so a read is never torn.
+        # Counters that other threads may read as hints. Each is a single integer, so a read is never torn.
         self.pending_total = sum(self._lanes.pending.values())
         self.waiting_total = self._count("waiting")
         self.unfinished_total = sum(self._count(state) for state in (*NOT_STARTED, *IN_PROGRESS))
-        self._history: list[tuple[Any, ...]] = []  # of this entry; nothing reads it before the entry is over
+        self._history: list[tuple[Any, ...]] = []  # buffered until the end of the current entry
         self._events = EntryEvents()
         self._tell = self._events.tell
         self._bulk = Bulk(self._run, self._q)
-        self._held: dict[str, _Row] = {}  # jobs in progress as their last transition left them: see `_row`
+        self._held: dict[str, _Row] = {}  # cached rows of jobs in progress; see `_row`
         self._clear_deltas()
 
     def _migrate(self) -> None:
-        """Brings a file of an earlier build to this schema, step by step. Raises Refused for one of a later build."""
+        """Migrates the file from an earlier schema, step by step. Raises Refused for a later schema."""
         version = int(_single(self._run("SELECT value FROM meta WHERE key = 'schema'")))
         steps = migrations()
         if version > SCHEMA_VERSION or any(step not in steps for step in range(version + 1, SCHEMA_VERSION + 1)):
@@ -258,12 +262,13 @@ class QueueState:
     # -- applying ------------------------------------------------------------------------------------------------
 
     def apply_batch(self, entries: Iterable[tuple[int, int, bytes]]) -> list[tuple[Any, list[Event]]]:
-        """Applies committed entries ``(index, term, body)`` in one transaction; returns (result, events) for each.
+        """Applies committed entries ``(index, term, body)`` in one transaction, and returns (result, events) for each.
 
-        An empty body is a leader's no-op. A `Refused` result means that the command broke a rule and changed nothing.
-        Entries at or below `applied_index` are a replay after a crash and are skipped (their result is None). Other
-        threads read `applied_index` and then the file, so it moves only after the commit. Raises OSError (ENOSPC) on a
-        full disk: nothing was applied, and the same entries can come again."""
+        An empty body is a leader's no-op. A `Refused` result means that the command was invalid and changed nothing.
+        Entries at or below `applied_index` are replays after a crash, and are skipped with the result None.
+        `applied_index` advances only after the commit, because other threads read it and then the file. On a full disk
+        this raises OSError (ENOSPC) and applies nothing, so the same entries can be retried.
+        """
         results: list[tuple[Any, list[Event]]] = []
         try:
             with self._file.room():
@@ -274,7 +279,7 @@ class QueueState:
                 self._run(self._q["keep_place"], (self._index, self._term, self.now_ms, self._seq))
                 self._run("COMMIT")
         except BaseException as error:
-            if self._db.in_transaction:  # SQLite has ended some of them itself
+            if self._db.in_transaction:  # SQLite rolls back by itself on some errors
                 self._run("ROLLBACK")
             if isinstance(error, OSError):
                 self._restore()
@@ -309,15 +314,18 @@ class QueueState:
         self._digest = crc32(sums.encode(), self._digest)
         self._digested += 1
         if index % MARK_EVERY == 0:
-            if self._digested == MARK_EVERY:  # else this process has not seen all of them
+            if self._digested == MARK_EVERY:  # otherwise this process has not seen all the entries
                 self._mark = (index, DIGEST_RULES << 32 | self._digest)
             self._digest = self._digested = 0
         return result, events
 
     def _answer(self, index: int, command: c.Command) -> Any:
-        """Runs the command's handler, unless the request was refused before. A refused request may arrive once more, by
-        way of a leader that was cut off. Its caller has been told that nothing was done, so it is refused again. It is
-        recognized by its name, or by its key, if a later request with that key was refused."""
+        """Runs the command's handler, unless the request was already rejected.
+
+        A rejected request may arrive again through a leader that was partitioned. Its caller was told that nothing was
+        done, so it must be rejected again. It is recognized by its name, or by its key if a later request with that key
+        was rejected.
+        """
         ask, asked_ms = getattr(command, "ask", ""), getattr(command, "asked_ms", 0)
         key = getattr(command, "key", "") if asked_ms else ""
         for name in _refused_as(ask, key):
@@ -331,14 +339,14 @@ class QueueState:
             refusal = (result.status, result.detail, result.field)
             if ask:
                 self._remember(REFUSED + ask, "", refusal)
-            if key and self._remembered(key, "") is None:  # else it was used for something that was done
+            if key and self._remembered(key, "") is None:  # otherwise the key belongs to a request that succeeded
                 self._remember(2 * REFUSED + key, "", (*refusal, asked_ms))
         return result
 
     def _keep_time(self, at_ms: int) -> None:
-        """Sets the queue's time. It does not go back by the little that the clocks of two leaders differ. A large step
-        back means that a clock was wrong and has been put right. Keeping the wrong time would stop every backoff, every
-        clean-up and every sum of the last hour until that time came."""
+        """Advances the queue's time, ignoring the small differences between leaders' clocks. A large step back is a
+        clock correction and is accepted. Keeping the wrong time would stall all backoffs, pruning and hourly counters
+        until that time came."""
         if at_ms >= self.now_ms - CLOCK_STEP_MS:
             self.now_ms = max(self.now_ms, at_ms)
             return
@@ -346,11 +354,11 @@ class QueueState:
         self._run(self._q["shorten_backoffs"], (at_ms + MAX_BACKOFF_MS, at_ms + MAX_BACKOFF_MS))
 
     def _flush(self) -> None:
-        """Writes the sums that were gathered since the last time: at the end of a batch, and before a command that
-        reads them.
+        """Writes the buffered counters, at the end of a batch and before a command that reads them.
 
-        How entries are cut into batches differs from voter to voter and must not show in the tables. So a sum of 0 has
-        no row: whether it was ever written would depend on the cut."""
+        Voters batch entries differently, and that must not affect the tables. A counter of 0 therefore has no row,
+        because whether it was ever written would depend on the batching.
+        """
         run, many = self._run, self._db.executemany
         counts = [(*jobs, n) for jobs, n in self._counts.items() if n]
         for (*jobs, _), (left,) in zip(counts, many(self._q["add_count"], counts).fetchall(), strict=True):
@@ -367,22 +375,22 @@ class QueueState:
 
     @property
     def log_bytes(self) -> int:
-        """How much of the write-ahead log is still to be folded in. Any thread may read it."""
+        """The bytes of the write-ahead log that await a checkpoint. Thread-safe."""
         return self._file.log_bytes
 
     def fold_in(self) -> bool:
-        """See `database.fold_in`: for other threads, beside this one."""
+        """See `database.fold_in`. Called from other threads."""
         return fold_in(self._path)
 
     def checkpoint(self) -> int:
-        """Makes everything applied durable in the main file (fsync), and returns the index up to which it is. While
-        somebody reads an older view, that is the index of an earlier checkpoint."""
+        """Makes all applied entries durable in the main file, and returns the durable index. While a reader holds an
+        older view, that is the index of an earlier checkpoint."""
         if self._file.checkpoint():
             self._durable_index = self.applied_index
         return self._durable_index
 
     def replace(self, install: Callable[[], None]) -> None:
-        """Closes the file, has `install` put a leader's snapshot in its place, and opens that."""
+        """Closes the file, calls `install` to replace it with a leader's snapshot, and reopens it."""
         self._db.close()
         install()
         self.__init__(self._path)  # type: ignore[misc]  # whoever holds this object goes on holding the queue
@@ -407,7 +415,7 @@ class QueueState:
         worker: str | None,
         reason: str | None,
     ) -> None:
-        """Records one transition in the history and the sums. One that is not in `EDGES` is a bug."""
+        """Records one transition in the history and the counters. A transition that is not in `EDGES` is a bug."""
         assert (old, new) in EDGES, f"job {seq}: {old} -> {new} is not a transition"
         state = new.value
         self._history.append((seq, n, self.now_ms, state, attempt, worker, reason))
@@ -417,12 +425,12 @@ class QueueState:
         self._arrays.moved(seq, old, state)
 
     def _recount(self, old: str, new: str, kind: str, group: str, shape: int, n: int) -> None:
-        """Keeps the sums when so many jobs go from one state to another."""
+        """Updates the counters for `n` jobs that change state."""
         self._add(old, kind, group, shape, -n)
         self._add(new, kind, group, shape, n)
 
     def _add(self, state: str, kind: str, group: str, shape: int, n: int) -> None:
-        """Counts so many more jobs in this state, or fewer."""
+        """Adds `n`, which may be negative, to the counters of this state."""
         self._counts[(state, kind, group)] += n
         if state == "pending":
             self._lanes.add_pending(shape, n)
@@ -447,8 +455,8 @@ class QueueState:
         )
 
     def _reshape(self, row: _Row, requires: str, *, asked: str | None, failed_on: str | None) -> _Row:
-        """Gives the job other requirements. `asked`: what its author required, or None if these are the author's. Only
-        for a job that is not pending: pending jobs are counted by shape."""
+        """Changes a job's requirements. `asked` holds the submitted ones, or is None if `requires` are those. The job
+        must not be pending, because pending jobs are counted by shape."""
         assert row.state != S.PENDING, f"job {row.id} is pending"
         shape = self._lanes.add_job(requires)
         self._lanes.remove_job(row.shape)
@@ -456,14 +464,14 @@ class QueueState:
         return row._replace(shape=shape)
 
     def _count_attempt(self, worker: str, column: int, n: int = 1) -> None:
-        """Counts attempts of a worker: so many more that were completed (0), failed (1) or claimed (2)."""
+        """Adds `n` to a worker's count of completed (0), failed (1) or claimed (2) attempts."""
         counts = self._workers[worker]
         counts[column] += n
         counts[3] = self.now_ms
 
     def _row(self, job_id: str) -> _Row | None:
-        """The job for a transition. Most are of jobs that were claimed or begun a moment ago, whose rows are still
-        here. Each is given once: its next transition changes it."""
+        """A job's row for its next transition. Rows of jobs in progress are usually cached. The cached row is removed,
+        because the transition outdates it."""
         held = self._held.pop(job_id, None)
         if held is not None:
             return held
@@ -557,13 +565,13 @@ class QueueState:
         self._make(part.jobs, _needs_by_place(part), known)
 
     def _make(self, jobs: tuple[c.NewJob, ...], needs: dict[int, c.Needs], known: dict[str, Dependency | None]) -> Made:
-        """Makes the jobs of a batch, but for those whose unique key an unfinished job holds."""
+        """Creates the jobs of a batch, except those whose unique key an unfinished job holds."""
         if not needs and are_alike(jobs):
             return self._make_alike(jobs)
         ids: list[str] = []
         created: list[bool] = []
         counts: dict[int, int] = {}
-        instead: dict[str, str] = {}  # a job of this batch that was not made -> the one that holds its unique_key
+        instead: dict[str, str] = {}  # skipped job -> the holder of its unique_key
         lists: dict[int, tuple[int, Found]] = {}  # see `_insert_listed`
         holders = self._holders(jobs)
         for at, job in enumerate(jobs):
@@ -589,7 +597,7 @@ class QueueState:
         return Made(ids, created, counts)
 
     def _make_alike(self, jobs: Sequence[c.NewJob]) -> Made:
-        """Makes the jobs of a sweep as `_insert` and `_write_new` would, but all at once."""
+        """A bulk version of `_insert` and `_write_new` for the jobs of a sweep."""
         first, many, ids = jobs[0], len(jobs), [job.id for job in jobs]
         shape = self._lanes.add_job(first.requires, many)
         self._bulk.insert_alike(self._seq + 1, jobs, shape, self.now_ms)
@@ -599,7 +607,7 @@ class QueueState:
         return Made(ids, [True] * many, {})
 
     def _make_scheduled(self, jobs: Sequence[c.NewJob]) -> tuple[list[str], str | None]:
-        """Makes the jobs of a schedule's run, see `ScheduleTable`."""
+        """Creates the jobs of a schedule's run; see `ScheduleTable`."""
         made: list[str] = []
         unfinished = None
         holders = self._holders(jobs)
@@ -679,8 +687,8 @@ class QueueState:
         return self._insert(job._replace(spec=self._deps.naming(number, job.spec)), found=found)
 
     def _insert(self, job: c.NewJob, seq: int = 0, found: Found = NOTHING) -> str:
-        """Adds a new job, which `_write_new` writes together with others; returns its state. `seq` is its number if
-        that was set aside, `found` what it has to wait for."""
+        """Buffers a new job for `_write_new`, and returns its state. `seq` is its reserved number, if any, and `found`
+        its resolved dependencies."""
         assert job.id not in self._new, f"there are two jobs {job.id}"
         if not seq:
             self._seq += 1
@@ -742,18 +750,17 @@ class QueueState:
 
     @property
     def array_backlog(self) -> int:
-        """How many members of arrays are still to be made. A single number, so any thread may read it."""
+        """The number of array members that have not been created yet. Thread-safe."""
         return self._arrays.to_come
 
     @property
     def is_behind(self) -> bool:
-        """Whether earlier entries have left work for the next one, whatever that is: parts of batches, members of
-        arrays to make or to cancel, dependents of finished jobs to release."""
+        """Whether earlier entries have deferred work: batch parts, array members, or dependents to release."""
         return bool(self._arrays.with_work) or self._deps.behind or self.parts.left
 
     @property
     def next_number(self) -> int:
-        """The number that the next new job gets. Any thread may read it while no entry is under way."""
+        """The number of the next new job. Any thread may read it while no entry is in flight."""
         return self._seq + 1
 
     def _insert_array(self, job: c.NewJob) -> int:
@@ -769,8 +776,8 @@ class QueueState:
         return array.size
 
     def _tend_arrays(self) -> None:
-        """After each entry: ends arrays that are over, and makes or cancels one slice of members. The oldest array
-        comes first, as the oldest job does."""
+        """Runs after each entry. Finishes arrays whose members are done, and creates or cancels one slice of members,
+        oldest array first."""
         arrays = self._arrays
         left = MOST_AT_ONCE
         while arrays.touched or (arrays.with_work and left):
@@ -783,7 +790,7 @@ class QueueState:
                 left -= done
 
     def _note_array(self, array: Array) -> None:
-        """Ends an array that has changed if it is over, and notes whether it has work."""
+        """Finishes a changed array if its members are done, and records whether it has work."""
         if array.is_over:
             array.state, array.finished_ms, array.blockers = array.outcome(), self.now_ms, 0
             self._run("DELETE FROM deps WHERE seq = ?", (array.seq,))
@@ -792,7 +799,7 @@ class QueueState:
         self._arrays.note_work(array)
 
     def _serve(self, array: Array, limit: int) -> int:
-        """Makes or cancels members of an array that has work; returns how many."""
+        """Creates, unparks or cancels members of an array, and returns their number."""
         if array.closed == 2:
             return self._cancel_members(array, limit)
         n = 0
@@ -824,7 +831,7 @@ class QueueState:
         array = self._arrays.unmade(job_id)
         return no_job(job_id, array.id if array is not None else None)
 
-    # -- what placement asks -----------------------------------------------------------------------------------------
+    # -- queries from placement ----------------------------------------------------------------------------------------
 
     def changed_lanes(self, limit: int, since: int = 0) -> ChangedLanes:
         """See `PendingLanes.changed`."""
@@ -890,8 +897,8 @@ class QueueState:
         return claimed[0]
 
     def _member(self, row: _Row, worker: str) -> tuple[int, str] | None:
-        """The (rank, state) of a worker in the job's newest attempt; None if it takes no part in that. The only worker
-        of a job that is no gang has rank -1."""
+        """A worker's (rank, state) in the job's newest attempt, or None if it has no part in it. The rank is -1 for a
+        job that is not a gang."""
         if row.worker is not None and GANG in self._lanes.requires[row.shape]:
             found = self._run(self._q["member_of"], (row.seq, row.attempt, worker)).fetchone()
             if found is not None:
@@ -929,9 +936,8 @@ class QueueState:
                 self._snapshots.add(row.seq, item.attempt, item.taken_ms, item.members)
 
     def _was_lost_by(self, worker: str, row: _Row, *, claims: bool) -> bool:
-        """Whether this job waits for another attempt, or has failed, for no other reason than that this worker was
-        silent. Not for a gang, which the other members have ended, nor for a failed member of an array, whose end has
-        been counted."""
+        """Whether this job was requeued or failed only because this worker was silent. False for a gang, whose other
+        members were stopped, and for a failed array member, whose result has been counted."""
         if row.state not in (S.PENDING, S.WAITING, S.FAILED) or row.blockers:
             return False
         released = f"released: {_unconfirmed_error(worker)}" if claims else None
@@ -952,7 +958,8 @@ class QueueState:
             return False  # the history names a gang's first member as its worker, but one member cannot resume it
         failures = max(row.failures - 1, 0)
         if command.claims and started_ms is None:
-            failures = failures if row.state == S.FAILED else row.failures  # a released claim has spent nothing
+            # a released claim did not count as a failure
+            failures = failures if row.state == S.FAILED else row.failures
             state, started_ms = (S.RUNNING, item.started_ms) if item.started_ms else (S.CLAIMED, None)
         elif command.claims and not item.started_ms:
             return False  # the worker has no record of a process that did start
@@ -970,15 +977,15 @@ class QueueState:
         return row._replace(state=S.RUNNING.value, moves=row.moves + 1, started_ms=started_ms)
 
     def _ran(self, row: _Row) -> dict[str, int]:
-        """How long the newest attempt has run, as a field for events; none if it never ran. Its start is by its
-        worker's clock and its end by the leader's, so it may seem to have ended before it began."""
+        """The event field with the newest attempt's run time, or {} if it never ran. The start is on the worker's clock
+        and the end on the leader's, so the difference is clamped at 0."""
         if row.state != S.RUNNING or row.started_ms is None:
             return {}
         return {"ran_ms": max(self.now_ms - row.started_ms, 0)}
 
     def _on_finish(self, index: int, command: c.Finish) -> list[Refused | None]:
         results: list[Refused | None] = []
-        plain: dict[str, tuple[_Row, c.AttemptDone]] = {}  # ends in a row that are written together
+        plain: dict[str, tuple[_Row, c.AttemptDone]] = {}  # consecutive completions that are written together
         for item in command.items:
             row = self._row(item.id) if item.id not in plain else None
             if row is not None and self._ends_plainly(row, item):
@@ -995,7 +1002,7 @@ class QueueState:
         return results
 
     def _ends_plainly(self, row: _Row, item: c.AttemptDone) -> bool:
-        """Whether this is the success of the attempt in progress, of no gang, with a small result at most."""
+        """Whether this is a success of the current attempt that `_complete` can write in bulk."""
         result = item.result
         return (
             item.ok
@@ -1014,7 +1021,7 @@ class QueueState:
         member = self._member(row, item.worker) if row.attempt == item.attempt else None
         if member is None or row.state not in IN_PROGRESS:
             if row.state == S.COMPLETED and item.ok and member is not None:
-                return None  # the answer to the first report was lost; this is the same one again
+                return None  # a repeated report, after the first response was lost
             if command.inherits and item.attempt == row.attempt and (item.checkpoint, item.saved) != (None, None):
                 self._inherit_late(row, item)
             if command.late_outputs and item.attempt == row.attempt and row.state in (S.CANCELLED, S.FAILED):
@@ -1029,7 +1036,7 @@ class QueueState:
         if row.state == S.CLAIMED and item.started_ms:
             row = self._begin(row, item.started_ms)
         if state == "ended":
-            return None  # its report comes again
+            return None  # a repeated report
         if not item.ok and item.checkpoint is not None and (rank <= 0 or not command.inherits):
             self._run(self._q["leave_checkpoint"], (item.checkpoint, row.seq))
         if not item.ok and item.saved is not None and rank <= 0:
@@ -1051,10 +1058,10 @@ class QueueState:
             # Only rank 0's result is the job's; a thousand members with a megabyte each would be a gigabyte of rows.
             self._run(self._q["end_member"], (result if rank == 0 else None, row.seq, rank))
             if _single(self._run(self._q["members_left"], (row.seq, row.attempt))):
-                return None  # the others go on; the job is complete with the last of them
+                return None  # the job completes with its last member
             result = _single(self._run(self._q["first_result"], (row.seq,)))
         if item.ok:
-            ran = self._ran(row)  # none if the start was never reported: its time is unknown
+            ran = self._ran(row)  # empty if the start was never reported
             if row.state == S.CLAIMED:
                 row = self._begin(row, self.now_ms)
             # A completed job may have an error as a warning: its result could not be read.
@@ -1070,7 +1077,7 @@ class QueueState:
         else:
             error = item.error or "failed"
             self._attempt_failed(
-                row._replace(worker=item.worker),  # of a gang the one that failed, not its first
+                row._replace(worker=item.worker),  # the gang member that failed, instead of the first
                 f"rank {rank} on {item.worker}: {error}" if rank >= 0 else error,
                 item.exit_code,
                 item.retryable,
@@ -1082,13 +1089,13 @@ class QueueState:
         return None
 
     def _complete(self, ends: Collection[tuple[_Row, c.AttemptDone]]) -> None:
-        """Ends jobs that `_ends_plainly`: the same transitions as `_begin` and `_end` make, for all of them at once."""
+        """A bulk version of `_begin` and `_end`, for results that pass `_ends_plainly`."""
         now, written, begun, completed = self.now_ms, [], [], []
         for row, item in ends:
             seq, id, kind, _, state, _, attempt, _, _, _, _, worker, _, _, started_ms = row
             begins = state == "claimed"
             if begins:
-                started_ms = item.started_ms or None  # then nobody knows for how long it ran
+                started_ms = item.started_ms or None  # None: the run time is unknown
                 begun.append((id, kind, attempt, worker, started_ms or now))
             written.append((seq, begins, item.exit_code, started_ms or now, item.result))
             completed.append((id, kind, attempt, worker, None if started_ms is None else max(now - started_ms, 0)))
@@ -1107,8 +1114,8 @@ class QueueState:
         self._events.tell_each(E.WORK_COMPLETED, ("kind", "attempt", "worker", "ran_ms"), completed)
 
     def _inherit_late(self, row: _Row, item: c.AttemptDone) -> None:
-        """Keeps what the newest attempt has saved since it was given up. Only the history says which worker had it; for
-        a gang, that is the first member's."""
+        """Stores a checkpoint that the newest attempt saved after it was given up. The history identifies its worker,
+        which for a gang is that of the first member."""
         gone = row.state not in (*IN_PROGRESS, S.COMPLETED)
         if not gone or self._run(self._q["was_claimed_by"], (row.seq, row.attempt, item.worker)).fetchone() is None:
             return
@@ -1118,7 +1125,7 @@ class QueueState:
             self._files.save(row.seq, item.attempt, item.saved, self.now_ms)
 
     def _publish_late(self, row: _Row, item: c.AttemptDone) -> None:
-        """Records what the newest attempt had left when it was cancelled, or when another member of its gang failed."""
+        """Records the outputs of an attempt that was cancelled, or stopped because another gang member failed."""
         member = self._run(self._q["member_of"], (row.seq, row.attempt, item.worker)).fetchone()
         was_here = self._run(self._q["was_claimed_by"], (row.seq, row.attempt, item.worker)).fetchone()
         if member or (was_here and row.state == S.CANCELLED):
@@ -1144,8 +1151,8 @@ class QueueState:
         worker: str,
         gpu_memory_mb: int = 0,
     ) -> None:
-        """Spends one attempt. The job is tried again, after its backoff, while any attempt is left; else it has failed
-        for good. `worker`: where the attempt failed, which for a gang may be any of its members'."""
+        """Counts a failed attempt. The job is retried after its backoff if it has attempts left, and fails otherwise.
+        `worker` is where the attempt failed, which may be any member of a gang."""
         hints = _Hints(*cast(Any, self._run(self._q["job_hints"], (row.seq,)).fetchone()))
         if cause == "exit" and is_exit_code_of(hints.no_retry, exit_code):
             retryable, cause = False, f"exit: code {exit_code} is not retried"
@@ -1201,7 +1208,7 @@ class QueueState:
         failures: int,
         reason: str | None = None,
     ) -> None:
-        """Ends a job, and releases or cancels the jobs that depend on it, however long the chain."""
+        """Finishes a job, and releases or cancels its dependents, transitively."""
         self._run(
             self._q["end_job"],
             (state.value, self.now_ms, None, result, error, exit_code, failures, reason, row.moves + 1, row.seq),
@@ -1232,7 +1239,7 @@ class QueueState:
                     todo += self._deps.ends(seq, dependent.id, S.CANCELLED.value)
 
     def _catch_up(self) -> None:
-        """Goes on with the work on dependencies that earlier entries have left, as far as the limits allow."""
+        """Continues the dependency work that earlier entries deferred, within the limits."""
         for seq, found in self._deps.unread():
             if seq in self._arrays:
                 array = self._arrays.at(seq)
@@ -1250,8 +1257,7 @@ class QueueState:
             self._settle([ended])
 
     def _settle_array(self, array: Array, ended: Dependency) -> None:
-        """Notes that a dependency of an array has ended. The array's own dependents are dealt with at the end of the
-        entry."""
+        """Handles a finished dependency of an array. The array's own dependents are handled at the end of the entry."""
         if array.state or array.closed:
             return
         if ended.state == S.COMPLETED:
@@ -1287,7 +1293,7 @@ class QueueState:
         self._minutes[(self.now_ms // 60_000, row.kind, "cancelled")] += 1
         self._tell(E.WORK_CANCELLED, row.id, row.kind, reason=reason)
 
-    # -- orders of the leader and of operators -----------------------------------------------------------------------
+    # -- commands of the leader and of operators -----------------------------------------------------------------------
 
     def _on_expire(self, index: int, command: c.Expire) -> int:
         n = 0
@@ -1297,7 +1303,7 @@ class QueueState:
                 continue
             n += 1
             if row.state == S.CLAIMED and not item.may_have_started:
-                # It never ran, so no attempt is spent.
+                # It never ran, so it does not count as a failure.
                 self._release(row, _lapse_error(item.cause, item.worker or row.worker))
             else:
                 self._expire_attempt(row, item)
@@ -1429,8 +1435,7 @@ class QueueState:
         return [row.id]
 
     def _on_retry_many(self, index: int, command: c.RetryMany) -> list[str]:
-        """Returns the jobs that were retried. Those that `Retry` would refuse (a broken dependency, a unique key that
-        is held) stay failed."""
+        """Returns the retried jobs. Those that `Retry` would reject stay failed."""
         retried = []
         for id in command.ids:
             row = self._row(id)
@@ -1473,15 +1478,15 @@ class QueueState:
             found = self._run(self._q["unstarted_slice"], (state.value, command.upto_seq, command.limit - n)).fetchall()
             for (seq,) in found:
                 row = self._row_by_seq(cast(int, seq))
-                if row.state == state:  # else it was cancelled with a dependency a moment ago
+                if row.state == state:  # otherwise it was just cancelled with its dependency
                     self._cancel(row, "cleared by an operator")
                     n += 1
             if n >= command.limit:
                 break
-        return unfinished - self.unfinished_total - self._arrays.to_come  # with the dependents that were cancelled too
+        return unfinished - self.unfinished_total - self._arrays.to_come  # includes cancelled dependents
 
     def _on_prune(self, index: int, command: c.Prune) -> int:
-        self._flush()  # what follows reads the sums
+        self._flush()  # pruning reads the counters
         old, gone = self._pruning.prune(command, self.now_ms)
         for state_kind_group in gone:
             self._counts[state_kind_group] -= 1
@@ -1514,7 +1519,7 @@ class QueueState:
 
 
 def _refused_as(ask: str, key: str) -> list[str]:
-    """Under which keys the refusal of a request with this name and this key is kept."""
+    """The keys under which the rejection of a request with this name and key is stored."""
     return [prefix + name for prefix, name in ((REFUSED, ask), (2 * REFUSED, key)) if name]
 
 
@@ -1523,12 +1528,12 @@ def _single(cursor: apsw.Cursor) -> Any:
 
 
 def _rows(*columns: Iterable[Any]) -> Iterator[tuple[Any, ...]]:
-    """The rows of these columns, of which some may repeat a value without end."""
+    """Zips columns, some of which may be infinite iterators."""
     return zip(*columns, strict=False)
 
 
 def _needs_by_place(command: c.Submit) -> dict[int, c.Needs]:
-    """Place in the batch -> the list that this job names. Equal lists are the same object."""
+    """Maps each position in the batch to the list that its job names. Equal lists are the same object."""
     lists: dict[tuple[str, ...], c.Needs] = {}
     by_place: dict[int, c.Needs] = {}
     for ids, places in command.lists:

@@ -1,8 +1,8 @@
-"""Curves: the numbers that jobs report in ``progress.json`` and ``result.json``, over their steps or over time. Pure.
+"""Curves of the numbers that jobs report in ``progress.json`` and ``result.json``. Pure.
 
-A number is known by its place in the JSON value, such as ``train.loss``. It is drawn over the step that was reported
-with it, or over time if there was none. `of_job` makes the curves of one job, `laid_over` puts those of several
-together.
+A number is named by its path in the JSON value, such as ``train.loss``. It is plotted against the step that was
+reported with it, or otherwise against time. `of_job` builds the curves of one job, and `laid_over` overlays several
+jobs.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from itertools import islice
 from typing import Any, NamedTuple
 
 STEPS = ("step", "global_step", "iteration", "epoch", "turn", "done")  # the first of these that a job reports
-TOTALS = frozenset({"of", "steps", "total", "epochs"})  # what goes with them
+TOTALS = frozenset({"of", "steps", "total", "epochs"})  # the totals that accompany a step
 TIME, INDEX, JOB = "time", "index", "job"
-WHOLE = "progress"  # the name of a value that is nothing but a number
+WHOLE = "progress"  # the name of a report that is a bare number
 MOST_NUMBERS = 100  # of one report
 LONGEST_NAME = 200
 GREATEST = 1e300
@@ -23,14 +23,14 @@ Point = tuple[float, float]
 
 
 class Sample(NamedTuple):
-    """What a job had reported at a time, in seconds: unix time, or since the job began."""
+    """The numbers that a job reported at one time, in unix seconds or seconds since the job started."""
 
     at: float
     numbers: Mapping[str, float]
 
 
 class Curve(NamedTuple):
-    """One number of one job. `x`: TIME, INDEX, or the name of the number that it is drawn over."""
+    """One metric of one job. `x` is TIME, INDEX, or the name of the metric on the x axis."""
 
     name: str
     x: str
@@ -38,14 +38,14 @@ class Curve(NamedTuple):
 
 
 class Line(NamedTuple):
-    """Of one job, or with a point for each of these jobs."""
+    """The curve of one job, or a line with one point for each of several jobs."""
 
     jobs: list[str]
     points: list[Point]
 
 
 class Chart(NamedTuple):
-    """One number of several jobs. `x` may also be JOB: their order."""
+    """One metric of several jobs. `x` may also be JOB, which is the position of each job."""
 
     name: str
     x: str
@@ -53,7 +53,7 @@ class Chart(NamedTuple):
 
 
 def numbers_of(value: Any) -> dict[str, float]:
-    """The numbers in a JSON value by their names. Those in lists are left out: see `lists_of`."""
+    """The numbers in a JSON value, by name. For numbers in lists, see `lists_of`."""
     return dict(islice(_numbers("", value), MOST_NUMBERS))
 
 
@@ -101,9 +101,8 @@ def of_job(
     began_at: float = 0.0,
     over: str | None = None,
 ) -> list[Curve]:
-    """The curves of one job. `attempts` have what each has reported, the oldest first; `reported` is the whole of what
-    was reported last, and `result` what came of the job. Times are counted from `began_at`. `over`: the number, or
-    TIME, to draw all others over."""
+    """The curves of one job. `attempts` has the samples of each attempt, oldest first, and `reported` is the last full
+    report. Times are relative to `began_at`. `over` is the metric for the x axis, or TIME."""
     samples = [Sample(round(at - began_at, 3), numbers) for at, numbers in _continued(attempts)]
     if numbers := numbers_of(result):
         step = _step(samples[-1]) if samples else None
@@ -117,7 +116,7 @@ def of_job(
 
 
 def _continued(attempts: Sequence[Sequence[Sample]]) -> list[Sample]:
-    """One story of all attempts: what a later one did again takes the place of what had been done before."""
+    """Concatenates the samples of all attempts. Steps that a later attempt repeats replace the earlier ones."""
     story: list[Sample] = []
     for samples in attempts:
         first = next((sample for sample in samples if _step(sample) is not None), None)
@@ -135,7 +134,7 @@ def _step(sample: Sample) -> str | None:
 
 
 def _curves(samples: Sequence[Sample], over: str | None, *, otherwise: str = TIME) -> list[Curve]:
-    """A curve for each number. Of several values at the same place the newest counts."""
+    """One curve per metric. If several values have the same x, the newest is used."""
     points: dict[tuple[str, str], dict[float, float]] = {}
     for sample in samples:
         x = _step(sample) if over is None else over
@@ -154,8 +153,8 @@ def _curves(samples: Sequence[Sample], over: str | None, *, otherwise: str = TIM
 
 
 def laid_over(jobs: Mapping[str, Sequence[Curve]]) -> list[Chart]:
-    """The curves of several jobs by number, those that say most first. Where each job has a single point, all of them
-    are one line: over their steps if these differ, as those of a training loop, else job by job, as in a sweep."""
+    """Groups the curves of several jobs into charts, the most informative first. If each job has a single point, they
+    form one line: by step if the steps differ (a training loop), and otherwise by job (a sweep)."""
     charts: dict[tuple[str, str], list[Line]] = {}
     for job, curves in jobs.items():
         for curve in curves:
@@ -173,13 +172,13 @@ def _joined(name: str, x: str, lines: list[Line]) -> Chart:
 
 
 def _says_little(chart: Chart) -> tuple[bool, bool]:
-    """What never changes comes last, and how far the jobs are before it."""
+    """Sorts constant metrics last, and step counters just before them."""
     changes = any(len({y for _, y in line.points}) > 1 for line in chart.lines)
     return not changes, chart.name in STEPS or chart.name in TOTALS
 
 
 def thinned(points: list[Point], most: int) -> list[Point]:
-    """At most so many of the points, evenly chosen, with the first and the last."""
+    """Up to `most` evenly spaced points, including the first and the last."""
     if len(points) <= most:
         return points
     return [points[round(at * (len(points) - 1) / (most - 1))] for at in range(most)]

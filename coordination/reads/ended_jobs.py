@@ -1,11 +1,11 @@
-"""The jobs that have ended, in the order in which they did, for programs that wait for results.
+"""Lists finished jobs in the order in which they finished, for programs that wait for results.
 
-Whoever has read as far as a `Mark` goes on from there, and misses no job: the queue's time does not go back, so what
-ends later stands behind it. Only in the newest millisecond may another job end after it was read. `Mark.given` notices
-that, and that millisecond is read again, so a job may come twice.
+A reader that continues from a `Mark` misses no job, because the queue's time does not decrease. Another job may still
+finish within the mark's millisecond. `Mark.given` detects that and the millisecond is read again, so a job may be
+listed twice.
 
-The queue's time does go back when a leader's clock was a minute ahead and is put right. So who has waited for long
-should also look at its jobs themselves.
+The queue's time does step back when a leader's clock is corrected by more than a minute. A client that has waited for a
+long time should therefore also check its jobs directly.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from heapq import merge
 from typing import Any, NamedTuple
 
 STATES = ("completed", "failed", "cancelled")
-SCAN_LIMIT = 20_000  # jobs that a page may look at
-PAGE_BYTES = 2 << 20  # of what the jobs of one page carry
+SCAN_LIMIT = 20_000  # jobs examined per page
+PAGE_BYTES = 2 << 20  # of specs and results per page
 MARK = r"^([0-9]{1,11}(\.[0-9]{1,9})?|[0-9]{1,16}-[0-9]{1,16}-[0-9]{1,19})$"
 
 Execute = Callable[[str, Any], Any]
@@ -26,7 +26,7 @@ Record = dict[str, Any]
 
 
 class Mark(NamedTuple):
-    """Everything up to job number `seq` of this millisecond has been read. `given`: the sum of those numbers."""
+    """A cursor after job `seq` of this millisecond. `given` is the sum of the job numbers read in it."""
 
     at_ms: int = 0
     seq: int = 0
@@ -37,16 +37,16 @@ class Mark(NamedTuple):
 
 
 def mark_of(text: str) -> Mark:
-    """A mark, or the beginning of a time in unix seconds. Raises ValueError with a sentence."""
+    """Parses a mark or a time in unix seconds. Raises ValueError with a message for the user."""
     if not re.fullmatch(MARK, text, re.ASCII):
-        raise ValueError("must be unix seconds, or the `cursor` of the page before")
+        raise ValueError("must be unix seconds, or the `cursor` of the previous page")
     if "-" in text:
         return Mark(*map(int, text.split("-")))
     return Mark(int(float(text) * 1000))
 
 
 class EndedJobs:
-    """Asks only through `execute`, on the thread of the `QueueReader` that has it. `job` makes the record of one."""
+    """Queries through `execute`, on the thread of its `QueueReader`. `job` builds a job's record."""
 
     def __init__(self, execute: Execute, job: Callable[[str], Record | None]) -> None:
         self._execute, self._job = execute, job
@@ -59,9 +59,9 @@ class EndedJobs:
         filters: Mapping[str, str] | None = None,
         spans: Sequence[tuple[int, int]] | None = None,
     ) -> tuple[list[Record], Mark]:
-        """At most `limit` records, and the mark to go on from. `filters` maps kind, grp, state or worker to the wanted
-        value; `spans` are the first and last numbers of the wanted jobs, in order. A page may be empty and have moved
-        on: it looks at SCAN_LIMIT jobs at most."""
+        """Up to `limit` records, and the next mark. `filters` maps kind, grp, state or worker to a value. `spans` are
+        sorted (first, last) ranges of job numbers. A page examines at most SCAN_LIMIT jobs, so it may be empty although
+        the mark has advanced."""
         filters = filters or {}
         states = [state for state in STATES if filters.get("state") in (None, state)]
         found: list[Record] = []
@@ -77,7 +77,7 @@ class EndedJobs:
         return found, last
 
     def _checked(self, mark: Mark, states: Sequence[str]) -> Mark:
-        """The mark, or the beginning of its millisecond if another job has ended in it since."""
+        """The mark, or the start of its millisecond if another job has since finished in it."""
         total = sum(
             self._execute(
                 "SELECT coalesce(sum(seq), 0) FROM jobs INDEXED BY jobs_done WHERE state = ? "
@@ -91,7 +91,7 @@ class EndedJobs:
     def _rows(
         self, after: Mark, states: Sequence[str], filters: Mapping[str, str]
     ) -> Iterator[tuple[int, int, str, int, int]]:
-        """(when it ended, its number, its id, whether it passes the filters, its size) of all that ended later."""
+        """Yields (finish time, number, id, whether it passes the filters, size) for the jobs after the mark."""
         fits = " AND ".join(f"{name} = :{name}" for name in ("kind", "grp", "worker") if name in filters) or "1"
         # The names come from this file, never from the caller.
         scan = (

@@ -1,8 +1,7 @@
-"""Groups failed jobs by their errors, with how many jobs each error has failed: the first thing to look at after an
-alert. Pure.
+"""Groups failed jobs by error. Pure.
 
-Two errors are the same if they differ in numbers only. When a thousand jobs run out of memory, each names another
-amount, another address, another file. Of a traceback the last line counts.
+Errors that differ only in numbers are the same, because a thousand out-of-memory errors each name a different amount
+and address. Only the last line of a traceback counts.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 MOST_SHOWN = 300  # characters of an error; a number in it counts as one
-MOST_ASKED = 500  # characters of an error in a request for the jobs that failed of it
+MOST_ASKED = 500  # characters of an error that is used as a filter
 MOST_NAMED = 5  # kinds and workers of one group
 
 _EXIT = re.compile(r"^(?:(?:exit code \d+|killed by [^:\n]{1,60}): *)+")  # see `p2p.runner.attempts.failure_sentence`
@@ -23,7 +22,7 @@ _NUMBERS = re.compile(r"0x[0-9a-fA-F]+|\b(?=[0-9a-f-]{0,40}\d)[0-9a-f-]{8,}\b|\d
 
 
 class FailedJob(NamedTuple):
-    """What the groups need to know of a job that failed for good."""
+    """The fields of a failed job that grouping needs."""
 
     id: str
     kind: str
@@ -46,8 +45,7 @@ class ErrorGroup:
 
 
 def last_line(error: str) -> str:
-    """The last line that the job itself wrote, printable. If it wrote nothing, how it ended. Calling this on its own
-    result changes nothing."""
+    """The last line that the job wrote, made printable, or its exit status if it wrote nothing. Idempotent."""
     lines = (_COLOURS.sub("", line) for line in reversed(error.splitlines()))
     plain = ("".join(char if char.isprintable() else " " for char in line).strip() for line in lines)
     line = next((line for line in plain if line), "")
@@ -55,8 +53,8 @@ def last_line(error: str) -> str:
 
 
 def _beginning(line: str) -> str:
-    """The beginning of an error, as much as is shown. A number in it counts as one character. Otherwise PyTorch's
-    message about a full GPU would end at another word for every other amount, and be another error each time."""
+    """Truncates an error, counting each number as one character. Otherwise PyTorch's out-of-memory message would be cut
+    at a different word for each amount, and would fall into different groups."""
     line, end, room = line[:MOST_ASKED], 0, MOST_SHOWN
     for number in _NUMBERS.finditer(line):
         if number.start() - end >= room:
@@ -79,7 +77,7 @@ def without_numbers(text: str) -> str:
 
 
 def error_groups(newest_first: Iterable[FailedJob]) -> list[ErrorGroup]:
-    """The groups, the most frequent first; of equally frequent ones the newest first."""
+    """The groups, sorted by size and then newest first."""
     groups: dict[str, ErrorGroup] = {}
     for job in newest_first:
         key = error_key(job.error)

@@ -1,8 +1,7 @@
-"""Counts failed attempts where they happened, also those of jobs that succeeded later.
+"""Counts failed attempts by node, including those of jobs that succeeded later.
 
-A job's record has only its newest attempt, so a node that fails every other job once looks well there: its jobs
-complete elsewhere. Their histories have it all. Decides which attempts count as failed, and how much is looked at;
-decides nothing about nodes (`coordination.scheduling.failing_nodes` does, by the minute).
+A job's record shows only its newest attempt, which hides a node whose failed jobs complete elsewhere, so this module
+reads the histories. It only reports. `coordination.scheduling.failing_nodes` finds the nodes to cordon.
 """
 
 from __future__ import annotations
@@ -14,9 +13,9 @@ from typing import Any, NamedTuple
 
 from coordination.queue.causes import RETRY
 
-ROWS = 10_000  # of each state, the newest: most have had one attempt, and cost little
-JOBS = 1_000  # with more attempts, whose histories are read
-LEAST_ELSEWHERE = 3  # jobs that succeeded on another node, before this one is to be looked at
+ROWS = 10_000  # newest jobs examined per state; most have one attempt and are cheap
+JOBS = 1_000  # retried jobs whose histories are read
+LEAST_ELSEWHERE = 3  # a node is suspect only if at least this many of its failed jobs succeeded elsewhere
 OVER, UNFINISHED = ("completed", "failed", "cancelled"), ("running", "claimed", "pending", "waiting")
 _ENDED = """
     SELECT finished_ms, seq, id, state, worker, attempt > 1 OR failures > 0 FROM jobs INDEXED BY jobs_done
@@ -30,7 +29,7 @@ _UNFINISHED = f"""
 
 
 class FailedAttempt(NamedTuple):
-    """An attempt that has failed, and how its job is now."""
+    """A failed attempt, with the current state of its job."""
 
     job: str
     attempt: int
@@ -38,12 +37,12 @@ class FailedAttempt(NamedTuple):
     at_ms: int
     cause: str
     state: str
-    worker: str | None  # that has the job now, or had it last
+    worker: str | None  # the job's current or last worker
 
 
 @dataclass(slots=True)
 class NodeFailures:
-    """What has failed on one node."""
+    """The failures on one node."""
 
     node: str
     attempts: int = 0
@@ -52,13 +51,13 @@ class NodeFailures:
 
     @property
     def is_suspect(self) -> bool:
-        """Whether the node is rather at fault than the jobs."""
+        """Whether the node is more likely at fault than the jobs."""
         return len(self.elsewhere) >= max(LEAST_ELSEWHERE, len(self.jobs) / 2)
 
 
 def failed_attempts(execute: Callable[[str, Any], Any], since_ms: int) -> tuple[list[FailedAttempt], bool]:
-    """The attempts that have failed since then, the newest first; and whether that is all of them. If there are very
-    many jobs, only the newest are looked at. `execute` asks the queue's tables."""
+    """The attempts that failed since `since_ms`, newest first, and whether the list is complete. Only the newest jobs
+    are examined. `execute` runs a query."""
     tried: list[tuple[int, int, str, str, str | None]] = []
     whole = True
     for state in (*OVER, *UNFINISHED):
@@ -79,7 +78,7 @@ def failed_attempts(execute: Callable[[str, Any], Any], since_ms: int) -> tuple[
 
 
 def by_node(attempts: Iterable[FailedAttempt]) -> list[NodeFailures]:
-    """What has failed on each node: first those that are suspect, then those with most failed attempts."""
+    """The failures of each node, with suspect nodes first and then by number of failed attempts."""
     nodes: dict[str, NodeFailures] = {}
     for one in attempts:
         node = nodes.setdefault(one.node, NodeFailures(one.node))

@@ -10,7 +10,7 @@ OUTPUTS, SNAPSHOT, LOGS, INPUTS, NAME, SCHEDULE = "outputs", "snapshot", "logs",
 
 
 class Owner(NamedTuple):
-    """`id` is that of a job, an array or a schedule, or ``name@version``. `kind` says what the tree is to it."""
+    """`id` names a job, an array or a schedule, or is ``name@version``. `kind` is the tree's role for that owner."""
 
     kind: str
     id: str
@@ -74,11 +74,11 @@ class FileOwners:
         self._run = run
 
     def of_trees(self, roots: Collection[str]) -> list[Owner]:
-        """Who would miss these trees."""
+        """The owners of these trees."""
         return [Owner(*row) for row in self._run(_BY_ROOT, (json.dumps(list(roots)),))]
 
     def of_job(self, id: str) -> list[Owner]:
-        """The trees that a job or an array would miss."""
+        """The trees that a job or an array owns."""
         return [Owner(*row) for row in self._run(_BY_JOB, (id,))]
 
     def inputs_of(self, id: str) -> list[str]:

@@ -1,4 +1,4 @@
-"""Adds up what takes the space for files: by job, by user and by name. Sizes are those of one copy."""
+"""Sums the space that files use, by job, by user and by name. Sizes are those of one copy."""
 
 from __future__ import annotations
 

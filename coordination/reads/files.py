@@ -1,4 +1,4 @@
-"""Reads the names of files and what jobs have left, for people, workers and the loops that keep copies."""
+"""Queries about named files and jobs' outputs, for users, workers and the replication loops."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Version(NamedTuple):
 
 
 class Left(NamedTuple):
-    """What one attempt has left; of a gang, one member of it."""
+    """The outputs of one attempt, or of one member of a gang."""
 
     attempt: int
     rank: int
@@ -71,14 +71,14 @@ _SNAPSHOT_TREES = (
     "OR (s.is_result OR j.state <> 'completed') "
     "AND s.n = (SELECT max(n) FROM snapshots newest WHERE newest.seq = s.seq))"
 )
-# For as long as one of these names a tree, it is kept.
+# A tree is kept while any of these refers to it.
 _NEEDED = (
     "SELECT 1 FROM files WHERE root = ?1 UNION ALL SELECT 1 FROM outputs WHERE root = ?1 "  # noqa: S608 - constants
     "UNION ALL SELECT 1 FROM needed_files WHERE root = ?1 UNION ALL SELECT 1 FROM stored_logs WHERE root = ?1 "
     "UNION ALL SELECT 1 FROM saved_files s JOIN jobs j ON j.seq = s.seq WHERE s.root = ?1 AND j.finished_ms IS NULL "
     f"UNION ALL SELECT 1 FROM {_SNAPSHOT_TREES} WHERE s.root = ?1 LIMIT 1"
 )
-# Each part is read in the order of its index, and no further than the page goes.
+# Each subquery reads its index in order, and only as far as the page needs.
 _WANTED = (
     "SELECT root, min(least), max(most) FROM ("  # noqa: S608 - constants
     "SELECT * FROM (SELECT root, min(copies) AS least, max(copies) AS most FROM files WHERE root > ?1 "
@@ -127,7 +127,7 @@ class FileReads:
         return warnings
 
     def all_versions(self, after: tuple[str, int], limit: int) -> list[Version]:
-        """All versions of all names, in order; `after`: those behind this name and version."""
+        """A page of all versions of all names, starting after the (name, version) `after`."""
         rows = self._run(
             f"SELECT {_COLUMNS} FROM files WHERE (name, version) > (?, ?) ORDER BY name, version LIMIT ?",  # noqa: S608
             (*after, limit),
@@ -135,7 +135,7 @@ class FileReads:
         return [Version(*row) for row in rows]
 
     def newest(self, *, after: str = "", prefix: str = "", limit: int = 1_000) -> list[Version]:
-        """The newest version of each name that begins so, by name; `after`: those behind this name."""
+        """The newest version of each name with this prefix, sorted by name and starting after `after`."""
         rows = self._run(
             f"SELECT {_COLUMNS}, max(version) FROM files "  # noqa: S608 - a constant
             "WHERE name > ? AND substr(name, 1, length(?)) = ? GROUP BY name ORDER BY name LIMIT ?",
@@ -149,14 +149,14 @@ class FileReads:
         return next((one for one in found if version in (0, one.version)), None)
 
     def left_by(self, seq: int) -> list[Left]:
-        """What the attempts of job number `seq` have left, the newest first."""
+        """The outputs of the attempts of job number `seq`, newest first."""
         rows = self._run(
             "SELECT attempt, rank, root, size, files, ok FROM outputs WHERE seq = ? ORDER BY attempt DESC, rank", (seq,)
         )
         return [Left(*row) for row in rows]
 
     def left_between(self, first: int, last: int) -> dict[str, int]:
-        """What the completed attempts of the jobs between these numbers have left together."""
+        """The totals of the outputs of completed attempts, for the jobs between these numbers."""
         row = self._run(
             "SELECT count(DISTINCT seq), sum(files), sum(size) FROM outputs WHERE seq > ? AND seq < ? AND ok",
             (first, last),
@@ -197,13 +197,13 @@ class FileReads:
         return {root for root in roots if root in scheduled or self._run(_NEEDED, (root,)).fetchone() is not None}
 
     def _scheduled(self) -> set[str]:
-        """The folders that travel with the jobs of schedules."""
+        """The uploaded working directories of schedules."""
         rows = self._run("SELECT DISTINCT json_extract(body, '$.job.working_dir') FROM schedules", ())
         return {root for (root,) in rows if root is not None}
 
     def wanted_copies(self, after: str, limit: int) -> list[tuple[str, int]]:
-        """(root, copies) of the trees that are kept, by root; `after`: those behind this one. `copies`: -1 on every
-        node, 0 as the settings say."""
+        """A page of (root, copies) for the needed trees, sorted by root. `copies` is -1 for every node, and 0 for the
+        configured default."""
         rows = self._run(_WANTED, (after, limit))
         wanted = {root: 0 for root in self._scheduled() if root > after}
         wanted |= {root: -1 if least < 0 else most for root, least, most in rows}

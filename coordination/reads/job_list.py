@@ -1,7 +1,7 @@
-"""The jobs as people read them: an array is one row. What runs comes first, then what waits, then what has ended.
+"""The job list for people, in which an array is one row. Running jobs come first, then queued, then finished ones.
 
-In each part the newest is first: of jobs that have ended the one that ended last, of others the one that was submitted
-last. `QueueReader.jobs` lists the same queue for programs, with the members of arrays among the jobs.
+Each part is sorted newest first, by finish time for finished jobs and by submission for the others. `QueueReader.jobs`
+is the list for programs, and includes array members.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from coordination.queue.arrays import STATES, standing
 OVER, WAITS, RUNS = range(3)  # the parts, from the last to the first
 STATES_OF = {RUNS: ("running", "claimed"), WAITS: ("pending", "waiting"), OVER: ("completed", "failed", "cancelled")}
 PART_OF = {state: part for part, states in STATES_OF.items() for state in states}
-SCAN_LIMIT = 20_000  # jobs of one state that a page may look at
-PAGE_BYTES = 2 << 20  # of what the rows of one page carry
+SCAN_LIMIT = 20_000  # jobs examined per state and page
+PAGE_BYTES = 2 << 20  # of specs and results per page
 CURSOR = r"^[0-2]\.[0-9]{1,16}\.[0-9]{1,16}$"
 LAST = 10**16 - 1  # greater than every time and number
 
@@ -28,7 +28,7 @@ Record = dict[str, Any]
 
 
 class Place(NamedTuple):
-    """Where a row stands; the greatest place comes first. `at_ms`: of what has ended, when; otherwise 0."""
+    """A row's sort key, in descending order. `at_ms` is the finish time, or 0 for an unfinished job."""
 
     part: int
     at_ms: int
@@ -42,14 +42,14 @@ FIRST = Place(RUNS, LAST, LAST)
 
 
 def place_of(cursor: str) -> Place:
-    """Where a page goes on. Raises ValueError with a sentence."""
+    """Parses a cursor. Raises ValueError with a message for the user."""
     if not re.fullmatch(CURSOR, cursor, re.ASCII):
-        raise ValueError("must be the `cursor` of the page before")
+        raise ValueError("must be the `cursor` of the previous page")
     return Place(*map(int, cursor.split(".")))
 
 
 class _Array(NamedTuple):
-    """What the list needs to know of an array before it is shown."""
+    """The fields of an array that sorting and filtering need."""
 
     seq: int
     last: int  # the number of its last member
@@ -63,7 +63,7 @@ class _Array(NamedTuple):
 
 
 class JobList:
-    """Pages of the list. Asks only through `execute`, on the thread of the `QueueReader` that has it."""
+    """Queries through `execute`, on the thread of its `QueueReader`."""
 
     def __init__(
         self, execute: Execute, job: Callable[[str], Record | None], array: Callable[[str], Record | None]
@@ -71,9 +71,9 @@ class JobList:
         self._execute, self._job, self._array = execute, job, array
 
     def page(self, filters: Mapping[str, str], limit: int, after: Place = FIRST) -> tuple[list[Record], Place | None]:
-        """At most `limit` records of jobs and arrays, and the place after which the next page begins; None: there is no
-        more. `filters` maps state, kind or grp to the wanted value; an array is in each state that one of its members
-        is in. A page may be short, or empty, and have a next one: it looks at SCAN_LIMIT jobs of a state at most."""
+        """Up to `limit` records of jobs and arrays, and the cursor of the next page, or None at the end. `filters` maps
+        state, kind or grp to a value. An array matches the state of any of its members. A page examines at most
+        SCAN_LIMIT jobs per state, so it may be short or empty and still have a cursor."""
         found: list[Record] = []
         size, last = 0, after
         for place, array_id in self._rows(filters, after):
@@ -94,8 +94,8 @@ class JobList:
         return found, None
 
     def _rows(self, filters: Mapping[str, str], after: Place) -> Iterator[tuple[Place, str | None]]:
-        """What follows `after`: (place, id of the array, "" for a job). None in place of an id: all has been looked at
-        as far as this place, and that is enough for one page."""
+        """Yields (place, id) for the rows after `after`. The id is that of an array, "" for a job, or None when the
+        scan limit is reached at this place."""
         arrays = self._arrays()
         wanted = filters.get("state")
         for part in range(after.part, -1, -1):
@@ -109,7 +109,7 @@ class JobList:
     def _singles(
         self, state: str, after: Place, filters: Mapping[str, str], arrays: list[_Array]
     ) -> Iterator[tuple[Place, str | None]]:
-        """The jobs of one state that are members of no array."""
+        """The jobs in one state that are not array members."""
         fits = " AND ".join(f"{name} = :{name}" for name in ("kind", "grp") if name in filters) or "1"
         over = after.part == OVER
         # The names come from this file, never from the caller.
@@ -135,12 +135,12 @@ class JobList:
                 if not left:
                     yield Place(after.part, at_ms, seq), None
                     return
-                if is_member and not over:  # the others of its array are passed in one step
+                if is_member and not over:  # skip the rest of its array
                     below, looking = firsts[before], True
                     break
 
     def _arrays(self) -> list[_Array]:
-        """All arrays by number. There are few beside the jobs."""
+        """All arrays, sorted by number. There are few compared with jobs."""
         query = (
             "SELECT seq, size, id, kind, grp, state, finished_ms, blockers, closed, made, waiting, pending, claimed, "
             "running, completed, failed, cancelled FROM arrays ORDER BY seq"
@@ -165,7 +165,7 @@ def _chosen(arrays: list[_Array], after: Place, filters: Mapping[str, str]) -> l
         if wanted and not (array.counts[wanted] or (wanted == "waiting" and array.to_come)):
             continue
         part = PART_OF[wanted or array.state]
-        # Among what has failed an array that goes on is the newest.
+        # An unfinished array sorts first among finished jobs.
         place = Place(part, (array.finished_ms or LAST) if part == OVER else 0, array.seq)
         if part == after.part and place < after:
             places.append((place, array.id))

@@ -1,7 +1,7 @@
-"""How far a job is by what it says of itself in ``progress.json``, and how long it will take yet. Pure.
+"""Interprets a job's ``progress.json`` and estimates its remaining time. Pure.
 
-A job may report any JSON value. What is read here is a share (``0.4``, ``{"fraction": 0.4}``, ``{"percent": 40}``) or a
-step of so many (``{"step": 1635, "total": 4000}``). Anything else says nothing of how far it is.
+A job may report any JSON value. This module understands a fraction (``0.4``, ``{"fraction": 0.4}``, ``{"percent":
+40}``) or a step with a total (``{"step": 1635, "total": 4000}``), and ignores everything else.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 WAITS_FOR_UPGRADE = "waits_for_upgrade"  # replaces the progress of an attempt whose files cannot be recorded yet
 
-# What counts, and what says of how many: the first pair that a job reports.
+# Counter keys, each with the possible keys of its total. The first pair that a job reports is used.
 COUNTED = (
     ("step", ("of", "steps", "total", "total_steps")),
     ("global_step", ("of", "total", "total_steps", "max_steps")),
@@ -21,7 +21,7 @@ COUNTED = (
 
 
 class Far(NamedTuple):
-    """How far a job is: the share, 0 to 1, and the same in words."""
+    """A job's progress as a fraction from 0 to 1, and as text."""
 
     share: float
     says: str
@@ -35,7 +35,7 @@ class Report(NamedTuple):
 
 
 def how_far(reported: Any) -> Far | None:
-    """What a job's progress says of how far it is; None if it does not say."""
+    """Interprets a progress report. Returns None if it is not understood."""
     if (share := _within(reported, 1)) is not None:
         return Far(share, f"{share:.0%}")
     if not isinstance(reported, dict):
@@ -61,13 +61,12 @@ def _within(value: Any, most: float) -> float | None:
 
 
 def _figure(number: float) -> str:
-    """All its digits: where two figures differ they are not cut."""
+    """Formats a whole number with all its digits, so that different values never look equal."""
     return str(int(number)) if number == int(number) else f"{number:g}"
 
 
 def seconds_left(first: Report, newest: Report, now: int) -> float | None:
-    """How long it takes yet if it goes on as between these two reports. None if that cannot be told: it has not moved,
-    or it is over the time that this would have taken."""
+    """The remaining time at the rate between two reports. None if there was no progress or the estimate has passed."""
     if newest.at <= first.at or newest.share <= first.share:
         return None
     left = (1 - newest.share) * (newest.at - first.at) / (newest.share - first.share) - (now - newest.at)

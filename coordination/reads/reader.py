@@ -1,7 +1,7 @@
-"""Reads the queue for people and loops. Decides nothing; every result is of one consistent snapshot.
+"""Read-only queries of the queue. Each result comes from one consistent snapshot.
 
-Works on a read-only connection of its own, so a slow listing never delays the state machine. One thread owns it.
-Times are returned as unix seconds (floats), as people and the operators' API use them.
+The reader has its own thread and read-only connection, so a slow listing never delays the state machine. Times in
+records are unix seconds.
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ from coordination.reads.job_list import JobList
 from coordination.reads.tries import CompletedJob, HistoryStep, TriedJob
 
 MAX_PAGE = 1_000
-PAGE_BYTES = 2 << 20  # of what the jobs of one page carry: turning a page into text holds up every other answer
+PAGE_BYTES = 2 << 20  # of specs and results per page, because serializing a page blocks other responses
 REOPEN_SECONDS = 5.0
 SCAN_LIMIT = 20_000  # rows one page of a filtered listing may look at
-SEARCH_SECONDS = 0.05  # how long a text search may go through them: other questions wait behind it
+SEARCH_SECONDS = 0.05  # time limit of a text search, because other queries wait for it
 T = TypeVar("T")
-# For each result that a task got from the queue: (term, index) of the newest entry in it.
+# The (term, index) of the newest applied entry in each query result that a task has received.
 ENTRIES_READ: ContextVar[list[tuple[int, int]] | None] = ContextVar("seen", default=None)
 # The summary of an array shows these fields of its spec. The records of its members show all of them.
 _IN_ARRAY_RECORDS = (
@@ -49,17 +49,16 @@ _IN_ARRAY_RECORDS = (
 )  # fmt: skip
 _BEHIND_ALL = "\x7f"  # sorts behind all characters of ids
 _AS_STORED = re.compile(r"[!#-\[\]-~]+")  # characters that JSON does not escape
-# The first filter of a text search, in SQLite, where a look at a row costs a hundredth of making its record. It drops
-# only rows that do not have the pattern anywhere, but may keep some that have it in what is not searched.
+# The SQL prefilter of a text search, a hundred times cheaper per row than building a record. It never drops a match,
+# but may keep rows that contain the text in a field that is not searched.
 _FILTER = "({})".format(
     " OR ".join(f"{column} LIKE :text" for column in ("id", "kind", "grp", "worker", "CAST(spec AS TEXT)", "error"))
 )
 
 
 def _pattern(text: str) -> str:
-    """The LIKE pattern for rows that contain `text`: the pieces of it, in order, that are the same in a command and in
-    the JSON in which commands are kept. A ``%`` or ``_`` in the text lets more rows through, which `says` then
-    drops."""
+    """The LIKE pattern for rows that contain `text`, built from the parts of it that JSON does not escape. A ``%`` or
+    ``_`` in the text matches extra rows, which `says` then drops."""
     return "%".join(["", *_AS_STORED.findall(text), ""])
 
 
@@ -142,9 +141,8 @@ class QueueReader:
             self._db.execute(f"PRAGMA {pragma}").fetchall()
 
     def _follow_the_file(self) -> None:
-        """Opens the file again if another has taken its place: a leader's snapshot (`QueueState.replace`). The old
-        connection would read the old file for ever. The new one cannot be read until the state machine has opened
-        it."""
+        """Reopens the file if a leader's snapshot has replaced it (`QueueState.replace`). The new file is not readable
+        until the state machine has opened it."""
         deadline = time.monotonic() + REOPEN_SECONDS
         while Path(self._path).stat().st_ino != self._file:
             self._db.close()
@@ -175,8 +173,8 @@ class QueueReader:
         return meta["term"], meta["applied"]
 
     def asked(self, question: Callable[[QueueReader], T]) -> Callable[[], T]:
-        """The question as a function to call on this reader's thread. It is answered from one snapshot, and the task
-        that calls `asked` gets that snapshot's newest entry in its `ENTRIES_READ`."""
+        """Wraps a query for this reader's thread. It runs on one snapshot, whose newest entry is appended to the
+        calling task's `ENTRIES_READ`."""
         seen = ENTRIES_READ.get()
 
         def ask() -> T:
@@ -190,7 +188,7 @@ class QueueReader:
 
     @contextmanager
     def snapshot(self) -> Iterator[None]:
-        """Within it everything that is read is of the same moment."""
+        """A context in which all reads see the same snapshot."""
         self._follow_the_file()
         self._db.execute("BEGIN")
         try:
@@ -270,7 +268,7 @@ class QueueReader:
         return warnings
 
     def array_row(self, id: str) -> dict[str, Any] | None:
-        """The same without what its members have left, which takes the longer the more there are."""
+        """Like `array`, but without the members' outputs and warnings, which are slow to collect for a large array."""
         row = self._one("array_record", (id,))
         if row is None:
             return None
@@ -278,15 +276,15 @@ class QueueReader:
         return {**record, "seconds_left": self._seconds_left(record, row[0] + 1, row[0] + row[2])}
 
     def _seconds_left(self, array: dict[str, Any], first: int, last: int) -> float | None:
-        """How long an array takes yet if its other members take as long as the newest that have completed, and as many
-        run at a time as now. None if nothing runs, or none has completed."""
+        """Estimates an array's remaining time from its recently completed members and its current concurrency. None if
+        no member is running or none has completed."""
         counts = array["counts"]
         at_once = counts["claimed"] + counts["running"]
         row = self._one("time_of_members", (first, last)) if at_once else None
         if row is None or row[0] is None:
             return None
         rounds = (counts["waiting"] + counts["pending"] + array["to_come"]) / at_once
-        return float(row[0] / 1000 * (rounds + 0.5))  # what runs now is half done, by and large
+        return float(row[0] / 1000 * (rounds + 0.5))  # on average, the running members are half done
 
     def next_member(self, array: str) -> dict[str, Any] | None:
         """The pending member of an array that is the first in line."""
@@ -295,7 +293,7 @@ class QueueReader:
         return self.job(row[0], history=False) if row is not None else None
 
     def member_to_come(self, job_id: str) -> dict[str, Any] | None:
-        """A short record of an array's member that is not made yet, or None if the id is not that of one."""
+        """A short record of an array member that has not been created yet, or None for any other id."""
         id, _, index = job_id.rpartition(".")
         row = self._one("array_record", (id,)) if index.isascii() and index.isdigit() and len(index) <= 8 else None
         array = _array_record(row) if row is not None else None
@@ -313,7 +311,7 @@ class QueueReader:
             "group": array["group"],
             "state": "cancelled" if over else "waiting",
             "array": {"id": id, "index": int(index), "size": array["count"]},
-            "reason": array["reason"] if over else "its array makes it when its turn comes",
+            "reason": array["reason"] if over else "its array has not created it yet",
             "attempt": 0,
             "worker": None,
             "finished_at": array["finished_at"] if over else None,
@@ -325,7 +323,7 @@ class QueueReader:
         return self.job(row[0], history=False) if row is not None else None
 
     def states(self, ids: Collection[str]) -> dict[str, str]:
-        """The states of those of these that there are; of an array that is not finished it is ""."""
+        """The states of the ids that exist. An unfinished array has the state ""."""
         found = self._db.executemany(self._q["state_of"], [(id,) for id in ids])
         return {cast(str, id): cast(str, state) for id, state in found}
 
@@ -335,8 +333,8 @@ class QueueReader:
         return {cast(str, key): cast(str, id) for id, key in found}
 
     def ids(self, prefix: str, limit: int) -> tuple[list[dict[str, Any]], bool]:
-        """``[{id, name, kind, state}]`` of the jobs and arrays whose id begins so, the newest first, and whether there
-        are more. An array stands for its members, and is passed in one step however many it has."""
+        """``[{id, name, kind, state}]`` for the jobs and arrays with this id prefix, newest first, and whether there
+        are more. An array's members are skipped."""
         found: list[dict[str, Any]] = []
         with self._db:
             at = self._id_before(prefix + _BEHIND_ALL)
@@ -363,10 +361,9 @@ class QueueReader:
     ) -> tuple[list[dict[str, Any]], int | None]:
         """A page of jobs, newest first, and the cursor of the next page (None at the end).
 
-        `filters` maps state, kind, grp or worker to the wanted value; `array` wants the members of one, `text` those
-        that contain it (`says`). A page reads no more than SCAN_LIMIT rows, in a search for no longer than
-        SEARCH_SECONDS, and has no more than PAGE_BYTES. So a page may be short, or empty, and have a cursor: more may
-        follow.
+        `filters` maps state, kind, grp or worker to a value. `array` selects the members of an array, and `text` the
+        jobs that contain it (`says`). A page is limited by SCAN_LIMIT, SEARCH_SECONDS and PAGE_BYTES, so it may be
+        short or empty and still have a cursor.
         """
         columns = ("state", "kind", "grp", "worker")
         assert all(name in columns for name in filters)
@@ -404,9 +401,8 @@ class QueueReader:
     def ended(
         self, after: Mark, limit: int, *, filters: Mapping[str, str], ids: Collection[str] | None = None
     ) -> tuple[list[dict[str, Any]], Mark]:
-        """The jobs that ended after the mark, see `EndedJobs.page`. `ids`: only these jobs, and the members of these
-        arrays; before the first of them was submitted none can have ended. Raises KeyError for one that there is
-        not."""
+        """The jobs that finished after the mark; see `EndedJobs.page`. `ids` selects jobs and the members of arrays,
+        and the scan then starts at their earliest submission. Raises KeyError for an unknown id."""
         if ids is None:
             return self._ended.page(after, limit, filters=filters)
         spans = [self._span(id) for id in ids]
@@ -453,7 +449,7 @@ class QueueReader:
         return cast(int | None, self._all("next_schedule")[0][0])
 
     def due_schedules(self, now_ms: int) -> list[tuple[str, int, str]]:
-        """(name, due time, body) of what is due."""
+        """(name, due time, body) of each due schedule."""
         return cast(list[tuple[str, int, str]], self._all("due_schedules", (now_ms,)))
 
     def failed(
@@ -467,9 +463,9 @@ class QueueReader:
         limit: int,
         error: str | None = None,
     ) -> tuple[list[str], tuple[int, int] | None]:
-        """Ids of failed jobs, the newest first, and where the next slice goes on (None at the end). `until` is the
-        (time of the end, number) that this slice comes before. A slice reads `limit` rows, fitting or not. `error`:
-        only jobs that failed with the same error (`error_groups.error_key`)."""
+        """The ids of failed jobs, newest first, and the next cursor (None at the end). `until` is the exclusive (finish
+        time, number) cursor. Each call examines `limit` rows. `error` selects jobs with the same
+        `error_groups.error_key`."""
         first, last_of = self._members(array) if array is not None else (0, 1 << 62)
         rows = self._all("failed_before", (until[0], until[0], until[1], since_ms, limit))
         wanted = error_key(error) if error is not None else None
@@ -484,7 +480,7 @@ class QueueReader:
         return ids, (rows[-1][3], rows[-1][4]) if len(rows) == limit else None
 
     def _members(self, array: str) -> tuple[int, int]:
-        """The numbers between which the members of an array lie. For an unknown array there are none between them."""
+        """The exclusive bounds of the numbers of an array's members. The range is empty for an unknown array."""
         row = self._one("array_record", (array,))
         return (row[0], row[0] + row[2] + 1) if row is not None else (0, 0)
 
@@ -539,7 +535,7 @@ class QueueReader:
         return found
 
     def groups(self, job_ids: Iterable[str]) -> dict[str, str]:
-        """Job id -> group, for those of these jobs that there are."""
+        """Job id -> group, for the jobs that exist."""
         found = self._db.executemany(self._q["group_of"], [(id,) for id in job_ids])
         return {cast(str, id): cast(str, group) for id, group in found}
 
@@ -554,7 +550,7 @@ class QueueReader:
         assert row is not None
         return int(row[0])
 
-    # -- sums --------------------------------------------------------------------------------------------------------
+    # -- counters ------------------------------------------------------------------------------------------------------
 
     def counts(self) -> list[tuple[str, str, str, int]]:
         """(state, kind, group, jobs)."""
@@ -611,7 +607,7 @@ class QueueReader:
         return [WorkerCounts(*row) for row in self._all("workers")]
 
     def held(self) -> list[HeldRow]:
-        """Attempts in progress; of a gang, each member that has not ended."""
+        """The attempts in progress, with one row for each unfinished member of a gang."""
         return [HeldRow(*row) for state in ("claimed", "running") for row in self._all("all_held", (state,))]
 
     def nodes(self) -> list[NodeMark]:

@@ -1,11 +1,10 @@
-"""The trace of a job: its life as spans, derived from its record. Pure: the same record gives the same spans on every
-node, and a job's process can know its own span before the trace is written.
+"""Derives the trace spans of a job from its record. Pure. `p2p.tracing` exports them.
 
-Decides what a span is, what it is called and who its parent is; who writes them, and when, is `p2p.tracing`. Ids are
-hashes of the job's id, so that nothing about a trace has to be remembered: a new leader goes on with it.
+Span ids are hashes of the job's id, so no state has to be stored. Every node derives the same spans, and a job's
+process knows its span before the trace is exported.
 
-W3C Trace Context (https://www.w3.org/TR/trace-context/): a ``traceparent`` given with the submit, as a header or as the
-job's ``env: {TRACEPARENT: …}``, is the parent of the job's trace.
+A W3C ``traceparent`` (https://www.w3.org/TR/trace-context/) that is submitted as a header or as the job's ``env:
+{TRACEPARENT: …}`` becomes the parent of the job's trace.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ _ATTEMPT = frozenset({"claimed", "running"})
 
 @dataclass(frozen=True, slots=True)
 class Context:
-    """A place in a trace. `span` is empty where the trace begins."""
+    """A position in a trace. `span` is empty at the root."""
 
     trace: str
     span: str
@@ -39,7 +38,7 @@ class Context:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Span:
-    """`begin` and `end` are unix seconds by the leaders' clocks, as the journal has them. `failed`: why, or None."""
+    """`begin` and `end` are unix seconds from the journal. `failed` is the reason of a failure, or None."""
 
     name: str
     id: str
@@ -64,14 +63,14 @@ def context_of(job: str, env: Mapping[str, str]) -> Context:
 
 
 def for_process(job: str, attempt: int, env: Mapping[str, str]) -> str:
-    """The ``TRACEPARENT`` of an attempt's processes: what they do is part of its run."""
+    """The ``TRACEPARENT`` of an attempt's processes, which makes their spans children of its run span."""
     start = context_of(job, env)
     return Context(start.trace, _run_id(job, attempt), start.sampled).traceparent()
 
 
 def spans_of(record: Mapping[str, Any]) -> list[Span]:
-    """The spans of a finished job: its last life, from the submit (or the retry by hand) to the end. They hold neither
-    its command, nor its environment, nor its output."""
+    """The spans of a finished job since its submission or last manual retry. They never contain its command,
+    environment or output."""
     story = record["history"]
     lives = [0, *(n + 1 for n, row in enumerate(story[:-1]) if row["state"] in ENDS)]
     rows = story[lives[-1] :]
@@ -123,7 +122,7 @@ def _steps(job: str, root: str, rows: Sequence[Mapping[str, Any]]) -> list[Span]
             continue
         n += 1
         if following["attempt"] - row["attempt"] > 1:
-            continue  # of a job with very many attempts the middle of the story is not kept
+            continue  # the middle of a very long history is not kept
         name = "queue" if row["state"] == "pending" else "waiting"
         why = {"p2p.reason": row["reason"]} if row["reason"] else {}
         at = row["at"]
@@ -172,6 +171,6 @@ def _run_id(job: str, attempt: int) -> str:
 
 
 def _hash(size: int, *parts: object) -> str:
-    """An id, hexadecimal. It is never all zeros, which would mean that there is none."""
+    """A hexadecimal id. It is never all zeros, which is invalid."""
     digest = hashlib.blake2b("\0".join(map(str, parts)).encode("utf-8", "surrogatepass"), digest_size=size).hexdigest()
     return digest if digest.strip("0") else "1" * (2 * size)

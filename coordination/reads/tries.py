@@ -1,4 +1,4 @@
-"""Records of finished attempts, as the queue reports them to the code that judges nodes and jobs by them."""
+"""Records of finished attempts, for the code that decides whether a node or a job is at fault."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class TriedJob(NamedTuple):
     command: str  # JSON
     error: str
     requires: str  # JSON, as its author wrote it
-    no_retry: str = ""  # exit codes that fail it at once
+    no_retry: str = ""  # exit codes that fail it without a retry
     checkpoint: bytes | None = None  # JSON: what its newest attempt was given
     has_saved: bool = False  # its newest attempt has a snapshot from which another can continue
     steps: tuple[HistoryStep, ...] = ()

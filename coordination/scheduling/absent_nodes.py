@@ -18,8 +18,8 @@ MOST_NAMED = 3
 
 
 class AbsentNode(NamedTuple):
-    """`total`: its resources as it last reported them, if it has. `silent_ms`: the time since its last request, or 0 if
-    that was within a lease."""
+    """`total` is the node's last reported capacity, if any. `silent_ms` is the time since its last request, or 0 if
+    that was within a lease period."""
 
     name: str
     total: Offer | None

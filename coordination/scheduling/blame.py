@@ -1,10 +1,8 @@
-"""Decides whether a node is to blame for the jobs that failed on it, or the jobs are. Pure: records of the queue are
-arguments.
+"""Decides whether a node or its jobs are to blame for the failures on that node. Pure.
 
-Only work that succeeds elsewhere counts against a node, and each author's work counts once: an array, jobs that were
-submitted together, and commands that differ in numbers only fail as one. Jobs that failed on other nodes too, that were
-pinned to this one, or that fit no other count against no node. `failing_nodes` finds the nodes to ask this about;
-`node_maintenance` does what follows.
+Only work that succeeds elsewhere counts against a node, and related jobs count as one *piece* of work: an array, jobs
+submitted together, or commands that differ only in numbers. A failure does not count if the job also failed elsewhere
+or could run only there. `failing_nodes` finds the suspects, and `node_maintenance` acts on the verdict.
 """
 
 from __future__ import annotations
@@ -18,18 +16,18 @@ from coordination.scheduling.failing_nodes import JOBS
 from coordination.scheduling.fit import Need, need_of
 
 MOST_LOOKED_AT = 40  # jobs that failed on a node
-MOST_DONE = 1_000  # jobs that succeeded lately, on any node
-JOBS_OF_ONE = 20  # of one piece of work that succeeds elsewhere: then it is the node, even if nothing else runs there
-WELL_MS = 10_000  # an attempt that runs for so long, and three times as long as where it failed, counts as a success
+MOST_DONE = 1_000  # recently completed jobs, on any node
+JOBS_OF_ONE = 20  # this many failures of a single piece of work are enough to blame the node
+WELL_MS = 10_000  # an attempt counts as a success after this long, and three times as long as it ran when it failed
 FAULTS = ("exit", "spawn_failed")  # causes that may be the node's fault
 
 
 class Elsewhere:
-    """The work that has succeeded on other nodes than one."""
+    """The work that has succeeded on nodes other than the given one."""
 
     def __init__(self, node: str, done: Iterable[CompletedJob], made_of_kinds: Collection[str]) -> None:
-        """`made_of_kinds`: the kinds that define the command. Jobs of other kinds may each run something else, so that
-        the success of one means nothing for the next."""
+        """`made_of_kinds` are the kinds that define their command. Two jobs of any other kind may run different
+        commands, so the success of one proves nothing about the other."""
         others = [job for job in done if job.worker != node]
         self.arrays = {job.id.rpartition(".")[0] for job in others} - {""}
         self.commands = {job.command for job in others}
@@ -40,7 +38,7 @@ class Elsewhere:
 def is_the_nodes_fault(
     node: str, tried: Sequence[TriedJob], elsewhere: Elsewhere, *, fits_another: Callable[[Need], bool], now_ms: int
 ) -> bool:
-    """Whether the jobs that failed on a node in a row would have succeeded on another."""
+    """Whether the jobs that failed consecutively on a node would have succeeded on another."""
     pieces: set[Piece] = set()
     jobs = 0
     for job in tried:
@@ -58,8 +56,8 @@ Piece = tuple[str | int, ...]
 
 
 def _piece(job: TriedJob, elsewhere: Elsewhere, *, well: bool, lacks: bool) -> tuple[Piece, bool] | None:
-    """The piece of work, known to succeed elsewhere, that a job belongs to, and whether each job of it counts; None if
-    nothing like it is known to succeed."""
+    """The piece of work that a job belongs to, and whether its jobs count individually. Returns None if no similar job
+    is known to succeed elsewhere."""
     if well and not lacks:
         return ("job", job.id), True
     if job.array and (well or job.array in elsewhere.arrays):
@@ -73,15 +71,15 @@ def _piece(job: TriedJob, elsewhere: Elsewhere, *, well: bool, lacks: bool) -> t
 
 
 def _not_found(node: str, job: TriedJob) -> list[str]:
-    """The programs and modules that its attempts missed on the node (`another_try`). That may be as intended: then only
-    this author's work fails there, however many jobs it is."""
+    """The programs and modules that the job did not find on the node (see `another_try`). Their absence may be
+    intended, so such jobs do not count individually."""
     causes = (_cause(step) for step in job.steps if step.worker == node and _is_fault(step))
     return [cause.partition(": ")[2] for cause in causes if ": " in cause]
 
 
 def lacking(node: str, tried: Sequence[TriedJob], *, now_ms: int) -> str:
-    """What many jobs did not find on a node that run elsewhere: a program or a module. That is no reason to cordon it,
-    for it may be as intended, but somebody should know. Empty if there are few."""
+    """The program or module that many jobs lacked on this node before they succeeded elsewhere, or "". It causes an
+    alert but no cordon, because its absence may be intended."""
     lacks = [what for job in tried if _goes_well_elsewhere(node, job, now_ms) for what in _not_found(node, job)]
     return max(set(lacks), key=lambda one: (lacks.count(one), one)) if len(lacks) >= JOBS else ""
 
@@ -100,7 +98,7 @@ def _cause(step: HistoryStep) -> str:
 
 
 def _goes_well_elsewhere(node: str, job: TriedJob, now_ms: int) -> bool:
-    """Whether it completed on another node, or runs there for longer than it lasted here: a training takes days."""
+    """Whether the job completed on another node, or has run there much longer than here (it may take days)."""
     last = job.steps[-1] if job.steps else None
     if last is None or last.worker in (node, None):
         return False
@@ -110,6 +108,6 @@ def _goes_well_elsewhere(node: str, job: TriedJob, now_ms: int) -> bool:
 
 
 def _lasted(node: str, job: TriedJob) -> int:
-    """The longest of its attempts on the node that failed, in milliseconds."""
+    """The duration of the job's longest failed attempt on the node, in milliseconds."""
     began = {step.attempt: step.at_ms for step in job.steps if step.state == "running" and step.worker == node}
     return max((step.at_ms - began[step.attempt] for step in job.steps if step.attempt in began), default=0)

@@ -1,9 +1,8 @@
-"""All nodes as placement sees them, and for each need the nodes that could take it now, best first.
+"""The nodes that are available for placement, and a ranking of those that fit each need. Pure.
 
-A decision must not cost a look at every node. So each need keeps a heap of the nodes that fit it, and a node is scored
-again for it only if its free part has changed since (a lazily deleted heap: an entry of an older version of its node is
-thrown away when it comes up). A change costs one score for each need that is asked about later. Pure: no clock, no
-randomness; between equal costs the node's name decides.
+To avoid scanning every node for each decision, each need has a heap of the nodes that fit it. A node is rescored only
+if its free resources have changed, and entries for older versions of the node are deleted lazily. A change therefore
+costs one score for each need that is queried afterwards. Ties are broken by node name.
 """
 
 from __future__ import annotations
@@ -18,15 +17,15 @@ from typing import NamedTuple
 from coordination.scheduling.fit import MAX_KNOWN_NEEDS, Need, Node, Scoring, without_hints
 from coordination.scheduling.space import shortage
 
-MAX_RANKS = 2_048  # needs remembered; the one longest unused goes
+MAX_RANKS = 2_048  # cached rankings; the least recently used is evicted
 
 
 class Candidate(NamedTuple):
-    """A node that fits a need now, and the numbers of the GPUs that would serve it. The least is the best."""
+    """A node that fits a need now, with the indexes of the GPUs to use. Candidates sort best first."""
 
-    detour: int  # 1: a kind of node that is better left to others, or that the job does not prefer
+    detour: int  # 1 if the node should be left to other jobs, or is not of the type that the job prefers
     shortage: int  # of space for its outputs, see `space.shortage`
-    lacks_files: bool  # that the job needs, and that are large
+    lacks_files: bool  # large files that the job needs
     cost: float
     name: str
     version: int
@@ -38,13 +37,13 @@ class Candidate(NamedTuple):
 class _Rank:
     """The nodes that fit one need, by their cost."""
 
-    need: Need  # as asked for, or without hints that no node could satisfy
+    need: Need  # the need, without any hints that no node can satisfy
     heap: list[Candidate] = field(default_factory=list)
     upto: int = 0  # the last change of the nodes that the heap reflects
 
 
 class Candidates:
-    """Nodes by name. Only those that are open (they wait for work, and nobody has closed them) are candidates."""
+    """Nodes by name. Only *open* nodes, which are waiting for work, are candidates."""
 
     def __init__(self, scoring: Scoring) -> None:
         self._scoring = scoring
@@ -57,7 +56,7 @@ class Candidates:
         self._changes = 0
         self._changed: dict[str, int] = {}  # node -> number of its last change, in that order
         self.scored = 0  # how often a node was scored
-        self.news: set[str] = set()  # nodes that may take now what they could not before; the planner clears it
+        self.news: set[str] = set()  # nodes whose capacity may have grown; the planner clears this set
         self.has_files: Callable[[str, str], bool] = lambda node, root: True  # whether a node has a tree of files
         self.free_bytes: Callable[[str], int | None] = lambda node: None  # a node's free space for files
 
@@ -66,10 +65,10 @@ class Candidates:
         self._scoring = scoring
         self._ranks.clear()
 
-    # -- nodes come, change and go --------------------------------------------------------------------------------
+    # -- node changes --------------------------------------------------------------------------------------------------
 
     def put(self, node: Node) -> Node:
-        """Adds a node, or updates it. Returns the object that represents it from now on."""
+        """Adds or updates a node, and returns the object that represents it."""
         known = self.nodes.get(node.name)
         if known is not None and known.same_kind(node):
             low, high = sorted((known.total_disk_mb, node.total_disk_mb))
@@ -92,15 +91,14 @@ class Candidates:
             self._forget_derived()
 
     def _forget_derived(self) -> None:
-        """Forgets what was derived from the nodes that there are: which of them could ever serve a need, and which
-        hints of failed attempts can be followed."""
+        """Clears the caches that depend on the set of nodes."""
         self._ranks.clear()
         self._could.clear()
         self._by_disk.clear()
         self.news.update(self.nodes)
 
     def set_open(self, name: str, on: bool) -> None:
-        """Whether this node may be given work now."""
+        """Sets whether this node may be given work now."""
         if on and name not in self.open:
             self.open.add(name)
             self.nodes[name].version += 1
@@ -110,13 +108,13 @@ class Candidates:
             self.open.discard(name)  # its entries are skipped when they come up
 
     def note_change(self, name: str) -> None:
-        """The node has other files than before, or somebody has taken from it directly."""
+        """Invalidates a node's scores after its files changed, or after a direct call of `Node.take`."""
         if name in self.nodes:
             self.nodes[name].version += 1
             self._touch(name)
 
     def take(self, need: Need, name: str, gpus: tuple[int, ...]) -> None:
-        """The need is served by these GPUs of this node from now on."""
+        """Allocates the need on these GPUs of this node."""
         self.nodes[name].take(need, gpus)
         self._touch(name)
 
@@ -134,8 +132,8 @@ class Candidates:
     # -- which nodes fit ------------------------------------------------------------------------------------------
 
     def could(self, need: Need) -> Need | None:
-        """The need by which nodes are searched: with the hints of its failed attempts, as far as any node could satisfy
-        them. None if no node could ever serve it, even without the hints."""
+        """The need to search with, keeping those hints from failed attempts that some node can satisfy. Returns None if
+        no node could ever serve it, even without hints."""
         if need in self._could:
             return self._could[need]
         found = self._first_variant(need)
@@ -203,8 +201,7 @@ class Candidates:
         )
 
     def _top(self, rank: _Rank) -> Candidate | None:
-        """The best entry that is still valid. Costs of an older epoch only order the entries: the best of them is
-        scored again, until it stays the best."""
+        """The best valid entry. A top entry from an older epoch is rescored, until the top entry is current."""
         heap, epoch = rank.heap, self._scoring.epoch
         while heap:
             best = heap[0]
@@ -218,7 +215,7 @@ class Candidates:
         return None
 
     def score(self, need: Need, node: Node, free: Sequence[int]) -> tuple[float, tuple[int, ...]]:
-        """The cost of serving the need on a node, and by which of these GPUs."""
+        """The cost of serving the need on a node, and the GPUs chosen from `free`."""
         return self._scoring.cost(need, node, free)
 
     def candidates(self, need: Need) -> Generator[Candidate, None, None]:
@@ -250,8 +247,7 @@ class Candidates:
 
 
 def _detour(need: Need, node: Node) -> int:
-    """1 if a node is better left to others: CPU work stays off GPU nodes while others can take it, unless it prefers
-    them."""
+    """1 if the node is a second choice. CPU jobs avoid GPU nodes, unless they prefer them."""
     if need.gpus:
         return 0
     return int(bool(node.gpus) != (need.prefer == "gpus"))

@@ -1,22 +1,22 @@
-"""Whether a process ended because a GPU ran out of memory, by the last lines of its stderr. Pure: text -> yes or no.
+"""Detects from the tail of stderr whether a process ran out of GPU memory. Pure.
 
-There is no other way to know from outside: the exit code is the language's ordinary 1 (or SIGABRT's), and the memory is
-free again by the time anybody looks. A wrong yes costs little (the next attempt prefers a larger GPU), a wrong no costs
-the attempts that are left, so each pattern is what a library itself prints, and says that it is a *device's* memory:
-messages about host memory differ (``std::bad_alloc``, ``MemoryError``, ``on …/device:CPU:0``).
+There is no other way to detect this from outside: the exit code is an ordinary 1 or SIGABRT, and the memory has already
+been freed. A false positive is cheap (the next attempt prefers a larger GPU), while a false negative wastes the
+remaining attempts. Each pattern is a library's own message about *device* memory. Messages about host memory
+(``std::bad_alloc``, ``MemoryError``, ``on …/device:CPU:0``) do not match.
 
-Sources: the words of pytorch/pytorch ``c10/cuda/CUDACachingAllocator.cpp`` as its issues 16417 and 59778 show them; the
-CUDA driver's ``CUDA_ERROR_OUT_OF_MEMORY`` (2), the runtime's ``cudaErrorMemoryAllocation`` (2) and cuBLAS's
-``CUBLAS_STATUS_ALLOC_FAILED`` in NVIDIA's references; NCCL in NVIDIA/nccl issues 962 and 1235; XLA in jax-ml/jax
-issues 788 and 13428 and google-deepmind/jax_privacy issue 10; TensorFlow's ``ResourceExhaustedError`` in
-tensorflow/tensorflow issue 45238 (there on a CPU).
+Sources: pytorch/pytorch ``c10/cuda/CUDACachingAllocator.cpp``, as quoted in its issues 16417 and 59778; the CUDA
+driver's ``CUDA_ERROR_OUT_OF_MEMORY`` (2), the runtime's ``cudaErrorMemoryAllocation`` (2) and cuBLAS's
+``CUBLAS_STATUS_ALLOC_FAILED`` in NVIDIA's references; NCCL in NVIDIA/nccl issues 962 and 1235; XLA in jax-ml/jax issues
+788 and 13428 and google-deepmind/jax_privacy issue 10; TensorFlow's ``ResourceExhaustedError`` in tensorflow/tensorflow
+issue 45238 (there on a CPU).
 """
 
 from __future__ import annotations
 
 import re
 
-# How much of the end of stderr is worth reading: XLA prints a report of its buffers, some 10 KB, behind the sentence.
+# How much of the end of stderr to read. XLA prints a buffer report of about 10 KB after the error.
 TAIL_BYTES = 32 << 10
 
 _PATTERNS = (
@@ -37,5 +37,4 @@ _OUT_OF_MEMORY = re.compile("|".join(_PATTERNS))
 
 
 def is_cuda_oom(text: str) -> bool:
-    """Whether these last words of a process name a GPU that ran out of memory."""
     return _OUT_OF_MEMORY.search(text) is not None

@@ -1,8 +1,8 @@
-"""Finds nodes that may make jobs fail: many different jobs in a row, while others do better. Pure: time is an argument.
+"""Finds nodes on which many different jobs fail in a row while other nodes do better. Pure.
 
-A bad driver or a full disk fails every job within seconds, so such a node asks for work most often and gets through the
-whole queue (the "black hole node" of grid and Condor pools). This module only counts, which costs next to nothing.
-`blame` finds out whether the jobs are at fault after all, and `node_maintenance` cordons the node if not.
+A bad driver or a full disk fails every job within seconds, so such a node requests work most often and can consume the
+whole queue (the "black hole node" of Condor pools). This module only counts results, which is cheap. `blame` then
+checks whether the jobs are at fault, and `node_maintenance` cordons the node if they are not.
 """
 
 from __future__ import annotations
@@ -10,18 +10,18 @@ from __future__ import annotations
 from collections import defaultdict, deque
 from dataclasses import dataclass, field
 
-JOBS = 5  # different jobs that failed on it, with none that succeeded in between
+JOBS = 5  # consecutive failures of different jobs that make a node suspect
 WINDOW_MS = 600_000
-REMEMBERED = 200  # ends of one node
-OTHERS_FAIL_AT_MOST = 0.5  # of what ended elsewhere in the window
+REMEMBERED = 200  # results per node
+OTHERS_FAIL_AT_MOST = 0.5  # maximum failure rate of the other nodes in the window
 
 
 @dataclass(slots=True)
 class _Ends:
-    """How attempts ended on one node lately: (when, job, whether well)."""
+    """The recent results on one node, as (time, job, succeeded)."""
 
     ends: deque[tuple[int, str, bool]] = field(default_factory=deque)
-    bad: int = 0  # of them
+    bad: int = 0  # failures in `ends`
 
     def add(self, at: int, job: str, ok: bool) -> None:
         if len(self.ends) == REMEMBERED:
@@ -37,7 +37,7 @@ class _Ends:
             self._drop()
 
     def streak(self) -> int:
-        """How many different jobs failed last, with none that succeeded in between; no more than `JOBS` are counted."""
+        """The number of different jobs that failed since the last success, up to `JOBS`."""
         jobs: set[str] = set()
         for _, job, ok in reversed(self.ends):
             if ok or len(jobs) == JOBS:
@@ -56,13 +56,13 @@ class _Ends:
 
 
 class FailingNodes:
-    """Counts ends by node."""
+    """Counts the results of attempts by node."""
 
     def __init__(self) -> None:
         self._nodes: defaultdict[str, _Ends] = defaultdict(_Ends)
 
     def note(self, node: str, job: str, ok: bool, now: int) -> bool:
-        """An attempt ended by itself. Returns whether this node may be what makes jobs fail."""
+        """Records the result of an attempt that exited on its own. Returns whether the node is now suspect."""
         ends = self._nodes[node]
         ends.add(now, job, ok)
         ends.forget_before(now - WINDOW_MS)
@@ -72,7 +72,7 @@ class FailingNodes:
         return self._nodes[node].streak() == JOBS and self._others_do_better(node, now)
 
     def _others_do_better(self, node: str, now: int) -> bool:
-        """Whether less fails on other nodes. If nothing has ended on any other, the jobs may as well be at fault."""
+        """Whether the other nodes have a low failure rate. False if no job has finished on them."""
         total = bad = 0
         for name, others in self._nodes.items():
             if name != node:
@@ -82,8 +82,7 @@ class FailingNodes:
         return total > 0 and bad <= OTHERS_FAIL_AT_MOST * total
 
     def black_holes(self, now: int) -> list[str]:
-        """The nodes that may be what makes jobs fail. A bad node may have got all jobs before any other node had ended
-        one; it is found once others have."""
+        """All suspect nodes. This also finds a bad node that took every job before any other node had a result."""
         return [name for name in self._nodes if self._is_black_hole(name, now)]
 
     def failed_last(self, node: str, most: int) -> list[str]:
@@ -92,7 +91,7 @@ class FailingNodes:
         return ends.failed_last(most) if ends is not None else []
 
     def forget(self, node: str) -> None:
-        """Forgets the failures of a node, which gets another chance."""
+        """Forgets the failures of a node, to give it another chance."""
         self._nodes.pop(node, None)
 
     def forget_old(self, now: int) -> None:

@@ -1,13 +1,12 @@
-"""Fair shares between groups of jobs, and minimum shares (floors) between kinds. Pure: time is an argument.
+"""Fair share between groups of jobs, and minimum shares (floors) for kinds. Pure.
 
-A group's use is the part of the cluster its running jobs hold now (of the resource they hold most of: dominant resource
-fairness, Ghodsi et al., NSDI 2011) plus the part it held lately, an average that halves every `half_life_ms`. The past
-must count so that the shares come out right where only one job can run at a time: when its slot falls free, no group
-holds anything. The group with the least use for its weight goes first, so one that has had nothing is never passed
-over.
+A group's usage is the fraction of the cluster that its running jobs hold (of their dominant resource; Ghodsi et al.,
+NSDI 2011), plus an exponential average of its past usage with half-life `half_life_ms`. Past usage matters when only
+one job can run at a time, because no group holds anything when that slot becomes free. The group with the lowest
+weighted usage goes first, so a group with no usage is never passed over.
 
-A kind whose part of all use is below its floor goes before the other kinds of its group, whatever their priorities:
-even an endless stream of urgent work leaves something for the rest.
+A kind whose share of all usage is below its floor goes before the other kinds of its group, regardless of priority. An
+endless stream of urgent work therefore cannot starve it.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ class _Use:
     at: int = 0
 
     def upto(self, now: int, half_life_ms: float) -> float:
-        """Continues the average until `now`; returns the use that counts."""
+        """Advances the average to `now`, and returns the current plus the average usage."""
         if now > self.at:
             kept = 0.5 ** ((now - self.at) / half_life_ms)
             self.lately = self.lately * kept + self.now * (1 - kept)
@@ -36,7 +35,7 @@ class _Use:
 
 
 class FairShares:
-    """Use by group and by kind, in parts of the cluster. `weights` and `floors` name the exceptions to 1 and FLOOR."""
+    """Usage by group and by kind, as fractions of the cluster. `weights` default to 1, and `floors` to FLOOR."""
 
     def __init__(
         self,
@@ -50,7 +49,7 @@ class FairShares:
         self._all = _Use()
 
     def add(self, group: str, kind: str, part: float, now: int) -> None:
-        """A job of this group and kind holds so much of the cluster from now on (or, if negative, no more)."""
+        """Adds a job's fraction of the cluster to its group and kind. A negative `part` releases it."""
         for use in (self._groups[group], self._kinds[kind], self._all):
             if now > use.at:
                 use.upto(now, self._half_life_ms)
@@ -58,38 +57,38 @@ class FairShares:
             use.now = total if total > 0.0 else 0.0
 
     def of_group(self, group: str, now: int, less: float = 0.0) -> float:
-        """The use of a group for its weight. `less`: without this part, which it holds now."""
+        """The usage of a group, minus `less`, divided by its weight."""
         use = self._groups.get(group)
         if use is None:
             return 0.0
         return (use.upto(now, self._half_life_ms) - less) / max(self.weights.get(group, 1.0), 1e-9)
 
     def has_had(self, group: str) -> bool:
-        """Whether the group holds anything, or has held something lately that still counts."""
+        """Whether the group has any current or recent usage."""
         use = self._groups.get(group)
         return use is not None and (use.now > 0.0 or use.lately > 0.0)
 
     def kinds_below_floor(self, kinds: set[str], now: int) -> set[str]:
-        """Those of `kinds`, and of the kinds with any use, whose part of all use is below their floor."""
+        """The kinds that are below their floor, among `kinds` and all kinds with any usage."""
         uses = {kind: use.upto(now, self._half_life_ms) for kind, use in self._kinds.items()}
         total = sum(uses.values())
         return {kind for kind in kinds | uses.keys() if uses.get(kind, 0.0) < self.floors.get(kind, FLOOR) * total}
 
     def groups(self, now: int) -> dict[str, float]:
-        """Each group's part of all use, for people."""
+        """Each group's fraction of all usage, for display."""
         uses = {group: use.upto(now, self._half_life_ms) for group, use in self._groups.items()}
         total = sum(uses.values())
         return {group: use / total for group, use in uses.items()} if total > 0 else {}
 
     def part_of(self, group: str, now: int) -> float | None:
-        """A group's part of all use, for people; None as long as no group has had anything, or only this one has."""
+        """A group's fraction of all usage, for display. None if no other group has any usage."""
         total, use = self._all.upto(now, self._half_life_ms), self._groups.get(group)
         if total <= 0.0 or (use is not None and len(self._groups) == 1):
             return None
         return min(use.upto(now, self._half_life_ms) / total, 1.0) if use is not None else 0.0
 
     def forget_idle(self, now: int) -> None:
-        """Drops groups and kinds that have long had nothing: callers can make up any number of names."""
+        """Drops groups and kinds that have long been idle, because clients can create any number of names."""
         for uses in (self._groups, self._kinds):
             for name in [name for name, use in uses.items() if use.upto(now, self._half_life_ms) < 1e-6]:
                 del uses[name]

@@ -1,11 +1,10 @@
-"""What a job needs, what a node has free, and whether the one fits the other. Pure. `reasons` explains why it does not.
+"""A job's needs, a node's free resources, and whether the job fits. Pure. `reasons` explains why it does not.
 
-Quantities are whole numbers in here (thousandths of a core, thousandths of a GPU's time, MiB), so that what is taken
-and given back a million times adds up to exactly what it was, on every machine. Demands are rounded up, offers down.
+Quantities are integers (thousandths of a core, thousandths of a GPU's time, MiB), so that repeated allocation and
+release accumulate no rounding error. Demands are rounded up, and offers are rounded down.
 
-Which of the nodes that fit is best is decided by `coordination.scheduling.scoring`, and found by
-`coordination.scheduling.candidates` without looking at every node each time. Whose turn it is, what is reserved for
-whom, and which jobs must make way is decided by `coordination.scheduling.planner`.
+`scoring` decides which of the fitting nodes is best, and `candidates` finds it without scanning every node. `planner`
+decides the order of jobs, reservations and preemptions.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from coordination.jobs.names import model_pattern
 
 WHOLE = 1000  # thousandths of one GPU, and of one core
 MAX_KNOWN_NEEDS = 32_768
-MAX_ADMITTED = 4_096  # needs that a node remembers whether it could ever serve
+MAX_ADMITTED = 4_096  # size of each node's cache for `admits`
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,9 +37,9 @@ class GpuOffer:
     compute_capability: str = "0.0"
     healthy: bool = True
     numa_node: int = -1  # -1: not known
-    links: tuple[str, ...] = ()  # uuids of the GPUs of this node that NVLink joins it to
+    links: tuple[str, ...] = ()  # uuids of the GPUs that are connected to it by NVLink
     utilization: float | None = None  # 0..100 as measured; None: not measured
-    alone: bool = False  # a process that sees it sees no other: a MIG instance, by driver
+    alone: bool = False  # a process that uses it can use no other GPU (a MIG instance)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -66,17 +65,16 @@ def read_shape(requires: str) -> Shape:
 
 
 def with_defaults(requires: Mapping[str, Any]) -> Shape:
-    """Requirements, completed with the defaults of `Requires`."""
+    """Requirements, with the defaults of `Requires` filled in."""
     return {**_DEFAULTS, **requires}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False)
 class Need:
-    """The requirements of one shape, compiled. Two are equal if they are the same object: `need_of` makes one for each
-    text.
+    """Compiled requirements. Needs are compared by identity, and `need_of` interns them.
 
-    `avoid` and `gpu_memory_above_mb` come from failed attempts, not from the author: they hold only while some node
-    could satisfy them at all (see `Candidates`). `prefer` puts one kind of node first, and excludes none.
+    `avoid` and `gpu_memory_above_mb` are hints from failed attempts. They apply only while some node could satisfy them
+    (see `Candidates`). `prefer` ranks one type of node first but excludes none.
     """
 
     cpu_milli: int = WHOLE
@@ -92,11 +90,11 @@ class Need:
     features: frozenset[str] = frozenset()  # that the node must have
     node: str | None = None
     anti_affinity: str | None = None  # at most one running job with this value on a node
-    nodes: int = 1  # a gang: this much of each of so many nodes
+    nodes: int = 1  # the size of a gang; the other fields apply to each node
     prefer: str | None = None  # "gpus" or "memory"
     avoid: frozenset[str] = frozenset()
     gpu_memory_above_mb: int = 0
-    files: tuple[str, ...] = ()  # roots of large trees: better where they are, but anywhere if need be
+    files: tuple[str, ...] = ()  # roots of large trees; nodes that have them are preferred
     shape: Shape = field(default_factory=dict)  # as it was written, for explanations
 
     @property
@@ -111,7 +109,7 @@ class Need:
 
 
 def compile_need(shape: Mapping[str, Any]) -> Need:
-    """A need from requirements with `with_defaults` in place."""
+    """Compiles requirements that have been through `with_defaults`."""
     model, least = shape.get("gpu_model"), shape.get("min_compute_capability")
     return Need(
         cpu_milli=_up(shape["cpus"]),
@@ -138,8 +136,7 @@ def compile_need(shape: Mapping[str, Any]) -> Need:
 
 @lru_cache(maxsize=MAX_KNOWN_NEEDS)
 def need_of(requires: str) -> Need:
-    """The need of a lane's canonical JSON, whatever its group, kind and time limit; the same object for the same need
-    while it is remembered."""
+    """The interned need of a lane's canonical JSON, ignoring the lane's group, kind and time limit."""
     requirements = json_text.read(requires)
     requirements.pop("lane", None)
     return _need_of(json_text.compact(requirements).decode())
@@ -152,7 +149,7 @@ def _need_of(requires: str) -> Need:
 
 @lru_cache(maxsize=MAX_KNOWN_NEEDS)
 def without_hints(need: Need) -> tuple[Need, ...]:
-    """The need, then with fewer and fewer of the hints of failed attempts, for when no node could satisfy them."""
+    """The need, followed by fallbacks with progressively fewer hints from failed attempts."""
     if not need.has_hints:
         return (need,)
     larger, elsewhere = replace(need, avoid=frozenset()), replace(need, gpu_memory_above_mb=0)
@@ -174,7 +171,7 @@ def _version(text: str) -> tuple[int, ...]:
 
 @dataclass(slots=True)
 class Gpu:
-    """One GPU as placement counts it; `share` and `memory_mb` are what is free of it."""
+    """A GPU in the planner's accounting. `share` and `memory_mb` are the free amounts."""
 
     uuid: str
     model: str
@@ -189,7 +186,7 @@ class Gpu:
 
 @dataclass(slots=True, eq=False)
 class Node:
-    """What one node has, and how much of it is free. Mutable: `take` and `give` change the free part.
+    """The total and free resources of a node. `take` and `give` change the free amounts.
 
     `tags` counts the running jobs by their `anti_affinity`.
     """
@@ -204,14 +201,14 @@ class Node:
     total_memory_mb: int
     total_disk_mb: int
     tags: dict[str, int] = field(default_factory=dict)
-    version: int = 0  # one more whenever what is free changes: see `Candidates`
+    version: int = 0  # incremented whenever the free resources change; see `Candidates`
     _admitted: dict[Need, tuple[int, ...] | None] = field(default_factory=dict)
     _number: dict[str, int] = field(default_factory=dict)  # of each GPU, by uuid
     features: frozenset[str] = SECOND_RELEASE
 
     @classmethod
     def of(cls, free: Offer, total: Offer | None = None) -> Node:
-        """A node with this much free of `total` (of itself, if that is not known)."""
+        """Builds a node from its free and total resources. `total` defaults to `free`."""
         total = total or free
         free_gpus = {gpu.uuid: gpu for gpu in free.gpus}
         gpus = []
@@ -246,7 +243,7 @@ class Node:
         )
 
     def same_kind(self, other: Node) -> bool:
-        """Whether the two differ in nothing but what is free."""
+        """Whether the two nodes differ only in their free resources."""
         return (
             self.labels == other.labels
             and self.features == other.features
@@ -261,7 +258,7 @@ class Node:
         )
 
     def become(self, other: Node) -> None:
-        """Takes over what is free from another node of the same kind."""
+        """Copies the free resources from another node of the same kind."""
         self.cpu_milli, self.memory_mb, self.disk_mb = other.cpu_milli, other.memory_mb, other.disk_mb
         self.total_disk_mb, self.tags = other.total_disk_mb, other.tags
         for mine, its in zip(self.gpus, other.gpus, strict=True):
@@ -290,12 +287,12 @@ class Node:
             self.features,
         )
 
-    # -- does it fit ------------------------------------------------------------------------------------------------
+    # -- fitting -------------------------------------------------------------------------------------------------------
 
     def admits(self, need: Need) -> tuple[int, ...] | None:
-        """Which of its GPUs may ever serve this need (numbers), or None if the node never can, even when idle."""
+        """The indexes of the GPUs that could serve this need on the idle node, or None if it can never fit."""
         if need.disk_mb > self.total_disk_mb:
-            return None  # not remembered: others fill and free a disk all the time
+            return None  # not cached, because other programs change the available disk space
         try:
             return self._admitted[need]
         except KeyError:
@@ -322,8 +319,7 @@ class Node:
         return good if len(good) >= need.gpus else None
 
     def fitting(self, need: Need) -> list[int] | None:
-        """The numbers of the GPUs that could serve this need now (empty if it asks for none), or None if the node
-        does not fit now."""
+        """The indexes of the GPUs that can serve this need now (empty for a CPU job), or None if it does not fit."""
         if need.cpu_milli > self.cpu_milli or need.memory_mb > self.memory_mb or need.disk_mb > self.disk_mb:
             return None
         admitted = self.admits(need)
@@ -336,10 +332,10 @@ class Node:
         free = [n for n in admitted if gpus[n].share >= share and gpus[n].memory_mb >= memory]
         return free if len(free) >= wanted else None
 
-    # -- what is free changes -----------------------------------------------------------------------------------------
+    # -- allocation ----------------------------------------------------------------------------------------------------
 
     def take(self, need: Need, gpus: Iterable[int]) -> None:
-        """The need is served by these of its GPUs from now on."""
+        """Allocates the need on these GPUs."""
         self._move(need, gpus, -1)
 
     def give(self, need: Need, gpus: Iterable[int]) -> None:
@@ -362,7 +358,7 @@ class Node:
         return tuple([self.gpus[n].uuid for n in gpus])
 
     def numbers(self, uuids: Iterable[str]) -> list[int]:
-        """The numbers of these GPUs; those it does not have (any more) are left out."""
+        """The indexes of these GPUs. Unknown uuids are skipped."""
         number = self._number
         return [number[uuid] for uuid in uuids if uuid in number]
 
@@ -378,28 +374,26 @@ def _may_serve(need: Need, gpu: Gpu) -> bool:
 
 
 class Scoring(Protocol):
-    """Decides which of the nodes that fit is best: the one of least cost. Costs of different epochs cannot be
-    compared."""
+    """Assigns a cost to each fitting node, where lower is better. Costs of different epochs are not comparable."""
 
     @property
     def epoch(self) -> int: ...
 
     def cost(self, need: Need, node: Node, free: Sequence[int]) -> tuple[float, tuple[int, ...]]:
-        """The cost of serving `need` on `node`, and by which of its GPUs. `free`: the numbers of those that fit now."""
+        """The cost of serving `need` on `node`, and the GPUs chosen from the indexes in `free`."""
         ...
 
 
 def closest(node: Node, free: Sequence[int], wanted: int) -> tuple[int, ...]:
-    """Chooses so many of the free GPUs that are near each other: joined by NVLink, else on one NUMA node; of the groups
-    that are large enough the smallest, so that large groups stay whole. Jobs that cross a slow link run at its speed,
-    which is why Slurm and Kubernetes' topology manager choose so too."""
+    """Chooses `wanted` free GPUs that share NVLink, or else a NUMA node. The smallest sufficient group is used, so that
+    large groups stay intact. A job runs at the speed of its slowest link, which is why Slurm and the Kubernetes
+    topology manager choose in the same way."""
     gpus = node.gpus
     if wanted >= len(free) or wanted <= 1 or not any(gpus[n].links or gpus[n].numa_node >= 0 for n in free):
         return tuple(free[:wanted])
     by_uuid = {gpus[n].uuid: n for n in free}
     links = {n: {by_uuid[uuid] for uuid in gpus[n].links if uuid in by_uuid} - {n} for n in free}
-    # Not every machine joins all GPUs with each other. So a group is one GPU, first in it, and those that are joined to
-    # it.
+    # NVLink is not always a full mesh, so a group is one GPU followed by its direct neighbours.
     joined = [[n, *sorted(links[n])] for n in free]
     order = sorted(free, key=lambda n: (-len(links[n]), gpus[n].numa_node, n))  # else the largest groups come first
     beside = [[m for m in order if gpus[m].numa_node == gpus[n].numa_node] for n in free if gpus[n].numa_node >= 0]
@@ -407,10 +401,10 @@ def closest(node: Node, free: Sequence[int], wanted: int) -> tuple[int, ...]:
         enough = [group for group in groups if len(group) >= wanted]
         if enough:
             return tuple(sorted(min(enough, key=lambda group: (len(group), group))[:wanted]))
-    raise AssertionError("the free ones are enough")
+    raise AssertionError("there are enough free GPUs")
 
 
-# -- offers, as a worker counts them ---------------------------------------------------------------------------------
+# -- offers, in the worker's accounting --------------------------------------------------------------------------------
 
 
 def take(offer: Offer, shape: Shape, gpus: Sequence[str]) -> Offer:

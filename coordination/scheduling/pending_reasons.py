@@ -1,6 +1,5 @@
-"""Explains why a pending job has not been placed: what it fits, which jobs are before it, what its group has had, and
-what is reserved for it. Reads the leader's planner and changes nothing; `reasons` explains why a need does not fit.
-"""
+"""Explains why a job is pending: which nodes it fits, which jobs are ahead of it, its group's usage, and its
+reservation. Only reads the leader's planner. `reasons` explains why a need does not fit."""
 
 from __future__ import annotations
 
@@ -17,11 +16,11 @@ from coordination.scheduling.planner import NEVER, SPARED_AFTER, Planner
 from coordination.scheduling.reasons import tally
 from coordination.wording import count, span
 
-NEVER_FITS = "even when idle"  # is in the reason of a job that waits for another node, not for room
+NEVER_FITS = "even when idle"  # marks the reason of a job that no current node can ever run
 
 
 def nobody_asks(marked: Sequence[NodeMark], known: int, any_there: bool) -> str:
-    """For when no node could take any job: of `known` workers some are `marked`, or all are silent."""
+    """The reason when no node accepts any job, because the workers are `marked` or unresponsive."""
     if marked:
         return f"every node that asks for work is cordoned or draining: {', '.join(m.node for m in marked[:5])}"
     if known and not any_there:
@@ -30,8 +29,8 @@ def nobody_asks(marked: Sequence[NodeMark], known: int, any_there: bool) -> str:
 
 
 class PendingReasons(NamedTuple):
-    """The planner, the nodes that ask for work now, how many others are cordoned or draining, and the time in monotonic
-    ms. `absent` lists the known nodes that are not among `nodes`."""
+    """A view of the scheduler. `nodes` are requesting work now, `excluded` counts the cordoned or draining nodes, and
+    `absent` lists the known nodes that are not in `nodes`. `now_ms` is monotonic."""
 
     planner: Planner
     nodes: Sequence[Node]
@@ -41,12 +40,12 @@ class PendingReasons(NamedTuple):
     absent: Callable[[], Iterable[AbsentNode]]
 
     def why(self, record: Mapping[str, Any], ahead: int | None, cache: dict[str, list[Any]]) -> str:
-        """Explains this of one job, by its record; see `Dispatcher.why_pending`."""
+        """The reason for one job; see `Dispatcher.why_pending`."""
         hints = record.get("placement_hints", {})
         features = sorted(needed_by(record) | self.late_features.of_job(record))
         shape = {**record["requires"], **hints, "nodes": record.get("nodes", 1), "features": features}
         text = json.dumps(shape, sort_keys=True)
-        need = need_of(text)  # not a new one each time: nodes remember of each need whether they could serve it
+        need = need_of(text)  # interned, because nodes cache `admits` by identity
         need = self.planner.candidates.could(need) or without_hints(need)[-1]
         if text not in cache:
             cache[text] = [tally(need, self.nodes, idle=idle) for idle in (True, False)]
@@ -58,20 +57,20 @@ class PendingReasons(NamedTuple):
                 cache[text].append(waits_for(need, need.nodes - (total - failed), self.absent()))
             if awaited := cache[text][2]:
                 return str(awaited)
-            many = f"needs {need.nodes} nodes at once; " if need.nodes > 1 else ""
+            many = f"needs {need.nodes} nodes simultaneously; " if need.nodes > 1 else ""
             fits = "none" if failed == total else f"{total - failed}"
             where = "no node" if failed == total == 1 else f"{fits} of {count(total, 'node')}"
             return f"{many}fits on {where}, {NEVER_FITS}: {words}{excluded}"
         words, failed, total = cache[text][1]
-        room = "fits now; what goes first is placed first"
+        room = "fits now; jobs ahead of it are placed first"
         if total - failed < need.nodes:
-            many = f"needs {need.nodes} nodes at once, {total - failed} fit now; " if need.nodes > 1 else ""
-            room = f"waits for room: {many}{words}{excluded}{self._what_stays(record)}"
+            many = f"needs {need.nodes} nodes simultaneously, {total - failed} fit now; " if need.nodes > 1 else ""
+            room = f"waits for resources: {many}{words}{excluded}{self._what_stays(record)}"
         return "; ".join(filter(None, [room, self._whose_turn(record, ahead), self._what_is_kept(record)]))
 
     def _what_stays(self, record: Mapping[str, Any]) -> str:
-        """What does not make way for the job, though much less important work does. Gangs never do, for the end of one
-        member would end all; nor, for a while, do jobs that have done so again and again."""
+        """Names the lower-priority work that cannot be preempted: gangs, because stopping one member stops all, and
+        jobs that are temporarily exempt after repeated preemptions."""
         least = record["priority"] - self.planner.policy.preempt_gap
         running = [attempt for node in self.nodes for attempt in self.planner.usage.attempts(node.name)]
         below = [attempt for attempt in running if attempt.priority <= least]
@@ -81,22 +80,22 @@ class PendingReasons(NamedTuple):
         text = ""
         if gangs:
             run = "runs" if len(gangs) == 1 else "run"
-            text = f"; {count(len(gangs), 'gang')} of lower priority {run}, and gangs never make way"
+            text = f"; {count(len(gangs), 'gang')} of lower priority {run}, and gangs are never preempted"
         if spared:
             has, is_left = ("has", "is") if len(spared) == 1 else ("have", "are")
-            text += f"; {count(len(spared), 'job')} of lower priority {has} made way {SPARED_AFTER} times or more, and "
-            text += f"{is_left} left alone for another {span((min(spared) - self.now_ms) / 1000)}"
+            text += f"; {count(len(spared), 'job')} of lower priority {has} been preempted {SPARED_AFTER} times or "
+            text += f"more, and {is_left} exempt for another {span((min(spared) - self.now_ms) / 1000)}"
         return text
 
     def _whose_turn(self, record: Mapping[str, Any], ahead: int | None) -> str:
-        """The place of the job in the order, and what its group has had."""
+        """The job's position in the queue, and its group's share of the usage."""
         line = ""
         if ahead is not None:
             line = (
                 f"{count(ahead, 'pending job')} of its priority or higher came before it" if ahead else "first in line"
             )
         part = self.planner.shares.part_of(record["group"], self.now_ms)
-        share = f"group {record['group']} has {part:.0%} of what is used" if part is not None else ""
+        share = f"group {record['group']} has {part:.0%} of recent usage" if part is not None else ""
         return "; ".join(filter(None, [line, share]))
 
     def _what_is_kept(self, record: Mapping[str, Any]) -> str:
@@ -107,13 +106,13 @@ class PendingReasons(NamedTuple):
         names = ", ".join(reservation.nodes[:8])
         left = sum(attempt.node in reservation.nodes for attempt in reservation.awaited)
         if not left:
-            return f"room is kept for it on {names} until work is asked for there"
+            return f"capacity is reserved for it on {names} until work is requested there"
         when = ""
         if reservation.preempts:
-            when = "; it has been asked to make way"
+            when = "; preemption has been requested"
         elif reservation.until_ms < NEVER:
             when = f", in {span(max(reservation.until_ms - self.now_ms, 0) / 1000)} at the latest"
-        return f"room is kept for it on {names}: {count(left, 'job')} must end there first{when}"
+        return f"capacity is reserved for it on {names}: {count(left, 'job')} must finish there first{when}"
 
 
 __all__ = ["PendingReasons", "nobody_asks"]

@@ -1,30 +1,29 @@
 """Decides which pending jobs go to which nodes: lanes x nodes -> assignments, reservations, preemptions. Pure.
 
-Jobs that are equal to placement (requirements, group, kind, time limit) share a *lane*. There may be as many lanes as
-jobs. So a round passes over those that cannot use what has changed (`coordination.scheduling.shelves`), and takes the
-first jobs, or heads, of the others in this order:
+Jobs with the same requirements, group, kind and time limit share a *lane*. There may be as many lanes as jobs, so a
+round skips the lanes that cannot use the capacity that has changed (`shelves`). It takes the first jobs, or *heads*, of
+the other lanes in this order:
 
-    the group that has had least for its weight      (`coordination.scheduling.fair_share`)
-    in it, kinds below their floor before the others
-    then the higher priority, then first come first served
+1. the group with the lowest weighted usage (`fair_share`)
+2. within the group, kinds that are below their floor
+3. higher priority, then earlier submission
 
-Each head gets the best node that is open to it (`coordination.scheduling.candidates`).
+Each head gets the best open node (`candidates`).
 
-If a head fits nowhere now and a later job is about to take a node that could serve it, capacity is reserved for the
-head where it will fit soonest. Others may use that only if it does not delay the head
-(`coordination.scheduling.reservations`). So the least served group, and in it the kind below its floor, waits for
-running jobs to end, but not for jobs that come after it. Only a job of higher priority that also comes first in the
-order may ignore a reservation, and never that of a kind below its floor. Jobs of one size never need reservations: it
-is decided whose turn it is when there is room, not before.
+If a head fits nowhere now and a later job is about to take a node that could serve it, capacity is reserved where the
+head will fit soonest. Other jobs may use that capacity only if they do not delay the head (`reservations`). A head
+therefore waits for running jobs, but not for jobs behind it. Only a job that has a higher priority and also comes first
+in the order may ignore a reservation, and never one for a kind below its floor. Jobs of equal size need no
+reservations, because their order is decided when capacity becomes free.
 
-A head of much higher priority than running work may have that stopped (`Preemption`): as few attempts as possible, the
-least important first, on one node (of each rank), which is then reserved for the head. Work is not stopped for a group
-that has had more than its own; nor if it was started before more urgent work because its kind was below its floor.
-Otherwise those rules would start work and this one end it, for ever. Work that has been stopped again and again is left
-alone for longer each time (`spared_until`), so that whatever has an end comes to it. The dispatcher and the worker do
-the stopping: the attempts get SIGTERM and their grace, keep their checkpoints, and none is spent.
+A head may preempt running work of much lower priority (`Preemption`). The planner stops as few attempts as possible,
+lowest priority first, on one node per rank, and reserves that node for the head. It does not preempt for a group with
+more usage than the victim's, nor a job that started early because its kind was below its floor. Otherwise fair share
+and preemption would start and stop the same work forever. A job that is preempted repeatedly becomes exempt for longer
+each time (`spared_until`), so that every finite job finishes. The dispatcher and the worker do the stopping: a victim
+gets SIGTERM and its grace period, keeps its checkpoint and does not use up an attempt.
 
-If an index overlooks a job that fits, `coordination.scheduling.safety_net` detects that, and the job is placed anyway.
+If an index overlooks a job that fits, `safety_net` detects that, and the job is placed anyway.
 """
 
 from __future__ import annotations
@@ -46,23 +45,23 @@ from coordination.scheduling.safety_net import SafetyNet
 from coordination.scheduling.shelves import START, Ask, Place, Shelf, Shelves
 
 MAX_RESERVATIONS = 8
-LOOK_AGAIN_MS = 1_000  # between two looks at all nodes for the same lane
-SETTLE_MS = 5_000  # from an end until the node should have reported it; then capacity is reserved elsewhere
-MAX_LOOKED = 500  # nodes searched for reservations in one round: what is beyond that waits for the next
-MAX_SCORED = 4_000  # nodes scored in one round, and jobs placed: a round must not keep the event loop from others
+LOOK_AGAIN_MS = 1_000  # minimum interval between two full node scans for the same lane
+SETTLE_MS = 5_000  # time for a node to report a finished attempt, before capacity is reserved elsewhere
+MAX_LOOKED = 500  # nodes searched for reservations per round; the rest waits for the next round
+MAX_SCORED = 4_000  # limits on nodes scored and jobs placed per round, so that a round does not block the event loop
 MAX_PLACED = 512
 MAX_SLOW = 64  # lanes that take the slow path in one round
-MOST_LIMITS = 8  # sets of limits; of more, the largest amounts are taken
+MOST_LIMITS = 8  # more sets of limits than this are merged into their maximum
 MOST_URGENT = 100  # the highest priority
-SPARED_AFTER, SPARED_MS = 3, 600_000  # a job that has made way so often is first left alone for so long
-MANY_GROUPS = 64  # with jobs that wait; beyond that their order is renewed in thorough rounds only
+SPARED_AFTER, SPARED_MS = 3, 600_000  # a job preempted this often is first exempt for this long
+MANY_GROUPS = 64  # with more pending groups than this, only thorough rounds sort them again
 
 
 @dataclass(slots=True, kw_only=True)
 class Lane:
-    """Pending jobs that are equal to placement. `heads` are the first of them in order; `count` is how many there are.
+    """Pending jobs that are identical for placement. `heads` are the first of them, and `count` is their number.
 
-    `bound_ms` is the longest that one of them may run once it is placed, 0 if nothing bounds it.
+    `bound_ms` is the longest that one of them may run once it is placed, or 0 if there is no limit.
     """
 
     number: int
@@ -77,10 +76,10 @@ class Lane:
 
 
 class Assignment(NamedTuple):
-    """A decision: this job goes to these nodes, to these GPUs (uuids) of each. More than one node: a gang, by rank.
+    """The placement of a job on nodes and GPUs (uuids). A gang has several members, in rank order.
 
-    `owed`: it came before more urgent work because its kind was below its floor, and must not be stopped for that work.
-    `slow`: the slow path has found it (`coordination.scheduling.safety_net`).
+    `owed` means that the job overtook more urgent work because its kind was below its floor, so that work must not
+    preempt it. `slow` means that the slow path found it (`safety_net`).
     """
 
     seq: int
@@ -91,7 +90,7 @@ class Assignment(NamedTuple):
 
 
 class Preemption(NamedTuple):
-    """These attempts must make way for job `seq` of this lane."""
+    """The attempts to preempt for job `seq` of this lane."""
 
     seq: int
     lane: int
@@ -99,7 +98,7 @@ class Preemption(NamedTuple):
 
 
 class Plan(NamedTuple):
-    """`unfinished`: there is more to decide, and another round must follow at once."""
+    """The result of a round. With `unfinished`, another round must follow immediately."""
 
     assignments: list[Assignment]
     preemptions: list[Preemption]
@@ -108,7 +107,7 @@ class Plan(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PlanPolicy:
-    """`preempt_gap`: how much higher a priority must be to have running work stopped; above 100: never."""
+    """`preempt_gap` is the priority difference that allows preemption. A value above 100 disables it."""
 
     preempt_gap: int = 20
     preempt_after_ms: int = 5_000
@@ -116,12 +115,12 @@ class PlanPolicy:
 
 
 def spared_until(made_way: int, saves: bool, began_ms: int) -> int:
-    """Until when an attempt is not asked to make way, if its job has done so this many times before.
+    """The time until which an attempt is exempt from preemption, after its job was preempted `made_way` times.
 
-    A job that saves checkpoints has long enough to get further (as with Slurm's PreemptExemptTime). One that does not
-    begins from nothing, so it has twice as long each time: what takes t makes way at most SPARED_AFTER + 1 +
-    log2(t / SPARED_MS) times, or SPARED_AFTER if it is short. To let it run on at once (LSF's MAX_JOB_PREEMPT) would
-    let a job without an end stay for ever.
+    A job that saves checkpoints gets a fixed period to make progress, like Slurm's PreemptExemptTime. Any other job
+    restarts from scratch, so its period doubles each time. A job of duration t is then preempted at most SPARED_AFTER +
+    1 + log2(t / SPARED_MS) times, or SPARED_AFTER times if it is short. A permanent exemption (LSF's MAX_JOB_PREEMPT)
+    would let an endless job run forever.
     """
     times = made_way - SPARED_AFTER
     if times < 0:
@@ -133,17 +132,17 @@ Key = tuple[float, bool, int, int]
 
 
 class TurnKind(IntEnum):
-    """Why a lane has a turn in a round."""
+    """Why a lane is considered in a round."""
 
-    SHELF = 0  # the next of its shelf that may fit a node that has news
+    SHELF = 0  # the next lane of its shelf that may fit a changed node
     ANY_NODE = 1  # all open nodes are considered for it
-    URGENT = 2  # it fits nowhere, but others could make way for it
-    GROUP = 3  # not a lane but a group, whose lanes get their turns then
+    URGENT = 2  # it fits nowhere, but could preempt other jobs
+    GROUP = 3  # a group, which is expanded into turns for its lanes
     SLOW = 4  # the indexes have overlooked it, so the nodes are searched without them
 
 
 class Turn(NamedTuple):
-    """A place in the order of decisions. `shelf`: where the lane that follows is found."""
+    """An entry in a round's priority queue. `shelf` is where the next lane is found."""
 
     key: Key
     lane: int
@@ -160,17 +159,17 @@ class _Round:
     plan: Plan
     thorough: bool
     all_lanes: bool
-    news: set[str]  # nodes that may take now what they could not
+    news: set[str]  # nodes whose capacity may have grown
     may_preempt: bool = False  # decided when the round starts, so that the first lane in the order gets the chance
     nodes_to_look_at: int = MAX_LOOKED
     passed_over: bool = False  # for some head every node was reserved for another
     groups: list[str | None] = field(default_factory=list)  # whose lanes have got turns
-    looked: set[int] = field(default_factory=set)  # lanes for which a reservation was looked for
+    looked: set[int] = field(default_factory=set)  # lanes for which a reservation was searched
     blocked: dict[int, int] = field(default_factory=dict)  # lane -> its first job, which fits nowhere now
     turns: dict[int, Turn] = field(default_factory=dict)  # the one turn of each shelf
     limits: dict[Need, list[Ask]] = field(default_factory=dict)  # by family: see `Planner._limits`
     misses: int = 0  # lanes that were within these limits and still fitted nowhere
-    shares: dict[str, float] = field(default_factory=dict)  # of groups, as far as they have not changed in this round
+    shares: dict[str, float] = field(default_factory=dict)  # cached usage of each group
 
 
 @dataclass(slots=True)
@@ -179,12 +178,12 @@ class _Waiting:
 
     seq: int
     since_ms: int
-    again_ms: int = 0  # when a reservation for it is looked for again
+    again_ms: int = 0  # when to search for a reservation again
     stop_again_ms: int = 0  # when preemption is considered again
 
 
 class _Victims(NamedTuple):
-    """What to stop on one node. The least is the best."""
+    """The attempts to preempt on one node. Options sort best first."""
 
     worst: int  # the highest priority among them
     many: int
@@ -192,16 +191,16 @@ class _Victims(NamedTuple):
     node: str
     stopped: list[Running]
     awaited: list[Running]  # these, and those that were asked to stop before
-    later: Node  # as it will be then
+    later: Node  # the node after they have stopped
 
 
 class Planner:
-    """See the module's docstring. Knows the nodes (`candidates`), what runs on them, and the first jobs of lanes."""
+    """Holds the nodes (`candidates`), their running attempts and the heads of the lanes, and plans rounds."""
 
     def __init__(self, candidates: Candidates, shares: FairShares, policy: PlanPolicy | None = None) -> None:
         self.candidates, self.shares, self.policy = candidates, shares, policy or PlanPolicy()
         self.lanes: dict[int, Lane] = {}
-        self.places: dict[str, int] = {}  # how many more jobs a node takes, whatever they need
+        self.places: dict[str, int] = {}  # free job slots of each node
         self.in_flight: set[int] = set()  # jobs of decisions that are being committed
         self.usage = RunningUsage()
         self.reserved = Reservations(candidates, self.usage, self.places)
@@ -209,7 +208,7 @@ class Planner:
         self._fresh: dict[int, None] = {}  # lanes that have been set since the last round
         self.shelves = Shelves()
         self.safety_net = SafetyNet()
-        self._order: list[str] = []  # groups by what they have had, as it was in the last thorough round
+        self._order: list[str] = []  # groups sorted by usage, as of the last thorough round
         self._moved: dict[str, None] = {}  # groups whose use has changed since, or that are new
         self._totals: tuple[int, int, int] = (0, 0, 0)
         self._part: dict[Need, float] = {}
@@ -227,24 +226,25 @@ class Planner:
     # -- nodes ----------------------------------------------------------------------------------------------------
 
     def set_node(self, free: Offer, total: Offer | None, places: int, *, waits: bool = True) -> None:
-        """A node has reported that it has so much free, and takes up to `places` more jobs; `waits` if it may be given
-        them now. No more counts as free than what is known to run leaves of `total` (`running_usage`)."""
+        """Records a node's report of its free resources and job slots (`places`). `waits` means that it accepts work
+        now. The free amounts are capped at `total` minus the known attempts (`running_usage`)."""
         node = Node.of(free, total)
         self.usage.limit(node, total)
         known = self.candidates.nodes.get(node.name)
         if self.candidates.put(node) is not known:
             self._drop_reservations(node.name)
             self._count_totals()
-        uncounted = sum(1 for attempt in self.usage.attempts(node.name) if not attempt.attempt)  # in its report
+        # not yet in the node's report
+        uncounted = sum(1 for attempt in self.usage.attempts(node.name) if not attempt.attempt)
         self.places[node.name] = places - uncounted
         self.candidates.set_open(node.name, waits and places > uncounted)
 
     def close(self, name: str) -> None:
-        """Gives a node nothing until it is set again."""
+        """Excludes a node from placement until the next `set_node`."""
         self.candidates.set_open(name, False)
 
     def remove_node(self, name: str) -> None:
-        """A node is gone, or must get no work: what was reserved on it is looked for elsewhere."""
+        """Removes a node that is gone or must get no work, and drops its reservations."""
         if name in self.candidates.nodes:
             self._drop_reservations(name)
             self.candidates.remove(name)
@@ -266,7 +266,7 @@ class Planner:
         self._part.clear()
 
     def part_of_all(self, need: Need) -> float:
-        """The part of the cluster that this need takes of one node: of the resource it takes most of."""
+        """The fraction of the cluster that one member of this need takes, by its dominant resource."""
         part = self._part.get(need)
         if part is None:
             if len(self._part) >= MAX_KNOWN_NEEDS:
@@ -276,7 +276,7 @@ class Planner:
             part = self._part[need] = max(parts, default=0.0)
         return part
 
-    # -- what runs ------------------------------------------------------------------------------------------------
+    # -- running attempts ----------------------------------------------------------------------------------------------
 
     def began(self, attempt: Running, now: int) -> None:
         """An attempt was given to a node."""
@@ -291,7 +291,7 @@ class Planner:
         self._moved[attempt.group] = None
 
     def ended(self, job: str, node: str, now: int) -> None:
-        """An attempt is over on a node. What it held is free once the node reports that (`set_node`)."""
+        """Removes a finished attempt. Its resources become free once the node reports them (`set_node`)."""
         attempt = self.usage.remove(job, node)
         if attempt is not None:
             self.shares.add(attempt.group, attempt.kind, -attempt.part, now)
@@ -299,8 +299,8 @@ class Planner:
             self.reserved.ended(attempt)
 
     def settled(self, decision: Assignment, began: Collection[StartedAttempt], now: int) -> None:
-        """A decision has been committed, or has failed; `began` are the attempts it has become. If there are none, its
-        job is decided again once its lane has been set."""
+        """Resolves a decision that was committed or failed. `began` are the resulting attempts. If there are none, the
+        job is planned again after the next `set_lane`."""
         self.in_flight.discard(decision.seq)
         placeholder = _under_way(decision.seq)
         for attempt in began:
@@ -312,7 +312,7 @@ class Planner:
     # -- lanes ----------------------------------------------------------------------------------------------------
 
     def set_lane(self, lane: Lane) -> None:
-        """Sets the first jobs of a lane; without any it is gone."""
+        """Sets the first jobs of a lane, or drops the lane if it has none."""
         known = self.lanes.get(lane.number)
         if not lane.heads or (known is not None and not _are_alike(known, lane)):  # the number may be reused
             self.drop_lane(lane.number)
@@ -365,11 +365,10 @@ class Planner:
     # -- a round --------------------------------------------------------------------------------------------------
 
     def plan(self, now: int, lanes: Iterable[int] | None = None, *, thorough: bool = True) -> Plan:
-        """Decides for these lanes (all, if none are named) what can be decided now. What is assigned is spoken for, and
-        taken from its nodes, until it is `settled`. `thorough`: lanes are considered even if no node waits for work,
-        and work is stopped for those that have waited: once a second is enough for that.
+        """Plans one round for these lanes (default: all lanes that a change may affect; see `TurnKind`).
 
-        Only those lanes have a turn for which something may have changed: see `TurnKind`.
+        Assigned jobs and their resources are held until `settled`. A `thorough` round also considers preemption, and
+        considers lanes even if no node is open. One such round per second is enough.
         """
         this = _Round(now, self._below(now), Plan([], []), thorough, lanes is None, set())
         this.may_preempt = thorough and not any(r.preempts for r in self.reservations.values())
@@ -393,7 +392,7 @@ class Planner:
             self.candidates.news |= this.news
             return this.plan._replace(unfinished=True)
         if lanes is None:
-            self._fresh.clear()  # a node that was not open will have news when it is
+            self._fresh.clear()  # a closed node is added to `news` when it opens
         else:
             for number in lanes:
                 self._fresh.pop(number, None)
@@ -474,16 +473,14 @@ class Planner:
                 return
 
     def _add_urgent(self, turns: list[Turn], this: _Round) -> None:
-        """Adds the lanes that have waited, and are so much more important than some running work that it could make
-        way."""
+        """Adds the lanes that have waited long enough and whose priority could preempt some running attempt."""
         least = max(self.policy.preempt_gap, self.usage.least_priority() + self.policy.preempt_gap)
         if this.may_preempt and least <= MOST_URGENT:
             urgent = [entry[2] for shelf in self.shelves for entry in shelf.upto(-least)]
             self._add_turns(turns, [n for n in urgent if self._has_waited(n, this)], TurnKind.URGENT, this)
 
     def _add_again(self, turns: list[Turn], key: Key, this: _Round) -> None:
-        """Capacity was released during the round: lanes behind this place in the order may fit it, and get turns
-        again."""
+        """Requeues the lanes behind `key`, because they may fit capacity that was released during the round."""
         this.news |= self.candidates.news  # which stays for the next round, for the lanes that came before
         this.limits.clear()
         for shelf in [shelf for group in this.groups for shelf in self.shelves.of.get(group, {}).values()]:
@@ -492,8 +489,7 @@ class Planner:
                 self._add_next_lane(turns, shelf, key[2:] if its == key[:2] else START, this)
 
     def _add_next_lane(self, turns: list[Turn], shelf: Shelf, after: Place, this: _Round) -> None:
-        """Adds the next lane of the shelf that may fit a node that has news. It is the only turn of the shelf from now
-        on."""
+        """Adds the shelf's next lane that may fit a changed node. This replaces the shelf's previous turn."""
         entry = shelf.following(after, self._limits(shelf.family, this), self.shelves.count_looked)
         if entry is not None:
             key = (self._share(shelf.group, this), shelf.kind not in this.below, entry[0], entry[1])
@@ -503,8 +499,8 @@ class Planner:
             this.turns.pop(id(shelf), None)
 
     def _limits(self, family: Need, this: _Round) -> list[Ask]:
-        """What lanes of this family may ask for at most to fit a node that has news. Of many nodes it is the most of
-        each thing, though no single one may have that."""
+        """Upper bounds on what a lane of this family can request and still fit a changed node. With many nodes, the
+        bounds are merged into their maximum, which no single node may reach."""
         limits = this.limits.get(family)
         if limits is None:
             limits = []
@@ -516,7 +512,7 @@ class Planner:
         return limits
 
     def _least_reserved(self, name: str) -> int:
-        """The lowest priority of a job with a reservation on this node; below all if one has no job any more."""
+        """The lowest priority of a job with a reservation on this node, or -1 if a reservation has lost its job."""
         heads = [self._head(self.lanes[reservation.lane]) for reservation in self.reserved.by_node.get(name, ())]
         return min((head.priority if head is not None else -1 for head in heads), default=-1)
 
@@ -574,16 +570,16 @@ class Planner:
             heapq.heappush(turns, Turn(self._key(lane, following, this), lane.number, kind))
 
     def _fill(self, lane: Lane, name: str, this: _Round) -> None:
-        """Gives the node further jobs of this lane while they fit, if there is nothing to choose between: no other lane
-        waits, nothing is reserved, and no other node is open, or the jobs take nothing that could make it the better
-        one. What `_assign` sums up for each is summed up once."""
+        """A fast path that fills the node with further jobs of this lane, and does the accounting of `_assign` once for
+        all of them. It applies only if there is no choice to make: no other lane is pending, nothing is reserved, and
+        either no other node is open or the jobs take no resources."""
         need, placed, is_open = lane.need, this.plan.assignments, self.candidates.open
         if need.gpus or need.nodes > 1 or self.reservations or len(self.shelves) > 1:
             return
         if len(is_open) > 1 and (need.cpu_milli or need.memory_mb or need.disk_mb):
             return
         if lane.kind in this.below or name not in is_open:
-            return  # after each job of that kind it is worked out anew whether it is below its floor
+            return  # the floor must be checked again after each job of this kind
         node, members, many = self.candidates.nodes[name], ((name, ()),), 0
         most, part = min(self.places[name], MAX_PLACED - len(placed)), self.part_of_all(need)
         while many < most and node.fitting(need) is not None and (head := self._head(lane)) is not None:
@@ -608,7 +604,7 @@ class Planner:
         """The best open node that this lane may use now, or as many as a gang needs."""
         if kind is TurnKind.URGENT:
             return None
-        if kind is TurnKind.SLOW:  # nodes with news are left to the next round, which uses the indexes
+        if kind is TurnKind.SLOW:  # changed nodes are left to the next round, which uses the indexes
             return self._find_among(self.candidates.open - self.candidates.news, lane, head, this)
         need = lane.need
         best = self.candidates.best(need)
@@ -680,7 +676,7 @@ class Planner:
 
     @staticmethod
     def _attempt(lane: Lane, head: Head, node: str, gpus: tuple[str, ...], now: int, part: float = 0.0) -> Running:
-        """What stands for a decision until it is `settled`."""
+        """The placeholder attempt of a decision until it is `settled`."""
         return Running(
             job=_under_way(head.seq),
             attempt=0,
@@ -699,16 +695,15 @@ class Planner:
     # -- reservations and preemption --------------------------------------------------------------------------------
 
     def _has_waited(self, number: int, this: _Round) -> bool:
-        """Whether a lane has waited long enough for others to make way, and this was not considered lately."""
+        """Whether a lane has waited long enough to preempt, and preemption was not considered recently."""
         waits = self._waiting[number]
         return this.now - waits.since_ms >= self.policy.preempt_after_ms and this.now >= waits.stop_again_ms
 
     def _handle_blocked(self, lane: Lane, head: Head, this: _Round) -> None:
-        """The head fits nowhere now: has others make way if it is that important, and renews its reservation when
-        due."""
+        """Handles a head that fits nowhere now: preempts for it if possible, or renews its reservation when due."""
         reservation = self.reservations.get(lane.number)
         if reservation is not None:
-            reservation.seq = head.seq  # the jobs of a lane are equal; another may be the first now
+            reservation.seq = head.seq  # the lane's jobs are identical, and its head may have changed
             if reservation.preempts and reservation.awaited:
                 return
         waited = this.may_preempt and self._has_waited(lane.number, this)
@@ -722,8 +717,8 @@ class Planner:
             self._reserve(lane, head, this)
 
     def _reserve_for_earlier(self, lane: Lane, key: Key, members: list[Candidate], this: _Round) -> bool:
-        """A lane is about to use these nodes: reserves capacity for the lanes before it that one of the nodes could
-        serve. Returns whether there were any."""
+        """Before a lane takes these nodes, reserves capacity for earlier lanes that one of the nodes could serve.
+        Returns whether any reservation was added."""
         most, had = self.policy.reservations, len(self.reservations)
         if had >= most or len(self.shelves) == 1:
             return False
@@ -745,7 +740,7 @@ class Planner:
         return len(self.reservations) > had
 
     def _earlier_lanes(self, key: Key, nodes: list[Node], this: _Round) -> Iterator[int]:
-        """The lanes that come before this place in the order, and that these nodes may serve when they are idle."""
+        """The lanes ahead of `key` that may fit these nodes when they are idle."""
         turns: list[Turn] = []
 
         def add_next(shelf: Shelf, after: Place) -> None:
@@ -767,7 +762,7 @@ class Planner:
             add_next(turn.shelf, (turn.key[2], turn.key[3]))
 
     def _shelves_upto(self, share: float, this: _Round) -> Iterator[Shelf]:
-        """The shelves of the groups that have had no more than this, and perhaps of others."""
+        """The shelves of all groups with usage up to `share`, and possibly of others."""
         for group in (None, *self._moved):
             yield from self.shelves.of.get(group, {}).values()
         for group in self._order:
@@ -777,7 +772,7 @@ class Planner:
                 yield from self.shelves.of[group].values()
 
     def _reserve(self, lane: Lane, head: Head, this: _Round) -> None:
-        """Reserves capacity where the head will fit soonest; nowhere, if it never will."""
+        """Reserves capacity where the head will fit soonest, if it will ever fit."""
         this.nodes_to_look_at -= len(self.candidates.nodes)
         reservation, need = self.reservations.get(lane.number), self.candidates.could(lane.need)
         if need is None:
@@ -786,12 +781,12 @@ class Planner:
         about = (lane.number, head.seq, need, lane.bound_ms, this.now)
         found = self.reserved.look(*about)
         if found is None and need.nodes > 1 and not this.passed_over and not self._any_is_behind(lane):
-            # The nodes of a gang are never all without a reservation at one moment: it gets one behind others.
+            # Enough nodes for a gang may never be unreserved at the same time, so it queues behind others.
             found = self.reserved.look(*about, behind=True)
         if found is None:
             this.passed_over = True
             self.reserved.drop(lane.number)
-            if not self.reserved.by_node:  # nothing is reserved: what is in its way is no job of this cluster
+            if not self.reserved.by_node:  # nothing is reserved, so foreign processes hold the resources
                 self._waiting[lane.number].again_ms = this.now + LOOK_AGAIN_MS
             return
         found.preempts = (
@@ -803,7 +798,7 @@ class Planner:
         return any(on[-1].lane != lane.number for on in self.reserved.by_node.values() if len(on) > 1)
 
     def _preempt(self, lane: Lane, head: Head, this: _Round) -> bool:
-        """Has the least important work stopped that is in the way of the head. Returns False if that would not help."""
+        """Preempts the lowest-priority work that blocks the head. Returns False if that would not help."""
         if head.priority < self.policy.preempt_gap or any(r.preempts for r in self.reservations.values()):
             return False  # one at a time: each changes what must be stopped for the next
         least = head.priority - self.policy.preempt_gap
@@ -849,13 +844,13 @@ class Planner:
         self.reserved.keep(reservation, first=True)
         for victim in victims:
             victim.stopping = True
-        # Not again before these have ended and their nodes have reported it: more than needed would be stopped.
+        # Wait until the victims have exited and their nodes have reported it, to avoid preempting too much.
         self._waiting[lane.number].since_ms = this.now + max(victim.grace_ms for victim in victims)
         this.plan.preemptions.append(Preemption(head.seq, lane.number, victims))
         return True
 
     def _victims(self, node: Node, need: Need, stoppable: list[Running], now: int) -> _Victims | None:
-        """Which of these to stop on a node; None if stopping all of them is not enough."""
+        """Chooses the attempts to preempt on a node. Returns None if stopping all of them is not enough."""
         later, places = node.copy(), self.places.get(node.name, 0)
 
         def fits() -> bool:
@@ -876,7 +871,7 @@ class Planner:
             places += 1
         if not fits():
             return None
-        for attempt in reversed(stopped.copy()):  # the most important first: some may turn out not to be in the way
+        for attempt in reversed(stopped.copy()):  # spare the victims that are not needed, highest priority first
             gpus = later.numbers(attempt.gpus)
             later.take(attempt.need, gpus)
             places -= 1

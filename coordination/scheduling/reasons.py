@@ -1,5 +1,6 @@
-"""Explains in words and numbers why a need is not served: per requirement on how many nodes it fails, and the nearest
-miss. Pure. The requirements are those by which `Node.admits` and `Node.fitting` decide, in the same order.
+"""Explains why a need does not fit: on how many nodes each requirement fails, and the nearest miss. Pure.
+
+The requirements are those of `Node.admits` and `Node.fitting`, in the same order.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from coordination.jobs.names import shortened_list
 from coordination.scheduling.fit import WHOLE, Need, Node
 from coordination.wording import size
 
-UPGRADE = "waits for an upgrade of"  # is in the reason of a job that needs a feature which some nodes lack
+UPGRADE = "waits for an upgrade of"  # marks the reason of a job that needs a feature which some nodes lack
 
 
 class Miss(NamedTuple):
@@ -25,7 +26,7 @@ class Miss(NamedTuple):
 
 
 def misses(need: Need, node: Node, *, idle: bool) -> dict[str, Miss]:
-    """The requirements that this node does not meet: even when `idle`, or as it is now."""
+    """The requirements that this node does not meet now, or with `idle` would not meet even if it were idle."""
     found: dict[str, Miss] = {}
     amounts = (
         ("cpus", need.cpu_milli, node.cpu_milli, node.total_cpu_milli, _cores),
@@ -34,7 +35,7 @@ def misses(need: Need, node: Node, *, idle: bool) -> dict[str, Miss]:
     )
     most = "largest node has" if idle else "most free is"
     for name, wanted, free, total, words in amounts:
-        there = total if idle else min(free, total)  # measured apart, so more may be free than there is
+        there = total if idle else min(free, total)  # measured separately, so free may exceed total
         if wanted > there:
             amount, of = words(wanted)
             has = f"the {most} {words(max(there, 0))[0]} on {node.name}"
@@ -53,7 +54,7 @@ def misses(need: Need, node: Node, *, idle: bool) -> dict[str, Miss]:
         if node.labels.get(label) == value:
             found[f"not {label}"] = Miss(f"must not have label {label}={value}", 0, "")
     if node.name in need.avoid:
-        found["avoid"] = Miss("keeps away from nodes where it failed", 0, "")
+        found["avoid"] = Miss("avoids nodes where it failed", 0, "")
     if not idle and need.anti_affinity is not None and node.tags.get(need.anti_affinity):
         found["anti_affinity"] = Miss(f"shares no node with another job of anti_affinity {need.anti_affinity}", 0, "")
     if need.gpus:
@@ -78,7 +79,7 @@ def _gpu_misses(need: Need, node: Node, *, idle: bool) -> dict[str, Miss]:
         return {"gpus": Miss(f"needs {count}{kind}{least}", len(right), f"the most on one node is {len(right)}")}
     together = [gpu for gpu in right if need.gpus == 1 or not gpu.alone]
     if len(together) < need.gpus:
-        return {"gpus": Miss(f"needs {count}", len(together), f"of those on {node.name} a process sees one (MIG)")}
+        return {"gpus": Miss(f"needs {count}", len(together), f"a process on {node.name} can use only one (MIG)")}
     right = together
     each = "one GPU" if need.gpus == 1 else f"each of {count}"
     wanted = max(need.gpu_memory_mb, need.gpu_memory_above_mb + 1 if need.gpu_memory_above_mb else 0)
@@ -107,18 +108,18 @@ def _gpu_misses(need: Need, node: Node, *, idle: bool) -> dict[str, Miss]:
 
 
 def _nearest_memory(memories: Iterable[int], enough: int, wanted: int) -> tuple[float, int]:
-    """Returns (how near it comes, the number to report). Of one GPU both are the largest memory; of several it is how
-    many have `enough`, as it would explain nothing that the largest has plenty."""
+    """Returns (nearness, the number to report). For one GPU, both are the largest memory. For several, the number is
+    how many GPUs have `enough` memory, because the largest one alone explains nothing."""
     top = max(memories)
     return (top, top) if wanted == 1 else (enough + top / 1e9, enough)
 
 
 def tally(need: Need, nodes: Iterable[Node], *, idle: bool) -> tuple[str, int, int]:
-    """(the reasons in one sentence, on how many nodes it fails, of how many)."""
+    """Returns (the reasons as one message, the number of nodes that fail, the number of all nodes)."""
     failing: dict[str, list[Miss]] = {}
     failed = total = 0
     models: set[str] = set()
-    model = need.model if need.gpus else None  # of no GPU, any model will do
+    model = need.model if need.gpus else None  # the model is irrelevant without GPUs
     for node in nodes:
         if model is not None:
             models.update(gpu.model for gpu in node.gpus)
@@ -136,5 +137,5 @@ def tally(need: Need, nodes: Iterable[Node], *, idle: bool) -> tuple[str, int, i
         times = f" (fails on {len(missed)} of {total} nodes)" if total > 1 else ""
         sentences.append(f"{nearest.wants}{has}{times}")
     if models and model is not None and not any(map(model.search, models)):
-        sentences.append(f"the models here are {shortened_list(models)}")
+        sentences.append(f"the available models are {shortened_list(models)}")
     return "; ".join(sentences), failed, total

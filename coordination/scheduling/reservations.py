@@ -1,11 +1,10 @@
-"""Reservations: capacity kept for jobs that fit nowhere yet. They say where and when each will start, and which other
-jobs may use the capacity until then. Pure.
+"""Reservations of capacity for jobs that fit nowhere yet, and backfilling around them. Pure.
 
-A reservation is a promise. It is made once, behind those that its nodes have promised before, for the moment at which
-what is in the way has ended by its limits. Until then others may use the capacity if they end in time by theirs, or if
-what is promised fits beside them. This is backfilling (Lifka's EASY, JSSPP 1995) in its conservative form, in which
-every reservation binds (Mu'alem and Feitelson, TPDS 2001). Time limits are enforced here, not guessed, so promises
-hold. Where limits are missing the moment is unknown (`NEVER`), and only the second way is left.
+A reservation is made once, behind the existing reservations on its nodes, for the time when the blocking jobs reach
+their time limits. Until then, another job may use the capacity if its own time limit expires first, or if the reserved
+job fits beside it. This is conservative backfilling, in which every reservation is binding (Lifka's EASY, JSSPP 1995;
+Mu'alem and Feitelson, TPDS 2001). Time limits are enforced, so the start time is guaranteed. Without time limits the
+start time is unknown (`NEVER`), and only jobs that fit beside the reserved one may run.
 """
 
 from __future__ import annotations
@@ -23,16 +22,16 @@ from coordination.scheduling.shelves import Ask
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class Reservation:
-    """Capacity reserved for the first job of a lane: which GPUs (numbers) of which nodes, and what must end first."""
+    """Capacity reserved for the first job of a lane. `members` maps nodes to GPU indexes."""
 
     lane: int
     seq: int
     need: Need
     members: dict[str, tuple[int, ...]]
     until_ms: int  # when it will fit at the latest; NEVER: unknown
-    ends_ms: int = NEVER  # when its job will have ended
-    awaited: set[Running]  # what must end first
-    after: set[Reservation] = field(default_factory=set)  # what must have started and ended first
+    ends_ms: int = NEVER  # when its job will have finished
+    awaited: set[Running]  # attempts that must finish first
+    after: set[Reservation] = field(default_factory=set)  # reserved jobs that must run first
     preempts: bool = False
 
     @property
@@ -41,13 +40,13 @@ class Reservation:
 
 
 class Option(NamedTuple):
-    """A node where a job will fit once some attempts have ended. The least is the best."""
+    """A node where a job will fit once some attempts have finished. Options sort best first."""
 
     until_ms: int
-    unknown: int  # how many of them end at an unknown time
+    unknown: int  # how many of those attempts finish at an unknown time
     elsewhere: bool  # not where the job has its reservation already
     name: str
-    later: Node  # as it will be then
+    later: Node  # the node at that time
     awaited: list[Running]
     after: list[Reservation]
 
@@ -61,11 +60,10 @@ class Reservations:
         self.by_node: dict[str, list[Reservation]] = {}
         self.released = 0  # how often reserved capacity became free for all
 
-    # -- made and dropped -------------------------------------------------------------------------------------------
+    # -- adding and dropping -------------------------------------------------------------------------------------------
 
     def keep(self, reservation: Reservation, *, first: bool = False) -> None:
-        """Adds a reservation. It replaces the lane's former one, at its place in the order if that was on the same
-        nodes."""
+        """Adds a reservation. It replaces the lane's previous one, and keeps its position if the nodes are the same."""
         former = self.by_lane.get(reservation.lane)
         if former is not None and former.members.keys() == reservation.members.keys() and not first:
             self._release(reservation.members)
@@ -98,7 +96,7 @@ class Reservations:
                 del self.by_node[name]
 
     def _release(self, nodes: Iterable[str]) -> None:
-        """Other lanes may use now what was reserved on these nodes."""
+        """Marks these nodes as changed, so that other lanes are considered for them."""
         self._candidates.news.update(nodes)
         self.released += 1
 
@@ -108,8 +106,7 @@ class Reservations:
         self._release(reservation.members)
 
     def started(self, lane: int, attempts: Iterable[Running]) -> None:
-        """The job of a reservation has started. Reservations that waited for it to start and end now wait for its
-        attempts to end."""
+        """Drops the reservation of a job that has started. Reservations behind it now wait for its attempts."""
         reservation = self.by_lane.get(lane)
         if reservation is not None:
             for attempt in attempts:
@@ -127,9 +124,9 @@ class Reservations:
     def look(
         self, lane: int, seq: int, need: Need, bound_ms: int, now: int, *, behind: bool = False
     ) -> Reservation | None:
-        """Finds the nodes where a job will fit soonest, as things stand; None if it never will, because what is in its
-        way is no job of this cluster. A node is reserved for one job at a time, so that it is decided as late as
-        possible whose turn is next; with `behind`, for one more job after that."""
+        """Finds the nodes where a job will fit soonest. Returns None if it never will, because foreign processes hold
+        the resources. A node is reserved for one job at a time, so that the next job is chosen as late as possible.
+        `behind` allows a reservation behind the existing one."""
         own = self.by_lane.get(lane)
         best: list[Option] = []
         for node in self._candidates.nodes.values():
@@ -158,7 +155,7 @@ class Reservations:
 
     @staticmethod
     def _enough_at(node: Node, need: Need, ending: list[Running], latest: int) -> bool:
-        """Whether enough will have ended by `latest`, by the sums alone: most nodes need no closer look."""
+        """A quick check, by totals only, of whether enough will be free by `latest`. It rules out most nodes."""
         cpu, memory, gpu = node.cpu_milli, node.memory_mb, sum(gpu.share for gpu in node.gpus)
         for attempt in ending:
             if attempt.ends_ms > latest:
@@ -173,8 +170,8 @@ class Reservations:
         return self._candidates.score(need, node, free)[1]
 
     def _soonest(self, node: Node, need: Need, now: int, latest: int, own: Reservation | None) -> Option | None:
-        """The node as it is once enough has ended; None if that never happens, or only after `latest`. What is reserved
-        for others counts as taken from now on until it will have ended, so that it stays where it is."""
+        """The earliest option on this node, or None if there is none by `latest`. Other reservations count as allocated
+        from now until their jobs finish, so that they are not displaced."""
         name = node.name
         others = self.by_node.get(name, [])
         is_own = own is not None and name in own.members
@@ -205,10 +202,10 @@ class Reservations:
                 after.append(step)
             places += 1
             until = max(until, step.ends_ms)
-            unknown += not now <= step.ends_ms < NEVER  # what should have ended already may take any time
+            unknown += not now <= step.ends_ms < NEVER  # an overdue attempt may take any time
         return Option(until, unknown, not is_own, name, later, awaited, after)
 
-    # -- which jobs may use it until then -----------------------------------------------------------------------------
+    # -- backfilling ---------------------------------------------------------------------------------------------------
 
     def usable(
         self,
@@ -219,8 +216,8 @@ class Reservations:
         bound_ms: int,
         may_ignore: Callable[[Reservation], bool],
     ) -> Candidate | None:
-        """The candidate, perhaps with other GPUs, if serving the need there delays no reserved job; None if it would.
-        `may_ignore` says which reservations the need may ignore."""
+        """Returns the candidate, possibly with other GPUs, or None if using it would delay a reserved job. `may_ignore`
+        selects the reservations that do not bind this need."""
         on_node = self.by_node.get(candidate.name)
         if on_node is None:
             return candidate
@@ -232,8 +229,7 @@ class Reservations:
 
         binding = [reservation for reservation in before if not (ends_first(reservation) or may_ignore(reservation))]
         if own is not None and own in on_node:
-            # The job may start early. But it may use other GPUs than those reserved for it only if that delays no job
-            # behind it.
+            # The job may start early, but on other GPUs only if that delays no job behind it.
             behind = [
                 reservation
                 for reservation in on_node[len(before) + 1 :]
@@ -259,9 +255,8 @@ class Reservations:
         return candidate._replace(gpus=gpus) if self._leaves_room(candidate.name, need, gpus, binding, own) else None
 
     def limits(self, name: str, family: Need, now: int, least: int) -> list[Ask]:
-        """The most that a lane of this family may ask for to be `usable` on a node where it has no reservation: one of
-        these. What exceeds all of them is certainly not usable. `least` is the lowest priority of a job that has a
-        reservation there."""
+        """Upper bounds for a lane of this family that has no reservation on the node. A lane that exceeds all of them
+        is certainly not `usable`. `least` is the lowest priority of a job with a reservation there."""
         node = self._candidates.nodes[name]
         free = node.fitting(family)
         if free is None:
@@ -313,8 +308,7 @@ class Reservations:
         return True
 
     def _when_it_starts(self, reservation: Reservation, name: str, own: Reservation | None) -> tuple[Node, int]:
-        """The node, and how many jobs it takes, when a reserved job starts: without that job itself, and without what
-        is reserved by `own`."""
+        """The node and its free job slots just before a reserved job starts, ignoring the reservation `own`."""
         node, places = self._candidates.nodes[name].copy(), self._places.get(name, 0)
         for attempt in self._usage.attempts(name):
             if attempt in reservation.awaited or attempt.ends_ms <= reservation.until_ms < NEVER:

@@ -1,8 +1,7 @@
-"""The attempts that run on each node, by the leader's records, and what they leave free there. Pure.
+"""The leader's record of the attempts on each node, and of the resources that they leave free. Pure.
 
-What a worker reports as free and what the leader's records leave free differ for a moment after each change. The report
-may not yet count a job that was given to the worker a moment ago, and the records may still have one that has ended
-there. Only what is free by both counts as free.
+A worker's report and the leader's record differ briefly after each change. The report may miss a job that was just
+assigned, and the record may include one that has just finished. Only resources that are free in both count as free.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ NEVER = 1 << 62
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class Running:
-    """An attempt on one node. `ends_ms` is when its limits will have ended it (NEVER: nothing will)."""
+    """An attempt on one node. `ends_ms` is when its time limits expire, or NEVER."""
 
     job: str
     attempt: int
@@ -30,12 +29,12 @@ class Running:
     kind: str = "command"
     priority: int = 0
     preemptible: bool = True
-    spared_ms: int = 0  # its job has made way often: it is not asked to again before this moment
+    spared_ms: int = 0  # the attempt is exempt from preemption until this time
     started_ms: int = 0
     ends_ms: int = NEVER
     grace_ms: int = 0  # between SIGTERM and SIGKILL
-    stopping: bool = False  # it has been asked to make way
-    part: float = 0.0  # of the cluster, as it was when this began
+    stopping: bool = False  # it is being preempted
+    part: float = 0.0  # its fraction of the cluster when it started
 
 
 class StartedAttempt(NamedTuple):
@@ -51,19 +50,19 @@ class StartedAttempt(NamedTuple):
 
 
 class RunningUsage:
-    """Attempts by node. A gang's members are an attempt each, of one job on several nodes."""
+    """Attempts by node. Each member of a gang is a separate attempt of the same job."""
 
     def __init__(self) -> None:
         self.running: dict[str, dict[str, Running]] = {}  # node -> job -> attempt
-        self._left: dict[str, tuple[Offer, Node]] = {}  # what a node has in total, and what `running` leaves of it
+        self._left: dict[str, tuple[Offer, Node]] = {}  # a node's total, and the remainder after `running`
         self._ending: dict[str, list[Running]] = {}
-        self._priorities: Counter[int] = Counter()  # of the attempts that may be asked to make way, how many have each
+        self._priorities: Counter[int] = Counter()  # the number of preemptible attempts by priority
 
     def attempts(self, node: str) -> Collection[Running]:
         return self.running.get(node, {}).values()
 
     def ending(self, node: str) -> list[Running]:
-        """The attempts on a node, in the order in which they will have ended."""
+        """The attempts on a node, sorted by `ends_ms`."""
         known = self._ending.get(node)
         if known is None:
             known = sorted(self.attempts(node), key=lambda attempt: (attempt.ends_ms, -attempt.started_ms, attempt.job))
@@ -71,7 +70,7 @@ class RunningUsage:
         return known
 
     def least_priority(self) -> int:
-        """The lowest priority of an attempt that may be asked to make way."""
+        """The lowest priority of a preemptible attempt."""
         return min(self._priorities, default=NEVER)
 
     def add(self, attempt: Running) -> None:
@@ -115,8 +114,7 @@ class RunningUsage:
                 del self._priorities[attempt.priority]
 
     def limit(self, node: Node, total: Offer | None) -> None:
-        """Reduces what a node reports as free to what the leader's records leave of its total, if it has reported
-        that."""
+        """Caps a node's reported free resources at `total` minus its recorded attempts, if `total` is known."""
         for attempt in self.attempts(node.name):
             tag = attempt.need.anti_affinity
             if tag is not None:
@@ -137,5 +135,5 @@ class RunningUsage:
             mine.share, mine.memory_mb = min(mine.share, its.share), min(mine.memory_mb, its.memory_mb)
 
     def forget(self, node: str) -> None:
-        """Forgets what a node has in total. What runs there stays."""
+        """Forgets a node's total resources, but keeps its attempts."""
         self._left.pop(node, None)

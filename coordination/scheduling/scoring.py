@@ -1,26 +1,24 @@
-"""What a placement costs the cluster. Pure: (need, node, tables) -> (cost, GPUs); the caller takes the least cost.
+"""The cost of a placement to the cluster. Pure: (need, node, tables) -> (cost, GPUs). The caller picks the lowest.
 
-The least cost is not the tightest fit. A placement is expensive if it leaves capacity that no job asks for, which is
-the idea of Fragmentation Gradient Descent (Weng et al., "Beware of Fragmentation", USENIX ATC 2023). FGD asks which
-typical jobs could start on what is left; that misses three ways in which capacity is lost. Each has its term, in GPUs:
+The lowest cost is not the tightest fit. A placement is expensive if it leaves capacity that no job can use, as in
+Fragmentation Gradient Descent (Weng et al., "Beware of Fragmentation", USENIX ATC 2023). FGD only checks which typical
+jobs could start on the remainder, which misses three kinds of loss. Each has a term here, measured in GPUs:
 
-* **Waste**: the rest of a shared GPU. After a share of 0.81 the other 0.19 waits for a job that may never come. Filling
-  the rest at random with the demand's own sizes until none fits leaves an expected remainder; a small dynamic program
-  over 0..1000 thousandths gives it (`_waste`). A rest for which hardly anybody asks counts as lost.
-* **Stranding**: GPUs whose node has too little CPU or memory left for jobs that could use them. How many depends on the
-  jobs that come. So the demand is cut into eight profiles of equal GPU weight, by how much CPU they take beside a GPU;
-  each says for how many free GPUs the node's free CPU and memory are enough. A job without GPUs thus goes where CPU is
-  in surplus, and a job that needs much CPU avoids nodes with little.
-* **Scarcity**: capacity that some jobs cannot do without: a model, or several whole GPUs in one node. Jobs are classed
-  by (GPUs that will do, GPU count). The room of a class is how many GPUs it could still get, over all nodes; a GPU of
-  that room is priced at demand / room^2. A class with plenty of room costs nothing. A model that a class needs becomes
-  more expensive as it runs out, so others avoid it in time. (A barrier function, as in interior-point methods.)
+- **Waste** is the unusable remainder of a shared GPU. After a share of 0.81, the other 0.19 may never be requested.
+  `_waste` uses dynamic programming to compute the expected remainder after filling the GPU with random sizes from the
+  demand.
+- **Stranding** counts GPUs whose node has too little CPU or memory left to use them. The demand is split into eight
+  profiles of equal GPU weight, by CPU per GPU, and each profile gives the number of free GPUs that the node's free CPU
+  and memory can support. CPU-only and CPU-heavy jobs therefore go where CPU is in surplus.
+- **Scarcity** prices capacity that some jobs depend on, such as a GPU model or several whole GPUs in one node. Jobs are
+  classed by (suitable GPUs, GPU count). The *room* of a class is the number of GPUs that it could still get, and each
+  costs demand / room^2. Like a barrier function in interior-point methods, this is negligible while there is plenty of
+  room, and keeps other jobs away as the room runs out.
 
     cost = waste(after) - waste(before)  +  stranded(after) - stranded(before)  +  SCARCITY * price of the room lost
 
-Demand is learnt from arrivals (`Demand`), not given. `survey` turns it and the nodes into `Tables`; they change slowly,
-so a caller may keep costs and renew only those of nodes that changed and of the best candidate. Whether a job may run
-at all is decided by `fit`, and which job is next by `planner`.
+`Demand` is learned from arrivals, and `survey` turns it and the nodes into `Tables`. The tables change slowly, so a
+caller may cache costs and recompute only those of changed nodes and of the best candidate.
 """
 
 from __future__ import annotations
@@ -33,21 +31,21 @@ from typing import NamedTuple
 from coordination.scheduling.fit import WHOLE, Need, Node, closest
 
 PROFILES = 8
-# Chances a rest of a GPU gets to meet a job that fits it. From 20 to 100 the results differ by less than 0.1 %.
+# How many arrivals may fill the remainder of a GPU. From 20 to 100, the results differ by less than 0.1 %.
 CHANCES = 50
-# One GPU of scarce room against one wasted: small, because most room lost to one class is used by another. From 0.1 to
-# 0.5 it hardly matters on average; 0 loses the models that some jobs must have.
+# The weight of scarcity relative to waste. It is small, because another class uses most of the room that one loses.
+# Values from 0.1 to 0.5 perform alike, but 0 gives away the models that some jobs require.
 SCARCITY = 0.15
-# Arrivals after which old ones count half, so that demand follows the times.
+# The number of arrivals at which all counts are halved, so that the demand follows the workload.
 MEMORY = 20_000
 MEMO = 50_000
 SURVEY_EVERY = 100
-MOST_WAITING = 1_000  # of one need: many jobs of one kind do not hide what else comes
-TIGHT = 1e-12  # of cost for a thousandth of a core left: decides between equals only
+MOST_WAITING = 1_000  # per need, so that one large backlog does not hide the other demand
+TIGHT = 1e-12  # cost per free thousandth of a core; only breaks ties
 
 
 class GpuKind(NamedTuple):
-    """What GPUs are told apart by."""
+    """The properties that distinguish GPUs."""
 
     model: str
     capability: tuple[int, ...]
@@ -55,14 +53,13 @@ class GpuKind(NamedTuple):
 
 
 class Demand:
-    """How often each need has arrived; old arrivals lose weight by halves."""
+    """The number of arrivals of each need. Old arrivals decay by halving."""
 
     def __init__(self) -> None:
         self.counts: dict[Need, int] = {}
         self.total = 0
 
     def record(self, need: Need, times: int = 1) -> None:
-        """More jobs of this need have arrived, placed or not."""
         self.counts[need] = self.counts.get(need, 0) + times
         self.total += times
         while self.total >= MEMORY:
@@ -79,9 +76,9 @@ class Profile(NamedTuple):
 
 
 class DemandClass(NamedTuple):
-    """A class of demand: means of one job's needs, and the price of one GPU of the class's room."""
+    """A class of demand: the mean needs of its jobs, and the price per GPU of its room."""
 
-    kinds: frozenset[GpuKind]  # the GPUs that will do
+    kinds: frozenset[GpuKind]  # the suitable GPUs
     gpus: int
     cpu_milli: float
     memory_mb: float
@@ -96,7 +93,7 @@ Inventory = tuple[tuple[GpuKind, int, int], ...]
 
 @dataclass(slots=True)
 class Tables:
-    """What the demand and the nodes say about cost. Empty tables find every placement equally good."""
+    """Cost tables derived from the demand and the nodes. With empty tables, all placements cost the same."""
 
     waste: list[float] = field(default_factory=lambda: [0.0] * (WHOLE + 1))
     profiles: tuple[Profile, ...] = ()
@@ -105,8 +102,7 @@ class Tables:
     _classes_of: dict[tuple[GpuKind, ...], tuple[DemandClass, ...]] = field(default_factory=dict)
 
     def burden(self, cpu_milli: int, memory_mb: int, inventory: Inventory) -> float:
-        """The stranded GPUs of a node in this state, less the worth of its room. Cached, as many needs ask for the
-        same."""
+        """The stranded GPUs of a node in this state, minus the value of its room. Cached."""
         key = (cpu_milli, memory_mb, inventory)
         known = self._burdens.get(key)
         if known is None:
@@ -141,7 +137,7 @@ def kind_of(model: str, capability: tuple[int, ...], total_mb: int) -> GpuKind:
 
 
 def serves(kind: GpuKind, need: Need) -> bool:
-    """Whether a GPU of this kind will do for this need, when it is free."""
+    """Whether a free GPU of this kind is suitable for this need."""
     return (
         kind.total_mb >= need.gpu_memory_mb
         and kind.capability >= need.capability
@@ -161,8 +157,8 @@ def inventory_of(node: Node) -> Inventory:
 
 
 def room_for(demand_class: DemandClass, cpu_milli: int, memory_mb: int, inventory: Inventory) -> float:
-    """The GPUs that this class could get from a node in this state: whole ones if it takes several at once, and no more
-    than the node's CPU and memory are enough for."""
+    """The GPUs that this class could get from a node in this state, limited by the node's CPU and memory. A multi-GPU
+    class counts only whole GPUs."""
     kinds, gpus, cpu, memory, share, _, _ = demand_class
     if cpu_milli < cpu or memory_mb < memory:
         return 0.0
@@ -180,10 +176,10 @@ def room_for(demand_class: DemandClass, cpu_milli: int, memory_mb: int, inventor
 
 
 def least_cost(need: Need, node: Node, free: Sequence[int], tables: Tables) -> tuple[float, tuple[int, ...]]:
-    """The least cost of this need on this node, which fits it by the GPUs numbered `free`, and which of them it takes.
+    """The lowest cost of this need on a node that it fits, and the GPUs chosen from the indexes in `free`.
 
-    Only the waste depends on which of several alike GPUs is taken, so the best by waste of each (kind, whole or not)
-    stand for all. Ties go to the fuller GPU, then to the first.
+    Among GPUs of one kind only the waste differs, so only the best whole and the best partial GPU of each kind are
+    tried. Ties go to the fuller GPU, then to the lower index.
     """
     cpu_left, memory_left = node.cpu_milli - need.cpu_milli, node.memory_mb - need.memory_mb
     inventory = inventory_of(node)
@@ -203,7 +199,7 @@ def least_cost(need: Need, node: Node, free: Sequence[int], tables: Tables) -> t
 def _choices(
     need: Need, node: Node, free: Sequence[int], waste: Sequence[float]
 ) -> list[tuple[float, tuple[int, ...]]]:
-    """The GPU choices worth a look: (waste added, numbers)."""
+    """The GPU choices worth evaluating, as (added waste, indexes)."""
     gpus, wanted = node.gpus, need.share
     if need.gpus > 1:
         taken = closest(node, free, need.gpus)
@@ -230,7 +226,7 @@ def _without(inventory: Inventory, node: Node, taken: Sequence[int], share: int)
 
 
 def survey(demand: Demand, nodes: Iterable[Node]) -> Tables:
-    """The tables for this demand and these nodes. Some 10 ms at a thousand nodes: renew them every hundred arrivals."""
+    """Computes the tables. This takes about 10 ms for a thousand nodes, so it is done every hundred arrivals."""
     wants = [(need, count) for need, count in demand.counts.items() if need.gpus]
     if not wants:
         return Tables()
@@ -239,10 +235,10 @@ def survey(demand: Demand, nodes: Iterable[Node]) -> Tables:
 
 
 def _waste(wants: Sequence[tuple[Need, int]]) -> list[float]:
-    """For each free share of a GPU, how much of it is expected to stay unused, in GPUs.
+    """The expected unused part of a GPU for each free share, in GPUs.
 
-    waste(g) = q g + (1 - q) E[waste(g - s)] over the sizes s <= g of the demand, and q = (1 - P[s <= g]) ^ CHANCES is
-    the chance that none of the next so many arrivals fits.
+    waste(g) = q g + (1 - q) E[waste(g - s)] over the sizes s <= g of the demand, where q = (1 - P[s <= g]) ^ CHANCES is
+    the probability that none of the next CHANCES arrivals fits.
     """
     sizes: dict[int, int] = {}
     for need, count in wants:
@@ -287,7 +283,7 @@ def _profiles(wants: Sequence[tuple[Need, int]]) -> tuple[Profile, ...]:
 def _classes(
     wants: Sequence[tuple[Need, int]], states: Sequence[tuple[int, int, Inventory]]
 ) -> tuple[DemandClass, ...]:
-    """The classes and their prices, arrivals / room^2, so scaled that the room of all is worth SCARCITY a free GPU."""
+    """The classes and their prices (arrivals / room^2), scaled so that all room is worth SCARCITY per free GPU."""
     kinds = {entry[0] for _, _, inventory in states for entry in inventory}
     groups: dict[tuple[frozenset[GpuKind], int], list[tuple[Need, int]]] = {}
     for need, count in wants:
@@ -321,17 +317,16 @@ class RoomScoring:
         self._new_arrivals = 0  # arrivals since the tables were made
 
     def arrived(self, need: Need, times: int = 1) -> None:
-        """So many jobs of this need have arrived."""
+        """Records the arrival of `times` jobs."""
         self.demand.record(need, times)
         self._new_arrivals += times
 
     def due(self) -> bool:
-        """Whether enough has come in for new tables. The first ones follow each other faster: little is known yet."""
+        """Whether enough jobs have arrived to recompute the tables. This happens more often at first."""
         return self._new_arrivals >= SURVEY_EVERY or self._new_arrivals > self.demand.total // 4
 
     def renew(self, nodes: Iterable[Node], waiting: Iterable[tuple[Need, int]] = ()) -> None:
-        """New tables for the demand, with what is `waiting`, and the nodes as they are now. Costs of an older `epoch`
-        are out of date."""
+        """Recomputes the tables from the demand, the `waiting` jobs and the nodes, and starts a new `epoch`."""
         demand = Demand()
         demand.counts = dict(self.demand.counts)
         for need, jobs in waiting:
@@ -340,6 +335,6 @@ class RoomScoring:
         self.epoch += 1
 
     def cost(self, need: Need, node: Node, free: Sequence[int]) -> tuple[float, tuple[int, ...]]:
-        """See `least_cost`. Between equals the node with less CPU left, so that large rooms stay large."""
+        """See `least_cost`. Ties go to the node with less free CPU, which keeps large gaps intact."""
         cost, gpus = least_cost(need, node, free, self.tables)
         return cost + TIGHT * node.cpu_milli, gpus

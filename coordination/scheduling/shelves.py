@@ -1,13 +1,12 @@
-"""Pending lanes in order, and how to find the next one that could use free capacity. Pure.
+"""An index of pending lanes, for finding the next lane that could use free capacity. Pure.
 
-People's jobs often differ a little from each other, so there may be as many lanes as jobs, and capacity that falls free
-must not cost a look at each of them. Lanes of one group and kind that ask for about as much (each amount within a
-factor of two) stand on one *shelf*, in the order of their first jobs: the higher priority, then first come first
-served. A shelf is cut into blocks, and of each block the least amount of each thing that its lanes ask for is known. If
-there is less than that, no lane of the block fits: so nearly all lanes are passed over by the hundred.
+Jobs often differ slightly, so there may be as many lanes as jobs, and freed capacity must not cost a scan of them all.
+Lanes of one group and kind with similar requests (each amount within a factor of two) share a *shelf*, sorted by the
+priority and age of their first jobs. A shelf is divided into blocks, and each block records the minimum request for
+each resource. If less than that is free, the whole block is skipped.
 
-A lane that is passed over certainly fits nowhere; one that is found may still not fit.
-`coordination.scheduling.planner` knows how much is free (as `Ask`s), and decides.
+A skipped lane certainly fits nowhere, but a returned lane may not fit either. `planner` supplies the free capacity (as
+`Ask` limits) and makes the decision.
 """
 
 from __future__ import annotations
@@ -24,12 +23,12 @@ from coordination.jobs.lane import Head
 from coordination.scheduling.fit import MAX_KNOWN_NEEDS, Need
 
 BLOCK = 128  # lanes, at most
-MANY = 256  # shelves; beyond that, shelves differ by group and kind only, as each one costs a look itself
-ALL = 1 << 62  # more than any job asks for, of anything
+MANY = 256  # with more shelves than this, new ones differ by group and kind only, because each shelf costs a lookup
+ALL = 1 << 62  # larger than any request
 
 
 class Ask(NamedTuple):
-    """The amounts that the first job of a lane asks for; or the most that a job may ask for to fit somewhere."""
+    """The amounts that a lane's first job requests, or an upper limit on such a request."""
 
     cpu_milli: int = ALL
     memory_mb: int = ALL
@@ -54,15 +53,14 @@ class Ask(NamedTuple):
         )
 
 
-# Entries are ordered as the lanes have their turns: minus the priority, the number of the first job; then the lane, and
-# what it asks for.
+# (negated priority, number of the first job, lane, request). Entries sort in scheduling order.
 Entry = tuple[int, int, int, Ask]
 Place = tuple[int, int]  # in that order
 START: Place = (-ALL, 0)
 
 
-# The fields of `Need` that a family leaves out: amounts, which `Ask` holds, and hints and preferences, which exclude no
-# node for certain. Every other field is copied unchanged.
+# The fields of `Need` that a family omits: the amounts, which `Ask` holds, and the hints and preferences, which never
+# rule out a node. Every other field is copied unchanged.
 _NOT_OF_FAMILY = frozenset(
     {"cpu_milli", "memory_mb", "disk_mb", "gpus", "share", "gpu_memory_mb", "nodes"}
     | {"avoid", "gpu_memory_above_mb", "prefer", "files", "shape"}
@@ -72,8 +70,7 @@ _family_values = attrgetter(*_OF_FAMILY)
 
 
 def family_of(need: Need) -> Need:
-    """The need without its amounts and hints: which nodes and GPUs may serve it. Returns the same object for equal
-    ones."""
+    """The need without its amounts and hints, which leaves the constraints on nodes and GPUs. Interned."""
     gpus = min(need.gpus, 2)  # one or several: several must be visible to one process, see `Gpu.alone`
     return _family(gpus, _family_values(need))
 
@@ -87,14 +84,13 @@ ANYTHING, NOTHING = Need(gpus=1), Need()  # needs that every node with GPUs serv
 
 
 def ask_of(need: Need, bound_ms: int, head: Head) -> Ask:
-    """What a lane's first job asks for."""
     share, gpu_memory = (need.share, need.gpu_memory_mb) if need.gpus else (0, 0)
     amounts = (need.cpu_milli, need.memory_mb, need.disk_mb, need.gpus, share, gpu_memory)
     return Ask(*amounts, bound_ms or ALL, -head.priority)
 
 
 class Shelf:
-    """See the module's docstring. `group` is None for all groups without any use: they are equals."""
+    """A sorted list of similar lanes. `group` is None for the shelves that all groups without usage share."""
 
     __slots__ = ("_blocks", "_least", "family", "group", "key", "kind")
 
@@ -136,8 +132,7 @@ class Shelf:
             del self._blocks[at], self._least[at]
 
     def move(self, old: Entry, new: Entry) -> bool:
-        """Puts an entry that asks for the same in the place of one that came before it, if no other stands between
-        them."""
+        """Replaces an entry in place by a later one with the same request, unless that would break the order."""
         at = bisect_left(self._blocks, old, key=_last)
         block = self._blocks[at]
         n = bisect_left(block, old)
@@ -148,8 +143,8 @@ class Shelf:
         return True
 
     def following(self, after: Place, limits: Sequence[Ask], count: Callable[[int], None]) -> Entry | None:
-        """The first lane behind this place that stays within one of these limits. `count` receives how many blocks and
-        lanes were looked at."""
+        """The first lane after `after` that is within one of the limits. `count` receives the number of blocks and
+        lanes examined."""
         if not limits:
             return None
         blocks = self._blocks
@@ -191,16 +186,16 @@ def _least_of(asks: Sequence[Ask]) -> Ask:
 
 
 class Shelves:
-    """All lanes that have a job to place. A group that has had any use has shelves of its own."""
+    """All lanes that have a job to place. Each group with any usage has its own shelves."""
 
     def __init__(self) -> None:
         self.of: dict[str | None, dict[Hashable, Shelf]] = {}  # by group; None: those without any use
-        # Lane -> its shelf, its place there, its group, its need and the longest that its jobs may take.
+        # lane -> (shelf, entry, group, need, time limit)
         self._where: dict[int, tuple[Shelf, Entry, str, Need, int]] = {}
         self._many = 0
         self._new: dict[str, set[int]] = {}  # lanes of groups without any use
         self.kinds: Counter[str] = Counter()
-        self.looked = 0  # at blocks and lanes, in all
+        self.looked = 0  # total number of blocks and lanes examined
 
     def __iter__(self) -> Iterator[Shelf]:
         return (shelf for mine in self.of.values() for shelf in mine.values())
@@ -209,7 +204,7 @@ class Shelves:
         return len(self._where)
 
     def put(self, number: int, head: Head, need: Need, bound_ms: int, group: str, kind: str, *, had: bool) -> Shelf:
-        """Puts the lane where its first job belongs. `had`: its group has had any use."""
+        """Inserts or repositions a lane. `had` is whether its group has any usage."""
         known = self._where.get(number)
         if known is not None:
             its, entry, *same = known
@@ -241,7 +236,7 @@ class Shelves:
         return shelf
 
     def drop(self, number: int) -> None:
-        """The lane has no job to place any more, or another one."""
+        """Removes a lane."""
         known = self._where.pop(number, None)
         if known is None:
             return
@@ -262,12 +257,10 @@ class Shelves:
             del self.kinds[shelf.kind]
 
     def lanes_without_use(self, group: str) -> list[int]:
-        """The lanes of this group that stand among those of groups without any use. Once it has some, they must be put
-        again."""
+        """The group's lanes on the shared shelves. They must be `put` again once the group has any usage."""
         return sorted(self._new.get(group, ()))
 
     def has(self, shelf: Shelf, number: int) -> bool:
-        """Whether the lane stands on this shelf."""
         return self._where[number][0] is shelf
 
     def fits(self, number: int, limits: Sequence[Ask]) -> bool:

@@ -118,7 +118,7 @@ def test_page_keeps_working_while_nodes_die_one_after_another(watch: Watch, thre
     assert sorted(leaderless.get_by_role("link").all_text_contents()) == gone, "only those may have a leader"
     expect(page.locator("body.old")).to_have_count(1)
     expect(mine).to_contain_text("drained")
-    expect(page.locator(".summary .health")).to_contain_text("no leader answers; this was")
+    expect(page.locator(".summary .health")).to_contain_text("no leader is reachable; this data is")
     watched.go(f"#/jobs/{job}")
     expect(page.locator(".note").first).to_contain_text("This is a copy ")
     expect(page.locator("h1")).to_have_text("known before")

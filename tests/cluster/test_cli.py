@@ -161,7 +161,7 @@ def test_without_a_majority_reads_are_stale_and_writes_are_rejected(three: Clust
         rows = {line.split()[0]: line for line in told.splitlines()}
         assert not any(" alive " in rows[node.node_id] for node in others), "known from its journal, but not alive"
         assert "queue (a copy of unknown age): " in told
-        assert "the queue is unhealthy: no leader answers" in told
+        assert "the queue is unhealthy: no leader is reachable" in told
     finally:
         for node in others:
             node.thaw()

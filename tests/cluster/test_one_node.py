@@ -222,7 +222,7 @@ def test_node_is_cordoned_when_its_failed_jobs_succeed_elsewhere(
     alert = wait_until(found_out)
     assert alert["severity"] == "critical" and "once that is fixed: p2pctl uncordon n1" in alert["message"]
     shown = running_node.request("GET", "/nodes")[1]["nodes"]["n1"]
-    assert shown["cordoned"] and "everything failed on it in a row that succeeds on others" in shown["mark_reason"]
+    assert shown["cordoned"] and "several jobs in a row failed on it and succeed on other nodes" in shown["mark_reason"]
     waits = running_node.submit(**sh("true", requires=here))
     wait_until(lambda: "waits for node n1, which is cordoned" in running_node.job(waits).get("why_pending", ""))
     assert running_node.request("POST", "/nodes/n1/uncordon")[0] == 200

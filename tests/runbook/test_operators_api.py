@@ -136,7 +136,7 @@ def test_health_has_a_verdict_a_message_and_every_metric(used: NodeProcess) -> N
     health = get_work_queue().health_check()
     assert (health.is_healthy, health.message) == (True, "healthy")
     assert {"queue_depth", "stuck_jobs", "failure_rate", "time_since_completion"} <= set(health.details)
-    with pytest.raises(AttributeError, match="there is no 'nonsense' here; there is: details, is_healthy, message"):
+    with pytest.raises(AttributeError, match="no field 'nonsense'; the fields are: details, is_healthy, message"):
         _ = health.nonsense
 
 

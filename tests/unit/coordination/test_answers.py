@@ -24,7 +24,7 @@ def test_answer_is_plain_json() -> None:
 
 
 def test_missing_attribute_error_lists_the_existing_ones() -> None:
-    with pytest.raises(AttributeError, match="no 'healthy' here; there is: details, is_healthy, message"):
+    with pytest.raises(AttributeError, match="no field 'healthy'; the fields are: details, is_healthy, message"):
         _ = Answer(BODY).healthy
 
 

@@ -73,7 +73,7 @@ def test_verdict_as_json() -> None:
     figures = QueueFigures(**{**CALM, "completed_hour": 1, "failed_hour": 2, "stuck": 11, "pending": 3})
     body = judge(figures, HealthSettings()).as_json(figures)
     assert body["is_healthy"] is False
-    assert body["message"] == "11 jobs without a sign of life, more than 10: p2pctl stuck"
+    assert body["message"] == "11 jobs are inactive, more than 10: p2pctl stuck"
     details = body["details"]
     assert (details["queue_depth"], details["stuck_jobs"], details["failure_rate"]) == (3, 11, 0.6667)
 
@@ -129,7 +129,7 @@ def test_alerts_are_bounded_and_an_evicted_one_is_reported(book: AlertBook, told
     assert len(book.standing()) == AlertBook.MAX_STANDING
     (gone,) = [event.fields for event in told if event.type is E.ALERT_CLEARED]
     assert gone["alert"] == "a3", "the oldest of the least severe"
-    assert gone["message"] == "not kept, for there are more than 1000 alerts; it was: slow"
+    assert gone["message"] == "dropped, because more than 1000 alerts are active: slow"
 
 
 def test_escalating_an_alert_evicts_no_other(book: AlertBook) -> None:
@@ -346,7 +346,10 @@ def test_emit_alert_escapes_and_truncates_the_message(monkeypatch: pytest.Monkey
 
 @pytest.mark.parametrize(
     ("age", "said"),
-    [(5.1, "no leader answers; this was 5 s ago"), (None, "no leader answers; how the queue is, is not known")],
+    [
+        (5.1, "no leader is reachable; this data is 5 s old"),
+        (None, "no leader is reachable; the state of the queue is unknown"),
+    ],
 )
 def test_stale_copy_is_never_reported_as_healthy(age: float | None, said: str) -> None:
     well = judge(QueueFigures(**CALM), HealthSettings()).as_json(QueueFigures(**CALM))
@@ -364,5 +367,5 @@ def test_fresh_copy_is_trusted_and_a_stale_one_keeps_its_breaches() -> None:
         "message": "9 jobs stuck",
         "details": {**well["details"], "breaches": {"stuck": "9"}},
     }
-    assert from_a_copy(ill, 60.0)["message"] == "no leader answers; this was 60 s ago: 9 jobs stuck"
+    assert from_a_copy(ill, 60.0)["message"] == "no leader is reachable; this data is 60 s old: 9 jobs stuck"
     assert set(from_a_copy(ill, 60.0)["details"]["breaches"]) == {"no_leader", "stuck"}

@@ -114,8 +114,8 @@ async def test_daemon_that_dies_is_started_again(bench: Bench) -> None:
 @pytest.mark.parametrize(
     ("death", "error"),
     [
-        (None, "it ended without being asked to"),
-        (asyncio.CancelledError(), "something it waited for was cancelled"),
+        (None, "exited unexpectedly"),
+        (asyncio.CancelledError(), "a task that it awaited was cancelled"),
         (RuntimeError("x"), "RuntimeError: x"),
         (ExceptionGroup("in a TaskGroup", [ExceptionGroup("", [OSError("disk")])]), "OSError: disk"),
     ],

@@ -58,8 +58,8 @@ def test_job_alerts_include_the_command_to_run() -> None:
     )
     waits = {"why": why, "jobs": 2, "next": "j1"}
     assert work_alerts([waits], [], workers=3) == {
-        "fits_nowhere": "2 jobs fit on no node: j1 needs 2 TB of memory; the largest node has 16000 MB on n1. Add one "
-        "that it fits, or ask for less: p2pctl cancel j1"
+        "fits_nowhere": "2 jobs fit on no node: j1 needs 2 TB of memory; the largest node has 16000 MB on n1. Add a "
+        "suitable node, or cancel it and request less: p2pctl cancel j1"
     }
     assert set(work_alerts([{**waits, "why": "no worker has asked for work yet"}], [], workers=0)) == {"no_worker"}
     assert work_alerts([{**waits, "why": "waits for room"}], [], workers=3) == {}
@@ -67,5 +67,6 @@ def test_job_alerts_include_the_command_to_run() -> None:
         job="j2", attempt=1, worker="n1", kind="k", timeout_ms=0, claimed_ms=0, started_ms=0, renewed_at=0, alive_at=0
     )
     assert work_alerts([], [Verdict(lease, "no_sign_of_life", "no output for 3 h")], workers=3) == {
-        "silent_jobs": "job j2 on n1 does nothing: no output for 3 h. Look with p2pctl why j2; end it: p2pctl cancel j2"
+        "silent_jobs": "job j2 on n1 is inactive: no output for 3 h. Look with p2pctl why j2; "
+        "to stop it: p2pctl cancel j2"
     }

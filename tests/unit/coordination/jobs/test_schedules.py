@@ -316,7 +316,7 @@ async def test_invalid_schedule_in_jobs_yaml_does_not_block_the_others(
     desk.clock.now = FIRST
     await loop.run_once()
     assert (loop.errors, loop.stats) == (0, {"jobs_submitted": 1})
-    assert "schedule a of jobs.yaml is left out" in caplog.text
+    assert "schedule a of jobs.yaml is skipped" in caplog.text
 
 
 def test_schedules_are_loaded_from_jobs_yaml(tmp_path: Path) -> None:

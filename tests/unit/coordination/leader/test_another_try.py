@@ -69,7 +69,10 @@ async def test_job_missing_a_node_resource_is_tried_once_on_each_node(
         assert (record["state"], record["reason"]) == ("pending", f"retry: {lacks}")
     record = await fail(leader, "a", "n3", **how)
     assert (record["state"], record["reason"], record["failed_attempts"]) == ("failed", lacks, 3)
-    assert record["error"] == f"{how['error']} (not tried again: it failed so on every node that it fits: n1, n2, n3)"
+    assert (
+        record["error"]
+        == f"{how['error']} (not tried again: it failed in the same way on every node that it fits: n1, n2, n3)"
+    )
 
 
 async def test_a_setup_that_fails_is_tried_once_more_elsewhere(leader: LeaderWithWorkers) -> None:
@@ -79,7 +82,7 @@ async def test_a_setup_that_fails_is_tried_once_more_elsewhere(leader: LeaderWit
     assert (record["state"], record["reason"]) == ("pending", f"retry: {lacks}")
     record = await fail(leader, "a", "n3", **how)
     assert (record["state"], record["reason"]) == ("failed", lacks)
-    assert record["error"] == f"{how['error']} (not tried again: it failed so on two nodes: n1, n3)"
+    assert record["error"] == f"{how['error']} (not tried again: it failed in the same way on two nodes: n1, n3)"
 
 
 async def test_job_fails_if_no_other_node_fits(leader: LeaderWithWorkers) -> None:
@@ -114,9 +117,7 @@ async def test_job_is_retried_until_a_new_leader_knows_all_workers(tmp_path: Pat
 async def test_job_killed_for_its_memory_limit_is_not_retried(leader: LeaderWithWorkers) -> None:
     record = await fail(leader, "a", "n1", error=LIMIT, exit_code=-9, cause="memory_limit")
     assert (record["state"], record["reason"]) == ("failed", "memory_limit")
-    assert (
-        record["error"] == f"{LIMIT} (not tried again: any node would hold it to the same limit: ask for more memory)"
-    )
+    assert record["error"] == f"{LIMIT} (not tried again: the same limit would apply on any node: request more memory)"
 
 
 async def test_memory_limit_kill_is_retried_if_the_checkpoint_advanced(leader: LeaderWithWorkers) -> None:

@@ -15,7 +15,7 @@ from tests.unit.coordination.drive import T0
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 
 AGAIN = datetime.fromtimestamp((T0 + FIRST_PAUSE_MS) / 1000, UTC).strftime("%Y-%m-%d %H:%M UTC")
-WHY = f"everything failed on it in a row that succeeds on others, mostly with: boom; it gets work again at {AGAIN}"
+WHY = f"several jobs in a row failed on it and succeed on other nodes, mostly with: boom; it gets work again at {AGAIN}"
 
 
 @pytest.fixture

@@ -173,7 +173,7 @@ async def test_submission_with_an_unknown_outcome_is_retried_idempotently(
 
     monkeypatch.setattr(site.dispatcher, "submit", without_an_answer)
     assert await site.keeper.turn() == 0
-    assert site.keeper.paused == ["loop x cannot go on: no answer in time"]
+    assert site.keeper.paused == ["loop x cannot continue: no answer in time"]
     monkeypatch.setattr(site.dispatcher, "submit", submit)
     site.run_one()
     monkeypatch.setattr(site.reader, "last_of_loop", lambda group: None)
@@ -212,18 +212,18 @@ async def test_new_leader_waits_for_file_reports(site: Site) -> None:
     site.roots.clear()
     await site.lead()
     assert await site.keeper.turn(force=True) == 0
-    assert site.keeper.why["loops/x"].startswith("waits: no node has told this leader yet")
+    assert site.keeper.why["loops/x"].startswith("waits: no node has reported the outputs of job")
     assert (site.keeper.paused, site.versions) == ([], [])
     site.clock.advance(round(REPORTED_SECONDS * 1000))
     assert await site.keeper.turn() == 0
-    assert "no node has what job" in site.keeper.paused[0]
+    assert "no node has the outputs of job" in site.keeper.paused[0]
     assert await site.keeper.turn(force=True) == 2
 
 
 async def test_loop_waits_until_every_voter_supports_files(site: Site) -> None:
     site.dispatcher.level = lambda: c.FILES - 1
     assert await site.keeper.turn() == 0
-    assert site.keeper.why["loops/x"].startswith("waits: a voter of an earlier version")
+    assert site.keeper.why["loops/x"].startswith("waits: a voter runs an earlier version")
 
 
 # -- failures ----------------------------------------------------------------------------------------------------------
@@ -299,7 +299,7 @@ async def test_last_job_without_outputs_pauses_the_loop(site: Site) -> None:
     await site.keeper.turn()
     site.run_all(leaves=False)
     assert await site.keeper.turn() == 0
-    assert "has left nothing in $P2P_OUTPUT_DIR" in site.keeper.paused[0]
+    assert "wrote nothing to $P2P_OUTPUT_DIR" in site.keeper.paused[0]
 
 
 async def test_a_loop_that_cannot_be_submitted_stops_no_other(site: Site) -> None:
@@ -307,7 +307,7 @@ async def test_a_loop_that_cannot_be_submitted_stops_no_other(site: Site) -> Non
     await site.lead()
     assert await site.keeper.turn() == 2
     (told,) = site.keeper.paused
-    assert told.startswith("loop a cannot go on: jobs[0].kind: there is no kind 'unheard-of'")
+    assert told.startswith("loop a cannot continue: jobs[0].kind: there is no kind 'unheard-of'")
 
 
 async def test_loop_that_is_behind_gets_more_weight(site: Site) -> None:

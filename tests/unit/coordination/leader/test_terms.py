@@ -108,7 +108,7 @@ async def test_parked_claims_are_rejected_when_the_term_ends(leader: LocalLeader
     leader.dispatcher.end_term()
     async with asyncio.timeout(HUNG):
         for task in waiting:
-            with pytest.raises(Refused, match="does not lead"):
+            with pytest.raises(Refused, match="is not the leader"):
                 await task
 
 

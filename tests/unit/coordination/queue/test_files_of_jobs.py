@@ -259,7 +259,7 @@ async def test_checkpoint_files_are_rejected_until_every_voter_supports_them(tmp
     await office.dispatcher.begin_term()
     office.give("a", "w")
     office.dispatcher.level = lambda: c.FILES - 1
-    with pytest.raises(Refused, match="earlier build"):
+    with pytest.raises(Refused, match="earlier version"):
         await office.dispatcher.keep("w", (c.Began("a", 1, 5, saved=saved(A)),))
     office.dispatcher.level = lambda: c.FILES
     await office.dispatcher.keep("w", (c.Began("a", 1, 5, saved=saved(A)),))

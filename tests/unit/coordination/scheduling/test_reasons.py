@@ -33,11 +33,11 @@ def words(wanted: Need, *boxes: Node, idle: bool) -> str:
         ({"labels": {"zone": "us"}}, "needs label zone=us; n1 has zone=eu"),
         ({"labels": {"rack": "7"}}, "needs label rack=7; n1 has rack=(none)"),
         ({"not_labels": {"zone": "eu"}}, "must not have label zone=eu"),
-        ({"avoid": ["n1"]}, "keeps away from nodes where it failed"),
+        ({"avoid": ["n1"]}, "avoids nodes where it failed"),
         ({"gpus": 3}, "needs 3 GPUs; the most on one node is 2"),
         (
             {"gpus": 1, "gpu_model": "H100"},
-            "needs 1 GPU of model H100; the most on one node is 0; the models here are A100",
+            "needs 1 GPU of model H100; the most on one node is 0; the available models are A100",
         ),
         ({"gpu_model": "H100"}, ""),
         (
@@ -104,7 +104,7 @@ def test_mig_instances_are_never_assigned_together() -> None:
     divided = node("n1", gpu("MIG-1", alone=True), gpu("MIG-2", alone=True))
     assert divided.fitting(need(gpus=1)) == [0, 1]
     assert divided.admits(need(gpus=2)) is None
-    assert words(need(gpus=2), divided, idle=True) == "needs 2 GPUs; of those on n1 a process sees one (MIG)"
+    assert words(need(gpus=2), divided, idle=True) == "needs 2 GPUs; a process on n1 can use only one (MIG)"
 
 
 def test_reason_names_the_closest_node_and_counts_the_failing_ones() -> None:

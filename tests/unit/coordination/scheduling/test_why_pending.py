@@ -54,7 +54,7 @@ async def test_new_worker_is_not_reported_as_silent(leader: LeaderWithWorkers) -
     leader.hire("w")
     assert why(leader) == "no worker has asked for work yet", "the planner has not seen its capacity yet"
     await looked_round(leader)
-    assert why(leader).startswith("fits now; what goes first is placed first; first in line")
+    assert why(leader).startswith("fits now; jobs ahead of it are placed first; first in line")
 
 
 async def test_jobs_with_the_same_reason_are_grouped_under_the_oldest(leader: LeaderWithWorkers) -> None:
@@ -92,7 +92,7 @@ async def test_reason_mentions_cordoned_and_draining_nodes(leader: LeaderWithWor
 
 async def test_follower_cannot_give_a_reason(leader: LeaderWithWorkers) -> None:
     leader.dispatcher.end_term()
-    assert why(leader) == "placement is the leader's business; nobody is known to lead now"
+    assert why(leader) == "no leader is known, and only the leader places jobs"
 
 
 async def test_reason_mentions_a_gang_that_cannot_be_preempted(leader: LeaderWithWorkers) -> None:
@@ -108,8 +108,8 @@ async def test_reason_mentions_a_gang_that_cannot_be_preempted(leader: LeaderWit
     for worker in ("w", "v"):  # report the remaining capacity
         leader.dispatcher.update_capacity(WorkerCapacity(Offer(node=worker, cpus=0), Offer(node=worker, cpus=1), 8))
     await looked_round(leader)
-    assert "1 gang of lower priority runs, and gangs never make way" in why(leader, "urgent")
-    assert "gangs never make way" not in why(leader, "calm"), "the priority gap is too small"
+    assert "1 gang of lower priority runs, and gangs are never preempted" in why(leader, "urgent")
+    assert "gangs are never preempted" not in why(leader, "calm"), "the priority gap is too small"
 
 
 async def test_reason_mentions_a_job_that_is_spared_from_preemption(leader: LeaderWithWorkers) -> None:
@@ -124,9 +124,9 @@ async def test_reason_mentions_a_job_that_is_spared_from_preemption(leader: Lead
     await leader.dispatcher.begin_term()
     leader.dispatcher.update_capacity(WorkerCapacity(Offer(node="w", cpus=0), Offer(node="w", cpus=1), 8))
     await looked_round(leader)
-    words = "1 job of lower priority has made way 3 times or more, and is left alone for another 10 min"
+    words = "1 job of lower priority has been preempted 3 times or more, and is exempt for another 10 min"
     assert words in why(leader, "urgent")
-    assert "made way" not in why(leader, "calm"), "the priority gap is too small"
+    assert "been preempted" not in why(leader, "calm"), "the priority gap is too small"
 
 
 async def frozen_beside_a_small_node(leader: LeaderWithWorkers) -> None:

@@ -435,7 +435,7 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
             pending=(
                 PendingJob(id="j1", why="fits on none of 3 nodes, even when idle: needs 64 GPUs"),
                 PendingJob(id="j2", why="fits on none of 3 nodes, even when idle: needs 64 GPUs"),
-                PendingJob(id="j3", why="waits for room: needs 1 GPU, whole"),
+                PendingJob(id="j3", why="waits for resources: needs 1 GPU, whole"),
             )
         ),
         "pending",

@@ -35,10 +35,10 @@ def test_a_name_is_read_as_it_is_typed(text: str, read: tuple[str, int, bool]) -
         ("/home/me/x", "local path"),
         ("~/x", "local path"),
         ("../x", "local path"),
-        ("my data", "is no name for files"),
-        ("データ", "is no name for files"),
+        ("my data", "is not a valid name"),
+        ("データ", "is not a valid name"),
         ("data@new", "a version is a number"),
-        ("./", "is no name for files"),
+        ("./", "is not a valid name"),
     ],
 )
 def test_what_is_no_name_is_refused_with_the_cause(text: str, cause: str) -> None:
