@@ -111,7 +111,7 @@ def test_indexes_are_parsed_in_slurm_syntax(text: str, indexes: list[int], at_on
         ("1-9:2,2-10:2,9", "index 9 occurs twice"),
         ("10000000", "larger than the maximum index"),
         ("1-100001", "at most 100000 members per array, but this one has 100001"),
-        ("1-60000,100001-160000", "these are 120000"),
+        ("1-60000,100001-160000", "this one has 120000"),
         ("1-5%", "maximum number of concurrent members"),
         ("1-5%0", "maximum number of concurrent members"),
         ("1-5%x", "maximum number of concurrent members"),
