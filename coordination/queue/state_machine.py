@@ -279,7 +279,7 @@ class QueueState:
                 self._run(self._q["keep_place"], (self._index, self._term, self.now_ms, self._seq))
                 self._run("COMMIT")
         except BaseException as error:
-            if self._db.in_transaction:  # SQLite rolls back by itself on some errors
+            if self._db.in_transaction:  # SQLite rolls back automatically on some errors
                 self._run("ROLLBACK")
             if isinstance(error, OSError):
                 self._restore()

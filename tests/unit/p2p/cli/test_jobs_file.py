@@ -125,7 +125,7 @@ LAUGHS = "".join(f"a{n}: &a{n} [{', '.join([f'*a{n - 1}' if n else 'lol'] * 10)}
         ("command: [a]\ndefaults: 5", 2, "must start with x-"),
         ("command: [a]\n" + LAUGHS, 6, "by its anchors"),
         ("command: [a]\ndepends_on: #0", 2, 'so put "#0" in quotes'),
-        ("command: [a,\n  ~]", 2, '"~" and "null" are text in quotes only'),
+        ("command: [a,\n  ~]", 2, 'put "", "~" and "null" in quotes'),
         ("command: [a]\ntimeout_seconds: soon", 2, "must be a time such as"),
         ('{"command": ["a"]}\n{"command": ["b"\n{"command": ["c"]}', 2, "is not JSON"),
         ("command: [é]".encode("cp1252"), 1, "save it as UTF-8"),
