@@ -1,18 +1,13 @@
-"""TLS for a fleet: the cluster's own CA on this machine, and a certificate for each node. Decides when one is due.
+"""TLS for a fleet: the cluster's CA on this machine, and the issue and renewal of node certificates.
 
-    tls_dir/ca.key      0600; made once, and goes nowhere
-    tls_dir/ca.pem      whom nodes trust: the CA first, others behind it while one follows another (docs/how-to/tls.md)
-    DIR/config/ca.pem   the same, on every host
-    DIR/config/node.pem the node's key and certificate, on its host alone, 0600
+    tls_dir/ca.key        0600; created once and never uploaded
+    tls_dir/ca.pem        trusted CAs; the issuing CA comes first (see docs/how-to/tls.md for rotation)
+    DIR/config/ca.pem     a copy on every host
+    DIR/config/node.pem   the node's key and certificate, only on its host, 0600
 
-A node's key is made here, in memory, and goes to its host as the token does. If the host made it, the key would never
-travel, but that would not be safer: whoever can read it here can also read ``ca.key``, and so make a certificate for
-any node. And every host would need a program that makes keys. A renewal makes a new key. Nothing about it is stored
-here; the host is asked which certificate it has.
-
-Key and certificate are one file, so that a renewal is one rename: a node that reads the file at any moment finds a key
-and a certificate that belong together. Nodes read it again every ten seconds (`p2p.loops.tls_watch`), so no renewal
-needs a restart.
+Each node key is generated in memory here and uploaded like the token. Generating it on the host would be no safer,
+since anyone who can read it here can also read ``ca.key``. The key and certificate share a file, so renewal is one
+atomic rename. Nodes reload the file every ten seconds (`p2p.loops.tls_watch`) and need no restart.
 """
 
 from __future__ import annotations
@@ -33,16 +28,15 @@ from p2p.errors import Usage
 
 DAY = datetime.timedelta(days=1)
 CA_VALID = 3650 * DAY
-VALID = 730 * DAY  # certificates are renewed only by an order, and some clusters get none for a year
-RENEW = 30 * DAY  # a node raises `tls_expires` 14 days before the end
+VALID = 730 * DAY  # only fleet commands renew certificates, and a cluster may see none for a year
+RENEW = 30 * DAY  # nodes raise `tls_expires` 14 days before expiry
 
 Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Authority:
-    """The cluster's CA. `ca` is ``ca.pem`` as hosts get it. `key` is None if ``ca.key`` is kept elsewhere; then nothing
-    can be issued."""
+    """The cluster's CA. `ca` is the content of ``ca.pem``. `key` is None if ``ca.key`` is stored elsewhere."""
 
     folder: Path
     ca: bytes
@@ -50,32 +44,32 @@ class Authority:
     key: Key | None = field(repr=False)
 
     def why_due(self, pem: str | None, names: frozenset[str]) -> str | None:
-        """Why a node with this certificate needs another one. None if it does not."""
+        """Returns the reason to renew this certificate, or None."""
         if pem is None:
             return "it has none"
         try:
             current = x509.load_pem_x509_certificate(pem.encode())
             current_names = _names_in(current)
         except (ValueError, x509.ExtensionNotFound):
-            return "it has none that can be read"
+            return "the current one is unreadable"
         if not _is_issued_by(current, self.certificate):
-            return "its own is of another CA"
+            return "the current one is from another CA"
         if current_names != names:
             return f"its names are {', '.join(sorted(names))} now"
         ends, last = current.not_valid_after_utc, self.certificate.not_valid_after_utc
-        if ends - _now() < RENEW and (ends < last or last <= _now()):  # one that ends with its CA cannot end later
-            return f"its own ends on {ends:%Y-%m-%d}"
+        if ends - _now() < RENEW and (ends < last or last <= _now()):  # cannot outlive the CA
+            return f"the current one expires on {ends:%Y-%m-%d}"
         return None
 
     def check(self) -> None:
         """Raises Usage if nothing can be issued now."""
         if self.key is None:
             raise Usage(
-                f"{self.folder}/ca.key is not there, and certificates are to be made",
-                "bring it there for this order: the key of the first CA in ca.pem",
+                f"{self.folder}/ca.key is missing, and is needed to issue certificates",
+                "put the key of the first CA in ca.pem there for this command",
             )
         if self.certificate.not_valid_after_utc <= _now():
-            raise Usage(f"{self.folder}/ca.pem: this CA has ended", "give the cluster another one: docs/how-to/tls.md")
+            raise Usage(f"{self.folder}/ca.pem: this CA has expired", "rotate the CA: docs/how-to/tls.md")
 
     def issue(self, node_id: str, names: frozenset[str], *, valid: datetime.timedelta = VALID) -> bytes:
         """The content of ``node.pem``: a new key and its certificate, for both TLS server and client. Raises Usage."""
@@ -116,7 +110,7 @@ def names_of(plan: HostPlan) -> frozenset[str]:
 
 
 def authority_of(inventory: Inventory) -> Authority | None:
-    """The CA of an inventory with ``tls: true``, made if there is none. Blocks. Raises Usage."""
+    """Loads or creates the CA of an inventory with ``tls: true``. Blocks. Raises Usage."""
     if not inventory.tls:
         return None
     folder = inventory.tls_dir
@@ -126,8 +120,7 @@ def authority_of(inventory: Inventory) -> Authority | None:
             folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             if not key_file.exists():
                 make_once(key_file, _pem_of(ec.generate_private_key(ec.SECP256R1())))
-            # The key alone determines the CA, its name included. So the certificate may be lost and made again, or be
-            # made by two orders at once.
+            # The key determines the CA and its name, so the certificate can safely be recreated, even concurrently.
             make_once(ca_file, _self_signed(_read_key(key_file)), mode=0o644)
         key = _read_key(key_file) if key_file.exists() else None
         ca = ca_file.read_bytes()
@@ -140,7 +133,7 @@ def authority_of(inventory: Inventory) -> Authority | None:
     if key is not None and key.public_key() != first.public_key():
         raise Usage(
             f"tls_dir: {key_file} is not the key of the first certificate in {ca_file}",
-            "the CA that issues comes first; docs/how-to/tls.md says how one follows another",
+            "the issuing CA must come first; see docs/how-to/tls.md for rotation",
         )
     return Authority(folder=folder, ca=ca, certificate=first, key=key)
 
@@ -151,7 +144,7 @@ def _read_key(path: Path) -> Key:
     try:
         key = serialization.load_pem_private_key(path.read_bytes(), password=None)
     except TypeError:
-        raise Usage(f"tls_dir: {path} has a passphrase", "without one: openssl pkey -in … -out …") from None
+        raise Usage(f"tls_dir: {path} has a passphrase", "remove it: openssl pkey -in … -out …") from None
     except ValueError:
         raise Usage(f"tls_dir: {path}: there is no private key in it") from None
     if not isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
@@ -160,7 +153,7 @@ def _read_key(path: Path) -> Key:
 
 
 def _self_signed(key: Key) -> bytes:
-    """The CA's certificate. It also passes a check of all of RFC 5280, which Python does from 3.13 on."""
+    """Creates a CA certificate that passes the strict RFC 5280 checks of Python 3.13."""
     own = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
     name, now = _named(f"p2p cluster {own.digest.hex()[:8]}"), _now()
     builder = (
@@ -198,7 +191,7 @@ def _usage(*, signs_data: bool) -> x509.KeyUsage:
 
 
 def _issuer_key_id(issuer: x509.Certificate) -> x509.AuthorityKeyIdentifier:
-    """The key identifier that the CA's certificate contains: one made by hand may have computed it in another way."""
+    """Prefers the identifier in the CA's certificate, which another tool may have computed differently."""
     try:
         own = issuer.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
     except x509.ExtensionNotFound:

@@ -1,5 +1,4 @@
-"""The part of ``p2pctl fleet remove`` that protects data: waits until running nodes are safe to stop, and finds out
-what is lost with the others."""
+"""Data protection for ``p2pctl fleet remove``: drains running nodes, and reports files lost with stopped ones."""
 
 from __future__ import annotations
 
@@ -13,7 +12,7 @@ from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.rolling import POLL_SECONDS
 from p2p.errors import Failed
 
-REASON = "fleet remove"  # of a drain that `up` cancels
+REASON = "fleet remove"  # `up` cancels drains with this reason
 LONGEST_POLL_SECONDS = 10.0
 ELECTION_SECONDS = 30.0  # a leaving leader hands over, so requests may fail for a moment
 FORCE = "to remove it anyway, and risk that data: --force"
@@ -22,8 +21,10 @@ FORCE = "to remove it anyway, and risk that data: --force"
 async def hand_over(
     via: Host, nodes: Collection[str], say: Say, *, move_jobs: bool, seconds: float, force: bool
 ) -> list[str]:
-    """Drains these nodes for removal through `via`, which stays, and waits for at most `seconds`. Raises Failed if they
-    are not safe to stop then. With `force` it returns what remains instead."""
+    """Drains `nodes` for removal through `via`, a remaining host, and waits up to `seconds`.
+
+    Raises Failed if they are still unsafe to stop. With `force`, returns the reasons instead.
+    """
     if not nodes:
         return []
     body: JsonObject = {"reason": REASON, "remove": True} | ({"deadline_seconds": 0} if move_jobs else {})

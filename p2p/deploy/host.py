@@ -1,4 +1,4 @@
-"""One connected host: the files it should have, what it has, and orders to it. Decides what differs."""
+"""A connected host: the files it should have, how its state differs, and requests to its `onhost` program."""
 
 from __future__ import annotations
 
@@ -28,24 +28,22 @@ SLACK_SECONDS = 20.0
 
 _PROGRAM = onhost_archive.pack()
 _KEEPER = Path(__file__).with_name("respawn.py").read_bytes()
-# These orders change nothing, and a rolling restart gives them to every host again and again. One process on the host
-# answers them all.
+# A rolling restart polls these read-only operations, so one long-lived process per host serves them all.
 READ_ONLY = frozenset({"look", "pulse", "wait_ready", "log"})
 
-Say = Callable[[str, str], None]  # (host, what happens)
+Say = Callable[[str, str], None]  # (host, progress message)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Secrets:
-    """What hosts are given beside their settings. `authority` is None if nodes use no TLS, or certificates that fleet
-    does not make."""
+    """`authority` is None if nodes use no TLS, or use certificates that fleet does not manage."""
 
     token: str = field(repr=False)
     authority: Authority | None = None
 
 
 class Host:
-    """Made by `met`. Every method raises CliError, whose sentence names the host."""
+    """Created by `met`. Methods raise CliError with a message that names the host."""
 
     def __init__(self, plan: HostPlan, inventory: Inventory, remote: Remote, machine: Machine, say: Say) -> None:
         self.plan, self.machine, self.remote = plan, machine, remote
@@ -59,11 +57,11 @@ class Host:
 
     @classmethod
     async def met(cls, plan: HostPlan, inventory: Inventory, remote: Remote, say: Say) -> Host:
-        """Finds out first what machine this is."""
+        """Probes the machine and returns its Host."""
         machine = await machine_of(plan, remote)
         if plan.service == "systemd" and machine.systemd is None:
             raise Failed(
-                f"{plan.name}: `service: systemd`, but systemd does not run there", "leave it out, or say nohup"
+                f"{plan.name}: `service: systemd`, but systemd does not run there", "remove the key, or set it to nohup"
             )
         return cls(plan, inventory, remote, machine, say)
 
@@ -83,10 +81,11 @@ class Host:
         held: asyncio.Event | None = None,
         **arguments: Any,
     ) -> JsonObject:
-        """Has the program on the host (`p2p.deploy.onhost`) carry out `op`, and returns its result. `seconds` limits
-        how long it may take; an order that waits on the host has its own limit, `within`. One that `finishes` is
-        carried out to its end there even if this call is cancelled. `held` is set when the order ``hold`` has the
-        lock."""
+        """Runs `op` in `p2p.deploy.onhost` and returns its result.
+
+        The timeout is the larger of `seconds` and the operation's `within`. With `finishes`, the host completes the
+        operation even if this call is cancelled. `held` is set once ``hold`` has acquired the lock.
+        """
         if seconds is not None:
             seconds = max(seconds, arguments.get("within", 0.0)) + SLACK_SECONDS
         spec = {
@@ -102,7 +101,7 @@ class Host:
         responses: list[JsonObject] = []
 
         def on_line(text: str) -> bool:
-            """True once the response is there."""
+            """Returns True once the response has arrived."""
             try:
                 message = json.loads(text)
             except ValueError:
@@ -135,11 +134,10 @@ class Host:
             raise Failed(f"{self.name}: {responses[-1]['failed']}", responses[-1].get("hint", ""))
         errors = [line for line in done.err.splitlines() if line.strip()]
         reason = errors[-1][:300] if errors else "no reason was given"
-        raise Failed(f"{self.name}: {op} ended with {done.code}: {reason}")
+        raise Failed(f"{self.name}: {op} exited with code {done.code}: {reason}")
 
     async def _converse(self, command: str, line: bytes, on_line: Callable[[str], bool], seconds: float | None) -> Done:
-        """Like `Remote.run`, but gives the order to the process that answered the one before. That process may have
-        been killed since, or may have ended after a long silence; then another one is started."""
+        """Like `Remote.run`, but reuses the previous request's process if it is still alive."""
         async with self._conversation_lock:
             running = self._conversation
             if running is None or running.over or not await running.ask(line, on_line, seconds=seconds):
@@ -149,20 +147,18 @@ class Host:
             return Done(0, "", "")
 
     async def ask(self, method: str, path: str, body: Any = None, *, seconds: float = 30.0) -> JsonObject:
-        """The response of the host's node to an HTTP request. Raises Failed with the node's own sentence if its status
-        is not 2xx."""
+        """Sends an HTTP request to the host's node. Raises Failed with the node's message unless the status is 2xx."""
         response = await self.order("ask", method=method, path=path, body=body, within=seconds)
         if not 200 <= response["status"] < 300:
             detail = response["body"].get("detail") if isinstance(response["body"], dict) else None
             raise Failed(f"{self.name}: {detail or response['status']}", status=response["status"])
         return dict(response["body"])
 
-    # -- what should be there ----------------------------------------------------------------------------------------
+    # -- Desired state -------------------------------------------------------------------------------------------------
 
     @property
     def peers(self) -> str:
-        """The file of peers. It is apart from the settings because nodes read it only when they start: a host that is
-        added or removed is no reason to restart all the others."""
+        """The peer list, kept apart from the settings so that adding or removing a host restarts no other node."""
         return f"{self.dir}/config/peers"
 
     @property
@@ -171,7 +167,7 @@ class Host:
 
     @property
     def certificate(self) -> str:
-        """The file of the node's certificate and key. Not among `files`, because it is made only when it is due."""
+        """The path of the node's certificate and key. `files` omits it because it is generated only when due."""
         return f"{self.dir}/config/node.pem"
 
     def files(self, secrets: Secrets) -> dict[str, tuple[bytes, int]]:
@@ -205,9 +201,11 @@ class Host:
         return files
 
     async def look(self, secrets: Secrets | None = None) -> JsonObject:
-        """What is on the host (`p2p.deploy.onhost.inspection.look`). With the secrets, it is also compared with what
-        should be there: `differing` names the files that differ, `renew` says why the node needs another certificate,
-        and `other_token` and `other_ca` whether the host has a token or CA that is not this one."""
+        """Inspects the host (`p2p.deploy.onhost.inspection.look`).
+
+        With `secrets`, adds `differing` (outdated files), `renew` (the reason to renew the certificate), and
+        `other_token` and `other_ca` (whether the host has a different token or CA).
+        """
         token = f"{self.dir}/config/token"
         files = self.files(secrets) if secrets is not None else {token: (b"", 0o600)}
         look = await self.order("look", files=list(files))

@@ -1,9 +1,4 @@
-"""A pool of connections to the hosts of an order. It runs an action on all of them, a limited number at a time, and
-collects the results and the errors. It decides nothing else.
-
-An action that fails on one host does not stop the others: whoever gave the order wants to know everything that is
-wrong, not only the first of it. What follows from a failure is the order's decision.
-"""
+"""Runs an action on many hosts with limited concurrency. A failure on one host does not stop the others."""
 
 from __future__ import annotations
 
@@ -26,11 +21,11 @@ T = TypeVar("T")
 K = TypeVar("K")
 DEFAULT_PARALLEL = 16
 FIRST_HOST_SECONDS = 5.0
-THESE = "\0"  # stands in a hint for the names of hosts
+THESE = "\0"  # placeholder for host names in a hint
 
 
 class HostPool:
-    """The hosts of an order, connected for as long as it takes. ``async with``."""
+    """An async context manager that keeps the hosts of a command connected."""
 
     def __init__(
         self, plans: Iterable[HostPlan], inventory: Inventory, say: Say, *, parallel: int, accept_new: bool = False
@@ -53,20 +48,22 @@ class HostPool:
     async def _connect(self, plan: HostPlan) -> Host:
         remote = await self._stack.enter_async_context(Remote(plan, self.inventory, accept_new=self._accept_new))
         host = await Host.met(plan, self.inventory, remote, self.say)
-        host.say("")  # it is connected, and nothing is done to it yet
+        host.say("")  # connected and idle
         return host
 
     def all_present(self, what: str) -> None:
-        """Raises Failed with every reason, unless every host is connected."""
+        """Raises Failed with all connection errors, if there are any."""
         names = ",".join(sorted(self.absent))
         rest = f"or leave it out: --skip {names}; if it is gone permanently: p2pctl fleet remove {names}"
         raise_all(self.absent, f"{what}: nothing was changed on any host", rest if self.hosts else "")
 
     async def hold(self, order: str, *, rolls: bool) -> None:
-        """Locks the hosts for this order until the pool is left. Raises Failed if another order is under way. One host
-        is locked before the others, so that one of two orders given at once is carried out. For an order that `rolls`,
-        which restarts or stops nodes, this is always the same host, whichever were chosen: otherwise two orders could
-        each stop a node that the other one counts on."""
+        """Locks the hosts until the pool is closed. Raises Failed if another command holds a lock.
+
+        One host is locked first, so that one of two concurrent commands wins. A command that `rolls` (restarts or stops
+        nodes) always starts with the same host, even if it is not selected. Otherwise two commands could each stop a
+        node that the other relies on.
+        """
         by = f"{order}, by {getpass.getuser()} on {socket.gethostname()}"
         mark = secrets.token_hex(8)
 
@@ -90,12 +87,11 @@ class HostPool:
 
     @property
     def holds(self) -> bool:
-        """Whether the host that was locked first still is. The lock is lost when this machine sleeps for a minute or
-        the connection breaks, and another order may have begun since."""
+        """Whether the first lock is still held. It is lost if the connection breaks or is silent for a minute."""
         return self._first_hold is not None and not self._first_hold.done()
 
     async def _first_host(self) -> Host:
-        """The first host of the inventory that can be connected, chosen or not."""
+        """The first reachable host of the inventory, whether or not it is selected."""
         for plan in self.inventory.hosts:
             if plan.name in self.hosts:
                 return self.hosts[plan.name]
@@ -147,7 +143,7 @@ async def _cancel(task: asyncio.Task[Any]) -> None:
 
 
 def raise_all(errors: Mapping[str, CliError], what: str = "", hint: str = "") -> None:
-    """Raises one error for all of them, if there are any: a line for each host, each hint once, the highest code."""
+    """Combines any errors into one, with a line per host, deduplicated hints and the highest exit code."""
     if not errors:
         return
     errors = dict(sorted(errors.items()))

@@ -1,8 +1,7 @@
-"""The inventory, ``config/hosts.yaml``: the hosts of a fleet, and the settings that each of them gets.
+"""The inventory, ``config/hosts.yaml``: the hosts of a fleet and their settings.
 
-A mistake in it would reach every host at once, so it is checked before any of them is connected. Every key must be
-known, every value must have the right type, the settings must be valid for a node (`config.settings` checks them), and
-no two hosts may be the same node. An error names the file, the line, the field and the nearest right word.
+A mistake would affect every host, so the whole file, including node settings, is validated before connecting. Errors
+give the file, line and field, and suggest the closest valid word.
 """
 
 from __future__ import annotations
@@ -27,16 +26,16 @@ from p2p.errors import Usage
 from p2p.worker.resources import ResourcesFile
 
 DEFAULT_FILE = Path("config/hosts.yaml")
-NAMED_OF_MANY = 16  # peers that nodes get in a fleet of more than MAX_PEERS hosts; the first ones in the file
-PLACEHOLDER = "x" * 32  # stands for the token while the settings are checked
-# Settings that fleet itself decides, and the keys of the inventory that say them.
+NAMED_OF_MANY = 16  # the number of hosts listed as peers in a fleet of more than MAX_PEERS
+PLACEHOLDER = "x" * 32  # replaces the token during validation
+# Settings that fleet manages, and the inventory keys that control them.
 DECIDED_HERE = {
     "node_id": "node_id", "port": "p2p_port", "advertise": "advertise", "peers": "the list of hosts",
     "priority": "priority", "voter": "voter", "worker": "worker", "resources": "resources", "data_dir": "data_dir",
-    "log_dir": "dir", "auth_token_file": "token_file", "auth_token": "token_file", "adopt": "nothing of a fleet",
+    "log_dir": "dir", "auth_token_file": "token_file", "auth_token": "token_file", "adopt": "a manual start",
     "spot": "spot",
 }  # fmt: skip
-DECIDED_BY_TLS = dict.fromkeys(("tls_cert", "tls_key", "tls_ca"), "tls_dir, or leave `tls: true` out")
+DECIDED_BY_TLS = dict.fromkeys(("tls_cert", "tls_key", "tls_ca"), "tls_dir, or remove `tls: true`")
 _VARIABLE = re.compile(r"^[A-Za-z_][A-Za-z0-9_]*$")
 _FOLDER = re.compile(r"^(?!-)[A-Za-z0-9_./~+@-]+$")  # it becomes part of a systemd unit and a shell script
 
@@ -47,39 +46,38 @@ Port = Annotated[int, Field(ge=1, le=65_535)]
 
 
 class _Fields(BaseModel):
-    """The keys that one host may have. `defaults` has the same keys, for all hosts."""
+    """The keys of a host, and of `defaults`."""
 
     model_config = ConfigDict(extra="forbid", strict=True)
 
     address: str | None = Field(
-        None, min_length=1, description="what ssh dials, with a port if you like; default: the host's name here"
+        None, min_length=1, description="SSH address with optional port (default: the host's name)"
     )
-    port: Port | None = Field(None, description="ssh's; default: as in ~/.ssh/config, else 22")
-    user: str | None = Field(None, min_length=1, description="ssh's; default: as in ~/.ssh/config, else who you are")
-    key: str | None = Field(None, description="private key; default: the agent's, and ~/.ssh/id_*")
-    node_id: str | None = Field(None, description="default: the host's name here")
-    p2p_port: Port = Field(DEFAULT_PORT, description="the node's")
-    advertise: str | None = Field(None, description="what the other nodes dial, or none; default: address:p2p_port")
+    port: Port | None = Field(None, description="SSH port (default: from ~/.ssh/config, or 22)")
+    user: str | None = Field(None, min_length=1, description="SSH user (default: from ~/.ssh/config, or yours)")
+    key: str | None = Field(None, description="SSH private key (default: the agent's keys and ~/.ssh/id_*)")
+    node_id: str | None = Field(None, description="Node id (default: the host's name)")
+    p2p_port: Port = Field(DEFAULT_PORT, description="The node's port")
+    advertise: str | None = Field(None, description="Address for other nodes, or none (default: address:p2p_port)")
     priority: int | None = Field(None, ge=-1_000, le=1_000)
     voter: bool | None = None
     worker: bool | None = None
     spot: bool | None = Field(None, description="a short-lived machine; others are preferred for votes and files")
-    resources: dict[str, Any] = Field(default_factory=dict, description="instead of what is detected")
+    resources: dict[str, Any] = Field(default_factory=dict, description="Overrides for detected resources")
     labels: dict[str, str] = Field(default_factory=dict)
-    python: str | None = Field(None, description="default: the first Python 3.11 or newer on PATH")
-    reuse_packages: bool = Field(False, description="install nothing but this project: python has the rest already")
-    extras: list[str] = Field(default_factory=list, description="of the package: [examples]")
-    dir: str = Field("p2p-fleet", description="all that fleet puts on the host; relative to the home directory")
+    python: str | None = Field(None, description="Interpreter (default: the first Python 3.11+ on PATH)")
+    reuse_packages: bool = Field(False, description="Install only this project, using the packages of `python`")
+    extras: list[str] = Field(default_factory=list, description="Package extras, such as [examples]")
+    dir: str = Field("p2p-fleet", description="Installation directory, relative to the home directory")
     data_dir: str | None = Field(None, description="default: DIR/data/NODE_ID")
-    env: dict[str, str] = Field(default_factory=dict, description="of the node, and so of its jobs")
+    env: dict[str, str] = Field(default_factory=dict, description="Environment of the node and its jobs")
     service: Literal["auto", "systemd", "nohup"] = "auto"
-    unit: str = Field("p2p-orchestrator", pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]*$", description="the unit's name")
-    settings: dict[str, Any] = Field(default_factory=dict, description="of cluster.yaml, for this host only")
+    unit: str = Field("p2p-orchestrator", pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]*$", description="systemd unit name")
+    settings: dict[str, Any] = Field(default_factory=dict, description="cluster.yaml settings for this host")
 
     @field_validator("resources")
     @classmethod
     def _offered(cls, value: dict[str, Any]) -> dict[str, Any]:
-        """Checked in the way in which the host's node will read them."""
         return typed.fit(ResourcesFile, value).model_dump(mode="json", exclude_unset=True)
 
     @field_validator("key")
@@ -92,9 +90,9 @@ class _Fields(BaseModel):
     def _plain_folder(cls, value: str | None) -> str | None:
         value = _HOME.sub("~", value) if value is not None else None
         if value is not None and value.startswith("~") and value.partition("/")[0] != "~":
-            raise ValueError("~ is the home of the host's user; write another's out")
+            raise ValueError("~ is the home of the host's user; use a full path for another user's home")
         if value is not None and (not _FOLDER.fullmatch(value) or ".." in value.split("/")):
-            raise ValueError("a folder of letters, digits and . _ - + @ /, without '..'")
+            raise ValueError("use only letters, digits and . _ - + @ /, without '..'")
         return value
 
     @field_validator("node_id")
@@ -116,9 +114,9 @@ class _Fields(BaseModel):
     def _variables(cls, value: dict[str, str]) -> dict[str, str]:
         for name, text in value.items():
             if not _VARIABLE.fullmatch(name):
-                raise ValueError(f"{name!r} is no name of a variable")
+                raise ValueError(f"{name!r} is not a valid variable name")
             if name.startswith(("RINGRIFT_CLUSTER_AUTH", "P2P_")):
-                raise ValueError(f"{name} is said by fleet itself: token_file, node_id")
+                raise ValueError(f"{name} is set by fleet; use token_file or node_id")
             if "\n" in text or "\0" in text:
                 raise ValueError(f"{name} must be one line")
         return value
@@ -132,12 +130,12 @@ def _with_address(host: Any) -> Any:
 class _File(BaseModel):
     model_config = ConfigDict(extra="forbid", strict=True)
 
-    token_file: str = Field("token", description="beside this file; `up` makes it")
-    tls: bool = Field(False, description="a CA of this cluster's own, and a certificate for each node")
-    tls_dir: str = Field("tls", description="that CA, beside this file; `up` makes it")
+    token_file: str = Field("token", description="Token file, relative to the inventory; `up` creates it")
+    tls: bool = Field(False, description="Create a cluster CA and a certificate for each node")
+    tls_dir: str = Field("tls", description="CA directory, relative to the inventory; `up` creates it")
     known_hosts: str = Field("~/.ssh/known_hosts", validate_default=True)
     ssh_config: str | None = Field(None, description="default: ~/.ssh/config if there is one")
-    settings: dict[str, Any] = Field(default_factory=dict, description="of cluster.yaml, on every host")
+    settings: dict[str, Any] = Field(default_factory=dict, description="cluster.yaml settings for all hosts")
     defaults: _Fields = Field(default_factory=_Fields)
     hosts: dict[str, Annotated[_Fields, BeforeValidator(_with_address)]] = Field(min_length=1)
 
@@ -163,8 +161,6 @@ class HostPlan(_Fields):
 
 
 class Inventory(BaseModel):
-    """Made by `load`."""
-
     model_config = ConfigDict(frozen=True)
 
     path: Path
@@ -175,12 +171,11 @@ class Inventory(BaseModel):
     ssh_config: Path | None
     settings: dict[str, Any]
     hosts: tuple[HostPlan, ...]
-    lines: dict[str, int] = Field(default_factory=dict, description="where in the file each host begins")
+    lines: dict[str, int] = Field(default_factory=dict, description="Each host's first line in the file")
 
     @property
     def peers(self) -> list[str]:
-        """The addresses that every node gets. In a large fleet these are only some: a node can join through any live
-        member."""
+        """The peer addresses for every node. A large fleet lists only some, since any live member can admit a node."""
         found = [host.advertise for host in self.hosts if host.dialable]
         return found if len(found) <= MAX_PEERS else found[:NAMED_OF_MANY]
 
@@ -212,15 +207,14 @@ class Inventory(BaseModel):
         return build(self._complete(self._values(host)))
 
     def _values(self, host: HostPlan) -> dict[str, Any]:
-        """The settings that this inventory gives the host."""
         values = _merged(self.settings, host.settings)
         values |= {"node_id": host.node_id, "port": host.p2p_port, "advertise": host.advertise}
-        # Without peers a node founds a cluster at once. A node that has only itself as a peer would do the same.
+        # A single host needs no peers: it founds the cluster immediately.
         values["peers"] = self.peers if len(self.hosts) > 1 else []
         for key in ("priority", "voter", "worker", "spot"):
             if getattr(host, key) is not None:
                 values[key] = getattr(host, key)
-        # Rented hosts are for their owner's work. The games of config/jobs.yaml run only if somebody asks for them.
+        # Rented hosts run the jobs of config/jobs.yaml only if the owner enables the populator.
         populator = values.get("populator") or {}
         values["populator"] = {"enabled": False, **populator} if isinstance(populator, dict) else populator
         return values
@@ -233,13 +227,11 @@ class Inventory(BaseModel):
 
 
 def load(path: Path) -> Inventory:
-    """Raises Usage, whose sentence names the line."""
+    """Reads and validates an inventory. Raises Usage with the line number."""
     try:
         file, document = typed.read(path, _File)
     except FileNotFoundError:
-        raise Usage(
-            f"there is no inventory {path}", "copy config/hosts.example.yaml, or name one: --inventory"
-        ) from None
+        raise Usage(f"there is no inventory {path}", "copy config/hosts.example.yaml, or pass --inventory") from None
     except OSError as error:
         raise Usage(f"{path}: {error.strerror}") from None
     except Unreadable as error:
@@ -251,7 +243,6 @@ def load(path: Path) -> Inventory:
 
 
 def _inventory(path: Path, file: _File, document: Document) -> Inventory:
-    """Raises Misfit."""
     folder = path.resolve().parent
     hosts = tuple(_host(name, own, file.defaults) for name, own in file.hosts.items())
     inventory = Inventory(
@@ -270,9 +261,9 @@ def _inventory(path: Path, file: _File, document: Document) -> Inventory:
         for key in settings:
             if key in decided:
                 place = (*where, "settings", key)
-                raise InvalidField(place, f"fleet decides it; say it by {decided[key]}", field=place[-2:])
+                raise InvalidField(place, f"is managed by fleet; use {decided[key]}", field=place[-2:])
     if not inventory.peers and len(hosts) > 1:
-        raise InvalidField(("hosts",), "every one of them has advertise none: nobody can be dialled")
+        raise InvalidField(("hosts",), "all hosts have `advertise: none`, so no node can be reached")
     _check_unique(inventory)
     for host in hosts:
         try:
@@ -285,7 +276,6 @@ def _inventory(path: Path, file: _File, document: Document) -> Inventory:
 
 
 def _own_settings(file: _File) -> Iterator[tuple[tuple[str, ...], dict[str, Any]]]:
-    """The settings of single hosts, each with its place in the file."""
     for name, own in file.hosts.items():
         yield ("hosts", name), own.settings
 
@@ -296,35 +286,32 @@ def _users_ssh_config() -> Path | None:
 
 
 def _host(name: str, own: _Fields, defaults: _Fields) -> HostPlan:
-    """The host with all defaults filled in. Raises Misfit."""
+    """Applies the defaults to a host. Raises InvalidField."""
     fields = {key: getattr(defaults, key) for key in defaults.model_fields_set}
     for key in own.model_fields_set:
         value = getattr(own, key)
         fields[key] = _merged(fields.get(key) or {}, value) if isinstance(value, dict) else value
     fields["address"], port = _split_port(fields.get("address") or name)
     if port is not None and own.port not in (None, port):
-        raise InvalidField(("hosts", name, "port"), f"is {own.port}, and the address says {port}")
+        raise InvalidField(("hosts", name, "port"), f"is {own.port}, but the address has port {port}")
     fields["port"] = fields.get("port") if port is None else port
     fields["node_id"] = fields.get("node_id") or name
     if not NODE_ID.fullmatch(fields["node_id"]):
-        raise InvalidField(("hosts", name), "is no node id; give it one by node_id")
+        raise InvalidField(("hosts", name), "is not a valid node id; set node_id")
     if not _is_host(fields["address"]):
-        hint = "; its user is said by user" if "@" in fields["address"] else ""
-        raise InvalidField(("hosts", name, "address"), f"{fields['address']!r} is no name or address{hint}")
+        hint = "; set the user with `user`" if "@" in fields["address"] else ""
+        raise InvalidField(("hosts", name, "address"), f"{fields['address']!r} is not a host name or address{hint}")
     fields["advertise"] = (
         fields.get("advertise") or f"{_bracketed(fields['address'])}:{fields.get('p2p_port', DEFAULT_PORT)}"
     )
     try:
         return typed.fit(HostPlan, {"name": name, **fields})
-    except (
-        InvalidField
-    ) as error:  # each field alone was right; it is a combination with `defaults`, or the port in `address`
+    except InvalidField as error:  # caused by a combination with `defaults`, or by the port in `address`
         raise error.inside(("hosts", name)) from None
 
 
 def _split_port(address: str) -> tuple[str, int | None]:
-    """The host and ssh's port of ``203.0.113.11:40022``. An IPv6 address with a port has brackets; a bare one has no
-    port."""
+    """Splits ``203.0.113.11:40022`` into host and SSH port. An IPv6 address needs brackets to have a port."""
     match = _SSH.fullmatch(address)
     if match is None:
         return address, None
@@ -355,7 +342,7 @@ def _merged(base: dict[str, Any], over: dict[str, Any]) -> dict[str, Any]:
 
 
 def _check_unique(inventory: Inventory) -> None:
-    """Raises Misfit if two hosts are the same node, or share an address or a folder."""
+    """Raises InvalidField if two hosts share a node id, an address or a folder."""
     seen: dict[tuple[str, object], str] = {}
     for host in inventory.hosts:
         unique: list[tuple[str, object]] = [("node_id", host.node_id)]
@@ -370,13 +357,13 @@ def _check_unique(inventory: Inventory) -> None:
 
 
 def token_of(inventory: Inventory) -> str:
-    """The cluster's token, made if there is none. Blocks. Raises Usage."""
+    """Reads the cluster's token, creating it if needed. Blocks. Raises Usage."""
     path = inventory.token_file
     try:
         if not path.exists():
             make_once(path, f"{secrets.token_hex(32)}\n".encode())
     except OSError as error:
-        raise Usage(f"token_file: {path} cannot be made: {error.strerror}") from None
+        raise Usage(f"token_file: cannot create {path}: {error.strerror}") from None
     try:
         token = read_token({}, path)
     except SettingsError as error:
@@ -387,15 +374,14 @@ def token_of(inventory: Inventory) -> str:
 
 
 def make_once(path: Path, content: bytes, *, mode: int = 0o600) -> None:
-    """Creates a file whole or not at all. If it exists already it stays as it is: two orders given at the same time
-    must not use two tokens. Raises OSError."""
+    """Creates a file atomically unless it exists, so that concurrent commands agree on its content. Raises OSError."""
     new = path.with_name(f"{path.name}.{os.getpid()}.new")
     path.parent.mkdir(parents=True, exist_ok=True)
     fd = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
     try:
         with os.fdopen(fd, "wb") as file:
             file.write(content)
-        with contextlib.suppress(FileExistsError):  # another order was faster; its file is used
+        with contextlib.suppress(FileExistsError):  # another command created it first
             os.link(new, path)
     finally:
         new.unlink()

@@ -1,8 +1,4 @@
-"""The program that runs on a host (`p2p.deploy.onhost`) as one zip archive, and the command that starts it there.
-
-The archive goes to the standard input of that command, and the orders follow it. Neither is on the command line, and
-nothing is left behind on the host. An archive that does not arrive whole is not run.
-"""
+"""Packs `p2p.deploy.onhost` into a zip archive, which a host reads from standard input before the requests."""
 
 from __future__ import annotations
 
@@ -10,7 +6,7 @@ import io
 import zipfile
 from pathlib import Path
 
-PACKAGE = "p2p/deploy/onhost"  # in the archive as here, so that its modules import each other by the same names
+PACKAGE = "p2p/deploy/onhost"  # the same path as here, so that imports work unchanged
 _START = (
     "import io, sys, zipfile; archive = zipfile.ZipFile(io.BytesIO(sys.stdin.buffer.read({size}))); "
     "exec(archive.read('{package}/loader.py')); sys.exit(run(archive))"
@@ -18,7 +14,7 @@ _START = (
 
 
 def pack() -> bytes:
-    """The archive. The same source gives the same bytes: entries are in order, without their dates, uncompressed."""
+    """Builds the archive reproducibly: sorted, uncompressed and without dates."""
     packed = io.BytesIO()
     with zipfile.ZipFile(packed, "w") as archive:
         for parent in ("p2p", "p2p/deploy"):  # empty: the host needs nothing else of these packages

@@ -1,9 +1,8 @@
-"""The settings that OpenSSH's configuration has for one host: keys to offer, known_hosts files, jump hosts.
+"""A host's OpenSSH configuration: keys to offer, known_hosts files and jump hosts.
 
-asyncssh reads the same files, but ssh does more with them (ssh_config(5)), and this module does it too. It skips an
-``IdentityFile`` that is missing or is no key. Of the agent's keys it offers those first that the configuration names,
-because a server accepts only a few tries (``MaxAuthTries``). It reads all files of known hosts, the machine's own among
-them. Which host keys are trusted is decided in `p2p.deploy.remote`.
+This adds the parts of ssh_config(5) that asyncssh lacks. It skips a missing or invalid ``IdentityFile``, reads the
+global known_hosts files, and offers configured keys before the agent's other keys, because servers limit attempts
+(``MaxAuthTries``).
 """
 
 from __future__ import annotations
@@ -19,8 +18,7 @@ from typing import Any
 from cryptography.utils import CryptographyDeprecationWarning
 
 with warnings.catch_warnings():
-    # asyncssh uses the names of old key types when it is loaded. Newer versions of cryptography print a warning for
-    # each of them on the terminal.
+    # Importing asyncssh triggers deprecation warnings about old key types in newer versions of cryptography.
     warnings.simplefilter("ignore", CryptographyDeprecationWarning)
     import asyncssh as asyncssh
 
@@ -30,8 +28,10 @@ MACHINES_KNOWN = ("/etc/ssh/ssh_known_hosts", "/etc/ssh/ssh_known_hosts2")
 
 
 class SshTarget:
-    """A host to dial by ssh, with its settings in the configuration. `address` may be an alias there. `port` and `user`
-    override the configuration. Reads files. Raises asyncssh.ConfigParseError or OSError if they cannot be read."""
+    """An SSH destination. `address` may be an alias, and `port` and `user` override the configuration.
+
+    Reads files. Raises asyncssh.ConfigParseError or OSError.
+    """
 
     def __init__(self, address: str, config: Path | None, *, port: int | None = None, user: str | None = None) -> None:
         self.address, self.port, self.user = address, port, user
@@ -53,7 +53,7 @@ class SshTarget:
         return options
 
     def jump_hosts(self, config: Path | None) -> Iterator[SshTarget]:
-        """The hosts that it is reached through, the nearest first. Each has its own settings in the configuration."""
+        """The ProxyJump hosts, nearest first."""
         jumps = str(self._settings.get("ProxyJump") or "none")
         for jump in jumps.split(",") if jumps.lower() != "none" else ():
             user, _, address = jump.strip().removeprefix("ssh://").rpartition("@")
@@ -61,7 +61,6 @@ class SshTarget:
             yield SshTarget(host.strip("[]"), config, port=int(port) if port else None, user=user or None)
 
     def known_hosts_files(self) -> list[Path]:
-        """The files of known hosts that ssh reads for this host."""
         users = self._files("UserKnownHostsFile", USERS_KNOWN)
         return [*users, *self._files("GlobalKnownHostsFile", MACHINES_KNOWN)]
 
@@ -71,7 +70,7 @@ class SshTarget:
 
     @asynccontextmanager
     async def keys(self) -> AsyncIterator[list[asyncssh.SSHKeyPair]]:
-        """The keys to offer, in ssh's order. They can be used until the context ends."""
+        """The keys to offer, in ssh's order. They are valid inside the context."""
         own, named = await asyncio.to_thread(self._identities)
         agent = await self._agent()
         try:
@@ -87,7 +86,7 @@ class SshTarget:
                 await agent.wait_closed()
 
     def _identities(self) -> tuple[list[asyncssh.SSHKeyPair], list[bytes]]:
-        """The keys that can be read from files, and the public halves of all keys that the configuration names."""
+        """The private keys that can be loaded, and the public keys of all configured identities."""
         files = self._files("IdentityFile", [f"~/.ssh/{name}" for name in USUAL_KEYS])
         own = [key for file in files for key in _loaded(file)]
         public = [key.public_data for key in own] + [data for file in files if (data := _public(file)) is not None]
@@ -108,7 +107,7 @@ class SshTarget:
 
 
 def _loaded(file: Path) -> list[asyncssh.SSHKeyPair]:
-    """The keys in a file. None if it is missing, is no key, or has a passphrase, which nobody is asked for here."""
+    """The keys in a file; empty if it is missing, invalid or encrypted."""
     try:
         return list(asyncssh.load_keypairs(str(file), skip_public=True, ignore_encrypted=True))
     except (OSError, ValueError, asyncssh.KeyImportError):
@@ -116,7 +115,7 @@ def _loaded(file: Path) -> list[asyncssh.SSHKeyPair]:
 
 
 def _public(file: Path) -> bytes | None:
-    """The public half, from the file beside a key or in its place: the private half may be with the agent."""
+    """Reads the public key from ``FILE.pub`` or the file itself. The private key may be only in the agent."""
     for name in (f"{file}.pub", str(file)):
         try:
             return asyncssh.read_public_key(name).public_data

@@ -1,8 +1,7 @@
-"""The orders of ``p2pctl fleet``. Each returns plain data, the same for ``--json`` and for a person; `cli` has the
-flags and the output.
+"""The ``p2pctl fleet`` commands. Each returns plain data, which `p2p.cli` formats.
 
-Every order first connects to all its hosts. One that changes hosts does nothing at all unless it has reached every one:
-half of an `up` is worse than none, and a rolling restart needs to know which nodes it can count on.
+A command that changes hosts does nothing unless it can reach all of them: a partial `up` is worse than none, and a
+rolling restart must know which nodes are available.
 """
 
 from __future__ import annotations
@@ -37,12 +36,12 @@ VOTERS_SECONDS = 60.0
 REPLACED_SECONDS = 30.0
 DRAIN_POLL_SECONDS = 10.0
 KEPT_RELEASES = 2
-DOWN_REASON = "fleet down"  # of a drain that `up` cancels
+DOWN_REASON = "fleet down"  # `up` cancels drains with this reason
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fleet:
-    """The hosts of an order, and its options for connections and progress."""
+    """The hosts of a command, and its connection and progress options."""
 
     inventory: Inventory
     chosen: tuple[HostPlan, ...]
@@ -53,8 +52,7 @@ class Fleet:
 
     @asynccontextmanager
     async def pool(self, *, changing: str | None = None) -> AsyncIterator[HostPool]:
-        """Connections to all hosts, which are locked if the order is `changing` them. Without it, to as many hosts as
-        can be reached."""
+        """Connects to the reachable hosts. If a command is `changing` them, requires and locks all of them."""
         hosts = HostPool(self.chosen, self.inventory, self.say, parallel=self.parallel, accept_new=self.accept_new)
         async with hosts as pool:
             if changing is not None:
@@ -96,8 +94,7 @@ async def _install_where_missing(
     changes: dict[str, list[str]],
     notes: list[str],
 ) -> None:
-    """Installs the release on hosts that have none, and on all hosts if no node runs. While any node runs, hosts keep
-    the release that they have, whether their own node runs or not: that is for `upgrade` to change."""
+    """Installs on hosts without a release, or on all if no node runs. Otherwise releases are left to `upgrade`."""
     idle = not any(look["node_pid"] for look in looks.values())
     lacking = [
         name for name, look in looks.items() if look["release"] is None or (idle and look["release"] != package.release)
@@ -117,7 +114,7 @@ async def _install_where_missing(
 async def _install(
     pool: HostPool, looks: dict[str, JsonObject], names: Iterable[str], package: Package, wheelhouse: Path | None
 ) -> None:
-    """Installs the release beside those that are there. Nothing runs from it yet."""
+    """Installs the release without making it current."""
     names = list(names)
     if not names:
         return
@@ -150,18 +147,17 @@ async def _install(
 
 
 def _cannot_install(host: Host, look: JsonObject) -> Failed | None:
-    """Why an installation on this host is bound to fail, or None. Checked first, so that the release is not installed
-    on the other hosts already when it fails here."""
+    """Detects a certain installation failure before any host is changed."""
     reuses = host.plan.reuse_packages
     if host.machine.lacks_venv and not reuses:
-        sentence = f"{host.name}: its Python ({host.machine.python}) makes no virtual environments"
+        sentence = f"{host.name}: its Python ({host.machine.python}) cannot create virtual environments"
         return Failed(sentence, host.machine.lacks_venv)
     error = disk_full_error(Path(host.dir), look["free_mb"], reuse=reuses)
     return Failed(f"{host.name}: {error.sentence}", error.hint) if error else None
 
 
 def _secrets_of(inventory: Inventory) -> Secrets:
-    """The token and the CA, made if there are none. Blocks. Raises Usage."""
+    """Loads or creates the token and the CA. Blocks. Raises Usage."""
     return Secrets(token=token_of(inventory), authority=authority_of(inventory))
 
 
@@ -173,19 +169,18 @@ async def _write_files(host: Host, look: JsonObject, secrets: Secrets, changes: 
     names = ", ".join(sorted(Path(path).name for path in look["differing"]))
     changes.append(f"wrote {names}")
     if look["node_pid"]:
-        notes.append(f"{host.name} runs with what was there before ({names}): p2pctl fleet restart --limit {host.name}")
+        notes.append(f"{host.name} still runs with the old files ({names}): p2pctl fleet restart --limit {host.name}")
 
 
 async def _write_live_files(host: Host, look: JsonObject, secrets: Secrets) -> list[str]:
-    """Writes the files that may change without a restart: the CA and the certificate, which nodes read again by
-    themselves, and the peers, which they read only at a start. Removes them from `look`. Returns what was changed."""
+    """Writes the CA, certificate and peers, which need no restart, and removes them from `look`. Returns changes."""
     live = [path for path in look["differing"] if path in (host.ca, host.certificate, host.peers)]
     await host.put_files(secrets, live)
     look["differing"] = [path for path in look["differing"] if path not in live]
     changes = [f"wrote {Path(path).name}" for path in live if path != host.certificate]
     if look["renew"]:
-        changes.append(f"gave it a certificate ({look['renew']})")
-        host.say(f"gets a certificate: {look['renew']}")
+        changes.append(f"issued a certificate ({look['renew']})")
+        host.say(f"issuing a certificate: {look['renew']}")
     return changes
 
 
@@ -195,9 +190,9 @@ async def _start(host: Host, look: JsonObject, changes: list[str], notes: list[s
         await host.order("install_service")
     if look["node_pid"] is not None:
         if not service["running"]:
-            notes.append(f"{host.name}: nothing would start its node again: p2pctl fleet restart --limit {host.name}")
+            notes.append(f"{host.name}: its node is not supervised: p2pctl fleet restart --limit {host.name}")
         return
-    if service["running"]:  # it pauses between two starts that failed: this order may have mended what was wrong
+    if service["running"]:  # skip the backoff after a failed start, since this command may have fixed the cause
         await host.order("stop", seconds=240.0)
     host.say("starting")
     await host.order("start")
@@ -205,7 +200,7 @@ async def _start(host: Host, look: JsonObject, changes: list[str], notes: list[s
 
 
 async def _cancel_drains(pool: HostPool, nodes: JsonObject, changes: dict[str, list[str]]) -> None:
-    """Ends the drains of ``down --drain`` and ``remove``. Those that somebody else has ordered stay."""
+    """Cancels only the drains of ``down --drain`` and ``remove``."""
     any_host, removing = next(iter(pool.hosts.values())), FOR_REMOVAL + hand_over.REASON
     for host in pool.hosts.values():
         node = nodes.get(host.plan.node_id, {})
@@ -215,8 +210,7 @@ async def _cancel_drains(pool: HostPool, nodes: JsonObject, changes: dict[str, l
 
 
 def _version_notes(chosen: Set[str], nodes: JsonObject) -> list[str]:
-    """A note for each version, or other code of the same version, that only the chosen nodes have. This happens because
-    a new host gets what this checkout has, whatever the others run. `nodes` are those of ``/nodes``."""
+    """Notes each version or build that only the chosen nodes run, since a new host gets this checkout's code."""
     rows = {name: row for name, row in nodes.items() if row["state"] == "alive" and row["version"]}
     codes = {(row["version"], row["code"]) for row in rows.values() if row.get("code")}
     unclear = {version for version, n in Counter(version for version, _ in codes).items() if n > 1}
@@ -229,15 +223,15 @@ def _version_notes(chosen: Set[str], nodes: JsonObject) -> list[str]:
     for name in sorted(chosen & alive.keys()):
         by_version.setdefault(alive[name], []).append(name)
     return [
-        f"{', '.join(names)}: {version}, where the other nodes have {', '.join(others)}; "
-        "p2pctl fleet upgrade gives all of them the same"
+        f"{', '.join(names)}: {version}, while the other nodes have {', '.join(others)}; "
+        "p2pctl fleet upgrade installs the same version on all"
         for version, names in by_version.items()
         if others and version not in others
     ]
 
 
 def wanted_voters(inventory: Inventory, leaving: frozenset[str] = frozenset()) -> int:
-    """How many voters the autopilot makes of these hosts: never an even number, never more than there are."""
+    """The odd number of voters that the autopilot will choose from these hosts."""
     eligible = [h for h in inventory.hosts if h.dialable and h.voter is not False and h.name not in leaving]
     target = inventory.checked(inventory.hosts[0]).cluster.voter_target
     count = min(target, len(eligible)) or 1
@@ -245,8 +239,7 @@ def wanted_voters(inventory: Inventory, leaving: frozenset[str] = frozenset()) -
 
 
 async def _wait_for_voters(fleet: Fleet, pool: HostPool) -> None:
-    """Waits until as many voters are alive as the inventory should have, and the leader is adding no more. If only a
-    part of the fleet was chosen, the right number is not known, and only the second condition applies."""
+    """Waits until no promotion is pending and, if all hosts were chosen, the expected voters are alive."""
     wanted = wanted_voters(fleet.inventory) if len(pool.hosts) == len(fleet.inventory.hosts) else 0
     host = next(iter(pool.hosts.values()))
     until, reported = time.monotonic() + VOTERS_SECONDS, -1
@@ -254,7 +247,7 @@ async def _wait_for_voters(fleet: Fleet, pool: HostPool) -> None:
         try:
             table = await host.ask("GET", "/admin/voters")
         except CliError:
-            table = {"voters": []}  # between two leaders
+            table = {"voters": []}  # during an election
         alive, late = sum(row["state"] == "alive" for row in table["voters"]), time.monotonic() > until
         if alive >= wanted and (late or not table.get("fault_tolerance", {}).get("pending")):
             return
@@ -336,7 +329,7 @@ def _row(host: Host, look: JsonObject) -> JsonObject:
 
 
 async def log(fleet: Fleet, lines: int) -> JsonObject:
-    """``{"logs": {host: text}, "failed": {host: sentence}}``."""
+    """``{"logs": {host: text}, "failed": {host: message}}``."""
     async with fleet.pool() as pool:
         logs, errors = await pool.each(lambda host: host.order("log", lines=lines))
         return {
@@ -349,7 +342,7 @@ async def log(fleet: Fleet, lines: int) -> JsonObject:
 
 
 async def restart(fleet: Fleet, *, accept_pause: bool) -> JsonObject:
-    """Restarts one node at a time. Files that differ are written first, so new settings take effect by this."""
+    """Writes outdated files, then restarts one node at a time."""
     secrets = await asyncio.to_thread(_secrets_of, fleet.inventory)
     async with fleet.pool(changing="restart") as pool:
         looks = await pool.all(lambda host: host.look(secrets))
@@ -362,8 +355,10 @@ async def restart(fleet: Fleet, *, accept_pause: bool) -> JsonObject:
 
 
 async def upgrade(fleet: Fleet, package: Package, wheelhouse: Path | None, *, accept_pause: bool) -> JsonObject:
-    """Installs the release on all hosts while their nodes run, then restarts one node at a time. A node that does not
-    come back gets its old release again, and the other nodes are not touched. Certificates are renewed on all hosts."""
+    """Renews certificates and installs the release on all hosts, then restarts one node at a time.
+
+    If a node does not come back, its old release is restored and the upgrade stops.
+    """
     secrets = await asyncio.to_thread(_secrets_of, fleet.inventory)
     async with fleet.pool(changing="upgrade") as pool:
         looks = await pool.all(lambda host: host.look(secrets))
@@ -393,56 +388,53 @@ async def upgrade(fleet: Fleet, package: Package, wheelhouse: Path | None, *, ac
 
 
 def _differs(look: JsonObject, package: Package) -> bool:
-    """Whether the host has another release, or has it and its node still runs from another one."""
+    """Whether the host's current or running release differs from `package`."""
     return look["release"] != package.release or look["runs"] not in (None, package.release)
 
 
 def _check_installed(looks: dict[str, JsonObject]) -> None:
-    """Raises Failed unless every host has a release."""
     missing = sorted(name for name, look in looks.items() if look["release"] is None)
     if missing:
         raise Failed(f"{', '.join(missing)}: there is no node yet; nothing was changed", "first: p2pctl fleet up")
 
 
 def _check_same_cluster(fleet: Fleet, pool: HostPool, looks: dict[str, JsonObject], secrets: Secrets) -> None:
-    """Raises CliError if running nodes use another token, another CA or another scheme than this inventory.
+    """Raises CliError if running nodes use a different token, CA or scheme than this inventory.
 
-    With another token or CA, either the nodes belong to another cluster, or the files here do not belong to this one: a
-    laptop from which no order was ever given makes its own. Neither these nor TLS itself can be changed one node at a
-    time, because the first node that has changed would not find the others. So no file is written either that a node
-    would read at its next start."""
+    The nodes may belong to another cluster, or this machine may have generated its own secrets. These settings cannot
+    change one node at a time, because the first changed node could not reach the others, so no file is written.
+    """
     other = sorted(name for name, look in looks.items() if _other_scheme(pool.hosts[name], look))
     if other:
         scheme = looks[other[0]]["speaks"]
         raise Failed(
-            f"{', '.join(other)}: speaks {scheme}, and by {fleet.inventory.path} it is to be "
+            f"{', '.join(other)}: serves {scheme}, but {fleet.inventory.path} specifies "
             f"{'http' if scheme == 'https' else 'https'}; nothing was changed on any host",
             ALL_AT_ONCE,
         )
     other = sorted(name for name, look in looks.items() if look["node_pid"] and look["other_token"])
     if other:
         raise Failed(
-            f"{', '.join(other)}: runs with another token than {fleet.inventory.token_file}; nothing was changed there",
-            "bring the cluster's own (config/token on each host) to that file, 0600; to have another: "
-            "p2pctl fleet down, then up",
+            f"{', '.join(other)}: its token differs from {fleet.inventory.token_file}; nothing was changed there",
+            "copy config/token from a host to that file, with mode 0600; to change the token: p2pctl "
+            "fleet down, then up",
         )
     other = sorted(name for name, look in looks.items() if look["node_pid"] and look["other_ca"])
     if other:
         raise Failed(
-            f"{', '.join(other)}: trusts another CA than {fleet.inventory.tls_dir}/ca.pem; nothing was changed there",
-            "bring the cluster's own ca.pem and ca.key to that folder; how one CA follows another: docs/how-to/tls.md",
+            f"{', '.join(other)}: does not trust {fleet.inventory.tls_dir}/ca.pem; nothing was changed there",
+            "copy the cluster's ca.pem and ca.key to that folder; to rotate the CA, see docs/how-to/tls.md",
         )
     if secrets.authority is not None and any(look["renew"] for look in looks.values()):
         secrets.authority.check()
 
 
 def _check_ports(pool: HostPool, looks: dict[str, JsonObject]) -> None:
-    """Raises Failed if another program listens on the port of a node."""
     raise_all(
         {
             name: Failed(
                 f"{name}: port {pool.hosts[name].plan.p2p_port} is taken there by {look['port_taken']}",
-                "end that, or give the host another `p2p_port`",
+                "stop that program, or give the host another `p2p_port`",
             )
             for name, look in looks.items()
             if look["port_taken"]
@@ -452,12 +444,11 @@ def _check_ports(pool: HostPool, looks: dict[str, JsonObject]) -> None:
 
 
 def _other_scheme(host: Host, look: JsonObject) -> bool:
-    """Whether the running node uses http where the inventory says https, or the reverse."""
     return look["speaks"] not in (None, host.settings.scheme)
 
 
 async def _prepare_restart(host: Host, look: JsonObject, secrets: Secrets) -> None:
-    """Writes the files that differ, and has systemd read the unit if need be."""
+    """Writes outdated files and reloads the systemd unit if needed."""
     await _write_live_files(host, look, secrets)
     if look["differing"]:
         await host.put_files(secrets, look["differing"])
@@ -471,8 +462,10 @@ async def _prepare_restart(host: Host, look: JsonObject, secrets: Secrets) -> No
 async def down(
     fleet: Fleet, *, drain: bool, kill_jobs: bool, keep_jobs: bool, accept_pause: bool, drain_seconds: float
 ) -> JsonObject:
-    """Stops the nodes and keeps their data. Refuses while jobs run, unless they may end first (`drain`), are ended, or
-    go on without their nodes. Also refuses if too few voters would be left to write anything."""
+    """Stops the nodes and keeps their data.
+
+    Fails if the remaining voters would lose quorum, or if jobs run and no option specifies what happens to them.
+    """
     async with fleet.pool(changing="down") as pool:
         looks = await pool.all(lambda host: host.order("look", files=[]))
         if not accept_pause:
@@ -483,7 +476,7 @@ async def down(
             looks = await pool.all(lambda host: host.order("look", files=[]))
         running = {name: count for name, look in looks.items() if (count := _running(look))}
         if not keep_jobs and not kill_jobs:
-            _check_no_jobs(running, "; or, for a moment, let them run on: --keep-jobs")
+            _check_no_jobs(running, "; or, for a short stop, keep them running: --keep-jobs")
         stopped = await pool.all(lambda host: _stop(host, kill_jobs))
     jobs = sum(running.values())
     return {
@@ -494,40 +487,39 @@ async def down(
 
 
 def _check_majority(facts: Facts, leaving: Set[str]) -> None:
-    """Raises Failed if the voters that are left are too few for a majority. To stop all of them is allowed."""
+    """Raises Failed if the remaining voters would lose quorum. Stopping all of them is allowed."""
     voters, serving = facts.voters, facts.voters & facts.serving
     left, needed = serving - leaving, majority(len(voters)) if voters else 0
     if left and len(left) < needed <= len(serving):
         raise Failed(
-            f"{', '.join(sorted(serving & leaving))}: nothing could be written any more, for {len(left)} of "
-            f"{len(voters)} voters would serve and {needed} must; nothing was stopped",
-            "stop fewer, or all; for good: p2pctl fleet remove; to do it all the same: --accept-pause",
+            f"{', '.join(sorted(serving & leaving))}: the cluster would lose quorum, with {len(left)} of "
+            f"{len(voters)} voters serving and {needed} needed; nothing was stopped",
+            "stop fewer nodes, or all; to remove them permanently: p2pctl fleet remove; to continue: --accept-pause",
         )
 
 
 def _check_no_jobs(running: dict[str, int], or_else: str = "") -> None:
-    """Raises Failed if jobs run. `running` is their number by host, without zeros."""
+    """`running` counts the jobs of each host that has any."""
     if running:
         where = ", ".join(f"{count} on {name}" for name, count in sorted(running.items()))
         raise Failed(
-            f"{sum(running.values())} jobs run ({where}); nothing was stopped",
-            f"let them end first: --drain; end them: --kill-jobs{or_else}",
+            f"{sum(running.values())} jobs are running ({where}); nothing was stopped",
+            f"wait for them: --drain; kill them: --kill-jobs{or_else}",
         )
 
 
 async def remove(
     fleet: Fleet, leaving: frozenset[str], *, drain: bool, kill_jobs: bool, drain_seconds: float, force: bool
 ) -> JsonObject:
-    """Takes hosts out of the cluster permanently, including those that cannot be reached any more. Nodes that still run
-    hand over their votes and files, and are then stopped. ``{"removed", "gone", "voters", "unsafe", "lost"}``."""
+    """Removes hosts permanently, even unreachable ones. Running nodes first hand over their votes and files."""
     async with fleet.pool() as pool:
         looks, errors = await pool.each(lambda host: host.order("look", files=[]))
         staying = [host for name, host in pool.hosts.items() if name not in leaving and name in looks]
         serving = [host for host in staying if looks[host.name]["node"]]
         if not serving:
             raise Failed(
-                "no other host has a node that answers; nothing was changed",
-                "to end the whole cluster: p2pctl fleet down",
+                "no other host has a responding node; nothing was changed",
+                "to stop the whole cluster: p2pctl fleet down",
             )
         await pool.hold("remove", rolls=True)
         nodes = {plan.name: plan.node_id for plan in fleet.chosen if plan.name in leaving}
@@ -562,7 +554,7 @@ async def remove(
 
 
 async def _remove_votes(host: Host, nodes: set[str], say: Say) -> None:
-    """Removes voters through `host`, which stays. The nodes that leave still serve meanwhile: no voter is missing."""
+    """Removes `nodes` from the voters through `host`, which stays in the cluster."""
     table = await host.ask("GET", "/admin/voters")
     for row in [*table["voters"], *table["learners"]]:
         if row["node"] in nodes:
@@ -588,15 +580,15 @@ async def _wait_for_new_voters(host: Host, wanted: int, say: Say) -> list[str]:
 
 
 def _running(look: JsonObject) -> int:
-    """How many jobs run on a host."""
     return sum(job["state"] != "exited" for job in look["jobs"])
 
 
 async def _drain(fleet: Fleet, pool: HostPool, looks: dict[str, JsonObject], seconds: float) -> None:
-    """Drains these nodes, and returns when their jobs have ended. Raises Failed after `seconds`."""
+    """Drains the nodes and waits for their jobs to finish. Raises Failed after `seconds`."""
     nodes = {name: pool.hosts[name] for name, look in looks.items() if look["node_pid"]}
     for name, host in nodes.items():
-        if not _member(host, looks[name]).get("draining"):  # else it keeps its reason, by which `up` leaves it alone
+        # keep an existing reason, so that `up` does not cancel that drain
+        if not _member(host, looks[name]).get("draining"):
             await host.ask("POST", f"/nodes/{host.plan.node_id}/drain", {"reason": DOWN_REASON})
     began, reported = time.monotonic(), -1
     while True:
@@ -606,31 +598,30 @@ async def _drain(fleet: Fleet, pool: HostPool, looks: dict[str, JsonObject], sec
             return
         if left != reported:
             reported = left
-            fleet.say("", f"{left} jobs still run")
+            fleet.say("", f"{left} jobs are still running")
         passed = time.monotonic() - began
         if passed > seconds:
             raise Failed(
-                f"{left} jobs still run after {seconds:g} s; nothing was stopped, and nothing new is placed",
-                "wait longer: --drain-seconds; end them: --kill-jobs; or go on as before: p2pctl fleet up",
+                f"{left} jobs are still running after {seconds:g} s; nothing was stopped, and the nodes stay drained",
+                "wait longer: --drain-seconds; kill them: --kill-jobs; or cancel the drain: p2pctl fleet up",
             )
-        # Each look starts a program on the host, and jobs may take hours.
+        # Back off, since jobs may take hours.
         await asyncio.sleep(min(max(POLL_SECONDS, passed / 20), DRAIN_POLL_SECONDS))
 
 
 async def _running_now(host: Host) -> int:
-    """How many jobs run by the records of the runner or of the node, whichever has more. The end of a job may not have
-    been reported yet, and if the node stopped now, that would have to wait for its next start."""
+    """Also counts jobs whose exit is unreported, since stopping the node would delay the report until it restarts."""
     look = await host.order("look", files=[])
     return max(_running(look), int(_member(host, look).get("running_jobs") or 0))
 
 
 def _member(host: Host, look: JsonObject) -> JsonObject:
-    """The node's entry in its own list of members; empty if the node does not answer."""
+    """The node's own member entry; empty if the node does not respond."""
     return dict(((look["node"] or {}).get("peers") or {}).get(host.plan.node_id, {}))
 
 
 async def _stop(host: Host, kill_jobs: bool) -> bool:
-    """Returns whether a node ran."""
+    """Returns whether a node was running."""
     result = await host.order("stop", seconds=240.0)
     await host.order("disable")
     if kill_jobs:
@@ -643,8 +634,7 @@ async def _stop(host: Host, kill_jobs: bool) -> bool:
 
 
 async def run(fleet: Fleet, command: str, seconds: float, on_line: Say) -> JsonObject:
-    """``{"exit_codes": {host: code}, "failed": {host: sentence}}``. `on_line` gets each line of output when it arrives.
-    A host needs only sshd for this, so it is also how Python is installed there."""
+    """Runs a shell command on each host, streaming output to `on_line`. Needs only sshd, so it can install Python."""
 
     async def one(plan: HostPlan) -> int:
         def line(text: str) -> None:

@@ -1,14 +1,10 @@
-"""The package that is installed on the hosts: what ``--package`` names, or else the running ``p2pctl`` itself, whether
-that is a checkout or an installed distribution (`repack`). Decides the name of the release and which files are part of
-it. `onhost` installs it.
+"""The package to install on hosts: the one named by ``--package``, or else the running ``p2pctl``.
 
-A release is named by version and content, ``0.1.0-1f2e3d4c5b``. So the same tree is the same release on every host and
-on every day, and a host that has it is left alone; two trees of one version have different names. An exact
-requirement is named by its version alone, and each host fetches it. The project is not on any public index, so that is
-only for users with a private one, and no message suggests it.
+A release is named by version and content hash, such as ``0.1.0-1f2e3d4c5b``, so a host that has it is skipped. An exact
+requirement is named by its version alone, and each host fetches it. That needs a private index, so no message suggests
+it.
 
-The wheel is built from a copy of the files that are part of it. The user's own files beside them, such as
-``config/hosts.yaml`` or a token, are sent to nobody.
+The wheel is built from a copy of the shipped files, so that ``config/hosts.yaml`` and tokens are never uploaded.
 """
 
 from __future__ import annotations
@@ -42,7 +38,7 @@ _WHEEL = re.compile(r"^p2p_orchestrator-([^-]+)-.*\.whl$")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Package:
-    """A release to install: a `requirement` that hosts fetch themselves, or None and a file, which `wheel` returns."""
+    """A release: either a `requirement` that hosts fetch, or the file that `wheel` returns."""
 
     release: str
     version: str
@@ -76,7 +72,7 @@ def find(named: str | None) -> Package:
     if path.exists() or "/" in named or named.endswith(".whl"):
         why = "is neither a wheel nor a checkout" if path.exists() else "does not exist"
         raise Usage(f"--package: {named} {why}", _PACKAGE_HINT)
-    raise Usage(f"--package: {named!r} is no exact requirement", _PACKAGE_HINT)
+    raise Usage(f"--package: {named!r} is not an exact requirement", _PACKAGE_HINT)
 
 
 def of_tree(root: Path) -> Package:
@@ -104,10 +100,10 @@ def of_installation(site_packages: Path) -> Package:
 def of_wheel(path: Path) -> Package:
     named = _WHEEL.fullmatch(path.name)
     if named is None:
-        raise Usage(f"--package: {path.name} is no wheel of {NAME}")
+        raise Usage(f"--package: {path.name} is not a wheel of {NAME}")
     digest = hashlib.sha256()
     try:
-        with zipfile.ZipFile(path) as wheel:  # only its content counts: the dates in it differ with each build
+        with zipfile.ZipFile(path) as wheel:  # hash only the content, since dates differ between builds
             for entry in sorted(wheel.namelist()):
                 if not entry.endswith(".dist-info/RECORD"):  # it lists the other files, in any order
                     digest.update(f"{entry}\0".encode() + hashlib.sha256(wheel.read(entry)).digest())
@@ -129,10 +125,11 @@ def sources(root: Path) -> Iterator[str]:
 
 
 def wheelhouse(folder: Path) -> list[Path]:
-    """The wheels in it. Raises Usage."""
     found = sorted(folder.glob("*.whl")) if folder.is_dir() else []
     if not found:
-        raise Usage(f"--wheelhouse: there are no wheels in {folder}", f"python -m pip download -d {folder} . fills it")
+        raise Usage(
+            f"--wheelhouse: there are no wheels in {folder}", f"to fill it: python -m pip download -d {folder} ."
+        )
     return found
 
 
@@ -161,21 +158,20 @@ def _build(root: Path) -> Path:
         )
     except subprocess.TimeoutExpired:
         raise Failed(
-            f"no wheel of {root} within {BUILD_SECONDS:g} s", "build one by hand and name it: --package"
+            f"building a wheel of {root} took longer than {BUILD_SECONDS:g} s", "build one and pass it with --package"
         ) from None
     wheel = next(iter(folder.glob("*.whl")), None)
     if done.returncode or wheel is None:
         lines = [line for line in (done.stdout + done.stderr).splitlines() if line.strip()]
         raise Failed(
-            f"no wheel can be built of {root}: {lines[-1].strip() if lines else 'no reason was given'}",
-            f"without internet here: pip install '{_build_system(tree)[1]}', or name a wheel: --package",
+            f"cannot build a wheel of {root}: {lines[-1].strip() if lines else 'no reason was given'}",
+            f"to build offline: pip install '{_build_system(tree)[1]}', or pass a wheel with --package",
         )
     return wheel
 
 
 def _build_command(folder: Path, tree: Path) -> list[str]:
-    """Calls the build system of the checkout directly if it is installed. Otherwise uses pip, which starts four
-    processes for the same and needs a network."""
+    """Calls the build backend directly if it is installed. pip is slower and needs a network."""
     module, requirement = _build_system(tree)
     if _is_installed(requirement):
         program = f"import sys; from {module} import build_wheel; build_wheel(sys.argv[1])"
@@ -185,8 +181,7 @@ def _build_command(folder: Path, tree: Path) -> list[str]:
 
 
 def _build_system(tree: Path) -> tuple[str, str]:
-    """The module that builds a wheel of this checkout, and the package that contains it. An older checkout may need
-    another one."""
+    """The checkout's build backend and the requirement that provides it."""
     system = tomllib.loads((tree / "pyproject.toml").read_text(encoding="utf-8")).get("build-system", {})
     return system.get("build-backend", "setuptools.build_meta"), system.get("requires", ["setuptools>=70.1"])[0]
 

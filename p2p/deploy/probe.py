@@ -1,8 +1,7 @@
-"""The first look at a host: what machine it is, and which Python is to be used there. Changes nothing on the host.
+"""A read-only shell script that identifies a host's system and Python.
 
-The look is a shell script, so it also works on a host without Python. Two problems are common. Many hosts are rented
-with Ubuntu 22.04, whose ``python3`` is 3.10. And the Pythons of Debian and Ubuntu make no virtual environments without
-another package. The error for each contains the `fleet run` command that solves it, which needs no Python there.
+Ubuntu 22.04 has Python 3.10, and Debian and Ubuntu package venv separately. The errors for these common problems
+include the `fleet run` command that fixes them.
 """
 
 from __future__ import annotations
@@ -15,9 +14,9 @@ from p2p.deploy.service import Machine
 from p2p.errors import CliError, Failed, Unreachable
 
 PYTHONS = ("python3", "python3.14", "python3.13", "python3.12", "python3.11", "python")
-PROBE_SECONDS = 20.0  # after the login: a host that needs longer for this hangs
+PROBE_SECONDS = 20.0  # after login; a slower host is considered hung
 
-# The first that can make a virtual environment with pip in it; else the first that is new enough.
+# Picks the first Python that has venv and ensurepip, or else the first that is new enough.
 _SCRIPT = r"""
 echo "home=$HOME"; echo "user=$(id -un)"; echo "uid=$(id -u)"
 for name in @; do
@@ -36,19 +35,18 @@ if [ -d /run/systemd/system ]; then echo "systemd=$(systemctl --version 2>/dev/n
 for name in apt-get dnf; do if command -v $name >/dev/null 2>&1; then echo "packages=$name"; break; fi; done
 """
 
-Report = dict[str, str]  # what the script prints: name=value lines
+Report = dict[str, str]  # the script's name=value lines
 
 
 async def machine_of(plan: HostPlan, remote: Remote) -> Machine:
-    """Raises CliError."""
     names = [plan.python] if plan.python else list(PYTHONS)
     script = _SCRIPT.replace("@", " ".join(map(shlex.quote, names)))
     try:
         done = await remote.run("sh -s", stdin=script.encode(), seconds=PROBE_SECONDS)
     except Unreachable as error:
         raise Unreachable(
-            f"{plan.name}: it lets us in, and then does nothing: {str(error).removeprefix(f'{plan.name}: ')}",
-            "its disk or home directory may hang: look at it by ssh, or restart the machine",
+            f"{plan.name}: the login succeeds, but commands hang: {str(error).removeprefix(f'{plan.name}: ')}",
+            "its disk or home directory may be hung: check it with ssh, or restart the machine",
         ) from None
     report = dict(line.partition("=")[::2] for line in done.out.splitlines() if "=" in line)
     if not report.get("home") or "uid" not in report:
@@ -67,19 +65,17 @@ async def machine_of(plan: HostPlan, remote: Remote) -> Machine:
 
 
 def _python_error(plan: HostPlan, report: Report) -> CliError:
-    """For a host without a Python that is new enough."""
     seen = f"; {' is '.join(report['seen'].split())}" if "seen" in report else ""
-    wanted = f"{plan.python} is none" if plan.python else "there is none on PATH"
-    # Ubuntu 22.04 has 3.10 and packages of 3.11. Where the system's Python is older still, no package is new enough.
+    wanted = f"{plan.python} is missing or too old" if plan.python else "there is none on PATH"
+    # Ubuntu 22.04 has 3.10 and packages 3.11. Older systems have no suitable package.
     package = "python3-venv" if "seen" not in report else "python3.11-venv" if report["seen"].endswith(" 3.10") else ""
     return Failed(
         f"{plan.name}: Python 3.11 or newer is needed, and {wanted}{seen}",
-        f"{_install_hint(plan, report, package)}; or name one that is there: `python`",
+        f"{_install_hint(plan, report, package)}; or set `python` to an installed interpreter",
     )
 
 
 def _install_hint(plan: HostPlan, report: Report, package: str) -> str:
-    """How to install Python there: a command to paste, if the host has a package manager that is known here."""
     sudo = "" if report["uid"] == "0" else "sudo "
     if report.get("packages") == "apt-get" and package:
         command = f"{sudo}apt-get update && {sudo}apt-get install -y {package}"

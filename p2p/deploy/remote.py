@@ -1,13 +1,8 @@
-"""An ssh connection to one host: runs commands with a deadline, and writes files whole or not at all. Decides which
-host keys are trusted.
+"""An SSH connection to one host: commands with deadlines, atomic file writes and host key checks.
 
-Trust follows OpenSSH: a host whose key is not in ``known_hosts`` is refused, and one whose key has changed always is.
-Only keys are offered, the agent's and the user's own. Nobody is asked for a password, so none can be on a command line.
-``~/.ssh/config`` applies (HostName, Port, User, IdentityFile, ProxyJump, …), as ssh reads it (`p2p.deploy.openssh`).
-
-Data for a host goes to the standard input of a command there, because everybody on the host can read command lines.
-
-sshd needs to run commands and nothing else: no SFTP, and no forwarding except for ``fleet tunnel``.
+As in OpenSSH, a host with an unknown or changed key is rejected, and ``~/.ssh/config`` applies (`p2p.deploy.openssh`).
+Only public key authentication is used. Data is sent on standard input, because other users can read command lines. sshd
+needs no SFTP, and forwarding only for ``fleet tunnel``.
 """
 
 from __future__ import annotations
@@ -29,10 +24,10 @@ from p2p.tasks import cancel_all
 
 CONNECT_SECONDS = 15.0
 COMMAND_SECONDS = 60.0
-KEEPALIVE_SECONDS, KEEPALIVES = 15, 4  # a host that vanishes under an order is noticed after a minute
-BEAT_SECONDS = 10.0  # between empty lines, for a command that has to know that the connection is still there
+KEEPALIVE_SECONDS, KEEPALIVES = 15, 4  # detects a vanished host after a minute
+BEAT_SECONDS = 10.0  # interval of the empty keepalive lines
 CHUNK = 1 << 16
-LINE_LIMIT = 1 << 20  # one line of an answer; a page of many nodes is long
+LINE_LIMIT = 1 << 20  # bytes per response line; a list of many nodes is long
 
 OnLine = Callable[[str], object]
 
@@ -47,12 +42,12 @@ class Done:
 
 
 class Remote:
-    """A connection to one host. ``async with``; every method raises CliError, whose sentence names the host."""
+    """An async context manager for one connection. Methods raise CliError with a message that names the host."""
 
     def __init__(self, plan: HostPlan, inventory: Inventory, *, accept_new: bool = False) -> None:
         self.plan, self._inventory, self._accept_new = plan, inventory, accept_new
         self._connection: asyncssh.SSHClientConnection | None = None
-        self._jumps: list[asyncssh.SSHClientConnection] = []  # that it goes through, the nearest first
+        self._jumps: list[asyncssh.SSHClientConnection] = []  # nearest first
         self._target: SshTarget | None = None  # the host that is being dialled, which may be a jump host
         self._host: SshTarget | None = None
         self._tunnel: dict[str, Any] = {}  # the argument for asyncssh, if there is a jump host
@@ -103,10 +98,11 @@ class Remote:
         beats: bool = False,
         finishes: bool = False,
     ) -> Done:
-        """Has the login shell run `command`, and waits until it ends. A `Path` as `stdin` is sent from the disk.
-        `on_line` gets each line of output when it arrives, `on_error_line` each line of standard error. With `beats`
-        the standard input does not end; an empty line is sent every BEAT_SECONDS. A command that `finishes` goes on if
-        this call is given up; any other is ended."""
+        """Runs `command` in the login shell and waits for it to exit. A `Path` as `stdin` is streamed from disk.
+
+        With `beats`, standard input stays open and gets an empty line every BEAT_SECONDS. Cancellation or a timeout
+        terminates the command unless it `finishes`.
+        """
         try:
             async with asyncio.timeout(seconds):
                 process = await self._start(command)
@@ -130,8 +126,7 @@ class Remote:
         return Done(code, tasks[1].result() or "", tasks[2].result() or "")
 
     async def converse(self, command: str, first: bytes) -> Conversation:
-        """Starts a command that gets `first` on its standard input and then answers requests, until the connection is
-        closed."""
+        """Starts a long-lived command that reads `first` and then serves requests until the connection closes."""
         try:
             async with asyncio.timeout(COMMAND_SECONDS):
                 process = await self._start(command)
@@ -145,35 +140,33 @@ class Remote:
         return self._conversations[-1]
 
     async def _start(self, command: str) -> asyncssh.SSHClientProcess[bytes]:
-        started: Any = await self.connection.create_process(command, encoding=None)  # some releases say it has text
+        started: Any = await self.connection.create_process(command, encoding=None)  # some versions annotate it as str
         return cast("asyncssh.SSHClientProcess[bytes]", started)
 
     def timed_out(self, seconds: float | None) -> Unreachable:
-        sentence = f"{self.plan.name}: no answer within {seconds or 0:g} s"
-        return Unreachable(sentence, "is the host overloaded? look at it, then repeat")
+        sentence = f"{self.plan.name}: no response within {seconds or 0:g} s"
+        return Unreachable(sentence, "check whether the host is overloaded, then try again")
 
     def broken(self, error: Exception | None = None) -> Unreachable:
         why = f": {_text_of(error)}" if error is not None else ""
-        return Unreachable(f"{self.plan.name}: the connection broke{why}", "repeat the order")
+        return Unreachable(f"{self.plan.name}: the connection broke{why}", "repeat the command")
 
     async def put(self, path: str, content: bytes | Path, *, mode: int = 0o600, seconds: float = 600.0) -> None:
-        """Writes a file on the host, whole or not at all. At no moment can other users read it, unless `mode` allows
-        it."""
+        """Writes a file atomically. Other users can never read it unless `mode` allows."""
         folder, new, target = (shlex.quote(name) for name in (str(Path(path).parent), f"{path}.new", path))
         size = len(content) if isinstance(content, bytes) else (await asyncio.to_thread(content.stat)).st_size
         command = f"umask 077; mkdir -p {folder} && rm -f {new} && cat > {new}"
-        command += f' && [ "$(wc -c < {new})" -eq {size} ]'  # cat takes a broken connection for the end of the file
+        command += f' && [ "$(wc -c < {new})" -eq {size} ]'  # cat treats a broken connection as EOF
         command += f" && {{ sync {new} 2> /dev/null || sync; }}"  # or a power cut could leave an empty file
         command += f" && chmod {mode:o} {new} && mv -f {new} {target}"
         done = await self.run(f"sh -c {shlex.quote(command)}", stdin=content, seconds=seconds)
         if done.code:
             raise Failed(f"{self.plan.name}: {path} cannot be written: {_last(done.err)}", _disk_hint(done.err))
 
-    # -- dialling, and which host keys are trusted -------------------------------------------------------------------
+    # -- Connecting and host keys --------------------------------------------------------------------------------------
 
     async def _connect(self) -> asyncssh.SSHClientConnection:
-        """Connects through the jump hosts of ssh's configuration. Each of them is dialled like any other host, and an
-        error names the one that failed, which is `_target`."""
+        """Connects through any jump hosts. After an error, `_target` is the host that failed."""
         plan, config = self.plan, self._inventory.ssh_config
         host = self._target = self._host = await asyncio.to_thread(
             SshTarget, plan.address, config, port=plan.port, user=plan.user
@@ -219,12 +212,11 @@ class Remote:
 
     @property
     def _at_host(self) -> bool:
-        """Whether `_target` is the host itself and no jump host."""
+        """Whether `_target` is the final host rather than a jump host."""
         return self._target is self._host
 
     def _known_hosts_files(self) -> list[Path]:
-        """If the inventory names a file of its own, only that one counts for its hosts. Jump hosts may also be in the
-        files of ssh."""
+        """A custom file in the inventory replaces ssh's files, except for jump hosts, which may use both."""
         assert self._target is not None
         own = self._inventory.known_hosts
         usual = own == Path(USERS_KNOWN[0]).expanduser()
@@ -236,7 +228,7 @@ class Remote:
         return asyncssh.read_known_hosts([str(file) for file in files]) if files else ([], [], [])
 
     async def _file_that_knows_it(self) -> Path | None:
-        """The file that has any key of `_target`. If there is one, the key that the host presented is another."""
+        """The known_hosts file that has any key for `_target`, or None."""
         assert self._target is not None
         name, port = self._target.known_as
         for file in await asyncio.to_thread(self._known_hosts_files):
@@ -246,7 +238,7 @@ class Remote:
         return None
 
     async def _presented_key(self) -> asyncssh.SSHKey:
-        """The host key that `_target` presents, without logging in. Raises what a connection raises."""
+        """Fetches the host key of `_target` without logging in."""
         target = self._target
         assert target is not None
         port: int | tuple[()] = () if target.port is None else target.port
@@ -273,14 +265,14 @@ class Remote:
         who = self.plan.name if self._at_host else self._jump_host
         if (path := await self._file_that_knows_it()) is not None:
             return Failed(
-                f"{who}: the host key of {there}{shows} is not the one in {path}: another machine, or a new "
-                "one at its address; nothing was sent to it",
-                f"if it was set up anew: ssh-keygen -f {path} -R '{_known_hosts_name(name, port)}', "
+                f"{who}: the host key of {there}{shows} is not the one in {path}, so this may be a different "
+                "machine; nothing was sent to it",
+                f"if it was reinstalled: ssh-keygen -f {path} -R '{_known_hosts_name(name, port)}', "
                 "and --accept-new-host-keys",
             )
         return Failed(
             f"{who}: the host key of {there}{shows} is not in {self._inventory.known_hosts}",
-            "compare it with what the provider shows, or trust it now, this once: --accept-new-host-keys",
+            "compare it with the key that your provider shows, or trust it on first use: --accept-new-host-keys",
         )
 
     @property
@@ -298,15 +290,15 @@ class Remote:
         match error:
             case asyncssh.DisconnectError() if "authentication failures" in str(error):
                 return Failed(
-                    f"{who}: has heard too many keys, and none that it knows",
+                    f"{who}: too many keys were offered, and none was accepted",
                     "name the right one: `key` in the inventory, or IdentityFile and IdentitiesOnly for ssh",
                 )
             case asyncssh.PermissionDenied():
                 key = f"the key {own_key}" if own_key else "the keys of the agent and of ~/.ssh"
                 return Failed(
-                    f"{who}: does not let {user or 'you'} in with {key}",
-                    "does `ssh` itself get in? nothing is asked for here: a key with a passphrase needs an agent "
-                    "(ssh-add), a password a key (ssh-copy-id); else correct `user` and `key`",
+                    f"{who}: rejects the login of {user or 'your user'} with {key}",
+                    "check that `ssh` can log in, and check `user` and `key`; fleet never prompts, so use ssh-add "
+                    "for a key with a passphrase, or ssh-copy-id instead of a password",
                 )
             case asyncssh.KeyImportError() if "assphrase" in str(error):
                 return Failed(
@@ -314,24 +306,26 @@ class Remote:
                     f"ssh-add {plan.key}, and leave `key` out: then the agent's keys are offered",
                 )
             case asyncssh.KeyImportError():
-                return Failed(f"{who}: {plan.key or 'a key'} is no private key: {_text_of(error)}", "correct `key`")
+                return Failed(f"{who}: {plan.key or 'a key'} is not a private key: {_text_of(error)}", "correct `key`")
             case asyncssh.ConfigParseError():
                 return Failed(f"{who}: {self._inventory.ssh_config}: {_text_of(error)}")
             case FileNotFoundError() if own_key:
                 return Failed(f"{who}: there is no key {plan.key}", "correct `key`")
             case TimeoutError():
-                return Unreachable(f"{who}: no answer within {CONNECT_SECONDS:g} s", "is it on, and its ssh port open?")
+                return Unreachable(
+                    f"{who}: no response within {CONNECT_SECONDS:g} s", "is it on, and its ssh port open?"
+                )
         return Unreachable(
             f"{who}: cannot be reached by ssh: {_text_of(error)}", "is it on? correct `address` and `port`"
         )
 
 
 class Conversation:
-    """A process on the host that answers one request after another (`Remote.converse`)."""
+    """A process on the host that serves requests sequentially (`Remote.converse`)."""
 
     def __init__(self, remote: Remote, process: asyncssh.SSHClientProcess[bytes]) -> None:
         self._remote, self._process = remote, process
-        self._lines: asyncio.Queue[str | None] = asyncio.Queue()  # None: there will be no more
+        self._lines: asyncio.Queue[str | None] = asyncio.Queue()  # None marks the end
         self._errors = asyncio.create_task(_read(process.stderr, None))
         self._tasks = [asyncio.create_task(self._read_lines()), asyncio.create_task(_send(process, None, beats=True))]
         self.over = False
@@ -340,18 +334,19 @@ class Conversation:
         try:
             await _read(self._process.stdout, self._lines.put_nowait)
         except (OSError, asyncssh.Error):
-            pass  # `ended` sees it by the missing exit code
+            pass  # `ended` detects the missing exit code
         finally:
             self._lines.put_nowait(None)
 
     async def ask(self, line: bytes, is_answer: Callable[[str], bool], *, seconds: float | None) -> bool:
-        """Sends a request. True once a line of output is the response, False if the process ended without one (see
-        `ended`). If this call is given up, the process is ended too: its late response would be taken for that to the
-        next request."""
+        """Sends a request. Returns False if the process exits without responding (see `ended`).
+
+        Cancellation terminates the process, so that a late response cannot be matched to the next request.
+        """
         answered = False
         try:
             async with asyncio.timeout(seconds):
-                with contextlib.suppress(OSError, asyncssh.Error):  # it has ended; then there are no more lines
+                with contextlib.suppress(OSError, asyncssh.Error):  # the process has exited
                     self._process.stdin.write(line)
                 while not answered and (output := await self._lines.get()) is not None:
                     answered = is_answer(output)
@@ -380,8 +375,7 @@ class Conversation:
 async def _close(
     process: asyncssh.SSHClientProcess[bytes], tasks: Sequence[asyncio.Task[Any]], *, finishes: bool = False
 ) -> None:
-    """Closes the connection to a process without waiting for its end. One that still runs gets SIGTERM, unless it is to
-    finish."""
+    """Closes the channel without waiting. A running process gets SIGTERM unless it `finishes`."""
     if not process.is_closing():
         if not finishes:
             process.terminate()
@@ -390,8 +384,7 @@ async def _close(
 
 
 async def _send(process: asyncssh.SSHClientProcess[bytes], content: bytes | Path | None, *, beats: bool) -> None:
-    """Sends all of `content`, then the end of the file; with `beats`, an empty line now and then for as long as the
-    command runs. Errors are ignored: a command that does not read everything is noticed by its exit code."""
+    """Sends `content`, then EOF or keepalives. Errors are ignored, since the exit code reveals them."""
     try:
         if isinstance(content, Path):
             file = await asyncio.to_thread(content.open, "rb")
@@ -445,7 +438,7 @@ def _append(path: Path, line: str) -> None:
     with path.open("ab+") as file:
         if file.tell():
             file.seek(-1, os.SEEK_END)
-            if file.read(1) != b"\n":  # written by hand: our line would become part of the last one
+            if file.read(1) != b"\n":  # a manually edited file may lack the final newline
                 line = f"\n{line}"
         file.write(line.encode())
 
@@ -461,4 +454,4 @@ def _last(text: str) -> str:
 
 
 def _disk_hint(text: str) -> str:
-    return "its disk is full: make room, then repeat the order" if "No space left" in text else ""
+    return "its disk is full: free some space, then repeat the command" if "No space left" in text else ""

@@ -1,13 +1,10 @@
-"""Starts a node and starts it again when it ends, on a host without systemd. Sent there whole; nothing but the standard
-library. Decides when to try again and nothing else.
+"""Keeps a node running on a host without systemd. Uploaded as ``keeper.py``; uses only the standard library.
 
-``python -I keeper.py DIR``: runs ``DIR/fleet/run`` for as long as ``DIR/run/wanted`` exists. The lock on
-``DIR/run/keeper.lock`` makes it the only one. A node that ran for a minute is started again at once, one that ends
-sooner after 1, 2, 4 … 60 seconds: a full disk or a wrong setting is tried again for ever, since somebody may mend it.
+``python -I keeper.py DIR`` runs ``DIR/fleet/run`` while ``DIR/run/wanted`` exists, holding ``DIR/run/keeper.lock``. It
+restarts the node indefinitely, with a backoff of 1 to 60 seconds that resets after a minute of uptime.
 
-It is the leader of a session of its own without a terminal and ignores SIGHUP, so it outlives the login that started
-it. SIGTERM ends the node first, cleanly, and then the keeper; killed outright, it leaves the node running, and the next
-order starts another keeper. The jobs belong to the node's runner and notice none of this.
+The keeper has its own session and ignores SIGHUP, so it outlives the login. SIGTERM stops the node cleanly first, while
+SIGKILL leaves it running. Jobs belong to the runner and are not affected.
 """
 
 from __future__ import annotations
@@ -25,12 +22,10 @@ STEADY_SECONDS = 60.0
 FIRST_PAUSE, LONGEST_PAUSE = 1.0, 60.0
 LOG_BYTES, KEPT_LOGS = 50 * 1024 * 1024, 4
 LOOK_SECONDS = 0.2
-FAREWELL_SECONDS = 90.0  # a node hands its leadership over and says goodbye in a second or two
+FAREWELL_SECONDS = 90.0  # a clean shutdown normally takes a second or two
 
 
 class Respawner:
-    """One node's, from the lock to the end of the wish for it."""
-
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._wanted = folder / "run/wanted"
@@ -59,13 +54,13 @@ class Respawner:
             pause = FIRST_PAUSE if time.monotonic() - began >= STEADY_SECONDS else pause
             ends += 1
             self._count(ends)
-            self._say(f"the node ended with {code}; it is started again in {pause:g} s")
+            self._say(f"the node exited with code {code}; restarting in {pause:g} s")
             self._wait(pause)
             pause = min(pause * 2, LONGEST_PAUSE)
         return 0
 
     def _count(self, ends: int) -> None:
-        """For whoever waits for the node to become ready: he need not wait for one that ends again and again."""
+        """Records the number of exits, so that `wait_ready` can detect a crash loop."""
         try:
             (self._folder / "run/ends").write_text(str(ends))
         except OSError:
@@ -75,7 +70,7 @@ class Respawner:
         return not self._told_to_end and self._wanted.exists()
 
     def _one_life(self) -> int:
-        """The exit code of one run of the node."""
+        """Runs the node once and returns its exit code."""
         with self._open_log() as log:
             try:
                 node = subprocess.Popen(
@@ -101,7 +96,7 @@ class Respawner:
         try:
             return node.wait(FAREWELL_SECONDS)
         except subprocess.TimeoutExpired:
-            self._say(f"the node did not end within {FAREWELL_SECONDS:g} s of SIGTERM and is killed; nothing is lost")
+            self._say(f"killing the node, which did not exit within {FAREWELL_SECONDS:g} s of SIGTERM; no data is lost")
             node.kill()
             return node.wait()
 
@@ -130,7 +125,7 @@ class Respawner:
             log.write(f"{time.strftime('%Y-%m-%d %H:%M:%S')} keeper: {text}\n".encode())
 
     def _bound_log(self) -> None:
-        """The node writes to the end of this very file, whatever happens to it, so it is copied and then emptied."""
+        """Rotates by copying and truncating, because the node keeps the file open."""
         try:
             if self._log.stat().st_size < LOG_BYTES:
                 return
@@ -141,7 +136,7 @@ class Respawner:
             Path(f"{self._log}.1").write_bytes(self._log.read_bytes())
             os.truncate(self._log, 0)
         except OSError:
-            pass  # a full disk: tried again at the next look
+            pass  # a full disk; retried at the next poll
 
 
 if __name__ == "__main__":

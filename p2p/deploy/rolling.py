@@ -1,22 +1,17 @@
-"""A rolling restart: the nodes restart one after another while the cluster goes on working. `next_step` decides which
-node is next, as a pure function of the current facts. `Roll` carries that out.
+"""Rolling restarts. The pure function `next_step` chooses the next node, and `Roll` restarts it.
 
     todo ──> facts ──> next_step ──> hand over ──> restart one ──> ready? caught up? jobs adopted? ──> todo minus one
-              ^                                                            │ not before the deadline
-              └──────────────── collected again before every step          └──> restore the old release, and stop
+               ^                                                          │ timeout
+               └──────────────── collected again before every step        └──> restore the old release, and stop
 
-Rules, the first that applies:
+The rules, in order:
 
-1. Without a leader nothing is restarted: a node that does not answer may be the one whose vote is needed.
-2. A node that does not serve is restarted first. Nothing is lost by that, and it may be what the cluster lacked. The
-   exception is a voter that is not known to be stopped. It may only be slow to report that it is ready, and the leader
-   may need it for its majority, so rule 4 applies to it too.
-3. Then nodes without a vote, then voters, the leader last, after it has handed over.
-4. A voter is stopped only if those that serve without it are a majority of *all* voters, the dead ones
-   counted. With one voter or two this is impossible, and a person has to accept the pause.
-
-Nothing is remembered between steps, because an old plan may be wrong by now: leaders change, nodes die, and other
-people give orders.
+1. Without a leader nothing is restarted, since any node's vote may be needed.
+2. Nodes that are not serving go first. Rule 4 still applies to a voter that is not known to be stopped, because it may
+   only be slow to report that it is ready.
+3. Non-voters follow, then voters, and last the leader, after a leadership transfer.
+4. A voter is stopped only if the other serving voters are a majority of all voters, including dead ones. With one or
+   two voters that is impossible, so the operator must accept a pause.
 """
 
 from __future__ import annotations
@@ -39,7 +34,7 @@ POLL_SECONDS = 0.3
 SETTLE_SECONDS = 10.0
 HAND_OVER_SECONDS = 30.0
 RESTART_SECONDS = 300.0
-SMALL = 2  # with so many voters or fewer, each is needed for a majority
+SMALL = 2  # up to this many voters, each one is needed for a majority
 
 
 # -- which node is next ----------------------------------------------------------------------------------------------
@@ -47,9 +42,11 @@ SMALL = 2  # with so many voters or fewer, each is needed for a majority
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
-    """The state of the cluster. `serving`: nodes, voters or not, that are ready and, if they vote, caught up.
-    `stopped`: those that are known to have no process. `behind`: voters that run and do not serve. That may last only a
-    moment: no node is ready during an election, and a new leader does not know yet which followers have caught up."""
+    """The state of the cluster.
+
+    `serving` nodes are ready and, if they vote, caught up. `stopped` nodes have no process. `behind` lists running
+    voters that are not serving, which is normal for a moment around an election.
+    """
 
     voters: frozenset[str]
     serving: frozenset[str]
@@ -68,18 +65,18 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """Why nothing may be restarted now, and what would have to happen."""
+    """The reason why no node can be restarted now, with a hint."""
 
     sentence: str
     hint: str
 
 
 def next_step(facts: Facts, todo: frozenset[str], *, accept_pause: bool = False) -> Step | Refusal | None:
-    """What to do now. None if all of `todo` is done."""
+    """Returns None once `todo` is empty."""
     if not todo:
         return None
     if facts.leader is None:
-        return Refusal("the cluster has no leader", "nothing is restarted then; start what is down: p2pctl fleet up")
+        return Refusal("the cluster has no leader", "start the stopped nodes first: p2pctl fleet up")
     slow = ((todo - facts.serving) & facts.voters) - facts.stopped - {facts.leader}
     not_needed = (todo - facts.serving - slow - {facts.leader}) or todo - facts.voters
     if not_needed:
@@ -96,14 +93,14 @@ def _refused(facts: Facts, node: str) -> Refusal:
     left = len((facts.serving & facts.voters) - {node})
     if count <= SMALL:
         return Refusal(
-            f"{node} cannot be spared: with {count} voter{'s' * (count > 1)} nothing is written while it restarts",
-            "nothing is lost by that and jobs run on; to accept the pause: --accept-pause; to have none: three voters",
+            f"{node} cannot be spared: with {count} voter{'s' * (count > 1)}, writes pause while it restarts",
+            "no data is lost and jobs keep running; pass --accept-pause, or use three voters to avoid the pause",
         )
     down = ", ".join(sorted(facts.voters - facts.serving)) or "nobody"
     return Refusal(
         f"{node} cannot be spared: of {count} voters {needed} must serve, and without it {left} would "
         f"(not serving: {down})",
-        "bring those back first: p2pctl fleet up; or, if they are gone for good: p2pctl fleet remove",
+        "start those first: p2pctl fleet up; or, if they are gone permanently: p2pctl fleet remove",
     )
 
 
@@ -111,8 +108,7 @@ def _refused(facts: Facts, node: str) -> Refusal:
 
 
 async def facts_of(pool: HostPool) -> Facts:
-    """Collects the facts: each node reports whether it is ready, the leader reports which voters have caught up. Only
-    the leader knows of voters that are not in this inventory."""
+    """Gets readiness from each node and replication progress from the leader, including unlisted voters."""
     looks, _ = await pool.each(lambda host: host.order("pulse"))
     ready = {
         pool.hosts[name].plan.node_id
@@ -146,7 +142,7 @@ def _has_caught_up(row: JsonObject, last_index: int) -> bool:
 
 
 async def _voters_table(pool: HostPool, names: list[str]) -> JsonObject | None:
-    """``/admin/voters`` from the first node that answers."""
+    """``/admin/voters`` from the first node that responds."""
     for name in names:
         try:
             return await pool.hosts[name].ask("GET", "/admin/voters", seconds=10.0)
@@ -165,13 +161,12 @@ async def settled_facts(pool: HostPool, settled: Callable[[Facts], bool]) -> Fac
         await asyncio.sleep(POLL_SECONDS)
 
 
-# -- carrying it out -------------------------------------------------------------------------------------------------
+# -- Execution ---------------------------------------------------------------------------------------------------------
 
 
 @dataclass(slots=True, kw_only=True)
 class Roll:
-    """The rolling restart of one order. `release` is the one that a stopped node is switched to, `before` has the
-    releases of the hosts before this order. `version` is what a node must report when it is back."""
+    """One rolling restart. Nodes switch to `release` and must report `version`. `before` has the old releases."""
 
     pool: HostPool
     todo: frozenset[str]  # names of hosts
@@ -183,8 +178,7 @@ class Roll:
     done: list[str] = field(default_factory=list)
 
     async def run(self) -> None:
-        """Raises Failed at the first node that does not come back. The error says which hosts are done and which are
-        not."""
+        """Raises Failed, listing the finished and untouched hosts, at the first node that does not come back."""
         by_node = {self.pool.hosts[name].plan.node_id: name for name in self.todo}
         todo = frozenset(by_node)
         hand_overs = 0
@@ -196,8 +190,8 @@ class Roll:
                 raise Failed(f"{step.sentence}; {self._so_far(by_node[node] for node in todo)}", step.hint)
             if not self.pool.holds:
                 raise Failed(
-                    f"another order may be under way by now; {self._so_far(by_node[node] for node in todo)}",
-                    "the connection broke or was silent, so the hosts are kept for this one no more; give it again",
+                    f"another command may be running now; {self._so_far(by_node[node] for node in todo)}",
+                    "the lock on the hosts was lost with the connection; repeat the command",
                 )
             host = self.pool.hosts[by_node[step.node]]
             if step.hand_over and hand_overs < len(self.pool.hosts):
@@ -209,7 +203,7 @@ class Roll:
             self.done.append(host.name)
 
     async def _next_step(self, todo: frozenset[str]) -> Step | Refusal | None:
-        """Decides again for a while if a restart is refused because a voter is behind: it may catch up in a moment."""
+        """Retries for a while if a lagging voter blocks the restart."""
 
         def decided(facts: Facts) -> Step | Refusal | None:
             return next_step(facts, todo, accept_pause=self.accept_pause)
@@ -223,11 +217,11 @@ class Roll:
         return f"done: {', '.join(self.done) or 'none'}; not touched: {', '.join(sorted(rest)) or 'none'}"
 
     async def _hand_over(self, host: Host) -> None:
-        host.say("hands the leadership over")
+        host.say("transferring leadership")
         try:
             await host.ask("POST", "/admin/leadership/transfer", {}, seconds=HAND_OVER_SECONDS)
         except CliError as error:
-            raise Failed(f"{host.name} leads and cannot hand over: {error}", "see p2pctl voters list") from None
+            raise Failed(f"{host.name} cannot transfer its leadership: {error}", "see p2pctl voters list") from None
 
     async def _restart(self, host: Host, rest: list[str]) -> None:
         try:
@@ -250,19 +244,18 @@ class Roll:
 
     @staticmethod
     async def _restart_with(host: Host, release: str | None) -> None:
-        """One order for the stop and the start. The host carries it out to its end even if the connection breaks."""
+        """Stops and starts the node in one request, which the host completes even if the connection breaks."""
         await host.order("restart", release=release, seconds=RESTART_SECONDS, finishes=True)
 
     async def _interrupted(self, host: Host, rest: list[str], restart: asyncio.Task[None]) -> None:
-        """After Ctrl-C: waits until the node has been started, so that none is left stopped. A second Ctrl-C ends the
-        waiting."""
+        """After Ctrl-C, waits until the node has been started. A second Ctrl-C stops waiting."""
         try:
             await restart
         except CliError as error:
             host.say(f"interrupted, and it cannot be started: {error}; p2pctl fleet up --limit {host.name}")
         else:
-            host.say("interrupted; it has been started, and nobody waits for it: p2pctl fleet status")
-        self.pool.say("", f"{self._so_far(rest)}; to go on, give the order again")
+            host.say("interrupted; the node was started, but may not be ready yet: p2pctl fleet status")
+        self.pool.say("", f"{self._so_far(rest)}; repeat the command to continue")
 
     async def _wait_until_back(self, host: Host, look: JsonObject) -> None:
         """Waits until the node is ready, has caught up, has the right version, and has adopted its jobs."""
@@ -281,39 +274,38 @@ class Roll:
             await asyncio.sleep(POLL_SECONDS)
 
     def _missing(self, host: Host, before: JsonObject, now: JsonObject) -> str | None:
-        """What the restarted node still lacks, or None. Raises Failed for what waiting cannot solve."""
+        """Describes what the restarted node still lacks, or returns None. Raises Failed if waiting cannot help."""
         node = now["node"]
         if node is None:
-            return "its pages do not answer"
+            return "its API does not respond"
         if self.version is not None and node["version"] != self.version:
             raise Failed(f"{host.name}: it is version {node['version']}, not {self.version}")
         ran = {(job["job"], job["attempt"]): job for job in before["jobs"] if job["state"] != "exited"}
         if ran and now["runner_pid"] != before["runner_pid"]:
-            raise Failed(f"{host.name}: its runner is another one: the jobs that ran there are lost")
+            raise Failed(f"{host.name}: its runner was replaced, so the jobs that ran there are lost")
         runs = [job for job in now["jobs"] if job["state"] != "exited"]
         adopted = node["peers"].get(host.plan.node_id, {}).get("running_jobs") or 0
-        return f"it has taken up {adopted} of its {len(runs)} jobs" if adopted < len(runs) else None
+        return f"it has adopted {adopted} of its {len(runs)} jobs" if adopted < len(runs) else None
 
     async def _abort(self, host: Host, rest: list[str], error: CliError) -> Failed:
-        """Restores the old release on a node that did not come back, if it can be reached. Returns the error that ends
-        the order."""
+        """Restores the old release on a failed node, if it is reachable, and returns the command's error."""
         parts = [f"{host.name} did not come back: {str(error).removeprefix(f'{host.name}: ')}"]
         if host.name in self.before and not isinstance(error, Unreachable):
-            host.say("did not come back; the release before it is put back")
+            host.say("did not come back; restoring the previous release")
             parts.append(await self._restore(host, self.before[host.name]))
         parts.append(self._so_far(rest))
         if isinstance(error, Unreachable):
-            hint = f"give it again when the host is back; if it is gone for good: p2pctl fleet remove {host.name}"
+            hint = f"try again when the host is back; if it is gone permanently: p2pctl fleet remove {host.name}"
             return Failed("; ".join(parts), hint)
-        hint = f"see p2pctl fleet logs --limit {host.name}; when it is mended, give the order again"
+        hint = f"see p2pctl fleet logs --limit {host.name}; fix the cause, then repeat the command"
         return Failed("; ".join(parts), "; ".join(filter(None, [error.hint, hint])))
 
     async def _restore(self, host: Host, release: str) -> str:
-        """Restarts the node with the release it had before. Returns what came of it, for the error."""
+        """Restarts the node with its previous release, and describes the outcome."""
         try:
             look = await host.order("look", files=[])
             await self._restart_with(host, release)
             await host.order("wait_ready", not_pid=look["node_pid"], within=self.wait_seconds)
         except CliError as error:
-            return f"with the release it had before it does not come back either ({error})"
-        return "it runs the release it had before"
+            return f"it does not come back with the previous release either ({error})"
+        return "it runs the previous release again"

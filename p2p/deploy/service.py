@@ -1,9 +1,7 @@
-"""The service that keeps a node running on a host: a systemd unit, or `respawn` without systemd. Decides which of the
-two, and writes the texts of the unit and of the script that both run.
+"""Generates the systemd unit and the start script that keep a node running.
 
-The unit is ``config/systemd/p2p-orchestrator.service`` with the paths of the host. Directives that the host's systemd
-does not know, or would understand wrongly, are left out. systemd runs if ``/run/systemd/system`` exists, as
-``sd_booted(3)`` has it: most containers contain its programs, but no systemd that answers them.
+The unit is ``config/systemd/p2p-orchestrator.service`` with the host's paths, and without the directives that the
+host's systemd does not support.
 """
 
 from __future__ import annotations
@@ -20,8 +18,7 @@ _NEW_KEYS = ("Delegate", "DelegateSubgroup", "RestartSteps", "RestartMaxDelaySec
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Machine:
-    """What the first look at a host has found. `systemd` is its version, or None if it does not run. `lacks_venv` says
-    what to install if its Python makes no virtual environments, and is None if it does."""
+    """The result of `probe`. `systemd` is its version if it runs. `lacks_venv` is a hint if venv is missing."""
 
     home: str
     user: str
@@ -41,14 +38,12 @@ def kind(wanted: str, machine: Machine) -> str:
 
 
 def unit_path(name: str, machine: Machine) -> str:
-    """Units of root belong to the system's manager, units of anybody else to the user's own."""
     return (
         f"/etc/systemd/system/{name}.service" if machine.root else f"{machine.home}/.config/systemd/user/{name}.service"
     )
 
 
 def unit(folder: str, machine: Machine, template: str | None = None) -> str:
-    """The unit's text, for a node in `folder`."""
     text = template if template is not None else UNIT_FILE.read_text(encoding="utf-8")
     directives = {
         "User": machine.user if machine.root else None,
@@ -57,7 +52,7 @@ def unit(folder: str, machine: Machine, template: str | None = None) -> str:
         "EnvironmentFile": None,  # the script reads it, as it does without systemd
         "ExecStart": f"/bin/sh {folder}/fleet/run",
     }
-    if not machine.root:  # a user's manager knows no network and no such target
+    if not machine.root:  # a user manager has no network or multi-user targets
         directives |= {"Wants": None, "After": None, "WantedBy": "default.target"}
     if (machine.systemd or 0) < SUBGROUPS_SINCE:
         directives |= dict.fromkeys(_NEW_KEYS) | {"RestartSec": "5"}
@@ -80,8 +75,7 @@ def _with_directives(text: str, directives: dict[str, str | None]) -> str:
 
 
 def run_script(folder: str) -> str:
-    """The script ``fleet/run``, which the unit and `respawn` start. It resolves the link ``current`` once: a node that
-    was started through the link would import the modules of another release after a switch."""
+    """The script ``fleet/run``. It resolves ``current`` once, so a running node never imports another release."""
     quoted = shlex.quote(folder)
     return f"""#!/bin/sh
 # Becomes the node. Written by `p2pctl fleet`.

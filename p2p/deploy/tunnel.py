@@ -94,7 +94,9 @@ class Tunnel:
         try:
             server = await asyncio.start_server(self._accept, "127.0.0.1", port)
         except OSError as error:
-            raise Failed(f"port {port} here cannot be listened on: {error.strerror}", "take another: --port") from None
+            raise Failed(
+                f"cannot listen on local port {port}: {error.strerror}", "choose another with --port"
+            ) from None
         with contextlib.closing(server):
             route = await self._first_route(self._fleet.chosen)
             address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
@@ -106,10 +108,10 @@ class Tunnel:
 
     def _announce(self, route: Route, url: str) -> None:
         fleet = self._fleet
-        fleet.say(route.host.name, f"is at {url}/dashboard; Ctrl-C ends this")
+        fleet.say(route.host.name, f"is at {url}/dashboard; press Ctrl-C to stop")
         if route.scheme == "https":
             ca = fleet.inventory.tls_dir / "ca.pem" if fleet.inventory.tls else "the file of your CA"
-            fleet.say("", f"whom to trust: P2P_URL={url} P2P_TLS_CA={ca}; give it to a browser as an authority")
+            fleet.say("", f"for p2pctl: P2P_URL={url} P2P_TLS_CA={ca}; for a browser, import that file as a CA")
 
     async def _use(self, route: Route) -> None:
         self._route = route

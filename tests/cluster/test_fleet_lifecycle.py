@@ -189,7 +189,7 @@ def test_certificate_renewed_by_up_is_served_without_a_restart(
     place = fleet.servers["h2"].folder / "config/node.pem"
     place.write_bytes(authority.issue("h2", names_of(hosts.hosts[1]), valid=10 * DAY))
     told = fleet.json("up", "--package", release)
-    assert "gave it a certificate" in told["hosts"]["h2"][0] and told["notes"] == []
+    assert "issued a certificate" in told["hosts"]["h2"][0] and told["notes"] == []
     served = ("127.0.0.1", fleet.ports["h2"])
     wait_until(lambda: ssl.get_server_certificate(served).strip() in place.read_text())
     assert fleet.pids() == before
@@ -215,8 +215,8 @@ def test_down_waits_for_jobs_and_rejects_concurrent_commands(
 ) -> None:
     job = LongJob(fleet.ask, tmp_path)
     with fleet.start("down", "--drain") as draining:
-        draining.says("1 jobs still run")
-        assert "another order is under way there: down, by" in fleet("up", "--limit", "h2", code=1)
+        draining.says("1 jobs are still running")
+        assert "another command is running there: down, by" in fleet("up", "--limit", "h2", code=1)
         assert draining.process.poll() is None and job.process.is_running()
         job.end()
         assert "stopped: h1, h2" in draining.end()

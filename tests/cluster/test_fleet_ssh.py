@@ -88,7 +88,7 @@ async def test_new_host_key_is_recorded_once_on_request(fleet: FleetOfHosts) -> 
 async def test_failed_authentication_names_the_key_and_user(fleet: FleetOfHosts, tmp_path: Path) -> None:
     fleet.body["hosts"]["h1"]["key"] = str(keygen(tmp_path / "stranger"))
     told = await refusal(fleet)
-    assert "does not let" in told.sentence and f"in with the key {tmp_path}/stranger" in told.sentence
+    assert "rejects the login of" in told.sentence and f"with the key {tmp_path}/stranger" in told.sentence
     fleet.body["hosts"]["h1"]["user"] = "nobody-of-that-name"
     assert "does not let nobody-of-that-name in" in (await refusal(fleet)).sentence
 
@@ -108,7 +108,7 @@ def _locked(folder: Path) -> Path:
     ("key", "says"),
     [
         pytest.param(lambda folder: folder / "nowhere", "there is no key", id="no-key"),
-        pytest.param(_garbage, "is no private key", id="garbage"),
+        pytest.param(_garbage, "is not a private key", id="garbage"),
         pytest.param(_locked, "has a passphrase", id="passphrase"),
     ],
 )
@@ -216,7 +216,7 @@ async def test_configured_key_is_tried_although_the_agent_has_many(
         pass
     configured()
     told = await refusal(fleet)
-    assert "has heard too many keys" in told.sentence and "IdentitiesOnly" in told.hint
+    assert "too many keys were offered" in told.sentence and "IdentitiesOnly" in told.hint
 
 
 # -- remote commands ---------------------------------------------------------------------------------------------------
@@ -224,7 +224,7 @@ async def test_configured_key_is_tried_although_the_agent_has_many(
 
 async def test_remote_command_times_out(fleet: FleetOfHosts) -> None:
     async with remote(fleet) as there:
-        with pytest.raises(Unreachable, match=r"h1: no answer within 0\.1 s"):
+        with pytest.raises(Unreachable, match=r"h1: no response within 0\.1 s"):
             await there.run("cat", seconds=0.1, beats=True)  # exits when its input closes
 
 
@@ -298,7 +298,7 @@ async def test_remote_helper_process_is_reused_and_replaced_if_killed(fleet: Fle
                 await waiting
         assert await host.order("pulse") == nothing, "must not be the response to the abandoned request"
         assert {process.pid for process in answering()} - {first.pid, second.pid}
-        with pytest.raises(Failed, match="its node does not run"):
+        with pytest.raises(Failed, match="its node is not running"):
             await host.ask("GET", "/status")
 
 

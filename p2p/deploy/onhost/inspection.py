@@ -1,4 +1,4 @@
-"""What is on this host now: files, releases, the node, its jobs. Changes nothing."""
+"""Read-only inspection of this host's files, releases, node and jobs."""
 
 from __future__ import annotations
 
@@ -17,7 +17,6 @@ CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----\n.+?\n-----END CERTIFICAT
 
 
 def look(host: LocalHost, files: list[str]) -> JsonObject:
-    """Everything that decides what is to be done on this host."""
     node_pid = processes.lock_holder(host.data / "node.lock")
     ready = node_client.readiness(host) if node_pid else None
     return {
@@ -44,7 +43,7 @@ def look(host: LocalHost, files: list[str]) -> JsonObject:
 
 
 def pulse(host: LocalHost) -> JsonObject:
-    """The few values of `look` that are needed again and again while other nodes restart."""
+    """The subset of `look` that is polled during a rolling restart."""
     pid = processes.lock_holder(host.data / "node.lock")
     return {"node_pid": pid, "ready": node_client.readiness(host) if pid else None}
 
@@ -64,8 +63,7 @@ def mode(path: Path) -> int | None:
 
 
 def node_certificate(path: Path) -> str | None:
-    """The certificate in a file that also has its private key. The key is not part of the result. None if the key is
-    missing, or if other users can read the file."""
+    """Returns only the certificate from a key file, or None if the key is missing or other users can read it."""
     with contextlib.suppress(OSError):
         text = path.read_text(encoding="ascii", errors="replace")
         found = CERTIFICATE.search(text)
@@ -74,14 +72,12 @@ def node_certificate(path: Path) -> str | None:
 
 
 def certificates(path: Path) -> str | None:
-    """All certificates in a file, without anything else that it contains."""
     with contextlib.suppress(OSError):
         return "".join(CERTIFICATE.findall(path.read_text(encoding="ascii", errors="replace")))
     return None
 
 
 def jobs(host: LocalHost) -> list[JsonObject]:
-    """The jobs that the runner has on record, from its own listing."""
     folder, python = host.data / "runner", host.current / "bin/python"
     if not (folder / "runner.db").exists() or not python.exists():
         return []
@@ -92,7 +88,7 @@ def jobs(host: LocalHost) -> list[JsonObject]:
         text=True,
         check=False,
     )
-    rows = [line.split("\t") for line in listing.stdout.splitlines()[1:]]  # a command may hold anything, even a newline
+    rows = [line.split("\t") for line in listing.stdout.splitlines()[1:]]  # a command may contain newlines
     return [
         {"job": row[0], "attempt": int(row[1]), "state": row[2], "pid": int(row[3] or 0), "reason": row[6]}
         for row in rows

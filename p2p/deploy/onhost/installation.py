@@ -1,4 +1,4 @@
-"""Releases on this host: installs them, makes one current, removes old ones."""
+"""Installs, switches and prunes releases on this host."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from p2p.deploy.onhost import processes
 from p2p.deploy.onhost.local_host import LocalHost
 from p2p.deploy.onhost.protocol import JsonObject, OrderError, report_progress
 
-NEEDED_MB, NEEDED_MB_REUSING = 600, 40  # a venv with everything in it; with this project alone
+NEEDED_MB, NEEDED_MB_REUSING = 600, 40  # with dependencies; without
 PIP_SECONDS = 900
 
 
@@ -28,12 +28,11 @@ def free_mb(path: Path) -> int:
 
 
 def disk_full_error(folder: Path, free: int, *, reuse: bool) -> OrderError | None:
-    """The error if `free` MB are too few for an installation; None if they are enough."""
     needed = NEEDED_MB_REUSING if reuse else NEEDED_MB
     if free >= needed:
         return None
     sentence = f"its disk is full: {free} MB are free for {folder}, and {needed} MB are needed"
-    return OrderError(sentence, "make room, or give another `dir`")
+    return OrderError(sentence, "free some space, or choose another `dir`")
 
 
 def complete_releases(host: LocalHost) -> Iterator[str]:
@@ -57,7 +56,7 @@ def install(
     reuse: bool,
     wheelhouse: str | None,
 ) -> JsonObject:
-    """Makes a virtual environment for this release, whole or not at all."""
+    """Creates the release's virtual environment, and removes it again on failure."""
     folder = host.releases / release
     if (folder / ".complete").exists():
         return {"changed": False}
@@ -65,7 +64,7 @@ def install(
     if error is not None:
         raise error
     with _installation_lock(host):
-        shutil.rmtree(folder, ignore_errors=True)  # of an order that broke off
+        shutil.rmtree(folder, ignore_errors=True)  # left by an interrupted command
         try:
             _make_environment(folder, requirement, extras, reuse, wheelhouse)
             _flush(folder)
@@ -86,16 +85,13 @@ def _flush(folder: Path) -> None:
 
 @contextlib.contextmanager
 def _installation_lock(host: LocalHost) -> Iterator[None]:
-    """One installation at a time. The lock on the host itself is not enough: an order whose connection broke has lost
-    it, while its pip may go on for minutes."""
+    """Serializes installations, since pip can outlive a command that lost its connection and the host lock."""
     (host.dir / "run").mkdir(parents=True, exist_ok=True)
     with (host.dir / "run/installing").open("a") as file:
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            raise OrderError(
-                "an installation that was begun before still goes on there", "give the order again in a few minutes"
-            ) from None
+            raise OrderError("an earlier installation is still running", "try again in a few minutes") from None
         except OSError:
             pass  # a file system without locks
         yield
@@ -103,7 +99,7 @@ def _installation_lock(host: LocalHost) -> Iterator[None]:
 
 def _make_environment(folder: Path, requirement: str, extras: list[str], reuse: bool, wheelhouse: str | None) -> None:
     python = sys.executable
-    report_progress("making a virtual environment")
+    report_progress("creating a virtual environment")
     folder.parent.mkdir(parents=True, exist_ok=True)
     _run([python, "-m", "venv", *(["--without-pip"] if reuse else []), str(folder)])
     new_python = folder / "bin/python"
@@ -115,9 +111,9 @@ def _make_environment(folder: Path, requirement: str, extras: list[str], reuse: 
     package = f"{requirement}[{','.join(extras)}]" if extras else requirement
     report_progress(f"installing {Path(requirement).name}")
     pip = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-input", "--no-cache-dir"]
-    pip.append("--no-compile")  # a node imports a part of it, and Python compiles that then
+    pip.append("--no-compile")  # Python compiles the modules that the node imports
     _run([str(new_python), *pip, *options, package])
-    report_progress("trying it")
+    report_progress("checking the installation")
     _run([str(new_python), "-P", "-c", "import p2p.main"])
 
 
@@ -135,40 +131,42 @@ def _run(command: list[str]) -> None:
     try:
         done = subprocess.run(command, capture_output=True, text=True, timeout=PIP_SECONDS, check=False)
     except subprocess.TimeoutExpired:
-        raise OrderError(f"{' '.join(command[1:4])} took longer than {PIP_SECONDS} s", "look at its network") from None
+        raise OrderError(
+            f"{' '.join(command[1:4])} took longer than {PIP_SECONDS} s", "check the host's network"
+        ) from None
     if done.returncode:
         raise _explained(command, done.stdout + done.stderr)
 
 
 def _explained(command: list[str], output: str) -> OrderError:
-    """What went wrong, by the output of pip, venv or the release itself."""
+    """Translates the output of pip, venv or the import check into an error with a hint."""
     lines = [line.strip() for line in output.splitlines() if line.strip()]
     last = next((line for line in reversed(lines) if line.startswith("ERROR")), lines[-1] if lines else "no reason")
     last = last.removeprefix("ERROR: ")[:300]
     if "No space left" in output:
-        return OrderError("its disk is full", "make room, then repeat the order")
+        return OrderError("its disk is full", "free some space, then repeat the command")
     if "ensurepip" in output or "No module named venv" in output:
         version = f"{sys.version_info[0]}.{sys.version_info[1]}"
         return OrderError(
-            f"its Python {version} makes no virtual environments",
+            f"its Python {version} cannot create virtual environments",
             f"on Debian and Ubuntu: apt install python3-venv (or python{version}-venv)",
         )
     if "No module named pip" in output:
         return OrderError(f"{command[0]} has no pip", "with reuse_packages, `python` must have pip too")
     if "No matching distribution" in output or "Could not find a version" in output:
         return OrderError(
-            f"pip does not find what it needs: {last}",
-            "a host without internet: --wheelhouse DIR with all wheels (pip download), or reuse_packages: true",
+            f"pip cannot find a dependency: {last}",
+            "without internet access, use --wheelhouse DIR with all wheels (pip download), or reuse_packages: true",
         )
     if "p2p.main" in command[-1]:
         return OrderError(
-            f"the release does not work here: {last}", "with reuse_packages, `python` must have all it needs"
+            f"the release does not work here: {last}", "with reuse_packages, `python` must have all dependencies"
         )
     return OrderError(f"{' '.join(command[1:4])} failed: {last}")
 
 
 def switch(host: LocalHost, release: str) -> JsonObject:
-    """Makes a release current, in one step. A running node goes on with its own release until it is restarted."""
+    """Atomically makes a release current. A running node keeps its release until it restarts."""
     before = host.release
     if not (host.releases / release / ".complete").exists():
         raise OrderError(f"release {release} is not installed here")
@@ -181,8 +179,7 @@ def switch(host: LocalHost, release: str) -> JsonObject:
 
 
 def prune(host: LocalHost, keep: int) -> JsonObject:
-    """Removes old releases. Keeps the current one, `keep` older ones, and each that a process still runs from: a runner
-    with a long job goes on importing from the release that started it."""
+    """Removes releases except the current one, `keep` older ones, and those in use, as by a long-lived runner."""
     others = sorted(
         (entry for entry in host.releases.iterdir() if entry.name != host.release),
         key=lambda entry: entry.stat().st_mtime,
@@ -196,7 +193,7 @@ def prune(host: LocalHost, keep: int) -> JsonObject:
 
 
 def _used(folders: list[Path]) -> set[Path]:
-    """Those of the folders that a process runs from."""
+    """Returns the folders that some process runs from."""
     prefixes = {folder: os.fsencode(os.path.realpath(folder)) + b"/" for folder in folders}
     used: set[Path] = set()
     for pid in processes.process_ids() if prefixes else ():

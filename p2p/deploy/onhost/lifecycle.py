@@ -1,4 +1,4 @@
-"""Starts, stops and restarts the node of this host, waits until it is ready, and ends its runner."""
+"""Starts, stops and restarts this host's node, and stops its runner."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ def install_service(host: LocalHost) -> JsonObject:
 
 
 def start(host: LocalHost) -> JsonObject:
-    """``was_running`` is the pid of the node if it ran already, or None."""
+    """``was_running`` is the node's pid if it was already running, or None."""
     pid = processes.lock_holder(host.data / "node.lock")
     manager_of(host).start()
     return {"was_running": pid}
 
 
 def stop(host: LocalHost) -> JsonObject:
-    """Ends the node and whatever would start it again. Its runner and its jobs go on."""
+    """Stops the node and its service. The runner and jobs keep running."""
     lock = host.data / "node.lock"
     before = processes.lock_holder(lock)
     manager_of(host).stop()
@@ -40,8 +40,7 @@ def stop(host: LocalHost) -> JsonObject:
 
 
 def restart(host: LocalHost, release: str | None) -> JsonObject:
-    """Stops the node, switches to `release` if one is named, and starts the node. This is one order so that the node is
-    not left stopped if the connection breaks in the middle. It is started even if something here fails."""
+    """Restarts the node, optionally on `release`. This is one request, so a broken connection cannot interrupt it."""
     try:
         stopped = stop(host)
         if release is not None:
@@ -52,7 +51,7 @@ def restart(host: LocalHost, release: str | None) -> JsonObject:
 
 
 def disable(host: LocalHost) -> JsonObject:
-    """The node is not started at boot any more."""
+    """Stops the node from starting at boot."""
     manager = manager_of(host)
     if isinstance(manager, Systemd):
         manager.disable()
@@ -60,28 +59,26 @@ def disable(host: LocalHost) -> JsonObject:
 
 
 def forget_vote(host: LocalHost) -> JsonObject:
-    """Deletes the note that this node must not vote. It was written when the node was taken out of the cluster; if the
-    node ever comes back, it is treated like any other."""
+    """Deletes the non-voter flag that removal set, so that the node can vote if it rejoins."""
     (host.data / "voter.wish").unlink(missing_ok=True)
     return {}
 
 
 def wait_ready(host: LocalHost, within: float, not_pid: int | None) -> JsonObject:
-    """Waits until a node with another pid than `not_pid` is ready. Raises OrderError after `within` seconds, or as soon
-    as the node has ended MAX_ENDS times."""
+    """Waits for a node other than `not_pid` to be ready. Raises OrderError on timeout or after MAX_ENDS exits."""
     until, manager = time.monotonic() + within, manager_of(host)
     reported, ends = None, manager.ends()
     while True:
         pid = processes.lock_holder(host.data / "node.lock")
         starting = pid is None or pid == not_pid
         ready = {"ready": False, "reason": "it is starting"} if starting else node_client.readiness(host)
-        if ready["ready"] or ready["reason"] == "draining":  # somebody asked for a drain; it outlasts a restart
+        if ready["ready"] or ready["reason"] == "draining":  # a requested drain survives a restart
             return {"pid": pid}
         if ready["reason"] != reported:
             reported = ready["reason"]
             report_progress(f"not ready: {reported}")
         if manager.gave_up() or manager.ends() - ends >= MAX_ENDS:
-            raise OrderError("the node ends before it is ready", _end_of_log(host))
+            raise OrderError("the node exits before it is ready", _end_of_log(host))
         if time.monotonic() > until:
             raise OrderError(f"the node was not ready within {within:g} s: {reported}", _end_of_log(host))
         time.sleep(0.2)
@@ -89,11 +86,11 @@ def wait_ready(host: LocalHost, within: float, not_pid: int | None) -> JsonObjec
 
 def _end_of_log(host: LocalHost) -> str:
     lines = [line for line in manager_of(host).log(20).splitlines() if line.strip() and " keeper: " not in line]
-    return f"its log ends: {lines[-1].strip()[:300]}" if lines else "its log says nothing"
+    return f"its log ends: {lines[-1].strip()[:300]}" if lines else "its log is empty"
 
 
 def end_runner(host: LocalHost, within: float) -> JsonObject:
-    """Ends the runner and its jobs, each within its grace."""
+    """Stops the runner and its jobs, each within its grace period."""
     pid = processes.runner_pid(host)
     if pid is None:
         return {"ended": None}
@@ -101,7 +98,7 @@ def end_runner(host: LocalHost, within: float) -> JsonObject:
     until = time.monotonic() + within
     while (processes.PROC / str(pid)).exists() and processes.runner_pid(host) == pid:
         if time.monotonic() > until:
-            raise OrderError(f"its runner did not end its jobs within {within:g} s", f"by hand: kill -9 {pid}")
+            raise OrderError(f"its runner did not stop its jobs within {within:g} s", f"to force it: kill -9 {pid}")
         time.sleep(processes.POLL_SECONDS)
     return {"ended": pid}
 

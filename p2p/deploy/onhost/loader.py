@@ -1,8 +1,7 @@
-"""Runs this package from the archive in which it was sent, without a file on the host.
+"""Runs this package from an in-memory archive.
 
-`p2p.deploy.onhost_archive` has Python execute this text with the archive at hand, so it imports nothing of the package
-before `run` has made that possible. Python's own zipimport would need the archive on a disk, which may be full, and
-where two orders could replace each other's archive.
+This module is executed first, so it imports nothing from the package at the top level. zipimport would need the archive
+on disk, which may be full, and where concurrent commands could overwrite it.
 """
 
 from __future__ import annotations
@@ -15,8 +14,7 @@ from zipfile import ZipFile
 
 
 class ArchiveImporter:
-    """Finds and loads the modules of the archive. It has the methods of importlib.abc's MetaPathFinder and Loader, but
-    does not import these classes: that would slow down every order."""
+    """Implements MetaPathFinder and Loader without importing importlib.abc, which would slow down every request."""
 
     def __init__(self, archive: ZipFile) -> None:
         self._sources = {name: archive.read(name) for name in archive.namelist()}
@@ -31,7 +29,7 @@ class ArchiveImporter:
         return None
 
     def create_module(self, spec: ModuleSpec) -> None:
-        return None  # Python makes an ordinary one
+        return None  # use the default module
 
     def exec_module(self, module: ModuleType) -> None:
         assert module.__spec__ is not None and module.__spec__.origin is not None
@@ -40,7 +38,7 @@ class ArchiveImporter:
 
 
 def run(archive: ZipFile) -> int:
-    """Carries out the orders that follow on standard input. Returns the exit code."""
+    """Serves the requests on standard input and returns the exit code."""
     sys.meta_path.insert(0, ArchiveImporter(archive))
     from p2p.deploy.onhost.program import main
 

@@ -1,4 +1,4 @@
-"""The host that this program runs on, as the order describes it."""
+"""The host that this program runs on, as described by the request's ``host`` field."""
 
 from __future__ import annotations
 
@@ -9,9 +9,6 @@ from p2p.deploy.onhost.protocol import JsonObject
 
 
 class LocalHost:
-    """The part of an order that describes its host:
-    ``{"dir", "node_id", "data_dir", "address", "port", "service", "unit"}``."""
-
     def __init__(self, spec: JsonObject, umask: int) -> None:
         self.dir = Path(spec["dir"])
         self.node_id, self.data = spec["node_id"], Path(spec["data_dir"])
@@ -30,8 +27,7 @@ class LocalHost:
 
     @property
     def ca(self) -> Path | None:
-        """The CA file that this host's node trusts; None if it uses no TLS. Read from the settings on this host, in the
-        form in which `p2pctl fleet` writes them. It does not turn TLS on or off while the node runs."""
+        """The CA file in the settings that `p2pctl fleet` wrote, or None without TLS."""
         with contextlib.suppress(OSError):
             for line in (self.dir / "config/cluster.yaml").read_text(encoding="utf-8").splitlines():
                 if line.startswith("tls_ca: ") and (name := line.removeprefix("tls_ca: ").strip(" '\"")) != "null":

@@ -1,4 +1,4 @@
-"""HTTP requests to the node of this host, by https if its settings say so."""
+"""HTTP requests to this host's node, over TLS if it is configured."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from p2p.deploy.onhost import processes
 from p2p.deploy.onhost.local_host import LocalHost
 from p2p.deploy.onhost.protocol import JsonObject, OrderError
 
-NO_RESPONSE = "it does not answer"
-ALL_AT_ONCE = "nodes turn to TLS, or from it, all at once: p2pctl fleet down --keep-jobs, then p2pctl fleet up"
+NO_RESPONSE = "it does not respond"
+ALL_AT_ONCE = "TLS must be switched on all nodes together: p2pctl fleet down --keep-jobs, then p2pctl fleet up"
 
 
 class TlsError(OSError):
-    """No connection as the node's settings say. `speaks_http`: the node uses no TLS although they ask for it."""
+    """A TLS connection failed. `speaks_http` means that the node serves plain HTTP despite its settings."""
 
     def __init__(self, sentence: str, *, speaks_http: bool) -> None:
         super().__init__(sentence)
@@ -46,13 +46,13 @@ def request(host: LocalHost, method: str, path: str, body: Any = None, seconds: 
         response = connection.getresponse()
         return response.status, json.loads(response.read() or b"null")
     except ssl.SSLCertVerificationError as error:
-        raise TlsError(f"its certificate is refused: {error.verify_message}", speaks_http=False) from None
+        raise TlsError(f"its certificate is rejected: {error.verify_message}", speaks_http=False) from None
     except ssl.SSLError as error:
         plain = error.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "HTTP_REQUEST")
-        mixed = f"it speaks http, and its settings say https; {ALL_AT_ONCE}"
-        raise TlsError(mixed if plain else f"no TLS with it: {error.reason}", speaks_http=plain) from None
+        mixed = f"it serves http, but is configured for https; {ALL_AT_ONCE}"
+        raise TlsError(mixed if plain else f"the TLS handshake failed: {error.reason}", speaks_http=plain) from None
     except (http.client.HTTPException, ValueError) as error:
-        raise OSError(f"no answer of a node: {error or type(error).__name__}") from None
+        raise OSError(f"invalid response: {error or type(error).__name__}") from None
     finally:
         connection.close()
 
@@ -67,7 +67,7 @@ def _tls_context(ca: Path) -> ssl.SSLContext:
 
 
 def get_page(host: LocalHost, path: str) -> Any:
-    """The JSON of a page; None if the node does not answer, or not with 200."""
+    """The JSON response of an endpoint, or None unless the status is 200."""
     with contextlib.suppress(OSError):
         status, body = request(host, "GET", path, seconds=5.0)
         return body if status == 200 else None
@@ -87,8 +87,7 @@ def readiness(host: LocalHost) -> JsonObject:
 
 
 def actual_scheme(host: LocalHost, ready: JsonObject) -> str:
-    """``http`` or ``https``: what the running node uses, even if its settings have changed since it started. For a node
-    that does not answer, what the settings say. `ready` is its `readiness`."""
+    """The scheme that the running node serves, or the configured one if it does not respond."""
     configured = "http" if host.ca is None else "https"
     if ready["ready"] or ready["reason"] == NO_RESPONSE:
         return configured
@@ -98,25 +97,22 @@ def actual_scheme(host: LocalHost, ready: JsonObject) -> str:
         return "http" if error.speaks_http else configured
     except OSError:
         return configured
-    return "https" if status == 400 else configured  # /health never answers 400; a TLS port does to an http request
+    return "https" if status == 400 else configured  # a TLS port responds to plain HTTP with 400
 
 
 def ask(host: LocalHost, method: str, path: str, body: Any, within: float) -> JsonObject:
-    """The node's response, ``{"status", "body"}``. If no node runs, no request is made: another program that listens on
-    the port would receive the token. Raises OrderError."""
+    """Forwards a request to the node, but only if it runs: another program on the port must not get the token."""
     if processes.lock_holder(host.data / "node.lock") is None:
-        raise OrderError("its node does not run")
+        raise OrderError("its node is not running")
     try:
         status, response = request(host, method, path, body, within)
     except OSError as error:
-        raise OrderError(f"its node does not answer: {error.strerror or error}") from None
+        raise OrderError(f"its node does not respond: {error.strerror or error}") from None
     return {"status": status, "body": response}
 
 
 def shut_down(host: LocalHost) -> None:
-    """Asks the node to end, over HTTP. A node may take a signal for a notice that the machine goes away
-    (`drain_on_sigterm`), and would ask its jobs to move. Waits 15 s at most: whatever stops the service sends the
-    signal next."""
+    """Requests a shutdown over HTTP and waits up to 15 s. A signal could evict the jobs (`drain_on_sigterm`)."""
     lock = host.data / "node.lock"
     pid = processes.lock_holder(lock)
     if pid is None:
@@ -124,7 +120,7 @@ def shut_down(host: LocalHost) -> None:
     try:
         request(host, "POST", "/admin/shutdown", {}, seconds=5.0)
     except OSError:
-        return  # it hangs, or has just gone
+        return  # hung or already gone
     until = time.monotonic() + 15.0
     while processes.lock_holder(lock) == pid and time.monotonic() < until:
         time.sleep(processes.POLL_SECONDS)

@@ -1,4 +1,4 @@
-"""The lock that keeps other orders away from this host while one changes it."""
+"""The lock that stops two fleet commands from changing this host concurrently."""
 
 from __future__ import annotations
 
@@ -15,11 +15,12 @@ from p2p.deploy.onhost.protocol import SILENCE_SECONDS, JsonObject, OrderError, 
 
 
 def hold(host: LocalHost, order: str, name: str, mark: str, fresh: bool) -> JsonObject:
-    """Holds the lock for as long as standard input brings a line now and then. sshd does not notice for hours that a
-    client has lost its network, and the lock must not last that long: the alarm ends this process after SILENCE_SECONDS
-    without a line. `fresh`: the order may be the first on this host, so its folder is made."""
+    """Holds the lock until standard input closes or is silent for SILENCE_SECONDS.
+
+    The timeout is needed because sshd can take hours to notice a lost client. `fresh` creates the host's folder.
+    """
     mine = {"order": order, "name": name, "mark": mark, "since": time.time()}
-    if fresh or host.dir.exists():  # else there is nothing that anybody could change
+    if fresh or host.dir.exists():  # otherwise there is nothing to protect
         (host.dir / "run").mkdir(parents=True, exist_ok=True)
         file = (host.dir / "run/order").open("a+")
         try:
@@ -39,18 +40,18 @@ def hold(host: LocalHost, order: str, name: str, mark: str, fresh: bool) -> Json
 
 
 def _locked_error(host: LocalHost, file: IO[str], mark: str) -> OrderError:
-    """Names the order that holds the lock. One with the same `mark` is this very order, on another host."""
+    """Names the lock's holder. The same `mark` means this same command, through another host."""
     file.seek(0)
     holder: JsonObject = {}
     with contextlib.suppress(ValueError):
         holder = json.loads(file.read())
     if holder.get("mark") == mark:
         return OrderError(
-            f"its folder {host.dir} is that of {holder.get('name')} too: they share a disk",
-            "give each host a `dir` of its own, best on its own disk",
+            f"its folder {host.dir} is also used by {holder.get('name')}: they share a disk",
+            "give each host its own `dir`, preferably on a local disk",
         )
     seconds = max(time.time() - holder.get("since", time.time()), 0.0)
     return OrderError(
-        f"another order is under way there: {holder.get('order', 'of somebody')}, for {seconds:.0f} s",
-        "wait until it has ended, then give yours again",
+        f"another command is running there: {holder.get('order', 'unknown')}, for {seconds:.0f} s",
+        "wait until it has finished, then try again",
     )

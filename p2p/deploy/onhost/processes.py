@@ -1,4 +1,4 @@
-"""The processes of this host, read from /proc: who holds a lock, who listens on a port, when a process started."""
+"""Information about this host's processes, read from /proc."""
 
 from __future__ import annotations
 
@@ -22,8 +22,7 @@ def process_ids() -> Iterator[int]:
 
 
 def lock_holder(lock: Path) -> int | None:
-    """The pid of the process that holds a lock and wrote its pid into it; None if there is none. This reads /proc and
-    does not try the lock: while it was taken for a test, a process that wants it would find it taken."""
+    """The pid written in a lock file, if that process has the file open. Trying the lock could block its owner."""
     try:
         pid = lock.read_text().strip()
         path = os.path.realpath(lock)
@@ -37,10 +36,8 @@ def lock_holder(lock: Path) -> int | None:
 
 
 def start_time(pid: int) -> float:
-    """When a process started, in unix seconds. Raises OSError if it is gone. The times of its folder in /proc are no
-    help: they say when the kernel made the inode, which is when somebody first looked, or looked again after the memory
-    was needed."""
-    fields = (PROC / str(pid) / "stat").read_bytes().rpartition(b")")[2].split()  # its name may hold anything
+    """A process's start in Unix seconds. Raises OSError. The timestamps of /proc/PID only date the cached inode."""
+    fields = (PROC / str(pid) / "stat").read_bytes().rpartition(b")")[2].split()  # the name may contain ")"
     after_boot = int(fields[19]) / os.sysconf("SC_CLK_TCK")  # proc_pid_stat(5): starttime, the 22nd
     return time.time() - time.clock_gettime(time.CLOCK_BOOTTIME) + after_boot
 
@@ -62,11 +59,11 @@ def port_user(host: LocalHost) -> str | None:
         with contextlib.suppress(OSError):
             if any(str(fd.readlink()) in sockets for fd in (PROC / str(pid) / "fd").iterdir()):
                 return f"{(PROC / str(pid) / 'comm').read_text().strip()} (pid {pid})"
-    return "somebody else's program"
+    return "another user's program"
 
 
 def runner_pid(host: LocalHost) -> int | None:
-    """The node's runner, found by its environment, which names the folder that it serves. No job inherits that."""
+    """Finds the runner by its P2P_RUNNER_DIR variable, which jobs do not inherit."""
     variable = b"P2P_RUNNER_DIR=" + os.fsencode(os.path.realpath(host.data / "runner"))
     for pid in process_ids():
         with contextlib.suppress(OSError):
@@ -87,7 +84,7 @@ def wait_until_ended(ended: Callable[[], bool], *, on_delay: Callable[[], None])
     while not ended():
         passed = time.monotonic() - began
         if passed > STOP_SECONDS:
-            raise OrderError(f"it did not end within {STOP_SECONDS:g} s", "look at it by ssh")
+            raise OrderError(f"it did not exit within {STOP_SECONDS:g} s", "log in with ssh and check it")
         if not pushed and passed > 5.0:
             on_delay()
             pushed = True

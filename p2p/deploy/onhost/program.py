@@ -1,4 +1,4 @@
-"""Reads orders from standard input and carries them out, one after another."""
+"""Reads requests from standard input and runs them in order."""
 
 from __future__ import annotations
 
@@ -36,9 +36,7 @@ ORDERS: dict[str, Callable[..., JsonObject]] = {
 
 
 def main() -> int:
-    """Carries out each line until standard input ends, and returns the exit code of the last one. An empty line is no
-    order: it says that whoever gives the orders is still there. `hold` is always the last order, because it reads the
-    lines that follow it."""
+    """Returns the last request's exit code. Empty lines are keepalives, and `hold` consumes the remaining input."""
     umask, code = os.umask(0o077), 0
     while line := _next_line():
         if line.strip():
@@ -51,7 +49,7 @@ def main() -> int:
 
 
 def _next_line() -> str:
-    """The alarm ends this process after SILENCE_SECONDS without a line."""
+    """SIGALRM kills this process after SILENCE_SECONDS without input."""
     signal.alarm(SILENCE_SECONDS)
     line = sys.stdin.readline()
     signal.alarm(0)
@@ -59,7 +57,6 @@ def _next_line() -> str:
 
 
 def carry_out(order: JsonObject, umask: int) -> int:
-    """Prints the result, and returns the exit code."""
     host = LocalHost(order.pop("host"), umask)
     try:
         result = ORDERS[order.pop("op")](host, **order)
@@ -67,7 +64,7 @@ def carry_out(order: JsonObject, umask: int) -> int:
         send({"failed": error.sentence, "hint": error.hint})
         return 1
     except OSError as error:
-        hint = "make room, then repeat the order" if error.errno == 28 else ""
+        hint = "free some space, then repeat the command" if error.errno == 28 else ""
         where = f"{error.filename}: " if error.filename else ""
         send({"failed": f"{where}{error.strerror or error}", "hint": hint})
         return 1

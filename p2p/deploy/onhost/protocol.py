@@ -1,17 +1,17 @@
-"""What this program prints: one JSON object a line, read by `p2p.deploy.host`. And the error that ends an order."""
+"""The JSON lines that this program prints for `p2p.deploy.host`."""
 
 from __future__ import annotations
 
 import json
 from typing import Any
 
-SILENCE_SECONDS = 60  # after so long without a line of input, whoever gave the order counts as gone
+SILENCE_SECONDS = 60  # the client counts as gone after this long without input
 
 JsonObject = dict[str, Any]
 
 
 class OrderError(Exception):
-    """Why an order was not carried out: a sentence for a person, and a hint on what to do about it."""
+    """A failed operation, with a message and a hint for the user."""
 
     def __init__(self, sentence: str, hint: str = "") -> None:
         super().__init__(sentence)

@@ -1,4 +1,4 @@
-"""What starts the node at boot and again when it ends: systemd, or `p2p.deploy.respawn` on a host without it."""
+"""The service managers that keep the node running: systemd, or `p2p.deploy.respawn` without it."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from p2p.deploy.onhost.local_host import LocalHost
 from p2p.deploy.onhost.protocol import JsonObject, OrderError
 
 START_SECONDS = 20.0
-SYSTEMCTL_SECONDS = 150.0  # it waits for a stop, and the unit gives a node that hangs two minutes before it is killed
+SYSTEMCTL_SECONDS = 150.0  # the unit gives a hung node two minutes to stop
 TAIL_BYTES = 200_000
 
 
@@ -70,7 +70,7 @@ class Nohup:
         )
 
     def ends(self) -> int:
-        """How often the node has ended by itself since this service was started."""
+        """The number of unrequested exits since the service started."""
         try:
             return int((self._host.dir / "run/ends").read_text())
         except (OSError, ValueError):
@@ -84,7 +84,7 @@ class Nohup:
 
 
 class Systemd:
-    """A unit of the system's manager for root, and of the user's own manager for everybody else."""
+    """A system unit for root, and a user unit otherwise."""
 
     def __init__(self, host: LocalHost) -> None:
         self._host = host
@@ -106,7 +106,7 @@ class Systemd:
         }
 
     def install(self) -> JsonObject:
-        """Has systemd read the unit file, which is in its place already, and start the unit at boot."""
+        """Reloads and enables the unit file, which must already be in place."""
         changed = self.state()["installed"] is False
         self._run("daemon-reload")
         self._run("enable", self._unit)
@@ -115,7 +115,7 @@ class Systemd:
         return {"changed": changed}
 
     def start(self) -> None:
-        self._output("reset-failed", self._unit)  # failures before this order do not count against it
+        self._output("reset-failed", self._unit)  # ignore earlier failures
         self._run("start", self._unit)
 
     def stop(self) -> None:
@@ -130,7 +130,7 @@ class Systemd:
         return int(count) if count.isdigit() else 0
 
     def gave_up(self) -> bool:
-        """Whether systemd starts the node no more. It does so after a wrong setting, where another start is no help."""
+        """Whether systemd has stopped restarting the node, as it does after an invalid setting."""
         return self._output("show", self._unit, "-p", "ActiveState").strip() == "ActiveState=failed"
 
     def log(self, lines: int) -> str:
@@ -138,28 +138,26 @@ class Systemd:
         return self._call([*journal, "-u", self._unit, "-n", str(lines), "--no-pager", "-o", "cat"]).stdout
 
     def _enable_linger(self) -> None:
-        """Without it the user's units end when he logs out for the last time."""
+        """Without lingering, a user's units stop at logout."""
         user = os.environ.get("USER") or str(os.geteuid())
         for command in (["loginctl", "enable-linger"], ["sudo", "-n", "loginctl", "enable-linger", user]):
             if self._call(command).returncode == 0:
                 return
         raise OrderError(
-            "units of this user would end with his logout", f"once, as root there: loginctl enable-linger {user}"
+            "this user's units would stop at logout", f"run once as root on the host: loginctl enable-linger {user}"
         )
 
     def _run(self, *arguments: str) -> None:
-        """Raises OrderError if systemctl fails."""
         done = self._call([*self._base, *arguments])
         if done.returncode:
             reason = (done.stderr.strip().splitlines() or ["no reason was given"])[0]
             raise OrderError(f"systemctl {' '.join(arguments)}: {reason}", "or give the host `service: nohup`")
 
     def _output(self, *arguments: str) -> str:
-        """What systemctl prints, whether it fails or not."""
         return self._call([*self._base, *arguments]).stdout
 
     def _call(self, command: list[str]) -> subprocess.CompletedProcess[str]:
-        # A login by ssh may lack this variable, which says where the user's manager listens.
+        # An SSH login may lack this variable, which locates the user's manager.
         runtime_dir = {"XDG_RUNTIME_DIR": os.environ.get("XDG_RUNTIME_DIR") or f"/run/user/{os.geteuid()}"}
         try:
             return subprocess.run(

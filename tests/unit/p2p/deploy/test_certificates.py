@@ -114,7 +114,11 @@ def test_names_are_those_by_which_a_node_is_reached(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("valid", "due"),
-    [(timedelta(days=31), None), (timedelta(days=29), "its own ends on "), (-timedelta(hours=1), "its own ends on ")],
+    [
+        (timedelta(days=31), None),
+        (timedelta(days=29), "the current one expires on "),
+        (-timedelta(hours=1), "the current one expires on "),
+    ],
     ids=["31 days", "29 days", "ended"],
 )
 def test_a_certificate_is_renewed_a_month_before_its_end(tmp_path: Path, valid: timedelta, due: str | None) -> None:
@@ -128,8 +132,8 @@ def test_what_makes_another_certificate_due(tmp_path: Path) -> None:
     pem = one.issue("box-1", NAMES)
     assert one.why_due(there(tmp_path, pem), NAMES) is None
     assert one.why_due(None, NAMES) == "it has none"
-    assert one.why_due("rubbish", NAMES) == "it has none that can be read"
-    assert other.why_due(there(tmp_path, pem), NAMES) == "its own is of another CA"
+    assert one.why_due("rubbish", NAMES) == "the current one is unreadable"
+    assert other.why_due(there(tmp_path, pem), NAMES) == "the current one is from another CA"
     assert one.why_due(there(tmp_path, pem), frozenset({"box-2"})) == "its names are box-2 now"
 
 
@@ -144,7 +148,7 @@ def test_a_certificate_that_ends_with_its_ca_is_not_renewed_again_and_again(tmp_
         assert one.why_due(there(tmp_path, last), NAMES) is None
         patch.setattr(module, "_now", lambda: nine_years_on + DAY * 2)
         assert one.why_due(there(tmp_path, last), NAMES) is not None
-        with pytest.raises(Usage, match="this CA has ended"):
+        with pytest.raises(Usage, match="this CA has expired"):
             one.check()
 
 
@@ -172,7 +176,7 @@ def test_without_the_cas_key_nothing_is_issued_and_what_there_is_goes_on(tmp_pat
     (tmp_path / "tls/ca.key").unlink()
     one = made(tmp_path)
     assert one.why_due(there(tmp_path, pem), NAMES) is None
-    with pytest.raises(Usage, match=r"ca\.key is not there"):
+    with pytest.raises(Usage, match=r"ca\.key is missing"):
         one.check()
 
 
@@ -190,7 +194,7 @@ def test_one_ca_follows_another_without_a_moment_of_distrust(tmp_path: Path) -> 
     folder.joinpath("ca.key").write_bytes((tmp_path / "new/ca.key").read_bytes())
     turned = made(tmp_path)
     assert turned.is_trusted_by(both.ca.decode())
-    assert turned.why_due(there(tmp_path, pem), NAMES) == "its own is of another CA"
+    assert turned.why_due(there(tmp_path, pem), NAMES) == "the current one is from another CA"
     node, ca = put(tmp_path, turned.issue("box-1", NAMES), both.ca)
     Tls(node, node, ca)
     folder.joinpath("ca.pem").write_bytes(new.ca)

@@ -120,11 +120,17 @@ def test_tls_is_the_fleets_or_somebodys_own(tmp_path: Path) -> None:
         pytest.param("hosts:\n  a: {dir: ../up}\n", ":2: hosts.a.dir: a folder of letters", id="folder-up"),
         pytest.param("hosts:\n  a b: \n", ":2: hosts.a b: is no node id", id="name"),
         pytest.param("hosts:\n  a: {address: 'x y'}\n", ":2: hosts.a.address: 'x y' is no name", id="address"),
-        pytest.param("hosts:\n  a: u@box\n", ":2: hosts.a.address: 'u@box' is no name or address; its user", id="user"),
+        pytest.param(
+            "hosts:\n  a: u@box\n",
+            ":2: hosts.a.address: 'u@box' is not a host name or address; set the user",
+            id="user",
+        ),
         pytest.param("hosts:\n  a: box:ssh\n", ":2: hosts.a.address: 'box:ssh' is no name", id="port-word"),
         pytest.param("hosts:\n  a: box:99999\n", ":2: hosts.a.port: must be less than", id="port-of-address"),
         pytest.param(
-            "hosts:\n  a: {address: 'box:1', port: 2}\n", ":2: hosts.a.port: is 2, and the address says 1", id="ports"
+            "hosts:\n  a: {address: 'box:1', port: 2}\n",
+            ":2: hosts.a.port: is 2, but the address has port 1",
+            id="ports",
         ),
         pytest.param(
             "hosts:\n  a:\n    resources: {memory: 16000}\n",
@@ -138,18 +144,16 @@ def test_tls_is_the_fleets_or_somebodys_own(tmp_path: Path) -> None:
         ),
         pytest.param("hosts:\n  a: {labels: {zone: }}\n", ":2: hosts.a.labels.zone: has no value", id="label"),
         pytest.param("hosts:\n  a: {dir: ~you/x}\n", ":2: hosts.a.dir: ~ is the home of the host's user", id="home"),
-        pytest.param("hosts:\n  a: {env: {A-B: c}}\n", ":2: hosts.a.env: 'A-B' is no name of a variable", id="env"),
-        pytest.param(
-            "hosts:\n  a: {env: {RINGRIFT_CLUSTER_AUTH_TOKEN: c}}\n", "is said by fleet itself", id="env-token"
-        ),
+        pytest.param("hosts:\n  a: {env: {A-B: c}}\n", ":2: hosts.a.env: 'A-B' is not a valid variable name", id="env"),
+        pytest.param("hosts:\n  a: {env: {RINGRIFT_CLUSTER_AUTH_TOKEN: c}}\n", "is set by fleet", id="env-token"),
         pytest.param(
             "hosts: {a: }\nsettings:\n  peers: [b:1]\n",
-            ":3: settings.peers: fleet decides it; say it by the list",
+            ":3: settings.peers: is managed by fleet; use the list",
             id="peers",
         ),
         pytest.param(
             "hosts:\n  a:\n    settings:\n      port: 1\n",
-            ":4: settings.port: fleet decides it; say it by p2p_port",
+            ":4: settings.port: is managed by fleet; use p2p_port",
             id="own-port",
         ),
         pytest.param(
@@ -164,7 +168,7 @@ def test_tls_is_the_fleets_or_somebodys_own(tmp_path: Path) -> None:
         ),
         pytest.param(
             "tls: true\nhosts: {a: }\nsettings:\n  tls_ca: ca.pem\n",
-            ":4: settings.tls_ca: fleet decides it; say it by tls_dir",
+            ":4: settings.tls_ca: is managed by fleet; use tls_dir",
             id="tls-twice",
         ),
         pytest.param("tls: maybe\nhosts: {a: }\n", ":1: tls: must be true or false, not 'maybe'", id="tls-kind"),

@@ -98,7 +98,7 @@ def test_old_releases_go_but_for_those_that_something_runs_from(host: LocalHost)
 def test_an_installation_that_fails_leaves_nothing(host: LocalHost, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(folder: Path, *_: object) -> None:
         (folder / "bin").mkdir(parents=True)
-        raise OrderError("pip does not find what it needs")
+        raise OrderError("pip cannot find a dependency")
 
     monkeypatch.setattr(installation, "_make_environment", fail)
     with pytest.raises(OrderError, match="pip"):
@@ -130,7 +130,7 @@ def test_an_installation_waits_for_one_whose_order_broke_off(host: LocalHost, tm
     (host.dir / "run").mkdir()
     with (host.dir / "run/installing").open("a") as other:
         fcntl.flock(other, fcntl.LOCK_EX)
-        with pytest.raises(OrderError, match="still goes on"):
+        with pytest.raises(OrderError, match="is still running"):
             installation.install(host, "1", str(tmp_path / "nowhere.whl"), [], True, None)
     assert half.exists()
 
@@ -163,7 +163,7 @@ def test_systemctl_is_waited_for_until_the_unit_has_killed_a_node_that_hangs() -
     [
         ("The virtual environment was not created because ensurepip is not available.", "python3-venv"),
         ("/usr/bin/python3: No module named venv", "python3-venv"),
-        ("OSError: [Errno 28] No space left on device", "make room"),
+        ("OSError: [Errno 28] No space left on device", "free some space"),
         ("ERROR: No matching distribution found for apsw", "--wheelhouse"),
         ("/x/bin/python: No module named pip", ""),
     ],
@@ -229,7 +229,7 @@ def test_a_host_is_held_by_one_order_until_it_ends_or_falls_silent(tmp_path: Pat
     with Holds(tmp_path, "ann") as first:
         assert first.said == {"held": True}
         with Holds(tmp_path, "bob") as second:
-            assert "another order is under way there: restart, by ann, for " in second.said["failed"]
+            assert "another command is running there: restart, by ann, for " in second.said["failed"]
         with Holds(tmp_path, "ann") as same:  # two hosts of one order that see the same folder
             assert "they share a disk" in same.said["failed"]
     with Holds(tmp_path, "bob", silent=True) as third:
@@ -297,7 +297,7 @@ def test_a_node_is_spoken_to_as_its_settings_say_and_told_from_one_that_speaks_o
         assert told_of(host) == (True, "http")
         settings.write_text(f"port: 1\ntls_ca: {ours.ca}\ntls_cert: x\n")
         assert told_of(host) == (False, "http")
-        assert "it speaks http, and its settings say https" in node_client.readiness(host)["reason"]
+        assert "it serves http, but is configured for https" in node_client.readiness(host)["reason"]
         with running(host), pytest.raises(OrderError, match="down --keep-jobs"):
             node_client.ask(host, "GET", "/health", None, 5.0)
     assert told_of(host) == (False, "https")  # nobody answers
@@ -305,14 +305,14 @@ def test_a_node_is_spoken_to_as_its_settings_say_and_told_from_one_that_speaks_o
         assert told_of(host) == (True, "https")
         settings.write_text(f"tls_ca: '{theirs.ca}'\n")
         assert told_of(host) == (False, "https")
-        assert node_client.readiness(host)["reason"].startswith("its certificate is refused: ")
+        assert node_client.readiness(host)["reason"].startswith("its certificate is rejected: ")
         settings.write_text("tls_ca: ours/ca.pem\n")
         assert told_of(host) == (True, "https")
 
 
 def test_who_listens_in_the_place_of_a_node_that_is_stopped_is_not_asked(host: LocalHost) -> None:
     """The question has the cluster's token in it."""
-    with Serves(host), pytest.raises(OrderError, match="does not run"):
+    with Serves(host), pytest.raises(OrderError, match="is not running"):
         node_client.ask(host, "GET", "/admin/voters", None, 5.0)
 
 
@@ -366,7 +366,7 @@ def test_what_ends_is_started_again_and_counted(kept: type[Kept]) -> None:
     one = kept("exit 3")  # type: ignore[call-arg]
     wait_until(lambda: len(one.starts()) >= 2)
     wait_until(lambda: (one.folder / "run/ends").read_text() not in ("", "0"))
-    assert "keeper: the node ended with 3; it is started again in 1 s" in (one.folder / "logs/p2p.log").read_text()
+    assert "keeper: the node exited with code 3; restarting in 1 s" in (one.folder / "logs/p2p.log").read_text()
 
 
 def test_there_are_never_two_keepers(kept: type[Kept]) -> None:

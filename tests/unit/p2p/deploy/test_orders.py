@@ -48,7 +48,7 @@ def test_down_check_majority_or_nobody(stopped: str, dead: str, allowed: bool) -
     if allowed:
         orders._check_majority(facts, set(stopped))
     else:
-        with pytest.raises(Failed, match="1 of 3 voters would serve and 2 must; nothing was stopped"):
+        with pytest.raises(Failed, match="1 of 3 voters serving and 2 needed; nothing was stopped"):
             orders._check_majority(facts, set(stopped))
 
 
@@ -67,7 +67,7 @@ def known(**versions: str | None) -> dict[str, Any]:
 @pytest.mark.parametrize(
     ("nodes", "noted"),
     [
-        (known(new="0.2", a="0.1", b="0.1"), ["new: 0.2, where the other nodes have 0.1;"]),
+        (known(new="0.2", a="0.1", b="0.1"), ["new: 0.2, while the other nodes have 0.1;"]),
         (known(new="0.2", a="0.1", b="0.2"), []),  # an upgrade is under way
         (known(new="0.2", a_="0.1"), []),
         (known(new="0.2"), []),
@@ -83,7 +83,7 @@ def test_a_new_box_with_version_notes_than_the_others_is_told(nodes: dict[str, A
 def test_a_new_box_with_other_code_under_the_same_version_is_told_too() -> None:
     rows = {name: {"version": "0.1", "state": "alive", "code": code} for name, code in (("new", "bb"), ("a", "aa"))}
     (told,) = orders._version_notes({"new"}, rows)
-    assert told.startswith("new: 0.1 with code bb, where the other nodes have 0.1 with code aa;")
+    assert told.startswith("new: 0.1 with code bb, while the other nodes have 0.1 with code aa;")
     assert not orders._version_notes({"new"}, {**rows, "a": {**rows["a"], "code": None}}), (
         "an earlier release says none"
     )

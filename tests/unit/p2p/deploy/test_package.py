@@ -60,9 +60,9 @@ def test_a_wheel_is_named_by_what_is_in_it_and_not_by_its_dates(tmp_path: Path) 
 @pytest.mark.parametrize(
     ("named", "says"),
     [
-        ("p2p-orchestrator", "no exact requirement"),
-        ("p2p-orchestrator>=1", "no exact requirement"),
-        ("p2p-orchestrator==..", "no exact requirement"),  # a folder of that name is made anew on every host
+        ("p2p-orchestrator", "not an exact requirement"),
+        ("p2p-orchestrator>=1", "not an exact requirement"),
+        ("p2p-orchestrator==..", "not an exact requirement"),  # a folder of that name is made anew on every host
         ("./nowhere.whl", "does not exist"),
         ("/etc/hostname", "neither a wheel nor a checkout"),
     ],

@@ -29,7 +29,7 @@ class Shell:
 
 class Hangs:
     async def run(self, *_: Any, seconds: float, **__: Any) -> Done:
-        raise Unreachable(f"h1: no answer within {seconds:g} s")
+        raise Unreachable(f"h1: no response within {seconds:g} s")
 
 
 def plan(python: str | Path = sys.executable) -> HostPlan:
@@ -74,5 +74,5 @@ async def test_a_python_without_venv_is_known_for_it(tmp_path: Path) -> None:
 
 
 async def test_a_host_that_lets_one_in_and_then_hangs_is_told_from_one_that_is_off() -> None:
-    with pytest.raises(Unreachable, match="h1: it lets us in, and then does nothing: no answer within 20 s"):
+    with pytest.raises(Unreachable, match="h1: the login succeeds, but commands hang: no response within 20 s"):
         await machine_of(plan(), Hangs())  # type: ignore[arg-type]

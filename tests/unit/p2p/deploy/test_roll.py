@@ -25,7 +25,7 @@ def test_a_majority_is_never_taken_away(fleet: Boxes) -> None:
     before = fleet.pids()
     said = fleet("restart", "--limit", "h2,h3", code=1)
     assert "cannot be spared: of 3 voters 2 must serve, and without it 1 would (not serving: h1)" in said
-    assert "for 1 of 3 voters would serve and 2 must; nothing was stopped" in fleet("down", "--limit", "h2", code=1)
+    assert "with 1 of 3 voters serving and 2 needed; nothing was stopped" in fleet("down", "--limit", "h2", code=1)
     assert fleet.pids() == before and fleet.rows()["h1"]["state"] == "stopped"
     assert fleet.rows(fleet.json("up", "--limit", "h1"))["h1"]["ready"]
 
@@ -53,19 +53,19 @@ def test_an_upgrade_stops_at_the_node_that_does_not_come_back_and_puts_its_relea
     fleet.boxes[second].broken = frozenset({fleet.checkout("0.1.2")})
     said = fleet("upgrade", code=1)
     assert f"{second} did not come back" in said and "this release is broken here" in said
-    assert "it runs the release it had before" in said and f"fleet logs --limit {second}" in said
+    assert "it runs the previous release again" in said and f"fleet logs --limit {second}" in said
     assert f"done: {first}; not touched: {last}" in said
     rows = fleet.rows()
     assert rows[first]["version"] == "0.1.2" and rows[second]["release"] == before[second]["release"]
     assert fleet.pids()[str(last)] == pids[str(last)] and all(row["ready"] for row in rows.values())
-    assert f"{first}: 0.1.2, where the other nodes have 0.1.0;" in fleet("up", "--limit", first)
+    assert f"{first}: 0.1.2, while the other nodes have 0.1.0;" in fleet("up", "--limit", first)
 
 
 def test_ctrl_c_in_the_middle_of_a_restart_leaves_no_node_stopped(fleet: Boxes) -> None:
     before = fleet.pids()
     fleet.during = lambda _, op: signal.raise_signal(signal.SIGINT) if op == "restart" else None
     said = fleet("restart", code=130)
-    assert "interrupted; it has been started" in said and "done: none; not touched: h" in said
+    assert "interrupted; the node was started" in said and "done: none; not touched: h" in said
     assert sum(pid != before[name] for name, pid in fleet.pids().items()) == 1 and all(fleet.pids().values())
 
 

@@ -66,7 +66,11 @@ def test_a_certificate_that_ends_soon_is_renewed_by_up_without_a_restart(secure:
     place.write_bytes(authority.issue("h2", names_of(hosts.hosts[1]), valid=10 * DAY))
     short, pids, files = ends_of(place.read_text()), secure.pids(), secure.written()
     told = secure.json("up")
-    assert told["hosts"] == {"h1": [], "h2": [f"gave it a certificate (its own ends on {short:%Y-%m-%d})"], "h3": []}
+    assert told["hosts"] == {
+        "h1": [],
+        "h2": [f"issued a certificate (the current one expires on {short:%Y-%m-%d})"],
+        "h3": [],
+    }
     assert told["notes"] == [] and not any(row["restart_needed"] for row in told["nodes"])
     assert ends_of(place.read_text()) > short + 600 * DAY
     assert {path for path, text in secure.written().items() if files[path] != text} == {place}
@@ -80,7 +84,7 @@ def ends_of(pem: str) -> datetime.datetime:
 def test_another_ca_and_no_tls_are_given_to_no_running_node(secure: Boxes) -> None:
     files = secure.written()
     secure.body["tls_dir"] = "other"
-    other = f"h1, h2, h3: trusts another CA than {secure.file.parent}/other/ca.pem; nothing was changed"
+    other = f"h1, h2, h3: does not trust {secure.file.parent}/other/ca.pem; nothing was changed"
     assert other in secure("up", code=1)
     del secure.body["tls_dir"]
     secure.body["tls"] = False

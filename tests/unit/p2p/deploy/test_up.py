@@ -83,7 +83,7 @@ def test_another_token_is_given_to_no_running_node(fleet: Boxes, order: str) -> 
     files, pids = fleet.written(), fleet.pids()
     fleet.token_file.unlink()
     said = fleet(order, code=1)
-    assert "h1, h2, h3: runs with another token" in said and "fleet down, then up" in said
+    assert "h1, h2, h3: its token differs" in said and "fleet down, then up" in said
     assert (fleet.written(), fleet.pids()) == (files, pids)
 
 
@@ -106,7 +106,7 @@ def test_each_host_that_fails_has_a_line_and_each_way_out_is_told_once(bare: Box
     lines = bare("up", code=1).splitlines()
     at = lines.index("p2pctl: nothing was installed: 2 hosts failed:")
     assert [line[:5] for line in lines[at + 1 : at + 3]] == ["  h1:", "  h3:"] and len(lines) == at + 4
-    assert "makes no virtual environments" in lines[at + 1]
+    assert "cannot create virtual environments" in lines[at + 1]
     assert "p2pctl fleet run --limit h1,h3 -- 'sudo apt-get update && " in lines[-1]
     assert not bare.written()
 
@@ -131,7 +131,7 @@ def test_a_port_that_is_taken_is_told_with_who_has_it(bare: Boxes) -> None:
 def test_a_full_disk_is_told_before_anything_is_installed(bare: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(installation, "free_mb", lambda folder: 8 if folder.name == "h2" else 9_000)
     said = bare("up", code=1)
-    assert "nothing was installed: h2: its disk is full: 8 MB are free" in said and "make room" in said
+    assert "nothing was installed: h2: its disk is full: 8 MB are free" in said and "free some space" in said
     assert not bare.written()
 
 
@@ -149,7 +149,7 @@ def test_who_runs_keeps_its_release_and_so_does_who_comes_back_to_the_others(fle
 def test_a_node_that_ends_at_once_is_not_waited_for(bare: Boxes) -> None:
     bare.boxes["h2"].broken = frozenset({bare.checkout("0.1.0")})
     said = bare("up", code=1)
-    assert "h2: the node ends before it is ready" in said and "its log ends: this release is broken here" in said
+    assert "h2: the node exits before it is ready" in said and "its log ends: this release is broken here" in said
 
 
 def test_a_box_that_comes_or_goes_restarts_no_other(fleet: Boxes) -> None:
