@@ -12,8 +12,7 @@ from p2p.ids import NodeId
 
 
 class AddressBook:
-    """The last known addresses of the members, in a file. After a restart of all nodes the voters must find each other,
-    and the node that founded the cluster may have no --peers."""
+    """Lets voters find each other after all nodes restart, since the founder may have no --peers."""
 
     KEPT = 1_000
 
@@ -24,16 +23,13 @@ class AddressBook:
             known = json.loads(path.read_text(encoding="utf-8"))
             self.addresses = {NodeId(str(n)): str(a) for n, a in known.items() if is_address(str(a))}
         except (OSError, ValueError, AttributeError):
-            pass  # the first start, or an unusable file: --peers and gossip give the addresses
+            pass  # first start or a corrupt file; --peers and gossip supply the addresses
 
     def knows(self, current: dict[NodeId, str]) -> bool:
-        """Whether all of these addresses are in the file."""
         return current.items() <= self.addresses.items()
 
     def note(self, current: dict[NodeId, str]) -> None:
-        """Writes down the addresses of the members that are there now. Those of others stay, because they may come
-        back; the oldest of them are dropped when there are more than KEPT. The most recently seen come first, so a
-        node that restarts after many machines were replaced dials the living ones first. Blocks."""
+        """Saves `current` first, so that live nodes are dialled first, then absent members up to KEPT. Blocks."""
         absent = [(node, address) for node, address in self.addresses.items() if node not in current]
         known = current | dict(absent[: max(self.KEPT - len(current), 0)])
         self.addresses = known
@@ -43,8 +39,7 @@ class AddressBook:
 
 
 def own_address(settings: Settings, port: int) -> str | None:
-    """The address that peers dial: --advertise, else the one from which this machine reaches its peers. None if it
-    cannot be dialled."""
+    """--advertise, or else the address from which this machine reaches its peers. None if outbound-only."""
     if settings.advertise == "none":
         return None
     if settings.advertise is not None:

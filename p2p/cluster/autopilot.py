@@ -43,7 +43,7 @@ class Change(NamedTuple):
 def decide(
     me: VoterId, config: Config, members: Sequence[Member], followers: Sequence[Follower], policy: Policy
 ) -> Change | None:
-    """The leader's next change of voters, or None. `followers` does not hold the leader itself."""
+    """Returns the next change of voters, or None. `followers` excludes the leader."""
     rules = _Rules(me, config, members, followers, policy)
     return (
         rules.hand_over_if_leaving()
@@ -79,7 +79,7 @@ def eligible(config: Config, known: dict[VoterId, Member]) -> list[Member]:
 
 
 class _Rules:
-    """One decision. Each public method is a rule of the module's docstring."""
+    """One decision. The public methods implement the rules listed in the module docstring."""
 
     def __init__(
         self, me: VoterId, config: Config, members: Sequence[Member], followers: Sequence[Follower], policy: Policy
@@ -108,7 +108,7 @@ class _Rules:
             silent = follower is None or follower.contact_age > self.policy.contact_seconds
             restarting = member is not None and member.stopped and not self._overdue(learner)
             if member is not None and member.wish is False:
-                return self._remove(learner, "is not to vote any more")
+                return self._remove(learner, "must no longer vote")
             if follower is not None and follower.regressed:
                 return self._remove(learner, "has lost entries that it had acknowledged")
             if self._other_disk(learner) or (silent and not self._alive(learner) and not restarting):
@@ -137,7 +137,7 @@ class _Rules:
             elif self._other_disk(voter):
                 why = "came back with another disk"
             elif member is not None and member.wish is False:
-                why = "is not to vote any more"
+                why = "must no longer vote"
             elif self._overdue(voter) and (len(self.config.voters) % 2 == 0 or replaceable):
                 why = f"has been dead for {self._dead_for(voter):.0f} s"
             else:
@@ -147,8 +147,8 @@ class _Rules:
         return None
 
     def release_leaving(self) -> Change | None:
-        """A leaving voter first becomes a learner. That tells the next decision that an even number of voters is the
-        result of a departure, and not an operator's choice."""
+        """Demotes a leaving voter first, so that the next decision can tell a departure from a deliberate even
+        count."""
         if self.leaving and self.me in self.staying and not self._awaits_successor():
             for voter in sorted(self.leaving, key=self._responds):
                 if self._safe_without(voter):
@@ -248,8 +248,7 @@ class _Rules:
         return follower.gap <= LEARNER_GAP and quick and self._alive(learner) and self._responds(learner)
 
     def _dead_for(self, voter: VoterId) -> float:
-        """For how long both gossip and the journal have missed the node. If gossip has forgotten it, the journal
-        decides."""
+        """Seconds for which both gossip (if it still knows the node) and the journal have missed the node."""
         if voter == self.me:
             return 0.0
         member, follower = self.known.get(voter), self.seen.get(voter)
@@ -260,7 +259,7 @@ class _Rules:
         return self._dead_for(voter) >= self.policy.absence_allowed(self.known.get(voter))
 
     def _other_disk(self, voter: VoterId) -> bool:
-        """Whether the node is alive under another disk id: the old one is gone for good."""
+        """Whether the node is alive under another disk id, which means that the old disk is gone."""
         if voter in self.known:
             return False
         return any(node_of(v) == node_of(voter) and member.alive_for > 0 for v, member in self.known.items())

@@ -1,10 +1,8 @@
-"""Whether a blank node founds a cluster, joins one or waits: pure decisions; `bootstrapper` carries them out.
+"""Decides whether a blank node (one without a cluster) founds a cluster, joins one or waits. Pure.
 
-A blank node asks every address in its --peers who is there, and then every address that those nodes name. If one of
-them belongs to a cluster, the blank node joins that cluster. If all are blank and all can be reached, the node that is
-first by priority and id founds the cluster, after every other node has confirmed that it sees the same set of nodes.
-In every other case the node waits and says for whom: a node that founded a cluster while another could not be asked
-might found a second one.
+The node queries its --peers and every address that they name. If any belongs to a cluster, the node joins it. If all
+are blank and reachable, the first by priority and id founds the cluster once all others confirm that they see the same
+nodes. Otherwise the node waits, because founding while a peer is unreachable could create a second cluster.
 """
 
 from __future__ import annotations
@@ -19,7 +17,7 @@ from p2p.raft.election.rank import order
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Hello:
-    """A node's description of itself, for other nodes that ask. `addresses` are its --peers."""
+    """A node's description of itself. `addresses` are its --peers."""
 
     node: NodeId
     disk: DiskId
@@ -42,7 +40,7 @@ class Hello:
 
     @classmethod
     def from_wire(cls, wire: Any) -> Hello:
-        """Raises KeyError or TypeError for what `to_wire` does not make."""
+        """Raises KeyError or TypeError for malformed input."""
         known = {field.name: wire[field.name] for field in fields(cls)}
         addresses = known["addresses"]
         texts = (known["node"], known["disk"], known["cluster"], known["version"], *addresses)
@@ -53,8 +51,6 @@ class Hello:
 
 
 class Wait(NamedTuple):
-    """Nothing can be decided yet."""
-
     why: str
 
 
@@ -66,14 +62,14 @@ class Join(NamedTuple):
 
 
 class Found(NamedTuple):
-    """This node is to found a cluster, once all of `others` (by address) confirm that they see `members`."""
+    """Found a cluster once all `others` (addresses) confirm that they see `members`."""
 
     members: tuple[tuple[NodeId, DiskId], ...]
     others: tuple[str, ...]
 
 
 class Refuse(NamedTuple):
-    """The addresses lead to what cannot become one cluster; a person must decide."""
+    """The peers cannot form one cluster until an operator intervenes."""
 
     why: str
 
@@ -83,13 +79,13 @@ MAX_CLOSURE = 128
 
 
 def members_seen(me: Hello, replies: Mapping[str, Hello | str]) -> tuple[tuple[NodeId, DiskId], ...]:
-    """The nodes that this node has reached, itself included, sorted: the same nodes make equal tuples everywhere."""
+    """The nodes reached, including this one, sorted so that the tuples of different nodes are comparable."""
     found = {(me.node, me.disk)} | {(h.node, h.disk) for h in replies.values() if isinstance(h, Hello)}
     return tuple(sorted(found))
 
 
 def to_ask(me: Hello, replies: Mapping[str, Hello | str]) -> set[str]:
-    """The addresses that are to be asked: this node's --peers, and those of the nodes that replied."""
+    """The --peers of this node and of those that replied."""
     wanted = set(me.addresses)
     for hello in replies.values():
         if isinstance(hello, Hello):
@@ -98,12 +94,11 @@ def to_ask(me: Hello, replies: Mapping[str, Hello | str]) -> set[str]:
 
 
 def too_many(me: Hello, replies: Mapping[str, Hello | str]) -> bool:
-    """Whether the nodes name more than MAX_CLOSURE addresses: then no more are asked, and nothing can be founded."""
     return len(to_ask(me, replies)) > MAX_CLOSURE
 
 
 def decide(me: Hello, replies: Mapping[str, Hello | str]) -> Decision:
-    """What this node is to do. `replies` gives for each address its reply, or in a sentence why there was none."""
+    """`replies` maps each address to its reply, or to the reason why there was none."""
     hellos = {address: hello for address, hello in replies.items() if isinstance(hello, Hello)}
     others = {address: hello for address, hello in hellos.items() if hello.disk != me.disk}
     clusters = sorted({hello.cluster for hello in others.values() if hello.cluster})
@@ -116,28 +111,28 @@ def decide(me: Hello, replies: Mapping[str, Hello | str]) -> Decision:
         return Join(clusters[0], tuple(sorted(a for a, hello in others.items() if hello.cluster)))
     twins = next((hello for hello in others.values() if hello.node == me.node), None)
     if twins is not None:
-        return Refuse(f"another node calls itself {me.node} too: give one of them another --node-id")
+        return Refuse(f"another node has the id {me.node} too: give one of them another --node-id")
     if too_many(me, replies):
         return Refuse(f"the peers name more than {MAX_CLOSURE} addresses: name the same few in --peers everywhere")
     unasked = to_ask(me, replies) - set(hellos)
     if unasked:
         address = sorted(unasked)[0]
-        why = replies.get(address, "not asked yet")
+        why = replies.get(address, "not queried yet")
         more = f" and {len(unasked) - 1} more" if len(unasked) > 1 else ""
         return Wait(f"no peer belongs to a cluster yet, and {address}{more} cannot be reached ({why})")
     if not me.dialable and not others:
-        return Wait("nobody else is there yet, and this node cannot be dialled")
+        return Wait("no other node is running yet, and this node cannot be dialled")
     candidates = [hello for hello in (me, *others.values()) if hello.dialable and hello.votes]
     if not candidates:
-        return Wait("none of the nodes that are there may vote and can be dialled: start one without --no-voter")
+        return Wait("no running node can both vote and be dialled: start one without --no-voter")
     founder = max(candidates, key=lambda hello: order(hello.priority, voter_id(hello.node, hello.disk)))
     if founder.disk != me.disk:
-        return Wait(f"{founder.node} is to found the cluster")
+        return Wait(f"{founder.node} will found the cluster")
     return Found(members_seen(me, replies), tuple(sorted(others)))
 
 
 def confirms(me: Hello, replies: Mapping[str, Hello | str], members: tuple[tuple[NodeId, DiskId], ...]) -> str:
-    """Why this node does not agree that another founds a cluster of these members; empty if it does."""
+    """Returns this node's objection to a cluster of these members, or "" if it agrees."""
     if me.cluster:
         return f"{me.node} belongs to cluster {me.cluster}"
     if (me.node, me.disk) not in members:
@@ -146,6 +141,6 @@ def confirms(me: Hello, replies: Mapping[str, Hello | str], members: tuple[tuple
     if mine != members:
         return f"{me.node} sees {', '.join(node for node, _ in mine)}"
     if too_many(me, replies):
-        return f"{me.node} is told of more than {MAX_CLOSURE} addresses"
+        return f"{me.node} knows of more than {MAX_CLOSURE} addresses"
     unasked = to_ask(me, replies) - {a for a, hello in replies.items() if isinstance(hello, Hello)}
     return f"{me.node} cannot reach {sorted(unasked)[0]}" if unasked else ""

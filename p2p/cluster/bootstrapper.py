@@ -1,7 +1,4 @@
-"""Gets a blank node into a cluster: asks the other nodes who they are, then founds a cluster or joins one.
-
-`p2p.cluster.bootstrap` decides which of the two. This module sends the requests and takes the steps in order.
-"""
+"""Sends the requests that get a blank node into a cluster, as `p2p.cluster.bootstrap` decides."""
 
 from __future__ import annotations
 
@@ -21,19 +18,15 @@ from p2p.raft.storage.identity import new_cluster_id
 
 log = logging.getLogger(__name__)
 
-AGREED_SECONDS = 6.0  # a node that has agreed to another's founding does not found a cluster itself for this long
-FOUNDING_SECONDS = 4.0  # the founder must have founded this soon after it began to ask for agreement
+AGREED_SECONDS = 6.0  # after agreeing to another founder, a node does not found a cluster for this long
+FOUNDING_SECONDS = 4.0  # the deadline for founding, counted from the request for agreement
 ATTEMPT_SECONDS = 0.5  # the pause between two attempts
 LOG_EVERY_SECONDS = 5.0
 REQUEST_SECONDS = 2.0
 
 
 class Bootstrapper:
-    """Brings this node into a cluster, and answers other nodes that are about to found one.
-
-    `hello` describes this node as it is now. `driver` gives the replica, which writes to disk that this node has
-    founded or joined a cluster; after that `on_member` is called with the id of the cluster.
-    """
+    """`hello` describes this node. `on_member` is called once the replica has persisted the cluster id."""
 
     def __init__(
         self,
@@ -47,7 +40,7 @@ class Bootstrapper:
     ) -> None:
         self._hello, self._address, self._max_clock_skew_seconds = hello, address, max_clock_skew_seconds
         self._peers, self._driver, self._on_member = peers, driver, on_member
-        self.waiting_for: str | None = None if hello().cluster else "asks its peers"  # why it is in no cluster yet
+        self.waiting_for: str | None = None if hello().cluster else "querying its peers"  # why it is in no cluster yet
         self._agreed_at = float("-inf")  # monotonic
         self._founding = False
         self.founders: tuple[NodeId, ...] = ()  # if this process founded the cluster: this node and those that agreed
@@ -69,7 +62,7 @@ class Bootstrapper:
         self.waiting_for = None
 
     async def attempt(self) -> str:
-        """Tries once to found or join a cluster. Returns why it must be tried again; empty if this node is in one."""
+        """Tries once to found or join a cluster. Returns the reason for a failure, or ""."""
         match bootstrap.decide(self._hello(), await self._ask_everybody()):
             case bootstrap.Wait(why) | bootstrap.Refuse(why):
                 return why
@@ -83,8 +76,7 @@ class Bootstrapper:
                     self._founding = False
 
     async def confirms(self, members: list[tuple[str, str]]) -> str:
-        """Why this node does not agree that another founds a cluster of these members; empty if it does. To agree is a
-        promise: this node founds no cluster itself for AGREED_SECONDS."""
+        """Returns an objection, or "" as a promise not to found a cluster for AGREED_SECONDS."""
         me = self._hello().node
         if self._founding:
             return f"{me} is about to found a cluster itself"
@@ -100,15 +92,14 @@ class Bootstrapper:
     # -- founding and joining ------------------------------------------------------------------------------------
 
     async def _found_with(self, members: Sequence[tuple[NodeId, DiskId]], others: Sequence[str]) -> str:
-        """Founds the cluster if all others agree. Returns why it did not; empty if it did."""
         began = time.monotonic()
         if began - self._agreed_at < AGREED_SECONDS:
-            return "another node has just been going to found the cluster"
+            return "another node is about to found the cluster"
         for why in await asyncio.gather(*(self._request_agreement(address, members) for address in others)):
             if why:
-                return f"to found the cluster all must agree: {why}"
+                return f"not all nodes agree to found the cluster: {why}"
         if time.monotonic() - began > FOUNDING_SECONDS:
-            return "it took too long to agree"
+            return "the agreement timed out"
         await self._found([node for node, _ in members])
         return ""
 
@@ -128,7 +119,6 @@ class Bootstrapper:
     # -- requests to the other nodes -----------------------------------------------------------------------------
 
     async def _request_agreement(self, address: str, members: Sequence[tuple[NodeId, DiskId]]) -> str:
-        """Why the node at this address does not agree to the founding; empty if it does."""
         body = {"members": [list(member) for member in members]}
         try:
             response = await self._peers.call("POST", address, "/peer/genesis", body, seconds=REQUEST_SECONDS)
@@ -136,34 +126,33 @@ class Bootstrapper:
         except (PeerUnreachable, PeerRefused) as error:
             return str(error)
         except (KeyError, TypeError):
-            return f"{address} is no node of this version"
+            return f"{address} is not a node of this version"
 
     async def _ask_everybody(self) -> dict[str, Hello | str]:
-        """The reply of each address that is to be asked, or why there was none. A reply may name more addresses, which
-        are then asked too."""
+        """Queries the peers transitively. Maps each address to its reply or the reason for a failure."""
         replies: dict[str, Hello | str] = {}
         me = self._hello()
         while (wanted := sorted(bootstrap.to_ask(me, replies) - set(replies))) and not bootstrap.too_many(me, replies):
             for address, reply in zip(wanted, await asyncio.gather(*map(self.ask, wanted)), strict=True):
-                # Behind many a NAT a node cannot dial the address by which others reach it.
+                # Behind NAT, a node often cannot reach its own advertised address.
                 replies[address] = me if isinstance(reply, str) and address == self._address else reply
         return replies
 
     async def ask(self, address: str) -> Hello | str:
-        """The description of the node at this address, or in a sentence why it cannot be used."""
+        """Returns the description of the node at this address, or the reason why it cannot be used."""
         me = self._hello()
-        about = {CLOCK: str(me.time_ms), SPEAKS: str(me.protocol)}  # so that the node there can say it too
+        about = {CLOCK: str(me.time_ms), SPEAKS: str(me.protocol)}  # lets the peer report a mismatch too
         try:
             answer = await self._peers.call("GET", address, "/peer/hello", seconds=REQUEST_SECONDS, headers=about)
             hello = Hello.from_wire(answer)
         except PeerRefused as error:
             if error.status == 401:
-                return "it refuses this node's token: give all nodes the same --auth-token-file"
-            return f"it answers {error}"
+                return "it rejects this node's token: give all nodes the same --auth-token-file"
+            return f"it responds with {error}"
         except PeerUnreachable as error:
             return str(error).partition(": ")[2] or str(error)
         except (KeyError, TypeError):
-            return "it is no node of this version"
+            return "it is not a node of this version"
         if hello.protocol != me.protocol:
             return f"it speaks protocol {hello.protocol}, this node {me.protocol}: run the same version on both"
         skew = abs(hello.time_ms - self._hello().time_ms) / 1000

@@ -1,9 +1,7 @@
-"""Whose clock is wrong, among the nodes that ask this one. Each tells its time with its requests (`peer_client`).
+"""Detects clocks that go wrong after a node has joined, from the timestamps in peer requests (`peer_client`).
 
-A clock that is wrong when a node joins is refused there; this is about one that goes wrong later. Every node asks the
-leader all the time, so the leader knows all clocks. The one that differs from most is the wrong one, which may be the
-leader's own. So when one of them jumps, all must tell their time anew: what was heard before it may be by another clock
-of this node.
+All nodes contact the leader, so it sees every clock. A clock is wrong if it differs from the median, even the leader's
+own. A jump discards all readings, because it may be this node's clock that jumped.
 """
 
 from __future__ import annotations
@@ -15,21 +13,19 @@ from collections.abc import Callable, Mapping
 from p2p.cluster.refused_nodes import ASKER, CLOCK
 
 WRONG_SECONDS = 10.0
-KEPT = 3  # readings of a node; with fewer, one that took long on its way could decide
+KEPT = 3  # readings per node, so that one delayed request cannot decide
 OLD_SECONDS = 60.0
 
 
 class Clocks:
-    """`me` is this node."""
-
     def __init__(
         self, me: str, *, now: Callable[[], float] = time.time, monotonic: Callable[[], float] = time.monotonic
     ) -> None:
         self._me, self._now, self._monotonic = me, now, monotonic
-        self._ahead: dict[str, deque[tuple[float, float]]] = {}  # (when, by how many seconds)
+        self._ahead: dict[str, deque[tuple[float, float]]] = {}  # (time, seconds ahead)
 
     def note(self, headers: Mapping[str, str], members: Callable[[str], bool]) -> None:
-        """Takes the time of a member's request. Whoever else may ask tells nothing."""
+        """Records the timestamp of a request, if it comes from a member."""
         node, its_ms = headers.get(ASKER, ""), headers.get(CLOCK, "")
         if not (its_ms.isascii() and its_ms.isdigit() and len(its_ms) < 16) or node == self._me or not members(node):
             return
@@ -39,11 +35,10 @@ class Clocks:
         self._ahead.setdefault(node, deque(maxlen=KEPT)).append((self._monotonic(), ahead))
 
     def wrong(self, members: int) -> dict[str, float]:
-        """By how many seconds the clocks of these nodes are ahead of most others'. Of two `members` nobody can say
-        which is right: then the one that is not this node's is named. Of more, at least three must be known."""
+        """Seconds ahead for each wrong clock. With two `members` the other is blamed; more need three known clocks."""
         oldest = self._monotonic() - OLD_SECONDS
         self._ahead = {node: readings for node, readings in self._ahead.items() if readings[-1][0] >= oldest}
-        # What took long on its way seems to come from the past, so the latest time is the nearest to the truth.
+        # Network delay makes a clock seem behind, so the highest reading is the most accurate.
         told = {node: max(by for _, by in readings) for node, readings in self._ahead.items() if len(readings) == KEPT}
         ahead = told | {self._me: 0.0}
         if len(ahead) < min(members, 3):

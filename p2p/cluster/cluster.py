@@ -1,9 +1,8 @@
-"""A node's part in its cluster: the one place where gossip, the replica, the links and the autopilot meet.
+"""Connects gossip, the Raft replica, the links and the autopilot of one node.
 
-The event loop owns it; only `send`, `role_changed` and `download` are called by the replica, on any thread. It decides
-little itself: `p2p.cluster.membership` decides who is alive, `p2p.raft.election` who leads, `p2p.cluster.bootstrap` how
-a blank node gets into a cluster, and `p2p.cluster.autopilot` who votes. What a leader does is the node's business:
-`on_leadership_gained` is called when it may answer clients, `on_leadership_lost` when it may not any more.
+It runs on the event loop, except for `send`, `role_changed` and `download`, which the replica calls from any thread.
+`p2p.cluster.membership` decides who is alive, `p2p.raft.election` who leads, `p2p.cluster.bootstrap` how a blank node
+joins, and `p2p.cluster.autopilot` who votes.
 """
 
 from __future__ import annotations
@@ -58,33 +57,31 @@ from p2p.tasks import cancel_all
 log = logging.getLogger(__name__)
 
 PROTOCOL = 1
-TURN_SECONDS = 1.0  # between two turns of `_run_turns`
+TURN_SECONDS = 1.0  # the interval of `_run_turns`
 LEADERSHIP_RETRY_SECONDS = 0.5
-# A node that cannot be dialled and was restarted may be refused for so long because of its own earlier process: an
-# anchor vouches for that one for 3 s, and joins are tried again within 5.
+# A restarted outbound-only node can conflict with its previous process for this long: anchors vouch for that process
+# for 3 s, and joins are retried within 5 s.
 OWN_CONFLICT_SECONDS = 10.0
-LEADERLESS_TURNS = 2  # a voter waits so long for its replica to find a leader before it believes gossip
-UNREACHED_SECONDS = 3.0  # without a leader for that long, voters have dialled each other
-SUSPECT_LEADER_SECONDS = 1.5  # a suspicion that is wrong is refuted sooner
+LEADERLESS_TURNS = 2  # iterations without a leader before a voter trusts gossip's hint
+UNREACHED_SECONDS = 3.0  # after this long without a leader, voters have dialled each other
+SUSPECT_LEADER_SECONDS = 1.5  # a false suspicion is refuted sooner
 REQUEST_SECONDS = 2.0
-WISH = "voter.wish"  # the file with an operator's decision about this node's vote; it outlives restarts
+WISH = "voter.wish"  # the file that persists an operator's decision about this node's vote
 
 _EVENTS = {State.ALIVE: E.NODE_JOINED, State.SUSPECT: E.NODE_SUSPECT, State.DEAD: E.NODE_DEAD, State.LEFT: E.NODE_LEFT}
 
 
 class ClusterCallbacks(NamedTuple):
-    """What the cluster asks of its node."""
-
-    on_leadership_gained: Callable[[], Coroutine[Any, Any, None]]  # it may answer clients
+    on_leadership_gained: Callable[[], Coroutine[Any, Any, None]]  # the node may now serve clients
     on_leadership_lost: Callable[[], Coroutine[Any, Any, None]]
-    meta: Callable[[], dict[str, Any]]  # the few values that all members see of this node
+    meta: Callable[[], dict[str, Any]]  # the few values that gossip announces
     capabilities: Callable[[], dict[str, Any] | None]
-    alert: Callable[[AlertName, str], None]  # a name and a sentence, once; an empty sentence clears the alert
-    refused: Callable[[str], None]  # this node cannot be part of the cluster; a sentence
+    alert: Callable[[AlertName, str], None]  # raises an alert, or clears it if the message is empty
+    refused: Callable[[str], None]  # the cluster rejected this node, with this message
 
 
 class Cluster:
-    """See the module's docstring. Start it after the node listens, and stop it before the node stops listening."""
+    """Start it after the node listens, and stop it before the node stops listening."""
 
     _yields_elections = False  # this node is leaving, and its replica has the lowest priority
 
@@ -113,10 +110,10 @@ class Cluster:
         self._tasks: set[asyncio.Task[Any]] = set()
         self._started_at = time.monotonic()
         self._first_contact = 0.0  # the driver's contact before this node had heard from any leader
-        self._leads = False  # and may answer clients
+        self._leads = False  # established as leader
         self._leadership_change: asyncio.Task[None] | None = None
-        self._leaderless = 0  # turns without a leader
-        self._refused_since: dict[str, float] = {}  # by address: the first refusal because of this node's name
+        self._leaderless = 0  # iterations without a leader
+        self._refused_since: dict[str, float] = {}  # time of the first name conflict, by address
         self.refused = RefusedNodes(identity.node)
         self.clocks = Clocks(str(identity.node))
         self._durations = StateDurations()
@@ -225,14 +222,14 @@ class Cluster:
         self._call_soon(self._on_role, change)
 
     def download(self, source: VoterId, meta: SnapshotMeta) -> Future[Path]:
-        """The verified file of a snapshot of the leader's."""
+        """Downloads and verifies a snapshot from the leader."""
         return asyncio.run_coroutine_threadsafe(self._downloader.download(node_of(source), meta), self._loop)
 
     def _call_soon(self, call: Callable[..., None], *arguments: Any) -> None:
         try:
             self._loop.call_soon_threadsafe(call, *arguments)
         except RuntimeError:
-            pass  # the loop has ended: this node has stopped
+            pass  # the node has stopped and the loop is closed
 
     # -- from the network ----------------------------------------------------------------------------------------
 
@@ -240,7 +237,7 @@ class Cluster:
         try:
             self._replica().receive(sender, decode(payload))
         except BadMessage as error:
-            log.warning("dropped a message of %s: %s", node_of(sender), error)
+            log.warning("dropped a message from %s: %s", node_of(sender), error)
 
     def _on_link(self, node: NodeId, up: bool) -> None:
         if not up and self.driver is not None:
@@ -249,10 +246,9 @@ class Cluster:
                     self.driver.unreachable(voter)
 
     def _on_clone(self, voter: VoterId) -> None:
-        """The second of two living processes with one disk id was refused."""
         self._callbacks.alert(
             CLONED_DISK.name,
-            f"two living processes have the disk of {node_of(voter)}: one of them was cloned or restored from a copy; "
+            f"two running processes have the disk of {node_of(voter)}: one of them was cloned or restored from a copy; "
             "stop it and start it with --adopt",
         )
 
@@ -276,7 +272,7 @@ class Cluster:
     def _on_role(self, change: RoleChanged) -> None:
         leader = node_of(change.leader) if change.leader is not None else None
         if change.leader == self.me and not change.established:
-            return  # it may not answer anybody yet
+            return  # it cannot serve clients yet
         if change.leader == self.me:
             log.info("this node leads term %d: %s", change.term, change.why)
             self.leadership.learn(Leader(change.term, node_of(self.me), self.address))
@@ -287,7 +283,7 @@ class Cluster:
         self._set_leads(False)
         if leader is None:
             if not self._votes() and self.leadership.leader.node != node_of(self.me):
-                return  # a leader sends nothing to a node that does not vote: only gossip knows it
+                return  # a non-voter learns the leader only from gossip
             if self.leadership.lost(change.term):
                 log.info("no leader in term %d: %s", change.term, change.why)
                 self._publish(E.LEADER_LOST, term=change.term, reason=change.why)
@@ -296,7 +292,7 @@ class Cluster:
             self._publish(E.LEADER_ELECTED, node=str(leader), term=change.term)
 
     def _set_leads(self, leads: bool) -> None:
-        """Has the node begin or end its work as leader. One change runs at a time: a new one cancels the last."""
+        """Starts or stops the leader's work. A new change cancels the previous one."""
         if leads == self._leads:
             return
         self._leads = leads
@@ -311,14 +307,13 @@ class Cluster:
                 try:
                     await callback()
                     return
-                except Exception:  # a leader that does not begin its work serves nobody, and no other node may lead
-                    log.exception("the office could not be %s; it is tried again", "taken" if leads else "left")
+                except Exception:  # retry, since an idle leader would block the whole cluster
+                    log.exception("leadership could not be %s; retrying", "taken" if leads else "left")
                 await asyncio.sleep(LEADERSHIP_RETRY_SECONDS)
 
         self._leadership_change = self._own(change(), "leadership")
 
     def _on_hint(self, hint: LeaderHint) -> None:
-        """Gossip reports a leader."""
         if hint.leader is None or hint.leader == node_of(self.me):
             return
         known = self.leadership.leader
@@ -327,12 +322,11 @@ class Cluster:
             self._publish(E.LEADER_ELECTED, node=str(reported.node), term=reported.term)
 
     def _follow_gossip(self) -> None:
-        """Believes gossip's leader when the replica has found none for a while.
+        """Uses gossip's leader when the replica has found none for a while, as after this voter was replaced.
 
-        A voter that was cut off for long may have been replaced meanwhile. Its replica then waits for a leader that
-        sends it nothing, in a term that gossip has reported already. This node must have had a message from the leader
-        since then: a request that is sent to a frozen leader has an unknown outcome, while one that is still held here
-        has certainly not run."""
+        This node must have heard from that leader meanwhile. A request sent to a frozen leader has an unknown outcome,
+        whereas one still held here has certainly not run.
+        """
         self._give_up_dead_leader()
         self._leaderless = self._leaderless + 1 if self.leadership.leader.node is None else 0
         hint = self.gossip.leader_hint
@@ -342,8 +336,7 @@ class Cluster:
                 self._on_hint(hint)
 
     def _give_up_dead_leader(self) -> None:
-        """Forgets a leader that is known from gossip alone when gossip finds it suspect or dead. A node that does not
-        vote, or a voter that has just started, learns in no other way that there is no leader."""
+        """Forgets a leader known only from gossip once it is suspect or dead. Non-voters have no other signal."""
         leader = self.leadership.leader
         if leader.node in (None, node_of(self.me)) or self.view().leader is not None:
             return
@@ -360,8 +353,7 @@ class Cluster:
     # -- members ---------------------------------------------------------------------------------------------------
 
     def address_of(self, node: NodeId) -> str | None:
-        """Where a node is dialled; None if it is unknown or cannot be dialled. Until gossip has found the node after a
-        start, this is its last address before."""
+        """A node's address, from gossip or else the address book. None if it is unknown or outbound-only."""
         member = self.gossip.member(node)
         return member.address if member is not None else self._book.addresses.get(node)
 
@@ -383,21 +375,20 @@ class Cluster:
         return list(self.gossip.members().values())
 
     def names(self) -> list[NodeId]:
-        """Of the members that have not left."""
+        """The members that have not left."""
         return [member.node for member in self.members() if member.state is not State.LEFT]
 
     def knows(self, node: str | None) -> bool:
         return node is not None and self.gossip.member(NodeId(node)) is not None
 
     def _member(self, node: str) -> Member:
-        """Raises Refused (404)."""
         member = self.gossip.member(NodeId(node))
         if member is None:
             raise Refused(404, f"there is no node {node!r}", field="node")
         return member
 
     def last_seen_age(self, node: NodeId) -> float | None:
-        """Seconds since the node's last message to this one; for one that is dead or has left, since then."""
+        """Seconds since the node's last message, or since it died or left."""
         if not self.cluster:
             return None
         gone = self.gossip.gone_age(node)
@@ -408,8 +399,7 @@ class Cluster:
         return self._member(node).via
 
     def route_to(self, node: NodeId) -> tuple[str | None, tuple[str, ...]]:
-        """How a node is asked over HTTP: (its address, or None) and the addresses of other members to which it holds a
-        tunnel, if it cannot be dialled. Raises Refused (404)."""
+        """The node's address or None, and the addresses of its other anchors. Raises Refused (404)."""
         member = self._member(node)
         anchors = [self.address_of(anchor) for anchor in member.via if anchor != node_of(self.me)]
         return member.address, tuple(address for address in anchors if address is not None)
@@ -420,7 +410,7 @@ class Cluster:
         return self.gossip.capabilities_of(NodeId(node))
 
     async def ask_capabilities(self, node: str) -> dict[str, Any] | None:
-        """The same; but if the node cannot be dialled and this node is its anchor, it is asked now. No other can."""
+        """Like `capabilities_of`, but queries an outbound-only node if this node is its anchor."""
         member = self.gossip.member(NodeId(node))
         if member is not None and member.address is None and node_of(self.me) in member.via:
             try:
@@ -430,7 +420,7 @@ class Cluster:
                     if response.status == 200:
                         return dict(json.loads(await response.read()))
             except (TunnelError, ValueError):
-                pass  # what was known before, then
+                pass  # fall back to the cached value
         return self.capabilities_of(node)
 
     # -- what this node announces ----------------------------------------------------------------------------------
@@ -453,13 +443,12 @@ class Cluster:
         self.gossip.set_meta(meta)
 
     def remember_wish(self, wish: bool) -> None:
-        """Writes down an operator's decision about this node's vote, for this process and later ones. Blocks;
-        `refresh` then announces it."""
+        """Persists an operator's decision about this node's vote. Blocks. `refresh` announces it."""
         (self.settings.data_dir / WISH).write_text("vote" if wish else "no vote", encoding="ascii")
         self._wish = wish
 
     async def _set_wish(self, member: Member, wish: bool) -> None:
-        """Has the member itself remember whether it is to vote: so the decision outlives this leader."""
+        """Stores the decision on the member itself, so that it outlives this leader."""
         if member.node == node_of(self.me):
             await asyncio.to_thread(self.remember_wish, wish)
             self.refresh()
@@ -467,12 +456,12 @@ class Cluster:
             try:
                 await self.peers.call("POST", member.address, "/peer/wish", {"voter": wish}, seconds=REQUEST_SECONDS)
             except (PeerUnreachable, PeerRefused) as error:
-                log.warning("%s was not told about its vote: %s", member.node, error)
+                log.warning("%s was not notified about its vote: %s", member.node, error)
 
     # -- joining ---------------------------------------------------------------------------------------------------
 
     def hello(self, headers: Mapping[str, str] | None = None) -> dict[str, Any]:
-        """The body of ``/peer/hello``. `headers` describe the node that asks."""
+        """The body of ``/peer/hello``. `headers` describe the caller."""
         me, most = self._hello(), self.settings.cluster.max_clock_skew_seconds
         if me.cluster and headers is not None:
             self.refused.judge(headers, time_ms=me.time_ms, most_skew_seconds=most, protocol=PROTOCOL)
@@ -498,11 +487,10 @@ class Cluster:
         return self._bootstrapper.waiting_for
 
     async def confirms(self, members: list[tuple[str, str]]) -> str:
-        """Why this node does not agree that another founds a cluster of these members; empty if it does."""
         return await self._bootstrapper.confirms(members)
 
     async def _join(self) -> None:
-        """Gets this node into a cluster, however long that takes, and then into gossip with its members."""
+        """Founds or joins a cluster, then starts gossip."""
         await self._bootstrapper.run()
         await self.gossip.start()
         seeds = [*self.settings.peers, *(a for n, a in self._book.addresses.items() if n != node_of(self.me))]
@@ -520,12 +508,11 @@ class Cluster:
         self._refused_since.clear()
 
     def _on_join_refused(self, refusal: JoinRefused) -> None:
-        """Stops this node if another living process has its name; every other refusal can be corrected at the other
-        node, and the join is tried again.
+        """Stops this node if another live process has its name. Joins that fail for other reasons are retried.
 
-        A node that cannot be dialled may be refused because of its own earlier process: its anchors cannot ask whether
-        that one lives, and take it for alive for a while. So only an anchor that goes on refusing counts, and the time
-        begins anew when another one lets this node in: an anchor that was frozen begins late."""
+        Anchors may still vouch for an outbound-only node's previous process, so only a lasting conflict counts. A
+        successful join resets the timer, because an anchor that was frozen notices late.
+        """
         if refusal.code != "conflict":
             return
         now = time.monotonic()
@@ -534,10 +521,10 @@ class Cluster:
             self._callbacks.refused(f"{refusal.reason}; {refusal.fix}")
 
     def _on_conflict(self, conflict: Conflict) -> None:
-        """Two living processes have one name: the newer one stops, with a message that says why."""
+        """Stops this node if it is the newer of two live processes with one name."""
         if conflict.ours:
             self._callbacks.refused(
-                f"another living node calls itself {conflict.holder.node} (at {conflict.holder.address}): "
+                f"another running node has the id {conflict.holder.node} (at {conflict.holder.address}): "
                 "give one of them another --node-id"
             )
 
@@ -547,7 +534,6 @@ class Cluster:
         return self._replica().view
 
     def voting(self) -> set[str]:
-        """The nodes that vote, as far as is known here."""
         return {node_of(voter) for voter in self.view().config.voters}
 
     def known_voters(self) -> set[str]:
@@ -556,7 +542,6 @@ class Cluster:
         return {leader} if leader is not None else set()
 
     def is_sole_voter(self) -> bool:
-        """Whether this node is a cluster by itself: no other voter is needed for it to lead."""
         voters = self.view().config.voters
         return not voters or voters == (self.me,)
 
@@ -578,19 +563,18 @@ class Cluster:
         ]
 
     def copy_age(self) -> float:
-        """Seconds since this node last heard from the leader. Infinite if it has heard from none since it started: its
-        copy is as old as its earlier process, and nobody knows how long ago that ended."""
+        """Seconds since the last contact with a leader; infinite if there was none since this process started."""
         contact = self.view().contact
         if not self.has_copy() or contact <= self._first_contact:
             return float("inf")
         return max(self._replica().now() - contact, 0.0)
 
     def unreached_voters(self) -> list[NodeId] | None:
-        """The voters with which this one has no connection, while there is no leader. None if there is or was one a
-        moment ago, or if this node does not vote.
+        """The voters that this voter has no link to. None unless it has had no leader for UNREACHED_SECONDS.
 
-        Voters without a leader ask each other all the time, so this is certain where gossip is not: a node that was
-        slow itself declares no other dead (`p2p.cluster.membership.awareness`)."""
+        Leaderless voters contact each other constantly, so this is more reliable than gossip, in which a slow node
+        declares no other dead (`p2p.cluster.membership.awareness`).
+        """
         leaderless_seconds = min(self.copy_age(), time.monotonic() - self._started_at)
         if not self._votes() or self.leadership.leader.node is not None or leaderless_seconds < UNREACHED_SECONDS:
             return None
@@ -607,10 +591,9 @@ class Cluster:
             try:
                 await self._turn()
             except (MembershipError, OSError) as error:
-                log.warning("not done now: %s", error)  # gossip stops, or the disk is full: both pass
+                log.warning("cluster maintenance failed and will be retried: %s", error)
 
     async def _turn(self) -> None:
-        """Announces what has changed, keeps links open and follows the leader; a leader also looks after the voters."""
         self.refresh()
         addresses = {m.node: m.address for m in self.members() if m.state.here and m.address is not None}
         if not self._book.knows(addresses):
@@ -628,8 +611,7 @@ class Cluster:
             await self._voter_admin.run_autopilot()
 
     def _hold_links(self) -> None:
-        """A node that cannot be dialled keeps open the links over which it is reached: those to the other voters if it
-        has a copy, and a tunnel to each of its anchors."""
+        """An outbound-only node keeps links open to its anchors and, if it has a copy, to the other replicas."""
         if self.address is not None:
             return
         others = {node_of(v) for v in self.view().config.everyone if v != self.me} if self.has_copy() else set()
@@ -637,8 +619,7 @@ class Cluster:
         self.links.hold(set(self.gossip.me.via), channels=(TUNNEL,))
 
     def _notify_removed(self) -> None:
-        """Tells each former voter that it was removed, if it was down then. It would ask the others for votes for ever,
-        and they do not answer it; but it still announces that it has a copy."""
+        """Notifies voters that were removed while down. They would otherwise request votes forever."""
         everyone = self.view().config.everyone
         for member in self.members():
             voter = voter_id(member.node, member.disk)
@@ -646,18 +627,17 @@ class Cluster:
                 self._replica().notify_removed(voter)
 
     async def _hand_over_if_hidden(self) -> bool:
-        """Whether this leader cannot be dialled and another voter is ready: then it hands the leadership over, because
-        it can serve nobody but itself."""
+        """Transfers leadership if this leader is outbound-only and another voter is ready. Returns whether it tried."""
         heirs = [f for f in self.view().followers if f.ready and f.voter in self.view().config.voters]
         if self.address is not None or all(self._voter_admin.is_leaving(heir.voter) for heir in heirs):
             return False
         try:
             await self.transfer(None)
         except (Refused, OutcomeUnknown) as error:
-            log.info("this node cannot be dialled and should not lead, but: %s", error)
+            log.info("this node cannot be dialled, but failed to transfer leadership: %s", error)
         return True
 
-    # -- an operator's orders --------------------------------------------------------------------------------------
+    # -- operator commands ---------------------------------------------------------------------------------------------
 
     async def voters(self) -> dict[str, Any]:
         """The body of ``/admin/voters``, from the leader."""
@@ -673,19 +653,18 @@ class Cluster:
 
     @property
     def given_up(self) -> set[tuple[str, str]]:
-        """(node, boot) of those whose vote an operator took when they were dead."""
+        """(node, boot) of the voters that an operator removed while they were dead."""
         return self._voter_admin.given_up
 
     def least_level(self, own: int) -> int:
-        """See `VoterAdmin.least_level`."""
         return self._voter_admin.least_level(own)
 
     async def transfer(self, to: str | None) -> dict[str, Any]:
-        """Hands the leadership over; returns when another node leads."""
+        """Transfers leadership, and returns once another node leads."""
         return await self._voter_admin.transfer(to)
 
     async def start_election(self) -> dict[str, Any]:
-        """With a leader: it hands over. Without one: this voter stands."""
+        """Makes the leader transfer its leadership. Without a leader, this voter campaigns."""
         leader = self.leadership.leader
         if self._leads:
             return await self.transfer(None)
@@ -696,9 +675,9 @@ class Cluster:
             except PeerRefused as error:
                 raise Refused(error.status, error.detail) from None
             except PeerUnreachable:
-                pass  # then this voter stands
+                pass  # campaign instead
         if not self._votes():
-            raise Refused(409, "there is no leader now, and this node does not vote: ask one that does")
+            raise Refused(409, "there is no leader now, and this node does not vote: send the request to a voter")
         self._replica().stand()
         return {"standing": node_of(self.me)}
 

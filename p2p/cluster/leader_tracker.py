@@ -1,7 +1,4 @@
-"""The leader that this node knows: from its own replica if that hears from the leader, else from gossip.
-
-The later term wins. Everything that waits for a leader waits here.
-"""
+"""Tracks the current leader as reported by the replica or gossip. The later term wins."""
 
 from __future__ import annotations
 
@@ -29,27 +26,25 @@ NOBODY = Leader(Term(0), None, None)
 
 
 class Deposed(Exception):
-    """The node that was asked no longer leads, and has not answered. The request may have been carried out."""
+    """The leader was replaced before it responded. The request may have been executed."""
 
 
 class AskerGone(Exception):
-    """The client that asked has gone."""
+    """The client has disconnected."""
 
 
 class LeaderTracker:
-    """Belongs to the event loop."""
+    """Use only from the event loop."""
 
     def __init__(self) -> None:
         self.leader = NOBODY
         self.since: float | None = None  # unix seconds: when this node learned of it
-        self.changes = 0  # how often another leader, or the same one in another term, has become known
-        self._newest: tuple[Term, NodeId] | None = None  # the newest leader there was
+        self.changes = 0  # the number of distinct (term, leader) pairs seen
+        self._newest: tuple[Term, NodeId] | None = None  # the last known leader
         self._changed = asyncio.Event()
 
     def learn(self, leader: Leader) -> bool:
-        """Takes a report from the replica or from gossip; returns whether it was news. An older term never is. Within a
-        term a known leader replaces an unknown one; the reverse can only come from the replica itself (`lost`). The
-        same holds for the leader's address."""
+        """Records a report and returns whether it was new. Within a term, only `lost` can clear a known leader."""
         known = self.leader
         if leader.term < known.term or (leader.term == known.term and leader.node is None):
             return False
@@ -59,7 +54,7 @@ class LeaderTracker:
         return True
 
     def lost(self, term: Term) -> bool:
-        """This node's own replica no longer has a leader; returns whether that was news."""
+        """Records that the replica has lost its leader, and returns whether that was new."""
         if term < self.leader.term or self.leader.node is None:
             return False
         self._set(Leader(term, None, None))
@@ -75,12 +70,12 @@ class LeaderTracker:
         self.wake_waiting()
 
     def wake_waiting(self) -> None:
-        """Wakes all who wait for a leader: there is another one, or this node now accepts requests as leader."""
+        """Wakes all waiters after a change of leader, or once this node accepts requests as leader."""
         changed, self._changed = self._changed, asyncio.Event()
         changed.set()
 
     async def change(self, seconds: float) -> bool:
-        """Waits for any change; whether there was one in time."""
+        """Waits for any change. Returns False on timeout."""
         return await wait_for_event(self._changed, seconds)
 
     async def successor(self, node: NodeId, term: Term, seconds: float) -> Leader | None:
@@ -96,11 +91,11 @@ class LeaderTracker:
     async def unless_deposed(
         self, request: Awaitable[T], *, gone: Callable[[], bool] = lambda: False, last_word: float = 0.0
     ) -> T:
-        """The answer to a request that was sent to the leader.
+        """Awaits a request to the leader, and cancels it if the leader changes or the client leaves.
 
-        Raises Deposed when another node is known to lead, or `last_word` seconds later, because a leader that is cut
-        off cannot answer that it no longer leads. Raises AskerGone soon after `gone` is true: then no client waits for
-        the answer. Either way the request is cancelled."""
+        Raises Deposed `last_word` seconds after a new leader is known, because a partitioned leader cannot report that
+        it was replaced. Raises AskerGone soon after `gone` returns true.
+        """
         before = self.leader
         asking = asyncio.ensure_future(request)
         try:

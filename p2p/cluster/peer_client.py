@@ -1,7 +1,4 @@
-"""The HTTP client for requests to other nodes: one session, msgpack bodies, the cluster's token, deadlines.
-
-Network errors become `PeerUnreachable` here and nowhere above. The error tells whether the request may have arrived.
-"""
+"""The HTTP client for requests to other nodes, with msgpack bodies, the cluster's token and deadlines."""
 
 from __future__ import annotations
 
@@ -22,12 +19,12 @@ from p2p.tls import describe_error
 PACKED = "application/msgpack"
 CONNECT_SECONDS = 1.0
 KEPT_CONNECTIONS = 64
-# Why a request failed: no connection; no answer in time; the connection broke; the answer was an error.
+# No connection; no response in time; a broken connection; an error response.
 FAILURES = ("unreachable", "timeout", "broken", "refused")
 
 
 class PeerUnreachable(Exception):
-    """No answer. `sent`: the peer may have received the request."""
+    """No response arrived. `sent` means that the peer may have received the request."""
 
     def __init__(self, address: str, describe_error: str, *, sent: bool) -> None:
         super().__init__(f"{address}: {describe_error}")
@@ -35,7 +32,7 @@ class PeerUnreachable(Exception):
 
 
 class PeerRefused(Exception):
-    """The peer answered with an error: `status`, `detail` and, for a wrong request, `field`."""
+    """The peer responded with an error. `field` names the invalid field, if any."""
 
     def __init__(self, status: int, detail: str, field: str | None = None) -> None:
         super().__init__(f"{status}: {detail}")
@@ -43,13 +40,12 @@ class PeerRefused(Exception):
 
 
 class PeerClient:
-    """The session. `start` and `stop` belong to the node."""
+    """The node calls `start` and `stop`."""
 
     def __init__(self, token: str | None, tls: ssl.SSLContext | None = None, *, node: str = "") -> None:
-        """`node` is the id of this node."""
         self._tls = tls
         self.scheme = "https" if tls is not None else "http"
-        # Answers are passed on unchanged to clients, which may not have said that they accept a compressed body.
+        # Responses are relayed unchanged to clients, which may not accept compression.
         self._headers = {"Accept-Encoding": "identity", ASKER: node, **bearer(token)}
         self._session: aiohttp.ClientSession | None = None
         self.requests = 0
@@ -73,18 +69,17 @@ class PeerClient:
         return self._session
 
     def url(self, address: str, path: str) -> str:
-        """The URL of a path on the node at `address`."""
         return f"{self.scheme}://{address}{path}"
 
     async def fetch(self, address: str, path: str, *, seconds: float) -> bytes:
-        """The bytes of a 200 answer. Raises PeerUnreachable or PeerRefused."""
+        """The body of a 200 response. Raises PeerUnreachable or PeerRefused."""
         self.requests += 1
         try:
             async with asyncio.timeout(seconds), self.session.get(self.url(address, path)) as answer:
                 raw = await answer.read()
         except TimeoutError:
             self.failures["timeout"] += 1
-            raise PeerUnreachable(address, f"no answer within {seconds:g} s", sent=True) from None
+            raise PeerUnreachable(address, f"no response within {seconds:g} s", sent=True) from None
         except (aiohttp.ClientError, OSError) as error:
             self.failures["broken"] += 1
             raise PeerUnreachable(address, describe_error(error), sent=True) from None
@@ -103,7 +98,7 @@ class PeerClient:
         seconds: float,
         headers: Mapping[str, str] | None = None,
     ) -> Any:
-        """The unpacked body of a 2xx answer. Raises PeerUnreachable or PeerRefused."""
+        """The decoded body of a 2xx response. Raises PeerUnreachable or PeerRefused."""
         raw = msgpack.packb(body) if body is not None else None
         self.requests += 1
         try:
@@ -134,7 +129,7 @@ class PeerClient:
             raise PeerUnreachable(address, describe_error(error), sent=False) from None
         except TimeoutError:
             self.failures["timeout"] += 1
-            raise PeerUnreachable(address, f"no answer within {seconds:g} s", sent=True) from None
+            raise PeerUnreachable(address, f"no response within {seconds:g} s", sent=True) from None
         except (aiohttp.ClientError, OSError, ValueError) as error:
             self.failures["broken"] += 1
             raise PeerUnreachable(address, describe_error(error), sent=True) from None
@@ -145,12 +140,12 @@ def _time_ms() -> str:
 
 
 def unpack(content_type: str, raw: bytes) -> Any:
-    """The body of a peer's answer, from msgpack or, for a problem, from JSON. Raises ValueError."""
+    """Decodes a msgpack response or a JSON error. Raises ValueError."""
     if content_type == PACKED:
         try:
             return msgpack.unpackb(raw, strict_map_key=False)
         except msgpack.UnpackException as error:
-            raise ValueError(f"the answer is not msgpack: {error}") from None
+            raise ValueError(f"the response is not msgpack: {error}") from None
     if content_type.endswith("json"):
         return json.loads(raw)
     return None

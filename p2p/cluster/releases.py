@@ -19,8 +19,7 @@ def is_below(cluster: Cluster, node: str | None, level: int) -> bool:
 
 
 def voters_below(cluster: Cluster, level: int) -> list[str]:
-    """The voters and learners that are known to announce a lower level. A node that has no copy of the queue knows only
-    those that are running."""
+    """Voters and learners known to announce a lower level. A node without a copy knows only the running ones."""
     if cluster.has_copy():
         voters = [node_of(voter) for voter in cluster.view().config.everyone if voter != cluster.me]
     else:

@@ -1,7 +1,4 @@
-"""The download of a snapshot from the leader, for a replica whose log begins too late to catch up without one.
-
-This module only transfers the bytes; `p2p.raft.journal.snapshot` verifies the file and puts it in place.
-"""
+"""Downloads a snapshot from the leader for a lagging replica. `p2p.raft.journal.snapshot` verifies the file."""
 
 from __future__ import annotations
 
@@ -25,7 +22,7 @@ CHUNK_TRIES = 5
 
 
 class SnapshotDownloader:
-    """Downloads into `folder`: from the address of the leader, or through the tunnel of one that has none."""
+    """Downloads into `folder`, through the tunnel if the leader has no address."""
 
     def __init__(
         self, folder: Path, *, peers: PeerClient, tunnel: Tunnel, address_of: Callable[[NodeId], str | None]
@@ -33,8 +30,7 @@ class SnapshotDownloader:
         self._folder, self._peers, self._tunnel, self._address_of = folder, peers, tunnel, address_of
 
     async def download(self, source: NodeId, meta: SnapshotMeta) -> Path:
-        """Downloads in chunks, and goes on where an earlier download of the same snapshot broke off. Returns the
-        verified file. Raises OSError, PeerUnreachable, PeerRefused or SnapshotError."""
+        """Downloads or resumes a snapshot. Raises OSError, PeerUnreachable, PeerRefused or SnapshotError."""
         began = time.monotonic()
         incoming = await asyncio.to_thread(snapshot.Incoming, self._folder, meta)
         failures = 0

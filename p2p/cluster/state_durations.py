@@ -29,7 +29,7 @@ class StateDurations:
         self._histories: dict[VoterId, _History] = {}
 
     def changed(self, member: Member) -> None:
-        """The member is in this state from now on. An absence counts from the first suspicion."""
+        """Records a change of state. An absence counts from the first suspicion."""
         history, now, alive = self._history(member), self._clock(), member.state is State.ALIVE
         if alive or history.alive:
             history.alive, history.since = alive, now
@@ -65,7 +65,6 @@ class StateDurations:
         )
 
     def keep_only(self, members: Iterable[Member]) -> None:
-        """Forgets all others."""
         known = {voter_id(member.node, member.disk) for member in members}
         self._histories = {voter: history for voter, history in self._histories.items() if voter in known}
 

@@ -1,8 +1,4 @@
-"""The administration of voters: what an operator orders, and what the autopilot decides.
-
-Who votes is an entry of the journal, so every change here is committed before the next one begins. Which change is due
-is `p2p.cluster.autopilot`'s decision. Everything here is called on the leader.
-"""
+"""Applies voter changes on the leader, for operators and `p2p.cluster.autopilot`, committing one at a time."""
 
 from __future__ import annotations
 
@@ -35,13 +31,13 @@ from p2p.raft.replica import ConfigRefused, NotLeader
 log = logging.getLogger(__name__)
 T = TypeVar("T")
 
-OPERATOR_SECONDS = 10.0  # the autopilot waits so long, until all members have heard of an operator's change
+OPERATOR_SECONDS = 10.0  # the autopilot pauses this long, so that gossip can spread an operator's change
 URGENT_OPERATOR_SECONDS = 2.0  # the same while a node with a copy is leaving
 CHANGES_A_TURN = 4  # one after the other, each committed before the next is decided
 CATCH_UP_SECONDS = 60.0
-SILENT_SECONDS = Timers().longest_election  # a voter that has not responded for this long does not count as healthy
+SILENT_SECONDS = Timers().longest_election  # a voter that is silent for this long is unhealthy
 TRANSFER_SECONDS = 2.0
-SUCCESSION_SECONDS = 6.0  # an election after the leader was removed, on machines that have other things to do
+SUCCESSION_SECONDS = 6.0  # allows for an election on busy machines after the leader was removed
 
 
 class VoteNeeded(NamedTuple):
@@ -52,11 +48,7 @@ class VoteNeeded(NamedTuple):
 
 
 class VoterAdmin:
-    """Adds and removes voters and hands the leadership over.
-
-    `driver` gives the replica. `set_wish` has a node remember whether it is to vote. `publish` takes an event and its
-    fields. All orders raise Refused or OutcomeUnknown.
-    """
+    """Adds and removes voters and transfers leadership. Commands raise Refused or OutcomeUnknown."""
 
     def __init__(
         self,
@@ -75,7 +67,7 @@ class VoterAdmin:
         self._driver, self._gossip, self._leadership, self._durations = driver, gossip, leadership, durations
         self._set_wish, self._publish, self._levels = set_wish, publish, levels
         self._ordered_at = float("-inf")  # monotonic: when an operator last changed the voters
-        self.given_up: set[tuple[str, str]] = set()  # (node, boot) whose vote an operator took when they were dead
+        self.given_up: set[tuple[str, str]] = set()  # (node, boot) of voters removed by an operator while dead
         self.autopilot_status = "not leading"
         self.formation = Formation()
         self._policy = policy_of(settings)
@@ -84,7 +76,7 @@ class VoterAdmin:
     def _view(self) -> View:
         return self._driver().view
 
-    # -- an operator's orders ------------------------------------------------------------------------------------
+    # -- operator commands ---------------------------------------------------------------------------------------------
 
     async def add(self, member: Member) -> None:
         """Makes the member a learner, and a voter as soon as it has caught up."""
@@ -110,7 +102,7 @@ class VoterAdmin:
                 await asyncio.sleep(0.1)
 
     async def remove(self, node: str) -> None:
-        """Takes the node's vote. If it was the leader's own, this returns once another node leads."""
+        """Removes a voter. If it is the leader, returns once another node leads."""
         config = self._view.config
         removed = {voter for voter in config.everyone if node_of(voter) == node}
         member = self._gossip.member(NodeId(node))
@@ -118,7 +110,7 @@ class VoterAdmin:
             self.given_up.add((node, member.boot))  # the autopilot has already replaced it
             return
         if not removed:
-            raise Refused(404, f"{node} is no voter", field="node")
+            raise Refused(404, f"{node} is not a voter", field="node")
         if len(config.voters) == 1 and removed & set(config.voters):
             raise Refused(409, "the last voter cannot be removed", field="node")
         self._ordered_at = time.monotonic()
@@ -131,11 +123,11 @@ class VoterAdmin:
         )
         term = self._view.term
         await self._reconfigure(left)
-        if self._me in removed:  # the next request is not to fall into the election
+        if self._me in removed:  # keep the next request from arriving during the election
             await self._leadership.successor(node_of(self._me), term, SUCCESSION_SECONDS)
 
     async def transfer(self, to: str | None) -> dict[str, Any]:
-        """Hands the leadership over, to the readiest voter if `to` is None; returns when another node leads."""
+        """Transfers leadership, by default to the best voter, and returns once another node leads."""
         view, me = self._view, node_of(self._me)
         voters = [v for v in view.config.voters if v != self._me and to in (None, node_of(v))]
         if to == me:
@@ -164,7 +156,7 @@ class VoterAdmin:
     # -- the autopilot -------------------------------------------------------------------------------------------
 
     async def run_autopilot(self) -> None:
-        """Makes the changes that are due now. What is refused is decided again in the next turn."""
+        """Applies the changes that are due. A rejected change is reconsidered in the next iteration."""
         urgent = any(map(self.is_leaving, self._view.config.everyone))
         if time.monotonic() - self._ordered_at < (URGENT_OPERATOR_SECONDS if urgent else OPERATOR_SECONDS):
             self.autopilot_status = "an operator has just changed the voters"
@@ -186,7 +178,6 @@ class VoterAdmin:
             log.info("voters are %s: %s", ", ".join(map(node_of, change.config.voters)), change.why)
 
     def next_change(self) -> autopilot.Change | None:
-        """The autopilot's decision on what gossip and the replica know now."""
         view = self._view
         followers = [
             Follower(f.voter, view.last_index - f.match, f.contact_age, f.round_seconds, f.regressed, f.ready)
@@ -211,8 +202,11 @@ class VoterAdmin:
         return members
 
     def _needed_level(self) -> int:
-        """The journal level that a node needs to hold a copy. Among three or more voters only they count, so that a
-        standby of an older release is dropped and does not keep the cluster from using new entries."""
+        """The journal level that a node needs to hold a copy.
+
+        With three or more voters only they count, so that an outdated standby is dropped and does not block new
+        entries.
+        """
         own, voters = announced_number(self._gossip.member(node_of(self._me)), "entries"), self._view.config.voters
         if len(voters) < fault_tolerance.FEWEST_VOTERS:
             return self.least_level(own)
@@ -229,8 +223,7 @@ class VoterAdmin:
             await asyncio.to_thread(self._levels.note, levels)
 
     def _levels_of_others(self) -> dict[NodeId, int]:
-        """A node of the first release announces no level and counts as 1. A node that gossip does not know counts with
-        the level that it announced last."""
+        """A node that announces no level counts as 1. One unknown to gossip keeps its last stored level."""
         levels = {}
         for node in (node_of(voter) for voter in self._view.config.everyone if voter != self._me):
             member = self._gossip.member(node)
@@ -331,7 +324,7 @@ def policy_of(settings: ClusterSettings) -> Policy:
 
 
 async def _outcome(order: Future[T]) -> T:
-    """Waits for the replica's answer to an order. Its errors become Refused and OutcomeUnknown."""
+    """Awaits a replica command, translating its errors into Refused and OutcomeUnknown."""
     try:
         async with asyncio.timeout(CATCH_UP_SECONDS):
             return await asyncio.wrap_future(order)
@@ -340,7 +333,7 @@ async def _outcome(order: Future[T]) -> T:
     except NotLeader as error:
         raise Refused(503, f"{error}; nothing was done") from None
     except (Unknown, TimeoutError):
-        raise OutcomeUnknown("no answer from a majority; look at /admin/voters") from None
+        raise OutcomeUnknown("no response from a majority; check /admin/voters") from None
 
 
 def _state_of(voter: VoterId, member: Member | None) -> str:

@@ -1,7 +1,4 @@
-"""Two alerts about voters that only a person can act on: too many disks are lost, or copies of the queue differ.
-
-Nothing is repaired here. When too many disks are lost, `p2pctl recover` makes a new cluster of the newest copy.
-"""
+"""Alerts that need an operator: a majority of the voters' disks is lost, or copies of the queue differ."""
 
 from __future__ import annotations
 
@@ -18,15 +15,14 @@ log = logging.getLogger(__name__)
 
 
 class VoterAlerts:
-    """Raises each alert once, and clears it once. `alert` gets its name and a sentence; an empty sentence clears it."""
+    """Calls `alert` only when a message changes. An empty message clears the alert."""
 
     def __init__(self, me: VoterId, alert: Callable[[AlertName, str], None]) -> None:
         self._me, self._alert = me, alert
         self._raised: dict[str, str] = {}  # by name: the newest message
 
     def check_votes(self, leader: NodeId | None, voters: Sequence[VoterId], members: Iterable[Member]) -> None:
-        """Without a leader: whether a majority of the disks is gone. Then no waiting helps; a person who has just
-        adopted three copies would wait for ever."""
+        """Without a leader, checks whether a majority of the disks is gone, in which case waiting cannot help."""
         message = ""
         if leader is None:
             disks = {m.node: m.disk for m in members if m.state.here} | {node_of(self._me): disk_of(self._me)}
@@ -34,8 +30,7 @@ class VoterAlerts:
         self._update(VOTES_LOST.name, message)
 
     def check_queues(self, view: View) -> None:
-        """On the leader: whether equal journals have made equal queues. That one of them is wrong must not stay
-        unknown."""
+        """On the leader, checks that equal journals have produced equal queues."""
         copies = {node_of(f.voter): f.agrees for f in view.followers if f.voter in view.config.everyone}
         self._update(DIVERGED.name, queues_differ(node_of(self._me), copies))
 
@@ -49,21 +44,19 @@ class VoterAlerts:
 
 
 def votes_lost(voters: Sequence[VoterId], disks: Mapping[NodeId, DiskId]) -> str:
-    """The message that a majority of the voters can never vote again, judged by the disks that their nodes run on now;
-    empty if enough of them may come back."""
+    """The alert message if too many voters now run on other disks to elect a leader, or else ""."""
     lost = sorted(node_of(voter) for voter in voters if disks.get(node_of(voter), disk_of(voter)) != disk_of(voter))
     if not lost or len(voters) - len(lost) >= majority(len(voters)):
         return ""
     return (
-        f"nobody can be elected any more: {', '.join(lost)} of {len(voters)} voters came back on other disks (adopted "
-        "copies, or blank ones), which have no vote. Stop them all; p2pctl recover goes on from the one with the "
-        "newest entries, and the others join it blank"
+        f"no leader can be elected: {', '.join(lost)} of {len(voters)} voters came back on other disks (adopted "
+        "copies or blank ones), which have no vote. Stop all nodes, run p2pctl recover on the one with the "
+        "newest entries, and let the others join it with empty data directories"
     )
 
 
 def queues_differ(me: NodeId, copies: Mapping[NodeId, bool | None]) -> str:
-    """The message that copies of the queue differ from this leader's; empty if none does. It says which copies are
-    wrong only where more than half of all copies are known to agree. `copies`: whether each agrees, None if unknown."""
+    """The alert message if copies differ from the leader's, or else "". Blames copies only if a majority agrees."""
     other = sorted(node for node, agrees in copies.items() if agrees is False)
     same = sorted([me, *(node for node, agrees in copies.items() if agrees)])
     unknown = sorted(node for node, agrees in copies.items() if agrees is None)

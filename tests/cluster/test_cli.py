@@ -330,7 +330,7 @@ def test_three_voters_restored_from_copies_log_how_to_recover(tmp_path: Path) ->
         for node in cluster.all:
             node.flags.append("--adopt")
             node.start(wait=False)
-        wait_until(lambda: all("nobody can be elected any more" in node.log_text for node in cluster.all))
+        wait_until(lambda: all("no leader can be elected" in node.log_text for node in cluster.all))
         for node in cluster.all:
             node.kill(signal.SIGTERM)
             node.flags.remove("--adopt")

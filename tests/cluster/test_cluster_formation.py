@@ -89,7 +89,7 @@ def test_three_nodes_found_one_cluster_once_all_are_up(cluster: ClusterProcesses
 def test_wrong_token_is_rejected_with_a_hint(cluster: ClusterProcesses, extra_node: Callable[..., NodeProcess]) -> None:
     other = extra_node("n5", token="the-secret-of-somebody-else")
     other.start(wait=False)
-    wait_until(lambda: "refuses this node's token: give all nodes the same --auth-token-file" in reason(other))
+    wait_until(lambda: "rejects this node's token: give all nodes the same --auth-token-file" in reason(other))
     assert "n5" not in cluster["n1"].request("GET", "/nodes")[1]["nodes"]
     for node in (other, *cluster.all):
         assert "the-secret-of" not in node.log_text
@@ -110,7 +110,7 @@ def test_node_with_a_duplicate_id_exits_with_an_error(
     twin.start(wait=False)
     assert twin.process is not None
     assert twin.process.wait(NEVER) != 0, "a supervisor must see that it failed"
-    assert "already goes by the node id n1" in twin.log_text
+    assert "already has the node id n1" in twin.log_text
     assert "Traceback" not in twin.log_text
     assert all(node.running for node in cluster.all)
 

@@ -90,7 +90,7 @@ async def test_failed_authentication_names_the_key_and_user(fleet: FleetOfHosts,
     told = await refusal(fleet)
     assert "rejects the login of" in told.sentence and f"with the key {tmp_path}/stranger" in told.sentence
     fleet.body["hosts"]["h1"]["user"] = "nobody-of-that-name"
-    assert "does not let nobody-of-that-name in" in (await refusal(fleet)).sentence
+    assert "rejects the login of nobody-of-that-name" in (await refusal(fleet)).sentence
 
 
 def _garbage(folder: Path) -> Path:
@@ -176,7 +176,7 @@ async def test_jump_host_errors_name_the_jump_host(
     async with remote(fleet) as there:
         assert (await there.run("exit 7")).code == 7
     through(keygen(tmp_path / "stranger"))
-    assert "h1: its jump host gate: does not let" in (await refusal(fleet)).sentence
+    assert "h1: its jump host gate: rejects the login" in (await refusal(fleet)).sentence
     known = fleet.known_hosts.read_text()
     through(fleet.user_key)
     fleet.known_hosts.write_text("")

@@ -118,7 +118,7 @@ async def test_meta_and_capabilities_reach_all_nodes(cluster: Cluster) -> None:
 @pytest.mark.parametrize(
     ("code", "mine", "reason", "fix"),
     [
-        ("token", {"token": "wrong"}, "token is not the one", "--auth-token-file"),
+        ("token", {"token": "wrong"}, "different cluster tokens", "--auth-token-file"),
         ("cluster", {"cluster": "c2"}, "n1 belongs to cluster c1, n2 belongs to cluster c2", "never merge"),
         ("clock", {"unix_ms": lambda: 1_000_000_000_000}, "behind that of n1", "set-ntp"),
     ],
@@ -149,7 +149,7 @@ async def test_duplicate_node_id_is_rejected_and_reported_on_both_sides(cluster:
     await holder.gossip.join([first.address])
     await cluster.until(lambda: first.state_of("n2") is State.ALIVE)
     claimant = await cluster.start("n2", disk=DiskId("another"))
-    with pytest.raises(JoinRefused, match="already goes by the node id n2"):
+    with pytest.raises(JoinRefused, match="already has the node id n2"):
         await claimant.gossip.join([first.address], patient=False)
     assert [what[1].claimant.disk for what in first.seen if what[0] == "conflict"] == ["another"]
     assert first.gossip.members()[NodeId("n2")].disk == "disk-n2"

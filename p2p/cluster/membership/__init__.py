@@ -1,57 +1,41 @@
-"""The membership protocol: which nodes are alive, by SWIM gossip with Lifeguard's refinements. It only reports; it
-never reassigns work and never changes the set of voters. Voters notice each other's failures far sooner, by Raft
-heartbeats.
+"""Membership: SWIM gossip with Lifeguard's refinements. It only reports liveness, and never moves jobs or votes.
 
-Theory of operation. Every second a node pings one member, in shuffled rounds. If no answer comes within half a second,
-three other members are asked to ping it. If they get none either, the member is *suspect*, and all members learn of it.
-A suspect that learns of it refutes by raising its incarnation. Otherwise it is *dead* when the suspicion times out, the
-sooner the more members have confirmed it. Updates are piggybacked on all messages; while there are any, a message also
-goes to three random members every 200 ms. What gossip misses is found by a full comparison with one member every 30 s:
-a 16-byte digest, and the states only if the digests differ.
+Every second a node pings one member, in shuffled rounds. Without an ack in half a second, it asks three others to ping
+that member. If they fail too, the member is *suspect*. It can refute that by raising its incarnation. Otherwise it is
+*dead* after a timeout that shrinks with each confirmation. Updates are piggybacked on all messages, and pending ones
+also go to three random members every 200 ms. Every 30 s a node compares a 16-byte digest with one member, and they
+exchange full states if the digests differ.
 
 ::
 
-                  no answer, not even through others            suspicion ran out
+                    no ack, direct or indirect             suspicion timed out
       ┌───────┐ ─────────────────────────────────> ┌─────────┐ ──────────────────> ┌──────┐
       │ alive │                                    │ suspect │                     │ dead │
       └───────┘ <───────────────────────────────── └─────────┘                     └──────┘
-        │   ^      refuted: incarnation + 1                                            │
+        │   ^         refuted: incarnation + 1                                         │
         │   └──────────────────────────────────────────────────────────────────────────┘
         │  leaves on purpose   ┌──────┐       came back: a higher incarnation (a new process, or a healed partition)
         └────────────────────> │ left │ ── alive again only as a new process; 24 h later both are forgotten
                                └──────┘
 
-A node that is slow itself must not suspect others. Its *awareness* score (0 to 8) grows with unanswered probes, missing
-nacks, having to refute and a late event loop. The score stretches the node's probes, and from 4 on the node suspects
-no others. A node that notices that its process stood still extends all its timeouts by that time.
+A slow node must not suspect others (`awareness`), and a node that was paused extends its timeouts by the pause.
 
-An *outbound-only* member (address None: behind NAT) is never called. It pings three *anchors* in turn, chosen by
-rendezvous hash, and gets updates in their replies. Other members probe it by asking an anchor. It is suspect only when
-all its anchors report it gone.
+An *outbound-only* member (address None, as behind NAT) pings three *anchors* in rotation and gets updates in their
+replies. Others probe it through an anchor, and it is suspect only when all its anchors report it gone.
 
-The *leader hint* (term, leader, address) is in every message; a newer one is passed on at once.
+A seed responds to ``Join`` with ``Welcome`` and all members, or with ``Refuse`` for another cluster, 30 s of clock skew
+or a node id in use. A *blank* node (cluster "") exchanges only joins and pings with cluster members until
+``SetCluster``. A restarted process overrides its predecessor, because incarnations start at the current time. Of two
+live processes with one name, the newer is rejected (``Conflict``).
 
-Joining. ``Join`` to a seed -> ``Welcome`` with all members, or ``Refuse`` with the reason and the fix: another cluster,
-clocks 30 s apart, a node id that a living process has. A *blank* node (cluster "") exchanges only joins and pings with
-members of a cluster, and everything with other blank nodes. ``Joined`` names the cluster that let it in, and
-``SetCluster`` makes it a member. A process that restarts overrides its earlier process, because its incarnation begins
-with the time. Two living processes with one name find each other, and the newer one is refused (``Conflict``).
+Tests check these invariants after every step:
 
-Invariants (checked after every step under test): of two records of a node the greater is believed, and "greater" is a
-total order, so belief does not depend on the order of arrival; every suspect has one timeout; a round is due exactly
-while there are updates to send; a node is alive in its own view until it leaves; derived tables agree with the table;
-every buffer has a limit, named in `config`.
+- Records are totally ordered and the greater wins, so the order of arrival does not matter.
+- Every suspect has one timeout, and a gossip round is scheduled exactly while updates are pending.
+- A node is alive in its own view until it leaves.
+- Derived tables match the member table, and every buffer has a limit in `config`.
 
-In reading order: `config` (every number), `member` (a record, which wins), `hint`, `message` (the wire format),
-`events` (in and out), `core` (decides). One idea each: `suspicion`, `awareness`, `broadcast`, `probe_order`, `roster`
-(the table), `anchors`, `timers`, `pending`. `simulated` runs many cores on one virtual clock; the real shell is
-`p2p.cluster.transport.gossip`.
-
-For a shell::
-
-    core = MembershipCore(first_record(...), random.Random(), now)
-    for effect in core.step(event, now): ...      # events and effects: `events`
-    core.next_deadline()                          # step(Tick(), then) at the latest
+Read `config`, `member`, `hint`, `message`, `events` and then `core`. `p2p.cluster.transport.gossip` does the I/O.
 
 Sources: Das, Gupta, Motivala, "SWIM" (2002); Dadgar, Phillips, Currey, "Lifeguard" (2017); hashicorp/memberlist.
 """

@@ -1,7 +1,6 @@
-"""Which members an outbound-only node keeps in touch with: rendezvous hashing (Thaler and Ravishankar 1998).
+"""Chooses an outbound-only node's anchors by rendezvous hashing (Thaler and Ravishankar 1998).
 
-Every (node, anchor) pair has a fixed weight and the heaviest win: the load spreads evenly, and a member that comes or
-goes moves only the nodes that had it.
+The load spreads evenly, and a member that joins or leaves affects only the nodes that it anchors.
 """
 
 from __future__ import annotations
@@ -18,5 +17,4 @@ def weight(node: NodeId, anchor: NodeId) -> bytes:
 
 
 def choose(node: NodeId, candidates: Iterable[NodeId], count: int) -> tuple[NodeId, ...]:
-    """The `count` heaviest of `candidates` for `node`, heaviest first."""
     return tuple(nlargest(count, candidates, key=lambda anchor: (weight(node, anchor), anchor)))

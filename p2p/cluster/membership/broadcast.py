@@ -1,7 +1,6 @@
-"""The updates that are still to be sent, piggybacked on other messages, each a limited number of times (SWIM §4.1).
+"""Pending updates, each piggybacked on a limited number of messages (SWIM §4.1).
 
-`Broadcasts` is the queue for messages to all members that can be called; updates sent least often come first. `Feed` is
-for outbound-only members, which are never called: their anchors remember which changes each of them has been sent.
+`Broadcasts` serves members that can be dialled. `Feed` serves outbound-only members through their anchors.
 """
 
 from __future__ import annotations
@@ -19,12 +18,12 @@ FEED_REPEATS = 2  # replies in which a change is repeated: the first reply may h
 
 
 def retransmit_limit(members: int, mult: int) -> int:
-    """mult x ceil(log10(n + 1)): enough for an update to reach everybody with high probability (SWIM §4.1)."""
+    """mult x ceil(log10(n + 1)), which reaches all members with high probability (SWIM §4.1)."""
     return mult * ceil(log10(members + 1)) if members > 0 else mult
 
 
 class Broadcasts:
-    """At most one update for each node, the newest: so there are never more than there are members."""
+    """Holds only the newest update for each node."""
 
     def __init__(self) -> None:
         self._tiers: list[dict[NodeId, Member]] = []  # index = how often sent; each a stack, the newest on top
@@ -52,10 +51,9 @@ class Broadcasts:
     def take(
         self, budget: int, limit: int, *, exclude: Collection[NodeId] = (), uncounted: NodeId | None = None
     ) -> list[Member]:
-        """The updates that fit into `budget` bytes: those sent least often first, among equals the newest first, and
-        none about a node in `exclude`.
+        """Takes updates that fit into `budget` bytes, least sent and then newest first, skipping nodes in `exclude`.
 
-        An update that was sent `limit` times is dropped. One about `uncounted` does not count as sent this time.
+        An update is dropped after `limit` sends. One about `uncounted` does not count as sent.
         """
         taken: list[tuple[int, Member]] = []
         aside: list[tuple[int, Member]] = []
@@ -94,11 +92,10 @@ class Broadcasts:
 
 
 class Feed:
-    """The newest changes in order, and for each outbound-only member the newest one that it was sent.
+    """Recent changes, and each outbound-only member's position in them.
 
-    Such a member gets changes in replies only, and this node does not learn whether a reply arrived. So each change is
-    repeated in the next few replies. Otherwise one lost reply would keep it from the member until the next full
-    comparison, half a minute later.
+    Replies are not acknowledged, so each change is repeated in the next few. Otherwise one lost reply would delay it
+    until the next full comparison.
     """
 
     def __init__(self) -> None:
@@ -120,7 +117,6 @@ class Feed:
         self._newest[node] = self._count
 
     def track(self, node: NodeId) -> None:
-        """Begins to remember the changes for this member, from now on."""
         self._sent_up_to.setdefault(node, self._count)
 
     def forget(self, node: NodeId) -> None:
@@ -128,8 +124,7 @@ class Feed:
         self._recent.pop(node, None)
 
     def unsent(self, member: NodeId, most: int) -> list[tuple[int, NodeId]]:
-        """Up to `most` changes (number, node) that were not sent to `member`, oldest first. The caller confirms each
-        with `mark_sent`."""
+        """Up to `most` unsent (number, node) changes, oldest first. Confirm each with `mark_sent`."""
         behind = self._count - self._sent_up_to.get(member, self._count)
         found: list[tuple[int, NodeId]] = []
         for change in islice(reversed(self._changes), behind):
@@ -145,5 +140,5 @@ class Feed:
         return [node for answer in reversed(self._recent.get(member, ())) for node in answer]
 
     def replied(self, member: NodeId, new: tuple[NodeId, ...]) -> None:
-        """A reply goes to `member` and carries the changes of `new` for the first time."""
+        """Records the nodes whose changes a reply to `member` carries for the first time."""
         self._recent.setdefault(member, deque(maxlen=FEED_REPEATS)).append(new)

@@ -1,7 +1,6 @@
-"""The state machine of the membership protocol: SWIM with Lifeguard's refinements. It does no I/O and reads no clock.
+"""The state machine of the membership protocol. It does no I/O and reads no clock.
 
-`step` is the only mutator. It takes an event and the time, and returns what the shell (`p2p.cluster.transport.gossip`)
-is to do, in order. How messages travel, who is a voter, who leads and where work goes is decided elsewhere.
+`step` is the only mutator. It takes an event and the time, and returns effects for `p2p.cluster.transport.gossip`.
 """
 
 from __future__ import annotations
@@ -87,9 +86,9 @@ from p2p.ids import ClusterId, NodeId
 
 ENVELOPE_BYTES = 96  # of a message without its names and updates
 FEED_UPDATES = 32  # changes looked at for one reply to an outbound-only member
-SWEEP_SECONDS = 10.0  # how often requests are given up for which the shell reported no result
-FORGET_SECONDS = 60.0  # how often tombstones are looked through
-RESYNC_SECONDS = 3.0  # within this a joiner compares again with the member that let it in: others joined meanwhile
+SWEEP_SECONDS = 10.0  # interval for expiring requests without a result
+FORGET_SECONDS = 60.0  # interval for expiring tombstones
+RESYNC_SECONDS = 3.0  # a joiner syncs with its seed again within this time, to learn of concurrent joins
 BLANK_RETRY_SECONDS = 1.0  # a full comparison with a member that is still blank is tried again after this
 
 PROBE, HELP, GOSSIP, SYNC, RECONNECT, ANCHOR, FORGET, SWEEP = (
@@ -98,7 +97,7 @@ PROBE, HELP, GOSSIP, SYNC, RECONNECT, ANCHOR, FORGET, SWEEP = (
 
 
 class Transition(NamedTuple):
-    """One change of a member's state, with its reason: for people."""
+    """A change of a member's state and its reason, for debugging."""
 
     at: float
     node: NodeId
@@ -145,7 +144,7 @@ class MembershipCore:
         self._met: set[ClusterId] = set()
         self._anchor_turn = 0
         self._anchors_stale = True
-        self._failed_anchors: dict[NodeId, float] = {}  # that did not answer, and until when they are not chosen
+        self._failed_anchors: dict[NodeId, float] = {}  # unresponsive anchors, and until when they are avoided
         self._timers = self._first_timers()
 
     # --- what is known --------------------------------------------------------------------------------------------
@@ -156,12 +155,12 @@ class MembershipCore:
 
     @property
     def members(self) -> Mapping[NodeId, Member]:
-        """All known members by node id: this node, the living, the dead and the left."""
+        """All known members, including this node and tombstones."""
         return self._roster.members
 
     @property
     def size(self) -> int:
-        """The number of members that are alive or suspect, this node among them."""
+        """The number of alive or suspect members, including this node."""
         return self._roster.size
 
     @property
@@ -173,7 +172,6 @@ class MembershipCore:
         return self._heard_at.get(node)
 
     def gone_at(self, node: NodeId) -> float | None:
-        """When the member died or left; None if it has not."""
         return self._roster.gone_at.get(node)
 
     def story(self, node: NodeId) -> list[Transition]:
@@ -201,28 +199,28 @@ class MembershipCore:
         return out
 
     def _check(self, event: Requested | Answered) -> None:
-        """Refuses messages that no correct peer sends, before anything is changed."""
+        """Rejects messages that no correct peer sends, before changing any state."""
         message = event.message
         body = message.body
         if isinstance(event, Answered):
             if isinstance(body, Ping | Probe | News | Digest | Join):
-                self._malformed("a request came as an answer")
+                self._malformed("a request arrived as a response")
         elif isinstance(body, Ack | Nack | Welcome | Refuse):
-            self._malformed("an answer came as a request")
+            self._malformed("a response arrived as a request")
         elif isinstance(body, Join):
             member = body.member
             named = (message.sender, message.boot, message.cluster) == (member.node, member.boot, member.cluster)
             if not named or member.state is not State.ALIVE:
-                self._malformed("a node can only join for itself, alive")
+                self._malformed("a join must carry the sender's own alive record")
 
     def _malformed(self, why: str) -> None:
         self.stats["malformed"] += 1
         raise MalformedMessage(why)
 
     def _woke_late(self, late: float) -> None:
-        """Moves all deadlines by the time for which this process stood still: replies may have come, and lie unread.
+        """Extends all deadlines after this process was paused, since replies may be waiting unread.
 
-        At most once a probe interval, so that a node that is always late still finds members dead.
+        This happens at most once per probe interval, so that a node that is always late still detects failures.
         """
         if not self.config.lifeguard or self._now - self._late_at < self.config.probe_interval_seconds:
             return
@@ -232,7 +230,7 @@ class MembershipCore:
         more = late + self.config.probe_timeout_seconds
         self._timers.postpone(more)
         if GOSSIP in self._timers:
-            self._timers.set(GOSSIP, self._now)  # updates that wait to be sent are the more urgent
+            self._timers.set(GOSSIP, self._now)  # pending updates are not delayed
         if self._probe:
             self._probe.deadline += more
         for suspicion in self._suspicions.values():
@@ -265,13 +263,11 @@ class MembershipCore:
                     self._TIMERS[str(key)](self)
 
     def _on_timeout(self, id_: int) -> None:
-        """A request had no answer in time, and another node waits here for its result."""
         if (entry := self._pending.pop(id_, None)) is not None:
             self._no_answer(entry[1])
 
     def _sweep(self) -> None:
-        """Gives up requests without a result. The shell reports one for every `Send`; should it fail to, the request is
-        not kept for ever."""
+        """Expires requests for which the shell failed to report a result."""
         self._timers.set(SWEEP, self._now + SWEEP_SECONDS)
         for id_ in [id_ for id_, (deadline, _) in self._pending.items() if deadline + SWEEP_SECONDS < self._now]:
             self._on_timeout(id_)
@@ -333,13 +329,13 @@ class MembershipCore:
     def _piggyback(
         self, peer: NodeId, boot: str, cluster: ClusterId, *, asker: Message | None = None
     ) -> tuple[Member, ...]:
-        """The updates that a message to this peer carries. First comes the peer's own record, if it is suspected or
-        taken for dead or another process has its name (Lifeguard's buddy system, §IV-C). Then comes this node's record,
-        if the peer has just repeated a rumour about this node: it refutes the rumour.
+        """Chooses the updates for a message to this peer.
 
-        `asker` is the request that this message replies to. On a reply, this node's own record does not count as sent,
-        because the asker may have given up: a node that stood still answers many old requests first, and its refutation
-        would be used up on those and reach no other node.
+        The peer's own record comes first if it is suspect, dead or from another process (Lifeguard's buddy system,
+        §IV-C). This node's record follows if `asker`, the request being replied to, repeats a rumour about it.
+
+        In a reply, this node's record does not count as sent. A node that was paused replies to many expired requests
+        first, which would use up its refutation.
         """
         if cluster != self.me.cluster:
             return ()
@@ -367,8 +363,7 @@ class MembershipCore:
         return record.node == self.node and record.state is not State.ALIVE and self.me.overrides(record)
 
     def _feed_to(self, peer: NodeId, budget: int, updates: list[Member]) -> None:
-        """Adds the changes that an outbound-only member has not received from this node, or may not have received. Such
-        a member is never called: it gets updates only in replies."""
+        """Adds the changes that an outbound-only member may have missed."""
         new: list[NodeId] = []
         self._feed.track(peer)
         for number, node in self._feed.unsent(peer, FEED_UPDATES):
@@ -393,7 +388,7 @@ class MembershipCore:
     # --- gossip ---------------------------------------------------------------------------------------------------
 
     def _arm_gossip(self) -> None:
-        """Sets the next round of gossip, if there are updates to send and members to send them to. Else none is due."""
+        """Schedules a gossip round if there are both updates and recipients."""
         if GOSSIP in self._timers or self.leaving or self.displaced_by:
             return
         if not self._roster.dialable:
@@ -420,7 +415,7 @@ class MembershipCore:
         self._arm_gossip()
 
     def on_hint(self, hint: LeaderHint) -> None:
-        """Passes on a higher term, or a leader where none was known: at once, not with the next round."""
+        """Passes on a newer leader hint immediately."""
         if not hint.beats(self.leader_hint):
             return
         self.leader_hint = hint
@@ -443,7 +438,7 @@ class MembershipCore:
         self._compare(self._roster.dialable.pick(1))
 
     def _reconnect(self) -> None:
-        """Compares states with a dead member: after a partition each half still takes the other for dead."""
+        """Compares states with a dead member, since after a partition each side considers the other dead."""
         self._timers.set(RECONNECT, self._now + self.config.reconnect_seconds)
         self._compare(self._roster.lost.pick(1))
 
@@ -459,8 +454,7 @@ class MembershipCore:
             self._post(address, node, state, self.config.request_timeout_seconds, StateSent())
 
     def _merge_state(self, state: FullState, sender: NodeId, *, spread: bool) -> None:
-        """Merges another member's full state. The members that are dead there become suspects here, so that one that is
-        alive can refute (memberlist's rule)."""
+        """Merges a full state. Members dead there become suspect here, so they can refute (as in memberlist)."""
         for record in state.members:
             known = self._roster.get(record.node)
             if not record.state.here and known is None:
@@ -471,7 +465,7 @@ class MembershipCore:
             self._merge_record(believed, sender, "full state", spread=spread or known is not None)
 
     def _add_tombstone(self, record: Member, age: int) -> None:
-        """Takes over the record of a dead member that was never known here, with the time since its death."""
+        """Adopts the record and age of a dead member that was never known here."""
         full = len(self._roster.gone_at) >= MAX_TOMBSTONES
         if age < self.config.tombstone_seconds and not full and self._ours(record) and record.node != self.node:
             self._put(record, "full state", spread=False)
@@ -504,14 +498,14 @@ class MembershipCore:
             self._out.append(Met(message.cluster, message.sender, known.address if known else None))
 
     def _ours(self, record: Member) -> bool:
-        """Whether the record may be believed here: it is of this cluster, or blank, or this node is."""
+        """Whether the record is from this cluster, or either side is blank."""
         if record.cluster and self.me.cluster and record.cluster != self.me.cluster:
             self.stats["foreign_records"] += 1
             return False
         return True
 
     def _merge_record(self, record: Member, sender: NodeId, why: str, *, spread: bool = True) -> None:
-        """Believes a record from another member if it is newer than what is known here."""
+        """Applies a record if it is newer than the known one."""
         old = self._roster.members.get(record.node)
         if record.node == self.node:
             self._merge_own_record(record)
@@ -523,12 +517,12 @@ class MembershipCore:
         if old is None and record.state.here and self._roster.size >= MAX_MEMBERS:
             self.stats["full"] += 1
         elif old is None or record.overrides(old):
-            self._put(record, why if record.by is None else f"{why}; {record.by} says so", spread=spread)
+            self._put(record, why if record.by is None else f"{why}; reported by {record.by}", spread=spread)
         elif record.state is State.SUSPECT and record == old:
             self._confirm(old, record.by or sender)
 
     def _put(self, record: Member, why: str, *, spread: bool = True) -> None:
-        """Stores a record, and does what follows from it: broadcast, suspicion, report."""
+        """Stores a record, then broadcasts and reports it and updates its suspicion."""
         node = record.node
         old = self._roster.get(node)
         self._roster.put(record, self._now)
@@ -568,8 +562,7 @@ class MembershipCore:
         self._arm_gossip()
 
     def _merge_own_record(self, record: Member, *, joining: bool = False) -> None:
-        """Handles a record of this node from another member. If it says suspect or dead, this node refutes it by a
-        higher incarnation (SWIM §4.2)."""
+        """Refutes a suspect or dead record of this node with a higher incarnation (SWIM §4.2)."""
         me = self.me
         if self.leaving or self.displaced_by or record.incarnation < me.incarnation:
             return
@@ -583,8 +576,7 @@ class MembershipCore:
             self._story.append(Transition(self._now, self.node, str(record.state), "alive", self.me.incarnation, why))
 
     def _on_rival(self, record: Member, *, joining: bool) -> None:
-        """Handles a record of another process under this node's name, with this incarnation or a higher one. It may be
-        an earlier process of this node: a higher incarnation overrides that one."""
+        """Handles a record of another process with this node's name, which may be this node's predecessor."""
         me = self.me
         older = (me.started_ms, me.boot) < (record.started_ms, record.boot)
         outbid = self._rivals.get(record.boot)
@@ -632,7 +624,7 @@ class MembershipCore:
                 self._send(self._roster.members[node], News(), self.config.probe_interval_seconds, updates=(self.me,))
 
     def _stop_timers(self) -> None:
-        """From now on this node only answers requests."""
+        """Afterwards this node only replies to requests."""
         self._timers = Timers()
         self._probe = None
 
@@ -650,7 +642,7 @@ class MembershipCore:
         if member.state is State.SUSPECT:
             self._confirm(member, self.node)
         else:
-            self._put(member.as_(State.SUSPECT, by=self.node), "no answer to a probe")
+            self._put(member.as_(State.SUSPECT, by=self.node), "no response to a probe")
 
     def _confirm(self, member: Member, accuser: NodeId) -> None:
         suspicion = self._suspicions[member.node]
@@ -689,7 +681,7 @@ class MembershipCore:
             self._send(target, Ping(), interval, Direct(probe))
 
     def _help(self) -> None:
-        """The direct answer is late: asks other members, which may reach the target where this node does not."""
+        """Starts an indirect probe because the direct ack is late."""
         if self._probe is not None and not self._probe.acked:
             self._ask_others(self._probe)
 
@@ -712,8 +704,7 @@ class MembershipCore:
                 self._send(self._roster.members[helper], question, patience, Indirect(probe, helper))
 
     def _ask_anchor(self, probe: OwnProbe) -> None:
-        """Asks the anchors of an outbound-only target, which cannot be called, whether it has called them: first one
-        anchor, then all."""
+        """Asks the anchors of an outbound-only target whether they have heard from it: first one, then all."""
         target = probe.target
         vouching = target.via or tuple(self._roster.dialable.pick(self.config.anchors))
         if (self.node in target.via or not target.via) and self._vouches(target.node):
@@ -725,7 +716,7 @@ class MembershipCore:
         self._ask(probe, others[turn : turn + 1])
 
     def _vouches(self, node: NodeId) -> bool:
-        """Whether this node has received a message from an outbound-only member recently: then it is alive."""
+        """Whether an outbound-only member has sent this node a message recently."""
         at = self._heard_at.get(node)
         return at is not None and self._now - at <= self.config.anchor_fresh_seconds
 
@@ -735,7 +726,7 @@ class MembershipCore:
             self._timers.cancel(HELP)
 
     def _end_probe(self) -> None:
-        """Ends the probe: judges the target, and how healthy this node itself is."""
+        """Judges the target and updates the local health."""
         probe, self._probe = self._probe, None
         self._timers.cancel(HELP)
         if probe is None:
@@ -749,12 +740,12 @@ class MembershipCore:
         self.stats["probe_failures"] += 1
         refused = False
         if target.address is None:
-            # An anchor that has died proves nothing. While one is alive but has not answered, nothing is known.
+            # The result is unknown while a live anchor has not responded. Dead anchors do not count.
             if any(anchor in self._roster.dialable and anchor not in probe.gone for anchor in probe.anchors):
                 return
         elif refused := probe.refused and not self._spoke_lately(target.node):
-            # A refused connection proves that this node's network works. Without this rule the last node left would
-            # take the dead for alive for ever.
+            # A refused connection proves that this node's network works. Without this rule the last surviving node
+            # would never declare the others dead.
             self.health.add(-1)
         else:
             # Helpers that did not even send a nack make it likelier that the fault is here (Lifeguard §IV-A).
@@ -765,15 +756,15 @@ class MembershipCore:
             self.stats["held_back"] += 1
 
     def _spoke_lately(self, node: NodeId) -> bool:
-        """Whether a message of the node came within the last two rounds of probes. Then it is alive even if this node's
-        connections to it are refused: most likely a packet filter refuses them."""
+        """Whether the node sent a message in the last two probe rounds. If so, refusals probably come from a
+        firewall."""
         at = self._heard_at.get(node)
         return at is not None and self._now - at < 2 * self._roster.size * self.config.probe_interval_seconds
 
     # --- an outbound-only node's own anchors ----------------------------------------------------------------------
 
     def _ping_anchor(self) -> None:
-        """Pings one anchor after the other, each once a probe interval. The replies carry updates to this node."""
+        """Pings each anchor once per probe interval, to receive updates in the replies."""
         self._choose_anchors()
         via = self.me.via
         self._timers.set(ANCHOR, self._now + self.config.probe_interval_seconds / max(len(via), 1))
@@ -824,7 +815,7 @@ class MembershipCore:
                 self._reply(ticket, message, Ack())
 
     def _refusal(self, message: Message) -> Refuse | None:
-        """Why a message of this peer must not be handled; None if it may be."""
+        """The reason to reject this peer's message, or None."""
         ours, theirs = self.me.cluster, message.cluster
         if message.sender == self.node and message.boot == self.me.boot:
             return Refuse("self", f"{self.node} called itself", "remove this node's own address from --peers")
@@ -834,7 +825,7 @@ class MembershipCore:
             return Refuse(
                 "cluster",
                 f"{self.node} belongs to cluster {ours}, {message.sender} belongs to cluster {theirs}",
-                "two clusters never merge: correct --peers, or give the node that is to move a new --data-dir",
+                "two clusters never merge: correct --peers, or give the node a new --data-dir to move it",
             )
         if isinstance(message.body, Join | Welcome | Ping | Ack | Nack | Refuse):
             return None
@@ -857,7 +848,7 @@ class MembershipCore:
         )
 
     def _probe_for(self, ticket: int, message: Message, body: Probe) -> None:
-        """Probes a target for another member: by a ping, or, if the target is outbound-only, by when it last called."""
+        """Probes a target for another member. An outbound-only target is judged by its last message."""
         target = self._roster.get(body.target)
         if body.target == self.node:
             self._reply(ticket, message, Ack())
@@ -871,11 +862,10 @@ class MembershipCore:
             id_ = self._send(target, Ping(), patience, Relay(ticket, message, target.node))
             self._timers.set(("answer", id_), self._now + patience)
 
-    # --- joining, from inside -------------------------------------------------------------------------------------
+    # -- admitting other nodes -----------------------------------------------------------------------------------------
 
     def _on_join(self, event: Requested, join: Join) -> None:
-        """Answers a join. It is refused if the clocks differ or the table is full, and delayed while it must be checked
-        whether another process has the name."""
+        """Rejects a join if the clocks differ or the table is full, and delays it if the name may be in use."""
         message, member = event.message, join.member
         apart = (join.unix_ms - event.unix_ms) / 1_000
         known = self._roster.get(member.node)
@@ -890,7 +880,7 @@ class MembershipCore:
         elif member.node == self.node:
             self._refuse_claimant(event.ticket, message, self.me, member)
         elif known is None and self._roster.size >= MAX_MEMBERS:
-            refusal = Refuse("full", f"{self.node} knows {MAX_MEMBERS} members, the most there can be", "start fewer")
+            refusal = Refuse("full", f"{self.node} has reached the limit of {MAX_MEMBERS} members", "run fewer nodes")
             self._refuse(event.ticket, message, refusal)
         elif known is not None and known.state.here and not known.same_process(member):
             self._verify(event.ticket, message, join, known)
@@ -898,8 +888,7 @@ class MembershipCore:
             self._admit(event.ticket, message, join)
 
     def _verify(self, ticket: int, message: Message, join: Join, holder: Member) -> None:
-        """Another process has the joiner's name. If it is the joiner's own earlier process, by disk and address, the
-        joiner is let in at once; otherwise the holder of the name is probed first."""
+        """Probes the holder of the joiner's name first, unless disk and address show that it is a restart."""
         claim = NameClaim(ticket, message, join, holder)
         patience = self.config.probe_timeout_seconds
         if holder.address is None:
@@ -920,11 +909,10 @@ class MembershipCore:
         self._timers.set(("answer", id_), self._now + patience)
 
     def _refuse_claimant(self, ticket: int, message: Message, holder: Member, claimant: Member) -> None:
-        """The holder of the name is alive: refuses the claimant, and reports the conflict."""
-        where = holder.address or "an address nobody can dial"
+        where = holder.address or "an outbound-only address"
         refusal = Refuse(
             "conflict",
-            f"a living process at {where} already goes by the node id {holder.node}"[:MAX_DETAIL_CHARS],
+            f"a running process at {where} already has the node id {holder.node}"[:MAX_DETAIL_CHARS],
             "give this node another --node-id, or stop the other one",
         )
         self._refuse(ticket, message, refusal)
@@ -935,7 +923,7 @@ class MembershipCore:
         self._mark_heard(message.sender, message.boot)
         self._reply(ticket, message, Welcome(self._roster.full(self._now)))
 
-    # --- joining, from outside ------------------------------------------------------------------------------------
+    # -- joining a cluster ---------------------------------------------------------------------------------------------
 
     def on_join_through(self, event: JoinThrough) -> None:
         if self.leaving or self.displaced_by:
@@ -945,8 +933,7 @@ class MembershipCore:
             self._post(address, None, body, self.config.request_timeout_seconds, JoinTry(address))
 
     def _on_welcome(self, message: Message, welcome: Welcome, address: str) -> None:
-        """Merges the state that came with the admission, and spreads none of it: the others have it already. Records of
-        this node's earlier process are overridden by a higher incarnation, whatever they say."""
+        """Merges the seed's state without spreading it, and overrides records of this node's earlier processes."""
         for record in welcome.state.members:
             if record.node == self.node:
                 self._merge_own_record(record, joining=True)
@@ -957,7 +944,7 @@ class MembershipCore:
             self._timers.set(("again", message.sender), self._now + RESYNC_SECONDS * (1 + self._draw.random()) / 2)
         self._out.append(Joined(message.cluster, message.sender, address))
 
-    # --- answers --------------------------------------------------------------------------------------------------
+    # -- responses -----------------------------------------------------------------------------------------------------
 
     def on_answered(self, event: Answered) -> None:
         message = event.message
@@ -1026,7 +1013,7 @@ class MembershipCore:
                 if isinstance(message.body, Welcome):
                     self._on_welcome(message, message.body, address)
                 else:
-                    self._no_answer(pending, "it answered something else")
+                    self._no_answer(pending, "unexpected response")
 
     def _on_helper_reply(self, probe: OwnProbe, helper: NodeId, *, yes: bool) -> None:
         if yes:
@@ -1038,7 +1025,7 @@ class MembershipCore:
             if probe is self._probe:
                 self._ask_others(probe)
 
-    def _no_answer(self, pending: Pending, why: str = "no answer") -> None:
+    def _no_answer(self, pending: Pending, why: str = "no response") -> None:
         match pending:
             case Direct(probe):
                 if probe is self._probe and not probe.acked:
@@ -1060,7 +1047,6 @@ class MembershipCore:
     # --- under test -----------------------------------------------------------------------------------------------
 
     def check_invariants(self) -> None:
-        """Raises AssertionError if the parts contradict each other; run after every step under test."""
         self._roster.check_invariants()
         self._broadcasts.check_invariants()
         suspects = {node for node, member in self.members.items() if member.state is State.SUSPECT}
@@ -1073,7 +1059,7 @@ class MembershipCore:
         assert 0 <= self._relays <= MAX_RELAYS and 0 <= self._claims <= MAX_CLAIMS
         assert 0 <= self.health.score <= self.config.health_max
         has_updates = bool(self._broadcasts or self._hint_sends) and len(self._roster.dialable) > 0
-        assert silent or GOSSIP in self._timers or not has_updates, "there is news and no round is due"
+        assert silent or GOSSIP in self._timers or not has_updates, "updates are pending without a gossip round"
         assert set(self._heard_at) <= set(self.members)
 
     _TIMERS: Mapping[str, Callable[[MembershipCore], None]] = {

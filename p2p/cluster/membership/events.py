@@ -1,5 +1,4 @@
-"""The events that a core handles, and the effects that it asks its shell for. Data only: `core` decides, and
-`p2p.cluster.transport.gossip` acts."""
+"""The input events and output effects of `core`."""
 
 from __future__ import annotations
 
@@ -38,9 +37,7 @@ class Answered:
 
 @dataclass(frozen=True, slots=True)
 class Failed:
-    """The `Send` with this id got no answer: refused, timed out, or unreadable. A hint, never proof.
-
-    `refused`: the machine answered in time, and no process listens at the address."""
+    """The `Send` with this id got no valid reply. `refused` means that the host refused the connection."""
 
     id: int
     why: str
@@ -56,7 +53,7 @@ class Garbled:
 
 @dataclass(frozen=True, slots=True)
 class JoinThrough:
-    """Ask these addresses to let this node in. `unix_ms` is this node's clock."""
+    """Join through these addresses. `unix_ms` is this node's clock."""
 
     addresses: tuple[str, ...]
     unix_ms: int
@@ -64,19 +61,19 @@ class JoinThrough:
 
 @dataclass(frozen=True, slots=True)
 class Leave:
-    """This node stops on purpose: tell the others. It takes no further part."""
+    """Announce that this node is leaving, and stop taking part."""
 
 
 @dataclass(frozen=True, slots=True)
 class SetMeta:
-    """Announce this meta from now on, with the next incarnation. The same meta again announces nothing."""
+    """Announce this meta with the next incarnation, unless it is unchanged."""
 
     meta: Mapping[str, Scalar]
 
 
 @dataclass(frozen=True, slots=True)
 class SetCluster:
-    """This node now belongs to a cluster, for good. Illegal if it belongs to another."""
+    """This node now belongs to a cluster permanently. Illegal if it belongs to another."""
 
     cluster: ClusterId
 
@@ -112,8 +109,6 @@ class Send:
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """Answer the request with this ticket."""
-
     ticket: int
     message: Message
 
@@ -136,17 +131,12 @@ class Updated:
 
 @dataclass(frozen=True, slots=True)
 class Hinted:
-    """A newer term or leader became known."""
-
     hint: LeaderHint
 
 
 @dataclass(frozen=True, slots=True)
 class Conflict:
-    """Two living processes have one node id. `holder` keeps it; `claimant`, the newer one, has been refused.
-
-    `ours`: this node is the claimant, has given up the name and should stop.
-    """
+    """Two live processes have one node id, and `holder` keeps it. With `ours`, this node lost and should stop."""
 
     holder: Member
     claimant: Member
@@ -155,11 +145,7 @@ class Conflict:
 
 @dataclass(frozen=True, slots=True)
 class ExchangeRefused:
-    """One side refused an exchange with the other: `detail` and `fix` are sentences for a person.
-
-    `by_us`: this node refused; otherwise the peer did. `node` is None where the peer's name is not known. Codes:
-    cluster, clock, version, conflict, full, blank, self.
-    """
+    """This node (`by_us`) or the peer rejected an exchange. The fields `code`, `detail` and `fix` are from `Refuse`."""
 
     code: str
     detail: str
@@ -167,15 +153,12 @@ class ExchangeRefused:
     by_us: bool
     node: NodeId | None
     address: str | None
-    joining: bool  # it answers a join of ours, through `address`
+    joining: bool  # it concerns this node's join through `address`
 
 
 @dataclass(frozen=True, slots=True)
 class Joined:
-    """The member at `address` let this node in. `cluster` is "" if that member is blank too.
-
-    The shell of a blank node then decides whether to belong to `cluster`, writes it to disk, and sends `SetCluster`.
-    """
+    """The member at `address` admitted this node. `cluster` is "" if that member is blank too."""
 
     cluster: ClusterId
     node: NodeId
@@ -184,8 +167,6 @@ class Joined:
 
 @dataclass(frozen=True, slots=True)
 class JoinFailed:
-    """No node answered at `address`."""
-
     address: str
     why: str
 

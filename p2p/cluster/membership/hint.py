@@ -1,8 +1,4 @@
-"""Who leads, as far as gossip knows: a few bytes that every message carries. A hint, never proof: the term decides.
-
-Voters learn of a new leader from its first append, which is to Raft what COORDINATOR is to the bully algorithm. All
-other nodes learn of it from this hint, in well under a second.
-"""
+"""The leader hint in every gossip message, from which non-voters learn of a new leader in under a second."""
 
 from __future__ import annotations
 
@@ -16,7 +12,7 @@ from p2p.ids import NodeId
 
 @dataclass(frozen=True, slots=True)
 class LeaderHint:
-    """The newest known term and its leader; None during an election. It is also the event that reports it to a core."""
+    """The newest known term and its leader, which is None during an election. Also an event for the core."""
 
     term: int
     leader: NodeId | None
@@ -33,7 +29,6 @@ class LeaderHint:
 
     @classmethod
     def from_wire(cls, wire: Any) -> LeaderHint:
-        """Raises MalformedMessage."""
         match wire:
             case [int() as term, (str() | None) as leader, (str() | None) as address]:
                 return cls(

@@ -1,9 +1,8 @@
-"""The record of one member as others see it, and which of two records wins. It does no I/O and knows no time.
+"""A member's record, and the order that decides which of two records wins. Pure.
 
-SWIM §4.2 orders records by incarnation, then alive < suspect < dead. Here that order is made total, so that merging is
-"the greater of two": commutative, associative and idempotent, hence every member that has seen the same records holds
-the same one, in whatever order they came. Only the member itself raises its incarnation. A process starts with its
-start time as incarnation, so a restarted node overrides the records of its earlier life by itself.
+SWIM §4.2 orders records by incarnation, then alive < suspect < dead. Here the order is total, so merging is
+commutative, associative and idempotent. Only the member raises its incarnation, which begins at its process's start
+time, so that a restarted node overrides its earlier records.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ Meta = Mapping[str, Scalar]
 
 
 class MembershipError(Exception):
-    """Base of the errors of membership."""
+    """Base class of membership errors."""
 
 
 class MalformedMessage(MembershipError):
@@ -61,13 +60,13 @@ class State(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """One member's record. `meta` holds a few small values; big descriptions travel by reference (``caps``)."""
+    """One member's record. `meta` holds a few small values; large descriptions are only referenced (``caps``)."""
 
     node: NodeId
     disk: DiskId  # 128 random bits of its store: a voter is (node, disk)
     boot: str  # random, new with every process
     cluster: ClusterId  # "" = blank: it belongs to none yet
-    address: str | None  # "host:port" that peers dial; None = outbound-only: it dials, nobody dials it
+    address: str | None  # "host:port", or None if outbound-only
     incarnation: int  # raised by the member alone
     started_ms: int  # unix milliseconds at which its process started; the older of two claimants keeps a name
     state: State = State.ALIVE
@@ -87,7 +86,7 @@ class Member:
             return self.state > other.state
         if self == other:
             return False
-        # Two processes under one name, or a bug: any order will do as long as all members take the same.
+        # A name conflict or a bug. Any order works if all members use the same one.
         return self._tie() > other._tie()
 
     def _tie(self) -> tuple[int, str, bytes]:
@@ -115,7 +114,6 @@ class Member:
         return self._packed
 
     def size(self) -> int:
-        """Bytes the record takes in a message."""
         return len(self.packed()) + len(self.by or "") + 8
 
     def fingerprint(self) -> int:
@@ -135,7 +133,7 @@ class Member:
             case [bytes(packed), (str() | None) as by]:
                 fields = _unpack(packed)
             case _:
-                raise MalformedMessage("a member is [bytes, who says so]")
+                raise MalformedMessage("a member must be [bytes, accuser]")
         if not isinstance(fields, list) or len(fields) < 10:
             raise MalformedMessage("a member has ten fields")
         node, disk, boot, cluster, address, incarnation, started_ms, state, via, meta = fields[:10]
@@ -226,5 +224,5 @@ def _meta_from_wire(meta: Any) -> Meta:
 def _unpack(packed: bytes) -> Any:
     try:
         return msgpack.unpackb(packed)
-    except Exception as error:  # msgpack raises many kinds, ValueError and its own among them
+    except Exception as error:  # msgpack raises many exception types
         raise MalformedMessage(f"a member cannot be unpacked: {type(error).__name__}") from None

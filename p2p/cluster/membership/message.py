@@ -1,7 +1,7 @@
-"""The messages between members, and their form on the wire (a msgpack map). Each is one request or its reply.
+"""Gossip messages and their wire format, a msgpack map.
 
-Every message names its sender (node, boot), the cluster and the receiver: so a node that reuses an address cannot
-answer for its former owner. It also carries the leader hint and as many queued updates as fit.
+Every message names its sender, cluster and recipient, so a node that reuses an address cannot respond for its former
+owner. It also carries the leader hint and as many queued updates as fit.
 """
 
 from __future__ import annotations
@@ -37,12 +37,12 @@ class WrongVersion(MalformedMessage):
 
 @dataclass(frozen=True, slots=True)
 class Ping:
-    """Are you there? -> Ack, or Nack if the one who answers is somebody else."""
+    """A direct probe. The reply is Ack, or Nack if another node has the address."""
 
 
 @dataclass(frozen=True, slots=True)
 class Probe:
-    """Ask `target` in my place -> Ack if it answered, Nack if not within 80 % of my patience."""
+    """A request to ping `target`. The reply is Ack, or Nack after 80 % of `patience_ms`."""
 
     target: NodeId
     patience_ms: int
@@ -50,19 +50,19 @@ class Probe:
 
 @dataclass(frozen=True, slots=True)
 class News:
-    """Nothing but the updates that every message carries -> Ack."""
+    """Carries only piggybacked updates. The reply is Ack."""
 
 
 @dataclass(frozen=True, slots=True)
 class Digest:
-    """A hash of everything I believe -> Ack if you believe the same, else your FullState."""
+    """A hash of the sender's state. The reply is Ack if it matches, and FullState otherwise."""
 
     digest: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class FullState:
-    """Everything I believe, or what of it you lack. `ages`: for how many seconds the dead and the left have been so."""
+    """All records, or those that the peer lacks. `ages` gives the age of each tombstone in seconds."""
 
     members: tuple[Member, ...]
     ages: Mapping[NodeId, int] = field(default_factory=dict)
@@ -70,7 +70,7 @@ class FullState:
 
 @dataclass(frozen=True, slots=True)
 class Join:
-    """Let me in -> Welcome or Refuse. `unix_ms` is the joiner's clock."""
+    """The reply is Welcome or Refuse. `unix_ms` is the joiner's clock."""
 
     member: Member
     unix_ms: int
@@ -78,24 +78,24 @@ class Join:
 
 @dataclass(frozen=True, slots=True)
 class Welcome:
-    """You are in; this is everybody."""
+    """Admits a joiner and lists all members."""
 
     state: FullState
 
 
 @dataclass(frozen=True, slots=True)
 class Ack:
-    """Yes."""
+    """A positive reply."""
 
 
 @dataclass(frozen=True, slots=True)
 class Nack:
-    """No: it did not answer me either, or I am not whom you called."""
+    """The probed member did not respond, or the recipient is not the addressee."""
 
 
 @dataclass(frozen=True, slots=True)
 class Refuse:
-    """No, and why, in words for a person. Codes: cluster, clock, version, conflict, full, blank, self."""
+    """A rejection with an explanation for the user. Codes: cluster, clock, version, conflict, full, blank, self."""
 
     code: str
     detail: str
@@ -114,14 +114,13 @@ class Message:
     sender: NodeId
     boot: str
     cluster: ClusterId  # "" = the sender is blank
-    to: NodeId | None  # None = whoever answers there: a join through an address
+    to: NodeId | None  # None for a join, whose recipient is known only by address
     hint: LeaderHint
     updates: tuple[Member, ...]
     body: Body
 
 
 def encode(message: Message) -> bytes:
-    """The message on the wire."""
     kind, fields = _body_to_wire(message.body)
     packed: bytes = msgpack.packb(
         {
@@ -140,12 +139,12 @@ def encode(message: Message) -> bytes:
 
 
 def decode(packed: bytes) -> Message:
-    """Raises MalformedMessage (WrongVersion among them); whatever the bytes are, nothing else."""
+    """Raises only MalformedMessage or its subclass WrongVersion, for any input."""
     if len(packed) > MAX_MESSAGE_BYTES:
         raise MalformedMessage(f"the message has {len(packed)} bytes; at most {MAX_MESSAGE_BYTES} are read")
     try:
         wire = msgpack.unpackb(packed)
-    except Exception as error:  # msgpack raises many kinds, ValueError and its own among them
+    except Exception as error:  # msgpack raises many exception types
         raise MalformedMessage(f"the message cannot be unpacked: {type(error).__name__}") from None
     if not isinstance(wire, dict):
         raise MalformedMessage("a message is a map")

@@ -1,4 +1,4 @@
-"""The requests under way: one record for each says what its answer is needed for. Data only; `core` decides."""
+"""Records of the requests in flight, which tell `core` what each reply is for."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class OwnProbe:
     nacks_expected: int = 0
     nacks: int = 0
     anchors: tuple[NodeId, ...] = ()  # of an outbound-only target: all of them must report it gone
-    gone: set[NodeId] = field(default_factory=set)  # anchors that have
+    gone: set[NodeId] = field(default_factory=set)  # anchors that have reported it gone
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,19 +68,17 @@ class AnchorPing:
 
 @dataclass(frozen=True, slots=True)
 class Sync:
-    """A digest, whose answer may be a full state."""
+    """A digest, whose reply may be a full state."""
 
 
 @dataclass(frozen=True, slots=True)
 class JoinTry:
-    """A request to be let in."""
-
     address: str
 
 
 @dataclass(frozen=True, slots=True)
 class StateSent:
-    """A full state that was sent; nothing depends on the answer."""
+    """A pushed state, whose reply is not needed."""
 
 
 Pending = Direct | Indirect | Relay | NameClaim | AnchorPing | Sync | JoinTry | StateSent

@@ -1,7 +1,6 @@
-"""The order in which members are probed: a shuffled round; and random picks. The cost does not grow with the members.
+"""Probe order and random picks at constant cost.
 
-SWIM §4.3: probing in shuffled rounds bounds the time to the first probe of a dead member to two rounds; picking at
-random would not.
+Shuffled rounds bound the time until a dead member is probed to two rounds, which random picks would not (SWIM §4.3).
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ from p2p.ids import NodeId
 
 
 class Draw(Protocol):
-    """Where randomness comes from; `random.Random` is one."""
+    """A source of randomness, such as `random.Random`."""
 
     def random(self) -> float: ...
 

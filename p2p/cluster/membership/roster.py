@@ -1,8 +1,4 @@
-"""The table of members and what is derived from it: who to probe, who can be dialled, the digest, the tombstones.
-
-`put` is the only way to change a record. It also updates everything derived, at constant cost. So the whole table is
-read only to make a full state, for a member whose digest differs.
-"""
+"""The member table with its probe orders, digest and tombstones, which `put` updates at constant cost."""
 
 from __future__ import annotations
 
@@ -26,13 +22,13 @@ class Roster:
         self.ring = ProbeOrder(draw)  # peers to probe: alive and suspect
         self.dialable = ProbeOrder(draw)  # those of them with an address
         self.lost = ProbeOrder(draw)  # dead ones with an address: they may be on the other side of a partition
-        self.gone_at: dict[NodeId, float] = {}  # when the dead died and the left left
+        self.gone_at: dict[NodeId, float] = {}  # when each dead or departed member went away
         self._sum = 0
         self.put(me, 0.0)
 
     @property
     def size(self) -> int:
-        """The number of members that are alive or suspect, this node among them: the n of every formula."""
+        """The number of alive or suspect members, including this node."""
         return len(self.ring) + 1
 
     def get(self, node: NodeId) -> Member | None:
@@ -60,15 +56,14 @@ class Roster:
             (self.lost.add if member.state is State.DEAD and member.address else self.lost.discard)(node)
 
     def digest(self) -> bytes:
-        """16 bytes that are equal where the same members are believed here, in the same records.
+        """An order-independent, incrementally updated hash of the live records.
 
-        A sum of the records' hashes: order does not matter and a change costs the same at any size. Tombstones are
-        left out, or their expiry at slightly different times would make whole states travel.
+        Tombstones are excluded, because their slightly different expiry times would trigger full state transfers.
         """
         return self._sum.to_bytes(16, "big")
 
     def full(self, now: float) -> FullState:
-        """Everything, with the ages of the tombstones, so that they end everywhere at the same time."""
+        """All records, with tombstone ages so that they expire everywhere at the same time."""
         return self.state_of(self.members.values(), now)
 
     def state_of(self, members: Iterable[Member], now: float) -> FullState:
@@ -105,7 +100,6 @@ class Roster:
         self.gone_at.pop(node, None)
 
     def check_invariants(self) -> None:
-        """Everything derived agrees with the table."""
         here = {node for node, member in self.members.items() if member.state.here} - {self._me}
         assert set(self.ring) == here and len(self.ring) == len(here)
         assert set(self.dialable) == {node for node in here if self.members[node].address}

@@ -1,8 +1,4 @@
-"""How long a suspect has to refute: Lifeguard's suspicion timeout; every independent confirmation shortens it (§IV-B).
-
-Without confirmations it is `most`, with `needed` confirmations `least`. Between them it falls with the logarithm of
-their number, because the first confirmation says most.
-"""
+"""Lifeguard's suspicion timeout (§IV-B), which falls logarithmically with each independent confirmation."""
 
 from __future__ import annotations
 
@@ -41,19 +37,18 @@ class Suspicion:
         self._accusers = {accuser}
 
     def confirm(self, accuser: NodeId) -> bool:
-        """Counts a confirmation. True if it is a new one that still shortens the timeout, and is worth passing on."""
+        """Counts a confirmation. Returns True if it shortens the timeout and should be passed on."""
         if accuser in self._accusers or self.confirmations >= self._needed:
             return False
         self._accusers.add(accuser)
         return True
 
     def postpone(self, seconds: float) -> None:
-        """Adds the time for which this process stood still and could not receive a refutation."""
+        """Adds the time for which this process was paused."""
         self._began += seconds
 
     def hold_back(self) -> bool:
-        """Whether the deadline may be put off once more, because this node's own health is bad. The number of times is
-        limited: otherwise a node that is always overloaded would never find a member dead."""
+        """Whether an unhealthy node may defer the deadline again. The limit lets an overloaded node detect failures."""
         self._held_back += 1
         return self._held_back <= MOST_HELD_BACK
 

@@ -10,7 +10,7 @@ SLACK = 64  # stale entries tolerated beyond the live ones, before the heap is r
 
 
 class Timers:
-    """`postpone` moves all of them at once, at no cost, by moving the origin."""
+    """`postpone` moves all timers in constant time by shifting the origin."""
 
     def __init__(self) -> None:
         self._heap: list[tuple[float, int, Any]] = []
@@ -19,7 +19,6 @@ class Timers:
         self._shift = 0.0
 
     def set(self, key: Hashable, at: float) -> None:
-        """Arms `key`, or moves it."""
         self._count += 1
         entry = (at - self._shift, self._count, key)
         self._live[key] = entry
@@ -38,14 +37,13 @@ class Timers:
         return len(self._live)
 
     def next(self) -> float | None:
-        """When the first one is due."""
         heap, live = self._heap, self._live
         while heap and live.get(heap[0][2]) is not heap[0]:
             heappop(heap)
         return heap[0][0] + self._shift if heap else None
 
     def pop_due(self, now: float) -> Hashable | None:
-        """The first key that is due, disarmed; None if none is."""
+        """Removes and returns the first due key, if any."""
         at = self.next()
         if at is None or at > now:
             return None

@@ -1,7 +1,6 @@
-"""When a node is dialled, and when it is dialled again. `links` decides how, and with which nodes.
+"""Decides when a node is dialled and redialled.
 
-A lost SYN costs a second, which is too long for a probe. So after 300 ms a second attempt begins beside the first, and
-the faster one is kept.
+A lost SYN costs a second, so a second attempt starts after 300 ms and the faster one wins.
 """
 
 from __future__ import annotations
@@ -22,26 +21,28 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Timing:
-    """Every span of time on the links; tests shorten them."""
+    """Link timeouts and intervals. Tests shorten them."""
 
     second_attempt_seconds: float = 0.3
     connect_seconds: float = 2.0  # both attempts, to the end of the HTTP upgrade
     hello_seconds: float = 3.0  # longer than `proof_seconds`: a hello may have to wait for that
     backoff_min_seconds: float = 0.05
     backoff_max_seconds: float = 1.0
-    wanted_seconds: float = 5.0  # dialling goes on for so long after the last send
-    steady_seconds: float = 1.0  # a link that stood this long was a success: the next failure starts from the minimum
-    idle_seconds: float = 60.0  # without a payload for so long, a link that is not held is closed
-    ping_seconds: float = 10.0  # idle links are tested, and NAT routers on the way remember them
+    wanted_seconds: float = 5.0  # dialling continues for this long after the last send
+    steady_seconds: float = 1.0  # a link that lasted this long resets the backoff
+    idle_seconds: float = 60.0  # a link that is not held is closed after this long without a payload
+    ping_seconds: float = 10.0  # tests idle links and keeps NAT mappings alive
     proof_seconds: float = 1.0  # how long a link may take to prove that its voter is still alive
     close_seconds: float = 0.5
     log_every_seconds: float = 10.0  # the same refusal is logged once in this time
 
 
 class Dialer:
-    """Keeps one link open while it is wanted. `attempt` dials, runs the link to its end, and returns for how many
-    seconds it was open: 0 if it never was. Payloads wait in `outbox` until the link is open; if the attempt fails they
-    are dropped."""
+    """Keeps one link open while it is wanted.
+
+    `attempt` dials, runs the link and returns how many seconds it was open. Payloads wait in `outbox` meanwhile, and
+    are dropped if the attempt fails.
+    """
 
     def __init__(self, attempt: Callable[[Dialer], Awaitable[float]], outbox: Outbox, timing: Timing) -> None:
         self._attempt = attempt
@@ -55,20 +56,17 @@ class Dialer:
         self.wanted_at = self._now()
 
     def want(self) -> None:
-        """There is something to send."""
         self.wanted_at = self._now()
 
     def hurry(self) -> None:
-        """Dials at once instead of waiting: the peer has just opened a link itself."""
+        """Skips the backoff, because the peer has just opened a link itself."""
         self._hurry.set()
 
     def end(self) -> None:
-        """The node is stopping."""
         if self.task is not None:
             self.task.cancel()
 
     async def run(self) -> None:
-        """Runs until the link is no longer wanted."""
         timing = self._timing
         backoff = timing.backoff_min_seconds
         while True:
@@ -78,8 +76,7 @@ class Dialer:
             self.outbox.clear()
             if stood >= timing.steady_seconds:
                 backoff = timing.backoff_min_seconds
-            # The pause counts from the beginning of the attempt. One that got no answer has waited already, and the
-            # next SYN should come soon after the network works again.
+            # Count from the start of the attempt, so that a timeout does not add to the backoff.
             jitter = random.uniform(0.5, 1.0)  # noqa: S311  (spreads load, guards nothing)
             waited = self._now() - began
             await wait_for_event(self._hurry, max(backoff * jitter - waited, timing.backoff_min_seconds * jitter))
@@ -95,9 +92,10 @@ async def race(
     own: Callable[[Coroutine[Any, Any, T]], asyncio.Task[T]],
     discard: Callable[[T], None],
 ) -> T:
-    """The result of the first of two attempts to succeed; the second begins after `after` seconds. If both fail, raises
-    the first one's error. `own` makes their tasks and sees to it that they end: the loser is cancelled, but not
-    awaited. `discard` gets a result that comes too late to be used."""
+    """Returns the first success of two attempts, the second starting `after` seconds later, or raises the first error.
+
+    `own` creates and owns the tasks. The loser is cancelled but not awaited, and `discard` gets a late result.
+    """
     racers = [own(attempt())]
     won: asyncio.Task[T] | None = None
     try:

@@ -1,4 +1,4 @@
-"""The format of a WebSocket message with several payloads: each follows its length, four bytes, big-endian."""
+"""Packs payloads into one WebSocket message, each after its length as four big-endian bytes."""
 
 from __future__ import annotations
 
@@ -11,11 +11,10 @@ _LENGTH = struct.Struct(">I")
 
 
 class BadFrame(TransportError):
-    """A message that does not end where its lengths say."""
+    """A message whose size does not match its length prefixes."""
 
 
 def pack(payloads: Sequence[bytes]) -> bytes:
-    """One message."""
     if len(payloads) == 1:
         return _LENGTH.pack(len(payloads[0])) + payloads[0]
     parts: list[bytes] = []

@@ -1,17 +1,15 @@
-"""The async shell around `p2p.cluster.membership.core`: sends its messages over HTTP and calls it when a timer is due.
+"""Runs `p2p.cluster.membership.core` with HTTP and timers, retries joins and measures event loop lag.
 
-Every message is one ``POST http://{address}/peer/gossip`` with a msgpack body, and the HTTP response is its reply: an
-ack for a ping, a result for a helper's probe, a state for a state. The server's route calls `Gossip.handle`. The core
-decides everything about members. The shell decides when a join is tried again, and measures how late the event loop is.
+Each message is a ``POST /peer/gossip`` with a msgpack body, and the HTTP response is its reply.
 
 ::
 
-    p2p/api/routes/peer ── body ──> handle ──┐                       ┌──> Reply ──> response
-                                      ├── core.step(event) ───┼──> Send  ──> Poster.post ──> Answered | Failed ──┐
-    timer ── Tick ────────────────────┤                       └──> Changed, Hinted, … ──> callbacks              │
-                                      └───────────────────────────────────────────────────────────────────────────┘
+    routes/peer ── body ──> handle ──┐                       ┌──> Reply ──> response
+                                     ├── core.step(event) ───┼──> Send  ──> Poster.post ──> Answered | Failed ──┐
+    timer ── Tick ───────────────────┤                       └──> Changed, Hinted, … ──> callbacks              │
+                                     └──────────────────────────────────────────────────────────────────────────┘
 
-All methods and callbacks run on one event loop; callbacks must be quick and must not raise.
+All methods and callbacks run on one event loop. Callbacks must be quick and must not raise.
 """
 
 from __future__ import annotations
@@ -71,13 +69,13 @@ __all__ = ["Gossip", "GossipBusy", "GossipStopped", "JoinRefused", "NotJoined"]
 
 log = logging.getLogger(__name__)
 
-MAX_EXCHANGES = 512  # requests of this node under way; beyond that a send fails at once
-MAX_REQUESTS = 1_024  # requests of peers under way
-HANDLE_SECONDS = 10.0  # the core answers every request far sooner
+MAX_EXCHANGES = 512  # concurrent outgoing requests; further sends fail immediately
+MAX_REQUESTS = 1_024  # concurrent incoming requests
+HANDLE_SECONDS = 10.0  # the core replies much sooner
 FAREWELL_SECONDS = 1.0
 LAG_EVERY_SECONDS = 0.25
 JOIN_WAIT_SECONDS = 5.0  # the longest pause between two rounds of a join
-WARN_AGAIN_SECONDS = 60.0  # the same refusal is logged once in this
+WARN_AGAIN_SECONDS = 60.0  # the minimum interval between identical warnings
 MAX_WARNINGS = 1_024
 
 OnMember = Callable[[Member, Member | None], None]
@@ -88,25 +86,21 @@ class GossipStopped(MembershipError):
 
 
 class GossipBusy(MembershipError):
-    """This node has too many requests of peers under way; nothing was done."""
+    """Too many peer requests are in progress, so this one was not handled."""
 
 
 def ignore(*_: object) -> None:
-    """The callback until another one is set."""
+    """The default callback."""
 
 
 class Gossip:
-    """A node's membership. Make it, set the callbacks you need, `await start()`, then `join`.
+    """A node's membership. Set the callbacks, await `start`, then `join`.
 
-    `adopt`: a blank node becomes a member of the first cluster that lets it in. With False, `on_joined` reports the
-    cluster; the caller writes it to disk and calls `set_cluster`. Raises InvalidMeta, and MalformedMessage for ids that
-    no peer would accept.
+    With `adopt`, a blank node joins the first cluster that admits it. Otherwise the caller persists the cluster from
+    `on_joined` and calls `set_cluster`. Raises InvalidMeta, or MalformedMessage for invalid ids.
 
-    Callbacks, all optional: `on_change(member, old)`: the member's state changed, or another process took its name
-    (`old` None: a new member); `on_update(member, old)`: it announced other meta, address or anchors; `on_hint(hint)`;
-    `on_conflict(conflict)`; `on_refused(refusal)`: a join of this node was refused; `on_joined(joined)`;
-    `on_turned_away(refusal)`: this node refused another; `on_broken(error)`: the core contradicts itself and gossip
-    has stopped.
+    Most callbacks mirror the effects in `membership.events`. `on_refused` reports that this node's join was rejected,
+    `on_turned_away` that it rejected another node, and `on_broken` that gossip stopped after an internal error.
     """
 
     def __init__(
@@ -134,7 +128,7 @@ class Gossip:
         self.on_joined: Callable[[Joined], None] = ignore
         self.on_broken: Callable[[BaseException], None] = ignore
         self.refusals: dict[str, JoinRefused] = {}  # by address: the newest refusal of a join
-        self.unreachable: dict[str, str] = {}  # by address: why there was no answer
+        self.unreachable: dict[str, str] = {}  # by address: why there was no response
         self._config = figures or MembershipConfig()
         self._unix_ms = unix_ms
         self._draw: Draw = draw or random.Random(secrets.randbits(64))  # noqa: S311  jitter, not secrets
@@ -156,10 +150,10 @@ class Gossip:
         self._stopped = False  # no message is sent or handled any more
         self._closed = False
 
-    # --- life -----------------------------------------------------------------------------------------------------
+    # -- lifecycle -----------------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Begins to probe and to answer. Join afterwards: the route must already be served."""
+        """Starts probing and replying. The route must be served before `join` is called."""
         assert self._core is None, "gossip is started once"
         await self._poster.open()
         self._core = MembershipCore(self._record, self._draw, self._now(), self._config)
@@ -171,7 +165,7 @@ class Gossip:
         self._arm()
 
     async def stop(self, *, leave: bool = True) -> None:
-        """Tells the others that this node leaves (for at most a second), then ends all tasks. May be called twice."""
+        """Announces the departure for at most a second, then cancels all tasks. Idempotent."""
         if self._core is None or self._closed:
             return
         self._closed = True
@@ -186,7 +180,7 @@ class Gossip:
     async def _close(self) -> None:
         self._stopped = True
         if self._round is not None:
-            self._round.settled.set()  # no more answers will come
+            self._round.settled.set()  # no more responses will arrive
         for timer in (self._timer, self._lag_timer):
             if timer is not None:
                 timer.cancel()
@@ -228,7 +222,7 @@ class Gossip:
         return core.health.score, core.stats, core.round_trips.look()
 
     def members(self) -> Mapping[NodeId, Member]:
-        """All known members, as a live read-only view: this node, the living, the dead and the left."""
+        """A live read-only view of all known members, including this node and tombstones."""
         return MappingProxyType(self._core.members if self._core is not None else {self.me.node: self._record})
 
     def member(self, node: NodeId) -> Member | None:
@@ -259,8 +253,7 @@ class Gossip:
         self._step(SetCluster(cluster))
 
     def set_leader(self, term: int, leader: NodeId | None, address: str | None) -> None:
-        """Reports the leader that this node's own replica knows. An older term changes nothing, nor does an unknown
-        leader where one is known."""
+        """Reports the leader that this node's replica knows. Older or less complete hints are ignored."""
         self._step(LeaderHint(term, leader, address))
 
     # --- capabilities ---------------------------------------------------------------------------------------------
@@ -276,11 +269,10 @@ class Gossip:
     # --- joining --------------------------------------------------------------------------------------------------
 
     async def join(self, addresses: Iterable[str], *, patient: bool = True) -> Joined:
-        """Asks all addresses, again and again with backoff, until one lets this node in; returns which.
+        """Tries all addresses with backoff until one admits this node, preferring cluster members to blank nodes.
 
-        A member of a cluster is preferred to a blank node. Refusals are in `refusals` and reported by `on_refused`.
-        Most can be corrected on the other side, so this goes on asking. With `patient` False it raises the first
-        refusal, a JoinRefused, when every address has refused. Raises NotJoined if there is no address to ask.
+        Rejections go to `refusals` and `on_refused` and are retried, since most can be fixed on the other side. Unless
+        `patient`, raises JoinRefused once every address has rejected the join. Raises NotJoined without addresses.
         """
         async with self._joining:
             asked = [address for address in dict.fromkeys(addresses) if address != self.me.address]
@@ -293,7 +285,7 @@ class Gossip:
             ):
                 with attempt:
                     return await self._join_once(next(turns), addresses=asked, patient=patient)
-        raise AssertionError("unreachable: it is tried for ever")
+        raise AssertionError("unreachable: joins are retried forever")
 
     async def _join_once(self, asked: list[str], *, addresses: list[str], patient: bool) -> Joined:
         rival = self._running().displaced_by
@@ -320,7 +312,7 @@ class Gossip:
     # --- the server's side ----------------------------------------------------------------------------------------
 
     async def handle(self, body: bytes) -> bytes:
-        """The answer to a peer's request. Raises MalformedMessage (400), GossipBusy or GossipStopped (503)."""
+        """Handles a peer's request. Raises MalformedMessage (400), GossipBusy or GossipStopped (503)."""
         core = self._running()
         try:
             message = decode(body)
@@ -332,7 +324,7 @@ class Gossip:
             self._step(Garbled(str(error)))
             raise
         if len(self._tickets) >= MAX_REQUESTS:
-            raise GossipBusy("this node has too many requests of peers under way")
+            raise GossipBusy("this node has too many peer requests in progress")
         self._ticket += 1
         ticket = self._ticket
         future = self._tickets[ticket] = asyncio.get_running_loop().create_future()
@@ -343,7 +335,7 @@ class Gossip:
             async with asyncio.timeout(HANDLE_SECONDS):
                 return encode(await future)
         except TimeoutError:
-            raise GossipBusy("no answer was found in time") from None
+            raise GossipBusy("the request timed out") from None
         finally:
             del self._tickets[ticket]
 
@@ -358,7 +350,7 @@ class Gossip:
 
     def _running(self) -> MembershipCore:
         if self._core is None or self._stopped:
-            raise GossipStopped("this node's gossip does not run")
+            raise GossipStopped("this node's gossip is not running")
         return self._core
 
     def _step(self, event: Event) -> None:
@@ -378,9 +370,8 @@ class Gossip:
         self._arm()
 
     def _break(self, error: Exception) -> None:
-        """Stops gossip after an impossible state: this node's view can no longer be trusted, so it sends nothing
-        more."""
-        log.critical("gossip has stopped: the core contradicts itself", exc_info=error)
+        """Stops gossip after an internal error, since this node's view cannot be trusted."""
+        log.critical("gossip has stopped after an internal error", exc_info=error)
         self._stopped = True
         self.on_broken(error)
 
@@ -459,10 +450,10 @@ class Gossip:
 
     def _too_many(self, id_: int) -> None:
         if not self._stopped:
-            self._step(Failed(id_, "too many exchanges under way"))
+            self._step(Failed(id_, "too many exchanges in progress"))
 
     async def _exchange(self, send: Send) -> None:
-        """Sends one request, and hands the answer or the failure to the core."""
+        """Sends one request and passes the outcome to the core."""
         hedged = isinstance(send.message.body, Ping)
         joining = isinstance(send.message.body, Join)
         event: Event
@@ -474,7 +465,7 @@ class Gossip:
             if error.status in (401, 403):
                 self._wrong_token(send.to_address, error.status, joining=joining)
             elif error.status is not None:
-                self._warn((send.to_address, error.status), "%s answers gossip with %s", send.to_address, error)
+                self._warn((send.to_address, error.status), "%s responds to gossip with %s", send.to_address, error)
         except MalformedMessage as error:
             event = Failed(send.id, str(error))
             if isinstance(error, WrongVersion) and joining:
@@ -490,12 +481,12 @@ class Gossip:
             self._warn((send.to_address, "malformed"), "%s: %s", send.to_address, error)
             self._step(Failed(send.id, str(error)))
 
-    # --- reports to people ----------------------------------------------------------------------------------------
+    # -- reporting -----------------------------------------------------------------------------------------------------
 
     def _joined(self, joined: Joined) -> None:
         self.refusals.pop(joined.address, None)
         self.unreachable.pop(joined.address, None)
-        log.info("%s at %s let this node in, cluster %s", joined.node, joined.address, joined.cluster or "(blank)")
+        log.info("%s at %s admitted this node, cluster %s", joined.node, joined.address, joined.cluster or "(blank)")
         if self._adopt and joined.cluster and not self.cluster:
             self.set_cluster(joined.cluster)
         self._call(self.on_joined, joined)
@@ -508,7 +499,7 @@ class Gossip:
         self._join_outcome(address)
 
     def _wrong_token(self, address: str, status: int, *, joining: bool) -> None:
-        reason = "this node's cluster token is not the one of the node there"
+        reason = "the two nodes have different cluster tokens"
         fix = "give both nodes the same token (--auth-token-file or RINGRIFT_CLUSTER_AUTH_TOKEN)"
         if joining:
             self._report_refusal(JoinRefused("token", reason, fix, address))
@@ -538,7 +529,7 @@ class Gossip:
 
     def _conflict(self, conflict: Conflict) -> None:
         log.error(
-            "two living processes go by the node id %s: %s (boot %s) keeps it, %s (boot %s) must stop",
+            "two running processes have the node id %s: %s (boot %s) keeps it, %s (boot %s) must stop",
             *(conflict.holder.node, conflict.holder.address, conflict.holder.boot),
             *(conflict.claimant.address, conflict.claimant.boot),
         )

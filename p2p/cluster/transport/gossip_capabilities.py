@@ -1,9 +1,6 @@
-"""The members' capabilities: big descriptions of their resources, fetched when a member's record names a new version.
+"""Fetches a member's resource description when its record announces a new version (``meta["caps"]``).
 
-Records carry only the version (``meta["caps"]``): with a description in every gossip message, descriptions would be
-most of the traffic. This module decides when to fetch one and from which node, and does not look into it. An
-outbound-only member's description is fetched from its anchors, which reach the member over the connection that it keeps
-open.
+The descriptions are too large to gossip. An outbound-only member's description is fetched through its anchors.
 """
 
 from __future__ import annotations
@@ -48,7 +45,6 @@ class Capabilities:
         self._wake = asyncio.Event()
 
     def record_changed(self, member: Member) -> None:
-        """A member's record changed."""
         version = member.meta.get(META_KEY)
         if not member.state.here:
             self.forget(member.node)
@@ -61,7 +57,6 @@ class Capabilities:
             table.pop(node, None)
 
     async def run(self) -> None:
-        """Fetches the wanted descriptions, one after the other, until cancelled."""
         loop = asyncio.get_running_loop()
         while True:
             await self._wake.wait()
@@ -118,7 +113,7 @@ def _read(body: bytes) -> dict[str, Any]:
         raise ExchangeFailed(f"a description of {len(body)} bytes; at most {MAX_BYTES} are kept")
     try:
         description = msgpack.unpackb(body)
-    except Exception as error:  # msgpack raises many kinds, ValueError and its own among them
+    except Exception as error:  # msgpack raises many exception types
         raise ExchangeFailed(f"a description cannot be unpacked: {type(error).__name__}") from None
     if not isinstance(description, dict):
         raise ExchangeFailed("a description is a map")

@@ -1,7 +1,6 @@
-"""The HTTP client of gossip: one exchange is a POST and its answer. It decides about timeouts and second connections.
+"""The HTTP client for gossip.
 
-Pings are tried on a second connection after 300 ms: a lost SYN costs a second and a lost segment at least 200 ms, which
-would be most of a probe's timeout. aiohttp sets TCP_NODELAY on every connection.
+Pings are hedged on a second connection after 300 ms, since one lost packet would use up most of a probe's timeout.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ CHUNK_BYTES = 64 << 10
 
 
 class ExchangeFailed(Exception):
-    """No answer, or an unusable one. `status` is that of HTTP if there was one. `refused`: no process listens there."""
+    """No usable response. `status` is the HTTP status, if any. `refused` means that the connection was refused."""
 
     def __init__(self, describe_error: str, status: int | None = None, *, refused: bool = False) -> None:
         super().__init__(describe_error)
@@ -38,7 +37,7 @@ class ExchangeFailed(Exception):
 
 
 class Poster:
-    """The client. Every request carries the cluster's token, if there is one; it is never logged."""
+    """Every request carries the cluster's token, which is never logged."""
 
     def __init__(self, *, node: str, token: str | None, tls: ssl.SSLContext | None) -> None:
         self._headers = {"Content-Type": CONTENT_TYPE, ASKER: node, **bearer(token)}
@@ -62,21 +61,22 @@ class Poster:
             await self._session.close()
 
     async def post(self, address: str, body: bytes, seconds: float, *, hedged: bool) -> bytes:
-        """The answer's body; raises ExchangeFailed. `hedged`: tries a second connection when the first is slow."""
+        """Returns the response body, or raises ExchangeFailed. `hedged` adds a second connection if the first is
+        slow."""
         try:
             async with asyncio.timeout(seconds):
                 attempt = partial(self._request, "POST", address, PATH, {}, body)
                 return await (_hedged(attempt) if hedged else attempt())
         except TimeoutError:
-            raise ExchangeFailed(f"no answer within {seconds:.1f} s") from None
+            raise ExchangeFailed(f"no response within {seconds:.1f} s") from None
 
     async def get(self, address: str, path: str, query: Mapping[str, str], seconds: float) -> bytes:
-        """The answer's body; raises ExchangeFailed."""
+        """Returns the response body, or raises ExchangeFailed."""
         try:
             async with asyncio.timeout(seconds):
                 return await self._request("GET", address, path, query, None)
         except TimeoutError:
-            raise ExchangeFailed(f"no answer within {seconds:.1f} s") from None
+            raise ExchangeFailed(f"no response within {seconds:.1f} s") from None
 
     async def _request(
         self, method: str, address: str, path: str, query: Mapping[str, str], body: bytes | None
@@ -84,8 +84,8 @@ class Poster:
         try:
             return await self._once(method, address, path, query, body)
         except (aiohttp.ServerDisconnectedError, ConnectionResetError):
-            pass  # most likely a kept connection that the peer had closed meanwhile; gossip may be sent twice
-        except (aiohttp.ClientError, OSError, ValueError) as error:  # ValueError: an address that is no address
+            pass  # probably a stale keep-alive connection; gossip is safe to resend
+        except (aiohttp.ClientError, OSError, ValueError) as error:  # ValueError: a malformed address
             raise _failed(error) from None
         try:
             return await self._once(method, address, path, query, body)
@@ -111,12 +111,12 @@ async def _read(answer: aiohttp.ClientResponse) -> bytes:
     async for chunk in answer.content.iter_chunked(CHUNK_BYTES):
         received += chunk
         if len(received) > MAX_MESSAGE_BYTES:
-            raise ExchangeFailed(f"the answer is larger than {MAX_MESSAGE_BYTES} bytes")
+            raise ExchangeFailed(f"the response is larger than {MAX_MESSAGE_BYTES} bytes")
     return bytes(received)
 
 
 async def _hedged(attempt: Callable[[], Coroutine[Any, Any, bytes]]) -> bytes:
-    """The first good answer of two attempts, the second begun only if the first is slow."""
+    """The first response of two attempts. The second starts only if the first is slow."""
     tasks = {asyncio.create_task(attempt())}
     try:
         waiting: set[asyncio.Task[bytes]]
@@ -135,5 +135,5 @@ async def _hedged(attempt: Callable[[], Coroutine[Any, Any, bytes]]) -> bytes:
 
 
 def _is_answer(error: BaseException | None) -> bool:
-    """A refusal by the peer is an answer too: the other connection would bring the same."""
+    """An HTTP error counts as a response, since the other connection would get the same."""
     return error is None or (isinstance(error, ExchangeFailed) and error.status is not None)

@@ -1,7 +1,4 @@
-"""The rounds of a join: which addresses are asked in each, when a round is over, and the error for a refusal.
-
-`p2p.cluster.membership.core` makes the requests, and decides at the other end whether they are granted.
-"""
+"""The rounds of join requests, and their errors."""
 
 from __future__ import annotations
 
@@ -15,7 +12,7 @@ from p2p.ids import NodeId
 
 
 class JoinRefused(MembershipError):
-    """Why a node may not join, and what to do about it. Both are sentences for a person."""
+    """A rejected join, with the reason and the fix for the user."""
 
     def __init__(self, code: str, reason: str, fix: str, address: str, node: NodeId | None = None) -> None:
         super().__init__(f"{address} refused the join: {reason}; {fix}")
@@ -23,12 +20,11 @@ class JoinRefused(MembershipError):
 
 
 class NotJoined(MembershipError):
-    """No address has let this node in yet."""
+    """No address has admitted this node yet."""
 
 
 class JoinRound:
-    """One round of join requests. It is over when a member of a cluster has let this node in, or when every request has
-    been answered or has failed."""
+    """A round is settled once a cluster member admits this node, or every request has completed."""
 
     def __init__(self, addresses: Sequence[str]) -> None:
         self.waiting = set(addresses)
@@ -44,7 +40,7 @@ class JoinRound:
 
 
 def rounds(addresses: Sequence[str]) -> Iterator[list[str]]:
-    """Without end: the addresses to ask in each round, beginning where the last round ended."""
+    """Yields the addresses for each round, cycling through them forever."""
     start = 0
     count = min(len(addresses), MAX_SEEDS)
     while True:

@@ -13,8 +13,7 @@ from p2p.cluster.transport.link import Socket
 
 
 async def receive_hello(ws: Socket) -> Hello:
-    """Waits for the peer's hello, and answers its pings meanwhile. Raises HelloRefused (by either side) or
-    ConnectionError."""
+    """Waits for the peer's hello, replying to pings meanwhile. Raises HelloRefused or ConnectionError."""
     while True:
         message = await ws.receive()
         if message.type is WSMsgType.BINARY:
@@ -32,8 +31,7 @@ async def receive_hello(ws: Socket) -> Hello:
 
 
 async def answers_ping(ws: Socket, timeout: float) -> bool:
-    """Whether the peer answers a ping now. Its hello proves nothing: it may have died while that waited in our
-    buffers."""
+    """Whether the peer responds to a ping now. It may have died while its hello waited in a buffer."""
     nonce = os.urandom(8)
     try:
         async with asyncio.timeout(timeout):
@@ -49,9 +47,9 @@ async def answers_ping(ws: Socket, timeout: float) -> bool:
 
 
 async def close(ws: Socket, timeout: float, *, code: int, reason: bytes) -> None:
-    """Closes; a peer that does not read is not waited for."""
+    """Closes without waiting for a peer that does not read."""
     try:
         async with asyncio.timeout(timeout):
             await ws.close(code=code, message=reason)
     except (OSError, aiohttp.ClientError):
-        pass  # it is gone, or does not answer
+        pass  # the peer is gone or unresponsive

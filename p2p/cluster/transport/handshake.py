@@ -1,8 +1,4 @@
-"""The handshake that makes a connection a link: each side sends a hello, and either side may refuse with a reason.
-
-The rules are in `hello` and `ensure_only_one`. `links` and `dialer` decide which links there are and when to dial. The
-token is sent to every node that is dialled, and is never logged.
-"""
+"""Turns a connection into a link. Each side sends a hello, and either may reject the other with a reason."""
 
 from __future__ import annotations
 
@@ -47,12 +43,11 @@ Own = Callable[[Coroutine[Any, Any, Any]], asyncio.Task[Any]]
 
 
 class Handshake:
-    """This node's identity, and the two ways to a link: `connect` and `greet` for a node that is dialled, `upgrade` and
-    `accept` for one that dials.
+    """Outgoing links use `connect` and `greet`, and incoming ones `upgrade` and `accept`.
 
-    `rivals` gives the links that another process of a voter has, and `displace` removes one. `on_clone` is called for
-    every voter that is refused because another living process is the same voter. `greet` and `accept` await nothing
-    after their last check, so its result holds until the caller awaits something."""
+    `rivals` lists the links of another process of a voter, `displace` removes one, and `on_clone` reports a rejected
+    duplicate. `greet` and `accept` await nothing after their last check, so it holds until the caller awaits.
+    """
 
     def __init__(
         self,
@@ -79,7 +74,6 @@ class Handshake:
         self._session: aiohttp.ClientSession | None = None
 
     async def start(self) -> None:
-        """Once."""
         assert self._session is None, "a node's links start once"
         self._session = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=0, force_close=True, socket_factory=_tuned_socket),
@@ -89,22 +83,19 @@ class Handshake:
         )
 
     def refuse_new(self) -> None:
-        """The node is stopping: ends the connections on which no hello has come yet."""
+        """Closes the connections that have sent no hello yet, at shutdown."""
         self._closing = True
         for connection in self._unidentified:
             sever(connection)
 
     async def close(self) -> None:
-        """After the last dial."""
         if self._session is not None:
             await self._session.close()
 
     def hello(self, to: str) -> Hello:
-        """This node's own hello."""
         return Hello(WIRE_VERSION, self.cluster, self.voter, to, self._boot, time.time_ns() // 1_000_000)
 
     def log_limited(self, key: object, text: str, *values: object, level: int = logging.INFO) -> None:
-        """Logs a line, but not the same one again and again."""
         self._limited_log.log(level, str(key), text, *values)
 
     # -- dialling --------------------------------------------------------------------------------------------------
@@ -133,14 +124,13 @@ class Handshake:
         )
 
     async def greet(self, ws: Socket, target: str, channel: str, address: str) -> Hello | None:
-        """Exchanges the hellos on a connection that this node dialled, and returns the peer's. None: refused or failed,
-        and the connection is closed."""
+        """Exchanges hellos on an outgoing connection. Returns the peer's, or None after closing the connection."""
         ours = self.hello(target)
         try:
             async with asyncio.timeout(self._timing.hello_seconds):
                 await ws.send_bytes(encode(ours))
                 peer = await receive_hello(ws)
-                await self._admit(peer, ours, _always_alive)  # its hello answers ours, so it is alive
+                await self._admit(peer, ours, _always_alive)  # it has just replied, so it is alive
                 return peer
         except HelloRefused as refused:
             await self._refuse(ws, refused, f"{target} at {address}")
@@ -157,7 +147,6 @@ class Handshake:
     # -- being dialled ---------------------------------------------------------------------------------------------
 
     def upgrade(self) -> web.WebSocketResponse[bool]:
-        """The answer to a peer's request for a WebSocket."""
         return web.WebSocketResponse(
             timeout=self._timing.close_seconds,
             autoping=False,
@@ -167,8 +156,7 @@ class Handshake:
         )
 
     async def accept(self, ws: Socket, *, channel: str, known: bool, remote: str) -> Hello | None:
-        """The hello of a peer that has dialled this node, whose own hello is still to be sent. None: refused or failed,
-        and the connection is closed."""
+        """Receives and checks the hello on an incoming connection. Returns None after closing the connection."""
         connection = ws.get_extra_info("socket")
         if connection is not None:
             tune(connection)
@@ -235,18 +223,17 @@ async def ensure_only_one(
     displace: Callable[[Link], None],
     proof_seconds: float,
 ) -> None:
-    """Returns when no link of another process of the peer is left. `rivals` lists those links, `displace` removes one,
-    and `is_alive` pings the new process. Nothing is awaited after the last check. Raises HelloRefused (another process
-    is alive) or ConnectionResetError (the new one has gone).
+    """Displaces the links of the peer's previous process. Nothing is awaited after the last check.
 
-    A voter that sends a new boot id while its old links are open was either restarted or copied. Only a ping that is
-    answered *after* the hello proves that a second process is alive: earlier messages may have waited in this node's
-    buffers while their senders died."""
+    A new boot id while old links are open means a restart or a clone. Only a pong *after* the hello proves that both
+    are alive, since earlier messages may have been buffered. Raises HelloRefused for a clone, or ConnectionResetError
+    if the new process has gone.
+    """
     while standing := rivals():
         proofs = await asyncio.gather(*(rival.alive(proof_seconds) for rival in standing))
         if any(proofs):
             if not await is_alive():
-                raise ConnectionResetError("it was gone before it could be let in")
-            raise HelloRefused("clone", f"{peer.sender} is here already and lives: one is a copy")
+                raise ConnectionResetError("the peer disconnected during the handshake")
+            raise HelloRefused("clone", f"{peer.sender} is already connected and alive: one is a copy")
         for rival in standing:
             displace(rival)

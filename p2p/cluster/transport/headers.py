@@ -1,7 +1,7 @@
-"""Which headers of a request or an answer are passed on through a tunnel.
+"""Filters the headers that pass through a tunnel.
 
-Headers about the connection are not (RFC 9110 §7.6.1). Nor are those that the first node has already checked (Origin,
-cookies, a token): the other node would check them against its own name, and refuse the request.
+Hop-by-hop headers are dropped (RFC 9110 §7.6.1), and so are those that the first node has checked (Origin, cookies, the
+token). The other node would check them against its own name and reject the request.
 """
 
 from __future__ import annotations
@@ -21,12 +21,10 @@ _OF_A_REQUEST = HOP_BY_HOP | {
 
 
 def of_request(headers: Iterable[tuple[str, str]]) -> Headers:
-    """The headers of a request that are passed on to the node."""
     return without(headers, _OF_A_REQUEST)
 
 
 def of_answer(headers: Iterable[tuple[str, str]]) -> Headers:
-    """The headers of an answer that are passed back."""
     return without(headers, HOP_BY_HOP)
 
 

@@ -1,9 +1,7 @@
-"""The first frame on a link, from each side: the sender, its cluster and the receiver; and the rules for refusing a
-peer.
+"""The first frame from each side of a link, and the checks on it.
 
-Addresses are reused and disks are emptied. If the two sides did not name each other at every connection, an answer
-could count for a voter that no longer exists. The checks here need only the two hellos; `handshake` checks whether
-a voter is there twice.
+Addresses are reused and disks are wiped. Both sides therefore name each other on every connection, so that a response
+cannot count for a voter that no longer exists.
 """
 
 from __future__ import annotations
@@ -16,8 +14,8 @@ from p2p.cluster.transport import TransportError
 from p2p.ids import NodeId, VoterId, node_of
 
 WIRE_VERSION = 1
-OLDEST_WIRE_VERSION = 1  # a newer peer is let in: whether it still speaks our version is its own decision
-MAX_REASON_BYTES = 123  # a close frame has no more room (RFC 6455 §5.5)
+OLDEST_WIRE_VERSION = 1  # newer peers are accepted, and decide themselves whether they are compatible
+MAX_REASON_BYTES = 123  # the limit of a close frame (RFC 6455 §5.5)
 MAX_NAME = 512
 REFUSED = 4001  # close codes; 4000 to 4999 are the application's
 UNPROVEN = 4002
@@ -41,7 +39,7 @@ class Hello(NamedTuple):
 
 
 class HelloRefused(TransportError):
-    """One side refuses the other. `kind` is one of ``hello version cluster node disk clone channel self``."""
+    """A rejected hello. `kind` is one of ``hello version cluster node disk clone channel self``."""
 
     def __init__(self, kind: str, text: str) -> None:
         super().__init__(text)
@@ -49,7 +47,6 @@ class HelloRefused(TransportError):
 
 
 def encode(hello: Hello) -> bytes:
-    """The frame: a msgpack map."""
     frame: bytes = msgpack.packb(
         {
             "v": hello.version,
@@ -98,11 +95,10 @@ def check(hello: Hello, ours: Hello) -> None:
 
 
 def close_reason(refused: HelloRefused) -> bytes:
-    """The reason of a refusal, for a close frame."""
     return f"{refused.kind}: {refused}".encode()[:MAX_REASON_BYTES]
 
 
 def refusal(reason: str) -> HelloRefused:
-    """The other side's reason, from its close frame."""
+    """Parses the reason in the peer's close frame."""
     kind, _, text = reason.partition(": ")
     return HelloRefused(kind, text or reason or "no reason given")

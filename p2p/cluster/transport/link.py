@@ -1,8 +1,7 @@
-"""One open socket between two nodes, from the hello to its end.
+"""One open socket between two nodes, with one reader task and one writer task.
 
-One task reads and one writes; nothing else uses the socket. Payloads that are sent while the writer is busy go out in
-one message. If a peer stops reading, the outbox fills up and drops payloads (`outbox`), and the kernel ends the
-connection when data stays unacknowledged for two seconds (TCP_USER_TIMEOUT).
+Payloads queued while the writer is busy are batched. If the peer stops reading, the outbox drops payloads, and the
+kernel closes the connection once data stays unacknowledged for two seconds (TCP_USER_TIMEOUT).
 """
 
 from __future__ import annotations
@@ -25,10 +24,10 @@ from p2p.cluster.transport.hello import DONE, Hello
 from p2p.cluster.transport.outbox import Outbox
 from p2p.ids import NodeId, VoterId
 
-# Quoted: aiohttp's sockets take a type in brackets from 3.14 on only.
+# Quoted, because these classes are generic only since aiohttp 3.14.
 Socket: TypeAlias = "aiohttp.ClientWebSocketResponse[bool] | web.WebSocketResponse[bool]"
 TCP_USER_TIMEOUT_MS = 2_000
-MAX_CONTROL_FRAMES = 64  # pings and pongs that wait; a peer that sends more pings without reading gets no more answers
+MAX_CONTROL_FRAMES = 64  # queued pings and pongs; further ones are dropped
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +66,8 @@ class Link:
         self.voter: VoterId = peer.sender
         self.node: NodeId = peer.node
         self.boot = peer.boot
-        self.clock_ahead_ms = peer.time_ms - time.time_ns() // 1_000_000  # the peer's clock, minus the time on the way
+        # the peer's clock offset, less the network delay
+        self.clock_ahead_ms = peer.time_ms - time.time_ns() // 1_000_000
         self._now = asyncio.get_running_loop().time
         self.opened_at = self.sent_at = self.heard_at = self._now()
         self.sent = self.received = self.frames_sent = 0
@@ -96,11 +96,10 @@ class Link:
         self.sever()
 
     def sever(self) -> None:
-        """Closes at once."""
         sever(self._socket)
 
     async def alive(self, timeout: float) -> bool:
-        """Whether the process at the other end answers a ping now. What it sent earlier proves nothing."""
+        """Whether the peer responds to a ping now."""
         nonce = os.urandom(8)
         pong: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         self._awaited_pongs[nonce] = pong
@@ -115,7 +114,6 @@ class Link:
 
     @property
     def age(self) -> float:
-        """Seconds since the link was opened."""
         return self._now() - self.opened_at
 
     @property
@@ -124,7 +122,7 @@ class Link:
         return self._now() - max(self.sent_at, self.heard_at)
 
     async def run(self, greeting: bytes | None = None) -> End:
-        """Sends the greeting, then reads until the link ends. However it ends, nothing is left open."""
+        """Sends the greeting, then reads until the link ends. Always closes the socket."""
         writer = asyncio.create_task(self._write(greeting))
         try:
             end = await self._read()
@@ -136,7 +134,7 @@ class Link:
                     await asyncio.wait({writer})
                     await self._ws.close()
             except TimeoutError:
-                pass  # a peer that does not read does not answer a close either
+                pass  # the peer is not reading
             self.sever()
             writer.cancel()
             await asyncio.wait({writer})
@@ -169,7 +167,7 @@ class Link:
                 return _end_of(message)
 
     async def _write(self, greeting: bytes | None) -> None:
-        """Runs until the link ends. The reader is the one that reports a broken socket."""
+        """Runs until the link ends. The reader reports a broken socket."""
         ws, outbox = self._ws, self.outbox
         try:
             if greeting is not None:
@@ -211,17 +209,15 @@ def _end_of(message: Any) -> End:
 
 
 def sever(connection: Any) -> None:
-    """Shuts down the socket below a connection, which then ends by itself; this works even if the peer does not
-    read."""
+    """Shuts down the underlying socket, which works even if the peer does not read."""
     if connection is None:
         return
     try:
         connection.shutdown(socket.SHUT_RDWR)
     except OSError:
-        pass  # it has ended already
+        pass  # already closed
 
 
 def tune(connection: Any) -> None:
-    """No Nagle delay, and two seconds until unacknowledged data ends the connection."""
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, TCP_USER_TIMEOUT_MS)

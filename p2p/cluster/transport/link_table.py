@@ -1,8 +1,7 @@
-"""The table of open links: which one carries the messages to a voter, and whether a node is connected.
+"""Tracks open links: which one carries messages to a voter, and whether a node is connected. No I/O.
 
-It decides by name and age alone, and opens and closes nothing. The link that this node dialled is used first, because
-this node keeps it open. Otherwise the newest one that the peer opened is used: an older one may be left over from a
-connection that the peer has given up.
+A link that this node dialled is preferred, because this node keeps it open. Otherwise the newest incoming link is used,
+since the peer may have abandoned older ones.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ class OpenLink(Protocol):
 
 
 L = TypeVar("L", bound=OpenLink)
-REPORTED_CHANNEL = "control"  # only its links count as news: a process that dies loses all of its links at once
+REPORTED_CHANNEL = "control"  # one channel is enough, since a dying process loses all its links together
 
 
 class LinkTable(Generic[L]):
@@ -41,7 +40,6 @@ class LinkTable(Generic[L]):
 
     @property
     def links(self) -> list[L]:
-        """All open links, oldest first."""
         return list(self._links)
 
     def __contains__(self, link: L) -> bool:

@@ -1,8 +1,4 @@
-"""All of a node's links: the real `Transport`, WebSockets on the node's one HTTP port (``GET /peer/link?channel=…``).
-
-It decides which nodes are dialled, and runs every link from the handshake to its end. `dialer` decides when to dial,
-`handshake` which peers are accepted, `link_table` which link carries a message, and `outbox` what is dropped.
-"""
+"""Implements `Transport` with WebSockets on the node's HTTP port (``GET /peer/link?channel=…``)."""
 
 from __future__ import annotations
 
@@ -34,17 +30,18 @@ RAFT: tuple[str, ...] = ("control", "log")
 
 
 class Consumer(Protocol):
-    """The receiver of what arrives on a channel that is not Raft's."""
+    """The receiver for a channel other than Raft's."""
 
     def link_message(self, link: Link, payload: bytes) -> None: ...
     def link_down(self, link: Link) -> None: ...
 
 
 class Links:
-    """See `p2p.cluster.transport.Transport`. `voter` is this node, `boot` a nonce of this process. `cluster` may be
-    empty until `adopt`; until then there are no links. `resolve` gives the newest address of a node, None if it cannot
-    be dialled; it is called often and must be quick. The token is sent to every node that is dialled, and never
-    logged."""
+    """All links of the node `voter`, whose process has the nonce `boot`.
+
+    There are no links while `cluster` is empty (see `adopt`). `resolve` returns a node's current address or None, and
+    must be quick. The token is sent to every node that is dialled, and is never logged.
+    """
 
     def __init__(
         self,
@@ -59,7 +56,7 @@ class Links:
     ) -> None:
         self.on_receive: OnReceive = ignore
         self.on_link: OnLink = ignore
-        self.on_clone: Callable[[VoterId], None] = ignore  # two living processes are one voter; called at every refusal
+        self.on_clone: Callable[[VoterId], None] = ignore  # called whenever a cloned voter is rejected
         self.counts: Counter[str] = Counter()
         self._voter = voter
         self._resolve = resolve
@@ -76,7 +73,7 @@ class Links:
             displace=self._displace,
             on_clone=self._met_clone,
         )
-        self.refused: Counter[str] = self._handshake.refused  # by kind, see `hello.Refused`
+        self.refused: Counter[str] = self._handshake.refused  # by `HelloRefused.kind`
         self._dialers: dict[tuple[str, str], Dialer] = {}  # by voter, or by node where it is held, and channel
         self._held: dict[str, frozenset[NodeId]] = {}
         self._consumers: dict[str, Consumer] = {}
@@ -113,7 +110,6 @@ class Links:
         await self._handshake.close()
 
     def send(self, to: VoterId, channel: Channel, payload: bytes) -> None:
-        """See `p2p.cluster.transport.Transport.send`."""
         check_size(payload)
         link = self._table.best.get((to, channel))
         if link is not None:
@@ -129,9 +125,7 @@ class Links:
             self.counts["dropped"] += 1
 
     def hold(self, nodes: Collection[NodeId], *, channels: Collection[str] = RAFT) -> None:
-        """Keeps these channels open to exactly these nodes from now on, whether or not there is anything to send: a
-        node that cannot be dialled is reached over them. Other nodes are dialled when there is something to send, as
-        usual."""
+        """Keeps these channels open to exactly these nodes, even when idle, so that they can reach this node."""
         for channel in channels:
             self._held[channel] = frozenset(nodes)
             for (target, other), dialer in self._dialers.items():
@@ -143,7 +137,6 @@ class Links:
                     dialer.held = True
 
     def adopt(self, cluster: str) -> None:
-        """This node has become a member of a cluster."""
         self._handshake.cluster = cluster
         for link in self._table.links:
             link.shut(REFUSED, "cluster: this node has joined another")
@@ -153,11 +146,9 @@ class Links:
         self._consumers[channel] = consumer
 
     def newest(self, node: NodeId, channel: str) -> Link | None:
-        """The newest open link with a node."""
         return self._table.newest(node, channel)
 
     def peers(self) -> list[dict[str, Any]]:
-        """Every link, for a status page."""
         return [
             {
                 "voter": link.voter,
@@ -215,7 +206,7 @@ class Links:
         return dialer
 
     async def _attempt(self, target: str, channel: str, dialer: Dialer) -> float:
-        """One link from dial to end; see `Dialer`."""
+        """Dials and runs one link. Returns how many seconds it was open."""
         node = node_of(VoterId(target))
         address = self._resolve(node)
         if address is None or not self._handshake.cluster or not self._running:
@@ -299,7 +290,7 @@ class Links:
         try:
             end = await link.run(greeting)
         except Exception:
-            log.exception("the %s link with %s ends: what came on it could not be taken", link.channel, link.voter)
+            log.exception("closing the %s link with %s: a message could not be handled", link.channel, link.voter)
         finally:
             self._forget(link, end)
 
@@ -335,7 +326,7 @@ class Links:
         link.disown()
 
     async def _sweep(self) -> None:
-        """Closes links that this node dialled and that are idle."""
+        """Closes idle outgoing links."""
         idle = self._timing.idle_seconds
         while True:
             await asyncio.sleep(idle / 4)

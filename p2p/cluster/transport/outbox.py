@@ -1,7 +1,7 @@
-"""The queue of payloads for one link: limited in number and bytes, so that a slow peer costs a known amount of memory.
+"""A link's send queue, bounded in count and bytes so that a slow peer uses limited memory.
 
-When it is full, a control queue drops its oldest payload: the newest heartbeat or vote makes the earlier ones obsolete.
-A log queue drops the new payload: entries are useful only in order.
+A full control queue drops its oldest payload, which newer heartbeats and votes supersede. A full log queue drops the
+new payload, because entries are useful only in order.
 """
 
 from __future__ import annotations
@@ -74,7 +74,6 @@ class Outbox:
         return batch
 
     def clear(self) -> None:
-        """Drops everything: there is no connection any more."""
         self.dropped += len(self._queue)
         self._queue.clear()
         self.bytes = 0

@@ -1,4 +1,4 @@
-"""A log that repeats the same line only once in a while: lines that others can provoke must not fill a disk."""
+"""Rate-limits log lines that peers can provoke, so that they cannot fill the disk."""
 
 from __future__ import annotations
 

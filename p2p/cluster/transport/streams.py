@@ -1,11 +1,10 @@
-"""One request and its answer on a tunnel: frames, flow control, the two ends of a stream. No I/O; `tunnel` moves
-frames.
+"""The frames and flow control for one request and response on a tunnel. No I/O.
 
-Each side may have one window of a stream in flight; the reader returns credit for what it has read. So a long log that
-is read slowly costs at most one window at each end, and one slow reader delays no other stream.
+Each side may have one window of a stream in flight, and the reader returns credit as it reads. A slow reader therefore
+costs at most one window at each end, and delays no other stream.
 
-Frames are msgpack arrays: ``[OPEN, n, method, path, headers, body length]``, ``[HEAD, n, status, headers]``,
-``[DATA, n, bytes]``, ``[END, n]``, ``[CREDIT, n, cost]``, ``[RESET, n, kind, text]``.
+Frames are msgpack arrays: ``[OPEN, n, method, path, headers, body length]``, ``[HEAD, n, status, headers]``, ``[DATA,
+n, bytes]``, ``[END, n]``, ``[CREDIT, n, cost]``, ``[RESET, n, kind, text]``.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ FRAME_COST = 256  # each frame of data costs this much credit beside its bytes, 
 
 
 class TunnelError(TransportError):
-    """Base of the errors of requests through a tunnel."""
+    """Base class of tunnel errors."""
 
 
 class NoTunnel(TunnelError):
@@ -33,30 +32,29 @@ class NoTunnel(TunnelError):
 
 
 class TunnelBusy(TunnelError):
-    """The tunnel carries as many requests as it may; try again later."""
+    """The tunnel is at its limit of concurrent requests."""
 
 
 class TunnelTimeout(TunnelError):
-    """The node did not begin to answer in time."""
+    """The node did not start to respond in time."""
 
 
 class TunnelLost(TunnelError):
-    """The tunnel broke while the request was under way; whether it was carried out is not known."""
+    """The tunnel broke during the request, whose outcome is unknown."""
 
 
 class TunnelFailed(TunnelError):
-    """The node could not send the request to its own HTTP port, or its answer broke off."""
+    """The node could not reach its own HTTP port, or its response was truncated."""
 
 
 class TunnelMisused(TunnelError):
-    """A peer sent what the protocol does not allow; the link ends."""
+    """The peer violated the protocol, which closes the link."""
 
 
 _KINDS: dict[str, type[TunnelError]] = {"busy": TunnelBusy, "failed": TunnelFailed, "cancelled": TunnelFailed}
 
 
 def reset_error(kind: object, text: object) -> TunnelError:
-    """The error that a RESET frame stands for."""
     return _KINDS.get(str(kind), TunnelFailed)(str(text)[:500])
 
 
@@ -77,7 +75,6 @@ class Stream:
 
     @property
     def answered(self) -> bool:
-        """The other end has begun to answer."""
         return self._head is not None
 
     @property
@@ -101,7 +98,7 @@ class Stream:
             self._write([DATA, self.number, chunk])
 
     async def head(self) -> tuple[int, Headers]:
-        """The answer's status and headers. Raises TunnelError."""
+        """The response's status and headers. Raises TunnelError."""
         while self._head is None:
             if self._error is not None:
                 raise self._error
@@ -110,16 +107,16 @@ class Stream:
         return self._head
 
     async def chunks(self) -> AsyncIterator[bytes]:
-        """The body as it comes. Raises TunnelError if it breaks off."""
+        """Streams the body. Raises TunnelError if it is truncated."""
         try:
             while (chunk := await self._next()) is not None:
                 yield chunk
                 self._free(len(chunk) + FRAME_COST)
         finally:
-            self.close("cancelled", "nobody reads the answer any more")
+            self.close("cancelled", "the response is no longer being read")
 
     async def body(self, length: int) -> AsyncIterator[bytes]:
-        """A request's body of so many bytes. Raises TunnelError if it breaks off."""
+        """Streams a request body of `length` bytes. Raises TunnelError if it is truncated."""
         while length > 0 and (chunk := await self._next()) is not None:
             yield chunk
             self._free(len(chunk) + FRAME_COST)
@@ -136,7 +133,7 @@ class Stream:
         return self._received.popleft()
 
     def close(self, kind: str, text: str) -> None:
-        """Ends the stream early. The other end gets a RESET, unless it has finished by itself."""
+        """Aborts the stream, and sends RESET unless the other end has finished."""
         if not self._over:
             self._closed = True
             if not self._ended:
@@ -144,7 +141,7 @@ class Stream:
             self._finish()
 
     def end(self) -> None:
-        """Ends the stream after the whole answer was sent. Anything that still arrives is ignored."""
+        """Ends the stream after the whole response was sent. Later frames are ignored."""
         if not self._over:
             self._closed = True
             self._write([END, self.number])
@@ -159,7 +156,7 @@ class Stream:
     def on_data(self, chunk: bytes) -> None:
         """Raises TunnelMisused."""
         if not isinstance(chunk, bytes):
-            raise TunnelMisused("data that is no bytes")
+            raise TunnelMisused("data that is not bytes")
         self._receive_credit -= len(chunk) + FRAME_COST
         if self._receive_credit < 0:
             raise TunnelMisused("more data than there was credit for")
@@ -169,7 +166,7 @@ class Stream:
     def on_credit(self, cost: int) -> None:
         """Raises TunnelMisused."""
         if not isinstance(cost, int) or cost < 0:
-            raise TunnelMisused("credit that is no cost")
+            raise TunnelMisused("invalid credit")
         self._send_credit = min(self._send_credit + cost, WINDOW)
         self._writable.set()
 

@@ -1,9 +1,6 @@
-"""HTTP requests to a node that cannot be dialled, over a link that it holds open.
+"""HTTP requests to an outbound-only node, over the ``tunnel`` link that it holds open to each anchor.
 
-The node dials its anchors and holds a ``tunnel`` link to each: a socket of its own beside ``control`` and ``log``. An
-anchor sends a request over it. The node repeats the request to its own HTTP port on loopback, with the cluster's token,
-and sends the answer back as it comes. This module limits how many requests are under way; `streams` limits how much of
-each, and `headers` decides which headers are passed on.
+The node replays each request to its own HTTP port on loopback with the cluster's token, and streams the response back.
 """
 
 from __future__ import annotations
@@ -56,22 +53,19 @@ _PATH = re.compile(r"/[!-~]*")
 
 
 class TunnelResponse:
-    """An answer that has begun. Use it as ``async with await tunnel.open(...) as response``: a response that is neither
-    read to its end nor closed keeps its request running on the other node."""
+    """A streaming response. Use ``async with``: until it is read or closed, the request keeps running remotely."""
 
     def __init__(self, stream: Stream, status: int, headers: Headers) -> None:
         self.status = status
         self.headers = headers  # from the node's server, without hop-by-hop ones
-        self.chunks: AsyncIterator[bytes] = stream.chunks()  # raises TunnelError if the answer breaks off
+        self.chunks: AsyncIterator[bytes] = stream.chunks()  # raises TunnelError if the response is truncated
         self._stream = stream
 
     async def read(self) -> bytes:
-        """The rest of the body."""
         return b"".join([chunk async for chunk in self.chunks])
 
     def close(self) -> None:
-        """Gives up the rest of the answer; the node stops sending it."""
-        self._stream.close("cancelled", "the answer is not wanted any more")
+        self._stream.close("cancelled", "the response is no longer wanted")
 
     async def __aenter__(self) -> Self:
         return self
@@ -89,14 +83,14 @@ class _Side:
         self.link = link
         self.streams: dict[int, Stream] = {}
         self.serving: dict[int, asyncio.Task[None]] = {}
-        self.opened = 0  # requests of this node that are under way
-        self.accepted = 0  # requests of the peer that are under way
+        self.opened = 0  # outgoing requests in progress
+        self.accepted = 0  # incoming requests in progress
         self._numbers = itertools.count(1 if link.dialed else 2, 2)
 
     def open(self) -> Stream:
         """Raises TunnelBusy."""
         if self.opened >= MAX_STREAMS:
-            raise TunnelBusy(f"{MAX_STREAMS} requests to node {self.link.node} are under way")
+            raise TunnelBusy(f"{MAX_STREAMS} requests to node {self.link.node} are in progress")
         self.opened += 1
         return self._add(next(self._numbers), self._closed)
 
@@ -123,16 +117,13 @@ class _Side:
         self.streams.pop(stream.number, None)
 
     def write(self, frame: list[Any]) -> None:
-        """Sends a frame, or ends the link if its queue is full: no frame may be lost. Credit keeps what is under way
-        far below the queue's limit, so a full queue holds frames of streams that are over."""
+        """Sends a frame, or closes the link if its queue is full, because no frame may be lost."""
         if not self.link.send(msgpack.packb(frame)):
             self.link.sever()
 
 
 class Tunnel:
-    """Both ends of all tunnels. `open` sends a request to a node that holds a tunnel to this one. `base_url` is this
-    node's own HTTP port on loopback: requests that come through a tunnel are sent there, with `token`. None: they are
-    refused."""
+    """Both ends of all tunnels. Incoming requests go to `base_url` with `token`, or are rejected if it is None."""
 
     def __init__(
         self, links: Links, *, base_url: str | None, token: str | None = None, tls: ssl.SSLContext | None = None
@@ -155,7 +146,7 @@ class Tunnel:
         )
 
     async def stop(self) -> None:
-        """To be called before the links stop. Requests that wait for an answer raise TunnelLost."""
+        """Call before the links stop. Pending requests raise TunnelLost."""
         for side in list(self._sides.values()):
             self._lose(side, "this node is stopping")
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -180,11 +171,10 @@ class Tunnel:
         body: bytes = b"",
         timeout: float,
     ) -> TunnelResponse:
-        """Sends a request; returns when the node has begun to answer, within `timeout` seconds. The body has no
-        timeout.
+        """Sends a request and waits up to `timeout` seconds for the response's head. The body has no timeout.
 
-        Raises NoTunnel and TunnelBusy (nothing was sent), TunnelTimeout, TunnelLost and TunnelFailed (the request may
-        have been carried out), ValueError for what is no method or path.
+        After NoTunnel, TunnelBusy or ValueError nothing was sent. After TunnelTimeout, TunnelLost or TunnelFailed the
+        request may have been executed.
         """
         if not _METHOD.fullmatch(method) or not _PATH.fullmatch(path_qs):
             raise ValueError(f"not a request: {method!a} {path_qs!a}")
@@ -203,25 +193,23 @@ class Tunnel:
                     spawn(self._tasks, _pump(stream, body))
                 return TunnelResponse(stream, *await stream.head())
         except TimeoutError:
-            raise TunnelTimeout(f"node {node} did not begin to answer within {timeout:g} s") from None
+            raise TunnelTimeout(f"node {node} did not start to respond within {timeout:g} s") from None
         finally:
             if not stream.answered:
-                stream.close("cancelled", "nobody waits for the answer any more")
+                stream.close("cancelled", "the caller stopped waiting")
 
     # -- from the link ---------------------------------------------------------------------------------------------
 
     def link_message(self, link: Link, payload: bytes) -> None:
-        """Handles one frame."""
         side = self._side(link)
         try:
             kind, number, *rest = msgpack.unpackb(payload)
             self._take(side, kind, number, rest)
         except (TunnelMisused, ValueError, TypeError, msgpack.exceptions.UnpackException) as error:
-            log.warning("the tunnel with %s ends: %s", link.voter, error)
+            log.warning("closing the tunnel with %s: %s", link.voter, error)
             link.shut(REFUSED, f"tunnel: {error}"[:100])
 
     def link_down(self, link: Link) -> None:
-        """Ends every request on the link."""
         if link in self._sides:
             self._lose(self._sides[link], f"the tunnel with node {link.node} broke")
 
@@ -250,12 +238,12 @@ class Tunnel:
 
     def _accept(self, side: _Side, number: int, method: str, path: str, headers: list[list[str]], length: int) -> None:
         if not isinstance(length, int) or length < 0:
-            raise TunnelMisused("a body of no length")
+            raise TunnelMisused("invalid body length")
         stream = side.accept(number)
         if self._base_url is None or not _METHOD.fullmatch(method) or not _PATH.fullmatch(path):
             stream.close("failed", "this node takes no such request through a tunnel")
         elif side.accepted > MAX_STREAMS:
-            stream.close("busy", f"{MAX_STREAMS} requests from this tunnel are under way")
+            stream.close("busy", f"{MAX_STREAMS} requests from this tunnel are in progress")
         else:
             pairs = [(str(name), str(value)) for name, value in headers]
             task = side.serving[number] = spawn(self._tasks, self._perform(side, stream, method, path, pairs, length))
@@ -264,7 +252,7 @@ class Tunnel:
     async def _perform(
         self, side: _Side, stream: Stream, method: str, path: str, headers: list[tuple[str, str]], length: int
     ) -> None:
-        """Sends a request that came through a tunnel to this node's own port, and its answer back."""
+        """Replays a tunnelled request to this node's own port, and sends the response back."""
         assert self._session is not None
         sent = [*of_request(headers), *bearer(self._token).items()]
         if length:
@@ -283,7 +271,7 @@ class Tunnel:
                     await stream.send(chunk)
             stream.end()
         except TunnelError:
-            pass  # the node that asked has gone
+            pass  # the requesting node has gone
         except (aiohttp.ClientError, OSError, ValueError) as error:
             stream.close("failed", f"{type(error).__name__}: {error}")
         finally:
@@ -310,4 +298,4 @@ async def _pump(stream: Stream, body: bytes) -> None:
     try:
         await stream.send(body)
     except TunnelError:
-        pass  # the caller that waits for the answer gets the error
+        pass  # the caller gets the error while it waits for the response

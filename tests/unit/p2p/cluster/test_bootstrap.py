@@ -404,7 +404,7 @@ async def test_a_node_that_agreed_founds_nothing_itself_for_a_while(monkeypatch:
     net.up["a"] = Node(net, "a", ["a", "b"], net.disks["a"])
     assert await net.up["a"].bootstrapper.confirms([("a", "a"), ("b", "b")]) == ""
     net.up["a"].addresses = ["a"]  # told of nobody else any more: it could found alone now
-    assert "going to found" in await net.up["a"].bootstrapper.attempt()
+    assert "another node is about to found" in await net.up["a"].bootstrapper.attempt()
     assert net.founders == set()
 
 
@@ -436,11 +436,11 @@ async def test_a_node_behind_a_nat_need_not_dial_its_own_address() -> None:
 @pytest.mark.parametrize(
     ("told", "words"),
     [
-        pytest.param(None, "no node of this version", id="nothing"),
-        pytest.param({"node": "b"}, "no node of this version", id="too little"),
-        pytest.param({"time_ms": "now"}, "no node of this version", id="a time that is none"),
-        pytest.param({"addresses": [1]}, "no node of this version", id="an address that is none"),
-        pytest.param({"addresses": None}, "no node of this version", id="no addresses"),
+        pytest.param(None, "not a node of this version", id="nothing"),
+        pytest.param({"node": "b"}, "not a node of this version", id="too little"),
+        pytest.param({"time_ms": "now"}, "not a node of this version", id="a time that is none"),
+        pytest.param({"addresses": [1]}, "not a node of this version", id="an address that is none"),
+        pytest.param({"addresses": None}, "not a node of this version", id="no addresses"),
         pytest.param({"protocol": PROTOCOL + 1}, "run the same version on both", id="another protocol"),
         pytest.param({"time_ms": NOW_MS - 31_000}, "31 s off", id="a clock that is wrong"),
     ],

@@ -166,7 +166,7 @@ async def test_what_got_no_answer_may_have_arrived(peers: PeerClient, parts: tup
 @pytest.mark.parametrize("parts", [(), (b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n123",)], ids=["at all", "whole"])
 async def test_the_deadline_is_for_the_whole_answer(peers: PeerClient, parts: tuple[bytes, ...]) -> None:
     async with said(*parts, hang=True) as address:
-        with pytest.raises(PeerUnreachable, match=r"no answer within 0\.05 s") as error:
+        with pytest.raises(PeerUnreachable, match=r"no response within 0\.05 s") as error:
             await peers.call("GET", address, "/", seconds=0.05)
     assert error.value.sent is True
     assert (peers.requests, failed(peers)) == (1, {"timeout": 1})

@@ -517,7 +517,7 @@ async def test_a_turn_that_fails_does_not_end_the_autopilot(
     assert not keeping.done()
     keeping.cancel()
     await asyncio.gather(keeping, return_exceptions=True)
-    assert "not done now" in caplog.text
+    assert "cluster maintenance failed" in caplog.text
 
 
 async def test_a_node_that_came_back_outlives_an_anchor_that_still_hears_its_earlier_life(
@@ -527,7 +527,7 @@ async def test_a_node_that_came_back_outlives_an_anchor_that_still_hears_its_ear
     here, now = Here(), 1_000.0
     here.address = None
     monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: now))
-    refusal = JoinRefused("conflict", "a living process already goes by the node id a", "stop it", "b:1")
+    refusal = JoinRefused("conflict", "a living process already has the node id a", "stop it", "b:1")
     here._on_join_refused(refusal)
     here._on_joined(Joined(here.cluster, NodeId("c"), "c:1"))
     now += 60

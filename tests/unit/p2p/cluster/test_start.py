@@ -56,7 +56,7 @@ async def test_a_node_alone_founds_a_cluster_and_leads_it(tmp_path: Path, monkey
             lambda: leads.put(True), lambda: leads.put(False), lambda: {"zone": "z"}, dict, lambda *_: None, pytest.fail
         ),
     )
-    assert cluster.waiting_for == "asks its peers"
+    assert cluster.waiting_for == "querying its peers"
     replica: Any = driver
     await cluster.start(replica)
     async with asyncio.timeout(HUNG):

@@ -9,7 +9,7 @@ def test_down_refuses_while_jobs_run_or_leaves_them_running_for_up(fleet: Boxes)
     fleet.work("h2", "a job")
     pids = fleet.pids()
     said = fleet("down", code=1)
-    assert "1 jobs run (1 on h2); nothing was stopped" in said and "--drain" in said and "--keep-jobs" in said
+    assert "1 jobs are running (1 on h2); nothing was stopped" in said and "--drain" in said and "--keep-jobs" in said
     assert fleet.pids() == pids
     said = fleet("down", "--keep-jobs")
     assert "stopped: h1, h2, h3" in said and "1 jobs are still running without their nodes" in said
@@ -59,7 +59,7 @@ def test_remove_refuses_a_node_that_is_not_safe_to_stop_unless_forced(fleet: Box
 
 def test_remove_waits_for_jobs_or_moves_them_as_asked(fleet: Boxes) -> None:
     fleet.work("h3", "a job")
-    assert "1 jobs run" in fleet("remove", "h3", code=1) and not fleet.boxes["h3"].draining
+    assert "1 jobs are running" in fleet("remove", "h3", code=1) and not fleet.boxes["h3"].draining
     assert "h3 is not safe to stop: a job" in fleet("remove", "h3", "--drain", "--drain-seconds", "1", code=1)
     assert fleet.json("remove", "h3", "--kill-jobs")["unsafe"] == []
 

@@ -116,16 +116,16 @@ def test_tls_is_the_fleets_or_somebodys_own(tmp_path: Path) -> None:
             id="same-folder",
         ),
         pytest.param("hosts:\n  a: b\n  a: c\n", ":3: a is there twice, first in line 2", id="twice"),
-        pytest.param("hosts:\n  a: {dir: 'x; rm -rf /'}\n", ":2: hosts.a.dir: a folder of letters", id="folder"),
-        pytest.param("hosts:\n  a: {dir: ../up}\n", ":2: hosts.a.dir: a folder of letters", id="folder-up"),
-        pytest.param("hosts:\n  a b: \n", ":2: hosts.a b: is no node id", id="name"),
-        pytest.param("hosts:\n  a: {address: 'x y'}\n", ":2: hosts.a.address: 'x y' is no name", id="address"),
+        pytest.param("hosts:\n  a: {dir: 'x; rm -rf /'}\n", ":2: hosts.a.dir: use only letters", id="folder"),
+        pytest.param("hosts:\n  a: {dir: ../up}\n", ":2: hosts.a.dir: use only letters", id="folder-up"),
+        pytest.param("hosts:\n  a b: \n", ":2: hosts.a b: is not a valid node id", id="name"),
+        pytest.param("hosts:\n  a: {address: 'x y'}\n", ":2: hosts.a.address: 'x y' is not a host name", id="address"),
         pytest.param(
             "hosts:\n  a: u@box\n",
             ":2: hosts.a.address: 'u@box' is not a host name or address; set the user",
             id="user",
         ),
-        pytest.param("hosts:\n  a: box:ssh\n", ":2: hosts.a.address: 'box:ssh' is no name", id="port-word"),
+        pytest.param("hosts:\n  a: box:ssh\n", ":2: hosts.a.address: 'box:ssh' is not a host name", id="port-word"),
         pytest.param("hosts:\n  a: box:99999\n", ":2: hosts.a.port: must be less than", id="port-of-address"),
         pytest.param(
             "hosts:\n  a: {address: 'box:1', port: 2}\n",
@@ -175,7 +175,7 @@ def test_tls_is_the_fleets_or_somebodys_own(tmp_path: Path) -> None:
         pytest.param(
             "hosts: {a: }\nsettings: {tls_ca: ca.pem}\n", "TLS needs tls_cert, tls_key and tls_ca", id="half-of-tls"
         ),
-        pytest.param("hosts: {a: {advertise: none}, b: {advertise: none}}\n", "nobody can be dialled", id="nobody"),
+        pytest.param("hosts: {a: {advertise: none}, b: {advertise: none}}\n", "no node can be reached", id="nobody"),
     ],
 )
 def test_a_mistake_is_told_by_line_and_field(tmp_path: Path, text: str, sentence: str) -> None:

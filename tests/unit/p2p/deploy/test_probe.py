@@ -62,7 +62,10 @@ async def test_an_old_python_is_one_sentence_with_the_way_out(tmp_path: Path, ve
     old = pretend(tmp_path / "python-of-old", f"echo {version}; exit 1")
     with pytest.raises(CliError) as told:
         await machine_of(plan(old), Shell(tmp_path))  # type: ignore[arg-type]
-    assert f"h1: Python 3.11 or newer is needed, and {old} is none; {old} is {version}" in told.value.sentence
+    assert (
+        f"h1: Python 3.11 or newer is needed, and {old} is missing or too old; {old} is {version}"
+        in told.value.sentence
+    )
     assert package in told.value.hint
 
 

@@ -59,10 +59,10 @@ def test_whose_turn_it_is(known: Facts, todo: str, step: Step | None) -> None:
         pytest.param(facts("a b c d e", "a b c", "a"), "b", "(not serving: d, e)", id="two-of-five-are-dead"),
         pytest.param(facts("a b c", "a", "a", "c"), "b", "without it 1 would", id="slow-and-needed"),
         pytest.param(facts("a b c", "a", "a"), "b c", "b cannot be spared", id="two-that-are-silent"),
-        pytest.param(facts("a b", "a", "a"), "b", "with 2 voters nothing is written", id="one-of-two-that-is-slow"),
+        pytest.param(facts("a b", "a", "a"), "b", "with 2 voters, writes pause", id="one-of-two-that-is-slow"),
         pytest.param(facts("a b c d", "a b c", "a"), "b", "of 4 voters 3 must", id="four"),
-        pytest.param(facts("a", "a", "a"), "a", "with 1 voter nothing is written", id="one-voter"),
-        pytest.param(facts("a b", "a b", "a"), "b", "with 2 voters nothing is written", id="two-voters"),
+        pytest.param(facts("a", "a", "a"), "a", "with 1 voter, writes pause", id="one-voter"),
+        pytest.param(facts("a b", "a b", "a"), "b", "with 2 voters, writes pause", id="two-voters"),
     ],
 )
 def test_why_nobody_may_be_restarted(known: Facts, todo: str, says: str) -> None:

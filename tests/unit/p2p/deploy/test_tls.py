@@ -28,7 +28,7 @@ def test_nodes_that_run_are_not_turned_to_tls(fleet: Boxes, order: str) -> None:
     pids, files = fleet.pids(), fleet.written()
     fleet.body["tls"] = True
     said = fleet(order, code=1)
-    assert f"h1, h2, h3: speaks http, and by {fleet.file} it is to be https; nothing was changed" in said
+    assert f"h1, h2, h3: serves http, but {fleet.file} specifies https; nothing was changed" in said
     assert "p2pctl fleet down --keep-jobs, then p2pctl fleet up" in said
     rows = fleet.rows().values()
     assert all(row["ready"] and row["other_scheme"] and row["speaks"] == "http" for row in rows)
@@ -88,5 +88,5 @@ def test_another_ca_and_no_tls_are_given_to_no_running_node(secure: Boxes) -> No
     assert other in secure("up", code=1)
     del secure.body["tls_dir"]
     secure.body["tls"] = False
-    assert "h1, h2, h3: speaks https, and by" in secure("restart", code=1)
+    assert "h1, h2, h3: serves https, but" in secure("restart", code=1)
     assert secure.written() == files
