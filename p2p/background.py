@@ -29,7 +29,7 @@ LOOK_SECONDS = 0.1
 LAST_LINES = 5
 FULL_BYTES = 1 << 20
 # Transient reasons for not being ready: the node is still discovering its peers, its leader or the journal.
-PASSING_REASONS = ("asks its peers", "no leader", "to found the cluster", "catching up")
+PASSING_REASONS = ("querying its peers", "no leader", "found the cluster", "catching up")
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

@@ -1,24 +1,22 @@
-"""Runs one replica: gives it events and carries out the effects that it returns. Nothing else carries them out.
+"""Runs one replica: feeds it events and executes the effects that it returns.
 
-The replica has no thread of its own. Whoever brings it something takes a *turn*: has the replica handle whatever has
-arrived, and carries out the effects. A turn takes microseconds and waits for nothing. If another thread is taking one,
-that one handles this too. So neither SQLite nor fsync ever blocks an event loop or delays a heartbeat, and a write
-changes threads three times::
+The replica has no thread of its own. A thread that delivers an event takes a *turn*: it steps the replica through all
+pending events and executes the effects. If another thread is taking a turn, that thread handles the event. Turns never
+block, so SQLite and fsync cannot stall an event loop or delay a heartbeat::
 
     any thread ── propose, receive, … ──> turns (one at a time) ──> send (the transport's event loop)
-                                            │      ^
-                              Persist, Fetch│      │ Persisted, Fetched, Applied
-                                            v      │
-                                  journal thread (log_writer, raft.db)     apply thread (state_applier, state.db)
+                                           │   ^
+                             Persist, Fetch│   │ Persisted, Fetched, Applied
+                                           v   │
+                              journal thread (log_writer, raft.db)     apply thread (state_applier, state.db)
 
-The *timer* thread takes a turn when something is due: a heartbeat, an election.
+The *timer* thread takes a turn when a heartbeat or an election is due.
 
-What was proposed during the last fsync is written as one batch (group commit, no timer). A proposal is answered once
-its entry is durable on a majority and applied. It fails with `NotLeader` if it was certainly not done, and with
-`Unknown` if this node stopped leading before the outcome was known.
+Proposals that arrive during an fsync are written as one batch (group commit). A proposal completes once its entry is
+durable on a majority and applied. It fails with `NotLeader` if it had no effect, and with `Unknown` if this node lost
+leadership before the outcome was known.
 
-A disk error or an exception while applying ends the process at once with exit code 70: after either of them nobody
-knows what the disk or the state holds, and a restart verifies both.
+A disk error or an exception while applying exits the process with code 70. A restart then verifies disk and state.
 """
 
 from __future__ import annotations
@@ -90,10 +88,10 @@ MAX_BATCH_ENTRIES = 1_024
 MAX_BATCH_BYTES = 4 << 20
 MAX_WAITING_ENTRIES = 50_000
 MAX_WAITING_BYTES = 256 << 20
-MAX_INBOX = 20_000  # messages of peers beyond this are dropped: they are sent again
+MAX_INBOX = 20_000  # further peer messages are dropped, and Raft resends them
 MAX_UNAPPLIED_BATCHES = 4
 STOP_LOOK_SECONDS = 0.05
-STOP_SECONDS = 5.0  # how long a stop waits until the accepted proposals are answered
+STOP_SECONDS = 5.0  # how long `stop` waits for accepted proposals
 ASK_SECONDS = 0.2
 VIEW_SECONDS = 0.25
 FATAL_EXIT = 70
@@ -101,11 +99,11 @@ NEVER, ALREADY = float("inf"), float("-inf")
 
 
 class Overloaded(Exception):
-    """Too much is waiting for the journal. Nothing was done; try again."""
+    """The journal's backlog is full. The proposal was not accepted and can be retried."""
 
 
 class FollowerStatus(NamedTuple):
-    """What the leader knows of one follower, for people and the autopilot."""
+    """The leader's view of one follower, for status output and the autopilot."""
 
     voter: VoterId
     match: Index
@@ -119,7 +117,7 @@ class FollowerStatus(NamedTuple):
 
 
 class View(NamedTuple):
-    """The status of the replica: made in its turns, read from any thread."""
+    """An immutable status of the replica, readable from any thread."""
 
     role: str
     term: Term
@@ -138,27 +136,26 @@ class View(NamedTuple):
 
 
 class JournalFigures(NamedTuple):
-    """Counts for metrics: what the journal has done since this process started, and what waits. Can be read from any
-    thread; each number is of the moment it was read."""
+    """Counters and backlog sizes for metrics. The fields are not read atomically."""
 
-    commits: HistogramSnapshot  # from propose to the answer, of entries proposed here
+    commits: HistogramSnapshot  # latency of local proposals
     elections: Mapping[str, int]  # "started", "won", "lost", "deposed"
     waiting_proposals: int
     waiting_bytes: int
     refused_proposals: int
     messages_dropped: int
-    base_index: Index  # the log begins behind it
+    base_index: Index  # the log starts after this index
     snapshot_index: Index  # of the newest snapshot; 0: there is none
     bytes_since_snapshot: int
 
 
 def boot_seconds() -> float:
-    """Seconds of a clock that runs through suspend and is never set."""
+    """A monotonic clock that includes time in suspend."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 def die(why: str) -> None:
-    """Ends the process without any clean-up that could write. Only tests replace it."""
+    """Exits the process without any cleanup that could write."""
     log.critical("fatal: %s", why)
     logging.shutdown()
     os._exit(FATAL_EXIT)
@@ -177,8 +174,8 @@ class _Proposal(NamedTuple):
 class Driver:
     """Runs one replica over one store and one state machine.
 
-    `send` gets the messages of one turn and `on_role` every RoleChanged. `download(source, meta)` fetches a snapshot
-    and returns a future of its verified file. All three are called in a turn, on any thread, and must not block.
+    `send` gets each turn's messages, `on_role` gets each RoleChanged, and `download` returns a future of a verified
+    snapshot file. All three may be called on any thread and must not block.
     """
 
     def __init__(
@@ -225,16 +222,16 @@ class Driver:
         self._waiting_bytes = 0
         self._refused = 0
         self._stopping = False
-        self._turns = threading.Lock()  # held by whoever takes a turn
-        self._open = False  # whether turns are taken: from the start on, until the end or a failure
-        self._due = self._rings_at = NEVER  # when a turn is due, and when the timer thread will wake up, if it sleeps
-        # The rest is for turns only.
+        self._turns = threading.Lock()  # held during a turn
+        self._open = False  # true from the start until a stop or failure
+        self._due = self._rings_at = NEVER  # when the next turn is due, and when the timer thread will wake
+        # The remaining attributes are used only during turns.
         self._unanswered: dict[int, tuple[Term, _Proposal]] = {}  # by index
         self._writing: int | None = None  # the write that holds the newest proposals
         self._committed = Index(replica.journal.applied_index)  # `upto` of the newest Apply
         self._applying = self._committed  # the last entry that the apply thread was given
         self._reading_back = False  # entries to apply are being read from the store
-        self._no_room = False  # there is no room for a snapshot that this node needs
+        self._no_room = False  # a required snapshot does not fit on the disk
         self._floor_requested = Index(0)
         self._viewed_at = float("-inf")
         self._reads: dict[int, Future[int]] = {}
@@ -265,8 +262,7 @@ class Driver:
     # -- from any thread -------------------------------------------------------------------------------------
 
     def start(self) -> Future[Any]:
-        """Starts the three threads. The future is done once this node first leads and the no-op of its term is applied:
-        only then has it applied everything that was ever acknowledged."""
+        """Starts the threads. The future completes once this node first leads and has applied its term's no-op."""
         self._started = True
         self._applier.start()
         self._writer.start()
@@ -274,16 +270,18 @@ class Driver:
         return self._elected
 
     def propose(self, body: bytes, *, more: bool = False) -> Future[Any]:
-        """Proposes an entry. The future has the state machine's result, once the entry is applied. Overloaded, Stopped
-        and NotLeader, raised here or by the future, mean that nothing was done; Unknown, that the entry may be kept.
-        `more`: another follows at once, to be written with it."""
+        """Proposes an entry, and returns a future of the state machine's result.
+
+        After Overloaded, Stopped or NotLeader, raised here or by the future, the entry had no effect. After Unknown it
+        may still be committed. `more` holds it for a proposal that follows immediately.
+        """
         future: Future[Any] = Future()
         with self._wake:
             if self._stopping:
                 raise Stopped("the node is stopping")
             if len(self._waiting) >= MAX_WAITING_ENTRIES or self._waiting_bytes + len(body) > MAX_WAITING_BYTES:
                 self._refused += 1
-                raise Overloaded("too much is waiting for the journal")
+                raise Overloaded("the journal's backlog is full")
             self._waiting.append(_Proposal(body, future, time.perf_counter()))
             self._waiting_bytes += len(body)
         if not more:
@@ -295,8 +293,7 @@ class Driver:
         return self._applier.query(question)
 
     def read_index(self) -> Future[int]:
-        """Done once everything that was committed at the call is applied here, and a majority has confirmed that this
-        node led then. Fails with NotLeader."""
+        """Completes once a majority confirms this leader and all earlier commits are applied. Fails with NotLeader."""
         future: Future[int] = Future()
 
         def ask() -> None:
@@ -312,12 +309,11 @@ class Driver:
         return self._order(Reconfigure(config), answered_at_commit=True)
 
     def transfer(self, to: VoterId) -> Future[None]:
-        """Hands the leadership over. Done once that has begun; `view` shows how it ends. Fails with NotLeader or
-        ConfigRefused."""
+        """Completes once a leadership transfer has started. Fails with NotLeader or ConfigRefused."""
         return self._order(Transfer(to), answered_at_commit=False)
 
     def receive(self, sender: VoterId, message: Message) -> None:
-        """Takes a message of another voter, whose identity the transport has proved."""
+        """Delivers a message from a voter that the transport has authenticated."""
         with self._wake:
             if self._messages >= MAX_INBOX:
                 self.messages_dropped += 1
@@ -330,7 +326,6 @@ class Driver:
         self._work()
 
     def unreachable(self, voter: VoterId) -> None:
-        """Reports that the connection to `voter` broke."""
         self._put(Unreachable(voter))
 
     def override_priority(self, priority: int | None) -> None:
@@ -339,11 +334,11 @@ class Driver:
         self._put(lambda: self._step(SetFitness(value, self._replica.unfit)))
 
     def notify_removed(self, voter: VoterId) -> None:
-        """Tells `voter` that it was removed, if this node leads: it does not know that yet."""
+        """Notifies a former voter of its removal, if this node leads."""
         self._put(NotifyRemoved(voter))
 
     def found(self, cluster: ClusterId, config: Config) -> Future[None]:
-        """Makes this blank store the first of a new cluster. Done once that is on disk; it then stands for election."""
+        """Persists the founding of a cluster in this blank store. The node then campaigns."""
         done: Future[None] = Future()
 
         def write(store: LogStore) -> None:
@@ -355,7 +350,7 @@ class Driver:
         return done
 
     def join(self, cluster: ClusterId) -> Future[None]:
-        """Makes this blank store one of an existing cluster. Done once that is on disk."""
+        """Persists this blank store's membership in an existing cluster."""
         done: Future[None] = Future()
 
         def write(store: LogStore) -> None:
@@ -366,7 +361,7 @@ class Driver:
         return done
 
     def stand(self) -> None:
-        """Stands for election at once, if this node votes and hears no leader (an operator's order)."""
+        """Campaigns immediately, if this node votes and has no leader."""
 
         def hurry() -> None:
             self._replica.election.deadline = min(self._replica.election.deadline, self._clock())
@@ -382,7 +377,7 @@ class Driver:
         with self._wake:
             self._stopping = True
             self._wake.notify()
-        if not self._started:  # the node's start failed before it came to this driver
+        if not self._started:  # the node's startup failed earlier
             self.start()
         self._timer.join()
         self._writer.stop()
@@ -390,11 +385,10 @@ class Driver:
 
     @property
     def applied_index(self) -> Index:
-        """As of now, not of the newest `view`: whoever was answered finds its own entry applied."""
+        """More current than `view`, so that a caller always sees its own completed proposal."""
         return Index(self._machine.applied_index)
 
     def figures(self) -> JournalFigures:
-        """See `JournalFigures`."""
         return JournalFigures(
             self._applier.commits.look(),
             dict(self._replica.elections),
@@ -412,12 +406,11 @@ class Driver:
         return self._applier.batches
 
     def _fatal(self, why: str) -> None:
-        """Called when one of the three threads has failed."""
         self._dead = True
         self._on_fatal(why)
 
     def _set_unfit(self, why: str) -> None:
-        """Tells the replica why the state cannot be written, "" once it can: a leader must apply entries to answer."""
+        """Reports why the state cannot be written, or "" once it can. An unfit replica must not lead."""
         self._put(lambda: self._step(SetFitness(self._replica.election.priority, why)))
 
     # -- turns -----------------------------------------------------------------------------------------------
@@ -428,7 +421,7 @@ class Driver:
         self._work()
 
     def _work(self) -> None:
-        """Takes turns until nothing is left to do. Another thread that takes one looks again when it is over."""
+        """Takes turns until no work is left. A thread that holds the lock checks again after releasing it."""
         while self._has_work() and self._turns.acquire(blocking=False):
             self._take_turn()
 
@@ -474,7 +467,7 @@ class Driver:
                 self._end()
                 return
             self._take_turn()
-            self._work()  # what came meanwhile
+            self._work()  # events that arrived meanwhile
             if self._stopping and stop_at is None:
                 stop_at = time.monotonic() + STOP_SECONDS
             with self._wake:
@@ -502,7 +495,7 @@ class Driver:
         return (idle and not behind and (answered or not leads)) or self._dead or time.monotonic() >= stop_at
 
     def _turn(self) -> None:
-        """The events that arrived, then a Tick if it is due, then the proposals that waited."""
+        """Handles pending events, then a due Tick, then waiting proposals."""
         with self._wake:
             events = list(self._inbox)
             self._inbox.clear()
@@ -521,14 +514,13 @@ class Driver:
                 self._propose(batch)
         self._apply_committed()
         if self._floor() > self._floor_written():
-            self._writer.tell_idle()  # it goes with the next entries, or by itself if there are none
-        self._calm = self._replica.calm  # before anything is sent that could be answered
+            self._writer.tell_idle()  # written with the next entries, or alone when idle
+        self._calm = self._replica.calm  # must be set before sending anything that gets a reply
         self._flush()
         self._renew_view()
 
     def _renew_view(self) -> None:
-        """Makes a new `view` at once if something has changed that others decide by, else four times a second: most
-        turns are only a heartbeat or a reply to one."""
+        """Rebuilds `view` after a significant change, and otherwise at most four times a second."""
         replica, journal, now = self._replica, self._replica.journal, self._clock()
         view = self.view
         changed = (
@@ -628,20 +620,21 @@ class Driver:
 
     def _role_changed(self, change: RoleChanged) -> None:
         if change.role != "leader":
-            # Committed entries, such as this node's own removal, are still applied and answered. The outcome of the
-            # others is unknown.
+            # Committed entries, such as this node's own removal, still complete. The others have unknown outcomes.
             committed = self._replica.journal.commit_index
             unknown = [index for index in self._unanswered if index > committed]
             for index in unknown:
-                _fail(self._unanswered.pop(index)[1].future, Unknown("this node was deposed before it could tell"))
+                _fail(
+                    self._unanswered.pop(index)[1].future,
+                    Unknown("this node lost leadership before the outcome was known"),
+                )
         self.view = self._make_view()
         self._on_role(change)
 
     # -- applying --------------------------------------------------------------------------------------------
 
     def _apply_committed(self) -> None:
-        """Gives committed entries to the apply thread, never more than a few batches ahead. Those that are not in
-        memory, such as what the last run left unapplied, are first read from the store."""
+        """Passes a few batches of committed entries to the apply thread, reading them from the store if needed."""
         while self._applying < self._committed and self._batches < MAX_UNAPPLIED_BATCHES and not self._reading_back:
             first = Index(self._applying + 1)
             last = Index(min(self._applying + MAX_BATCH_ENTRIES, self._committed))
@@ -687,8 +680,10 @@ class Driver:
                     future.set_result(index)
 
     def _write_floor(self) -> None:
-        """Writes the acked floor, so that damage below it is never taken for a torn write. The replica counts it as a
-        write: on a new leader whose disk hangs it may be the only write, and so the only sign that the disk hangs."""
+        """Persists the acked floor, so that corruption below it is never mistaken for a torn write.
+
+        The replica tracks this write, since on a new leader it may be the only sign of a hung disk.
+        """
         floor = self._floor()
         if floor > self._floor_written():
             self._floor_requested = floor
@@ -707,13 +702,13 @@ class Driver:
         for proposal in waiting:
             _fail(proposal.future, error)
         for _, proposal in self._unanswered.values():
-            _fail(proposal.future, Unknown("the node stopped before it could tell"))
+            _fail(proposal.future, Unknown("the node stopped before the outcome was known"))
         for _, read in self._ready_reads:
             _fail(read, error)
         for read in self._reads.values():
             _fail(read, error)
 
-    # -- catching followers up, and being caught up ------------------------------------------------------------
+    # -- catching up ---------------------------------------------------------------------------------------------------
 
     def _fetch(self, effect: Fetch) -> None:
         last = Index(effect.first + effect.most - 1)
@@ -722,7 +717,7 @@ class Driver:
         )
 
     def _offer(self, to: VoterId) -> None:
-        """Offers the newest snapshot if the log goes on behind it. Else one is made, and the replica asks again."""
+        """Offers the newest snapshot if the log continues from it. Otherwise requests one, and the replica retries."""
         base = self._replica.journal.log.base
 
         def look(store: LogStore) -> None:
@@ -735,8 +730,7 @@ class Driver:
         self._writer.do(look)
 
     def _describe(self, index: int) -> tuple[bytes, Config] | None:
-        """The log's hash and the configuration at `index`; None if they are not known or the node stops meanwhile.
-        Called on the snapshot's thread."""
+        """The log's hash and configuration at `index`, or None if unknown or stopping. Runs on the snapshot thread."""
         config: Future[Config] = Future()
         chain: Future[bytes | None] = Future()
         self._put(lambda: config.set_result(self._replica.journal.log.config_at(Index(index))))
@@ -751,8 +745,7 @@ class Driver:
         self._put(lambda: self._writer.compact(Index(upto)) if upto else None)
 
     def _install(self, source: VoterId, meta: SnapshotMeta) -> None:
-        """Installs a snapshot: the node fetches it, the apply thread replaces the state between two batches, and the
-        journal thread has the log begin behind it."""
+        """Downloads a snapshot, replaces the state on the apply thread, then resets the log on the journal thread."""
         if self._download is None:
             self._put(InstallFailed())
             return
@@ -781,14 +774,13 @@ class Driver:
             self._writer.do(begin)
             while not reset.wait(ASK_SECONDS):
                 if not self._writer.running:
-                    return  # there was no room until the node stopped: the next start does it again
+                    return  # stopped with a full disk; the next start resumes the installation
             self._put(lambda: self._begin_behind(source, meta))
 
         self._download(source, meta).add_done_callback(fetched)
 
     def _set_no_room(self, no_room: bool) -> None:
-        """Records whether a snapshot that this node needs finds no room. It must not lead then, until it applies
-        entries again."""
+        """A node that lacks space for a required snapshot must not lead until it applies entries again."""
         if no_room != self._no_room:
             self._no_room = no_room
             self._set_unfit(FULL if no_room else "")
@@ -798,7 +790,7 @@ class Driver:
         self._step(Installed(source, meta))
         self._set_no_room(False)
 
-    # -- looking ---------------------------------------------------------------------------------------------
+    # -- status --------------------------------------------------------------------------------------------------------
 
     def _make_view(self) -> View:
         replica, journal = self._replica, self._replica.journal

@@ -1,8 +1,6 @@
-"""Effects: what the replica asks its driver to do, and the types that they use. Only `p2p.raft.driver` carries them out
-(the four duties of etcd-io/raft's ``doc.go``: persist, send, apply, answer).
+"""The effects that the replica returns to `p2p.raft.driver`, and the types that they use.
 
-The driver can send every `Send` at once. The replica returns a message that depends on a write only after that write is
-durable.
+Every `Send` can go out immediately, because the replica withholds a message until the writes it depends on are durable.
 """
 
 from __future__ import annotations
@@ -35,7 +33,7 @@ class Entry(NamedTuple):
 
 
 class Config(NamedTuple):
-    """The voters, and the learners, which are sent the log to become voters. Both are sorted; nobody is in both."""
+    """The voters, and the learners, which receive the log but do not vote. Both are sorted, and they are disjoint."""
 
     voters: tuple[VoterId, ...] = ()
     learners: tuple[VoterId, ...] = ()
@@ -46,7 +44,7 @@ class Config(NamedTuple):
 
     @staticmethod
     def decode(body: bytes) -> Config:
-        """Raises ValueError for what `encode` does not make."""
+        """Raises ValueError for malformed input."""
         voters, semicolon, learners = body.decode().partition(";")
         if not semicolon:
             raise ValueError("not a configuration")
@@ -65,8 +63,10 @@ class Config(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Persist:
-    """Write these durably, in one fsync, in the order of `seq`: first delete every entry from `truncate` on, if given,
-    then append. `acked_floor` is the highest index known to be committed. Answered by `Persisted(seq)`."""
+    """Delete entries from `truncate` on, then append, in one fsync and in `seq` order. Completed by `Persisted`.
+
+    `acked_floor` is the highest index known to be committed.
+    """
 
     seq: int
     entries: tuple[Entry, ...]
@@ -77,7 +77,7 @@ class Persist:
 
 @dataclass(frozen=True, slots=True)
 class Send:
-    """Give this message to the transport, which may lose, delay, double or reorder it."""
+    """Send a message. The transport may lose, delay, duplicate or reorder it."""
 
     to: VoterId
     message: Message
@@ -85,15 +85,14 @@ class Send:
 
 @dataclass(frozen=True, slots=True)
 class Apply:
-    """Everything up to `upto` is committed: apply it in order and answer those who proposed it."""
+    """Apply the committed entries up to `upto` in order, and complete their proposals."""
 
     upto: Index
 
 
 @dataclass(frozen=True, slots=True)
 class Fetch:
-    """Read entries `first`.. from the store (at most `most` entries or `most_bytes` bytes, at least one) for the
-    follower `to`. Answered by `Fetched`."""
+    """Read entries from `first` for a follower: at least one, within both limits. Completed by `Fetched`."""
 
     to: VoterId
     first: Index
@@ -102,8 +101,10 @@ class Fetch:
 
 
 class StateDigest(NamedTuple):
-    """A digest of what the entries up to `index`, since the digest before, did to the state machine. Voters' digests
-    are equal, or one of their states is wrong; unless they were made by other `rules`, which the upper half names."""
+    """A digest of the state changes since the previous digest, up to `index`.
+
+    Digests with the same `rules` (the upper half) are equal on all voters unless a state has diverged.
+    """
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which nobody needs here
     digest: int
@@ -118,24 +119,21 @@ NO_MARK = StateDigest(0, 0)
 
 @dataclass(frozen=True, slots=True)
 class OfferSnapshot:
-    """Offer the newest snapshot to `to`, which lacks entries that the log no longer has. Make one if none is newer than
-    the log's beginning. Answered by `SnapshotOffered`, or by nothing if it cannot be done now: it is asked again."""
+    """Offer a snapshot to a follower that needs compacted entries. Completed by `SnapshotOffered`, or repeated."""
 
     to: VoterId
 
 
 @dataclass(frozen=True, slots=True)
 class Install:
-    """Fetch the offered snapshot from `source`, verify it and put it in place of the state and the log. Answered by
-    `Installed`, or by `InstallFailed`."""
+    """Download and verify a snapshot, then replace the state and log. Completed by `Installed` or `InstallFailed`."""
 
     source: VoterId
     snapshot: SnapshotMeta
 
 
 class SnapshotMeta(NamedTuple):
-    """The description of a snapshot: the state after entry `index` of `term`, when `config` was in force. `chain` is
-    the log's running hash there."""
+    """Describes the state after entry `index`. `config` and `chain`, the log's running hash, are as of that entry."""
 
     index: Index  # type: ignore[assignment]  # hides tuple.index, which nobody needs here
     term: Term
@@ -148,7 +146,7 @@ class SnapshotMeta(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ReadReady:
-    """A linearizable read that was asked for may be answered once everything up to `index` is applied."""
+    """A linearizable read may be served once everything up to `index` is applied."""
 
     context: int
     index: Index
@@ -156,15 +154,17 @@ class ReadReady:
 
 @dataclass(frozen=True, slots=True)
 class ReadFailed:
-    """This node does not lead, or no longer: another node must answer the read."""
+    """This node does not lead, so another node must serve the read."""
 
     context: int
 
 
 @dataclass(frozen=True, slots=True)
 class RoleChanged:
-    """The role, the known leader or the term changed, or a leader is now `established`: it has committed an entry of
-    its term. Only then does it know everything that was ever acknowledged, and may answer clients."""
+    """The role, leader or term changed, or the leader became `established` by committing an entry of its term.
+
+    Only an established leader knows all acknowledged entries and may serve clients.
+    """
 
     role: str  # follower | candidate | leader
     term: Term

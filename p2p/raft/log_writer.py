@@ -1,7 +1,6 @@
-"""The *journal* thread, which owns the log store: it does all writes and reads of it, in order. Nothing else fsyncs it.
+"""The *journal* thread, which performs all reads and writes of the log store in order.
 
-Writes that wait during one fsync share the next one. Reads of entries that are no longer in memory, and compaction, are
-done between writes, in bounded pieces.
+Writes that queue up during one fsync share the next. Reads and compaction run between writes, in bounded pieces.
 """
 
 from __future__ import annotations
@@ -27,9 +26,7 @@ Job = Callable[[LogStore], None]
 
 
 class LogWriter:
-    """Runs the journal thread. `written(seq)` is called on it after each fsync, `compacted(base)` after each slice of
-    compaction, and `fatal` after an exception: after a failed fsync nobody knows what the disk holds. For `idle` see
-    `tell_idle`."""
+    """Calls `written` after each fsync, `compacted` after each compaction step, and `fatal` after an exception."""
 
     def __init__(
         self,
@@ -49,14 +46,13 @@ class LogWriter:
         self._stopping = False
         self._gave_up = False
         self._on_trouble = on_trouble
-        self.trouble: str | None = None  # why writes wait, as text for people
+        self.trouble: str | None = None  # why writes are blocked, for the user
         self._retry = FullDiskRetry(self._wait_for_stop, on_trouble=self._set_trouble)
         self.floor = Index(0)  # the acked floor as it is on disk
         self._thread = threading.Thread(target=self._run, name="journal", daemon=True)
 
     @property
     def running(self) -> bool:
-        """Whether jobs may still be done."""
         return self._thread.is_alive()
 
     def start(self) -> None:
@@ -76,7 +72,7 @@ class LogWriter:
             self._wake.notify()
 
     def tell_idle(self) -> None:
-        """Has `idle` called, once, when there has been nothing to do for a moment."""
+        """Requests one call of `idle` after IDLE_SECONDS without work."""
         if not self._tells_idle:
             with self._wake:
                 self._tells_idle = True
@@ -154,9 +150,10 @@ class LogWriter:
         self._written(write.seq)
 
     def _append(self, write: Persist) -> bool:
-        """Makes one write durable; False if the node stops first. A full disk has taken nothing of the write, so it is
-        tried again until there is room. Meanwhile nothing is acknowledged, and the replica steps down because its disk
-        does not answer."""
+        """Makes one write durable, retrying while the disk is full. Returns False if the node stops first.
+
+        Nothing is acknowledged meanwhile, so a leader steps down.
+        """
         return self._do(lambda store: store.append(write.entries, write.hard_state, write.acked_floor, write.truncate))
 
     def _do(self, job: Job) -> bool:
@@ -180,7 +177,7 @@ class LogWriter:
         upto = self._compact_upto
         try:
             left = self._store.compact(upto)
-        except DiskFull as error:  # compaction only frees room inside the file, so it can wait
+        except DiskFull as error:  # compaction only frees space inside the file, so it can wait
             log.warning("the journal's old entries are kept until the next snapshot: %s", error)
             self._compact_upto = Index(0)
             return

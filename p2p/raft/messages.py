@@ -1,7 +1,6 @@
-"""The messages that voters send each other about elections and the journal, and their encoding.
+"""Raft messages and their encoding as msgpack arrays, ``[version, name, field, …]``.
 
-Every message carries its term. `p2p.cluster.transport` proves sender, receiver and cluster when it connects, and drops
-what is for another disk. On the wire a message is a msgpack array ``[version, name, field, …]``.
+`p2p.cluster.transport` verifies the sender, receiver and cluster when it connects.
 """
 
 from __future__ import annotations
@@ -26,8 +25,7 @@ class PreVote(NamedTuple):
 
 
 class PreVoteReply(NamedTuple):
-    """`reason` of a refusal: ``lease`` (a leader is alive), ``log`` (the candidate's is behind), ``higher`` (the sender
-    has the higher priority), ``term``."""
+    """A rejection's `reason` is ``lease`` (a leader is alive), ``log`` (behind), ``higher`` (priority) or ``term``."""
 
     term: Term
     next_term: Term
@@ -51,9 +49,11 @@ class VoteReply(NamedTuple):
 
 
 class Append(NamedTuple):
-    """AppendEntries; without entries it is a heartbeat. `entries` are (term, kind, body), from prev_index + 1 on. The
-    reply repeats `round`, so that it counts for the leader's lease from the moment that round was sent. `heirs` are the
-    voters in the order in which they should stand for election if this leader dies."""
+    """AppendEntries, or a heartbeat if `entries`, which are (term, kind, body), is empty.
+
+    The reply echoes `round`, which extends the leader's lease from when that round was sent. `heirs` lists the voters
+    in the order in which they should campaign if this leader dies.
+    """
 
     term: Term
     prev_index: Index
@@ -66,10 +66,11 @@ class Append(NamedTuple):
 
 
 class AppendReply(NamedTuple):
-    """`match`: the sender holds the leader's log up to there, durably. `last_index` is its log's end. On a refusal
-    `conflict_first` is where the leader should look next: the first entry of the conflicting term, or the one behind
-    that end. `ready`: it could lead (its disk answers, nothing is wrong with it). `mark_index`, `digest`: its newest
-    `p2p.raft.effects.StateDigest`."""
+    """The follower durably has the leader's log up to `match`, and is `ready` if it could lead.
+
+    After a rejection the leader retries at `conflict_first`: the start of the conflicting term, or `last_index` + 1.
+    `mark_index` and `digest` are the follower's newest `p2p.raft.effects.StateDigest`.
+    """
 
     term: Term
     ok: bool
@@ -85,8 +86,7 @@ class AppendReply(NamedTuple):
 
 
 class SnapshotOffer(NamedTuple):
-    """The receiver lacks entries that the log no longer has: it should fetch this snapshot from the sender. See
-    `p2p.raft.effects.SnapshotMeta`."""
+    """Asks a follower that needs compacted entries to download this snapshot (`p2p.raft.effects.SnapshotMeta`)."""
 
     term: Term
     index: Index  # type: ignore[assignment]  # hides tuple.index, which nobody needs here
@@ -100,7 +100,7 @@ class SnapshotOffer(NamedTuple):
 
 
 class TimeoutNow(NamedTuple):
-    """Asks the receiver to stand for election at once: the leader hands over (Ongaro §3.10)."""
+    """Transfers leadership by asking the receiver to campaign immediately (Ongaro §3.10)."""
 
     term: Term
     last_index: Index
@@ -114,16 +114,15 @@ _TYPES: dict[str, Any] = {
 
 
 class BadMessage(Exception):
-    """A peer sent something that is no message of this version. Counted and dropped; nothing changes."""
+    """A peer sent a malformed message or another version. It is counted and dropped."""
 
 
 def encode(message: Message) -> bytes:
-    """The bytes of one message."""
     return bytes(msgpack.packb((WIRE_VERSION, type(message).__name__, *message)))
 
 
 def decode(raw: bytes) -> Message:
-    """Raises BadMessage for anything that `encode` does not make."""
+    """Raises BadMessage for malformed input."""
     try:
         version, name, *values = msgpack.unpackb(raw, use_list=False)
         kind = _TYPES[name]
@@ -133,7 +132,7 @@ def decode(raw: bytes) -> Message:
     except BadMessage:
         raise
     except Exception as error:
-        raise BadMessage(f"{len(raw)} bytes are no message: {type(error).__name__}") from None
+        raise BadMessage(f"{len(raw)} bytes are not a message: {type(error).__name__}") from None
     _check(message)
     return message
 
@@ -146,7 +145,7 @@ _FIELD_TYPES: dict[str, type] = {
     "sha256": str, "mark_index": int, "digest": int,
 }  # fmt: skip
 _MAY_BE_NEGATIVE = frozenset({"priority"})
-LARGEST = 1 << 62  # the stores keep numbers in 64 bits with a sign
+LARGEST = 1 << 62  # the stores use signed 64-bit integers
 _EXACT = {kind: tuple(_FIELD_TYPES[name] for name in kind._fields) for kind in _TYPES.values()}
 _NUMBERS = {
     kind: tuple(
@@ -171,7 +170,7 @@ def _check(message: Message) -> None:
     if isinstance(message, Append):
         _check_entries(message)
         if not all(isinstance(heir, str) for heir in message.heirs):
-            raise BadMessage("Append.heirs holds something that is no voter")
+            raise BadMessage("Append.heirs contains an invalid voter")
 
 
 def _check_entries(message: Append) -> None:
@@ -186,7 +185,7 @@ def _check_entries(message: Append) -> None:
             and 0 <= item[1] <= LARGEST
             and isinstance(item[2], bytes)
         ):
-            raise BadMessage("Append.entries holds something that is no entry")
+            raise BadMessage("Append.entries contains an invalid entry")
         if not term <= item[0] <= message.term:
             raise BadMessage(f"Append.entries has an entry of term {item[0]} behind one of term {term}")
         term = item[0]

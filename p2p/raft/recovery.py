@@ -1,8 +1,4 @@
-"""Opens the two databases of a node: the journal and the queue's state. Restores the state from a snapshot if it is
-damaged or gone, finishes an interrupted installation, and refuses databases that do not fit together. Blocks.
-
-`storage` decides what is damaged and what was only torn; `journal.snapshot` makes and reads snapshots.
-"""
+"""Opens a node's journal and state, restoring a corrupt or missing state and finishing an interrupted install."""
 
 from __future__ import annotations
 
@@ -25,20 +21,19 @@ log = logging.getLogger(__name__)
 
 INDEX_STEP = 4096
 INDEX_BYTES = 128 << 10  # twice what SQLite's indexes of the two write-ahead logs take at first
-SUSPECT = "state.suspect"  # left by a run that found the state damaged: the next start restores it
+SUSPECT = "state.suspect"  # marks a corrupt state, which the next start restores
 
 
 class StoresDisagree(StorageError):
-    """Entries are missing between the queue and the journal on this disk; the message says where, and what to do."""
+    """There is a gap between the queue's state and the journal."""
 
 
 def state_path(data: Path) -> Path:
-    """Where the queue's state is, in a data directory."""
     return data / "state.db"
 
 
 def mark_suspect(data: Path) -> None:
-    """Has the next `open_stores` restore the state from a snapshot."""
+    """Makes the next `open_stores` restore the state from a snapshot."""
     (data / SUSPECT).touch()
 
 
@@ -50,7 +45,7 @@ def open_stores(data: Path, node: NodeId, *, adopt: bool) -> tuple[DiskLog, Load
         store = _open_log(data / "raft.db", node, adopt=adopt)
         undo.callback(store.abandon)
         installed = snapshot.resume_install(snapshots, path)
-        if installed is not None:  # the last run ended in the middle of it
+        if installed is not None:  # the last run was interrupted during the installation
             store.reset(installed.index, installed.term, installed.chain, installed.config)
             snapshot.finish_install(snapshot.marker_in(snapshots))
         state = _open_state(path, snapshots, data / SUSPECT)
@@ -68,16 +63,17 @@ def open_stores(data: Path, node: NodeId, *, adopt: bool) -> tuple[DiskLog, Load
 
 
 def _check_room(data: Path) -> None:
-    """Raises OSError if the indexes of the two write-ahead logs do not fit. SQLite writes a byte into every 4 KB of
-    them and then maps them. On a file system of smaller blocks (ext4 below 512 MB) that leaves holes, and to write into
-    one on a full disk ends the process (SIGBUS)."""
+    """Raises OSError if the two WAL indexes do not fit.
+
+    SQLite touches every 4 KB of them and then maps them. With smaller blocks (ext4 below 512 MB) that leaves holes, and
+    writing to a hole on a full disk raises SIGBUS.
+    """
     if os.statvfs(data).f_bsize < INDEX_STEP:
         take_room(data, INDEX_BYTES)
 
 
 def _open_log(path: Path, node: NodeId, *, adopt: bool) -> DiskLog:
-    """Opens the store, unless it is a copy of one that votes elsewhere. A copy of a cluster's only voter may go on: a
-    backup is restored that way, and no other voter can confuse the two. `adopt` makes any copy a new disk."""
+    """Rejects a copied store unless it is the only voter, as when restoring a backup. `adopt` makes it a new disk."""
     try:
         return DiskLog(path, node)
     except CopiedStore as error:
@@ -85,7 +81,7 @@ def _open_log(path: Path, node: NodeId, *, adopt: bool) -> DiskLog:
             return DiskLog(path, node, adopt=True)
         if not error.alone:
             raise
-        log.warning("%s has been copied or moved; it goes on as the only voter of its cluster", path)
+        log.warning("%s has been copied or moved; it continues as the only voter of its cluster", path)
         return DiskLog(path, node, check_copy=False)
 
 

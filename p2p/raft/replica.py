@@ -1,11 +1,8 @@
-"""The Raft state machine of one voter, and the only owner of its term (the idea is etcd-io/raft's ``raft.go``).
+"""The Raft state machine of one voter, and the only owner of its term (after etcd-io/raft's ``raft.go``).
 
-In another system several code paths could change the leader, and the leaders flapped every five minutes; here there is
-this one. `step(event, now)` changes the voter and returns the effects to carry out. `now` is seconds of a clock that
-runs through suspend; whenever `next_deadline()` has passed, a `Tick` is due.
-
-A message that depends on a write is kept here until `Persisted` says that the write is durable, so every `Send` can go
-out at once. What can go wrong between voters, and which rule prevents it: docs/internals/consensus.md.
+`step(event, now)` updates the voter and returns effects. `now` is monotonic seconds including suspend, and a `Tick` is
+due whenever `next_deadline()` has passed. A message that depends on a write is withheld until `Persisted`.
+docs/internals/consensus.md lists the failure cases and the rules that handle them.
 """
 
 from __future__ import annotations
@@ -56,10 +53,10 @@ from p2p.raft.quorum import majority
 
 FOLLOWER, CANDIDATE, LEADER = "follower", "candidate", "leader"
 MAX_READS = 10_000
-CLOSE_ENTRIES = 64  # a voter at most this far behind the log's end can be an heir, be promoted and be made the leader
+CLOSE_ENTRIES = 64  # the maximum lag of a voter that can be a successor, be promoted or take over leadership
 MARKS = 8  # digests that are kept, for comparison with followers that are behind or ahead
-BEATS_ALONE = 4  # a leader whom nobody follows looks at the time so many times less often
-REMOVAL_NOTICE_SECONDS = 2.0  # how long a removed voter is still sent the log, to learn from it that it was removed
+BEATS_ALONE = 4  # a leader without followers ticks this many times less often
+REMOVAL_NOTICE_SECONDS = 2.0  # how long a removed voter still gets the log, to learn of its removal
 
 
 # -- events ----------------------------------------------------------------------------------------------------
@@ -72,8 +69,7 @@ class Tick:
 
 @dataclass(frozen=True, slots=True)
 class Received:
-    """A message of another voter, whose identity the transport has proved. `came` is when it arrived, in seconds of
-    this node's clock, if it then waited in the inbox: that wait is no time on the network."""
+    """A message from an authenticated voter. `came` is its arrival time if it then waited in the inbox."""
 
     sender: VoterId
     message: Message
@@ -120,7 +116,7 @@ class SnapshotOffered:
 
 @dataclass(frozen=True, slots=True)
 class Installed:
-    """The snapshot is the state now, and the store's log begins behind it. `source` is the leader that offered it."""
+    """The snapshot from `source` has replaced the state, and the log starts after it."""
 
     source: VoterId
     snapshot: SnapshotMeta
@@ -140,7 +136,7 @@ class Compacted:
 
 @dataclass(frozen=True, slots=True)
 class Read:
-    """A linearizable read asks up to which index the state must be applied. Answered by ReadReady or ReadFailed."""
+    """Request a linearizable read. Completed by ReadReady or ReadFailed."""
 
     context: int
 
@@ -161,7 +157,7 @@ class Transfer:
 
 @dataclass(frozen=True, slots=True)
 class SetFitness:
-    """Whether this node may lead, and its voter priority. `why` says what is wrong; empty if nothing is."""
+    """Set the election priority, and the reason why this node must not lead ("" if it may)."""
 
     priority: int
     why: str = ""
@@ -169,9 +165,9 @@ class SetFitness:
 
 @dataclass(frozen=True, slots=True)
 class NotifyRemoved:
-    """`voter` was removed, has a log, and does not know of its removal: perhaps it was down. The leader sends it what
-    every follower gets, for a while, and from that it learns. Has no effect if `voter` is in the configuration. If it
-    has campaigned in a later term, its refusal ends this leader's term, once: it accepts nothing from an earlier one.
+    """Replicate briefly to a former voter that missed its removal. Ignored if `voter` is in the configuration.
+
+    If it has campaigned in a later term, its rejection ends this leader's term once.
     """
 
     voter: VoterId
@@ -186,7 +182,7 @@ class Found:
 
 @dataclass(frozen=True, slots=True)
 class Unreachable:
-    """The connection to `voter` broke: messages that were under way to it are probably lost."""
+    """The connection to `voter` broke, so messages in flight are probably lost."""
 
     voter: VoterId
 
@@ -220,7 +216,7 @@ class ConfigRefused(Exception):
     """The change of voters is not allowed now; the message says why. Nothing was done."""
 
 
-# -- what is kept between steps --------------------------------------------------------------------------------
+# -- state between steps -----------------------------------------------------------------------------------------------
 
 
 class _PendingReply(NamedTuple):
@@ -257,8 +253,8 @@ class _LeaderState:
     handover: _Handover | None = None
     established: bool = False
     adapt_timeout_at: float = 0.0
-    answers_at_once: bool = False  # all followers have lately done so
-    quorum_contact: float = float("-inf")  # a majority of these voters has answered a round sent then, or a later one
+    answers_at_once: bool = False  # all followers have responded quickly lately
+    quorum_contact: float = float("-inf")  # send time of the newest round that a majority acknowledged
 
 
 def can_wait(message: Message) -> bool:
@@ -288,7 +284,7 @@ class Replica:
         self.leader: VoterId | None = None
         self.timers = timers or Timers()
         self.journal = JournalCore(me, start, applied=applied)
-        if self.journal.log.last_term > self.term:  # a snapshot was installed, and a crash came before its term's write
+        if self.journal.log.last_term > self.term:  # a crash came between a snapshot installation and its term's write
             self.term, self.voted_for = self.journal.log.last_term, None
         self.election = ElectionCore(me, self.timers, draw, now)
         self.election.priority = priority
@@ -305,20 +301,22 @@ class Replica:
         self._apply_requested = applied  # `upto` of the newest Apply
         self._reported: tuple[str, Term, VoterId | None, bool] = (FOLLOWER, self.term, None, False)  # by RoleChanged
         self.marks: deque[StateDigest] = deque((NO_MARK,), maxlen=MARKS)
-        self.dropped = 0  # how many messages of peers made no sense
-        self.confirmed = float("-inf")  # when a majority last answered this node as its leader; set when that ends
-        # Since the start: candidacies begun, won and given up; and how often this node led and had to stop.
+        self.dropped = 0  # count of invalid peer messages
+        self.confirmed = float("-inf")  # last majority contact as leader; set when stepping down
+        # Counts since startup: campaigns started, won and lost, and leaderships lost.
         self.elections = {"started": 0, "won": 0, "lost": 0, "deposed": 0}
         if self.config.voters == (me,):
-            self.election.deadline = now  # nobody to wait for
+            self.election.deadline = now  # there is no other voter to wait for
         else:
             self.election.restart_timer(now, self.config.voters)
 
-    # -- the one way in ----------------------------------------------------------------------------------------
+    # -- stepping ------------------------------------------------------------------------------------------------------
 
     def step(self, event: ReplicaEvent, now: float) -> list[Effect]:
-        """Handles one event and returns the effects, to be carried out in order. Raises NotLeader or ConfigRefused for
-        orders that cannot be carried out. Then only time has changed anything; the next step returns its effects."""
+        """Handles one event and returns the effects in order.
+
+        Raises NotLeader or ConfigRefused for a rejected command. The next step then returns any pending effects.
+        """
         # A reply that waited in the inbox proves contact at the moment it arrived, so leadership is checked as of then.
         arrived_at = event.came if isinstance(event, Received) and event.came is not None else now
         self._check_leadership(arrived_at)
@@ -398,8 +396,7 @@ class Replica:
 
     @property
     def calm(self) -> bool:
-        """This node leads and every follower has the whole log. A positive reply changes nothing before the next
-        heartbeat."""
+        """Whether this node leads and all followers are caught up, so that acks can wait for the next heartbeat."""
         state, last = self._leader_state, self.journal.last_index
         if state is None or state.reads or state.handover is not None:
             return False
@@ -410,15 +407,13 @@ class Replica:
         return self._leader_state is not None and self._leader_state.handover is not None
 
     def next_deadline(self) -> float | None:
-        """When a Tick is due; None if nothing happens by itself."""
+        """When the next Tick is due, or None."""
         if self._leader_state is not None:
             return self._leader_state.next_heartbeat
         return self.election.deadline if self._may_campaign() or self.leader is not None else None
 
     def _may_campaign(self) -> bool:
-        """Whether this node is a voter, or may still be one because its removal is not known to be committed. Then it
-        stands without a vote of its own: the others may need its entries to elect one of themselves (Ongaro §4.2.2,
-        Figure 4.6)."""
+        """Whether this node is a voter, or its removal is uncommitted and others may need its log (Ongaro §4.2.2)."""
         log = self.journal.log
         if self.me in log.config.voters:
             return True
@@ -428,22 +423,24 @@ class Replica:
     # -- time --------------------------------------------------------------------------------------------------
 
     def _check_leadership(self, now: float) -> None:
-        """Steps down if no majority has answered for an election timeout, or if the disk hangs. Comes first in every
-        step, so that a process that was frozen sends nothing more as a leader. The only voter of a cluster goes on:
-        nobody could take its place, and proposals that wait for a slow disk would be refused."""
+        """Steps down if the disk hangs or a majority has been silent for an election timeout.
+
+        This runs first in every step, so a leader that was frozen sends nothing more. A sole voter never steps down,
+        because no other node could replace it.
+        """
         if self._leader_state is None or self.config.voters == (self.me,):
             return
         began = self.journal.write_began
         if began is not None and now - began >= self.timers.disk_stall:
             self._step_down(now, "its disk does not answer")
         elif now - self._leader_state.quorum_contact >= self.election.timeout:
-            # The stored time may be too early, never too late, so it is computed anew only here.
+            # The cached time is never too late, so it is recomputed only here.
             self._leader_state.quorum_contact = self._quorum_contact(now)
             if now - self._leader_state.quorum_contact >= self.election.timeout:
                 self._step_down(now, "a majority does not answer")
 
     def _quorum_contact(self, now: float) -> float:
-        """When the newest round that a majority has answered was sent, counting this node itself."""
+        """The send time of the newest round that a majority, including this node, has acknowledged."""
         assert self._leader_state is not None
         voters = self.config.voters
         contacts = sorted(
@@ -469,11 +466,10 @@ class Replica:
                 self._forget_leader()
                 self.election.restart_timer(now, self.config.voters)
 
-    # -- standing for election ---------------------------------------------------------------------------------
+    # -- campaigning ---------------------------------------------------------------------------------------------------
 
     def _start_pre_vote(self, now: float) -> None:
-        """Asks who would vote for this node. Changes no term, so a voter that was cut off disturbs nobody
-        afterwards."""
+        """Requests pre-votes. They change no term, so a partitioned voter disrupts nothing when it returns."""
         if self.role == CANDIDATE:
             self.role = FOLLOWER
             self.elections["lost"] += 1
@@ -495,8 +491,7 @@ class Replica:
             self.leader, self.why = None, "the leader was not heard for an election timeout"
 
     def _campaign(self, now: float, *, transfer: bool) -> None:
-        """Becomes a candidate in a new term and votes for itself. Both are durable before it asks for votes (Raft
-        §5.2)."""
+        """Starts a new term and votes for itself, persisting both before it requests votes (Raft §5.2)."""
         self.elections["lost"] += self.role == CANDIDATE
         self.elections["started"] += 1
         self.role, self.leader = CANDIDATE, None
@@ -523,8 +518,7 @@ class Replica:
                 self._out.append(Send(voter, request))
 
     def _become_leader(self, now: float) -> None:
-        """A majority has voted for this node: it announces that, and appends an entry of its term. Once that is
-        committed, so is what earlier terms left (§5.4.2)."""
+        """Appends a no-op, whose commit also commits the entries of earlier terms (§5.4.2)."""
         self.elections["won"] += 1
         self.role, self.leader, self.why = LEADER, self.me, "elected"
         self.election.ballot = None
@@ -558,7 +552,7 @@ class Replica:
         self._dirty = True
 
     def _follow(self, term: Term, leader: VoterId | None, now: float, why: str) -> None:
-        """Takes over a later term, or the leader of this one."""
+        """Adopts a later term, or the leader of this one."""
         if self._leader_state is not None or self.role == CANDIDATE:
             self._step_down(now, why)
         if term > self.term:
@@ -649,7 +643,7 @@ class Replica:
             return
         leader_lives = self._leader_state is not None or self.election.in_lease(now)
         if not request.transfer and request.term > self.term and leader_lives:
-            # The term is not taken over either: a candidate that does not hear the leader must not depose it (§4.2.3).
+            # Keep the term too: a candidate that cannot hear the leader must not depose it (§4.2.3).
             self._out.append(Send(sender, VoteReply(self.term, False, "lease")))
             return
         if request.term > self.term:
@@ -726,8 +720,7 @@ class Replica:
             self._acknowledge(sender, message.round, now)
 
     def _acknowledge(self, to: VoterId, round: int, now: float) -> None:
-        """Acknowledges at once, or when the term is on disk (Raft, Figure 2). If a power cut took the term back, an
-        older leader could cut off what was acknowledged to this one."""
+        """Acknowledges once the term is durable, or a crash could let an older leader truncate acked entries."""
         if self._dirty:
             self._persist((), None, now)
         if self._term_seq > self._synced:
@@ -736,8 +729,7 @@ class Replica:
             self._out.append(Send(to, self._acknowledgement(round, now)))
 
     def _defer_reply(self, pending: _PendingReply) -> None:
-        """Keeps a reply until its write is durable. Of acknowledgements that wait for the same write only the last is
-        kept: it says what all say."""
+        """Holds a reply until its write is durable. Only the last of several acks for one write is kept."""
         if self._pending_replies and pending.reply is None:
             before = self._pending_replies[-1]
             if before.reply is None and (before.to, before.term, before.seq) == (pending.to, pending.term, pending.seq):
@@ -745,7 +737,6 @@ class Replica:
         self._pending_replies.append(pending)
 
     def _acknowledgement(self, round: int, now: float) -> AppendReply:
-        """What is durable here and known to equal the leader's log."""
         journal = self.journal
         match = min(journal.verified, journal.stable_index)
         ready = self._fit(now)
@@ -825,12 +816,12 @@ class Replica:
         p.leaving_at = now + REMOVAL_NOTICE_SECONDS
 
     def _next_round(self, now: float) -> int:
-        """The number of a new round: the time in microseconds, so that a reply tells when its round was sent."""
+        """Round numbers are microsecond timestamps, so a reply shows when its round was sent."""
         self._round = max(self._round + 1, int(now * 1e6))
         return self._round
 
     def _heartbeat(self, now: float) -> None:
-        """Sends a heartbeat to every follower and does whatever else time alone makes due."""
+        """Sends heartbeats and does the leader's periodic work."""
         state = self._leader_state
         assert state is not None
         state.next_heartbeat = now + self._beat()
@@ -839,8 +830,8 @@ class Replica:
         self._hand_over_to_preferred(now)
         if state.handover is not None and now >= state.handover.deadline:
             if (target := state.progress.get(state.handover.to)) is not None:
-                target.steady_since = now  # else a voter that cannot take over would be asked to at every heartbeat
-            state.handover = None  # the other voter was not elected in time: this node goes on leading
+                target.steady_since = now  # otherwise every heartbeat would retry the failed transfer
+            state.handover = None  # the transfer timed out, and this node keeps leading
         self._adapt_timeout(now)
         heirs = self._heirs()
         for p in state.progress.values():
@@ -851,7 +842,7 @@ class Replica:
         self._serve_reads(now)
 
     def _beat(self) -> float:
-        """Seconds between two heartbeats. At rest, when voters have little else to do, there are half as many."""
+        """Seconds between heartbeats, which are less frequent while idle."""
         state, journal = self._leader_state, self.journal
         assert state is not None
         if not state.progress:
@@ -860,8 +851,7 @@ class Replica:
         return self.timers.resting_heartbeat if rests else self.timers.heartbeat
 
     def _adapt_timeout(self, now: float) -> None:
-        """Lengthens the election timeout while a majority answers slowly, and returns to the usual one after that.
-        Computes it about once a second."""
+        """About once a second, adapts the election timeout to the response times of a majority."""
         state = self._leader_state
         assert state is not None
         if now < state.adapt_timeout_at:
@@ -880,8 +870,7 @@ class Replica:
         return round(self.election.timeout * 1000) if slow else 0
 
     def _send_heartbeat(self, p: Progress, heirs: tuple[VoterId, ...], now: float) -> None:
-        """Sends an empty Append behind what the follower is known to have, so that it is never refused. The reply tells
-        what the follower lacks."""
+        """Sends an empty Append at the follower's match index, so that it is never rejected."""
         journal = self.journal
         prev, prev_term = p.match, journal.log.term_at(p.match)
         if prev_term is None:
@@ -891,7 +880,7 @@ class Replica:
         self._out.append(Send(p.voter, heartbeat))
 
     def _heirs(self) -> tuple[VoterId, ...]:
-        """Who should stand if this leader dies: voters that are well and nearly up to date, by priority."""
+        """The successors of this leader: healthy, nearly current voters in order of priority."""
         assert self._leader_state is not None
         voters = set(self.config.voters)
         close = self.journal.last_index - CLOSE_ENTRIES
@@ -903,7 +892,7 @@ class Replica:
         return tuple(p.voter for p in sorted(able, key=lambda p: order(p.priority, p.voter), reverse=True))
 
     def _replicate(self, p: Progress, now: float) -> None:
-        """Sends what the follower lacks, as many batches as may be under way at once."""
+        """Sends missing entries until the follower's pipeline is full."""
         journal = self.journal
         while p.next <= journal.last_index and p.may_send():
             prev = Index(p.next - 1)
@@ -947,7 +936,7 @@ class Replica:
         p.fetching = False
         prev_term = self.journal.log.term_at(Index(p.next - 1))
         if not entries or entries[0].index != p.next or prev_term is None or p.state == SNAPSHOT:
-            return  # the follower needs something else by now; the next heartbeat sees to that
+            return  # stale; the next heartbeat sends what the follower needs now
         if any(self.journal.log.term_at(e.index) != e.term for e in entries):
             return
         self._send_entries(p, Index(p.next - 1), prev_term, list(entries), now)
@@ -1000,13 +989,13 @@ class Replica:
                 p.agrees = own.digest == mark.digest and p.agrees is not False
 
     def _note_contact(self, p: Progress, reply: AppendReply, now: float, arrived_at: float) -> None:
-        """Records that the follower was alive when the round it answers was sent."""
+        """Records that the follower was alive when the acknowledged round was sent."""
         sent = reply.round / 1e6
         p.acked_round = max(p.acked_round, reply.round)
         if sent - p.contact >= self.election.timeout or not reply.ready or not p.ready:
             p.steady_since = now
         p.contact = max(p.contact, min(sent, now))
-        if reply.round:  # 0: the follower reports an installed snapshot, which answers no message
+        if reply.round:  # 0 is the unsolicited report of an installed snapshot
             p.answers.append(max(arrived_at - sent, 0.0))
         p.priority, p.ready = reply.priority, reply.ready
 
@@ -1043,31 +1032,30 @@ class Replica:
         if not state.established:
             state.established = True
         if self.journal.commit_index >= self.journal.log.config_index and self.me not in self.config.voters:
-            self._heartbeat(now)  # tells the others that it is committed
+            self._heartbeat(now)  # announces the commit
             self._step_down(now, "it was removed from the voters")
 
-    # -- orders ------------------------------------------------------------------------------------------------
+    # -- commands ------------------------------------------------------------------------------------------------------
 
     def _append(self, bodies: tuple[bytes, ...], kind: int, now: float) -> None:
         entries = self.journal.append(self.term, bodies, kind)
         self._persist(entries, None, now)
         state = self._leader_state
         assert state is not None
-        state.next_heartbeat = min(state.next_heartbeat, now + self._beat())  # it tells that these are committed
+        state.next_heartbeat = min(state.next_heartbeat, now + self._beat())  # it announces their commit
 
     def _on_propose(self, bodies: tuple[bytes, ...], now: float) -> None:
         state = self._leader_state
         if state is None:
             raise NotLeader("this node does not lead")
         if state.handover is not None:
-            raise NotLeader("the leader is handing its seat over")
+            raise NotLeader("the leader is transferring its leadership")
         self._append(bodies, COMMAND, now)
         for p in state.progress.values():
             self._replicate(p, now)
 
     def _on_read(self, context: int, now: float) -> None:
-        """A read sees what was committed when it arrived. It is answered once a majority has confirmed, in a later
-        round, that this node still led (Ongaro §6.4)."""
+        """Queues a read at the commit index until a majority confirms this leader in a later round (Ongaro §6.4)."""
         state = self._leader_state
         if state is None or not state.established or len(state.reads) >= MAX_READS:
             self._out.append(ReadFailed(context))
@@ -1082,7 +1070,7 @@ class Replica:
             self._send_read_round(now)
 
     def _send_read_round(self, now: float) -> None:
-        """Sends one round for all reads that wait. Those that arrive while it is under way share the next one."""
+        """Sends one round for all waiting reads. Reads that arrive meanwhile share the next round."""
         state = self._leader_state
         assert state is not None
         state.reads_sent_after = self._round
@@ -1103,16 +1091,18 @@ class Replica:
             self._send_read_round(now)
 
     def _confirmed_round(self, voter: VoterId) -> int:
-        """The newest round in which the voter has confirmed that it follows. One that has lost its disk confirms
-        nothing: it may have forgotten that it voted for a later leader."""
+        """The voter's newest acknowledged round. One that lost its disk may have forgotten a vote, so it counts as
+        0."""
         if voter == self.me:
             return self._round + 1
         p = self.progress.get(voter)
         return p.acked_round if p is not None and not p.regressed else 0
 
     def _on_reconfigure(self, config: Config, now: float) -> None:
-        """Adds or removes one voter at a time, and only when no such change is uncommitted and this term has committed
-        an entry (Ongaro's fix of 2015: without it two leaders' changes can have disjoint majorities)."""
+        """Changes one voter at a time, and only after this term has committed an entry.
+
+        Without the second rule, two leaders' changes could have disjoint majorities (Ongaro's 2015 fix).
+        """
         state = self._leader_state
         if state is None:
             raise NotLeader("this node does not lead")
@@ -1123,13 +1113,13 @@ class Replica:
         if self.journal.log.config_index > self.journal.commit_index:
             raise ConfigRefused("another change of voters is not committed yet")
         if state.handover is not None:
-            raise ConfigRefused("the leader is handing its seat over")
+            raise ConfigRefused("the leader is transferring its leadership")
         if not config.voters:
             raise ConfigRefused("a cluster has at least one voter")
         if len(set(old.voters) ^ set(config.voters)) > 1:
             raise ConfigRefused("only one voter may be added or removed at a time")
         if set(config.voters) & set(config.learners):
-            raise ConfigRefused("a voter is no learner")
+            raise ConfigRefused("a voter cannot also be a learner")
         for voter in set(config.voters) - set(old.voters):
             p = state.progress.get(voter)
             if voter not in old.learners or p is None or not self._keeps_up(p, now):
@@ -1142,7 +1132,7 @@ class Replica:
             self._replicate(p, now)
 
     def _keeps_up(self, p: Progress, now: float) -> bool:
-        """Whether a learner can become a voter. If it is dead or has lost its disk it cannot, whatever it once held."""
+        """Whether a learner is in contact, intact and current enough to be promoted."""
         heard = now - p.contact < self.election.timeout
         return heard and not p.regressed and p.match + CLOSE_ENTRIES >= self.journal.commit_index
 
@@ -1156,12 +1146,12 @@ class Replica:
         if to not in self.config.voters or p is None:
             raise ConfigRefused(f"{to} is not a voter other than the leader")
         if not p.ready or p.regressed or p.match + CLOSE_ENTRIES < self.journal.last_index:
-            raise ConfigRefused(f"{to} is not well or not up to date")
+            raise ConfigRefused(f"{to} is unhealthy or not up to date")
         if state.handover is None:
             state.handover = _Handover(to, now + self.election.timeout)
             self._continue_handover(p, now)
         elif state.handover.to != to:
-            raise ConfigRefused(f"the leader is handing its seat over to {state.handover.to}")
+            raise ConfigRefused(f"the leader is transferring its leadership to {state.handover.to}")
 
     def _continue_handover(self, p: Progress, now: float) -> None:
         state = self._leader_state
@@ -1178,8 +1168,7 @@ class Replica:
             self._campaign(now, transfer=True)
 
     def _hand_over_to_preferred(self, now: float) -> None:
-        """Leader preemption: this leader hands over to a voter of higher priority that has been well for long. It can
-        happen in no other way: no voter campaigns against a live leader because of its priority."""
+        """Transfers leadership to a steady voter of higher priority. No voter campaigns against a live leader."""
         state = self._leader_state
         assert state is not None
         if state.handover is not None or not state.established:
@@ -1204,7 +1193,6 @@ class Replica:
     # -- checking ----------------------------------------------------------------------------------------------
 
     def check_invariants(self) -> None:
-        """Raises AssertionError if this voter contradicts itself; run after every step under test."""
         self.journal.check_invariants()
         assert (self.role == LEADER) == (self._leader_state is not None)
         assert self.role != LEADER or self.leader == self.me

@@ -1,6 +1,4 @@
-"""The *apply* thread, which owns the state machine. It applies committed entries, answers their proposers, runs queries
-between batches, and starts snapshots.
-"""
+"""The *apply* thread, which applies committed entries, runs queries between batches and starts snapshots."""
 
 from __future__ import annotations
 
@@ -35,8 +33,10 @@ class Unknown(Exception):
 
 
 class StateMachine(Protocol):
-    """What committed entries are applied to. `apply_batch` returns (result, events) for each entry, in one transaction.
-    On a full disk it raises OSError, and so does `replace`: then nothing has changed, and it can be called again."""
+    """`apply_batch` returns (result, events) for each entry, in one transaction.
+
+    On a full disk, it and `replace` raise OSError without changing anything, and can be retried.
+    """
 
     applied_index: int
     mark: tuple[int, int]  # the newest (index, digest) by which voters compare their states; (0, 0): none yet
@@ -51,13 +51,11 @@ class StateMachine(Protocol):
         """Closes the database, has its file replaced by a snapshot's, and opens that."""
 
 
-# Who waits for an entry, and since when (seconds of the performance counter; None: that is of no interest).
+# A proposal's future and its `perf_counter` start time, or None if its latency is not measured.
 Waiter = tuple[Future[Any], float | None]
 
 
 class Batch(NamedTuple):
-    """Committed entries and who waits for each."""
-
     entries: Sequence[Entry]
     waiting: Sequence[Waiter | None]
 
@@ -75,8 +73,7 @@ class SnapshotPolicy(NamedTuple):
 
 
 class StateApplier:
-    """Runs the apply thread. `on_events` is called on it, in order, before the proposals that caused the events are
-    answered, and must not block. `applied(index, mark)` is called after each batch."""
+    """`on_events` is called in order before the proposals complete, and must not block. `applied` follows a batch."""
 
     def __init__(
         self,
@@ -97,7 +94,7 @@ class StateApplier:
         self._stopping = False
         self._retry = FullDiskRetry(self._wait_for_stop, on_trouble=on_trouble)
         self._gave_up = False  # a batch was not applied, so no later one may be
-        self.commits = Histogram(WRITE_BOUNDS)  # from the proposal to its answer
+        self.commits = Histogram(WRITE_BOUNDS)  # proposal latency
         self.bytes_since_snapshot = 0
         self.snapshot_index = (
             max((s.at_index for s in snapshot.listed(snapshots.folder)), default=0) if snapshots is not None else 0
@@ -144,7 +141,7 @@ class StateApplier:
                 return
             try:
                 future.set_result(question())
-            except Exception as error:  # a mistake in the question is for its caller to handle
+            except Exception as error:  # the caller handles a failed query
                 future.set_exception(error)
 
         self.do(run)
@@ -206,7 +203,7 @@ class StateApplier:
             self._gave_up = True
             for waiter in batch.waiting:
                 if waiter is not None:
-                    waiter[0].set_exception(Unknown("the node stopped before it could tell"))
+                    waiter[0].set_exception(Unknown("the node stopped before the outcome was known"))
             raise
         events = [event for _, caused in answers for event in caused]
         if events:
@@ -228,7 +225,7 @@ class StateApplier:
     # -- snapshots -------------------------------------------------------------------------------------------
 
     def install(self, incoming: Path, meta: SnapshotMeta, then: Callable[[], None]) -> None:
-        """Has the apply thread put a verified snapshot in place of the state and then call `then`. Raises Stopped."""
+        """Replaces the state with a verified snapshot on the apply thread, and calls `then`. Raises Stopped."""
         assert self._snapshots is not None
         state, marker = self._snapshots.state_path, snapshot.marker_in(self._snapshots.folder)
 
@@ -278,14 +275,13 @@ class StateApplier:
             return
         except Exception as error:
             trace = None if is_full(error) else error
-            log.error("snapshot failed; the log is kept and it is tried again in a minute: %s", error, exc_info=trace)
+            log.error("snapshot failed; keeping the log and retrying in a minute: %s", error, exc_info=trace)
             self._snapshot_not_before = time.monotonic() + SNAPSHOT_RETRY_SECONDS
             self._snapshot_running = False
             return
         log.info("snapshot %s took %.1f s", made.path.name, time.monotonic() - began)
         self.snapshot_index = made.at_index
-        # The log is compacted up to the older of the two snapshots only: if one is damaged, the state can be restored
-        # from the other and the log.
+        # Compact only up to the older snapshot, so that either one can restore the state if the other is corrupt.
         oldest = kept[-1].at_index if len(kept) > 1 else 0
         trailing = TRAILING_ENTRIES if policy.trailing is None else policy.trailing
         upto = min(oldest, made.at_index - trailing, durable)

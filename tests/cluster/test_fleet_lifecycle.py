@@ -154,7 +154,7 @@ def test_losing_the_laptop_during_a_restart_leaves_no_node_stopped(fleet: FleetO
 def turned(fleet: FleetOfHosts, release: str, tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
     """Switch the cluster to TLS while a job runs, and return the output of `up`."""
     job = LongJob(fleet.ask, tmp_path_factory.mktemp("turned"))
-    assert "1 jobs run (1 on h" in fleet("down", code=1)
+    assert "1 jobs are running (1 on h" in fleet("down", code=1)
     assert "1 jobs are still running without their nodes" in fleet("down", "--keep-jobs")
     assert job.process.is_running() and not [p for p in fleet.processes() if NODE in p.cmdline()]
     fleet.body["tls"] = True

@@ -1,8 +1,7 @@
-"""One voter's election rules: when to stand, whom to grant, and how often leaders change. No I/O: `now` is seconds of a
-monotonic clock that runs through suspend, `draw` returns a uniform random number in [0, 1).
+"""One voter's election rules. No I/O: `now` is monotonic seconds, and `draw` returns a random number in [0, 1).
 
-Everything here is about *liveness*, except two rules: a vote is refused to a candidate whose log is behind, and to any
-candidate within a leader's lease. `p2p.raft.replica` keeps the term and the vote, which must survive a crash.
+Only two rules here concern safety: no vote for a candidate whose log is behind, and none during a leader's lease.
+`p2p.raft.replica` persists the term and the vote.
 """
 
 from __future__ import annotations
@@ -15,12 +14,12 @@ from p2p.raft.messages import PreVote
 from p2p.raft.quorum import majority
 
 REMEMBERED_CHANGES = 16
-MOST_ROUNDS = 64  # beyond it the pause between two rounds grows no more
+MOST_ROUNDS = 64  # the backoff stops growing after this many rounds
 CHANGES_SECONDS = 3_600.0
 
 
 class ElectionCore:
-    """One voter's view of the election. `contact` is when a leader was last heard, `deadline` when to stand."""
+    """`contact` is when a leader was last heard, and `deadline` is when to campaign."""
 
     def __init__(self, me: VoterId, timers: Timers, draw: Callable[[], float], now: float) -> None:
         self.me, self.timers, self._draw = me, timers, draw
@@ -38,12 +37,12 @@ class ElectionCore:
         self._changes: list[float] = []
         self._newest_change_term = Term(0)  # the term of the newest of them
 
-    # -- when to stand -----------------------------------------------------------------------------------------
+    # -- when to campaign ----------------------------------------------------------------------------------------------
 
     def leader_heard(
         self, now: float, heirs: Sequence[VoterId], voters: Sequence[VoterId], timeout: float = 0.0
     ) -> None:
-        """Called for every message of the leader, which asks for this election timeout."""
+        """Called for every message from the leader. `timeout` is the election timeout that it requests."""
         self.contact = now
         self.set_timeout(timeout)
         self.heirs = tuple(heirs)
@@ -52,18 +51,16 @@ class ElectionCore:
         self.restart_timer(now, voters)
 
     def restart_timer(self, now: float, voters: Sequence[VoterId]) -> None:
-        """Sets the deadline: a whole election timeout from now, and a delay for each voter that should stand first."""
+        """Sets the deadline to one election timeout from now, plus a delay for each higher-ranked voter."""
         t = self.timers
         turn = rank(self.me, self.heirs, voters)
         self.deadline = now + self.timeout + t.guard + t.jitter * self._draw() + t.rank_delay * turn
 
     def set_timeout(self, seconds: float) -> None:
-        """Sets the election timeout, within its bounds: grows for a slow network, and is never below the usual one."""
         self.timeout = min(max(seconds, self.timers.election), self.timers.longest_election)
 
     def extend_after_pause(self, now: float) -> bool:
-        """Moves a deadline that passed while this process did not run, and returns whether it did: the leader's
-        messages may still be unread. At most once per election timeout."""
+        """Extends a deadline missed during a process pause, at most once per timeout. Returns whether it did."""
         late = now - self.deadline
         if late <= self.timers.late_timer or now - self._extended_at < self.timeout:
             return False
@@ -83,14 +80,12 @@ class ElectionCore:
         return self.ballot
 
     def asked(self, now: float) -> None:
-        """Starts the time limit of a real ballot: its votes are requested only now. The limit is random, because two
-        candidates that have split the votes must not ask again at the same moment (Raft §5.2)."""
+        """Starts a real ballot's timeout, which is randomized to resolve split votes (Raft §5.2)."""
         self._asked_at = now
         self.deadline = now + min(self._round_seconds() * (1 + 0.25 * self._draw()), self.timers.longest_backoff)
 
     def shorten_wait(self, now: float) -> None:
-        """Called when a candidate's log is behind this voter's, so that it cannot win. Its message shows that others
-        can be reached again, so a wait that grew over unanswered rounds is cut short."""
+        """Cuts the backoff short after hearing from a candidate that cannot win, since the network works again."""
         t = self.timers
         earliest = max(now, self._asked_at + t.round_timeout) + t.guard + t.jitter * self._draw()
         self.deadline = min(self.deadline, earliest)
@@ -102,23 +97,21 @@ class ElectionCore:
         return float(min(least * t.backoff ** max(self._rounds - 1, 0), t.longest_backoff))
 
     def yield_to_higher(self, now: float) -> None:
-        """Called when a voter of higher priority refuses: gives it one `rank_delay`, then stands regardless."""
+        """Gives a higher-priority voter one `rank_delay` to campaign first."""
         if now - self._yielded_at >= 2 * self.timers.rank_delay:
             self._yielded_at = now
             self.deadline = now + self.timers.rank_delay
             self.ballot = None
 
-    # -- whom to grant -----------------------------------------------------------------------------------------
+    # -- granting votes ------------------------------------------------------------------------------------------------
 
     def in_lease(self, now: float) -> bool:
-        """Whether a leader was heard less than an election timeout ago. Then nobody may disturb it."""
         return now - self.contact < self.timeout
 
     def judge(
         self, candidate: VoterId, request: PreVote, *, term: Term, last: tuple[Term, int], now: float, fit: bool
     ) -> str:
-        """Why a pre-vote is refused; empty if it is granted. `last` is this voter's (last term, last index); `fit`
-        whether it could stand itself."""
+        """The reason to reject a pre-vote, or "". `last` is this voter's (term, index), `fit` whether it could lead."""
         if request.next_term <= term:
             return "term"
         if self.in_lease(now):
@@ -147,8 +140,7 @@ class ElectionCore:
         self._changes.append(now)
 
     def preempt_after(self, now: float) -> float:
-        """For how long a voter of higher priority must have been well before the leader hands over to it. Doubles with
-        every change of leader within the hour, so that a flapping voter is made the leader ever more rarely."""
+        """How long a preferred voter must be healthy before it gets leadership. Doubles with each recent change."""
         recent = sum(now - at < CHANGES_SECONDS for at in self._changes)
         return float(min(self.timers.preempt_steady * 2 ** max(recent - 1, 0), self.timers.preempt_longest))
 
@@ -157,8 +149,7 @@ class ElectionCore:
 
 
 class Ballot:
-    """One round of votes for a candidate of `term`; `real` is false for a pre-vote. Only the voters that were asked
-    count, each once."""
+    """One round of votes for `term`. `real` is false for a pre-vote."""
 
     def __init__(self, term: Term, voters: Sequence[VoterId], *, real: bool) -> None:
         self.term, self.voters, self.real = term, tuple(voters), real
@@ -180,5 +171,5 @@ class Ballot:
 
     @property
     def lost(self) -> bool:
-        """Whether no majority is possible, even if all that have not answered granted."""
+        """Whether a majority is impossible even if all remaining voters grant."""
         return len(self.voters) - len(self.refused) < majority(len(self.voters))

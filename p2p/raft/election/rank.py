@@ -1,7 +1,7 @@
-"""The order in which voters stand for election, and the timers for it, all in seconds.
+"""The order in which voters campaign, and the election timers in seconds.
 
-Raft uses random timeouts. Here all voters have one fixed timeout plus a delay for each rank, so that two of them hardly
-ever stand at the same time, and the one that should win stands first. An outdated rank costs one delay, never safety.
+Instead of Raft's random timeouts, voters use a fixed timeout plus a delay per rank. Split votes are then rare, and the
+preferred voter campaigns first. An outdated rank costs one delay and never affects safety.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ class Timers:
     """Defaults for machines within 60 ms of each other; `WAN` for those further apart."""
 
     heartbeat: float = 0.1
-    resting_heartbeat: float = 0.2  # while nothing is written, and all followers answer at once
-    at_once: float = 0.05  # an answer within this
+    resting_heartbeat: float = 0.2  # while idle, if all followers respond within `at_once`
+    at_once: float = 0.05
     election: float = 0.6  # E: six lost heartbeats, or three at rest
-    longest_election: float = 5.0  # E grows where answers are slow (`slow_factor` times their p99), but no further
+    longest_election: float = 5.0  # the limit for E, which grows to `slow_factor` times the p99 response time
     slow_factor: float = 3.0
     guard: float = 0.03  # a candidate waits a little longer than E, so that the others' leases have run out
     jitter: float = 0.05
@@ -29,10 +29,10 @@ class Timers:
     backoff: float = 1.5
     longest_backoff: float = 3.0
     disk_stall: float = 1.0  # an fsync that takes longer makes a leader step down
-    late_timer: float = 0.05  # a timer that fires this late shows that this process did not run (Lifeguard's idea)
+    late_timer: float = 0.05  # a timer this late means that the process was paused (as in Lifeguard)
     retransmit: float = 0.6
     offer_again: float = 2.0
-    preempt_steady: float = 30.0  # a preferred voter must have been well for this long; doubles with each change
+    preempt_steady: float = 30.0  # a preferred voter must be healthy this long; doubles with each change
     preempt_longest: float = 600.0
     preempt_since_change: float = 60.0
 
@@ -54,8 +54,7 @@ def order(priority: int, voter: VoterId) -> tuple[int, str]:
 
 
 def rank(me: VoterId, heirs: Sequence[VoterId], voters: Sequence[VoterId]) -> int:
-    """How many voters should stand before this one: its place among the heirs that the last leader named, or behind all
-    of them if it is none. If no heirs were named, its place by node id."""
+    """The number of voters that campaign first: by the last leader's successor list (`heirs`), or else by node id."""
     if heirs:
         return heirs.index(me) if me in heirs else len(heirs)
     higher = sorted(voters, key=node_of, reverse=True)

@@ -1,11 +1,9 @@
-"""Checkpoints of the state's database: a thread that keeps SQLite's write-ahead log short.
+"""A thread that checkpoints the state database, to keep SQLite's write-ahead log (WAL) short.
 
-A commit appends every page that it changed to that log: a dozen for a single job, 50 KB where its entry has half a
-kilobyte. So a checkpoint is due by the size of the log, not of the entries. It copies the log into the main file; then
-SQLite writes the log from its beginning again. For LOG_BYTES that takes some tenths of a second, which nobody waits
-for: this thread copies most of the log while the apply thread goes on, and only the rest between two batches.
+Checkpoints are triggered by WAL size, because a 0.5 KB entry can change 50 KB of pages. This thread copies most of the
+WAL while the apply thread keeps running, and only the remainder is copied between two batches.
 
-Only what a checkpoint has copied survives a power cut, so the journal is compacted no further: `WalCheckpointer.fold`.
+Only checkpointed state survives a power cut, so the journal is compacted no further (`WalCheckpointer.fold`).
 """
 
 from __future__ import annotations
@@ -21,7 +19,7 @@ log = logging.getLogger(__name__)
 
 LOG_BYTES = 16 << 20
 ASK_SECONDS = 0.2
-PAUSE_SECONDS = 1.0  # between two checkpoints: while somebody reads the file, more of them do not help
+PAUSE_SECONDS = 1.0  # between checkpoints, since repeating one does not help while a reader blocks it
 
 
 class WalDatabase(Protocol):
@@ -31,18 +29,16 @@ class WalDatabase(Protocol):
 
     @property
     def log_bytes(self) -> int:
-        """How much of its write-ahead log is not in the main file yet."""
+        """WAL bytes that are not in the main file yet."""
 
     def fold_in(self) -> bool:
-        """Copies the log into the main file. True if everything applied at the call is durable now: while somebody
-        reads an older version it may not be."""
+        """Copies the WAL into the main file. Returns False if a reader of an older version prevented a full copy."""
 
     def checkpoint(self) -> int: ...
 
 
 class WalCheckpointer:
-    """Runs the checkpoint thread. `run_between_batches` runs a job on the apply thread; False: the node stops, and it
-    will not. `fatal` is called if this thread fails."""
+    """`run_between_batches` runs a job on the apply thread, or returns False if the node is stopping."""
 
     def __init__(
         self,
@@ -55,13 +51,12 @@ class WalCheckpointer:
         self._durable = 0
         self._file = threading.Lock()  # held while the file is replaced, or the log copied beside the apply thread
         self._wake = threading.Condition()
-        self._due: float | None = None  # when the next one begins, if one is wanted
+        self._due: float | None = None  # when the next checkpoint starts, if one is wanted
         self._busy = self._stopping = False
         self._not_before = 0.0
         self._thread = threading.Thread(target=self._run, name="checkpoint", daemon=True)
 
     def start(self) -> None:
-        """Starts the thread. What an earlier run has left may be due at once."""
         self._thread.start()
         self.start_if_due()
 
@@ -81,7 +76,7 @@ class WalCheckpointer:
             return self._durable
 
     def settle(self, give_up: Callable[[], bool]) -> int:
-        """Copies all of the log, so that it begins anew; returns what `fold` does. To be called before a long read."""
+        """Like `fold`, but copies the whole WAL so that it restarts. Call before a long read."""
         durable, done = self.fold(), threading.Event()
 
         def rest() -> None:
@@ -95,7 +90,7 @@ class WalCheckpointer:
 
     @contextmanager
     def replacing(self) -> Iterator[None]:
-        """Keeps checkpoints away while the file is replaced. The new file must be durable."""
+        """Blocks checkpoints while the file is replaced. The new file must be durable."""
         with self._file:
             yield
             self._durable = self._state.applied_index

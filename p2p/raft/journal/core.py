@@ -1,9 +1,7 @@
-"""The rules of the log: which entries a voter accepts, and when they are committed. No I/O; the term belongs to
-`p2p.raft.replica`.
+"""The rules for accepting and committing entries (Raft §5.3). No I/O.
 
-Raft §5.3: a leader appends, counts which voters hold what on disk, and commits what a majority holds *of its own term*
-(§5.4.2); everything before is committed with it. A follower accepts entries that follow one that it has. It deletes
-those that contradict them, but never a committed one.
+A leader commits an entry *of its own term* once a majority has it on disk, and all earlier entries with it (§5.4.2). A
+follower deletes conflicting entries, but never committed ones.
 """
 
 from __future__ import annotations
@@ -19,8 +17,7 @@ from p2p.raft.quorum import committed
 
 
 class Accepted(NamedTuple):
-    """What an accepted Append changes: the first entry to delete, the entries to append after that, and up to where the
-    log then equals the leader's."""
+    """The first entry to delete, the entries to append, and the index up to which the log matches the leader's."""
 
     truncate: Index | None
     entries: tuple[Entry, ...]
@@ -28,14 +25,14 @@ class Accepted(NamedTuple):
 
 
 class Conflict(NamedTuple):
-    """An Append that does not fit: the entry before it is missing or another one. Where the leader should look next."""
+    """A rejected Append, with a hint where the leader should retry."""
 
-    term: Term  # 0: it has none there
+    term: Term  # 0 if the entry is missing
     first: Index
 
 
 class _Writing(NamedTuple):
-    """A write that is under way to the disk. `last` is the log's end after it."""
+    """A pending disk write. `last` is the log's last index after it."""
 
     seq: int
     last: Index
@@ -75,8 +72,7 @@ class JournalCore:
         return entries
 
     def accept(self, prev: Index, prev_term: Term, entries: Sequence[tuple[int, int, bytes]]) -> Accepted | Conflict:
-        """Puts a leader's entries into the log behind `prev`. Committed entries are skipped: the leader has the same
-        ones (Raft's Leader Completeness)."""
+        """Appends a leader's entries after `prev`, skipping committed ones, which must match (Leader Completeness)."""
         log = self.log
         skip = max(self.commit_index - prev, 0)
         if skip:
@@ -118,19 +114,18 @@ class JournalCore:
             self.stable_index = max(self.stable_index, self._writing.popleft().last)
 
     def forget_writes(self) -> None:
-        """Called when the log was replaced: writes of the old one that are under way make nothing of the new one
-        durable."""
+        """Called after the log was replaced, so that pending writes do not mark the new log as durable."""
         self._writing = deque(w._replace(last=Index(0)) for w in self._writing)
 
     @property
     def write_began(self) -> float | None:
-        """When the oldest write under way began; None if there is none."""
+        """The start of the oldest pending write, or None."""
         return self._writing[0].began if self._writing else None
 
     # -- committing --------------------------------------------------------------------------------------------
 
     def commit_by(self, match: Mapping[VoterId, Index], voters: Sequence[VoterId]) -> bool:
-        """On a leader: commits what a majority holds, by their match indexes. Returns whether that is anything new."""
+        """On a leader, commits what a majority has. Returns whether the commit index advanced."""
         held = [self.stable_index if voter == self.me else match.get(voter, Index(0)) for voter in voters]
         index = committed(held)
         if index <= self.commit_index or index < self.term_start:
@@ -139,8 +134,7 @@ class JournalCore:
         return True
 
     def commit_upto(self, leader_commit: Index) -> bool:
-        """On a follower: commits what the leader has, as far as the logs are known to be equal. Returns whether that is
-        anything new."""
+        """On a follower, commits as far as the logs are known to match. Returns whether the commit index advanced."""
         index = min(leader_commit, self.verified)
         if index <= self.commit_index:
             return False
@@ -148,12 +142,10 @@ class JournalCore:
         return True
 
     def applied(self, index: Index) -> None:
-        """Called when the state machine has applied everything up to `index`."""
         assert self.applied_index <= index <= self.commit_index, f"applied {index} outside the committed log"
         self.applied_index = index
 
     def check_invariants(self) -> None:
-        """Raises AssertionError if the pointers contradict each other; run after every step under test."""
         log = self.log
         assert 0 <= log.base <= log.last
         assert 0 <= self.applied_index <= self.commit_index <= log.last

@@ -1,6 +1,4 @@
-"""The log of one voter in memory: the terms of all entries, the configurations, and the newest entries themselves. Does
-no I/O: the driver writes the entries to the store, and reads older ones from there.
-"""
+"""A voter's in-memory log: all terms and configurations, and the newest entries. Older entries are in the store."""
 
 from __future__ import annotations
 
@@ -18,8 +16,7 @@ NOTHING, NO_TERM, NOBODY = Index(0), Term(0), Config()
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogStart:
-    """What a store loads of a log at a start; the default is a blank log. The log begins behind `base`. `runs` are the
-    (first index, term) of each run of equal terms; `configs` are the configurations in it by index."""
+    """The log as loaded at startup; blank by default. `runs` has the (first index, term) of each run of a term."""
 
     base: Index = NOTHING
     base_term: Term = NO_TERM  # 0 when the log was compacted by a version that did not write it down
@@ -30,7 +27,7 @@ class LogStart:
 
 
 class Log:
-    """The entries behind `base`, up to `last`. Of entry `base` itself only the term is known."""
+    """The entries after `base`, up to `last`. Only the term of entry `base` itself is known."""
 
     def __init__(self, start: LogStart) -> None:
         self.base, self.base_term, self.base_config = start.base, start.base_term, start.base_config
@@ -52,7 +49,7 @@ class Log:
 
     @property
     def config(self) -> Config:
-        """The newest configuration in the log, committed or not: it counts from the moment it is appended."""
+        """The newest configuration, which takes effect as soon as it is appended."""
         return self.configs[-1][1] if self.configs else self.base_config
 
     @property
@@ -60,7 +57,6 @@ class Log:
         return self.configs[-1][0] if self.configs else self.base
 
     def config_at(self, index: Index) -> Config:
-        """The configuration in force at `index`."""
         found = self.base_config
         for at, config in self.configs:
             if at > index:
@@ -115,7 +111,7 @@ class Log:
         self._tail_bytes = left
 
     def truncate(self, first: Index) -> None:
-        """Deletes `first` and everything behind it."""
+        """Deletes `first` and all later entries."""
         assert first > self.base, f"truncation at {first}, which is not in the log behind {self.base}"
         keep = max(first - self.tail_first, 0)
         self._tail_bytes -= sum(len(entry.body) for entry in self._tail[keep:])
@@ -141,7 +137,7 @@ class Log:
         assert term is not None
         self.base_config = self.config_at(upto)
         self.configs = [(at, config) for at, config in self.configs if at > upto]
-        drop = bisect_right(self._starts, upto + 1) - 1  # the run that goes on behind it, if there is anything
+        drop = bisect_right(self._starts, upto + 1) - 1  # the run that contains the next entry
         del self._starts[:drop], self._terms[:drop]
         if upto == self.last:
             self._starts.clear()
@@ -159,5 +155,5 @@ class Log:
         self.base_config = config
 
     def reset(self, base: Index, term: Term, config: Config) -> None:
-        """Empties the log, which then begins behind an installed snapshot."""
+        """Empties the log, which then starts after an installed snapshot."""
         self.__init__(LogStart(base=base, base_term=term, base_config=config, last=base))  # type: ignore[misc]

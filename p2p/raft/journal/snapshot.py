@@ -1,16 +1,11 @@
-"""Snapshots: copies of the applied state. They are made while the queue runs, verified before use, and sent to
-followers that are too far behind. The newest two are kept.
+"""Snapshots: verified copies of the applied state, for compaction and lagging followers. The newest two are kept.
 
-A snapshot is a backup (SQLite's backup API) of ``state.db`` at one applied index, taken through a read-only connection
-inside one read transaction, so it is consistent while the queue goes on. It is fsynced, renamed into place and its
-directory fsynced before the journal is compacted up to there. File name: ``state-<index>-<term>.db``. Beside it,
-``.sha256`` holds the hash that a transfer or a restore checks, and ``.meta`` what a follower needs to go on behind it:
-a snapshot without that can be restored here, but is offered to nobody.
+``state-<index>-<term>.db`` is an SQLite backup of ``state.db``, taken in one read transaction while the queue runs. It
+is made durable before the journal is compacted. Beside it are its ``.sha256`` and a ``.meta`` file, without which it
+can be restored locally but not offered to followers.
 
-A follower that lacks entries which the leader's log no longer has fetches a snapshot (`Incoming`), keeps it like its
-own ones, and puts it in place of its state and its log (`install`). Two files cannot change at once. So a marker file
-says that this has begun, and a start that finds one does it again: `resume_install`, then the log
-(`p2p.raft.storage.LogStore.reset`), then `finish_install`.
+A follower downloads a snapshot (`Incoming`), then replaces its state and its log. Two files cannot change atomically,
+so a marker file lets the next start finish the job: `resume_install`, `LogStore.reset`, then `finish_install`.
 """
 
 from __future__ import annotations
@@ -40,15 +35,15 @@ _MARKER = "installing.json"
 
 
 class SnapshotError(Exception):
-    """Base of the errors about a snapshot from or for another node."""
+    """Base class of errors in snapshot transfers."""
 
 
 class BadSnapshot(SnapshotError):
-    """The fetched file is not the one that was offered, or is damaged. It is not used."""
+    """The downloaded file is corrupt or differs from the offer."""
 
 
 class NoSuchSnapshot(SnapshotError):
-    """There is no snapshot of that name here, or no longer: ask for the newest."""
+    """No snapshot has that name, possibly because a newer one replaced it."""
 
 
 class SnapshotAbandoned(Exception):
@@ -87,16 +82,17 @@ def take(
     give_up: Callable[[], bool] = lambda: False,
     describe: Callable[[int], tuple[bytes, Config] | None] = _unknown,
 ) -> Snapshot:
-    """Copies the state database and keeps the newest two copies. Blocks, so it runs in a thread of its own. `describe`
-    returns the log's chain and the configuration at an index. Raises SnapshotAbandoned soon after `give_up` returns
-    true, and OSError for a full disk."""
+    """Copies the state database. Blocks. `describe` returns the log's hash and configuration at an index.
+
+    Raises SnapshotAbandoned soon after `give_up` returns true, and OSError if the disk is full.
+    """
     directory.mkdir(parents=True, exist_ok=True)
     unfinished = directory / "unfinished.db"
     _remove(unfinished)
     try:
         return _take(state, unfinished, give_up, describe)
     except BaseException as error:
-        _remove(unfinished)  # if the disk is full, other writes need the room
+        _remove(unfinished)  # free the space for other writes
         if isinstance(error, apsw.FullError):
             raise OSError(errno.ENOSPC, "no room for a snapshot", str(unfinished)) from error
         raise
@@ -137,7 +133,7 @@ def _remove(database: Path) -> None:
 
 
 def _publish(unfinished: Path, final: Path, digest: str, offer: SnapshotMeta | None) -> None:
-    """Makes the file and those beside it durable, then names it a snapshot and deletes old ones."""
+    """Makes the file and its sidecars durable, renames it into place and deletes old snapshots."""
     _write_durably(final.with_suffix(".sha256"), digest)
     if offer is not None:
         _write_durably(final.with_suffix(".meta"), _pack(offer))
@@ -179,13 +175,12 @@ def offerable(directory: Path) -> SnapshotMeta | None:
             if offer.name == snapshot.path.name and offer.size == snapshot.path.stat().st_size:
                 return offer
         except (OSError, BadSnapshot):
-            continue  # its description is missing or damaged: try the older one
+            continue  # its .meta file is missing or corrupt, so try an older one
     return None
 
 
 def read_chunk(directory: Path, name: str, offset: int, length: int) -> bytes:
-    """At most `length` bytes of a finished snapshot (and never more than CHUNK_BYTES), none behind its end. `name`,
-    `offset` and `length` come from a peer. Raises NoSuchSnapshot."""
+    """Reads up to `length` bytes, capped at CHUNK_BYTES. The arguments are untrusted. Raises NoSuchSnapshot."""
     path = directory / name if _NAME.fullmatch(name) else None
     if path is None or offset < 0 or length < 0 or not path.with_suffix(".sha256").exists():
         raise NoSuchSnapshot(f"there is no snapshot {name[:60]!r} here")
@@ -203,8 +198,7 @@ def read_chunk(directory: Path, name: str, offset: int, length: int) -> bytes:
 
 
 class Incoming:
-    """A snapshot that is being fetched. The bytes received so far survive a restart, so that fetching goes on at
-    `offset`. Files of other unfinished fetches are deleted."""
+    """A download that can resume at `offset` after a restart. Other partial downloads are deleted."""
 
     def __init__(self, directory: Path, meta: SnapshotMeta) -> None:
         """Raises BadSnapshot if the offer describes no snapshot."""
@@ -222,7 +216,6 @@ class Incoming:
 
     @property
     def offset(self) -> int:
-        """How many bytes were received, which is where to go on."""
         return self._partial.stat().st_size if self._partial.exists() else 0
 
     def write(self, chunk: bytes) -> None:
@@ -233,13 +226,12 @@ class Incoming:
             file.write(chunk)
 
     def finish(self) -> Path:
-        """Verifies the received file and makes it a snapshot of this directory, durably. If it raises BadSnapshot,
-        nothing of the file is left, and fetching begins anew."""
+        """Verifies and publishes the received file. On BadSnapshot the file is deleted."""
         meta = self.meta
         if self.offset != meta.size:
             self._refuse(f"{self.offset} bytes came of {meta.size}")
         if _sha256(self._partial) != meta.sha256:
-            self._refuse("its hash is another one than was offered")
+            self._refuse("its hash differs from the offer")
         if not _is_sound(self._partial):
             self._refuse("SQLite's own check of it fails")
         if _applied(self._partial) != (meta.index, meta.term):
@@ -270,8 +262,10 @@ def marker_in(directory: Path) -> Path:
 
 
 def install(incoming: Path, state: Path, marker: Path, meta: SnapshotMeta) -> None:
-    """Steps 1 and 2 of four: writes the marker durably, and puts a copy of the snapshot in place of the state, which
-    nobody has open. The caller then resets the log (3) and calls `finish_install` (4), and uses neither before."""
+    """Steps 1 and 2 of 4: writes the marker, and replaces the closed state with a copy of the snapshot.
+
+    The caller must reset the log (3) and call `finish_install` (4) before using either.
+    """
     new_marker = marker.with_suffix(".unfinished")
     _write_durably(new_marker, _pack(meta._replace(name=incoming.name)))
     new_marker.replace(marker)
@@ -295,8 +289,7 @@ def pending_install(directory: Path) -> PendingInstall | None:
 
 
 def resume_install(directory: Path, state: Path) -> SnapshotMeta | None:
-    """Does step 2 again at a start, before anybody opens the state or loads the log. Returns what was being installed,
-    so that the caller does 3 and 4; None if nothing was. Raises BadSnapshot if the snapshot is gone or damaged."""
+    """Repeats step 2 at startup, and returns the snapshot for steps 3 and 4, if any. Raises BadSnapshot."""
     pending = pending_install(directory)
     if pending is None:
         return None
@@ -314,8 +307,7 @@ def _replace_state(snapshot: Path, state: Path) -> None:
 
 
 def _copy(snapshot: Path, state: Path) -> Path:
-    """Makes a copy beside the state. On a full disk nothing of it is left, and it is not begun if it cannot fit: a
-    caller that waits for room tries every second."""
+    """Copies a snapshot next to the state. Reserves space first, because callers retry a full disk every second."""
     incoming = state.with_suffix(".incoming")
     try:
         with incoming.open("wb") as file:
@@ -328,8 +320,7 @@ def _copy(snapshot: Path, state: Path) -> Path:
 
 
 def reserve(file: int, size: int) -> None:
-    """Reserves this many bytes for an open file. Raises OSError if there is no room. A file system that cannot reserve
-    is assumed to have it."""
+    """Preallocates `size` bytes if the file system supports it. Raises OSError if the disk is full."""
     try:
         os.posix_fallocate(file, 0, size)
     except OSError as error:
@@ -367,7 +358,7 @@ def _pack(meta: SnapshotMeta) -> str:
 
 
 def _unpack(raw: bytes) -> SnapshotMeta:
-    """Raises BadSnapshot for what `_pack` does not make."""
+    """Raises BadSnapshot for malformed input."""
     try:
         found = json.loads(raw)
         if found["format"] != META_FORMAT or not _NAME.fullmatch(found["name"]):
@@ -380,7 +371,6 @@ def _unpack(raw: bytes) -> SnapshotMeta:
 
 
 def _is_sound(path: Path) -> bool:
-    """SQLite's integrity check of a file that nobody else has open."""
     try:
         check = _opened(path)
         try:

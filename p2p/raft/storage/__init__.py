@@ -1,13 +1,10 @@
-"""Storage of the journal's entries and of the voter's term and vote. Decides what is damaged, not what is committed.
+"""Durable storage of the journal's entries and of the voter's term and vote.
 
-There are two stores, and both pass tests/conformance: `disk.DiskLog` (SQLite, fsync), and `memory.MemoryLog` for tests,
-which can lose, tear and damage writes. The rule for damage, which `verify` applies: a bad *last* entry that was never
-acknowledged is a torn write and is deleted. Any other bad entry is refused, never deleted. `identity` tells a store
-from a copy of it, `lock` keeps a data directory to one process, `inspect_store` summarizes a store for people.
+`disk.DiskLog` implements `LogStore` with SQLite. `verify` deletes a bad *last* entry that was never acknowledged, as a
+torn write. Any other bad entry is an error and is never deleted. `identity` detects copied stores, `lock` restricts a
+data directory to one process, and `inspect_store` summarizes a store.
 
-The beginning of a log moves. The entries up to `base` are in a snapshot of the state, and only the term, the chain and
-the configuration at `base` are kept. Compaction moves it forward a few entries at a time, an installed snapshot
-(`LogStore.reset`) at once.
+Entries up to `base` are in a snapshot. Only the term, the hash chain and the configuration at `base` are kept.
 """
 
 from __future__ import annotations
@@ -31,7 +28,7 @@ NOTHING_CHANGED = (
 
 
 class StorageError(Exception):
-    """Base of the errors of a store. The message says what is wrong and what to do."""
+    """Base class of storage errors."""
 
 
 class CorruptLog(StorageError):
@@ -43,8 +40,7 @@ class WrongStore(StorageError):
 
 
 class CopiedStore(WrongStore):
-    """The file is a copy of a store, from a backup or a cloned image. Start with --adopt to give it an identity of its
-    own. `alone`: its cluster has no other voter, so nobody can mistake the copy for the original."""
+    """The store is a copy from a backup or a cloned image. `alone` means that its cluster has no other voter."""
 
     def __init__(self, message: str, *, alone: bool) -> None:
         super().__init__(message)
@@ -52,7 +48,7 @@ class CopiedStore(WrongStore):
 
 
 class DiskFull(StorageError):
-    """There is no room for this write. Nothing of it was written, and the store can still be used."""
+    """The disk is full. Nothing was written, and the store remains usable."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +66,7 @@ class Identity:
 
 @dataclass(frozen=True, slots=True)
 class Loaded:
-    """What a store holds. `torn` counts the entries that were deleted from its end because they were torn."""
+    """The verified content of a store. `torn` counts the torn entries deleted from its end."""
 
     identity: Identity
     hard_state: HardState
@@ -78,16 +74,15 @@ class Loaded:
     last: Index
     acked_floor: Index
     torn: int
-    base: Index  # the log begins behind this entry
+    base: Index  # the log starts after this entry
     base_term: Term  # 0 if `base` is 0, or if a compacted log of format 1 did not record it
     base_config: Config
     runs: tuple[tuple[Index, Term], ...]  # the first index of each run of equal terms, ascending, of what is kept
     configs: tuple[tuple[Index, Config], ...]  # the CONFIG entries that are kept, ascending
-    moved: bool = False  # this is another machine than its identity was made on: a new container, or a clone
+    moved: bool = False  # the identity was created on another machine, as for a new container or a clone
 
     @property
     def start(self) -> LogStart:
-        """What a replica starts with."""
         return LogStart(
             base=self.base,
             base_term=self.base_term,
@@ -99,15 +94,17 @@ class Loaded:
 
 
 class LogStore(Protocol):
-    """A store of one voter's log, used by one thread. Each method that writes is one transaction with one fsync, and
-    raises DiskFull if there is no room for it. Any other I/O error must end the process: after a failed fsync nobody
-    knows what the disk holds (Rebello et al., "Can Applications Recover from fsync Failures?", ATC 2020)."""
+    """One voter's log, used by one thread. Each write is one transaction with one fsync, and may raise DiskFull.
+
+    Any other I/O error must end the process, because the disk's content is unknown after a failed fsync (Rebello et
+    al., "Can Applications Recover from fsync Failures?", ATC 2020).
+    """
 
     def load(self, *, applied: Index) -> Loaded:
-        """Verifies all entries, then makes the changes that opening the store asked for: it deletes a torn end,
-        converts an older format, adopts a copy. What the state machine has `applied` was committed, so it counts as
-        acknowledged. Must be called first. Only `reset` may come before it, to finish the installation of a snapshot.
-        Raises CorruptLog."""
+        """Verifies all entries, then deletes a torn end, migrates the format or adopts a copy. Raises CorruptLog.
+
+        Entries up to `applied` count as acknowledged. Only `reset` may be called before this method.
+        """
 
     def append(
         self,
@@ -116,8 +113,7 @@ class LogStore(Protocol):
         acked_floor: Index,
         truncate: Index | None = None,
     ) -> None:
-        """Deletes every entry from `truncate` on, if given, then appends. Writes all or nothing, durably. To truncate
-        what was acknowledged is a bug of the caller and an AssertionError."""
+        """Atomically deletes entries from `truncate` on, which must be unacknowledged, and appends `entries`."""
 
     def read(self, first: Index, last: Index, most_bytes: int = ALL_BYTES) -> list[Entry]:
         """The entries first..last, both included, that are kept and fit into `most_bytes`; at least one."""
@@ -132,28 +128,26 @@ class LogStore(Protocol):
         """The term of an entry that is in the store, or of the base; None if it is not known."""
 
     def reset(self, index: Index, term: Term, chain: bytes, config: Config) -> None:
-        """Deletes the whole log after a snapshot was installed. It then begins behind `index`, and everything up to
-        there counts as acknowledged. Term and vote stay. A second call changes nothing."""
+        """Empties the log after a snapshot installation at `index`, keeping the term and vote. Idempotent."""
 
     def found(self, cluster: ClusterId, config: Config) -> None:
-        """Makes a blank store one of a new cluster, with `config` in force before its first entry. Raises WrongStore if
-        it belongs to a cluster already."""
+        """Founds a cluster with `config` in a blank store. Raises WrongStore if the store is not blank."""
 
     def join(self, cluster: ClusterId) -> None:
-        """Makes a blank store one of an existing cluster. Raises WrongStore if it belongs to another one."""
+        """Adds a blank store to an existing cluster. Raises WrongStore if it belongs to another one."""
 
     def recover(self, cluster: ClusterId, config: Config) -> None:
-        """Makes this store the only one of a new cluster, after the majority of its old one was lost for good and a
-        person has decided so. Appends `config`, which names this node only, as an entry of a new term, in which the
-        node has voted for itself. Every entry up to there counts as acknowledged, committed or not: nobody is left who
-        knows what was committed last. Raises WrongStore if the store has no entries to go on with."""
+        """Makes this store the sole voter of a new cluster after permanent loss of quorum.
+
+        Appends `config` in a new term. All entries then count as acknowledged, since the true commit index is unknown.
+        Raises WrongStore if the store has no entries.
+        """
 
     def close(self) -> None: ...
 
 
 def sums(previous: bytes, entry: Entry) -> tuple[int, bytes]:
-    """The checksum and the running hash of an entry. For a command they are the same as in format 1, which had only
-    commands. No command can look like an entry of another kind, which has a slash before the first colon."""
+    """An entry's checksum and running hash. Commands hash as in format 1, and other kinds have a distinct prefix."""
     index, term, body, kind = entry
     head = b"%d:%d" % (index, term) if kind == COMMAND else b"%d/%d:%d" % (kind, index, term)
     return crc32(body, crc32(head)), sha256(b"%b%b:%b" % (previous, head, body)).digest()[:CHAIN_BYTES]
@@ -170,17 +164,14 @@ def judge(bad: int, last: int, floor: int) -> None:
 
 
 def check_truncation(truncate: Index, floor: int) -> None:
-    """Raises AssertionError if acknowledged entries would be deleted."""
     assert truncate > floor, f"truncation from {truncate}, but everything up to {floor} was acknowledged"
 
 
 def check_reset(index: Index, floor: int) -> None:
-    """Raises AssertionError if an installed snapshot lacks acknowledged entries."""
     assert index >= floor, f"a snapshot of {index}, but everything up to {floor} was acknowledged"
 
 
 def check_blank(mine: ClusterId, wanted: ClusterId) -> None:
-    """Raises WrongStore if the store belongs to a cluster."""
     assert wanted, "a cluster has a name"
     if mine:
         raise WrongStore(
@@ -198,6 +189,5 @@ def check_recovery(mine: ClusterId, wanted: ClusterId, node: NodeId, config: Con
 
 
 def adopted_config(config: Config, old: VoterId, new: VoterId) -> Config:
-    """The configuration of an adopted copy. A cluster's only voter stays that, under its new name. In any other cluster
-    the copy is no voter until it is added."""
+    """An adopted sole voter stays the voter under its new id. Any other adopted copy must be added again."""
     return config._replace(voters=(new,)) if config.voters == (old,) else config

@@ -1,12 +1,9 @@
-"""``raft.db``: the journal on disk, in SQLite with one fsync a batch.
+"""``raft.db``: the journal in SQLite, with one fsync per batch.
 
-There is exactly one connection, used by one thread, without mmap or automatic checkpoints; the same connection makes
-the checkpoints. SQLite detects most writes that a power cut has torn: its write-ahead log has checksums, and it drops
-the torn end. The checksums and the chain here detect what SQLite cannot: a flipped bit, a lost write, a file put
-together from two backups. `wal` tells a write-ahead log that was torn from one that was damaged.
+One thread uses one connection, without mmap or automatic checkpoints. SQLite's WAL checksums detect most torn writes.
+The checksums and hash chain here also detect flipped bits, lost writes and files mixed from two backups.
 
-Opening a store only checks it and may refuse it; nothing is changed before `DiskLog.load` has verified everything.
-`meta` has the rows of the small table.
+Nothing is changed until `DiskLog.load` has verified the whole store.
 """
 
 from __future__ import annotations
@@ -46,25 +43,23 @@ from p2p.raft.storage import (
 from p2p.raft.storage.identity import place_of
 from p2p.raft.storage.verify import verify
 
-# After so many pages (2 MiB) the write-ahead log is written over from its beginning. A sync of a file that does not
-# grow has no size and no new blocks to record, and takes two thirds of the time.
+# The WAL is reused from its start after this many pages (2 MiB). Syncing a file that does not grow is a third faster.
 CHECKPOINT_PAGES = 500
-KEPT_LOG_BYTES = 4 << 20  # of the log's file; what a large write has added to that is cut off
+KEPT_LOG_BYTES = 4 << 20  # the WAL file is truncated to this size after a large write
 
 
 class DiskLog:
-    """One voter's log, term and vote in the file at `path`, which is created blank for `node` on first use.
+    """One voter's log, term and vote in the file at `path`, which is created on first use.
 
-    A file with another inode than it was made with is a copy, and must not vote as the original. So is one whose device
-    has changed since the machine started.
-    `adopt` gives the store a new disk id, every time, so it is no switch to leave on. Its cluster does not know that id
-    until it is added. Only if the store was the one voter, and the log has no CONFIG entry that says so, it stays that.
-    Without `check_copy` a copy is taken for the original, which must never run again, and its new place is recorded.
+    A file whose inode changed, or whose device changed since boot, is a copy and must not vote as the original.
+
+    `adopt` assigns a new disk id every time, so it must not be left on. The cluster must then add that id, unless the
+    store was the sole voter and its log has no CONFIG entry. Without `check_copy` a copy replaces the original, which
+    must never run again.
     """
 
     def __init__(self, path: Path, node: NodeId, *, adopt: bool = False, check_copy: bool = True) -> None:
-        """Raises WrongStore if the file belongs to another node, CopiedStore if it is a copy, CorruptLog if it is
-        damaged."""
+        """Raises WrongStore for another node's file, CopiedStore for a copy, and CorruptLog."""
         self._path = path
         self._pages, self._checkpoint_at = 0, CHECKPOINT_PAGES
         self._chain = bytes(CHAIN_BYTES)
@@ -77,7 +72,7 @@ class DiskLog:
         with _translated(path):
             self._db = apsw.Connection(str(path))
             self._run = self._db.execute
-            # A store that is refused must not be changed. SQLite would make a checkpoint when the connection closes.
+            # Do not checkpoint on close, so that a rejected store stays unchanged.
             self._db.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
             try:
                 self._open(node)
@@ -133,8 +128,8 @@ class DiskLog:
                 f"{self._path} is a copy (a restored backup, or a cloned image) of the store that disk "
                 f"{self._state['disk']} votes with: two of them must not vote. Nothing was changed. While "
                 "most voters of its cluster run on their old disks, start with --adopt to give this one an identity of "
-                "its own, or move it aside to start an empty node. If most were restored like this, adopt none: "
-                f"p2pctl recover --data-dir {self._path.parent} goes on from the one with the newest entries",
+                "its own, or move it aside to start an empty node. If most were restored like this, adopt none: run "
+                f"p2pctl recover --data-dir {self._path.parent} on the one with the newest entries",
                 alone=self._alone(),
             )
 
@@ -156,7 +151,6 @@ class DiskLog:
         return config.voters == (meta.identity(self._state).voter,)
 
     def load(self, *, applied: Index) -> Loaded:
-        """See `p2p.raft.storage.LogStore.load`."""
         with _translated(self._path):
             return self._load(applied)
 
@@ -194,7 +188,7 @@ class DiskLog:
         )
 
     def _finish_opening(self, changes: meta.Meta, *, configs_in_log: bool) -> None:
-        """Makes the changes that opening the store asked for. Once, within a transaction."""
+        """Applies a pending migration, adoption or change of location, within a transaction."""
         if self._state["format"] != meta.FORMAT:
             self._run(meta.FROM_FORMAT_1)
             changes |= meta.from_format_1(self._state, self._place)
@@ -237,8 +231,7 @@ class DiskLog:
             self._state = after
 
     def _make_room(self) -> None:
-        """Removes what a failed write left in the write-ahead log. Otherwise the next write might cover only a part of
-        it, and `wal` would take the rest for damage."""
+        """Clears a failed write from the WAL. `wal` would otherwise mistake its leftovers for corruption."""
         try:
             folded_in = self._checkpoint()
         except apsw.Error as error:
@@ -246,7 +239,7 @@ class DiskLog:
                 raise DiskFull(f"{self._path}: still no room to fold in its write-ahead log: {error}") from error
             raise
         if not folded_in:
-            raise DiskFull(f"{self._path}: its write-ahead log cannot be folded in while somebody reads it")
+            raise DiskFull(f"{self._path}: its write-ahead log cannot be checkpointed while another program reads it")
         self._no_room = False
 
     def append(
@@ -256,7 +249,6 @@ class DiskLog:
         acked_floor: Index,
         truncate: Index | None = None,
     ) -> None:
-        """See `p2p.raft.storage.LogStore.append`."""
         running, end = self._chain, self._end
         if truncate is not None:
             check_truncation(truncate, max(self._floor, int(self._state["base"])))
@@ -284,7 +276,6 @@ class DiskLog:
             self._checkpoint_if_there_is_room(apsw.SQLITE_CHECKPOINT_PASSIVE)  # which waits for no reader
 
     def compact(self, upto: Index) -> int:
-        """See `p2p.raft.storage.LogStore.compact`."""
         base = int(self._state["base"])
         end = min(base + COMPACT_SLICE, upto)
         if end <= base:
@@ -301,7 +292,6 @@ class DiskLog:
         return upto - end
 
     def reset(self, index: Index, term: Term, chain: bytes, config: Config) -> None:
-        """See `p2p.raft.storage.LogStore.reset`."""
         check_reset(index, max(self._floor, int(self._state["acked_floor"])))
         with self._transaction() as changes:
             self._finish_opening(changes, configs_in_log=True)
@@ -312,7 +302,6 @@ class DiskLog:
         self._checkpoint_if_there_is_room()
 
     def found(self, cluster: ClusterId, config: Config) -> None:
-        """See `p2p.raft.storage.LogStore.found`."""
         check_blank(self._state["cluster"], cluster)
         assert self._end == 0, "a store that belongs to no cluster has no entries"
         with self._transaction() as changes:
@@ -320,7 +309,6 @@ class DiskLog:
         self._checkpoint_if_there_is_room()
 
     def join(self, cluster: ClusterId) -> None:
-        """See `p2p.raft.storage.LogStore.join`."""
         if self._state["cluster"] == cluster:
             return
         check_blank(self._state["cluster"], cluster)
@@ -329,7 +317,6 @@ class DiskLog:
         self._checkpoint_if_there_is_room()
 
     def recover(self, cluster: ClusterId, config: Config) -> None:
-        """See `p2p.raft.storage.LogStore.recover`."""
         state = self._state
         check_recovery(state["cluster"], cluster, NodeId(state["node"]), config, Index(self._end))
         term = Term(max(int(state["term"]), self.term_at(Index(self._end)) or 0) + 1)
@@ -348,7 +335,6 @@ class DiskLog:
     # -- reading -----------------------------------------------------------------------------------------------------
 
     def read(self, first: Index, last: Index, most_bytes: int = ALL_BYTES) -> list[Entry]:
-        """See `p2p.raft.storage.LogStore.read`."""
         rows = self._run("SELECT idx, term, body, kind FROM log WHERE idx BETWEEN ? AND ? ORDER BY idx", (first, last))
         found: list[Entry] = []
         for index, term, body, kind in cast(Any, rows):
@@ -360,14 +346,12 @@ class DiskLog:
         return found
 
     def chain_at(self, index: Index) -> bytes | None:
-        """See `p2p.raft.storage.LogStore.chain_at`."""
         if index == self._state["base"]:
             return bytes(self._state["base_chain"])
         found = self._run("SELECT chain FROM log WHERE idx = ?", (index,)).fetchone()
         return cast(bytes, found[0]) if found else None
 
     def term_at(self, index: Index) -> Term | None:
-        """See `p2p.raft.storage.LogStore.term_at`."""
         if index == self._state["base"]:
             known = self._state["base_term"] or index == 0
             return Term(self._state["base_term"]) if known else None
@@ -409,7 +393,7 @@ class DiskLog:
         self._db.close()
 
 
-# Errors that say that the file cannot be used now, not that it is damaged.
+# Errors that mean that the file is unavailable rather than corrupt.
 _UNUSABLE = (
     apsw.BusyError,
     apsw.CantOpenError,

@@ -1,4 +1,4 @@
-"""The identity of a store: random ids for new stores, and the place of its file, by which a copy is recognised."""
+"""Random ids for new stores, and the file location by which copies are detected."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _ANONYMOUS = "0:"  # major number without a block device: NFS, btrfs, ZFS, overl
 
 
 class FileLocation(NamedTuple):
-    """Where a file lies. All are text, because an inode number may not fit into SQLite's integers."""
+    """The fields are text, because an inode number may not fit into SQLite's integers."""
 
     machine: str  # empty if this machine has no id
     device: str  # "major:minor"
@@ -23,11 +23,10 @@ class FileLocation(NamedTuple):
     boot: str = ""  # id of the machine's boot, because `device` can change at the next; empty if it is not known
 
     def is_copy_of(self, made: FileLocation) -> bool:
-        """Whether a file in this place is a copy of the one that was made in the place `made`."""
+        """Whether a file at this location is a copy of the one created at `made`."""
         if self.inode != made.inode:
             return True
-        # "The st_dev value is not necessarily consistent across reboots or system crashes" (The GNU C Library manual,
-        # "The meaning of the File Attributes"): with several NVMe drives it depends on which answered first.
+        # Device numbers can change across reboots, for example with several NVMe drives.
         same_boot = self.boot != "" and self.boot == made.boot
         anonymous = self.device.startswith(_ANONYMOUS) or made.device.startswith(_ANONYMOUS)
         return same_boot and not anonymous and self.device != made.device
@@ -37,7 +36,6 @@ class FileLocation(NamedTuple):
 
 
 def place_of(path: Path) -> FileLocation:
-    """Where the file at `path` lies now."""
     found = path.stat()
     device = f"{os.major(found.st_dev)}:{os.minor(found.st_dev)}"
     return FileLocation(_read(MACHINE_ID), device, str(found.st_ino), _read(BOOT_ID))
@@ -51,10 +49,8 @@ def _read(id: Path) -> str:
 
 
 def new_disk_id() -> DiskId:
-    """128 random bits in hexadecimal."""
     return DiskId(secrets.token_hex(16))
 
 
 def new_cluster_id() -> ClusterId:
-    """64 random bits in hexadecimal."""
     return ClusterId(secrets.token_hex(8))

@@ -1,6 +1,4 @@
-"""A summary of a store, read without changing or verifying it, for a person who must decide what to do with it. Only
-`LogStore.load`, at a node's start, verifies the entries.
-"""
+"""A read-only, unverified summary of a store, for operators."""
 
 from __future__ import annotations
 

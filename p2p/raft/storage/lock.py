@@ -1,7 +1,4 @@
-"""The lock of a data directory, ``node.lock``: only one process uses the directory at a time.
-
-It is a lock of the kernel (flock), so it ends with its process, however that ends. The pid in the file is for people.
-"""
+"""``node.lock``, a flock that restricts a data directory to one process. The pid in the file is informational."""
 
 from __future__ import annotations
 
@@ -15,7 +12,7 @@ NAME = "node.lock"
 
 
 def take(folder: Path) -> FileIO | None:
-    """Takes the lock: its file, to be closed in the end; None while another process holds it."""
+    """Returns the locked file, or None if another process holds the lock."""
     file = (folder / NAME).open("ab", buffering=0)
     try:
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -29,7 +26,7 @@ def take(folder: Path) -> FileIO | None:
 
 
 def give_back(file: FileIO) -> None:
-    """Releases the lock at a normal end, and removes the pid: a pid that is left shows that its process was killed."""
+    """Releases the lock and clears the pid, so that a leftover pid indicates a killed process."""
     file.truncate(0)
     file.close()
 

@@ -1,9 +1,7 @@
-"""The small table of ``raft.db``: the store's identity, its term and vote, and where its log begins. Decides what its
-rows are in each format, and which of them change when an older format is converted or a copy adopted; `disk` reads and
-writes them.
+"""The ``meta`` table of ``raft.db``: the store's identity, term, vote and log base, and their migrations.
 
-Format 2 (this one) added an entry's kind, the term and configuration at the base, and the place of the file. A store of
-format 1 always belonged to a cluster of one voter, so the rest can be derived.
+Format 2 added entry kinds, the term and configuration at the base, and the file's location. These can be derived for
+format 1, whose clusters always had one voter.
 """
 
 from __future__ import annotations
@@ -36,7 +34,7 @@ def blank(node: NodeId, place: FileLocation) -> Meta:
 
 
 def from_format_1(meta: Meta, place: FileLocation) -> Meta:
-    """The rows that change when format 1 is converted. It kept no term of a compacted log's base: 0 says so."""
+    """The rows that change when migrating from format 1. A `base_term` of 0 means unknown."""
     alone = _voter(meta)
     return {
         "format": FORMAT,
@@ -48,8 +46,7 @@ def from_format_1(meta: Meta, place: FileLocation) -> Meta:
 
 
 def adopted(meta: Meta, place: FileLocation, *, configs_in_log: bool) -> Meta:
-    """The rows that change when a copy becomes a store of its own. A configuration in the log is not changed: it is
-    part of the log that the cluster agreed on."""
+    """The rows that change when a copy is adopted. Configurations in the replicated log must stay unchanged."""
     old, disk = _voter(meta), new_disk_id()
     config = Config.decode(meta["base_config"])
     if not configs_in_log:
@@ -58,8 +55,7 @@ def adopted(meta: Meta, place: FileLocation, *, configs_in_log: bool) -> Meta:
 
 
 def made_at(meta: Meta) -> FileLocation | None:
-    """The place of the file when its identity was made. Format 1 did not record it. Earlier builds did not record the
-    boot; they keep that row and ignore it."""
+    """The file's location when its identity was created. Format 1 lacks it, and older builds omit the boot id."""
     return (
         FileLocation(meta["machine"], meta["device"], meta["inode"], meta.get("boot", "")) if "inode" in meta else None
     )

@@ -1,7 +1,6 @@
-"""Full disks: how one is recognised, and how a write is tried again until there is room.
+"""Detects a full disk, and retries writes until space is available.
 
-A write that found no room has changed nothing, so it can be repeated; until it succeeds, nothing that depends on it is
-acknowledged. After any other error of a disk nobody knows what it holds, so none is handled here.
+Such a write changes nothing, so it is safe to repeat. Other disk errors leave an unknown state and are not handled.
 """
 
 from __future__ import annotations
@@ -28,29 +27,26 @@ class StoppedWhileFull(Exception):
 
 
 def is_full(error: BaseException | None) -> bool:
-    """Whether this error says that the disk, or a quota, is full."""
     return isinstance(error, DiskFull) or (isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT))
 
 
 def take_room(folder: Path, size: int) -> None:
-    """Raises OSError if a file of this size does not fit into the folder now; nothing of it is left. The free space
-    that is reported is no proof: some of it may be kept for root or for the file system, and it ignores quotas."""
+    """Raises OSError unless `size` bytes can be allocated. Reported free space ignores quotas and reserved blocks."""
     with tempfile.TemporaryFile(dir=folder) as file:
         reserve(file.fileno(), size)
 
 
 class FullDiskRetry:
-    """Repeats writes while the disk is full. `wait_for_stop(seconds)` waits that long and returns whether the node
-    stops. `on_trouble` is called with the reason when writes begin to wait, and with "" when they go on."""
+    """`wait_for_stop` sleeps, and returns whether the node is stopping. `on_trouble` gets the reason, or ""."""
 
     def __init__(
         self, wait_for_stop: Callable[[float], bool], *, on_trouble: Callable[[str], None] = lambda why: None
     ) -> None:
         self._wait_for_stop, self._on_trouble = wait_for_stop, on_trouble
-        self.trouble: str | None = None  # why writes wait, as text for people
+        self.trouble: str | None = None  # why writes are blocked, for the user
 
     def do(self, write: Callable[[], T]) -> T:
-        """The result of `write`, once there was room for it. Raises StoppedWhileFull."""
+        """Calls `write` until the disk has space for it. Raises StoppedWhileFull."""
         while True:
             try:
                 result = write()

@@ -1,8 +1,4 @@
-"""Verifies a stored log in one pass: is every entry the one that was written? Collects what the replica must know of
-them.
-
-`p2p.raft.storage.judge` decides what is a torn end and what is damage. Both stores use this.
-"""
+"""Verifies a stored log in one pass, and collects its terms and configurations."""
 
 from __future__ import annotations
 
@@ -27,7 +23,7 @@ class Verified(NamedTuple):
 
 
 def verify(rows: Iterable[Row], base: int, base_chain: bytes, end: int, floor: int) -> Verified:
-    """Verifies `rows`, which are the stored entries behind `base`, ascending up to index `end`. Raises CorruptLog."""
+    """Verifies the ascending `rows` after `base`, up to index `end`. Raises CorruptLog."""
     running, expected, torn, run = base_chain, base + 1, 0, 0
     runs: list[tuple[Index, Term]] = []
     configs: list[tuple[Index, Config]] = []
@@ -36,7 +32,7 @@ def verify(rows: Iterable[Row], base: int, base_chain: bytes, end: int, floor: i
         try:
             crc_now, link_now = sums(running, entry)
             sound = link_now == link and crc_now == crc and index == expected
-        except TypeError:  # a body that is no bytes, a term that is no number
+        except TypeError:  # a corrupt row has the wrong types
             sound = False
         if not (sound and type(term) is int and type(kind) is int):
             judge(expected, end, floor)

@@ -1,12 +1,10 @@
-"""Tells a torn write from damage in SQLite's write-ahead log.
+"""Distinguishes a torn write from corruption in SQLite's write-ahead log.
 
-SQLite ends the log at its first bad frame and silently ignores the rest. That is right for a write that a power cut
-interrupted. It is wrong for a flipped bit among transactions whose fsync had returned: acknowledged entries would be
-lost. The journal syncs every transaction before it writes the next one, so the two can be told apart: behind a torn
-write there is at most the rest of its own transaction. The file is written over again and again; frames of earlier
-rounds have other salts.
+SQLite silently ignores everything from the first bad frame on, which would lose acknowledged entries after a bit flip.
+The journal syncs each transaction before writing the next, so a torn write is followed by at most the rest of its own
+transaction. Frames left from earlier uses of the file have other salts.
 
-File format: https://sqlite.org/fileformat2.html#the_write_ahead_log. Decides nothing about entries.
+File format: https://sqlite.org/fileformat2.html#the_write_ahead_log
 """
 
 from __future__ import annotations
@@ -18,7 +16,7 @@ HEADER_BYTES = 32
 FRAME_HEADER_BYTES = 24
 SALTS_AT = 8  # in the header of a frame
 SECTOR_BYTES = 512  # the least that a disk writes whole
-_MAGIC = 0x377F0682  # the lowest bit tells the byte order of the checksums
+_MAGIC = 0x377F0682  # the lowest bit gives the byte order of the checksums
 
 
 def damaged(path: Path, accepted_frames: int) -> str | None:
