@@ -1,14 +1,10 @@
-"""Which files of a folder travel with a job.
+"""Chooses which files of a folder are uploaded with a job.
 
-- In a git checkout, or a part of one: what git would take. That counts for checkouts inside the folder too.
-- Elsewhere: everything but what ``.gitignore`` files leave out.
-- ``.p2pignore`` files have the last word: they leave out more, and take back with ``!``, also from a folder that is
-  left out.
-- What is made anew anywhere never travels: the history of a version control system, Python environments, caches.
-  Nor does the data folder of a node, which changes all the time and holds what everybody has submitted.
+- In a git checkout, including nested ones: tracked files, and untracked ones that are not ignored.
+- Elsewhere: everything that ``.gitignore`` files do not exclude.
+- ``.p2pignore`` files take precedence. They exclude more, or include with ``!``, even from an ignored folder.
+- Version control data, Python environments, caches and a node's data folder are never uploaded.
 - A folder that is not ignored is created even if none of its files are sent, because programs expect to write into it.
-
-The rules of git are git's (`git`), those of ignore files are in `ignore_files`.
 """
 
 from __future__ import annotations
@@ -41,9 +37,10 @@ MAX_UNLISTED_FOLDERS, MAX_UNLISTED_ENTRIES, MAX_ASKED = 1_000, 50_000, 10_000
 
 @dataclass
 class Chosen:
-    """What travels: files, links and empty folders with their sizes. `files`: how many are files. `notes`: what a
-    person should know about it. `warnings`: the notes about doubtful lines of ignore files. `omitted`: what is
-    ignored. `links`: the paths that are symbolic links."""
+    """The paths to upload with their sizes, and the messages for the user.
+
+    `files` counts regular files and `links` lists symlinks. `warnings` are the `notes` about doubtful ignore lines.
+    """
 
     sizes: dict[bytes, int] = field(default_factory=dict)
     files: int = 0
@@ -58,7 +55,7 @@ class Chosen:
 
 
 class _Listing(NamedTuple):
-    """What git takes of the folder whose path is so long."""
+    """Git's file list for a repository. `length` is the length of the repository's path prefix."""
 
     length: int
     paths: frozenset[str]
@@ -70,7 +67,7 @@ class _Listing(NamedTuple):
 
 
 class _Rules(NamedTuple):
-    """What ``.gitignore`` files say where git does not. `before`: the way from the checkout to the chosen folder."""
+    """``.gitignore`` rules for use without git. `before` is the path from the checkout to the chosen folder."""
 
     before: str = ""
     level: Level | None = None
@@ -83,8 +80,10 @@ NOTHING = _Listing(0, frozenset(), frozenset())
 
 
 class _Folder(NamedTuple):
-    """A folder to look into. `path` ends with a slash, or is empty. `own`: what ``.p2pignore`` says about it.
-    `is_ignored`: it is searched only for paths that ``.p2pignore`` includes."""
+    """A folder to scan, whose `path` is empty or ends with a slash. `own` is the verdict of ``.p2pignore``.
+
+    A folder that `is_ignored` is searched only for paths that ``.p2pignore`` includes.
+    """
 
     path: str
     judge: _Listing | _Rules
@@ -98,12 +97,11 @@ class _Folder(NamedTuple):
 
 
 def choose(folder: Path) -> Chosen:
-    """Raises BadTree if the folder or an ignore file in it cannot be read, and if there are far too many files."""
+    """Raises BadTree if the folder or an ignore file is unreadable, or if there are too many files."""
     return _Choice(folder).made()
 
 
 def folders_above(paths: Iterable[str]) -> set[str]:
-    """The folders that the paths lie in."""
     folders: set[str] = set()
     for path in paths:
         above = path.rpartition("/")[0]
@@ -120,7 +118,7 @@ class _Choice:
         self._own: list[tuple[str, IgnoreFile]] = []
         self._kept: list[str] = []  # folders that are not ignored, each before those in it
         self._ignored = Collector()
-        self._unlisted: list[tuple[_Folder, str]] = []  # with their repository; git has to say whether it ignores them
+        self._unlisted: list[tuple[_Folder, str]] = []  # with their repository, in which git checks them
         self._entries = 0  # seen so far
 
     def made(self) -> Chosen:
@@ -129,7 +127,12 @@ class _Choice:
         self._keep_empty_folders()
         self._chosen.omitted = self._ignored.summary(lambda asked: [rule or UNKNOWN for rule in self._rules_of(asked)])
         for path, file in self._own:
-            self._note(*(f"{path}: {line} takes nothing back: it is not there, or never travels" for line in file.vain))
+            self._note(
+                *(
+                    f"{path}: {line} includes nothing: the path does not exist, or is never uploaded"
+                    for line in file.vain
+                )
+            )
         return self._chosen
 
     def _walk(self, *folders: _Folder) -> None:
@@ -169,7 +172,7 @@ class _Choice:
         self._chosen.warnings += warnings
         self._note(*warnings)
 
-    # -- who decides -------------------------------------------------------------------------------------------------
+    # -- ignore rules --------------------------------------------------------------------------------------------------
 
     def _first_judge(self) -> _Listing | _Rules:
         checkout = git.checkout_of(self._top)
@@ -179,17 +182,19 @@ class _Choice:
         if found is None:
             return self._rules_above(checkout)
         if not found.paths and checkout != self._top.resolve():
-            self._note("git ignores this folder; of its files all travel but those that ignore files in it name")
+            self._note(
+                "git ignores this folder, so all its files are uploaded unless an ignore file inside it excludes them"
+            )
             return _Rules()
         return found
 
     def _ask_git(self, path: str) -> _Listing | None:
-        """None if git does not answer."""
+        """None if git fails."""
         try:
             paths, warnings = git.listed(self._top / path)
         except git.GitFails as error:
             where = f" in {path}" if path else ""
-            self._note(f"git does not say what it would take{where} ({error}); ignore files count instead")
+            self._note(f"git cannot list the files{where} ({error}); using the ignore files instead")
             return None
         self._note(*warnings[:3])
         return _Listing(len(path), frozenset(paths), frozenset(folders_above(paths)))
@@ -219,7 +224,7 @@ class _Choice:
     # -- one folder ----------------------------------------------------------------------------------------------------
 
     def _look_into(self, folder: _Folder) -> list[_Folder]:
-        """Chooses among the files of a folder; returns the folders in it that are to be looked into."""
+        """Chooses among a folder's files, and returns the subfolders to scan."""
         path = folder.path
         try:
             with os.scandir(self._top / path) as found:
@@ -227,7 +232,7 @@ class _Choice:
         except OSError as error:
             if not path:
                 raise BadTree(f"{self._top} cannot be read: {error.strerror}") from None
-            self._note(f"{shown(os.fsencode(path))} cannot be read, and stays here: {error.strerror}")
+            self._note(f"{shown(os.fsencode(path))} cannot be read, and is not sent: {error.strerror}")
             return []
         self._entries += len(entries)
         if path and not MARKS.isdisjoint(entries):
@@ -235,10 +240,10 @@ class _Choice:
                 self._add_environment(path)
             return []
         if path and entries.keys() >= OF_A_NODE:
-            self._note(f"{shown(os.fsencode(path))} is the data folder of a node, and stays here")
+            self._note(f"{shown(os.fsencode(path))} is the data folder of a node, and is not sent")
             return []
         if not entries and isinstance(folder.judge, _Listing) and path[folder.judge.length : -1] in folder.judge.paths:
-            self._note(f"{path} is a submodule without its files: git submodule update --init brings them")
+            self._note(f"{path} is a submodule without its files: run git submodule update --init")
         folder = self._with_files_of(folder, entries)
         if path and not folder.is_ignored:
             self._kept.append(path[:-1])
@@ -262,7 +267,7 @@ class _Choice:
         return inner
 
     def _inner(self, folder: _Folder, name: str, own: bool | None, *, takes: bool) -> list[_Folder]:
-        """The folder `name`, if it is to be looked into now."""
+        """The subfolder `name`, if it should be scanned now."""
         judge, path = folder.judge, folder.path + name
         inner = _Folder(f"{path}/", judge, own, folder.level)
         if not takes and not folder.is_ignored:
@@ -293,7 +298,7 @@ class _Choice:
         self._ignored.add(path, partial(Ignored, path, ENVIRONMENT), category=ENVIRONMENT)
 
     def _with_files_of(self, folder: _Folder, entries: dict[str, os.DirEntry[str]]) -> _Folder:
-        """The folder with what its own ignore files and its own repository say."""
+        """Adds the folder's own ignore files and repository to its rules."""
         path, judge, level = folder.path, folder.judge, folder.level
         if path and ".git" in entries and judge is not NOTHING:
             judge = self._ask_git(path) or _Rules()
@@ -319,16 +324,15 @@ class _Choice:
             except FileNotFoundError:
                 return
             except OSError:
-                pass  # whoever reads it will say why it cannot be read
+                pass  # the scan reports the error
             self._chosen.files += 1
         elif entry.is_symlink():
             self._chosen.links.append(path)
         self._chosen.sizes[os.fsencode(path)] = size
         if len(self._chosen.sizes) > MAX_ENTRIES:
-            raise BadTree(f"{self._top} has more than {MAX_ENTRIES} files, which is the most that travel together")
+            raise BadTree(f"{self._top} has more than {MAX_ENTRIES} files, which is the limit for one upload")
 
     def _keep_empty_folders(self) -> None:
-        """A folder of which nothing travels is there all the same, for programs that write into it."""
         used = folders_above(map(os.fsdecode, self._chosen.sizes))
         for path in reversed(self._kept):
             if path not in used:

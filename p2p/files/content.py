@@ -1,8 +1,7 @@
-"""Digests of content: BLAKE3, chunk by chunk. On a machine without SHA instructions it is twenty times as fast as
-SHA-256.
+"""Content digests: BLAKE3 per chunk, which is twenty times faster than SHA-256 without SHA instructions.
 
-A file is known by its *object id*: the digest of its only chunk, or one of the digests of all its chunks. So a chunk
-can be checked as it arrives, from whichever node, and equal files are kept once.
+A file's *object id* is the digest of its only chunk, or a digest of all its chunk digests. Chunks can thus be verified
+as they arrive from any node, and equal files are stored once.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from p2p.portable import pread
 
 CHUNK_BYTES = 4 << 20
 DIGEST_BYTES = 32
-# Files of several chunks are in a space of their own: no small file can have the id of a large one.
+# Domain separation, so that a small file cannot have the id of a multi-chunk file.
 _OF_CHUNKS = "p2p-orchestrator 2026 object of several chunks"
 
 
@@ -24,19 +23,17 @@ def digest_of(data: bytes | bytearray | memoryview) -> bytes:
 
 
 def object_id(chunks: bytes) -> str:
-    """The id of a file. `chunks`: the digests of its chunks, one behind the other; empty for an empty file."""
+    """A file's id, from its concatenated chunk digests."""
     if len(chunks) == DIGEST_BYTES:
         return chunks.hex()
     return blake3(chunks, derive_key_context=_OF_CHUNKS).hexdigest()
 
 
 def count_chunks(size: int) -> int:
-    """How many chunks a file of so many bytes has."""
     return -(-size // CHUNK_BYTES)
 
 
 def chunk_length(size: int, number: int) -> int:
-    """The length of chunk `number` of a file of so many bytes."""
     return min(CHUNK_BYTES, size - number * CHUNK_BYTES)
 
 
@@ -46,7 +43,7 @@ def digests_of(chunks: bytes) -> Iterator[bytes]:
 
 
 def read_fully(handle: int, length: int, offset: int) -> bytes:
-    """Up to `length` bytes of an open file; fewer only where it ends."""
+    """Reads `length` bytes, or fewer at the end of the file."""
     data = pread(handle, length, offset)
     while len(data) < length and (more := pread(handle, length - len(data), offset + len(data))):
         data += more

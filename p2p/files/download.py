@@ -1,8 +1,7 @@
-"""Fetches a tree from whichever nodes have it, from several at once. Blocks.
+"""Downloads a tree from several nodes in parallel. Blocks.
 
-Each node is asked for a batch of parts, about as many as it gives within a second, and for the next one when that has
-come: a fast node gives more. When no others are left, the parts of a node that is late are asked of another one too. A
-part that came damaged, or did not come, is asked for again, elsewhere if there is somebody else.
+Each node is sent one request at a time, sized to take about a second, so faster nodes deliver more. At the end, late
+batches are also requested from another node. Corrupt or missing parts are retried, elsewhere if possible.
 """
 
 from __future__ import annotations
@@ -23,31 +22,31 @@ from p2p.files.tree import MAX_BYTES, BadTree, Tree, decode
 FIRST_BATCH_BYTES, MOST_BATCH_BYTES = 8 << 20, 32 << 20
 BATCH_SPANS = 300  # ranges in one request: its first line may have 8,000 characters
 MOST_SOURCES = 4
-TRIES = 4  # of one source in a row
+TRIES = 4  # consecutive failures before a source is dropped
 PAUSE_SECONDS = 0.2
-LATE_SECONDS = 3.0  # a batch that takes so long, and several times what it should, may be asked of another node too
+LATE_SECONDS = 3.0  # a slower batch may also be requested from another node
 
 
 class Unavailable(Exception):
-    """No node gives what is missing; the sentence says what each of them said."""
+    """No node can supply the missing data. The message has each node's error."""
 
 
 class Stopped(Exception):
-    """Whoever wanted the files wants them no more."""
+    """The download was cancelled."""
 
 
 class _Enough(Exception):
-    """What a node still sends is not needed."""
+    """The rest of a response is not needed."""
 
 
 class Pace:
-    """Keeps all transfers of this process together within so many bytes a second; 0: no limit."""
+    """A bandwidth limit shared by all transfers of this process. 0 means no limit."""
 
     def __init__(self, bytes_per_second: float = 0.0) -> None:
         self._rate, self._free_at, self._lock = bytes_per_second, 0.0, threading.Lock()
 
     def spend(self, size: int, links: Links | None = None) -> None:
-        """Waits until so many bytes more are due, or the links are ended."""
+        """Waits until `size` more bytes are allowed, or `links` is ended."""
         if not self._rate:
             return
         with self._lock:
@@ -75,11 +74,11 @@ def fetch_tree(root: str, sources: Sequence[Address], links: Links | None = None
 
 @dataclass(slots=True)
 class _Batch:
-    """What one node is asked for at a time."""
+    """The parts of one request."""
 
-    parts: deque[int]  # that have not come yet
+    parts: deque[int]  # not received yet
     late_at: float
-    doubled: bool = False  # another node is asked for them too
+    doubled: bool = False  # also requested from another node
 
 
 class Download:
@@ -93,19 +92,18 @@ class Download:
         pace: Pace | None = None,
         done: Callable[[int], None] = lambda size: None,
     ) -> None:
-        """`done` is told how many bytes have come, by one thread at a time. Whoever ends the `links` ends the
-        download."""
+        """`done` is called with each part's size, by one thread at a time. Ending `links` cancels the download."""
         self._arrival, self._links, self._pace, self._done = arrival, links or Links(), pace or Pace(), done
         self._changed = threading.Condition()  # guards all that follows
         self._missing: set[int] = set()
-        self._left: deque[int] = deque()  # of these, what nobody is asked for now
+        self._left: deque[int] = deque()  # missing parts that are not requested now
         self._asked: dict[Link, _Batch] = {}
-        self._sources: deque[list[Address]] = deque()  # that nobody has begun with: the ways to each node
+        self._sources: deque[list[Address]] = deque()  # the addresses of each untried node
         self._said: list[str] = []
         self._failure: Exception | None = None
 
     def run(self, sources: Sequence[Address]) -> None:
-        """Returns when nothing is missing. Raises Unavailable, Stopped and OSError (of the disk here)."""
+        """Returns when nothing is missing. Raises Unavailable, Stopped, or OSError for the local disk."""
         by_node: dict[str, list[Address]] = {}
         for way in sources:
             by_node.setdefault(way.node, []).append(way)
@@ -124,7 +122,7 @@ class Download:
                 raise Unavailable("; ".join(dict.fromkeys(self._said)) or "no node that can be reached has these files")
 
     def _work(self) -> None:
-        """Asks one node after the other, each until it fails, while there is something to ask for."""
+        """Downloads from one node until it fails, and then from the next."""
         buffer = memoryview(bytearray(CHUNK_BYTES))
         while True:
             with self._changed:
@@ -139,7 +137,7 @@ class Download:
                     self._said.append(problem)
 
     def _fetch_from(self, source: Address, buffer: memoryview) -> str:
-        """Fetches batches until nothing is missing; returns why it gave this source up, if it did."""
+        """Fetches batches until nothing is missing. Returns the reason if it gives up on this source."""
         failures, size = 0, FIRST_BATCH_BYTES
         with self._links.to(source) as link:
             while (batch := self._next(link, size)) is not None:
@@ -165,7 +163,7 @@ class Download:
         return not self._missing or self._links.ended
 
     def _next(self, link: Link, size: int) -> _Batch | None:
-        """What this node is asked for next; None if nothing is missing any more. Waits while others are at work."""
+        """This link's next batch, or None when done. Waits while other links have all remaining parts."""
         with self._changed:
             while not self._is_over():
                 now = time.monotonic()
@@ -174,7 +172,7 @@ class Download:
                     found = next(batches(self._arrival.parts, self._left, size=size, spans=BATCH_SPANS))
                     for _ in found:
                         self._left.popleft()
-                    found.sort()  # what was given back stands behind later ones
+                    found.sort()  # returned parts are queued out of order
                 elif late and (first := min(late, key=lambda one: one.late_at)).late_at <= now:
                     first.doubled, found = True, [number for number in first.parts if number in self._missing]
                 elif self._asked:
@@ -187,18 +185,18 @@ class Download:
             return None
 
     def _give_back(self, link: Link) -> None:
-        """What has not come is there for others."""
+        """Makes the link's unreceived parts available to others."""
         with self._changed:
             batch = self._asked.pop(link, None)
             if batch is not None:
                 elsewhere = {number for one in self._asked.values() for number in one.parts}
                 self._left.extend(n for n in batch.parts if n in self._missing and n not in elsewhere)
                 for one in self._asked.values() if batch.parts else ():
-                    one.doubled = False  # the other may have been this one
+                    one.doubled = False  # this link may have been the duplicate
                 self._changed.notify_all()
 
     def _fetch(self, link: Link, batch: _Batch, buffer: memoryview) -> None:
-        """Takes the parts out of the batch as they come."""
+        """Requests a batch, and removes its parts as they arrive."""
         parts, root = self._arrival.parts, self._arrival.tree.root
         with link.get(f"/trees/{root}/parts?parts={ranges(batch.parts)}") as response:
             while batch.parts:
@@ -210,14 +208,14 @@ class Download:
                 except BadPart:
                     self._report_damage(link.address)
                     raise
-                except OSError as error:  # of the disk here: no other node can help
+                except OSError as error:  # a local disk error, so no other node can help
                     self._finish(error)
                     raise _Enough from None
                 self._came(batch, len(piece))
                 self._pace.spend(len(piece), self._links)
 
     def _came(self, batch: _Batch, size: int) -> None:
-        """Raises _Enough if others have brought the rest of the batch."""
+        """Raises _Enough if other links have delivered the rest of the batch."""
         with self._changed:
             number = batch.parts.popleft()
             if number in self._missing:
@@ -230,7 +228,7 @@ class Download:
                 raise _Enough
 
     def _finish(self, failure: Exception | None = None) -> None:
-        """Ends what other threads still wait for."""
+        """Ends the other threads' requests."""
         with self._changed:
             self._failure = self._failure or failure
             if failure is not None:
@@ -241,12 +239,12 @@ class Download:
             self._changed.notify_all()
 
     def _report_damage(self, source: Address) -> None:
-        """Has the node look at its own copy, and mend it."""
+        """Asks the node to verify and repair its copy."""
         try:
             with self._links.to(source) as link:
                 link.post(f"/trees/{self._arrival.tree.root}/verify")
         except (LinkBroken, LinkRefused):
-            pass  # it is asked again with the next damaged part
+            pass  # reported again with the next corrupt part
 
 
 def _told(source: Address, error: Exception) -> str:

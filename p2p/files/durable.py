@@ -13,16 +13,16 @@ from pathlib import Path
 
 from p2p import portable
 
-WINDOW_BYTES = 8 << 20  # of a file that is being written may wait for the disk
+WINDOW_BYTES = 8 << 20  # dirty bytes allowed per file
 LEAST_BYTES = 1 << 20  # smaller writes are left to the kernel
 _WAIT_BEFORE, _WRITE, _WAIT_AFTER = 1, 2, 4  # flags of sync_file_range(2)
 
 
 def write_behind(handle: int, offset: int, length: int) -> None:
-    """Has the kernel bring to the disk what was just written there, and waits until most of what came before is on it.
+    """Starts writeback of this range, and waits for most earlier data.
 
-    Else a gigabyte gathers in memory, and when the journal next syncs its few bytes they wait behind all of that: a
-    leader that cannot write for seconds is deposed."""
+    Otherwise gigabytes of dirty pages can stall the journal's next fsync for seconds, which deposes a leader.
+    """
     sync = _sync_file_range()
     if sync is None or length < LEAST_BYTES:
         return
@@ -42,16 +42,16 @@ def _sync_file_range() -> Callable[[int, int, int, int], int] | None:
 
 
 def open_up(folder: Path) -> None:
-    """Lets this user change everything in a folder, whatever its permissions were. What is others' stays as it is."""
+    """Makes a folder and its subfolders writable, where this user owns them."""
     below = (Path(place, name) for place, folders, _ in os.walk(folder) for name in folders)
-    for path in chain([folder], below):  # each before the walk looks into it
+    for path in chain([folder], below):  # each is opened before the walk enters it
         with suppress(OSError):
             if not path.is_symlink():
                 path.chmod(0o700)
 
 
 def delete(path: Path) -> None:
-    """Deletes a file, or a folder in which others may be read-only. What cannot be deleted stays."""
+    """Deletes a file, or a folder even if it has read-only content. Errors inside a folder are ignored."""
     if path.is_dir() and not path.is_symlink():
         open_up(path)
         shutil.rmtree(path, ignore_errors=True)

@@ -1,5 +1,4 @@
-"""Asks git which files of a folder it would take (those that it tracks, and those that are new and not ignored), and
-which rule ignores the others."""
+"""Runs git to list a folder's tracked and unignored files, and to find the rule that ignores a path."""
 
 from __future__ import annotations
 
@@ -8,7 +7,7 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
-# With these a caller, such as a hook, names a repository of its own.
+# A caller such as a hook may set these to select another repository.
 _ELSEWHERE = (
     "GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_COMMON_DIR", "GIT_PREFIX", "GIT_NAMESPACE",
     "GIT_OBJECT_DIRECTORY", "GIT_ALTERNATE_OBJECT_DIRECTORIES",
@@ -16,18 +15,17 @@ _ELSEWHERE = (
 
 
 class GitFails(Exception):
-    """Git is not there, or refuses; the message is what it says."""
+    """Git is missing or failed. The message is its error output."""
 
 
 def checkout_of(folder: Path) -> Path | None:
-    """The folder with the ``.git`` that this one belongs to."""
+    """The root of the checkout that contains this folder."""
     folder = folder.resolve()
     return next((above for above in (folder, *folder.parents) if os.path.lexists(above / ".git")), None)
 
 
 def listed(folder: Path) -> tuple[list[str], list[str]]:
-    """(paths, warnings). Tracked files that are gone are among the paths, and repositories inside this one are there as
-    a folder. Raises GitFails."""
+    """Returns (paths, warnings), including deleted tracked files and nested repositories. Raises GitFails."""
     fields, warnings = _run(folder, ["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
     return [path.rstrip("/") for path in fields], warnings
 
@@ -55,7 +53,7 @@ def _run(
 ) -> tuple[list[str], list[str]]:
     """The NUL-terminated fields that git prints, and its warnings."""
     environment = {name: value for name, value in os.environ.items() if name not in _ELSEWHERE}
-    # The folder's own settings may name a program as its monitor; nobody asked to run it.
+    # The repository's config may name an fsmonitor program, which must not be run.
     command = ["git", "-c", "core.fsmonitor=false", "-C", os.fspath(folder), *arguments]
     try:
         found = subprocess.run(
@@ -65,5 +63,5 @@ def _run(
         raise GitFails(f"git cannot be run: {error.strerror}") from None
     said = [line for line in found.stderr.decode(errors="replace").splitlines() if line.strip()]
     if found.returncode not in accepted:
-        raise GitFails(said[0] if said else f"git ended with {found.returncode}")
+        raise GitFails(said[0] if said else f"git exited with code {found.returncode}")
     return os.fsdecode(found.stdout).split("\0")[:-1], said

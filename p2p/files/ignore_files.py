@@ -1,8 +1,7 @@
-"""Ignore files: ``.gitignore`` and ``.p2pignore``, whose lines say what is left out and, after a ``!``, what is not.
+"""Parses and matches ``.gitignore`` and ``.p2pignore`` files, using `pathspec`.
 
-`pathspec` translates the lines. They are matched as git matches them: against a path itself, after the folders above
-it. A ``.gitignore`` means exactly what it means to git. A ``.p2pignore`` also accepts what people often type and git
-would silently never match: CR line ends, indentation, a leading ``./`` and a comment after the pattern.
+A ``.gitignore`` means exactly what it means to git. A ``.p2pignore`` also accepts what people often type and git would
+silently never match: CR line ends, indentation, a leading ``./`` and a comment after the pattern.
 """
 
 from __future__ import annotations
@@ -31,18 +30,16 @@ _MISTAKES = (
 
 
 class Line(NamedTuple):
-    """A line of an ignore file."""
-
     text: str
     leaves_out: bool
     regex: re.Pattern[str]
-    has_path: bool  # otherwise it is about names, in whichever folder
+    has_path: bool  # otherwise it matches names in any folder
     folders_only: bool
     number: int
 
 
 class IgnoreFile:
-    """What one file says. Git reads none in UTF-16, as some editors and shells of Windows write it."""
+    """One ignore file. It is not `is_known_to_git` if it is in UTF-16, as some Windows tools write it."""
 
     def __init__(self, text: str, *, name: str = "", is_known_to_git: bool = True, is_lenient: bool = False) -> None:
         self.name, self.is_known_to_git = name, is_known_to_git
@@ -93,7 +90,7 @@ class IgnoreFile:
     def line_for(self, path: str, name: str, *, is_folder: bool) -> Line | None:
         """The last line that matches a path, which is relative to the file's folder."""
         if not (self._names.match(name) or self._paths.match(path)):
-            return None  # as for nearly every file: a tenth of the time
+            return None  # the fast path, for nearly every file
         for line in self._lines:
             if line.folders_only and not is_folder:
                 continue
@@ -106,7 +103,7 @@ class IgnoreFile:
 
     @property
     def vain(self) -> list[str]:
-        """The lines with a ``!`` that have decided about nothing so far."""
+        """The ``!`` lines that have matched nothing so far."""
         return [line.text for line in reversed(self._lines) if not line.leaves_out and line not in self._used]
 
 
@@ -139,15 +136,15 @@ def _doubt(row: str, is_lenient: bool) -> str:
 
 
 def _line(row: str, number: int) -> Line | None:
-    """None for a comment, and for what git ignores too because it means nothing."""
-    import pathspec  # most orders of `p2pctl` need none
+    """None for a comment or an invalid pattern, which git ignores too."""
+    import pathspec  # most `p2pctl` commands do not need it
 
     text = row if row.endswith("\\ ") else row.rstrip(" ")
     if text.startswith("#"):
         return None
     pattern = text.removesuffix("/")
     has_path = "/" in pattern
-    if not has_path:  # as if it stood in the folder of the name
+    if not has_path:  # anchored, since it is matched against the bare name
         pattern = f"!/{pattern[1:]}" if pattern.startswith("!") else f"/{pattern}"
     try:
         with warnings.catch_warnings():
@@ -161,7 +158,6 @@ def _line(row: str, number: int) -> Line | None:
 
 
 def _any_of(lines: Iterable[Line]) -> re.Pattern[str]:
-    """Matches wherever one of these lines does."""
     plain = [_NAMED.sub("(?:", line.regex.pattern).removeprefix("^") for line in lines]
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
@@ -169,8 +165,7 @@ def _any_of(lines: Iterable[Line]) -> re.Pattern[str]:
 
 
 def read(path: Path, name: str, *, is_lenient: bool = False) -> IgnoreFile:
-    """An ignore file in any Unicode encoding. Lines in an older one are compared byte by byte, as git does. Raises
-    BadTree with the `name` if it is no text: whoever wrote it wants something left out."""
+    """Reads a Unicode ignore file, or else compares bytes as git does. Raises BadTree if it is not text."""
     try:
         raw = documents.read_bytes(path)
     except documents.Unreadable as error:
@@ -187,14 +182,14 @@ def read(path: Path, name: str, *, is_lenient: bool = False) -> IgnoreFile:
 
 
 class Level(NamedTuple):
-    """The ignore file of a folder, and those of the folders above it. The lower one counts more."""
+    """A folder's ignore file, chained to those above it. The deeper one takes precedence."""
 
     file: IgnoreFile
-    length: int  # of the folder's path, with the slash behind it
+    length: int  # of the folder's path, including its trailing slash
     above: Level | None
 
     def says(self, path: str, name: str, *, is_folder: bool) -> bool | None:
-        """Whether a path is left out; None if no file says anything."""
+        """Whether a path is excluded, or None if no line matches."""
         found = self._match(path, name, is_folder)
         return None if found is None else found[1].leaves_out
 

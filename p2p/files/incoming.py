@@ -1,7 +1,6 @@
-"""A tree that is on its way to this node: which of its parts are still missing, and where the others wait.
+"""An arriving tree: its missing parts, and the folder that holds the received ones.
 
-What has come stays over a restart: each chunk that is there is checked again by its digest. Several callers may bring
-parts of one tree at the same time. Nothing here is used before the store has taken all of it.
+Received chunks survive a restart and are verified again. Several callers may write parts concurrently.
 """
 
 from __future__ import annotations
@@ -24,15 +23,15 @@ from p2p.portable import BINARY, pwrite
 
 
 class BadPart(ValueError):
-    """Bytes that are not those of the part they came for."""
+    """Data that does not match the part's digest."""
 
 
 class Missing(Exception):
-    """This node does not have the tree, or not all of it any more."""
+    """This node lacks all or part of the tree."""
 
 
 class Objects(Protocol):
-    """What an arrival asks of its store. `losses` counts how often objects were found damaged and deleted."""
+    """The store behind an arrival. `losses` counts the deletions of corrupt objects."""
 
     losses: int
 
@@ -42,17 +41,17 @@ class Objects(Protocol):
 
 
 class Incoming:
-    """See the module's docstring. `missing`, `missing_bytes` and `touched_at` never wait for the disk."""
+    """`missing`, `missing_bytes` and `touched_at` never wait for the disk."""
 
     def __init__(self, store: Objects, tree: Tree, folder: Path) -> None:
         self.tree, self.parts, self.folder = tree, Parts(tree), folder
         self.sizes = self.parts.sizes()  # of the objects
         self.missing_bytes = 0
-        self.touched_at = time.time()  # when something came last
-        self.written_at = 0.0  # the same, of bytes
+        self.touched_at = time.time()  # the last activity
+        self.written_at = 0.0  # the last write of data
         self._store = store
-        self._lock = threading.Lock()  # of what is missing; never held while the disk is waited for
-        self._whole = threading.Lock()  # one at a time prepares or finishes
+        self._lock = threading.Lock()  # guards `_missing`; never held during I/O
+        self._whole = threading.Lock()  # serializes `prepare` and `finish`
         self._missing: dict[int, None] | None = None  # parts, in order
         self._finished = False
 
@@ -61,7 +60,7 @@ class Incoming:
         return self._whole.locked()
 
     def prepare(self) -> None:
-        """Finds out what is here already: whole objects of other trees, and what had come before a restart."""
+        """Finds the data that is already present, in the store or from before a restart."""
         with self._whole:
             self.touched_at = time.time()
             if self._missing is not None:
@@ -77,13 +76,13 @@ class Incoming:
             self.touched_at = time.time()
 
     def _come(self, id: str) -> list[int]:
-        """The parts of a file that came before a restart."""
+        """The parts of a file that were received before a restart."""
         path, numbers = self.folder / id, list(self.parts.of_objects([id]))
         with path.open("rb") as file:
             status = os.fstat(file.fileno())
             come = [number for number in numbers if self._is_there(number, file.fileno())]
         if status.st_size > self.sizes[id] or (status.st_nlink > 1 and len(come) < len(numbers)):
-            path.unlink()  # it is somebody else's file too, and has changed: nothing may be written into it
+            path.unlink()  # too long, or a changed hard link that must not be written to
             return []
         return come
 
@@ -110,7 +109,6 @@ class Incoming:
             return self._missing is not None and number in self._missing
 
     def missing(self) -> list[int]:
-        """The parts that have not come, in order."""
         with self._lock:
             assert self._missing is not None, "prepare comes first"
             return list(self._missing)
@@ -119,12 +117,12 @@ class Incoming:
         return list(dict.fromkeys(self.parts[number].object for number in self.missing()))
 
     def write(self, number: int, data: bytes | bytearray | memoryview) -> None:
-        """Takes one part, from wherever it came. Raises BadPart if these are not its bytes."""
+        """Writes one part. Raises BadPart if the data does not match."""
         part, self.touched_at = self.parts[number], time.time()
         if len(data) != part.length or digest_of(data) != part.digest:
-            raise BadPart(f"part {number} of {self.tree.root[:12]} came damaged")
+            raise BadPart(f"part {number} of {self.tree.root[:12]} arrived damaged")
         if not self._is_missing(number):
-            return  # somebody else has brought it
+            return  # another caller has written it
         self.written_at = self.touched_at
         try:
             handle = os.open(self.folder / part.object, os.O_WRONLY | os.O_CREAT | BINARY, 0o600)
@@ -138,15 +136,14 @@ class Incoming:
         except OSError:
             if self._is_missing(number):
                 raise
-            return  # somebody else has brought it meanwhile, and the tree is complete
+            return  # another caller has written it, and the tree is complete
         self._has_come([number])
 
     def path_of(self, id: str) -> Path:
-        """Where a file that has come lies for now."""
         return self.folder / id
 
     def take(self, id: str, source: Path, *, link: bool) -> None:
-        """Takes a whole file of this machine. Raises BadPart if it is not the one that was hashed."""
+        """Adds a whole local file. Raises BadPart if it has changed since it was hashed."""
         self.touched_at = time.time()
         draft = self.folder / f"{id}.{secrets.token_hex(4)}"  # others may take the same file now
         try:
@@ -155,7 +152,7 @@ class Incoming:
             with draft.open("rb") as file:
                 size, chunks = hash_file(file.fileno())
             if size != self.sizes[id] or object_id(chunks) != id:
-                raise BadPart(f"{source} has changed while it was taken")
+                raise BadPart(f"{source} changed while it was being stored")
             with self._whole:
                 if self._lacks(id):
                     (self.folder / id).unlink(missing_ok=True)  # a rename onto the same file would leave both names
@@ -164,7 +161,7 @@ class Incoming:
         except OSError:
             if self._lacks(id):
                 raise
-            # Somebody else has brought it meanwhile, and the tree may be complete.
+            # Another caller has added it, and the tree may be complete.
         finally:
             draft.unlink(missing_ok=True)
 
@@ -172,8 +169,7 @@ class Incoming:
         return any(map(self._is_missing, self.parts.of_objects([id])))
 
     def finish(self) -> None:
-        """Makes the tree one of the store, once nothing is missing. Safe to repeat. Raises Missing if an object that
-        was here has been found damaged meanwhile, and deleted: `missing` has its parts."""
+        """Moves the complete tree into the store. Idempotent. Raises Missing if an object was lost meanwhile."""
         with self._whole:
             while not self._finished:
                 losses = self._store.losses
@@ -182,7 +178,7 @@ class Incoming:
     def _waiting_objects(self) -> list[str]:
         """The objects in this arrival's folder. Raises Missing unless the store has all the others."""
         if missing := self.missing():
-            raise Missing(f"{len(missing)} parts of {self.tree.root[:12]} have not come")
+            raise Missing(f"{len(missing)} parts of {self.tree.root[:12]} have not arrived")
         self.touched_at = time.time()
         here = {entry.name for entry in os.scandir(self.folder)}
         if gone := [id for id, size in self.sizes.items() if id not in here and not self._store.has_object(id, size)]:
@@ -206,7 +202,7 @@ def finish_together(store: Objects, arrivals: Iterable[Incoming]) -> None:
 
 
 def _link(source: Path, target: Path) -> bool:
-    """False: on another file system, or linked too often."""
+    """Returns False on another file system, or at the link limit."""
     try:
         target.hardlink_to(source)
     except FileNotFoundError:

@@ -1,7 +1,6 @@
-"""Reads the records of a job or of an array's members again and again, for ``fetch --watch``.
+"""Polls the records of a job or an array for ``fetch --watch``.
 
-After the first round, only the members that are running and those that have just finished are read. The cost of a round
-therefore does not depend on the size of the array.
+After the first round only running and newly finished members are read, so the cost is independent of the array's size.
 """
 
 from __future__ import annotations

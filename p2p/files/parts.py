@@ -1,7 +1,6 @@
-"""The numbers by which two sides that know the same tree name its chunks.
+"""Numbers a tree's chunks, file by file and each distinct file once.
 
-The chunks of a tree are numbered file by file, each distinct file once. A request names them as ranges, ``0-5,9``, and
-the answer is their bytes, one behind the other: both sides know the length of each.
+A request names chunks as ranges, such as ``0-5,9``. The response is their concatenated bytes.
 """
 
 from __future__ import annotations
@@ -19,11 +18,11 @@ _RANGES = re.compile(r"[0-9]{1,9}(-[0-9]{1,9})?(,[0-9]{1,9}(-[0-9]{1,9})?)*")
 
 
 class BadParts(ValueError):
-    """Ranges that name no parts of this tree."""
+    """Ranges that are invalid for this tree."""
 
 
 class Part(NamedTuple):
-    """One chunk of a file: where it is in there, and its digest."""
+    """One chunk of a file."""
 
     object: str
     offset: int
@@ -82,7 +81,7 @@ class Parts:
 
 
 def ranges(numbers: Iterable[int]) -> str:
-    """``0-5,9`` of ascending numbers."""
+    """Formats ascending numbers as ``0-5,9``."""
     spans: list[list[int]] = []
     for number in numbers:
         if spans and spans[-1][1] == number - 1:
@@ -93,7 +92,7 @@ def ranges(numbers: Iterable[int]) -> str:
 
 
 def batches(parts: Parts, numbers: Iterable[int], *, size: int, spans: int) -> Iterator[list[int]]:
-    """The numbers in slices of about `size` bytes, and at most so many ranges: what one request asks for."""
+    """Splits the numbers into requests of about `size` bytes and at most `spans` ranges."""
     batch: list[int] = []
     weight = breaks = 0
     for number in numbers:

@@ -1,8 +1,6 @@
-"""The digests of a folder's files as they were read the last time, so that a folder that has hardly changed is not read
-again. As git does it: a file is the same if its size, times and inode are.
+"""Caches a folder's file digests. As in git, a file is unchanged if its size, times and inode are.
 
-A file that was changed in the moment before it was read may have changed once more within one tick of the clock,
-without a trace. Such files are read again. What is remembered can be lost at any time.
+A file modified just before it was read is not cached, since it may change again within one clock tick.
 """
 
 from __future__ import annotations
@@ -17,18 +15,17 @@ import msgpack
 from p2p.files.content import digest_of
 
 VERSION = 1
-TICK_NS = 2_000_000_000  # the coarsest clock of a file system in use
+TICK_NS = 2_000_000_000  # the coarsest timestamp resolution among file systems
 KEPT = 100  # folders
 Stamp = tuple[int, int, int, int]
 
 
 def usual_place() -> Path:
-    """Where a person's caches are."""
     return Path(os.environ.get("XDG_CACHE_HOME") or "~/.cache").expanduser() / "p2pctl" / "folders"
 
 
 class RememberedFolder:
-    """Use: `chunks_of` or `note` for each file, then `save`."""
+    """Call `chunks_of` or `note` for each file, then `save`."""
 
     def __init__(self, folder: Path, place: Path) -> None:
         self._file = place / digest_of(os.fsencode(folder.resolve())).hex()[:32]
@@ -48,12 +45,12 @@ class RememberedFolder:
         return known[1]
 
     def note(self, name: bytes, status: os.stat_result, chunks: bytes) -> None:
-        """The file was read, and had this status before and after."""
+        """Records the digests of a file whose `status` was stable while it was read."""
         if max(status.st_ctime_ns, status.st_mtime_ns) < self._began_ns - TICK_NS:
             self._seen[name] = (_stamp(status), chunks)
 
     def save(self) -> None:
-        """Does nothing if that is not possible."""
+        """Errors are ignored."""
         if self._seen == self._known:
             return
         draft = self._file.with_suffix(f".{os.getpid()}")

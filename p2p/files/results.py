@@ -1,8 +1,8 @@
-"""Decides which files of a job are fetched, where they go, and what to say about them.
+"""Decides which files of a job are fetched, where they go, and how they are described.
 
-A job's result is what its completed attempt has left. Any other job has *partial* files: the newest of what an attempt
-has published at its end and the newest snapshot. They go to the same place as a result, which replaces them. Files that
-are requested with ``--failed`` or ``--attempt`` go into a folder ``attempt-N`` instead.
+A job's result is the output of its completed attempt. Any other job has *partial* files: an attempt's published output
+or its snapshot, whichever is newer. They go to the same place as a result, which replaces them. Files requested with
+``--failed`` or ``--attempt`` go into a folder ``attempt-N`` instead.
 """
 
 from __future__ import annotations
@@ -93,8 +93,7 @@ def record_batches(ids: list[str]) -> list[list[str]]:
 
 
 def places(ids: Iterable[str], folder: Path | None) -> list[Place]:
-    """`folder` itself for one job or array, and a folder in it for each of several. Without `folder` it is the current
-    one, in which even a single job has a folder of its own. The members of one array belong together."""
+    """A single job or array goes into `folder` itself. Several, or any without `folder`, get a subfolder each."""
     arrays = {id: id.partition(".")[0] for id in ids}
     alone = len(set(arrays.values())) == 1 and folder is not None
     base = folder if folder is not None else Path()
@@ -107,7 +106,7 @@ def folder_of(record: JsonObject, folder: Path) -> Path:
 
 
 def left_by(record: JsonObject, into: Path, choice: Choice) -> Left | None:
-    """What is to be fetched of a job, if anything."""
+    """The job's files to fetch, if any."""
     published = [] if choice.checkpoints else record.get("outputs") or []
     snapshot = record.get("snapshot") or {}
     kind = "checkpoints" if choice.checkpoints else "outputs"
@@ -156,8 +155,7 @@ def _attempt(record: JsonObject, choice: Choice, with_files: list[int]) -> int |
 
 
 def _ended_at(record: JsonObject, attempt: int) -> float | None:
-    """None if the record does not say: in a list it has no history. A job may be cancelled long after its last attempt,
-    so the earliest time counts."""
+    """None if unknown, as in a list without history. The earliest time counts, since a cancellation may be later."""
     finished = [record["finished_at"]] if attempt == record["attempt"] and record["finished_at"] is not None else []
     if finished and record["state"] != "cancelled":
         return float(finished[0])
@@ -170,7 +168,7 @@ def _ended_at(record: JsonObject, attempt: int) -> float | None:
 
 
 class Nothing(NamedTuple):
-    """A job of which nothing is fetched."""
+    """A job without files to fetch."""
 
     id: str
     state: str
@@ -186,7 +184,7 @@ class Nothing(NamedTuple):
 
 
 def why_nothing(jobs: Iterable[Nothing], choice: Choice) -> list[tuple[str, str]]:
-    """(message, what to do), one for all jobs that have the same reason."""
+    """A (message, hint) for each distinct reason."""
     found: dict[tuple[str, str], list[str]] = {}
     for job in jobs:
         found.setdefault(_why(job, choice), []).append(job.id)

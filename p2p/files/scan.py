@@ -1,4 +1,4 @@
-"""Reads a folder and makes its tree. Blocks; large files are hashed on several threads at once."""
+"""Hashes a folder into a tree. Blocks; large files are hashed in parallel."""
 
 from __future__ import annotations
 
@@ -16,13 +16,12 @@ from p2p.portable import READ_NO_FOLLOW, permissions, pread, with_slashes
 
 TRIES = 3  # of a file that is written while it is read
 THREADS = min(4, os.cpu_count() or 1)
-MOST_NAMED = 3  # problems in one sentence
+MOST_NAMED = 3  # problems per message
 _GONE = (FileNotFoundError, NotADirectoryError)
 
 
 class Places(Mapping[str, Path]):
-    """Where the content of each object lies. Paths are made when they are asked for: that takes longer than to read a
-    small file."""
+    """Each object's path, built lazily because creating a Path costs more than reading a small file."""
 
     def __init__(self, folder: Path, names: Mapping[str, bytes]) -> None:
         self._folder, self._names = folder, names
@@ -40,8 +39,7 @@ class Places(Mapping[str, Path]):
 
 @dataclass(frozen=True)
 class Scanned:
-    """A folder as it was read. `files`: where the content of each object lies. `skipped`: what does not travel
-    (sockets, pipes, devices), by path."""
+    """`files` has each object's path. `skipped` describes omitted paths, such as sockets, pipes and devices."""
 
     tree: Tree
     files: Mapping[str, Path]
@@ -49,8 +47,7 @@ class Scanned:
 
 
 def all_files(folder: Path) -> Iterator[bytes]:
-    """The paths of everything below a folder but folders that have something in them. A folder that may not be read is
-    there as a path too."""
+    """The paths of all files, links, and empty or unreadable folders below `folder`."""
     top = os.fsencode(folder)
     waiting = [b""]
     while waiting:
@@ -81,10 +78,11 @@ def scan(
     lenient: bool = False,
     remembered: RememberedFolder | None = None,
 ) -> Scanned:
-    """The tree of a folder, or of those `paths` in it; of a single file if `folder` is one. `done` is told the size of
-    each file that has been read. A path that is gone by now is left out. Raises BadTree, with the paths: for files that
-    never stay the same while they are read, for what may not be read, and for links that lead out. If `lenient`, such a
-    path is left out and among the `skipped`. What is `remembered` is not read again."""
+    """Builds the tree of a file, a folder or some `paths` in it. `done` is called with each file's size.
+
+    Vanished paths are omitted. Raises BadTree for files that keep changing, unreadable paths and links that lead out;
+    if `lenient`, these are `skipped` instead. `remembered` files are not read again.
+    """
     if not folder.is_dir():
         return _single(folder, done)
     top = os.fsencode(folder)
@@ -171,7 +169,7 @@ def _unreadable(name: bytes, error: OSError) -> BadTree:
 
 
 def _read(path: bytes, name: bytes, before: os.stat_result) -> tuple[Entry | BadTree | None, os.stat_result]:
-    """A file, which had this status before, and the status that it had when it was read. None if it is gone by now."""
+    """Hashes a file, and returns its entry (None if it is gone) and its status when it was read."""
     if len(name) > MAX_PATH:
         return BadTree(f"{shown(name)} is too long a name"), before
     handle = -1
@@ -196,14 +194,13 @@ def _read(path: bytes, name: bytes, before: os.stat_result) -> tuple[Entry | Bad
 def _hash(handle: int, size: int) -> tuple[int, bytes]:
     if size >= CHUNK_BYTES:
         return hash_file(handle)
-    data = pread(handle, size + 1, 0)  # a byte more: has it grown?
+    data = pread(handle, size + 1, 0)  # one extra byte detects growth
     if len(data) < size:
         data = read_fully(handle, size + 1, 0)
     return len(data), digest_of(data) if data else b""
 
 
 def _empty_folder(path: bytes, name: bytes, mode: int) -> Entry | BadTree | None:
-    """A folder among the paths is an empty one, or one that may not be read."""
     try:
         os.scandir(path).close()
     except _GONE:
@@ -219,7 +216,7 @@ def leads_out(folder: Path, name: bytes) -> bool:
 
 
 def _link(top: bytes, path: bytes, name: bytes) -> Entry | BadTree | None:
-    """A link. One that names a place in the folder from outside, as ``ln -s $PWD/data`` makes it, is made relative."""
+    """A link's entry. An absolute link into the folder, as from ``ln -s $PWD/data``, is made relative."""
     try:
         target = os.fsencode(with_slashes(os.fsdecode(os.readlink(path))))  # noqa: PTH115 - bytes
     except OSError:
@@ -236,7 +233,7 @@ def _link(top: bytes, path: bytes, name: bytes) -> Entry | BadTree | None:
 
 
 def _relative(top: bytes, name: bytes, target: bytes) -> bytes | None:
-    """The same place from the folder of the link; None if it is not below `top`."""
+    """The target relative to the link's folder, or None if it is outside `top`."""
     steps = [step for step in target.split(b"/") if step not in (b"", b".")]
     while steps and steps[0] == b"..":
         del steps[0]

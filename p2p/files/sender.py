@@ -119,7 +119,6 @@ class Sender:
 
 
 def announcement(scanned: Scanned, size: int) -> str:
-    """``sending 2 GB of 5 files, 3 GB; the largest: …``"""
     tree = scanned.tree
     largest = nlargest(MAX_NAMED, (entry for entry in tree.entries if entry.is_file), key=lambda entry: entry.size)
     named = ", ".join(f"{scanned.files[entry.object].name} {size_of(entry.size)}" for entry in largest)
@@ -127,7 +126,6 @@ def announcement(scanned: Scanned, size: int) -> str:
 
 
 def _summary(chosen: Chosen) -> str:
-    """``312 files, 48 MB; the largest: data/train.csv 30 MB, …``"""
     largest = nlargest(MAX_NAMED, ((size, path) for path, size in chosen.sizes.items() if size))
     named = ", ".join(f"{os.fsdecode(path)} {size_of(size)}" for size, path in largest)
     text = f"{files_of(chosen.files)}, {size_of(chosen.size)}"

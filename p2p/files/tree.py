@@ -1,10 +1,7 @@
-"""The list of what is in a folder: paths, permissions, links, and the digests of the files' chunks.
+"""The list of a folder's paths, permissions, links and chunk digests.
 
-A tree may come from anybody who may submit jobs, so `decode` refuses every one that could write outside the folder it
-is unpacked into: paths that lead up, entries below a link, links that lead out. What `decode` accepts, `unpack` can
-trust.
-
-Paths are bytes, as on the disk: Linux knows no other names. A tree of a single file has one entry, whose path is empty.
+Trees are untrusted, so `decode` rejects any that could write outside the target folder: paths with ``..``, entries
+below a link, and links that lead out. Paths are bytes. A tree of a single file has one entry, whose path is empty.
 """
 
 from __future__ import annotations
@@ -26,13 +23,13 @@ VERSION = 1
 MAX_ENTRIES = 1_000_000
 MAX_BYTES = 256 << 20  # of an encoded tree
 MAX_PATH, MAX_NAME = 4_095, 255  # Linux's own limits
-MAX_DEPTH = 256  # folders in one another
+MAX_DEPTH = 256  # nested folders
 ROOT = re.compile(r"[0-9a-f]{64}")
 _KINDS = (stat.S_IFREG, stat.S_IFLNK, stat.S_IFDIR)
 
 
 class BadTree(ValueError):
-    """A folder or a list that cannot be taken; the sentence names the path."""
+    """An invalid folder or file list. The message names the path."""
 
 
 class Entry(NamedTuple):
@@ -41,7 +38,7 @@ class Entry(NamedTuple):
     path: bytes
     mode: int
     size: int  # of a file; otherwise 0
-    content: bytes  # of a file the digests of its chunks, of a link its target
+    content: bytes  # a file's chunk digests, or a link's target
 
     @property
     def is_file(self) -> bool:
@@ -59,10 +56,10 @@ class Entry(NamedTuple):
 
 @dataclass(frozen=True)
 class Tree:
-    """The entries, sorted by path. Made by `tree_of` or `decode`, which check them."""
+    """The entries, sorted by path. Created and validated by `tree_of` or `decode`."""
 
     entries: tuple[Entry, ...]
-    raw: bytes  # as it travels and is stored
+    raw: bytes  # the encoded form
 
     @cached_property
     def root(self) -> str:
@@ -70,12 +67,10 @@ class Tree:
 
     @cached_property
     def size(self) -> int:
-        """The bytes of all files."""
         return sum(entry.size for entry in self.entries)
 
     @cached_property
     def files(self) -> int:
-        """How many files there are."""
         return sum(entry.is_file for entry in self.entries)
 
     @property
@@ -105,7 +100,7 @@ def tree_of(entries: Iterable[Entry]) -> Tree:
 
 
 def decode(raw: bytes) -> Tree:
-    """The tree that these bytes are. Raises BadTree."""
+    """Raises BadTree."""
     try:
         version, rows = msgpack.unpackb(raw, use_list=False, max_array_len=MAX_ENTRIES)
         entries = tuple(Entry(*row) for row in rows)
@@ -131,7 +126,7 @@ def _has_types(entry: Entry) -> bool:
 
 def _check(entries: tuple[Entry, ...]) -> None:
     if len(entries) > MAX_ENTRIES:
-        raise BadTree(f"has {len(entries)} files; at most {MAX_ENTRIES} travel together")
+        raise BadTree(f"has {len(entries)} files; the limit is {MAX_ENTRIES}")
     if len(entries) == 1 and not entries[0].path:
         if not entries[0].is_file:
             raise BadTree("a list with an empty path is that of a single file")
@@ -149,7 +144,7 @@ def _check(entries: tuple[Entry, ...]) -> None:
             folders.add(above)
             above = above.rpartition(b"/")[0]
     if both := leaves & folders:
-        raise BadTree(f"has something below {shown(min(both))}, which is no folder there")
+        raise BadTree(f"has something below {shown(min(both))}, which is not a folder")
 
 
 def check_entry(entry: Entry) -> None:
@@ -161,7 +156,7 @@ def check_entry(entry: Entry) -> None:
 def _check_path(path: bytes) -> None:
     names = path.split(b"/")
     if b"\0" in path or any(name in (b"", b".", b"..") for name in names):
-        raise BadTree(f"{shown(path)} is no path inside a folder")
+        raise BadTree(f"{shown(path)} is not a path inside a folder")
     if len(path) > MAX_PATH or max(map(len, names)) > MAX_NAME:
         raise BadTree(f"{shown(path)} is too long a name")
     if len(names) > MAX_DEPTH:
@@ -181,12 +176,11 @@ def _check_content(entry: Entry) -> None:
     elif content:
         raise BadTree(f"{shown(path)} is a folder with content")
     if size:
-        raise BadTree(f"{shown(path)} has a size, and is no file")
+        raise BadTree(f"{shown(path)} has a size, but is not a file")
 
 
 def _check_target(path: bytes, target: bytes) -> None:
-    """A link may lead up only at its beginning, and no further than the folder. Then what the kernel finds is what the
-    text says, whatever other links are on the way."""
+    """Allows ``..`` only at the start and within the folder, so that other links cannot redirect it outside."""
     steps = target.split(b"/")
     up = 0
     while up < len(steps) and steps[up] == b"..":
@@ -197,6 +191,6 @@ def _check_target(path: bytes, target: bytes) -> None:
 
 
 def shown(path: bytes) -> str:
-    """A path in a sentence: quoted, with what cannot be printed escaped."""
+    """A path for messages: quoted, escaped and shortened."""
     text = os.fsdecode(path)
     return repr(text if len(text) <= 200 else text[:200] + "…")

@@ -1,4 +1,4 @@
-"""Sends a tree to a node, which takes only what it lacks. Blocks."""
+"""Uploads the parts of a tree that a node lacks. Blocks."""
 
 from __future__ import annotations
 
@@ -18,22 +18,23 @@ from p2p.portable import BINARY
 
 BATCH_BYTES = 64 << 20
 BATCH_SPANS = 300
-TRIES, PAUSE_SECONDS = 6, 0.2  # a node that starts anew is back within some ten seconds
-MOST_REFUSALS = 3  # in a row, some eight seconds each
+TRIES, PAUSE_SECONDS = 6, 0.2  # a restarting node is back within about ten seconds
+MOST_REFUSALS = 3  # consecutive, about eight seconds each
 NO_SUCH_ROUTE = (404, 415)  # how the first release responds to a request about files
 NO_FILES = "runs an older release without support for working directories and inputs; finish the upgrade first"
 
 
 class Changed(BadTree):
-    """A file is not what it was when its folder was read."""
+    """A file changed after its folder was scanned."""
 
 
 def upload(
     link: Link, folder: Scanned, begin: Callable[[int], Callable[[int], None]] = lambda size: lambda n: None
 ) -> int:
-    """Returns how many bytes were sent. `begin` is told how many it will be, and returns what is told of each part.
-    A connection that breaks is made again, and what had come is not sent again. Raises LinkBroken, LinkRefused, and
-    Changed."""
+    """Uploads a tree, resuming after broken connections, and returns the bytes sent.
+
+    `begin` gets the total size and returns a progress callback. Raises LinkBroken, LinkRefused or Changed.
+    """
     tree, parts = folder.tree, Parts(folder.tree)
 
     def lacks(answer: Mapping[str, str]) -> list[int]:
@@ -64,13 +65,12 @@ def upload(
                 missing = lacks(link.post("/trees", tree.raw))
         failures = 0 if len(missing) < before else failures + 1
         if failures == TRIES:
-            raise problem or LinkBroken(f"{link.address.node}: takes these files, and says that it lacks them")
+            raise problem or LinkBroken(f"{link.address.node}: accepts these files, but still reports them missing")
     return sent
 
 
 def await_copies(link: Link, root: str, *, copies: int = 0) -> dict[str, Any]:
-    """Waits until as many nodes have the tree as the settings say, or `copies`, or until the others have refused it for
-    a while. Returns the last answer. Raises as `Link.post_again` does."""
+    """Waits for `copies` replicas (0: the setting), or for repeated refusals. Returns the last response."""
     refusals = 0
     while True:
         answer = link.post_again(f"/trees/{root}/keep?copies={copies}")

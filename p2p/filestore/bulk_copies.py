@@ -1,6 +1,6 @@
-"""Works off a long backlog of copies in bundles (`p2p.filestore.bundles`). Belongs to the event loop.
+"""Copies a long backlog of trees in bundles (`p2p.filestore.bundles`). Runs on the event loop.
 
-`BulkCopies` runs on the node that decides which copies are needed, and `BundleFetches` on the node that takes them.
+`BulkCopies` runs on the node that plans the copies, and `BundleFetches` on the node that receives them.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from p2p.tasks import cancel_all
 log = logging.getLogger(__name__)
 
 LEAST_COPIES = 16  # a shorter backlog is copied tree by tree
-RETRY_SECONDS = 10.0  # a tree may be left out of a bundle for a passing reason, such as the death of a node
+RETRY_SECONDS = 10.0  # a tree may be left out of a bundle for a transient reason, such as a node failure
 
 
 class BulkCopies:

@@ -24,7 +24,7 @@ MOST_BYTES = 2 * MOST_TREES * SMALL_BYTES  # a tree's list may be as large as it
 
 
 def pack(store: Store, roots: Iterable[str]) -> bytes:
-    """The bundle of those of these trees that are small and in the store."""
+    """Bundles those of these trees that are small and in the store."""
     trees = []
     for root in roots:
         held = store.find(root)

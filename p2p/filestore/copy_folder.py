@@ -1,9 +1,7 @@
-"""Copies a folder of this machine that may have a Python environment in it. Blocks.
+"""Copies a local folder that may contain Python environments. Blocks.
 
-An environment knows the path of its folder: in the first lines of its programs, and in the files that say where a
-project lies that is being worked on. In the copy they name the copy. Its packages may be linked out of the cache of an
-installer, and then the copy links them too: environments of several GB are copied in a moment. All other files are the
-copy's own.
+An environment's path is rewritten in its scripts and editable installs. Files that an installer hard-linked from its
+cache are linked again, so large environments copy quickly. All other files are really copied.
 """
 
 from __future__ import annotations
@@ -14,15 +12,15 @@ from pathlib import Path
 
 from p2p.syscalls import copy_in_kernel
 
-OF_ENVIRONMENT = "pyvenv.cfg"  # is in the folder of every environment
+OF_ENVIRONMENT = "pyvenv.cfg"  # marks an environment
 _WITH_PATHS = (".pth", "direct_url.json", OF_ENVIRONMENT)
-MOST_TEXT = 1 << 20  # bytes; what is larger is a program, and no script
+MOST_TEXT = 1 << 20  # bytes; larger files are assumed to be binaries
 
-Moved = tuple[bytes, bytes]  # the path of the folder, and that of its copy
+Moved = tuple[bytes, bytes]  # the source and target paths
 
 
 def copy_folder(source: Path, target: Path) -> None:
-    """Makes `target`, which must not be there. Sockets, pipes and devices are left out."""
+    """Creates `target`, which must not exist. Sockets, pipes and devices are skipped."""
     _copy(source, target, (os.fsencode(source), os.fsencode(target)), in_environment=False)
 
 
@@ -43,7 +41,7 @@ def _copy(source: Path, target: Path, moved: Moved, *, in_environment: bool) -> 
 
 
 def _rewrite(path: Path, copy: Path, moved: Moved) -> bool:
-    """Copies a text that names the folder. Returns whether it was one."""
+    """Copies a text file that contains the source path, replacing that path. Returns whether it did."""
     named = path.parent.name == "bin" or path.name.endswith(_WITH_PATHS) or path.name.startswith("__editable__")
     if not named or path.stat().st_size > MOST_TEXT:
         return False
@@ -61,13 +59,13 @@ def _link(path: Path, copy: Path) -> bool:
         return False
     try:
         copy.hardlink_to(path)
-    except OSError:  # a file system links a file so many times only
+    except OSError:  # for example, the link limit was reached
         return False
     return True
 
 
 def _copy_content(path: Path, copy: Path) -> None:
-    """On file systems that can, the two share their blocks."""
+    """Shares blocks where the file system supports it."""
     with path.open("rb") as read, copy.open("xb") as written:
         if copy_in_kernel(read.fileno(), written.fileno()):
             return

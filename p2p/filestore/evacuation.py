@@ -1,7 +1,6 @@
-"""Copies the needed trees of a leaving node to the nodes that stay, the trees with the fewest copies first.
+"""Copies a leaving node's needed trees to the remaining nodes, least replicated first. Runs on the event loop.
 
-Only copies that the leader has recorded on a staying node count, and a tree in the archive needs none. Belongs to
-the event loop.
+Only copies that the leader has recorded on a staying node count, and a tree in the archive needs none.
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ class _Short:
 
 
 class Evacuation:
-    """`survey` finds out what is missing and starts the copies; `on_idle` is called when they have ended."""
+    """`survey` finds the missing copies and starts them. `on_idle` is called when they have finished."""
 
     def __init__(self, files: NodeFiles, on_idle: Callable[[], None]) -> None:
         self._files, self._on_idle = files, on_idle

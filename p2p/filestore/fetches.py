@@ -1,7 +1,6 @@
-"""The trees that are on their way to this node: one fetch for each, however many wait for it.
+"""Tracks the trees that this node is downloading, with one shared fetch per tree.
 
-Decides how long nodes that have a tree may be away, and when nobody wants it any more. Belongs to the event loop; the
-bytes come on threads of their own (`download`).
+Runs on the event loop, while `download` transfers the bytes on separate threads.
 """
 
 from __future__ import annotations
@@ -19,21 +18,19 @@ from p2p.tasks import cancel_all
 
 log = logging.getLogger(__name__)
 
-THREADS = 32  # so many trees come at the same time
+THREADS = 32  # concurrent downloads
 AGAIN_SECONDS = 2.0
-PATIENCE_SECONDS = 60.0  # nodes that have a tree may be away for so long before a fetch fails
-UNWANTED_SECONDS = 30.0  # a fetch that nobody has waited for since then ends
+PATIENCE_SECONDS = 60.0  # a fetch fails after this long without progress
+UNWANTED_SECONDS = 30.0  # a fetch without waiters is cancelled after this long
 
 
 class Fetch:
-    """A tree that is on its way to this node."""
-
     task: asyncio.Task[None]
 
     def __init__(self, root: str) -> None:
         self.root, self.links = root, Links()
         self.hints: dict[str, None] = {}  # nodes that may have it
-        self.left = self.took = 0  # bytes that are to come, and that have come
+        self.left = self.took = 0  # bytes remaining, and bytes received
         self.waiting = 0  # callers
 
     def count(self, size: int) -> None:
@@ -41,8 +38,7 @@ class Fetch:
 
 
 class Fetches:
-    """`sources` says where a tree may be had. `make_room` raises OSError if there is none for so many bytes, on a
-    thread. `on_arrival` is called when a tree has come."""
+    """`sources` lists where to get a tree. `make_room` runs on a thread, and raises OSError if space is short."""
 
     def __init__(
         self,
@@ -55,10 +51,10 @@ class Fetches:
     ) -> None:
         self._store, self._pace, self._sources = store, pace, sources
         self._make_room, self._on_arrival = make_room, on_arrival
-        # Not the threads that serve other nodes: two that fetch from each other would wait for ever.
+        # Separate from the threads that serve other nodes, or two nodes fetching from each other could deadlock.
         self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="files-come")
         self._under_way: dict[str, Fetch] = {}
-        self._bytes = 0  # of the fetches that are over
+        self._bytes = 0  # of finished fetches
 
     async def stop(self) -> None:
         await cancel_all([fetch.task for fetch in self._under_way.values()])
@@ -66,7 +62,7 @@ class Fetches:
 
     @property
     def left(self) -> dict[str, int]:
-        """The bytes that are still to come, by root."""
+        """The remaining bytes, by root."""
         return {root: fetch.left for root, fetch in self._under_way.items()}
 
     @property
@@ -74,7 +70,7 @@ class Fetches:
         return self._bytes + sum(fetch.took for fetch in self._under_way.values())
 
     def begin(self, root: str, hints: Collection[str]) -> Fetch:
-        """The fetch of this tree, which may be under way already."""
+        """Starts the fetch of this tree, or returns the running one."""
         fetch = self._under_way.get(root)
         if fetch is None:
             fetch = self._under_way[root] = Fetch(root)
@@ -86,7 +82,7 @@ class Fetches:
     def _ended(self, fetch: Fetch, task: asyncio.Task[None]) -> None:
         self._forget(fetch)
         if not task.cancelled():
-            task.exception()  # perhaps nobody waits for it any more
+            task.exception()  # there may be no waiter left
 
     def _forget(self, fetch: Fetch) -> None:
         if self._under_way.get(fetch.root) is fetch:
@@ -94,8 +90,7 @@ class Fetches:
             self._bytes += fetch.took
 
     async def wait(self, fetch: Fetch) -> None:
-        """Returns when the tree is here. Raises Unavailable and OSError. If all who wait are cancelled, the fetch is
-        given up a little later: another node that wants a copy to be made asks again at once."""
+        """Waits for the tree. Raises Unavailable or OSError. The fetch briefly outlives its last waiter."""
         fetch.waiting += 1
         try:
             await asyncio.shield(fetch.task)
@@ -106,7 +101,7 @@ class Fetches:
 
     def _end_unwanted(self, fetch: Fetch) -> None:
         if not fetch.waiting:
-            self._forget(fetch)  # whoever wants it from now on begins anew
+            self._forget(fetch)  # later callers start a new fetch
             fetch.task.cancel()
 
     async def _fetch(self, fetch: Fetch) -> None:
@@ -124,10 +119,10 @@ class Fetches:
                         until = loop.time() + PATIENCE_SECONDS
                     elif loop.time() >= until:
                         raise
-                    log.info("files %s are asked for again: %s", fetch.root[:12], error)
+                    log.info("files %s: retrying the download: %s", fetch.root[:12], error)
                 await asyncio.sleep(AGAIN_SECONDS)
         finally:
-            fetch.links.end()  # the thread may still be at work
+            fetch.links.end()  # the thread may still be running
 
     def _download(self, fetch: Fetch, sources: Sequence[Address]) -> None:
         begun = self._store.arriving(fetch.root)

@@ -1,17 +1,16 @@
-"""Which trees a node may delete, and whether those that it has are sound. Blocks.
+"""Deletes a node's unneeded trees and scrubs the others. Blocks.
 
-A tree that a name, a job or an array needs is not deleted here, unless this copy is surplus; the leader says which
-these are. Any other one goes when it was unused for `keep_unused_hours`, or earlier, the longest unused first, when
-files take more than their share of the disk or something new needs the room. A surplus copy of a named tree goes only
-when space is needed, because a user may have put it here on purpose. Three rules stand before all that:
+The leader reports which trees a name, job or array needs. Other trees, and surplus copies, are deleted after
+`keep_unused_hours`, or earlier in LRU order when space is short. A surplus copy of a named tree is deleted only for
+space, because a user may have placed it here on purpose. Three rules take precedence:
 
-- A tree that was used within the last hour stays: perhaps its job is being submitted just now.
-- Nothing is deleted while no leader answers.
-- Nor in the first minute after one does again: results may have waited for it, and nobody has told it of them yet.
+- A tree used within the last hour stays, since its job may be about to be submitted.
+- Nothing is deleted while no leader responds.
+- Nothing is deleted in the first minute after a leader returns, since results may still be unreported.
 
-Trees in the archive are a cache: they are evicted when space is short, even if they are needed (`eviction`).
+Archived trees are only a cache, and are evicted for space even if they are needed (`eviction`).
 
-All objects are read once a week, slowly. One that is damaged is deleted, and fetched anew.
+All objects are read slowly once a week. Corrupt ones are deleted and fetched again.
 """
 
 from __future__ import annotations
@@ -31,8 +30,8 @@ from p2p.filestore.sizes import size_text
 from p2p.filestore.store import Held, Store
 
 YOUNG_SECONDS = 3600.0
-SETTLED_SECONDS = 60.0  # a leader has heard of all results so long after it began to answer
-SILENCE_SECONDS = 900.0  # not asked for so long: perhaps there was no leader meanwhile
+SETTLED_SECONDS = 60.0  # a leader has received all pending results after this long
+SILENCE_SECONDS = 900.0  # after this long without a query, there may have been no leader
 SWEEP_SECONDS = 3600.0
 WEEK_SECONDS = 7 * 86_400.0
 READ_BYTES_PER_SECOND = 50e6
@@ -40,12 +39,12 @@ HEADROOM = 0.25  # archived trees are evicted ahead of need, until this share of
 LOW_SPACE = 0.1  # with less than this share free, the leader is asked to delete the files of finished jobs
 REFUSED_SECONDS = 2 * 86_400.0  # room for a refused tree is requested for longer than a deletion warning takes
 ASK_AT_ONCE = 1_000
-COMING_SECONDS = 60.0  # room is kept for what has begun to arrive and went on within this time
+COMING_SECONDS = 60.0  # space is reserved for arrivals that made progress within this time
 NO_LEADER = (Refused, OutcomeUnknown, TimeoutError)
 
 
 class NoRoom(OSError):
-    """There is no room for files that were to come (ENOSPC). As text it is its sentence, without the number."""
+    """ENOSPC for incoming files, printed without the error number."""
 
     def __init__(self, sentence: str) -> None:
         super().__init__(errno.ENOSPC, sentence)
@@ -55,10 +54,11 @@ class NoRoom(OSError):
 
 
 class Keeper:
-    """`needed` asks the leader which of these trees something needs, and raises one of `NO_LEADER` if there is none.
-    `reserve_bytes` of the disk are left to others than files. `free_disk` deletes caches outside the store until so
-    many bytes of the disk are free. `surplus` asks the leader which of these needed trees enough other nodes keep; its
-    second argument says whether named trees are included."""
+    """`needed` queries the leader for needed trees, and raises one of `NO_LEADER` without one.
+
+    `surplus` queries which of them enough other nodes keep, optionally including named trees. `reserve_bytes` of the
+    disk are left for other uses, and `free_disk` deletes caches outside the store until that many bytes are free.
+    """
 
     def __init__(
         self,
@@ -75,21 +75,21 @@ class Keeper:
         self._store, self._settings, self._needed, self._now = store, settings, needed, now
         self._reserve, self._free_disk, self._surplus = reserve_bytes, free_disk, surplus
         self._evictable = evictable
-        self._lock = threading.Lock()  # one at a time decides what goes
+        self._lock = threading.Lock()  # serializes deletion decisions
         self._swept_at = float("-inf")
-        self._answers_since: float | None = None  # since when a leader has answered whenever it was asked
+        self._answers_since: float | None = None  # since when a leader has responded to every query
         self._answered_at = float("-inf")
         self._pace = Pace(READ_BYTES_PER_SECOND)
         self._reading: Iterator[int] | None = None
-        self._to_read = 0.0  # bytes that are due; below zero after a large file
+        self._to_read = 0.0  # the scrubbing budget in bytes; negative after a large file
         self._place = store.folder / "read"  # names the object that was read last
-        self._refused = (0, float("-inf"))  # the size of the last tree that found no room, and when
+        self._refused = (0, float("-inf"))  # the size and time of the last tree that did not fit
         self.is_stopping = False
 
-    # -- what goes ---------------------------------------------------------------------------------------------------
+    # -- deletion ------------------------------------------------------------------------------------------------------
 
     def tidy(self) -> int:
-        """Deletes what may go by now; returns how many trees. Raises one of `NO_LEADER`."""
+        """Deletes expired trees and returns their number. Raises one of `NO_LEADER`."""
         with self._lock:
             if self._now() - self._swept_at >= SWEEP_SECONDS:
                 self._sweep()
@@ -104,11 +104,11 @@ class Keeper:
             return dropped + (self._free(lambda: self._store.used_bytes - self.share_bytes()) if over > 0 else 0)
 
     def share_bytes(self) -> int:
-        """How much of its disk files may take."""
+        """The number of bytes that the store may use."""
         return int(shutil.disk_usage(self._store.folder).total * self._settings.disk_share)
 
     def make_room(self, size: int) -> None:
-        """Returns when so many bytes can come. Raises NoRoom if they cannot."""
+        """Frees space for `size` bytes, or raises NoRoom."""
         wanted = size + self._coming(but=size)
         if size <= 0 or (self._swept_at > float("-inf") and wanted <= self._room()):
             return
@@ -121,9 +121,9 @@ class Keeper:
                 try:
                     self._free(lambda: wanted - self._room())
                     if not self._is_settled():
-                        why = "whether others may go is not known yet"
+                        why = "it is not yet known whether others can be deleted"
                 except NO_LEADER:
-                    why = "there is no leader to say whether others may go"
+                    why = "there is no leader to confirm that others can be deleted"
             if wanted > (room := self._room()):
                 if size <= (self._store.used_bytes + room) // 2:  # a huge upload must not displace everything else
                     self._refused = size, self._now()
@@ -155,12 +155,11 @@ class Keeper:
         return max(lacking, 0)
 
     def _room(self) -> int:
-        """Bytes that can come."""
         on_disk = shutil.disk_usage(self._store.folder).free - self._reserve
         return min(on_disk, self.share_bytes() - self._store.used_bytes)
 
     def _coming(self, *, but: int) -> int:
-        """Bytes that other trees will still bring. Whoever asks for room has an arrival too, and misses `but` bytes."""
+        """The bytes that other arrivals still need. The caller's own arrival, which lacks `but` bytes, is excluded."""
         since = time.time() - COMING_SECONDS
         coming = [arrival.missing_bytes for arrival in self._store.arrivals() if arrival.written_at >= since]
         with suppress(ValueError):
@@ -168,8 +167,7 @@ class Keeper:
         return sum(coming)
 
     def _free(self, lacking: Callable[[], int]) -> int:
-        """Deletes trees, the longest unused first, until nothing is lacking or none is left that may go. Returns how
-        many."""
+        """Deletes trees in LRU order until nothing is lacking, and returns their number."""
         return self._drop_until(lacking, chain(self._unneeded(is_pressed=True), self._evictable()))
 
     def _drop_until(self, lacking: Callable[[], int], trees: Iterable[Held]) -> int:
@@ -184,15 +182,15 @@ class Keeper:
                     break
             if not some:
                 break
-            self._sweep()  # what others share stays, so this may not have been enough
+            self._sweep()  # shared objects stay, so this may not have freed enough
         return dropped
 
     def _unneeded(self, *, is_pressed: bool) -> list[Held]:
-        """The trees that may go, the longest unused first."""
+        """The trees that may be deleted, least recently used first."""
         young = self._now() - YOUNG_SECONDS
         old = sorted((held for held in self._store.held() if held.used_at <= young), key=lambda held: held.used_at)
         needed = set[str]()
-        for at in range(0, max(len(old), 1), ASK_AT_ONCE):  # once at least, to know whether there is a leader
+        for at in range(0, max(len(old), 1), ASK_AT_ONCE):  # at least once, to check for a leader
             some = self._ask([held.root for held in old[at : at + ASK_AT_ONCE]])
             needed |= some - self._surplus(some, is_pressed) if some else some
         return [held for held in old if held.root not in needed] if self._is_settled() else []
@@ -213,17 +211,17 @@ class Keeper:
         return self._answers_since is not None and self._now() - self._answers_since >= SETTLED_SECONDS
 
     def _drop(self, held: Held) -> bool:
-        """Unless it was used since the leader was asked."""
+        """Drops a tree unless it was used since the leader was queried."""
         return self._store.drop(held.root, unused_since=held.used_at)
 
     def _sweep(self) -> None:
         self._store.sweep()
         self._swept_at = self._now()
 
-    # -- what is damaged ---------------------------------------------------------------------------------------------
+    # -- scrubbing -----------------------------------------------------------------------------------------------------
 
     def read_on(self, seconds: float) -> int:
-        """Reads as much as is due after so many seconds; returns how many bytes."""
+        """Scrubs the share of the store that is due for `seconds`, and returns the bytes read."""
         self._to_read += min(self._store.used_bytes / WEEK_SECONDS, READ_BYTES_PER_SECOND) * seconds
         read = 0
         while self._to_read > 0 and not self.is_stopping:
@@ -231,7 +229,7 @@ class Keeper:
                 self._reading = self._read_all()
             size = next(self._reading, None)
             if size is None:
-                self._reading = None  # all has been read: it begins anew next time
+                self._reading = None  # the pass is complete; the next call starts another
                 break
             self._to_read -= size
             read += size
@@ -239,7 +237,7 @@ class Keeper:
         return read
 
     def _read_all(self) -> Iterator[int]:
-        """Reads the objects from where it was, also over a restart, to the last; yields the sizes of the pieces."""
+        """Reads all objects from the saved position on, and yields the size of each chunk."""
         after = ""
         with suppress(OSError, UnicodeDecodeError):
             after = self._place.read_text()
@@ -253,5 +251,5 @@ class Keeper:
             if not sound and self._store.object_path(id).exists():  # and was not deleted meanwhile
                 self._store.lose([id])
             self._place.write_text(id)
-            yield last  # only now: nobody may go on from here before tomorrow, or after a restart
+            yield last  # yield last, since the generator may not be resumed for a long time
         self._place.unlink(missing_ok=True)

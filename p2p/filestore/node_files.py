@@ -1,7 +1,6 @@
-"""The files of this node among those of the others: gets a tree from whoever has it, and has others take copies.
+"""Downloads trees from other nodes and asks them to take copies. Runs on the event loop.
 
-Decides whom to ask. What is on its way is in `fetches`, and what this node has is told to the leader by
-`p2p.loops.file_report`. Belongs to the event loop.
+`fetches` tracks the downloads, and `p2p.loops.file_report` reports this node's trees to the leader.
 """
 
 from __future__ import annotations
@@ -45,17 +44,15 @@ from p2p.tasks import cancel_all, spawn
 log = logging.getLogger(__name__)
 T = TypeVar("T")
 
-THREADS = 16  # that read for others, and hash
-HOLD_SECONDS = 4.0  # a request that takes longer is answered with how far it is; tunnels wait five seconds
-HEARD_SECONDS = 60.0  # for so long the result of reading a copy waits for whoever asked
+THREADS = 16  # for serving reads and hashing
+HOLD_SECONDS = 4.0  # a slower request gets a progress response, since tunnels time out after five seconds
+HEARD_SECONDS = 60.0  # how long a verification result is kept for its caller
 KNOWN_TREES = 8
 ASK_THREADS = 64  # more than the leader's repairs occupy, so that the outputs of its own jobs do not wait for them
-SPACE_SECONDS = 60.0  # for so long the free space that another node has reported is believed
+SPACE_SECONDS = 60.0  # how long another node's reported free space stays valid
 
 
 class LeaderFiles(Protocol):
-    """What the leader knows of files."""
-
     async def report_files(self, report: FilesReport) -> bool: ...
     async def holders(self, roots: Sequence[str]) -> dict[str, list[str]]: ...
     async def needed_files(self, roots: Sequence[str]) -> set[str]: ...
@@ -66,7 +63,7 @@ class LeaderFiles(Protocol):
 
 
 class Copies(NamedTuple):
-    """The nodes that have a tree. If they are fewer than `wanted`, `refusals` says why others have taken no copy."""
+    """The nodes that have a tree. If they are fewer than `wanted`, `refusals` has the reasons."""
 
     nodes: list[str]
     wanted: int
@@ -75,8 +72,7 @@ class Copies(NamedTuple):
 
 @dataclass
 class _Known:
-    """A decoded tree. Decoding takes time in proportion to its files, and a client requests them one page, one batch or
-    one file at a time."""
+    """A cached decoded tree, since decoding is slow and clients request files in many small batches."""
 
     tree: Tree
 
@@ -86,8 +82,6 @@ class _Known:
 
 
 class NodeFiles:
-    """See the module's docstring."""
-
     def __init__(
         self,
         store: Store,
@@ -100,12 +94,12 @@ class NodeFiles:
         token: str | None,
         tls: ssl.SSLContext | None,
     ) -> None:
-        """`here`: HOST:PORT of this node for this machine."""
+        """`here` is this node's local HOST:PORT."""
         self.store, self.leader, self.settings = store, leader, settings
         self._node, self.ways = node, Ways(cluster, node=node, here=here, token=token, tls=tls)
         self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="files")
         self._ask_threads = ThreadPoolExecutor(ASK_THREADS, thread_name_prefix="files-ask")
-        self._asking = Links()  # the orders to other nodes that are under way
+        self._asking = Links()  # requests to other nodes that are in progress
         self._pace, self._bundles = Pace(settings.bandwidth_mb * 1e6), BundleFetches(self._fetch_bundles)
         self._fetches = Fetches(
             store,
@@ -115,14 +109,14 @@ class NodeFiles:
             on_arrival=self._tell_change,
         )
         self._soon: set[asyncio.Task[None]] = set()
-        self._checks: dict[str, asyncio.Task[bool]] = {}  # copies that are read, or whose result nobody has heard yet
+        self._checks: dict[str, asyncio.Task[bool]] = {}  # verifications that are running or whose result is unclaimed
         self._known: dict[str, _Known] = {}  # recently requested trees
-        self.make_room: Callable[[int], None] = lambda size: None  # raises OSError if there is none; see `keeper`
+        self.make_room: Callable[[int], None] = lambda size: None  # raises OSError; see `keeper`
         self.free_disk: Callable[[int], object] = lambda size: None  # deletes caches until `size` bytes are free
         self.measure_space: Callable[[], int | None] = lambda: None  # blocks; see `keeper`
         self.lacking_bytes: int | None = None  # measured by the keeper, and not yet reported to the leader
         self._free_on: dict[str, tuple[int | None, float]] = {}  # the free space of other nodes, and when it was heard
-        self.on_change: Callable[[], None] = lambda: None  # called when a tree has come
+        self.on_change: Callable[[], None] = lambda: None  # called when the set of trees changes
         self.archive: Archive | None = None
         self.old = OldTrees(self, lambda roots: self.leader.needed_files(roots))  # noqa: PLW0108 - late binding
 
@@ -133,7 +127,7 @@ class NodeFiles:
         self.on_change()
 
     async def run(self, work: Callable[..., T], *arguments: Any) -> T:
-        """Runs blocking work on a thread for files: others, such as those for leases, never wait behind it."""
+        """Runs blocking work on the file threads, so that it never delays other work such as lease renewals."""
         return await asyncio.get_running_loop().run_in_executor(self._threads, work, *arguments)
 
     async def stop(self) -> None:
@@ -154,22 +148,20 @@ class NodeFiles:
 
     @property
     def left(self) -> dict[str, int]:
-        """The bytes that are still to come, of each tree that is being fetched."""
+        """The remaining bytes of each tree that is being fetched."""
         return self._fetches.left
 
     @property
     def bytes_fetched(self) -> int:
         return self._fetches.bytes_fetched
 
-    # -- who has it --------------------------------------------------------------------------------------------------
+    # -- locating trees ------------------------------------------------------------------------------------------------
 
     def others(self) -> list[str]:
-        """The other nodes that are alive."""
         return self.ways.others()
 
     async def holders(self, root: str) -> list[str]:
-        """The nodes that have a tree, as the leader knows it. Any node may have it if there is no leader, or if the
-        leader knows of none: a new one has not heard from every node yet."""
+        """The nodes that have a tree according to the leader, or all other nodes if it knows none or is absent."""
         return await self._known_holders(root) or self.others()
 
     async def _known_holders(self, root: str) -> list[str] | None:
@@ -204,14 +196,13 @@ class NodeFiles:
             raise Unavailable(absence.about(root)) from None
 
     def addresses(self, nodes: Iterable[str]) -> list[Address]:
-        """The ways to these nodes, but for this one and those that cannot be reached."""
+        """The addresses of these nodes, except this one and unreachable ones."""
         return self.ways.to(nodes)
 
-    # -- getting it --------------------------------------------------------------------------------------------------
+    # -- downloading ---------------------------------------------------------------------------------------------------
 
     async def ensure(self, root: str, *, hints: Collection[str] = ()) -> None:
-        """Returns when this node has the tree. `hints`: nodes that may have it. Raises Unavailable, or OSError if there
-        is no room for it."""
+        """Waits until this node has the tree. `hints` are nodes that may have it. Raises Unavailable or OSError."""
         if not self.store.has(root):
             async with self._explained(root):
                 await self._fetches.wait(self._fetches.begin(root, hints))
@@ -261,7 +252,7 @@ class NodeFiles:
         return known
 
     def fetch_soon(self, root: str) -> None:
-        """Begins to get a tree, and waits for nothing."""
+        """Fetches a tree in the background."""
 
         async def fetch() -> None:
             try:
@@ -272,8 +263,7 @@ class NodeFiles:
         spawn(self._soon, fetch(), name=f"files-{root[:12]}")
 
     async def verify(self, root: str) -> bool | None:
-        """Reads the copy here; what is damaged is fetched anew, in the background. Returns soon: None while it reads,
-        and is asked again. Raises Missing."""
+        """Verifies the local copy, and refetches corrupt parts. Returns None while still reading. Raises Missing."""
         check = self._checks.get(root)
         if check is None:
             check = self._checks[root] = asyncio.create_task(self._check(root), name=f"verify-{root[:12]}")
@@ -290,7 +280,7 @@ class NodeFiles:
         if self._checks.get(root) is check:
             del self._checks[root]
             if not check.cancelled():
-                check.exception()  # perhaps nobody asks for it any more
+                check.exception()  # the caller may have gone
 
     async def _check(self, root: str) -> bool:
         sound = await self.run(self.store.verify, root)
@@ -299,11 +289,10 @@ class NodeFiles:
             self.fetch_soon(root)
         return sound
 
-    # -- giving it ---------------------------------------------------------------------------------------------------
+    # -- replicating ---------------------------------------------------------------------------------------------------
 
     async def hold(self, root: str, source: str | None) -> dict[str, Any]:
-        """Takes a copy, for another node that asked for it. Returns soon, and is asked again: ``{"has", "left", "took",
-        "why", "free_bytes"}``, with the bytes that are to come, that came for this, and that would still fit."""
+        """Takes a copy for another node, which polls this. The response reports progress in bytes."""
         return {**await self._hold(root, source), "free_bytes": await self.free_bytes()}
 
     async def _hold(self, root: str, source: str | None) -> dict[str, Any]:
@@ -314,7 +303,7 @@ class NodeFiles:
             async with asyncio.timeout(HOLD_SECONDS):
                 await self._fetches.wait(fetch)
         except TimeoutError:
-            pass  # it goes on
+            pass  # the fetch continues
         except (Unavailable, OSError) as error:
             why = str(error)
         return {"has": self.store.has(root), "left": fetch.left, "took": fetch.took, "why": why}
@@ -341,7 +330,7 @@ class NodeFiles:
             self._pace.spend(len(bundle), self._asking)
 
     async def give_bundle(self, roots: Sequence[str], node: str) -> set[str]:
-        """Has a node, which may be this one, take the small trees among these. Returns those that it has afterwards."""
+        """Asks a node, possibly this one, to take the small trees among these. Returns those that it then has."""
         path = f"/trees/hold?roots={','.join(roots)}"
         while True:
             try:
@@ -352,8 +341,7 @@ class NodeFiles:
                 return set(answer["has"])
 
     async def spread(self, root: str, copies: int = 0, near: Collection[str] = ()) -> list[str]:
-        """Has other nodes take a copy until `copies` have it (0: as the settings say, -1: all), as far as there are so
-        many that can. Returns those that have it. `near`: nodes that are asked first, because they have much of it."""
+        """Replicates a tree to `copies` nodes (0: the setting, -1: all), preferring `near`. Returns the holders."""
         return (await self.replicate(root, copies, near)).nodes
 
     async def replicate(self, root: str, copies: int = 0, near: Collection[str] = ()) -> Copies:
@@ -382,7 +370,7 @@ class NodeFiles:
         return shortage(free_bytes) if time.monotonic() - at < SPACE_SECONDS else 0
 
     async def give(self, root: str, node: str) -> str:
-        """Has a node take a copy, from this one or whoever has it; returns why it does not, or ""."""
+        """Asks a node to take a copy. Returns the reason for a failure, or ""."""
         source = f"?source={quote(self._node, safe='')}" if self.store.has(root) else ""
         while True:
             try:
@@ -409,7 +397,7 @@ class NodeFiles:
         raise LinkBroken(f"{node} cannot be reached")
 
     def _post(self, ways: Sequence[Address], path: str) -> dict[str, Any]:
-        """The answer over the first way that works. Raises LinkBroken or LinkRefused, that of the last."""
+        """Posts to the first address that works. Raises the last one's LinkBroken or LinkRefused."""
         for way in ways:
             try:
                 with self._asking.to(way) as link:
@@ -417,4 +405,4 @@ class NodeFiles:
             except (LinkBroken, LinkRefused):
                 if way is ways[-1]:
                     raise
-        raise LinkBroken("there is no way to it")
+        raise LinkBroken("there is no route to the node")

@@ -17,7 +17,7 @@ from coordination.http.link import Address, Link, LinkBroken, LinkRefused
 from p2p.filestore.keeper import ASK_AT_ONCE
 from p2p.filestore.store import Store
 
-# A sweep reads the lists of all trees, so it comes after so many bytes, and takes at most this share of the time.
+# A sweep reads every tree's list, so it runs after this many deleted bytes and for at most this share of the time.
 SWEEP_BYTES, SWEEP_SHARE = 2 << 30, 0.02
 T = TypeVar("T")
 
@@ -43,8 +43,10 @@ class OldTrees:
         self.is_in_use: Callable[[str], bool] = lambda root: False
 
     async def discard(self, roots: Collection[str], nodes: Iterable[str] = ()) -> set[str]:
-        """Has these trees deleted here and wherever the leader, or the caller, knows them. Returns those that stay
-        because something may need them. A node that cannot be reached deletes them by itself later."""
+        """Deletes these trees on all known holders and `nodes`, and returns those that may still be needed.
+
+        An unreachable node deletes its copy later by retention.
+        """
         try:
             needed = await self._needed(list(roots)) if roots else set()
         except (Refused, OutcomeUnknown):
@@ -78,8 +80,8 @@ class OldTrees:
         return True
 
     async def free(self, roots: Collection[str]) -> tuple[int, bool]:
-        """Deletes the copies here of those trees that nothing needs, and frees their space now. Returns the bytes, and
-        whether no tree had to stay because it is in use or there is no leader."""
+        """Deletes unneeded local copies and frees their space. Returns the bytes, and whether none had to be
+        skipped."""
         store, wanted = self._files.store, set(roots)
         here = [held for held in store.held() if held.root in wanted]
         dropped, complete = 0, True

@@ -1,10 +1,7 @@
-"""Fetches what a URL names into a folder: a program of its own, so that the drivers of cloud stores are no part of the
-node, and can be ended at any time.
+"""Downloads a URL into a folder. Runs as a subprocess, which isolates cloud drivers and can be killed at any time.
 
-``https://`` and ``http://`` name a single file, and need nothing else; ``user:password@`` is sent as basic
-authentication. All other URLs go through fsspec, and may name folders.
-
-Unchanged content is not fetched again: a *mark* identifies each version of it.
+``https://`` and ``http://`` name a single file, and ``user:password@`` is sent as basic authentication. Other URLs go
+through fsspec and may name folders. A *mark* identifies a version, so that unchanged content is not fetched again.
 """
 
 from __future__ import annotations
@@ -28,27 +25,26 @@ from urllib.parse import quote, unquote_to_bytes, urlsplit
 from config.urls import without_passwords
 
 ORDER, CONTENT, ANSWER = "order.json", "content", "answer.json"
-TRIES = 5  # of a download that breaks off; each goes on where the last one was
+TRIES = 5  # for an interrupted download; each try resumes the last
 SILENCE_SECONDS = 60.0
 PIECE_BYTES = 1 << 20
 _DRIVERS = {"s3": "s3fs", "gs": "gcsfs", "gcs": "gcsfs", "hf": "huggingface_hub", "az": "adlfs", "abfs": "adlfs"}
-# What file systems call the version of a file, or its time.
+# The metadata keys that identify a file's version.
 _MARKS = ("etag", "md5hash", "blob_id", "generation", "lastmodified", "last_modified", "updated", "mtime", "created")
 
 
 class CannotFetch(Exception):
-    """The sentence is for the author of the job."""
+    """The message is for the job's author."""
 
 
 def shown(url: str) -> str:
-    """A URL for people: without what may be a password."""
+    """The URL without credentials, query or fragment."""
     parts = urlsplit(url)
     return parts._replace(netloc=parts.netloc.rpartition("@")[2], query="", fragment="").geturl()
 
 
 def fetch(url: str, target: Path, mark: str) -> str | None:
-    """Makes `target`, a file or a folder, and returns its mark, "" if it has none. None if it still has the `mark` that
-    is given. Raises CannotFetch."""
+    """Creates `target` and returns its mark ("" for none), or None if `mark` is current. Raises CannotFetch."""
     return (_fetch_file if urlsplit(url).scheme in ("http", "https") else _fetch_by_driver)(url, target, mark)
 
 
@@ -115,8 +111,7 @@ def _fetch_file(url: str, target: Path, mark: str) -> str | None:
 
 
 def _read(given: Mapping[str, str]) -> tuple[str, dict[str, str]]:
-    """Of the headers of an answer: the mark, which is the headers that ask whether it has changed; and those that ask
-    for the rest of it, if it breaks off."""
+    """Returns a response's mark (its conditional request headers), and the headers for resuming the download."""
     tag, time_ = given.get("ETag"), given.get("Last-Modified")
     conditions = {"If-None-Match": tag, "If-Modified-Since": time_}
     known = {name: value for name, value in conditions.items() if value}
@@ -142,7 +137,7 @@ def _fetch_by_driver(url: str, target: Path, mark: str) -> str | None:
     found: dict[str, dict[str, Any]] = system.find(top, detail=True)
     files = {name: info for name, info in found.items() if not name.endswith("/")}  # some stores keep folders as files
     if not files:
-        raise CannotFetch(f"{shown(url)}: there is nothing")
+        raise CannotFetch(f"{shown(url)}: no files found")
     new = _mark_of(files)
     if new == mark:
         return None
@@ -157,14 +152,14 @@ def _fetch_by_driver(url: str, target: Path, mark: str) -> str | None:
 
 
 def _inside(target: Path, name: str) -> Path:
-    """Keys of a store may be anything, also what would lead out of the folder."""
+    """Rejects keys that would escape the folder."""
     if {"", ".", ".."}.intersection(name.split("/")) or "\0" in name:
-        raise CannotFetch(f"{name[:200]!r} is no path inside a folder")
+        raise CannotFetch(f"{name[:200]!r} is not a path inside a folder")
     return target / name
 
 
 def _mark_of(files: Mapping[str, Mapping[str, Any]]) -> str:
-    """One for names, sizes and versions together."""
+    """A hash of the names, sizes and versions."""
     state = [
         (name, info.get("size"), [str(value) for key, value in sorted(info.items()) if key.lower() in _MARKS])
         for name, info in sorted(files.items())
@@ -173,8 +168,7 @@ def _mark_of(files: Mapping[str, Mapping[str, Any]]) -> str:
 
 
 def main() -> int:
-    """The argument is a folder. `ORDER` there says what to fetch, since a URL may have a password in it, and everybody
-    sees arguments; `ANSWER` will say what has come of it."""
+    """Reads `ORDER` and writes `ANSWER` in the given folder. The URL may hold a password, so it is not an argument."""
     folder = Path(sys.argv[1])
     url, mark = json.loads((folder / ORDER).read_text(encoding="utf-8"))
     try:
@@ -182,7 +176,7 @@ def main() -> int:
         answer = {"changed": new is not None, "mark": new or mark}
     except CannotFetch as error:
         answer = {"problem": without_passwords(str(error))}
-    except Exception as error:  # drivers raise what they like
+    except Exception as error:  # each driver has its own exceptions
         answer = {"problem": without_passwords(f"{shown(url)}: {type(error).__name__}: {error}")}
     (folder / ANSWER).write_text(json.dumps(answer), encoding="utf-8")
     return 0

@@ -1,9 +1,8 @@
-"""Trees as folders whose files are hard links to the store's objects: the lower layers of overlays.
+"""Trees as folders of hard links to the store's objects, used as the lower layers of overlays.
 
-Jobs see such a folder only through an overlay (`p2p.worker.overlays`), which takes its permissions from here. So the
-entries are writable by their owner, and a write goes to the overlay. Each time a folder is used, every entry is
-compared with what it was when it was made (kind, permissions, inode, size and time, but not content). What differs is
-made again in place, since other jobs may be reading there. An object whose content has changed is fetched again.
+An overlay (`p2p.worker.overlays`) takes its permissions from here, so entries are writable by their owner. On each use,
+every entry's metadata is compared with its record. Changed entries are repaired in place, since other jobs may be
+reading there. An object whose content has changed is fetched again.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ SINGLE = b"file"  # the name in here of a tree that is a single file
 
 
 class Seen(NamedTuple):
-    """What lstat says of an entry. Of a folder only the kind and the permissions count: what is in it is seen too."""
+    """An entry's lstat fields. Only the mode is recorded for a folder."""
 
     mode: int
     inode: int = 0
@@ -36,7 +35,7 @@ class Seen(NamedTuple):
 
 
 class Objects(Protocol):
-    """What is asked of the store."""
+    """The part of `Store` that this module uses."""
 
     def object_path(self, id: str) -> Path: ...
 
@@ -48,14 +47,14 @@ class Objects(Protocol):
 
 
 class SharedFolders:
-    """The folders under `folder`, each with a file beside it that says how it was when it was made."""
+    """The folders under `folder`, each with a ``.made`` file that records its original state."""
 
     def __init__(self, folder: Path, store: Objects) -> None:
         self._folder, self._store = folder, store
-        self._lock = threading.RLock()  # one at a time: several jobs of an array begin together
+        self._lock = threading.RLock()  # several jobs of an array may start together
 
     def get(self, tree: Tree) -> Path:
-        """The folder of a tree, as it should be. Raises Missing if an object is gone or damaged."""
+        """Returns the tree's folder, creating or repairing it. Raises Missing if an object is gone or corrupt."""
         folder = self._folder / tree.root
         with self._lock:
             made, now = self._recorded(tree.root), _look(folder)
@@ -66,7 +65,7 @@ class SharedFolders:
         return folder
 
     def doubt(self, root: str) -> None:
-        """Something in this tree was damaged: its folder is looked through when it is wanted next."""
+        """Forces a full check of the tree's folder at its next use."""
         with self._lock:
             (self._folder / f"{root}.made").unlink(missing_ok=True)
 
@@ -82,10 +81,10 @@ class SharedFolders:
             rows = msgpack.unpackb((self._folder / f"{root}.made").read_bytes())
             return {path: Seen(*seen) for path, seen in rows.items()}
         except (OSError, ValueError, TypeError, AttributeError):
-            return {}  # none, or only half of it was written
+            return {}  # missing or partly written
 
     def _make(self, tree: Tree, folder: Path, made: dict[bytes, Seen], now: dict[bytes, Seen]) -> None:
-        """Makes what is not there, or not as it was."""
+        """Creates missing entries and replaces changed ones."""
         wanted = _wanted(tree)
         if now and stat.S_ISDIR(now[b""].mode):
             open_up(folder)
@@ -112,13 +111,13 @@ class SharedFolders:
         draft.replace(self._folder / f"{tree.root}.made")
 
     def _check(self, objects: Collection[str]) -> None:
-        """Raises Missing if the content of one is not what it was."""
+        """Raises Missing if any of the objects is corrupt."""
         if damaged := [id for id in objects if not self._store.is_sound(id)]:
             self._store.lose(damaged)
-            raise Missing(f"{len(damaged)} files that jobs share were changed by one of them, and are fetched anew")
+            raise Missing(f"{len(damaged)} shared files were changed by a job, and will be fetched again")
 
     def _put(self, entry: Entry | None, path: Path) -> None:
-        """Puts a file, a link or a folder (None) in the place of whatever is there."""
+        """Replaces `path` with a file, a link or a folder (None)."""
         if entry is None:
             if not path.is_dir() or path.is_symlink():
                 delete(path)
@@ -146,7 +145,7 @@ class SharedFolders:
             self._store.lose([entry.object])
             raise Missing(f"the content {entry.object[:12]} is gone") from None
         except OSError as error:
-            if error.errno != errno.EMLINK:  # a file system links a file so many times only
+            if error.errno != errno.EMLINK:  # the link limit was reached
                 raise
             self._store.copy_object(entry, path)
             path.chmod(0o755 if entry.mode & 0o111 else 0o644)
@@ -155,7 +154,7 @@ class SharedFolders:
 
 
 def _wanted(tree: Tree) -> dict[bytes, Entry | None]:
-    """What is in the folder by path; None: a folder."""
+    """The folder's intended entries by path. None is a folder."""
     return {b"": None, SINGLE: tree.entries[0]} if tree.is_single_file else tree.by_path()
 
 
@@ -164,7 +163,7 @@ def _at(folder: Path, path: bytes) -> Path:
 
 
 def _look(folder: Path) -> dict[bytes, Seen]:
-    """What is there, by path; the folder itself is the empty one. Empty if it is not there."""
+    """The folder's actual entries by path, including itself as b"". Empty if it does not exist."""
     top = os.fsencode(folder)
     try:
         found = {b"": Seen(os.lstat(top).st_mode)}
@@ -173,7 +172,7 @@ def _look(folder: Path) -> dict[bytes, Seen]:
     waiting = [b""] if stat.S_ISDIR(found[b""].mode) else []
     while waiting:
         at = waiting.pop()
-        with suppress(PermissionError), os.scandir(top + b"/" + at) as entries:  # a job has taken them away
+        with suppress(PermissionError), os.scandir(top + b"/" + at) as entries:  # a job removed the permissions
             for entry in entries:
                 path = at + b"/" + entry.name if at else entry.name
                 status = entry.stat(follow_symlinks=False)

@@ -1,4 +1,4 @@
-"""Work that several tasks wait for and that is done once. It is cancelled when the last of them has been."""
+"""Deduplicates concurrent work by key. The work is cancelled when its last waiter is."""
 
 from __future__ import annotations
 
@@ -14,12 +14,10 @@ T = TypeVar("T")
 @dataclass
 class _Work(Generic[T]):
     task: asyncio.Task[T]
-    waiting: int = 0  # 0: nobody wants it any more, and it is ending
+    waiting: int = 0  # 0 while it is being cancelled
 
 
 class SharedWork(Generic[T]):
-    """One piece of work for each key at a time. Belongs to the event loop."""
-
     def __init__(self) -> None:
         self._going: dict[str, _Work[T]] = {}
 
@@ -27,8 +25,7 @@ class SharedWork(Generic[T]):
         return key in self._going
 
     async def result(self, key: str, begin: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """The result of the work that goes on under this key, or else of the work that `begin` returns. A cancelled
-        caller that was the last one returns when the work has ended."""
+        """Joins the running work for `key`, or starts `begin`. The last cancelled caller waits for the work to stop."""
         work = self._going.get(key)
         if work is None or not work.waiting:
             task = asyncio.create_task(_after(work.task if work is not None else None, begin), name=f"shared-{key}")
@@ -45,7 +42,7 @@ class SharedWork(Generic[T]):
 
     def _forget(self, key: str, work: _Work[T], task: asyncio.Task[T]) -> None:
         if not task.cancelled():
-            task.exception()  # whoever waits gets it; there may be nobody
+            task.exception()  # there may be no waiter left
         if self._going.get(key) is work:
             del self._going[key]
 

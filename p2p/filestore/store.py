@@ -1,16 +1,16 @@
-"""The trees of one node, on its disk. Blocks; may be called from any thread.
+"""A node's trees on disk. Blocks; thread-safe.
 
 ::
 
-    objects/ab/cdef…            the content of a file, by its id; never changed
-    trees/ROOT.BYTES.FILES      a tree, there only while all of its objects are; its time is its last use
-    incoming/ROOT/              a tree that is on its way, and the objects that have come, whole or in part
-    folders/ROOT/               a tree as a folder, the lower layer of overlays (`shared_folder`)
-    staging/                    files of a snapshot that is being taken (`p2p.worker.snapshots.capture`)
-    trash/                      what is being deleted
+    objects/ab/cdef…         a file's immutable content, by id
+    trees/ROOT.BYTES.FILES   a tree whose objects are all present; its mtime is its last use
+    incoming/ROOT/           an arriving tree, and its complete or partial objects
+    folders/ROOT/            a tree as a folder, the lower layer of overlays (`shared_folder`)
+    staging/                 files of a snapshot that is being taken (`p2p.worker.snapshots.capture`)
+    trash/                   files that are being deleted
 
-Nothing is under its final name before all of it is on the disk, so a crash at any moment leaves complete trees, and
-arrivals that go on where they were (`incoming`). Which trees may go is decided by `keeper`.
+Files get their final names only once they are durable, so a crash leaves complete trees and resumable arrivals.
+`keeper` decides which trees to delete.
 """
 
 from __future__ import annotations
@@ -39,13 +39,13 @@ __all__ = ["BadPart", "Held", "Incoming", "Missing", "Store"]
 
 log = logging.getLogger(__name__)
 
-ABANDONED_SECONDS = 3600.0  # an arrival that nobody has gone on with for so long is deleted
-_AT_ONCE = 200  # names that are taken away without letting others in between
+ABANDONED_SECONDS = 3600.0  # an arrival without progress for this long is deleted
+_AT_ONCE = 200  # objects removed per lock acquisition
 _FICLONE = 0x40049409  # ioctl: share the blocks of another file, on btrfs, XFS and others
 
 
 class Held(NamedTuple):
-    """A tree that is here."""
+    """A complete tree in the store."""
 
     root: str
     size: int  # bytes of its files
@@ -54,7 +54,7 @@ class Held(NamedTuple):
 
 
 class Store:
-    """The trees under `folder`, which is made if it is not there."""
+    """The trees under `folder`, which is created if needed."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -62,7 +62,7 @@ class Store:
         self._incoming, folders = folder / "incoming", folder / "folders"
         for part in (self._objects, self._trees, self._incoming, folders, self._trash):
             part.mkdir(mode=0o700, parents=True, exist_ok=True)
-        self._lock = threading.RLock()  # held for moments only: neither content nor lists are read under it
+        self._lock = threading.RLock()  # held only briefly, and never while reading files
         self._sweeping = threading.Lock()
         self._folders = SharedFolders(folders, self)
         self._held: dict[str, Held] = {}
@@ -71,7 +71,7 @@ class Store:
         self._busy: Counter[str] = Counter()  # roots that are being read
         self._clones = True  # whether this file system can share blocks, as far as is known
         self.losses = 0  # how often damaged objects were deleted
-        self.lost: set[str] = set()  # trees that were here until some of them was found damaged
+        self.lost: set[str] = set()  # trees that were dropped as corrupt
         self.used_bytes = 0  # by objects; known from the first `sweep` on
         for entry in os.scandir(self._trees):
             root, _, rest = entry.name.partition(".")
@@ -79,7 +79,7 @@ class Store:
             if ROOT.fullmatch(root) and size.isdigit() and files.isdigit():
                 self._held[root] = Held(root, int(size), int(files), entry.stat().st_mtime)
 
-    # -- what is here ------------------------------------------------------------------------------------------------
+    # -- lookup --------------------------------------------------------------------------------------------------------
 
     def has(self, root: str) -> bool:
         return root in self._held
@@ -88,7 +88,6 @@ class Store:
         return self._held.get(root)
 
     def held(self) -> list[Held]:
-        """All complete trees."""
         return list(self._held.values())
 
     def tree(self, root: str) -> Tree:
@@ -103,7 +102,7 @@ class Store:
             return decode(raw)
         except (OSError, BadTree) as error:
             if isinstance(error, OSError) and error.errno not in (errno.ENOENT, errno.EIO):
-                raise  # too many open files, say: that says nothing of the tree
+                raise  # for example too many open files, which does not mean corruption
             if self.has(root):
                 log.warning("files %s: their list cannot be read: %s", root[:12], error)
                 self._forget([root])
@@ -112,7 +111,7 @@ class Store:
 
     @contextmanager
     def using(self, root: str) -> Iterator[Tree]:
-        """The tree, which is not deleted meanwhile; this counts as its last use. Raises Missing."""
+        """Protects a tree from deletion, and marks it as used. Raises Missing."""
         with self._lock:
             self._busy[root] += 1
         try:
@@ -126,7 +125,7 @@ class Store:
                     del self._busy[root]
 
     def touch(self, root: str) -> None:
-        """Counts as a use of the tree."""
+        """Marks the tree as used."""
         with self._lock, suppress(OSError, KeyError):
             held = self._held[root]
             os.utime(self._file_of(held))
@@ -144,11 +143,10 @@ class Store:
         except OSError:
             return False
 
-    # -- what arrives ------------------------------------------------------------------------------------------------
+    # -- adding trees --------------------------------------------------------------------------------------------------
 
     def receive(self, tree: Tree) -> Incoming:
-        """Begins to take in a tree, or goes on with it. Several callers may bring parts of one tree at the same
-        time."""
+        """Starts or resumes a tree's arrival. Several callers may write its parts concurrently."""
         with self._lock:
             arrival = self._arrivals.get(tree.root)
             if arrival is None:
@@ -160,28 +158,29 @@ class Store:
         return arrival
 
     def arriving(self, root: str) -> Incoming | None:
-        """The arrival of this tree that `receive` has begun."""
         return self._arrivals.get(root)
 
     def arrivals(self) -> list[Incoming]:
         return list(self._arrivals.values())
 
     def add(self, tree: Tree, files: Mapping[str, Path], *, link: bool) -> None:
-        """Takes in a tree whose files lie on this machine: object id -> file. With `link` the files are not copied:
-        they become read-only, and nobody may change them from now on. Raises BadPart if one has changed since it was
-        hashed."""
+        """Adds a tree from local `files`, by object id. Raises BadPart if one has changed since it was hashed.
+
+        With `link` the files are hard-linked instead of copied, so they become read-only and must not change.
+        """
         while not self.has(tree.root):
             arrival = self.receive(tree)
             for id in arrival.missing_objects():
                 arrival.take(id, files[id], link=link)
-            with suppress(Missing):  # some of it was found damaged just now
+            with suppress(Missing):  # an object was just found corrupt
                 arrival.finish()
         self.touch(tree.root)
 
     def complete(self, arrivals: Mapping[Incoming, Collection[str]], losses: int) -> bool:
-        """Moves the given objects of each arrival, and then its tree, to their final names. Nothing deletes them before
-        that, since the arrival is known. Returns False if an object has been deleted since `losses` was read: the
-        caller must check again that all are here."""
+        """Moves each arrival's objects, and then its tree, to their final names.
+
+        Returns False if an object was lost since `losses` was read. The caller must then check its objects again.
+        """
         waiting = {id: arrival for arrival, objects in arrivals.items() for id in objects}
         lists = [arrival.folder / "tree" for arrival in arrivals]
         sync_files([*(arrival.folder / id for id, arrival in waiting.items()), *lists], self.folder)
@@ -197,7 +196,7 @@ class Store:
             os.replace(f"{arrival.folder}/{id}", f"{self._objects}/{id[:2]}/{id[2:]}")  # noqa: PTH105
             self.used_bytes += arrival.sizes[id]
         for id in executable.difference(waiting):
-            with suppress(OSError):  # another tree has brought it, without that permission
+            with suppress(OSError):  # another tree stored it without that permission
                 self.object_path(id).chmod(0o555)
         sync_names(changed, self.folder)
         with self._lock:
@@ -220,11 +219,10 @@ class Store:
         self.lost.discard(tree.root)
         return self._throw_away(folder)
 
-    # -- out of it ---------------------------------------------------------------------------------------------------
+    # -- reading -------------------------------------------------------------------------------------------------------
 
     def copy_object(self, entry: Entry, target: Path) -> None:
-        """Writes a file's content to `target`, which must not be there. Raises Missing if the object is gone or
-        damaged: then no tree that has it counts as here any more."""
+        """Writes a file to the new path `target`. Raises Missing, and drops its trees, if the object is lost."""
         try:
             source = os.open(self.object_path(entry.object), os.O_RDONLY | os.O_CLOEXEC) if entry.size else -1
         except FileNotFoundError:
@@ -256,7 +254,7 @@ class Store:
         return False
 
     def _clone(self, source: int, into: int) -> bool:
-        """Shares the blocks of a file, if this file system can."""
+        """Makes a reflink if the file system supports it."""
         if not self._clones:
             return False
         import fcntl
@@ -274,22 +272,21 @@ class Store:
         have changed are made again. Raises Missing if an object is gone or damaged."""
         return self._folders.get(tree)
 
-    # -- what is damaged ---------------------------------------------------------------------------------------------
+    # -- corruption ----------------------------------------------------------------------------------------------------
 
     def verify(self, root: str) -> bool:
-        """Reads all of a tree. If some of it is damaged, that is deleted, and the tree counts as not here: `receive`
-        then wants only what is gone. Raises Missing."""
+        """Reads a whole tree, and drops it with its corrupt objects so that `receive` refetches those. Raises
+        Missing."""
         with self.using(root) as tree:
             damaged = [id for id in _objects_of(tree) if not self.is_sound(id)]
         self.lose(damaged)
         return not damaged
 
     def is_sound(self, id: str) -> bool:
-        """Reads an object."""
         return all(sound for _, sound in self.read(id))
 
     def read(self, id: str) -> Iterator[tuple[int, bool]]:
-        """Reads an object, chunk by chunk: the size of each, and in the end whether all of it is sound."""
+        """Yields (size, True) for each chunk of an object, and finally (0, whether the object is intact)."""
         digests = b""
         try:
             with self.object_path(id).open("rb", buffering=0) as file:
@@ -298,13 +295,12 @@ class Store:
                     yield size, True
         except OSError as error:
             if error.errno not in (errno.EIO, errno.ENOENT):
-                raise  # too many open files, say
+                raise  # for example too many open files
             digests = b""  # the disk cannot read it
         yield 0, object_id(digests) == id
 
     def lose(self, ids: Collection[str]) -> None:
-        """Deletes objects that are damaged. The trees that have them count as not here; what is left of these is kept,
-        as that of trees which are on their way."""
+        """Deletes corrupt objects, and turns the trees that contain them back into arrivals."""
         if not ids:
             return
         looked: dict[str, Tree | None] = {}
@@ -320,7 +316,7 @@ class Store:
                     self._folders.doubt(root)
             with self._lock:
                 if self._held.keys() - looked.keys():
-                    continue  # one has come meanwhile
+                    continue  # another tree arrived meanwhile
                 self.losses += 1
                 hit = [tree for root, tree in looked.items() if tree is not None and root in self._held]
                 self._forget([tree.root for tree in hit])
@@ -332,7 +328,7 @@ class Store:
         for tree in hit:
             self.receive(tree)
 
-    # -- what goes ---------------------------------------------------------------------------------------------------
+    # -- deletion ------------------------------------------------------------------------------------------------------
 
     def drop(self, root: str, *, unused_since: float = float("inf")) -> bool:
         """Forgets a tree, unless it is being read or was used after that time. `sweep` frees its space."""
@@ -349,11 +345,10 @@ class Store:
                 held = self._held.pop(root, None)
                 if held is not None:
                     self._file_of(held).unlink(missing_ok=True)
-            sync_names([self._trees], self._trees)  # before any of their objects goes
+            sync_names([self._trees], self._trees)  # before any of their objects is deleted
 
     def sweep(self, *, abandoned_seconds: float = ABANDONED_SECONDS) -> int:
-        """Deletes the objects that no tree names any more, and arrivals that nobody has gone on with. Returns how many
-        bytes of objects are left."""
+        """Deletes unreferenced objects and abandoned arrivals. Returns the bytes of the remaining objects."""
         with self._sweeping:
             self._abandon(time.time() - abandoned_seconds)
             with self._lock:
@@ -411,7 +406,7 @@ class Store:
         return used
 
     def objects(self, after: str = "") -> Iterator[tuple[str, int]]:
-        """(id, size) of all objects by id, from behind that one on."""
+        """Yields (id, size) for the objects after `after`, in order of id."""
         for place in sorted(entry.name for entry in os.scandir(self._objects)):
             if place < after[:2]:
                 continue
@@ -421,7 +416,7 @@ class Store:
                         yield place + entry.name, entry.stat().st_size
 
     def _throw_away(self, path: Path) -> Path:
-        """Takes it away at once; deleting it may last."""
+        """Moves a path to the trash, which is much faster than deleting it."""
         thrown = self._trash / secrets.token_hex(8)
         with suppress(FileNotFoundError):
             path.rename(thrown)
@@ -433,8 +428,7 @@ def _objects_of(tree: Tree) -> set[str]:
 
 
 def _copy(source: int, into: int, entry: Entry, *, cloned: bool) -> bool:
-    """Copies a file chunk by chunk, unless that is done. Checks each: a damaged file must not reach a job. Returns
-    whether they are sound."""
+    """Verifies a file chunk by chunk, and copies it unless it is `cloned`. Returns whether it is intact."""
     for number, digest in enumerate(digests_of(entry.content)):
         data = read_fully(source, chunk_length(entry.size, number), number * CHUNK_BYTES)
         if digest_of(data) != digest:

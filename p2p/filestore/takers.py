@@ -28,7 +28,6 @@ def is_leaving(member: Member) -> bool:
 
 
 def risk_of(member: Member, now: float) -> int:
-    """`now` is in unix seconds."""
     if member.meta.get("spot"):
         return SPOT
     return ESTABLISHED if now - member.started_ms / 1000 >= ESTABLISHED_SECONDS else NEW

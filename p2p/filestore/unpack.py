@@ -1,7 +1,6 @@
-"""Writes a tree as a folder. Blocks.
+"""Writes a tree to a new folder. Blocks.
 
-A tree is checked when it is decoded (`tree`): no path leads out, and nothing lies below a link. The folder is new and
-nobody else's, so what is written here lands inside it.
+Decoding has checked that no path escapes the folder or passes through a link (`p2p.files.tree`).
 """
 
 from __future__ import annotations
@@ -17,8 +16,7 @@ Write = Callable[[Entry, Path], None]
 
 
 def unpack(tree: Tree, target: Path, write: Write) -> None:
-    """Makes `target`, which must not be there: a folder, or the file if the tree is one. `write` puts a file's content
-    at a path, with its permissions. It is there whole or not at all."""
+    """Atomically creates `target`, a folder or a single file. `write` writes one file with its permissions."""
     draft = target.with_name(f".{target.name}.part")
     delete(draft)
     draft.parent.mkdir(parents=True, exist_ok=True)
@@ -28,7 +26,7 @@ def unpack(tree: Tree, target: Path, write: Write) -> None:
         else:
             fill(tree, draft, write)
         if os.path.lexists(target):
-            raise FileExistsError(f"{target} is there already")
+            raise FileExistsError(f"{target} already exists")
         draft.rename(target)
     except BaseException:
         delete(draft)
@@ -36,7 +34,7 @@ def unpack(tree: Tree, target: Path, write: Write) -> None:
 
 
 def fill(tree: Tree, target: Path, write: Write) -> None:
-    """The same for a folder that may be there and is empty; if it fails, what it has written stays."""
+    """Like `unpack`, but into a new or empty folder, and without cleanup after a failure."""
     target.mkdir(exist_ok=True)
     made = {b""}
     folders: list[tuple[Path, int]] = []

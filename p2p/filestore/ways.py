@@ -1,5 +1,4 @@
-"""How this node reaches the others for files: directly, or through the tunnel that a node which only dials out holds to
-its anchors."""
+"""The addresses of other nodes for file transfers: direct, or through an outbound-only node's anchors."""
 
 from __future__ import annotations
 
@@ -19,7 +18,7 @@ from p2p.ids import NodeId
 
 
 class Ways:
-    """`here`: HOST:PORT of this node for this machine."""
+    """`here` is this node's local HOST:PORT."""
 
     def __init__(
         self, cluster: Cluster, *, node: str, here: str, token: str | None, tls: ssl.SSLContext | None
@@ -42,12 +41,12 @@ class Ways:
         return voters_below(self._cluster, FILES)
 
     def to(self, nodes: Iterable[str]) -> list[Address]:
-        """The ways to those of these nodes that are not dead, without this one. Several to a node follow each other."""
+        """The addresses of those of these nodes that are not dead, except this one, grouped by node."""
         here = {str(member.node) for member in self._cluster.members() if member.state.here} - {self._node}
         return [way for node in dict.fromkeys(nodes) if node in here for way in self._to(node)]
 
     def own(self) -> Address:
-        """This node, asked as a client would ask it: it relays to other nodes, and falls back to the archive."""
+        """This node's client-facing address, which relays to other nodes and falls back to the archive."""
         way = self._address(self._node, self._here)
         return replace(way, headers={name: value for name, value in way.headers.items() if name != DIRECT})
 

@@ -277,7 +277,8 @@ FAULTS: dict[str, Fault] = {
     "the token is sent to any process that listens on a stopped node's port": Fault(
         "978cf96",
         "p2p/deploy/onhost/node_client.py",
-        'if processes.lock_holder(host.data / "node.lock") is None:\n        raise OrderError("its node is not running")',
+        'if processes.lock_holder(host.data / "node.lock") is None:\n'
+        '        raise OrderError("its node is not running")',
         "",
         "tests/unit/p2p/deploy/test_onhost.py::test_who_listens_in_the_place_of_a_node_that_is_stopped_is_not_asked",
     ),

@@ -80,7 +80,7 @@ async def test_interrupted_upload_resumes(tmp_path: Path, large: Scanned) -> Non
     ("parts", "body", "status", "says"),
     [
         ("0", b"smal", 400, "these parts have 5 bytes, and it has 4"),
-        ("0", b"smalL", 400, "came damaged"),
+        ("0", b"smalL", 400, "arrived damaged"),
         ("0-9", b"small", 400, "beyond the 3 parts"),
         ("x", b"small", 400, "such as 0-5,9"),
     ],

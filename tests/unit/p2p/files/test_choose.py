@@ -103,7 +103,7 @@ def test_repositories_in_a_checkout_travel_with_it(folder: Path, tmp_path: Path)
     git(folder, "submodule", "deinit", "-f", "sub")
     chosen = choose(folder)
     assert "sub/module" not in names(chosen)
-    assert chosen.notes == ["sub/ is a submodule without its files: git submodule update --init brings them"]
+    assert chosen.notes == ["sub/ is a submodule without its files: run git submodule update --init"]
 
 
 def test_a_merge_with_conflicts_names_each_file_once(folder: Path) -> None:
@@ -144,7 +144,7 @@ def test_without_gits_word_ignore_files_count_and_the_person_is_told(
     (note,) = chosen.notes
     words = {"missing": "cannot be run", "refuses": "dubious ownership", "broken": "index"}
     assert words[fault] in note
-    assert "ignore files count instead" in note
+    assert "using the ignore files instead" in note
 
 
 def test_a_repository_that_a_hook_is_in_does_not_count(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -225,7 +225,7 @@ def test_the_data_of_a_node_never_travel(folder: Path) -> None:
     git(folder, "init")
     chosen = choose(folder)
     assert names(chosen) == {"code", "nodes", "own/raft.db", "web/node.lock"}
-    assert chosen.notes == ["'nodes/n1/' is the data folder of a node, and stays here"]
+    assert chosen.notes == ["'nodes/n1/' is the data folder of a node, and is not sent"]
 
 
 def test_what_nodes_keep_beside_their_logs_never_travels(folder: Path) -> None:
@@ -287,7 +287,8 @@ def test_p2pignore_has_the_last_word(folder: Path, in_git: bool) -> None:
     chosen = choose(folder)
     assert names(chosen) == {"code", "weights/best.pt", "data/x", "notes/today", "part/x"}
     assert chosen.notes == [
-        f".p2pignore: {line} takes nothing back: it is not there, or never travels" for line in ("!.venv/", "!nowhere")
+        f".p2pignore: {line} includes nothing: the path does not exist, or is never uploaded"
+        for line in ("!.venv/", "!nowhere")
     ]
 
 
@@ -316,5 +317,5 @@ def test_a_folder_that_cannot_be_read_is_named(folder: Path, monkeypatch: pytest
 
     monkeypatch.setattr(os, "scandir", refusing)  # the tests may run as a user who may read everything
     chosen = choose(folder)
-    assert chosen.notes == ["'closed/' cannot be read, and stays here: Permission denied"]
+    assert chosen.notes == ["'closed/' cannot be read, and is not sent: Permission denied"]
     assert names(chosen) == {"code"}

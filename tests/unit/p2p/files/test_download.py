@@ -91,7 +91,7 @@ def test_a_node_whose_copy_is_damaged_is_not_enough(two: list[Source], tmp_path:
     a, _ = two
     a.send = lambda source, number, data: bytes(len(data)) if number == 3 else data
     arrival = begin(tmp_path, a)
-    with pytest.raises(Unavailable, match=r"a: part 3 .* came damaged"):
+    with pytest.raises(Unavailable, match=r"a: part 3 .* arrived damaged"):
         Download(arrival).run([a.way])
     a.send = lambda source, number, data: data
     a.sent.clear()

@@ -210,7 +210,7 @@ def test_a_key_that_leads_out_of_the_folder_is_refused_by_name(tmp_path: Path) -
     memory.MemoryFileSystem.store["/data/../../out"] = memory.MemoryFile(None, "/data/../../out", b"x")
     memory.MemoryFileSystem.store["/data/in"] = memory.MemoryFile(None, "/data/in", b"x")
     try:
-        with pytest.raises(remote_fetch.CannotFetch, match=r"'\.\./\.\./out' is no path inside a folder"):
+        with pytest.raises(remote_fetch.CannotFetch, match=r"'\.\./\.\./out' is not a path inside a folder"):
             remote_fetch.fetch("memory://data", tmp_path / "content", "")
     finally:
         memory.MemoryFileSystem.store.clear()

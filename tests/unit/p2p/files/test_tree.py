@@ -31,7 +31,7 @@ def sent(*entries: tuple[object, ...]) -> bytes:
         ([file(b"a/../../up")], "'a/../../up'"),
         ([file(b"a//b")], "'a//b'"),
         ([file(b"./a")], "'./a'"),
-        ([file(b"a\0b")], "is no path"),
+        ([file(b"a\0b")], "is not a path"),
         ([file(b""), file(b"b")], "''"),
         ([link(b"l", b"/etc")], "'l' is a link to '/etc'"),
         ([link(b"l", b"..")], "'l' is a link to '..'"),

@@ -173,7 +173,7 @@ def test_a_job_that_writes_through_a_link_costs_only_that_file(tmp_path: Path) -
     tree = store.tree(held(store, tmp_path / "source"))
     folder = store.shared_folder(tree)
     unlocked(folder / "f").write_bytes(b"CONTENT")
-    with pytest.raises(Missing, match="fetched anew"):
+    with pytest.raises(Missing, match="fetched again"):
         store.shared_folder(tree)
     assert not store.has(tree.root)
     arrival = store.receive(tree)

@@ -90,7 +90,7 @@ def test_nothing_goes_without_a_leader_nor_in_the_first_minute_of_one(tmp_path: 
     assert refused.value.errno == errno.ENOSPC
     box.leads = True  # results may have waited for it
     assert box.keeper.tidy() == 0
-    with pytest.raises(OSError, match="not known yet"):
+    with pytest.raises(OSError, match="not yet known"):
         box.keeper.make_room(1_000)
     box.later += SETTLED_SECONDS
     assert box.keeper.tidy() == 1

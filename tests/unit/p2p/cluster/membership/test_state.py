@@ -323,7 +323,7 @@ def test_the_story_tells_when_from_what_to_what_and_why_and_is_bounded() -> None
     driven = Driven(*PEERS, story_entries=8)
     driven.hear(PEERS[0].as_(State.SUSPECT, by=NodeId("n1")), by=PEERS[1])
     last = driven.core.story(NodeId("n0"))[-1]
-    assert (last.old, last.new, last.at) == ("alive", "suspect", driven.now) and "n1 says so" in last.why
+    assert (last.old, last.new, last.at) == ("alive", "suspect", driven.now) and "reported by n1" in last.why
     for n in range(50):
         driven.hear(record(f"x{n}"))
     assert driven.core.story(NodeId("n0")) == []
