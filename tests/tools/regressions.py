@@ -69,7 +69,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/files/choose.py",
         "if path and entries.keys() >= OF_A_NODE:",
         "if False:",
-        "tests/unit/p2p/files/test_choose.py::test_the_data_of_a_node_never_travel",
+        "tests/unit/p2p/files/test_choose.py::test_node_data_folder_is_never_uploaded",
     ),
     "p2pctl gives up on a folder when a file changes during the upload": Fault(
         "45ba8c3",
@@ -295,7 +295,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/cli/commands/submit.py",
         "        submission.check_not_quoted(command)\n",
         "",
-        "tests/unit/p2p/cli/test_submission.py::test_a_whole_line_in_quotes_is_refused_with_what_was_meant",
+        "tests/unit/p2p/cli/test_submission.py::test_quoted_command_line_is_rejected_with_a_hint",
     ),
     # The doctor
     "the doctor suggests no fix for a closed port": Fault(
@@ -304,7 +304,7 @@ FAULTS: dict[str, Fault] = {
         "    if m.visit.outcome is Outcome.HANGS:\n        return see(DAEMONS",
         '    if m.state == "suspect":\n        return see(DAEMONS, "The node is down")\n'
         "    if m.visit.outcome is Outcome.HANGS:\n        return see(DAEMONS",
-        "tests/unit/p2p/cli/test_doctor_judges.py::test_what_to_do_about_an_address_is_told_by_what_was_met_there",
+        "tests/unit/p2p/cli/test_doctor_judges.py::test_fix_for_an_address_depends_on_the_connection_outcome",
     ),
     # The dashboard
     "the dashboard shows a replica of unknown age as fresh": Fault(
@@ -327,14 +327,14 @@ FAULTS: dict[str, Fault] = {
         "p2p/cluster/clocks.py",
         "            self._ahead.clear()\n",
         "            pass\n",
-        "tests/unit/p2p/alerting/test_repair_lines.py::test_when_the_leaders_own_clock_jumps_nobody_else_is_blamed",
+        "tests/unit/p2p/alerting/test_repair_lines.py::test_jump_of_the_leaders_clock_is_not_blamed_on_other_nodes",
     ),
     "a cleared alert stays active after a leader change": Fault(
         "8f39899",
         "p2p/alerting/delivery/channel.py",
         "if notice.void:  # since the last try",
         "if False:  # since the last try",
-        "tests/unit/p2p/alerting/test_webhook.py::test_who_is_deposed_between_two_tries_does_not_try_again",
+        "tests/unit/p2p/alerting/test_webhook.py::test_leader_deposed_between_tries_does_not_retry",
     ),
     "an oversized stack dump blocks the node forever": Fault(
         "0a06ab8",
@@ -409,8 +409,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/http/connection.py",
         "sock.settimeout(silence)\n                except",
         "connection.sock.settimeout(silence)\n                except",
-        "tests/unit/p2p/cli/test_doctor_facts.py::"
-        "test_every_member_is_asked_for_itself_and_one_that_hangs_hides_no_other",
+        "tests/unit/p2p/cli/test_doctor_facts.py::test_members_are_queried_directly_and_a_hung_one_hides_no_other",
     ),
     # Outages and guarantees
     "p2pctl gives each retry of a request a different name": Fault(
@@ -573,7 +572,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/alerting/detectors/dead_nodes.py",
         "if member.state is State.DEAD:",
         "if False:",
-        "tests/unit/p2p/alerting/test_dead_nodes.py::test_a_dead_worker_is_told_with_what_it_took_along",
+        "tests/unit/p2p/alerting/test_dead_nodes.py::test_dead_worker_alert_lists_its_gpus_and_jobs",
     ),
     "a job that was killed for its own memory limit is retried": Fault(
         "ca10bb6",

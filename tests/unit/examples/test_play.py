@@ -1,4 +1,4 @@
-"""Self-play: the same seed, the same games; every game is legal; what is reported is what was played."""
+"""Self-play is deterministic for a seed, plays legal games and reports them accurately."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ def test_result_adds_up(step: Step, job: Path, store: Path) -> None:
     assert Path(result["published"]).parent == store / "connect_four"
 
 
-def test_progress_reaches_the_end_and_the_log_has_a_line_a_game(
+def test_progress_reaches_100_percent_and_log_has_one_line_per_game(
     step: Step, job: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     step("play", "--game", "hex5", "--games", "4", "--simulations", "5")
@@ -124,7 +124,7 @@ def test_jobs_differ_by_default_and_retries_do_not(monkeypatch: pytest.MonkeyPat
     assert default_seed() == 0
 
 
-def test_by_hand_the_files_go_to_a_new_temporary_folder(
+def test_run_outside_a_job_writes_to_a_new_temporary_folder(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.delenv("P2P_JOB_DIR")

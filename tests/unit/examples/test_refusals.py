@@ -1,4 +1,4 @@
-"""What is wrong is said in one sentence that names it, with exit code 2; and a stop signal ends a step in time."""
+"""Invalid input gives a one-line error and exit code 2, and a stop signal stops a step promptly."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ Refused = Callable[..., str]
         pytest.param("", ["STEP"], id="no-step"),
     ],
 )
-def test_a_wrong_flag_is_named(argv: str, words: list[str], refused: Refused) -> None:
+def test_invalid_flag_is_named_in_the_error(argv: str, words: list[str], refused: Refused) -> None:
     sentence = refused(*argv.split())
     assert all(word in sentence for word in words), sentence
 
@@ -73,7 +73,7 @@ def test_help_needs_no_openspiel(
     assert "usage: selfplay" in capsys.readouterr().out
 
 
-def test_main_puts_the_signal_handlers_back() -> None:
+def test_main_restores_the_signal_handlers() -> None:
     before = signal.getsignal(signal.SIGTERM)
     assert main(["play", "--game=hex5", "--games=1", "--simulations=1"]) == 0
     assert signal.getsignal(signal.SIGTERM) is before
@@ -81,7 +81,7 @@ def test_main_puts_the_signal_handlers_back() -> None:
 
 @contextmanager
 def running(folder: Path, *argv: str) -> Iterator[subprocess.Popen[str]]:
-    """A step as a process of its own, killed at the end if it still runs."""
+    """Run a step in its own process, and kill it on exit if it is still running."""
     command = [sys.executable, "-m", "examples.selfplay", *argv]
     env = {**os.environ, "P2P_JOB_DIR": str(folder)}
     with subprocess.Popen(
@@ -94,7 +94,7 @@ def running(folder: Path, *argv: str) -> Iterator[subprocess.Popen[str]]:
 
 
 @pytest.mark.parametrize("step", ["play", "evaluate"])
-def test_sigterm_lets_the_game_end_and_keeps_the_count(step: str, job: Path, store: Path) -> None:
+def test_sigterm_lets_the_game_finish_and_keeps_the_count(step: str, job: Path, store: Path) -> None:
     with running(job, step, "--game=connect_four", "--games=50000", "--simulations=50") as process:
         assert process.stdout is not None and process.stderr is not None
         while not process.stdout.readline().startswith("game 1/"):
@@ -106,7 +106,7 @@ def test_sigterm_lets_the_game_end_and_keeps_the_count(step: str, job: Path, sto
     assert progress["stopped"] is True
     assert 1 <= progress["done"] < progress["total"] == 50000
     assert not (job / "result.json").exists()
-    assert not store.exists()  # half a run is not published: its retry would count the same games again
+    assert not store.exists()  # A partial run is not published, because its retry would count the same games again.
 
 
 def test_sigterm_does_not_wait_for_the_end_of_a_long_game(job: Path) -> None:
@@ -119,7 +119,7 @@ def test_sigterm_does_not_wait_for_the_end_of_a_long_game(job: Path) -> None:
     assert (progress["stopped"], progress["done"]) == (True, 0)
 
 
-def test_a_stop_between_two_games_is_obeyed_at_once_and_one_after_the_last_is_not_needed(tmp_path: Path) -> None:
+def test_stop_request_takes_effect_between_games_but_not_after_the_last(tmp_path: Path) -> None:
     stop = StopRequest()
     with (
         pytest.raises(Stopped),
@@ -132,7 +132,7 @@ def test_a_stop_between_two_games_is_obeyed_at_once_and_one_after_the_last_is_no
     report.advance("draw", {"draws": 2})
 
 
-def test_patience_is_counted_from_the_first_signal() -> None:
+def test_grace_period_starts_at_the_first_signal() -> None:
     now = 100.0
     stop = StopRequest(clock=lambda: now)
     stop.check()

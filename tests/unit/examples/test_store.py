@@ -1,4 +1,4 @@
-"""The store: files appear whole, are bounded in number, and bad ones stop nobody."""
+"""The game store publishes files atomically, limits their number and skips invalid ones."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def publish_many(root: Path, source: Path, writer: int) -> None:
 
 
 def test_concurrent_writers_and_readers_see_whole_files_only(tmp_path: Path) -> None:
-    """Real processes publish and prune in one folder while this one reads it all the time."""
+    """Several processes publish and prune in one folder while the test reads it continuously."""
     root, source = tmp_path / "store", games_file(tmp_path, games=LINES)
     with ProcessPoolExecutor(WRITERS, mp_context=get_context("spawn")) as pool:
         writers = [pool.submit(publish_many, root, source, writer) for writer in range(WRITERS)]
@@ -62,7 +62,7 @@ def test_concurrent_writers_and_readers_see_whole_files_only(tmp_path: Path) -> 
         for writer in writers:
             writer.result()
     assert len(Store(root).newest("hex5", 1000)) == LIMIT
-    assert len(list((root / "hex5").iterdir())) == LIMIT  # and no half-written ones
+    assert len(list((root / "hex5").iterdir())) == LIMIT  # no partial files remain
 
 
 def test_writers_of_one_name_leave_one_file(tmp_path: Path) -> None:
@@ -72,7 +72,7 @@ def test_writers_of_one_name_leave_one_file(tmp_path: Path) -> None:
     assert [path.name for path in (tmp_path / "store" / "hex5").iterdir()] == ["same.jsonl"]
 
 
-def test_half_copies_of_killed_writers_are_swept_when_stale(tmp_path: Path) -> None:
+def test_stale_partial_files_of_killed_writers_are_deleted(tmp_path: Path) -> None:
     store, source = Store(tmp_path), games_file(tmp_path)
     store.publish("hex5", source, "a.jsonl")
     stale, fresh = tmp_path / "hex5" / ".old.part", tmp_path / "hex5" / ".new.part"
@@ -116,7 +116,7 @@ def test_records_survive_a_round_trip(tmp_path: Path) -> None:
     assert json.dumps(record.to_json()) == LINE
 
 
-def test_the_store_is_where_the_environment_says(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_store_location_comes_from_the_environment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     assert default_store() == tmp_path / "store"
     monkeypatch.delenv("SELFPLAY_STORE")
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))

@@ -1,4 +1,4 @@
-"""Strength: known figures of the statistics, known strengths from made-up results, and real matches."""
+"""Playing strength: the statistics against published figures and synthetic results, then real matches."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def test_elo_difference_of_a_clean_sweep_is_finite_and_of_an_even_match_is_zero(
 
 
 def test_ratings_recover_known_strengths() -> None:
-    """Expected scores instead of drawn ones: then the maximum of the likelihood is the truth itself."""
+    """With expected scores instead of sampled ones, the maximum-likelihood estimate equals the true rating."""
     truth = {"a": 1720.0, "b": 1540.0, "c": 1490.0, "d": 1250.0}
     points = {}
     for a, b in combinations(truth, 2):
@@ -114,7 +114,7 @@ def test_evaluation_is_determined_by_its_seed(step: Step) -> None:
     assert run(4) != {**run(5), "seed": 4}
 
 
-def test_evaluation_opens_from_the_games_of_the_store_and_leaves_its_model(step: Step, job: Path) -> None:
+def test_evaluation_uses_stored_games_as_opening_book_and_saves_its_model(step: Step, job: Path) -> None:
     step("play", "--game=hex5", "--games=10", "--simulations=30", "--opening-plies=0", "--seed=1")
     result = step("evaluate", "--game=hex5", "--games=4", "--simulations=5", "--seed=1")
     assert result["book"]["games"] == 10 and result["book"]["files"] == 1
@@ -146,11 +146,11 @@ def test_book_repeats_the_searched_move_that_won_most() -> None:
             game_of("a1 c3", first=-1),
             game_of("c3 b2", first=1),
             game_of("c3 b2", first=1),
-            *[game_of("e5 e4", first=1, random_plies=1)] * 9,  # drawn by lot: says nothing about e5
+            *[game_of("e5 e4", first=1, random_plies=1)] * 9,  # random moves carry no information about e5
         ],
     )
     assert book.choose([]) == "c3"
-    assert book.choose(["a1"]) == "c3"  # the answer that beat a1
+    assert book.choose(["a1"]) == "c3"  # the reply that beat a1
     assert book.choose(["c3"]) is None  # nothing has won against c3
     assert book.choose(["e5", "e4"]) is None  # never seen
 
@@ -165,7 +165,7 @@ def test_book_repeats_the_searched_move_that_won_most() -> None:
         pytest.param(None, "cannot read", id="missing"),
     ],
 )
-def test_a_model_that_is_not_one_is_refused(text: str | None, words: str, tmp_path: Path) -> None:
+def test_invalid_model_is_rejected(text: str | None, words: str, tmp_path: Path) -> None:
     path = tmp_path / "model.json"
     if text is not None:
         path.write_text(text)
@@ -173,14 +173,14 @@ def test_a_model_that_is_not_one_is_refused(text: str | None, words: str, tmp_pa
         Book.load(path, game="hex5")
 
 
-def test_a_model_of_another_game_is_refused(tmp_path: Path) -> None:
+def test_model_of_another_game_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "model.json"
     path.write_text(json.dumps(Book(game="connect_four").to_json()))
     with pytest.raises(ExampleError, match="a book of connect_four, not of hex5"):
         Book.load(path, game="hex5")
 
 
-def test_a_book_with_moves_of_other_rules_is_played_around(step: Step, tmp_path: Path) -> None:
+def test_illegal_book_moves_are_skipped(step: Step, tmp_path: Path) -> None:
     path = tmp_path / "model.json"
     model = {"format": 1, "game": "hex5", "files": 1, "games": 1, "positions": {"": {"z9": [1, 1.0]}}}
     path.write_text(json.dumps(model))

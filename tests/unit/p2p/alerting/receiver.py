@@ -1,4 +1,4 @@
-"""A real HTTP receiver on loopback that does what it is told: answers, fails, hangs, asks for patience."""
+"""A scripted webhook receiver on loopback that can respond, fail, hang or send Retry-After."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ Step = int | str | tuple[int, dict[str, str]]
 
 
 class Receiver:
-    """`steps` are done in order, one a request; afterwards `then` again and again."""
+    """Handles each request with the next of `steps`, and all later requests with `then`."""
 
     SECRET = "T0KEN-of-the-channel"
 
     def __init__(self, *steps: Step, then: Step = 200) -> None:
         self.steps, self.then = deque(steps), then
-        self.bodies: list[dict[str, Any]] = []  # of every request, in order
-        self.taken: list[dict[str, Any]] = []  # of those answered with 200
+        self.bodies: list[dict[str, Any]] = []  # all requests, in order
+        self.taken: list[dict[str, Any]] = []  # requests that got a 200 response
         self.at: list[float] = []
         self.changed = asyncio.Event()
 
@@ -68,7 +68,7 @@ class Receiver:
 
     @property
     def told(self) -> list[tuple[str, str]]:
-        """(state, alert) of what was taken."""
+        """The (state, alert) pairs of the accepted notifications."""
         payloads = [body["metadata"]["event_payload"] for body in self.taken]
         return [(payload["state"], payload["alert"]) for payload in payloads]
 
@@ -92,7 +92,7 @@ def cleared(name: str, *, at: float, severity: str = "warning", since: float, so
 
 
 async def until(what: Callable[[], bool], *, seconds: float = 20.0) -> None:
-    """For conditions that give no signal."""
+    """Poll a condition that has no event to wait on."""
     async with asyncio.timeout(HUNG):
         while not what():
             await asyncio.sleep(0.01)

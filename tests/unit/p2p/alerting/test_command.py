@@ -1,4 +1,4 @@
-"""A real command: told by its environment and its standard input, ended with all it started."""
+"""The alert command gets the alert in its environment and on stdin, and is killed with its process group."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ NOTICE = Notice("raised", "n1/disk_low", "disk_low", "critical", "5 MB; $(touch 
 
 
 def script(folder: Path, text: str) -> list[str]:
-    file = folder / "tell me"  # a space: no shell takes it apart
+    file = folder / "tell me"  # a shell would split the name at the space
     file.write_text(f"#!/bin/sh\ncd {folder}\n{text}\n")
     file.chmod(0o755)
     return [str(file), "an argument; not two"]
@@ -38,9 +38,7 @@ async def test_program_may_start_with_a_tilde(tmp_path: Path, monkeypatch: pytes
     assert (tmp_path / "ran").exists()
 
 
-async def test_command_is_told_by_environment_and_standard_input(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_command_gets_the_alert_in_environment_and_stdin(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RINGRIFT_CLUSTER_AUTH_TOKEN", "not-for-the-command-1234")
     line = script(tmp_path, 'cat > stdin; env > env; printf "%s\\n" "$@" > arguments')
     await Command(line, timeout_seconds=10).send(NOTICE)
@@ -55,12 +53,12 @@ async def test_command_is_told_by_environment_and_standard_input(
     assert "RINGRIFT_CLUSTER_AUTH_TOKEN" not in environment
 
 
-async def test_command_that_reads_nothing_is_told_by_its_environment(tmp_path: Path) -> None:
+async def test_command_need_not_read_stdin(tmp_path: Path) -> None:
     await Command(script(tmp_path, 'echo "$P2P_ALERT_STATE" > said'), timeout_seconds=10).send(NOTICE)
     assert (tmp_path / "said").read_text() == "raised\n"
 
 
-async def test_words_that_no_environment_can_hold_are_told_all_the_same(tmp_path: Path) -> None:
+async def test_characters_invalid_in_the_environment_are_replaced(tmp_path: Path) -> None:
     odd = dataclasses.replace(NOTICE, message="died: \0 of \ud800")
     await Command(script(tmp_path, 'cat > stdin; echo "$P2P_ALERT_MESSAGE" > said'), timeout_seconds=10).send(odd)
     assert (tmp_path / "said").read_text() == "died: ? of ?\n"
@@ -75,14 +73,14 @@ async def test_words_that_no_environment_can_hold_are_told_all_the_same(tmp_path
         ("kill -9 $$", "killed by signal 9", False),
     ],
 )
-async def test_how_it_ended_is_told(tmp_path: Path, text: str, words: str, again: bool) -> None:
+async def test_failure_reports_the_exit_code_or_signal(tmp_path: Path, text: str, words: str, again: bool) -> None:
     with pytest.raises(DeliveryFailed, match=words) as error:
         await Command(script(tmp_path, text), timeout_seconds=10).send(NOTICE)
     assert (error.value.retry, error.value.maybe_delivered) == (again, False)
 
 
 @pytest.mark.parametrize("command", ["/no/such/program", "/etc/passwd"])
-async def test_what_cannot_be_run_is_said(command: str) -> None:
+async def test_command_that_cannot_run_fails_without_retry(command: str) -> None:
     with pytest.raises(
         DeliveryFailed, match=r"it cannot be run: (No such file or directory|Permission denied)"
     ) as error:
@@ -114,7 +112,9 @@ async def test_a_node_that_stops_leaves_no_command_behind(tmp_path: Path) -> Non
     wait_until(lambda: not psutil.pid_exists(pid) or psutil.Process(pid).status() == psutil.STATUS_ZOMBIE)
 
 
-async def test_raising_and_clearing_come_in_order(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+async def test_raised_and_cleared_notifications_arrive_in_order(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     line = script(
         tmp_path, 'echo "$P2P_ALERT_STATE $P2P_ALERT_ALERT" >> said; test -e tried || { touch tried; exit 75; }'
     )

@@ -1,4 +1,4 @@
-"""A node that died and is missed is an alert, told once whoever leads; one that somebody let go is none."""
+"""An unexpected node death raises one alert, even across leader changes. A deliberate removal raises none."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ GPUS = {"gpus": [{"model": "NVIDIA H100"}, {"model": "NVIDIA H100"}]}
 
 
 class Gossip:
-    """What `p2p.cluster.cluster` knows."""
+    """A fake of the membership view in `p2p.cluster.cluster`."""
 
     def __init__(self) -> None:
         self.known: dict[str, Member] = {}
@@ -49,7 +49,7 @@ class Gossip:
 
 
 class Watch:
-    """One leader's."""
+    """The dead-node detector of one leader."""
 
     def __init__(self, office: LeaderWithWorkers, gossip: Gossip) -> None:
         self.office, self.gossip = office, gossip
@@ -57,7 +57,7 @@ class Watch:
         self.dead = DeadNodes(gossip, office.dispatcher, self.alerts, missed_after_seconds=MISSED)
 
     def look(self) -> dict[str, str]:
-        """What stands then."""
+        """Run one check and return the active alerts."""
         self.dead.look(self.office.clock.now)
         return {row["alert"]: row["message"] for row in self.alerts.standing()}
 
@@ -77,13 +77,13 @@ async def watch(tmp_path: Path) -> AsyncIterator[Watch]:
     office.close()
 
 
-async def test_a_dead_worker_is_told_with_what_it_took_along(watch: Watch) -> None:
+async def test_dead_worker_alert_lists_its_gpus_and_jobs(watch: Watch) -> None:
     for job in "abc":
         watch.office.give(job, "w")
     await watch.office.turn()
     watch.gossip.put("w", State.SUSPECT, caps="x")
     watch.look()
-    watch.office.dispatcher.leases.by_worker.clear()  # its leases lapse
+    watch.office.dispatcher.leases.by_worker.clear()  # its leases expire
     watch.gossip.put("w", State.DEAD, caps="x")
     watch.gossip.gone_for = 5.0
     assert watch.look() == {}, "it may be restarting"
@@ -97,14 +97,14 @@ async def test_a_dead_worker_is_told_with_what_it_took_along(watch: Watch) -> No
     assert watch.look() == {}, "it is back"
 
 
-async def test_a_node_that_died_before_it_told_everybody_what_it_has_is_missed_too(watch: Watch) -> None:
+async def test_node_that_died_before_gossiping_its_resources_raises_an_alert(watch: Watch) -> None:
     offer = Offer(node="young", cpus=4, gpus=(GpuOffer(uuid="g"),))
     watch.office.dispatcher.update_capacity(WorkerCapacity(offer, offer, 8))
     watch.gossip.put("young", State.DEAD)
     assert "The cluster lost 1 GPU." in watch.look()["node_dead:young"]
 
 
-async def test_a_dead_voter_is_told_also_one_that_nobody_has_seen_since_all_restarted(watch: Watch) -> None:
+async def test_dead_voter_raises_an_alert_even_if_unseen_since_a_full_restart(watch: Watch) -> None:
     watch.gossip.put("v1", State.DEAD, copy=True)
     del watch.gossip.known["v2"]
     assert set(watch.look()) == {"node_dead:v1"}
@@ -129,7 +129,7 @@ async def test_short_lived_node_has_an_alert_only_while_it_holds_a_vote(watch: W
 
 
 @pytest.mark.parametrize("case", ["left", "drained", "removed before", "neither worked nor voted"])
-async def test_a_node_that_somebody_let_go_is_not_missed(watch: Watch, case: str) -> None:
+async def test_deliberately_removed_node_raises_no_alert(watch: Watch, case: str) -> None:
     state, meta = State.DEAD, {"caps": "x"}
     if case == "left":
         state = State.LEFT
@@ -144,7 +144,7 @@ async def test_a_node_that_somebody_let_go_is_not_missed(watch: Watch, case: str
 
 
 @pytest.mark.parametrize("case", ["drains it", "takes its vote", "clears the alert"])
-async def test_the_alert_ends_when_an_operator_lets_the_node_go(watch: Watch, case: str) -> None:
+async def test_alert_clears_when_an_operator_removes_the_node(watch: Watch, case: str) -> None:
     watch.gossip.put("v1", State.DEAD, copy=True)
     assert set(watch.look()) == {"node_dead:v1"}
     if case == "drains it":
@@ -160,11 +160,13 @@ async def test_the_alert_ends_when_an_operator_lets_the_node_go(watch: Watch, ca
     watch.look()
     watch.gossip.voters.add("v1")
     watch.gossip.put("v1", State.DEAD, boot="b2", copy=True)
-    assert set(watch.look()) == (set() if case == "drains it" else {"node_dead:v1"}), "another death is news"
+    assert set(watch.look()) == (set() if case == "drains it" else {"node_dead:v1"}), (
+        "a second death raises a new alert"
+    )
 
 
-async def test_the_next_leader_tells_no_death_again(watch: Watch) -> None:
-    """It has what stands from the last one, and has seen what an operator cleared there."""
+async def test_next_leader_does_not_repeat_dead_node_alerts(watch: Watch) -> None:
+    """The new leader inherits the active alerts and knows which ones an operator cleared."""
     for node in ("v1", "w"):
         watch.gossip.put(node, State.DEAD, caps="x")
     watch.look()
@@ -185,7 +187,7 @@ async def test_the_next_leader_tells_no_death_again(watch: Watch) -> None:
     assert heir.look() == {}
 
 
-async def test_when_very_many_die_at_once_most_share_one_alert(watch: Watch) -> None:
+async def test_dead_nodes_beyond_the_limit_share_one_alert(watch: Watch) -> None:
     names = [f"w{n:02}" for n in range(MAX_SEPARATE + 3)]
     for node in names:
         watch.gossip.put(node, State.DEAD, caps="x")
@@ -195,12 +197,12 @@ async def test_when_very_many_die_at_once_most_share_one_alert(watch: Watch) -> 
     for node in names[:10]:
         watch.gossip.put(node, boot="b2", caps="x")
     watch.look()
-    assert watch.look()[SHARED_ALERT] == told[SHARED_ALERT], "nobody is paged for them when others are back"
+    assert watch.look()[SHARED_ALERT] == told[SHARED_ALERT], "the recovery of other nodes raises no new alerts"
     watch.alerts.clear_alert(SHARED_ALERT, 0)
     assert set(watch.look()) == {f"node_dead:{node}" for node in names[10:MAX_SEPARATE]}
 
 
-def test_the_queue_is_unwell_for_an_hour_and_the_dead_are_said_for_as_long_as_they_are() -> None:
+def test_dead_node_makes_the_queue_unhealthy_for_an_hour_and_stays_listed() -> None:
     well = {"is_healthy": True, "message": "healthy", "details": {"breaches": {}}}
     dead = {"alert": "node_dead:w", "message": "node w is dead: silent. The cluster lost 2 GPUs", "since": 1_000.0}
     fresh = with_dead_nodes(well, [dead], 1_001.0)

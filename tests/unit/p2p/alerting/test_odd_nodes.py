@@ -1,4 +1,4 @@
-"""Nodes that are gone, differ, or are not let in: the cluster's own pages say how and why."""
+"""Diagnostics for nodes that are down, run different code or are not allowed to join."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ def member(node: str, *, address: str = "h:1", state: State = State.ALIVE, **met
     return first_record(NodeId(node), DiskId("d"), "b", started_ms=1, address=address, meta=meta).as_(state)
 
 
-async def test_a_frozen_process_is_told_from_one_that_ended(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_frozen_process_is_distinguished_from_an_exited_one(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(last_signs, "SECONDS", 0.2)
     peers = PeerClient(None)
     await peers.start()
     with socket.create_server(("127.0.0.1", 0)) as frozen, socket.create_server(("127.0.0.1", 0)) as ended:
-        # The kernel takes connections for the first, which never reads them.
+        # The kernel accepts connections for the first socket, which never reads them.
         there, gone = (f"127.0.0.1:{one.getsockname()[1]}" for one in (frozen, ended))
         ended.close()
         signs = LastSigns(peers)
@@ -46,7 +46,7 @@ def test_nodes_with_other_code_are_named_but_not_those_of_another_version() -> N
     )
 
 
-def test_who_cannot_join_is_remembered_with_the_reason_while_it_asks() -> None:
+def test_rejected_node_is_listed_with_the_reason_while_it_retries() -> None:
     now = 0.0
     refused = RefusedNodes(NodeId("n1"), monotonic=lambda: now)
 

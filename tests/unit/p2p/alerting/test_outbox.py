@@ -1,4 +1,4 @@
-"""What is still worth telling, in what order."""
+"""Which pending notifications the outbox delivers, and in what order."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def filled(*steps: tuple[State, str], limit: int = 100) -> Outbox:
 
 
 def told(box: Outbox, outcome: Outcome = Outcome.DELIVERED) -> list[tuple[str, str]]:
-    """Tells everything."""
+    """Drain the outbox and return the (state, alert) pairs."""
     rows = []
     while (current := box.begin()) is not None:
         rows.append((current.state, current.alert))
@@ -37,24 +37,24 @@ def test_order_is_kept() -> None:
     assert [n.alert for n in box.settled] == ["a", "b", "c"]
 
 
-def test_what_was_raised_and_cleared_untold_is_not_told_at_all() -> None:
+def test_alert_cleared_before_delivery_is_not_sent() -> None:
     box = filled(("raised", "a"), ("raised", "b"), ("cleared", "a"))
     assert told(box) == [("raised", "b")]
     assert sorted((n.alert, n.state) for n in box.settled) == [("a", "cleared"), ("a", "raised"), ("b", "raised")]
 
 
-def test_what_was_told_is_told_to_be_over() -> None:
+def test_clearing_of_a_delivered_alert_is_sent() -> None:
     box = filled(("raised", "a"))
     told(box)
     box.put(notice("cleared", "a"))
     assert told(box) == [("cleared", "a")]
 
 
-def test_what_an_earlier_leader_told_is_told_to_be_over() -> None:
+def test_clearing_of_an_alert_from_an_earlier_leader_is_sent() -> None:
     assert told(filled(("cleared", "a"))) == [("cleared", "a")]
 
 
-def test_clearing_follows_a_raising_that_is_being_told() -> None:
+def test_clearing_is_sent_after_the_raising_in_flight() -> None:
     box = filled(("raised", "a"))
     box.begin()
     box.put(notice("cleared", "a"))
@@ -62,7 +62,7 @@ def test_clearing_follows_a_raising_that_is_being_told() -> None:
     assert told(box) == [("cleared", "a")]
 
 
-def test_clearing_of_what_was_being_told_in_vain_is_dropped() -> None:
+def test_clearing_is_dropped_if_the_raising_in_flight_fails() -> None:
     box = filled(("raised", "a"))
     box.begin()
     box.put(notice("cleared", "a"))
@@ -73,7 +73,7 @@ def test_clearing_of_what_was_being_told_in_vain_is_dropped() -> None:
     assert told(box) == [("raised", "a"), ("raised", "b")]
 
 
-def test_clearing_of_what_was_given_up_is_dropped_and_the_next_time_is_told() -> None:
+def test_clearing_of_an_undelivered_alert_is_dropped_only_once() -> None:
     box = filled(("raised", "a"))
     assert told(box, Outcome.UNDELIVERED) == [("raised", "a")]
     box.put(notice("cleared", "a"))
@@ -85,8 +85,8 @@ def test_clearing_of_what_was_given_up_is_dropped_and_the_next_time_is_told() ->
     assert told(box) == [("cleared", "a")]
 
 
-def test_told_untold_and_back_again() -> None:
-    """Cleared, raised and cleared again while the receiver was away: the first clearing is all there is to tell."""
+def test_flapping_during_an_outage_sends_one_clearing() -> None:
+    """The alert is cleared, raised and cleared again while the receiver is down."""
     box = filled(("raised", "a"))
     told(box)
     for state in ("cleared", "raised", "cleared"):
@@ -94,15 +94,15 @@ def test_told_untold_and_back_again() -> None:
     assert told(box) == [("cleared", "a")]
 
 
-def test_the_oldest_give_way_and_are_counted() -> None:
+def test_oldest_notices_are_dropped_and_counted_when_full() -> None:
     box = filled(*(("raised", f"a{n}") for n in range(5)), limit=3)  # type: ignore[arg-type]
     assert (box.dropped, len(box)) == (2, 3)
-    box.put(notice("cleared", "a0"))  # the receiver never knew
+    box.put(notice("cleared", "a0"))  # its raising was never delivered
     assert told(box) == [("raised", "a2"), ("raised", "a3"), ("raised", "a4")]
 
 
 @pytest.mark.parametrize("begun", [False, True])
-def test_a_repetition_is_no_second_word_on_what_waits(begun: bool) -> None:
+def test_reminder_is_dropped_while_the_raising_is_pending(begun: bool) -> None:
     box = filled(("raised", "a"))
     if begun:
         box.begin()
@@ -112,7 +112,7 @@ def test_a_repetition_is_no_second_word_on_what_waits(begun: bool) -> None:
     assert told(box) == ([] if begun else [("raised", "a")])
 
 
-def test_a_repetition_that_waits_gives_way_to_the_clearing() -> None:
+def test_clearing_replaces_a_pending_reminder() -> None:
     box = filled(("raised", "a"))
     told(box)
     box.put(notice("standing", "a"))
@@ -120,7 +120,7 @@ def test_a_repetition_that_waits_gives_way_to_the_clearing() -> None:
     assert told(box) == [("cleared", "a")]
 
 
-def test_a_repetition_tells_what_was_given_up_and_its_end() -> None:
+def test_reminder_and_clearing_of_an_undelivered_alert_are_sent() -> None:
     box = filled(("raised", "a"))
     told(box, Outcome.UNDELIVERED)
     box.put(notice("standing", "a"))
@@ -130,8 +130,8 @@ def test_a_repetition_tells_what_was_given_up_and_its_end() -> None:
 
 
 @pytest.mark.parametrize("outcome", list(Outcome))
-def test_the_end_of_what_grew_worse_meanwhile_is_told(outcome: Outcome) -> None:
-    """Told once as a warning: the receiver knows of it, whatever becomes of the word that it is critical."""
+def test_clearing_of_an_escalated_alert_is_sent(outcome: Outcome) -> None:
+    """The receiver got the warning, so it needs the clearing whether or not the escalation arrived."""
     box = filled(("raised", "a"))
     told(box)
     box.put(notice("raised", "a", was="warning"))
@@ -141,7 +141,7 @@ def test_the_end_of_what_grew_worse_meanwhile_is_told(outcome: Outcome) -> None:
     assert told(box) == [("cleared", "a")]
 
 
-def test_what_grew_worse_and_ended_untold_is_not_told_at_all() -> None:
+def test_alert_escalated_and_cleared_before_delivery_is_not_sent() -> None:
     box = filled(("raised", "a"))
     box.put(notice("raised", "a", was="warning"))
     box.put(notice("cleared", "a"))
@@ -149,7 +149,7 @@ def test_what_grew_worse_and_ended_untold_is_not_told_at_all() -> None:
     assert len(box.settled) == 3
 
 
-def test_the_end_of_what_is_repeated_in_vain_is_told() -> None:
+def test_clearing_is_sent_after_a_failed_reminder() -> None:
     box = filled(("raised", "a"))
     told(box)
     box.put(notice("standing", "a"))
@@ -158,7 +158,7 @@ def test_the_end_of_what_is_repeated_in_vain_is_told() -> None:
     assert told(box) == [("cleared", "a")]
 
 
-def test_what_is_put_back_is_the_next() -> None:
+def test_notice_that_is_put_back_is_sent_next() -> None:
     box = filled(("raised", "a"), ("raised", "b"))
     box.begin()
     box.put_back()
@@ -166,16 +166,16 @@ def test_what_is_put_back_is_the_next() -> None:
     assert told(box) == [("raised", "a"), ("raised", "b")]
 
 
-# -- what is put off ---------------------------------------------------------------------------------------------------
+# -- postponed notices -------------------------------------------------------------------------------------------------
 
 
 def put_off(box: Outbox, *, perhaps: bool = False) -> None:
-    """The receiver is away: each is tried once."""
+    """Try each notice once while the receiver is down."""
     while box.begin() is not None:
         box.postpone(maybe_delivered=perhaps)
 
 
-def test_what_is_put_off_waits_until_it_is_called_and_comes_in_its_order() -> None:
+def test_postponed_notices_wait_for_resume_and_keep_their_order() -> None:
     box = filled(("raised", "a"), ("raised", "b"))
     put_off(box)
     assert (told(box), len(box), box.postponed, box.settled) == ([], 2, 2, [])
@@ -186,7 +186,7 @@ def test_what_is_put_off_waits_until_it_is_called_and_comes_in_its_order() -> No
     assert told(box) == [("raised", "b"), ("raised", "c")]
 
 
-def test_what_ends_while_it_is_put_off_is_not_told_at_all() -> None:
+def test_alert_cleared_while_postponed_is_not_sent() -> None:
     box = filled(("raised", "a"))
     put_off(box)
     box.put(notice("raised", "a", was="warning"))
@@ -196,14 +196,14 @@ def test_what_ends_while_it_is_put_off_is_not_told_at_all() -> None:
     assert told(box) == [] and len(box.settled) == 3
 
 
-def test_the_end_of_what_may_have_been_heard_is_told() -> None:
+def test_clearing_of_a_possibly_delivered_alert_is_sent() -> None:
     box = filled(("raised", "a"))
     put_off(box, perhaps=True)
     box.put(notice("cleared", "a"))
     assert told(box) == [("cleared", "a")]
 
 
-def test_an_end_that_is_put_off_goes_before_the_next_beginning() -> None:
+def test_postponed_clearing_is_sent_before_the_next_raising() -> None:
     box = filled(("cleared", "a"))
     put_off(box)
     box.put(notice("raised", "a"))
@@ -211,7 +211,7 @@ def test_an_end_that_is_put_off_goes_before_the_next_beginning() -> None:
 
 
 @pytest.mark.parametrize("perhaps", [False, True])
-def test_an_end_that_comes_while_its_beginning_is_tried_in_vain(perhaps: bool) -> None:
+def test_clearing_during_a_failed_raising_is_sent_only_if_it_may_have_arrived(perhaps: bool) -> None:
     box = filled(("raised", "a"))
     box.begin()
     box.put(notice("cleared", "a"))
@@ -220,8 +220,9 @@ def test_an_end_that_comes_while_its_beginning_is_tried_in_vain(perhaps: bool) -
     assert told(box) == ([("cleared", "a")] if perhaps else [])
 
 
-def test_the_end_of_what_another_leader_told_meanwhile_is_told() -> None:
-    """It was being told, in vain, when this node was deposed; the next leader told it; now this one leads again."""
+def test_clearing_of_an_alert_delivered_by_an_interim_leader_is_sent() -> None:
+    """This node loses leadership during a failing delivery. The next leader delivers the alert, then this node leads
+    again."""
     box = filled(("raised", "a"))
     box.begin()
     box.void_cluster_alerts()
@@ -230,7 +231,7 @@ def test_the_end_of_what_another_leader_told_meanwhile_is_told() -> None:
     assert told(box) == [("cleared", "a")]
 
 
-def test_of_what_began_and_ended_untold_under_a_leader_that_is_deposed_nothing_is_told() -> None:
+def test_deposed_leader_drops_an_undelivered_raising_and_its_clearing() -> None:
     box = filled(("raised", "a"))
     box.begin()
     box.put(notice("cleared", "a"))
@@ -239,7 +240,7 @@ def test_of_what_began_and_ended_untold_under_a_leader_that_is_deposed_nothing_i
     assert told(box) == []
 
 
-def test_what_is_put_off_gives_way_first() -> None:
+def test_postponed_notices_are_dropped_first() -> None:
     box = filled(("raised", "a"), limit=3)
     put_off(box)
     for name in "bcd":
@@ -249,8 +250,8 @@ def test_what_is_put_off_gives_way_first() -> None:
 
 
 @given(st.lists(st.sampled_from(["a", "b", "told", "lost", "unheard", "recall", "recall one"]), max_size=30))
-def test_in_the_end_the_receiver_believes_what_is_true(steps: list[str]) -> None:
-    """Two alerts come and go, and so does the receiver, whose answers may not arrive."""
+def test_receiver_eventually_has_the_true_state(steps: list[str]) -> None:
+    """Two alerts are raised and cleared at random, while the receiver fails and its responses get lost."""
     box, stands, believed = Outbox(), dict.fromkeys("ab", False), dict.fromkeys("ab", False)
     for step in steps:
         if step in stands:

@@ -1,4 +1,4 @@
-"""What alerts say about how a node is repaired: lines that can be pasted anywhere."""
+"""The repair commands in alerts can be pasted into a shell on any machine."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def python(tmp_path: Path) -> Path:
     return tmp_path / "python"
 
 
-def test_a_node_tells_how_it_was_started_with_its_token_file_but_never_with_its_token(python: Path) -> None:
+def test_start_command_includes_the_token_file_but_never_the_token(python: Path) -> None:
     line = start_line(["--node-id", "n 2"], {TOKEN_FILE: "/etc/token"}, Path("/srv/a b"), python)
     assert line == f"cd '/srv/a b' && {TOKEN_FILE}=/etc/token {python.parent}/p2pctl node start --node-id 'n 2'"
     assert start_line([], {TOKEN: "secret"}, Path("/"), python) == ""
@@ -36,7 +36,7 @@ def test_a_node_tells_how_it_was_started_with_its_token_file_but_never_with_its_
     assert start_line([], {}, Path("/"), python.parent / "elsewhere/python") == ""
 
 
-def test_a_line_for_another_machine_goes_there_by_ssh_and_is_known_after_the_nodes_death() -> None:
+def test_command_for_a_remote_node_uses_ssh_and_is_kept_after_its_death() -> None:
     told: dict[str, Any] = {"pid": 17, "start": "cd /srv && p2pctl node start"}
     repair = RepairLines(lambda: "10.0.0.1:8770", lambda _: told)
     repair.note([member("near", "10.0.0.1", caps="1"), member("far", "10.0.0.2", caps="1"), member("old", "10.0.0.3")])
@@ -47,7 +47,7 @@ def test_a_line_for_another_machine_goes_there_by_ssh_and_is_known_after_the_nod
     assert repair.wake("far") == "ssh 10.0.0.2 'kill -CONT 17'"
     assert (repair.start("old"), repair.wake("old")) == ("", "")
     repair.note([member("young", "10.0.0.1", State.DEAD, caps="1")])
-    assert repair.start("young") == "cd /srv && p2pctl node start", "it died before anybody looked"
+    assert repair.start("young") == "cd /srv && p2pctl node start", "the node died before the first check"
 
 
 class Voters:
@@ -64,7 +64,7 @@ class Voters:
         return self.silent
 
 
-def test_without_a_leader_it_is_said_who_is_missing_and_how_one_is_started() -> None:
+def test_no_leader_message_names_missing_voters_and_a_start_command() -> None:
     repair = RepairLines(lambda: "h:1", lambda _: {"pid": 1, "start": "cd /srv && p2pctl node start"})
     repair.note([member("n3", "h", caps="1")])
     assert no_leader_text(Voters("n2", "n3"), repair)() == (
@@ -75,7 +75,7 @@ def test_without_a_leader_it_is_said_who_is_missing_and_how_one_is_started() -> 
 
 
 class Heard:
-    """What n1 hears of the others' clocks."""
+    """The clock readings that n1 receives from the other nodes."""
 
     def __init__(self) -> None:
         self.now = 1_000.0
@@ -93,13 +93,13 @@ def test_the_clock_that_differs_from_most_is_the_wrong_one() -> None:
     assert [heard.hear(n2=0.1, n3=-3.0, stranger=500.0) for _ in range(KEPT)] == [{}] * KEPT
     assert [heard.hear(n2=0.1, n3=300.0) for _ in range(KEPT + 1)][-2:] == [{}, {"n3": pytest.approx(299.9)}]
     heard.now += OLD_SECONDS + 1
-    assert [heard.hear(n2=-20.0) for _ in range(KEPT)] == [{}] * KEPT, "the third may tell which of the two is wrong"
+    assert [heard.hear(n2=-20.0) for _ in range(KEPT)] == [{}] * KEPT, "only a third node can show which clock is wrong"
     assert heard.hear(members=2) == {"n2": pytest.approx(-20.0)}
     heard.clocks.note({ASKER: "n2", CLOCK: "²"}, lambda _: True)
 
 
-def test_when_the_leaders_own_clock_jumps_nobody_else_is_blamed() -> None:
+def test_jump_of_the_leaders_clock_is_not_blamed_on_other_nodes() -> None:
     heard = Heard()
     assert [heard.hear(n2=0.0, n3=0.0) for _ in range(KEPT)] == [{}] * KEPT
-    assert [heard.hear(n2=-300.0) for _ in range(KEPT)] == [{}] * KEPT, "n3 has not been heard since"
+    assert [heard.hear(n2=-300.0) for _ in range(KEPT)] == [{}] * KEPT, "there is no newer reading from n3"
     assert [heard.hear(n3=-300.0) for _ in range(KEPT)] == [{}, {}, {"n1": pytest.approx(300.0)}]

@@ -1,4 +1,4 @@
-"""Webhooks, told to a real receiver that fails in every way receivers do."""
+"""Webhook delivery to a real receiver, including its failure modes."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ async def telling(
     on_told: Callable[[str, float, str], None] = lambda *told: None,
     **settings: object,
 ) -> AsyncIterator[tuple[EventBus, AlertNotifier]]:
-    """A teller with this receiver, and the bus it listens to."""
+    """Yield an event bus and a subscribed notifier that sends to `receiver`."""
     chosen = AlertSettings.model_validate({"webhooks": [receiver.url], "timeout_seconds": 0.3, **settings})
     teller, bus = AlertNotifier(chosen, "n1", on_told=on_told, pause_seconds=pause), EventBus()
     await teller.start()
@@ -43,7 +43,7 @@ async def telling(
         await teller.stop()
 
 
-async def test_alert_is_told_as_slack_takes_it() -> None:
+async def test_alert_is_sent_in_slack_format() -> None:
     async with Receiver() as receiver, telling(receiver) as (bus, teller):
         now = time.time()
         bus.publish([raised("disk_low", "5 MB <left> & falling", severity="critical", at=now, source="disk")])
@@ -64,8 +64,8 @@ async def test_alert_is_told_as_slack_takes_it() -> None:
 
 
 @pytest.mark.parametrize("least", ["warning", "critical"])
-async def test_that_it_is_worse_is_told_with_what_it_was(least: str) -> None:
-    """Who is told of critical ones alone knows nothing of what it was."""
+async def test_escalation_includes_the_previous_severity(least: str) -> None:
+    """A receiver of critical alerts never got the warning, so it sees no previous severity."""
     async with Receiver() as receiver, telling(receiver, min_severity=least) as (bus, _):
         now = time.time()
         bus.publish([raised("a", at=now)])
@@ -90,7 +90,7 @@ async def test_that_it_is_worse_is_told_with_what_it_was(least: str) -> None:
     [(500, 503), (HANG,), (CUT, CUT), (429,), (408, 502)],
     ids=["fails twice", "hangs", "cut off", "429", "408"],
 )
-async def test_receiver_that_recovers_is_told_once_it_does(steps: tuple[int | str, ...]) -> None:
+async def test_delivery_is_retried_until_the_receiver_recovers(steps: tuple[int | str, ...]) -> None:
     async with Receiver(*steps) as receiver, telling(receiver) as (bus, teller):
         bus.publish([raised("a", at=time.time())])
         await receiver.until(lambda: receiver.told == [("raised", "a")])
@@ -109,7 +109,7 @@ async def test_retry_after_is_honoured(form: str) -> None:
         assert receiver.at[1] - receiver.at[0] >= 1.0 if form == "seconds" else time.time() >= due
 
 
-async def test_a_receiver_that_asks_for_more_patience_than_there_is_gets_it() -> None:
+async def test_retry_after_beyond_the_retry_window_is_honoured() -> None:
     async with Receiver(then=(429, {"Retry-After": "3600"})) as receiver, telling(receiver) as (bus, teller):
         bus.publish([raised("a", at=time.time())])
         await receiver.until(lambda: len(receiver.bodies) == 1)
@@ -117,8 +117,11 @@ async def test_a_receiver_that_asks_for_more_patience_than_there_is_gets_it() ->
         assert len(receiver.bodies) == 1
 
 
-async def test_what_an_outage_held_up_is_told_after_it_if_it_is_still_true(caplog: pytest.LogCaptureFixture) -> None:
-    """Longer than any notice is tried for. Both ends count: what began before it and ended in it is told to be over."""
+async def test_notices_delayed_by_an_outage_are_sent_afterwards_if_still_current(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """The outage outlasts the retry window. An alert delivered before it and cleared during it still gets its
+    clearing."""
     told: list[str] = []
     async with (
         Receiver() as receiver,
@@ -132,10 +135,10 @@ async def test_what_an_outage_held_up_is_told_after_it_if_it_is_still_true(caplo
             bus.publish([cleared("before", at=now, since=now), *(raised(f"a{n}", at=now) for n in range(4))])
             await until(lambda: teller.stats["alerts_put_off"] >= 5)
             bus.publish([cleared("a0", at=now, since=now)])
-            await until(lambda: told == ["before", "a0"])  # there is nothing to tell of it any more
+            await until(lambda: told == ["before", "a0"])  # a0 has nothing left to send
             tried = len(receiver.bodies)
-            await receiver.until(lambda: len(receiver.bodies) >= tried + 2)  # it is asked now and then
-            assert told == ["before", "a0"], "the next leader, or the next life of this node, has them to tell"
+            await receiver.until(lambda: len(receiver.bodies) >= tried + 2)  # the receiver is probed periodically
+            assert told == ["before", "a0"], "the next leader, or this node after a restart, must still send them"
             assert len(caplog.records) == 1
             assert "cannot yet report that cluster/before is cleared: it responded with 500" in caplog.text
             receiver.then = 200
@@ -146,8 +149,8 @@ async def test_what_an_outage_held_up_is_told_after_it_if_it_is_still_true(caplo
     assert teller.stats["alerts_given_up"] == teller.stats["alerts_dropped"] == 0
 
 
-async def test_who_leads_no_more_does_not_tell_the_clusters_alerts_when_the_receiver_is_back() -> None:
-    """The next leader tells them, and may have told by then that they are over."""
+async def test_former_leader_drops_cluster_alerts_delayed_by_an_outage() -> None:
+    """The next leader sends them, and may already have sent their clearing."""
     told: list[str] = []
     async with (
         Receiver(then=500) as receiver,
@@ -162,14 +165,14 @@ async def test_who_leads_no_more_does_not_tell_the_clusters_alerts_when_the_rece
         await until(lambda: teller.waiting() == 2)
         receiver.then = 200
         await until(lambda: teller.waiting() == 0)
-        bus.publish([cleared("deep", at=now, since=now)])  # it leads again, and the one between has told of it
+        bus.publish([cleared("deep", at=now, since=now)])  # leader again; the interim leader sent the raising
         await until(lambda: len(receiver.told) == 3)
     assert sorted(receiver.told) == [("cleared", "deep"), ("cleared", "old"), ("raised", "disk_low")]
     assert told == ["disk_low"]
 
 
-async def test_who_is_deposed_between_two_tries_does_not_try_again() -> None:
-    """That it is raised would come after the next leader's word that it is over, and stand for ever."""
+async def test_leader_deposed_between_tries_does_not_retry() -> None:
+    """A late raising could follow the next leader's clearing and leave the alert active forever."""
     async with Receiver((500, {"Retry-After": "1"})) as receiver, telling(receiver) as (bus, teller):
         now = time.time()
         bus.publish([raised("deep", at=now)])
@@ -177,12 +180,12 @@ async def test_who_is_deposed_between_two_tries_does_not_try_again() -> None:
         teller.on_leadership_lost()
         await until(lambda: teller.waiting() == 0)
         assert receiver.told == []
-        bus.publish([cleared("deep", at=now, since=now)])  # it leads again, and the one between has told of it
+        bus.publish([cleared("deep", at=now, since=now)])  # leader again; the interim leader sent the raising
         await receiver.until(lambda: receiver.told == [("cleared", "deep")])
 
 
 @pytest.mark.parametrize("status", [400, 403, 404, 410, 302])
-async def test_what_stays_wrong_is_not_said_again(status: int) -> None:
+async def test_permanent_failure_is_not_retried(status: int) -> None:
     async with Receiver(status) as receiver, telling(receiver) as (bus, teller):
         bus.publish([raised("a", at=time.time()), raised("b", at=time.time())])
         await receiver.until(lambda: receiver.told == [("raised", "b")])
@@ -190,8 +193,8 @@ async def test_what_stays_wrong_is_not_said_again(status: int) -> None:
     assert teller.stats["alerts_given_up"] == 1
 
 
-async def test_an_answer_that_never_came_may_have_been_one() -> None:
-    """The receiver took it, and hung up before it said so: its end is told."""
+async def test_request_without_a_response_counts_as_possibly_delivered() -> None:
+    """The receiver got the raising but never responded, so the clearing is sent."""
     async with Receiver(HANG) as receiver, telling(receiver, give_up_seconds=0) as (bus, _):
         bus.publish([raised("a", at=time.time())])
         await receiver.until(lambda: len(receiver.bodies) == 1)
@@ -199,7 +202,7 @@ async def test_an_answer_that_never_came_may_have_been_one() -> None:
         await receiver.until(lambda: receiver.told == [("cleared", "a")])
 
 
-async def test_lesser_alerts_are_told_nobody() -> None:
+async def test_alerts_below_min_severity_are_not_sent() -> None:
     told: list[str] = []
     async with (
         Receiver() as receiver,
@@ -220,11 +223,11 @@ async def test_one_receiver_that_hangs_delays_no_other() -> None:
         bus.subscribe(teller.on_events)
         bus.publish([raised("a", at=time.time()), raised("b", at=time.time())])
         await well.until(lambda: len(well.taken) == 2)
-        async with asyncio.timeout(HUNG):  # the end of a node does not wait for a receiver that hangs
+        async with asyncio.timeout(HUNG):  # shutdown does not wait for a hung receiver
             await teller.stop()
 
 
-async def test_what_waits_is_told_when_the_node_stops() -> None:
+async def test_pending_notices_are_sent_at_shutdown() -> None:
     async with Receiver(503) as receiver:
         async with telling(receiver, pause=60.0) as (bus, teller):
             bus.publish([raised("a", at=time.time())])
@@ -233,7 +236,7 @@ async def test_what_waits_is_told_when_the_node_stops() -> None:
         assert receiver.told == [("raised", "a"), ("raised", "b")]
 
 
-async def test_what_cannot_be_told_at_the_end_is_left_for_the_next_life() -> None:
+async def test_notices_undelivered_at_shutdown_are_left_for_the_next_start() -> None:
     told: list[str] = []
     async with Receiver(then=503) as receiver:
         async with telling(receiver, on_told=lambda name, *_: told.append(name)) as (bus, _):
@@ -242,7 +245,7 @@ async def test_what_cannot_be_told_at_the_end_is_left_for_the_next_life() -> Non
         assert told == []
 
 
-async def test_repetitions_only_if_asked_for() -> None:
+async def test_reminders_are_sent_only_if_configured() -> None:
     rows = [{"alert": "a", "severity": "warning", "message": "…", "source": "queue", "since": time.time() - 7200}]
     async with Receiver() as receiver:
         settings = AlertSettings(webhooks=(SecretStr(receiver.url),), repeat_seconds=60)
@@ -256,12 +259,12 @@ async def test_repetitions_only_if_asked_for() -> None:
     assert AlertSettings().repeat_seconds is None
 
 
-async def test_the_url_is_in_no_log_and_no_word(caplog: pytest.LogCaptureFixture) -> None:
+async def test_webhook_url_never_appears_in_logs_or_stats(caplog: pytest.LogCaptureFixture) -> None:
     with caplog.at_level(logging.DEBUG):
         steps = [step for wrong in (500, HANG, CUT, 404, 302) for step in (wrong, 200)]
         async with Receiver(*steps) as receiver, telling(receiver, give_up_seconds=0) as (bus, teller):
             bus.publish([raised(f"a{n}", at=time.time()) for n in range(10)])
-            await receiver.until(lambda: len(receiver.taken) == 8)  # all but those refused for good
+            await receiver.until(lambda: len(receiver.taken) == 8)  # all except the permanent failures
             url = receiver.url
         gone = AlertSettings(
             webhooks=(SecretStr(url), SecretStr(f"https://nobody.invalid/{receiver.SECRET}")), give_up_seconds=0
@@ -278,7 +281,7 @@ async def test_the_url_is_in_no_log_and_no_word(caplog: pytest.LogCaptureFixture
     assert f"http://127.0.0.1:{url.split(':')[2].split('/')[0]}/" not in caplog.text
 
 
-async def test_alerts_leave_a_network_by_its_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_webhook_uses_the_http_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(host: str, *_: object, **__: object) -> None:
         raise OSError(f"{host} is the proxy's to look up")
 
@@ -304,7 +307,7 @@ PROXIES = {"https_proxy": "http://me:secret@10.0.0.1:3128", "http_proxy": "socks
         ("https://chat.lan/x", None),
         ("https://127.0.0.1/x", None),
         ("https://localhost/x", None),
-        ("http://hooks.example.com/x", None),  # aiohttp speaks no SOCKS
+        ("http://hooks.example.com/x", None),  # aiohttp does not support SOCKS
     ],
 )
 def test_which_proxy_a_webhook_goes_through(monkeypatch: pytest.MonkeyPatch, url: str, proxy: str | None) -> None:
@@ -313,21 +316,21 @@ def test_which_proxy_a_webhook_goes_through(monkeypatch: pytest.MonkeyPatch, url
     assert proxy_of(url) == proxy
 
 
-def test_text_is_bounded_and_whole() -> None:
+def test_text_is_truncated_without_splitting_entities() -> None:
     long = Notice("raised", "cluster/a", "a", "info", "&" * 5_000, "queue", "n1", 1.0, 1.0)
     told = text(long)
-    assert len(told) <= 2_000, "Discord takes no more"
+    assert len(told) <= 2_000, "Discord's length limit"
     assert told.replace("&amp;", "").count("&") == 0, "no entity is cut in the middle"
     assert body(long)["metadata"]["event_payload"]["message"] == "&" * 5_000  # type: ignore[index]
 
 
 @pytest.mark.parametrize("call", ["@channel", "@here", "@all", "@Everyone", "<!channel>"])
-def test_no_message_calls_a_whole_channel(call: str) -> None:
+def test_channel_wide_mentions_are_neutralised(call: str) -> None:
     told = text(Notice("raised", "cluster/a", "a", "info", f"error: {call} failed", "queue", "n1", 1.0, 1.0))
     assert call not in told and call.strip("<!>@")[1:] in told
 
 
-def test_what_comes_late_says_so() -> None:
+def test_late_notification_shows_its_delay() -> None:
     begun = Notice("raised", "n1/a", "a", "warning", "it broke", "disk", "n1", 1_000.0, 1_000.0)
     over = Notice("cleared", "n1/a", "a", "warning", "it broke", "disk", "n1", 1_000.0, 1_030.0)
     assert text(begun, late_seconds=3_700) == ":warning: warning: `a` on n1 (62 min ago): it broke"

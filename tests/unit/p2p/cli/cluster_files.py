@@ -54,7 +54,7 @@ class FakeNode(ThreadingHTTPServer):
         return Entry(path, mode, len(content), b"".join(map(digest_of, chunks)))
 
     def body(self, path: str, query: dict[str, str]) -> bytes:
-        """Raises KeyError for what does not exist."""
+        """Return the response body. Raise KeyError for an unknown path."""
         match path.split("/")[1:]:
             case ["trees", root]:
                 return self.trees[root].raw

@@ -1,4 +1,4 @@
-"""What is shown of files on their way."""
+"""The progress display for file transfers."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_sizes_are_short(size: float, shown: str) -> None:
 
 
 class Stream(io.StringIO):
-    """Knows when something is written."""
+    """A text stream with a configurable `isatty`."""
 
     def __init__(self, *, terminal: bool) -> None:
         super().__init__()
@@ -57,7 +57,7 @@ def test_a_transfer_that_takes_long_is_shown(terminal: bool, monkeypatch: pytest
     assert ("\x1b" in shown.getvalue()) == terminal
 
 
-def test_what_is_over_soon_and_an_order_for_a_program_show_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_short_or_quiet_transfer_shows_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "stderr", shown := Stream(terminal=True))
     monkeypatch.setattr(byte_bar, "SHOWN_AFTER_SECONDS", HUNG)
     with byte_bar.counting("fetching") as bar:

@@ -1,4 +1,4 @@
-"""The table that ``p2pctl --help`` is made of, against the orders themselves; and what starting one may import."""
+"""The table behind ``p2pctl --help`` matches the commands, and starting a command imports little."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def _below(group: Any, path: str) -> Iterator[tuple[str, Any]]:
 ALL = dict(commands(built(app)))
 
 
-def test_every_order_is_where_the_table_says() -> None:
+def test_command_table_matches_the_commands() -> None:
     assert set(COMMANDS) == {path.split()[1] for path in ALL}
     for name in COMMANDS:
         assert ALL[f"p2pctl {name}"].name == name
@@ -53,7 +53,7 @@ def test_every_help_is_a_full_sentence(path: str) -> None:
 
 
 @pytest.mark.parametrize("path", [path for path in ALL if path.split()[1] != "fleet"])
-def test_every_order_takes_the_shared_flags(path: str) -> None:
+def test_every_command_takes_the_shared_flags(path: str) -> None:
     names = {param.name for param in ALL[path].params}
     assert "as_json" in names or hasattr(ALL[path], "list_commands")
     local = ("recover", "restore", "completion", "node")
@@ -64,8 +64,8 @@ def test_every_order_takes_the_shared_flags(path: str) -> None:
 STARTED = (["--help"], ["status"], ["jobs"], ["job", "x"], ["logs", "x"], ["submit", "--", "x"])
 
 
-def test_an_order_is_started_without_what_it_does_not_need() -> None:
-    """Nobody answers; everything up to there has been imported."""
+def test_commands_start_without_heavy_imports() -> None:
+    """No node is listening, so each command has done its imports up to the first request."""
     code = f"""
 import sys
 from p2p.cli.main import main

@@ -1,4 +1,4 @@
-"""For how long a node may be silent while a job is waited for."""
+"""How long the CLI tolerates an unresponsive node while it waits for a job."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.support.nodes import free_port
 from tests.support.scripted_node import reply, scripted
 
 
-def test_a_node_that_stays_away_is_given_up_after_a_while_and_that_is_said_before(
+def test_wait_warns_then_gives_up_on_an_unreachable_node(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(follow, "PATIENCE_SECONDS", 2.6)
@@ -24,7 +24,7 @@ def test_a_node_that_stays_away_is_given_up_after_a_while_and_that_is_said_befor
     assert said[0].endswith("; retrying")
 
 
-def test_a_node_that_was_heard_has_all_its_time_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_response_resets_the_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(follow, "PATIENCE_SECONDS", 1.0)
     monkeypatch.setattr(follow, "AGAIN_SECONDS", 0.05)
     contact = follow.Contact(lambda text: None)
@@ -37,7 +37,7 @@ def test_a_node_that_was_heard_has_all_its_time_again(monkeypatch: pytest.Monkey
             contact.failed(gone)
 
 
-def test_why_a_job_does_not_begin_is_told_once_however_often_that_changes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_kind_of_pending_reason_is_printed_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(follow, "WAIT_NOTICE_SECONDS", -1.0)
     said: list[str] = []
     patience = follow.WaitNotice(said.append)
@@ -48,7 +48,7 @@ def test_why_a_job_does_not_begin_is_told_once_however_often_that_changes(monkey
 
 
 class Elected(Client):
-    """First there is no leader, then the job is over."""
+    """A client that reports no leader at first, then a completed job."""
 
     def __init__(self) -> None:
         super().__init__("http://127.0.0.1:1", None)
@@ -64,14 +64,14 @@ def test_an_election_is_waited_out() -> None:
     assert follow.wait(Elected(), "x", follow.Contact(lambda text: None))["state"] == "completed"
 
 
-def test_whoever_waits_for_a_gang_sees_what_all_members_write() -> None:
+def test_waiting_for_a_gang_shows_the_output_of_all_members() -> None:
     sources = orders_output._sinks_of({"id": "x", "nodes": 2})
     assert {source.rank for source in sources} == {0, 1}
     assert {source.rank for source in orders_output._sinks_of({"id": "x"})} == {None}
 
 
 class Full(Client):
-    """A queue in which a job waits for room, then for its time, and is cancelled."""
+    """A client whose job waits for capacity, then for a retry, and is then cancelled."""
 
     def __init__(self) -> None:
         super().__init__("http://127.0.0.1:1", None)
@@ -85,7 +85,7 @@ class Full(Client):
 
 
 @pytest.mark.parametrize("how", ["with its output", "alone"])
-def test_whoever_waits_for_a_job_that_does_not_begin_is_told_why_once(
+def test_waiting_for_a_job_prints_once_why_it_has_not_started(
     monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str], how: str
 ) -> None:
     monkeypatch.setattr(follow, "WAIT_NOTICE_SECONDS", 0.0)
@@ -101,7 +101,7 @@ def test_whoever_waits_for_a_job_that_does_not_begin_is_told_why_once(
     assert not [line for line in lines[2:] if "pending" in line or "waiting" in line]
 
 
-def test_who_asks_for_what_there_is_now_is_told_soon_that_it_cannot_be_had(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reading_logs_without_follow_fails_quickly_if_they_are_unavailable(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(follow, "BRIEF_SECONDS", 0.5)
     found: dict[follow.Source, list[bytes]] = {follow.Source("stdout"): [], follow.Source("stderr"): []}
     sinks = {source: got.append for source, got in found.items()}
@@ -110,7 +110,7 @@ def test_who_asks_for_what_there_is_now_is_told_soon_that_it_cannot_be_had(monke
         follow.Output(Client(node.url, None), "x", sinks, lambda text: None, follow.Part()).copy()
 
 
-def test_a_drain_is_not_waited_for_at_a_node_that_is_gone(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_drain_wait_fails_if_the_node_is_unreachable(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(follow, "PATIENCE_SECONDS", 0.5)
     gone = Client(f"http://127.0.0.1:{free_port()}", None)
     with pytest.raises(Unreachable, match="no node answers"):

@@ -1,4 +1,4 @@
-"""How the doctor finds out: pages of any shape, calls that hang, this machine's files and driver."""
+"""How `p2pctl doctor` collects facts from malformed responses, hung requests, local files and the GPU driver."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ STATUS: dict[str, Any] = {
 }  # fmt: skip
 
 
-def test_a_page_is_read_as_it_was_meant() -> None:
+def test_status_response_is_parsed() -> None:
     report = reading.self_report(STATUS, {"scheduler": {"state": "failed", "last_error": "no\x1b[2J"}})
     assert (report.node, report.leader, report.term, report.disk_free_mb) == ("n1", "n1", 3, 9)
     loop = report.loops["L"]
@@ -43,11 +43,11 @@ def test_a_page_is_read_as_it_was_meant() -> None:
     assert facts.queue is not None
     assert (facts.queue.healthy, facts.queue.breaches, facts.queue.pending) == (False, ("b",), 2)
     assert [gpu.healthy for gpu in facts.members[0].gpus] == [False]
-    assert (facts.pending, facts.voters) == (None, None), "what was not told is not empty"
+    assert (facts.pending, facts.voters) == (None, None), "unreported values are None, not empty"
 
 
 @pytest.mark.parametrize("field", STATUS)
-def test_fields_of_another_shape_are_taken_for_not_told(field: str) -> None:
+def test_fields_of_the_wrong_type_are_treated_as_missing(field: str) -> None:
     pages = {"/admin/voters": {"voters": [{}]}, "/jobs": {"jobs": [{}]}, "/alerts": {"alerts": [{}]}, "/nodes": {}}
     for odd in ODD:
         status = STATUS | {field: odd}
@@ -75,12 +75,12 @@ def test_leaders_of_the_last_ten_minutes_are_counted_by_term() -> None:
     )
 
 
-# -- calls ------------------------------------------------------------------------------------------------------------
+# -- requests ----------------------------------------------------------------------------------------------------------
 
 
 @pytest.fixture
 def serving() -> Iterator[Callable[[bytes | None], str]]:
-    """A function that listens and answers every call with these bytes, or never; its address."""
+    """A factory for servers that send the given bytes to every request, or hang for None. It returns the address."""
     ends: list[Callable[[], None]] = []
 
     def serve(answer: bytes | None) -> str:
@@ -96,7 +96,7 @@ def serving() -> Iterator[Callable[[bytes | None], str]]:
                 if answer is None:
                     kept.append(connection)
                 else:
-                    with connection, contextlib.suppress(OSError):  # it was not wanted
+                    with connection, contextlib.suppress(OSError):  # the client disconnected
                         connection.recv(10_000)
                         connection.sendall(answer)
 
@@ -135,12 +135,12 @@ def http(body: bytes, status: str = "200 OK") -> bytes:
         (None, Outcome.HANGS),
     ],
 )
-def test_what_a_call_meets(serving: Callable[[bytes | None], str], answer: bytes | None, outcome: Outcome) -> None:
+def test_response_is_classified(serving: Callable[[bytes | None], str], answer: bytes | None, outcome: Outcome) -> None:
     reply = Asker(None, time.monotonic() + HUNG).get(serving(answer), "/health")
     assert reply.outcome is outcome
 
 
-def test_nobody_there_and_no_such_place_are_told_apart() -> None:
+def test_refused_connection_is_distinguished_from_an_unknown_host() -> None:
     asker = Asker(None, time.monotonic() + 10)
     assert asker.get(f"127.0.0.1:{free_port()}", "/").outcome is Outcome.REFUSED
     assert asker.get("no-such-host.invalid:1", "/").outcome is Outcome.NO_ROUTE
@@ -149,17 +149,17 @@ def test_nobody_there_and_no_such_place_are_told_apart() -> None:
     assert Asker(None, time.monotonic()).get("127.0.0.1:1", "/").outcome is Outcome.SILENT
 
 
-def test_somebody_who_hangs_is_given_up_soon(serving: Callable[[bytes | None], str]) -> None:
+def test_hung_server_times_out(serving: Callable[[bytes | None], str]) -> None:
     seen = ask_cluster(serving(None), "a-token")
     assert isinstance(seen, Visit)
     assert seen.outcome is Outcome.HANGS
 
 
-def test_every_member_is_asked_for_itself_and_one_that_hangs_hides_no_other(
+def test_members_are_queried_directly_and_a_hung_one_hides_no_other(
     serving: Callable[[bytes | None], str],
 ) -> None:
-    """Of the one that answers its clock and its version are known."""
-    here = STATUS | {"status": "ok", "time": time.time()}  # for each of its pages
+    """The clock and version of the responsive member are still collected."""
+    here = STATUS | {"status": "ok", "time": time.time()}  # the response of every endpoint
     other = here | {"node_id": "n2", "time": time.time() + 9_000, "version": "0.0.9"}
     peers = {
         "n2": {"state": "alive", "address": serving(http(json.dumps(other).encode()))},
@@ -175,7 +175,7 @@ def test_every_member_is_asked_for_itself_and_one_that_hangs_hides_no_other(
     assert (report.version, 8_000 < report.clock.ahead < 9_100) == ("0.0.9", True)
 
 
-def test_what_is_asked_at_once_ends_at_the_deadline() -> None:
+def test_concurrent_calls_stop_at_the_deadline() -> None:
     done = threading.Event()
     assert at_once([lambda: done.wait()], time.monotonic() + 0.3) == [None]
     done.set()
@@ -197,7 +197,7 @@ def look(folder: Path, port: int, **env: str) -> machine.MachineFacts:
     return machine.inspect_machine(port, local=True, token_file=None, env=env, folder=folder)
 
 
-def test_a_lock_that_is_held_is_told_from_one_that_was_left(tmp_path: Path) -> None:
+def test_held_lock_is_distinguished_from_a_stale_one(tmp_path: Path) -> None:
     for name in ("left", "held"):
         (tmp_path / "data" / name).mkdir(parents=True)
         (tmp_path / "data" / name / "node.lock").write_text("4711")
@@ -206,10 +206,10 @@ def test_a_lock_that_is_held_is_told_from_one_that_was_left(tmp_path: Path) -> N
         found = {data.node: (data.held, data.pid) for data in look(tmp_path, free_port()).data_dirs}
         assert found == {"left": (False, 4711), "held": (True, 4711)}
     with (tmp_path / "data/left/node.lock").open() as file:
-        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)  # looking has kept no lock
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)  # the inspection kept no lock
 
 
-def test_who_listens_is_told() -> None:
+def test_listening_process_is_identified() -> None:
     port = free_port()
     assert machine.listener(port) is None
     with socket.create_server(("127.0.0.1", port)):
@@ -222,7 +222,7 @@ def test_who_listens_is_told() -> None:
     ("text", "mode", "trouble"),
     [("0123456789abcdef", 0o600, None), ("0123456789abcdef", 0o640, "can be read by others"), ("", 0o600, "is empty")],
 )
-def test_the_token_file_of_the_folder_is_looked_at(tmp_path: Path, text: str, mode: int, trouble: str | None) -> None:
+def test_token_file_in_the_folder_is_checked(tmp_path: Path, text: str, mode: int, trouble: str | None) -> None:
     (tmp_path / "config").mkdir()
     file = tmp_path / "config/token"
     file.write_text(text)
@@ -256,10 +256,10 @@ def test_gpus_without_a_driver_are_seen_on_the_bus(tmp_path: Path, monkeypatch: 
     monkeypatch.setattr(machine, "DRIVER_SECONDS", HUNG)
     bus = tmp_path / "bus"
     _card(bus, "0000:01:00.0", "0x10de", "0x030200")
-    _card(bus, "0000:01:00.1", "0x10de", "0x040300")  # its sound
+    _card(bus, "0000:01:00.1", "0x10de", "0x040300")  # its audio device
     _card(bus, "0000:02:00.0", "0x8086", "0x030000")
     found = machine.look_at_driver(tmp_path / "none", bus)
     assert (found.on_bus, found.loaded) == (1, False)
-    assert found.nvml is not None, "where there is a card NVML is asked"
+    assert found.nvml is not None, "NVML is queried if there is a card"
     empty = machine.look_at_driver(tmp_path / "none", tmp_path / "no bus")
     assert empty.on_bus == 0

@@ -1,4 +1,4 @@
-"""What the doctor makes of facts: tables of one thing wrong at a time, in a cluster that is well otherwise."""
+"""The findings of `p2pctl doctor` for one fault at a time in an otherwise healthy cluster."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def member(node: str, *, visit: Visit | None = None, says: dict[str, Any] | None
 
 
 def cluster(*members: Member, **more: Any) -> ClusterFacts:
-    """Three voters, well but for `members`, which take the place of those of their name."""
+    """Three healthy voters. Each of `members` replaces the voter of the same name or is added."""
     there = {node: member(node) for node in NODES} | {m.node: m for m in members}
     usual: dict[str, Any] = {
         "url": "n1:8770",
@@ -105,7 +105,7 @@ def machine(**more: Any) -> MachineFacts:
 
 
 def only(findings: list[Finding], *checks: str) -> list[Finding]:
-    """Those that are not well; all of them must be of these checks."""
+    """Return the findings that are not OK, and assert that they all come from `checks`."""
     wrong = [finding for finding in findings if finding.level is not OK]
     assert {finding.check for finding in wrong} <= set(checks), wrong
     return wrong
@@ -115,7 +115,7 @@ def gone(outcome: Outcome, why: str = "why") -> Visit:
     return Visit(outcome=outcome, why=why)
 
 
-def test_a_cluster_that_is_well_has_nothing_wrong_and_says_of_each_check_what_is_well() -> None:
+def test_healthy_cluster_gets_an_ok_finding_for_every_check() -> None:
     findings = judged(machine(), cluster())
     assert only(findings) == []
     told = {finding.check for finding in findings}
@@ -489,7 +489,7 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
 
 
 @pytest.mark.parametrize("case", CLUSTERS)
-def test_one_thing_that_is_wrong_with_a_cluster_is_the_one_that_is_said(case: str) -> None:
+def test_single_cluster_fault_gives_exactly_one_finding(case: str) -> None:
     facts, check, level, node, words = CLUSTERS[case]
     (finding,) = only(judged(machine(), facts), check)
     assert (finding.check, finding.level, finding.node) == (check, level, node)
@@ -509,14 +509,14 @@ def test_without_a_majority_the_voters_that_are_missing_are_named() -> None:
     assert quorum.says == "no quorum: 1 of 3 voters are up, and 2 are needed; down: n2 (dead), n3 (dead)"
 
 
-def test_a_voter_that_has_just_gone_does_not_count_though_gossip_still_has_it_alive() -> None:
+def test_unreachable_voter_does_not_count_even_if_gossip_lists_it_alive() -> None:
     facts = cluster(*(member(n, visit=gone(Outcome.REFUSED)) for n in ("n2", "n3")))
     assert [f.level for f in judge_cluster.quorum(facts) or []] == [PROBLEM]
     far = replace(facts, on_member=False)
-    assert judge_cluster.quorum(far) == [], "from a machine that need not reach the members it proves nothing"
+    assert judge_cluster.quorum(far) == [], "a machine outside the cluster may be unable to reach the members"
 
 
-def test_one_of_three_voters_lost_is_a_warning_and_the_last_but_one_of_five() -> None:
+def test_lost_voter_is_a_warning_with_three_voters_but_not_with_five() -> None:
     three = cluster(member("n3", state="dead", visit=gone(Outcome.REFUSED)))
     (finding,) = judge_cluster.quorum(three) or []
     assert (finding.level, "losing one more voter stops the queue" in finding.says) == (WARNING, True)
@@ -524,7 +524,7 @@ def test_one_of_three_voters_lost_is_a_warning_and_the_last_but_one_of_five() ->
     assert judge_cluster.quorum(replace(five, members=(*five.members[:-1], member("n5", state="dead")))) == []
 
 
-def test_a_node_that_is_not_let_in_is_told_with_the_reason_not_as_one_that_was_stopped() -> None:
+def test_rejected_node_is_reported_with_the_reason_and_not_as_stopped() -> None:
     why = "node n3 cannot join: its clock is 300 s behind that of n1. Set it there: sudo timedatectl set-ntp true"
     refused = Alert(name="node_refused:n3", severity="warning", message=why, node="n1")
     (finding,) = (
@@ -534,7 +534,7 @@ def test_a_node_that_is_not_let_in_is_told_with_the_reason_not_as_one_that_was_s
     assert "its clock is 300 s behind" in finding.says and finding.fix.endswith("set-ntp true")
 
 
-def test_from_a_laptop_that_reaches_nobody_else_that_is_one_warning() -> None:
+def test_laptop_that_reaches_no_other_member_gets_one_warning() -> None:
     facts = cluster(*(member(n, visit=gone(Outcome.SILENT)) for n in ("n2", "n3")), on_member=False)
     (finding,) = judge_cluster.address(facts)
     assert (finding.level, finding.node) == (WARNING, None)
@@ -545,24 +545,24 @@ def test_from_a_laptop_that_reaches_nobody_else_that_is_one_warning() -> None:
     ("state", "outcome", "fix"),
     [
         ("alive", Outcome.REFUSED, "advertise"),
-        ("suspect", Outcome.REFUSED, "advertise"),  # who advertises a closed port is suspected again and again
+        ("suspect", Outcome.REFUSED, "advertise"),  # a node that advertises a closed port is suspected repeatedly
         ("suspect", Outcome.SILENT, "The node is down"),
         ("alive", Outcome.SILENT, "open the port"),
         ("suspect", Outcome.HANGS, "The node hangs"),
     ],
 )
-def test_what_to_do_about_an_address_is_told_by_what_was_met_there(state: str, outcome: Outcome, fix: str) -> None:
+def test_fix_for_an_address_depends_on_the_connection_outcome(state: str, outcome: Outcome, fix: str) -> None:
     (finding,) = judge_cluster.address(cluster(member("n2"), member("n3", state=state, visit=gone(outcome))))
     assert finding.fix is not None and fix in finding.fix
 
 
-def test_what_was_not_told_is_not_said_to_be_well() -> None:
+def test_check_without_data_is_not_reported_as_ok() -> None:
     facts = cluster(voters=None, pending=None, elections=None, term_later=None, token=None)
     told = {finding.check for finding in judged(machine(), facts)}
     assert not told & {"voters", "pending", "leader_changes", "token"}
 
 
-def test_a_clock_is_only_called_wrong_beyond_what_the_way_there_may_have_taken() -> None:
+def test_clock_skew_is_reported_only_beyond_the_measurement_error() -> None:
     unsure = cluster(member("n3", says={"clock": Clock(ahead=3.0, doubt=1.5)}))
     assert judge_cluster.clock(unsure) == []
     assert judge_cluster.clock(replace(unsure, members=(member("n3", says={"clock": Clock(ahead=3.0, doubt=0.5)}),)))
@@ -723,7 +723,7 @@ MACHINES: dict[str, tuple[MachineFacts, Visit | None, str, Level, str, str]] = {
 
 
 @pytest.mark.parametrize("case", MACHINES)
-def test_one_thing_that_is_wrong_with_a_machine_is_the_one_that_is_said(case: str) -> None:
+def test_single_machine_fault_gives_exactly_one_finding(case: str) -> None:
     facts, asked, check, level, words, fix = MACHINES[case]
     (finding,) = only(judged(facts, asked if asked is not None else cluster()), check)
     assert (finding.check, finding.level) == (check, level)
@@ -731,7 +731,7 @@ def test_one_thing_that_is_wrong_with_a_machine_is_the_one_that_is_said(case: st
     assert fix in finding.fix
 
 
-def test_a_node_that_is_gone_is_told_with_the_end_of_its_log() -> None:
+def test_stopped_node_is_reported_with_the_end_of_its_log() -> None:
     facts = machine(
         data_dirs=(
             DataDir(path="data/n1", node="n1", held=False, pid=7),
@@ -751,15 +751,15 @@ def test_a_node_that_is_gone_is_told_with_the_end_of_its_log() -> None:
     assert said_of["log", None].says == "logs/p2p.log ends with: OSError: disk on fire"
     assert said_of["process", "n1"].level is PROBLEM
     assert said_of["process", "n2"].level is WARNING
-    assert only(judged(facts, cluster())) == [], "where a node answers, an old log says nothing of today"
+    assert only(judged(facts, cluster())) == [], "an old log is irrelevant if a node responds"
 
 
-def test_a_machine_that_only_asks_is_not_judged_as_one_that_runs_a_node() -> None:
+def test_client_machine_skips_the_checks_for_node_hosts() -> None:
     findings = judged(machine(local=False), cluster(on_member=False))
     assert not {finding.check for finding in findings} & judge_machine.LOCAL_ONLY
 
 
-def test_the_worst_comes_first_and_what_took_too_long_is_told() -> None:
+def test_findings_are_sorted_by_severity() -> None:
     levels = [finding.level for finding in judged(None, cluster(elections=9))]
     assert levels == sorted(levels, key=[PROBLEM, WARNING, OK].index)
     assert levels[0] is PROBLEM
@@ -789,7 +789,7 @@ def test_every_section_that_a_fix_names_exists() -> None:
         assert re.search(rf"^#+ {re.escape(section)}$", pages[page], re.MULTILINE), (page, section)
 
 
-def test_every_order_that_a_fix_names_exists() -> None:
+def test_every_command_that_a_fix_names_exists() -> None:
     from p2p.cli.app import COMMANDS
 
     named: set[str] = set()
@@ -806,7 +806,7 @@ JUDGES: dict[str, Callable[[ClusterFacts], Any]] = {
 
 
 @pytest.mark.parametrize("check", JUDGES)
-def test_a_node_that_tells_next_to_nothing_breaks_no_judge(check: str) -> None:
+def test_minimal_report_breaks_no_check(check: str) -> None:
     bare = ClusterFacts(url="n1:8770", on_member=False, asked=SelfReport(node="?"))
     for finding in JUDGES[check](bare) or []:
         assert finding.says

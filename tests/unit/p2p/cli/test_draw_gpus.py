@@ -1,4 +1,4 @@
-"""The picture of who had the GPUs."""
+"""The GPU allocation timeline and the table of GPU hours."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_busy_idle_free_and_absent_differ_without_colour() -> None:
     assert lines[-1] == "did not respond: n9"
 
 
-def test_gpu_hours_show_an_idle_reservation_and_what_nobody_had() -> None:
+def test_gpu_hours_show_idle_reservations_and_unallocated_time() -> None:
     rows = [
         {"of": "zoë", "allocated_hours": 1_344.0, "busy_hours": 13.0, "measured_hours": 1_300.0},
         {"of": None, "allocated_hours": 2.0, "busy_hours": 0.0, "measured_hours": 0.0},

@@ -1,4 +1,4 @@
-"""``p2pctl events`` and a node that stops in the middle: it is noticed, said, and asked again behind what was told."""
+"""``p2pctl events`` detects and reports a stalled stream, and resumes after the last event."""
 
 from __future__ import annotations
 
@@ -27,8 +27,10 @@ def event(number: int) -> bytes:
 
 @contextmanager
 def stopping(*answers: bytes, drop: bytes = b"") -> Iterator[tuple[str, list[str]]]:
-    """A server that sends these, one a connection, and then nothing more, or a `drop` now and then; the connection
-    stays. With what it was asked for."""
+    """Serve one of `answers` per connection, then keep it open and send only `drop` periodically.
+
+    Yields the URL and the list of requested paths.
+    """
     over, asked = threading.Event(), list[str]()
 
     def talk(connection: socket.socket, answer: bytes) -> None:
@@ -39,7 +41,7 @@ def stopping(*answers: bytes, drop: bytes = b"") -> Iterator[tuple[str, list[str
                 while not over.wait(0.05):
                     connection.sendall(drop)
             except OSError:
-                pass  # it was not wanted
+                pass  # the client disconnected
 
     def serve(server: socket.socket, answers: Sequence[bytes]) -> None:
         for answer in answers:
@@ -69,19 +71,17 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("drop", [b"", b"x"], ids=["nothing", "drops"])
-def test_what_is_remembered_is_not_taken_for_whole_when_it_stops_in_the_middle(
-    drop: bytes, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_stalled_replay_is_reported_as_incomplete(drop: bytes, capsys: pytest.CaptureFixture[str]) -> None:
     with stopping(HEAD + event(1) + event(2)[:9], drop=drop) as (url, _):
         code = main(["events", "--json", "--url", url])
     told = capsys.readouterr()
     assert code == 3
     first, last = map(json.loads, told.out.splitlines())
-    assert (first["job"], last["exit_code"]) == ("j1", 3), "what came is shown"
+    assert (first["job"], last["exit_code"]) == ("j1", 3), "the events that arrived are shown"
     assert "stopped in the middle of its response" in told.err
 
 
-def test_an_end_before_all_that_is_remembered_is_said(capsys: pytest.CaptureFixture[str]) -> None:
+def test_disconnect_during_replay_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
 
         def hang_up() -> None:
@@ -98,7 +98,7 @@ def test_an_end_before_all_that_is_remembered_is_said(capsys: pytest.CaptureFixt
 
 
 @pytest.mark.parametrize("drop", [b"", b"x"], ids=["nothing", "drops"])
-def test_following_goes_on_behind_the_last_event_and_says_that_the_node_was_silent(
+def test_follow_reports_silence_and_resumes_after_the_last_event(
     drop: bytes, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with stopping(
@@ -109,16 +109,16 @@ def test_following_goes_on_behind_the_last_event_and_says_that_the_node_was_sile
     assert [json.loads(line).get("job") for line in told.out.splitlines()][:3] == ["j1", "j7", "j8"]
     assert asked == ["/events?after=0", "/events?after=1", "/events?after=7", "/events?after=8"]
     assert told.err.count("has sent nothing for 0.3 s; reconnecting") == 2
-    assert code == 1, "the refusal ends it"
+    assert code == 1, "the 401 response stops the command"
 
 
-def test_a_head_in_drops_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_trickling_response_header_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("p2p.cli.client.READ_SECONDS", 0.3)
     with stopping(b"HTTP/1.1 200 OK\r\nX: ", drop=b"y") as (url, _):
         assert main(["events", "--url", url]) == 3
 
 
-def test_a_line_longer_than_any_event_is_no_event() -> None:
+def test_oversized_line_is_rejected() -> None:
     with stopping(HEAD + b"data: " + b"x" * (2 << 20)) as (url, _):
         client = Client(url, None)
         with client.stream("/events", silence=5.0) as answer, pytest.raises(Exception, match="is longer than"):

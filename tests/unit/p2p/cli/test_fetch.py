@@ -67,7 +67,7 @@ def test_a_job_that_died_during_a_save_gives_the_snapshot_from_before_it(node: F
     assert [(tmp_path / "out" / name).read_bytes() for name in ("ckpt", "attempt-1/ckpt")] == [b"whole", b"ha"]
 
 
-def test_watch_follows_each_snapshot_until_the_end(node: FakeNode, tmp_path: Path) -> None:
+def test_watch_follows_each_snapshot_until_the_job_finishes(node: FakeNode, tmp_path: Path) -> None:
     log, seen = tmp_path / "out/log", []
 
     def advance(path: str) -> None:
@@ -82,7 +82,7 @@ def test_watch_follows_each_snapshot_until_the_end(node: FakeNode, tmp_path: Pat
 
 
 @pytest.mark.parametrize("client", ["p2pctl", "Client"])
-def test_a_snapshot_that_is_deleted_during_the_download_gives_way_to_the_newest(
+def test_fetch_switches_to_the_newest_snapshot_if_its_own_is_deleted(
     node: FakeNode, tmp_path: Path, client: str
 ) -> None:
     def replace(path: str) -> None:

@@ -1,4 +1,4 @@
-"""Names of files as people type them, and the words of an order that may be ids or a folder."""
+"""Parsing of stored file names, and of arguments that may be job ids or a folder."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ WHOLE = "1mabgbqr846s6z2b31tf5"
         ("data/x@latest", ("data/x", 0, True)),
     ],
 )
-def test_a_name_is_read_as_it_is_typed(text: str, read: tuple[str, int, bool]) -> None:
+def test_name_and_version_are_parsed(text: str, read: tuple[str, int, bool]) -> None:
     assert read_name(text) == read
 
 
@@ -41,7 +41,7 @@ def test_a_name_is_read_as_it_is_typed(text: str, read: tuple[str, int, bool]) -
         ("./", "is not a valid name"),
     ],
 )
-def test_what_is_no_name_is_refused_with_the_cause(text: str, cause: str) -> None:
+def test_invalid_name_is_rejected_with_the_cause(text: str, cause: str) -> None:
     with pytest.raises(Usage, match=cause):
         read_name(text)
 
@@ -65,7 +65,7 @@ def test_new_files_get_their_version_from_the_cluster() -> None:
         (["1mab", WHOLE], ["1mab+", WHOLE + "+"], None),
     ],
 )
-def test_the_last_word_is_a_folder_if_no_job_has_that_id(
+def test_last_argument_is_a_folder_if_no_job_has_that_id(
     words: list[str], ids: list[str], folder: str | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -82,6 +82,6 @@ def find(text: str) -> str:
 
 
 @pytest.mark.parametrize("words", [["results"], ["results", "1mab"], ["1mab", "2mabgbqr846s6z2b31tf5"]])
-def test_a_job_that_is_not_there_is_no_folder(words: list[str]) -> None:
+def test_unknown_job_id_is_not_treated_as_a_folder(words: list[str]) -> None:
     with pytest.raises(Failed, match="no such job"):
         _sorted_out(words, find)

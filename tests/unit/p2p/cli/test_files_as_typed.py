@@ -95,7 +95,7 @@ def test_script_line_that_is_not_used_as_written_is_named(
 
 
 def chosen_with(folder: Path, name: str, text: str) -> tuple[set[str], list[str]]:
-    """(the files that are left out, the notes)."""
+    """Return the excluded files and the notes."""
     names = {"key", "take #1", "data/raw", "sub/key"}
     for path in names:
         (folder / path).parent.mkdir(exist_ok=True)

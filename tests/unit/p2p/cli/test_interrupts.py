@@ -1,4 +1,4 @@
-"""Ctrl-C at the one moment at which Python ignores it."""
+"""Ctrl-C during a callback whose exceptions Python ignores."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_an_interrupt_in_a_weak_references_callback_is_not_lost() -> None:
     assert (done.stdout, done.stderr) == ("ended\n", "")
 
 
-def test_other_ignored_errors_are_told_as_before() -> None:
+def test_other_unraisable_errors_are_still_printed() -> None:
     program = PROGRAM.replace("signal.raise_signal(signal.SIGINT)", "1 / 0").replace("threading.Event().wait()", "")
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=HUNG)
     assert "ZeroDivisionError" in done.stderr

@@ -1,4 +1,4 @@
-"""Files of jobs as people write and save them: what a node is sent, and what they are told."""
+"""Hand-written job files: the requests they produce and the errors they cause."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from p2p.cli.jobs_folders import send_folders
 from p2p.cli.working_folder import WorkingFolder
 from p2p.errors import Usage
 
-NOBODY = Client("http://nobody", None)  # is asked nothing
+NOBODY = Client("http://nobody", None)  # never receives a request
 
 
 @pytest.fixture
@@ -24,13 +24,13 @@ def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def sent(file: Path, text: str | bytes) -> list[dict[str, Any]]:
-    """What a node gets of a file with this in it."""
+    """Return the job bodies that a file with this content produces."""
     file.write_bytes(text.encode() if isinstance(text, str) else text)
     return [job.body for job in jobs_file.read(file)]
 
 
 @pytest.mark.parametrize("word", ["NO", "010", "12:30", "1.10", "1e-4", "0x1f", "2026-01-31", "true", "7", "1.5"])
-def test_text_stays_text_wherever_a_text_is_wanted(file: Path, word: str) -> None:
+def test_scalars_stay_text_in_text_fields(file: Path, word: str) -> None:
     (job,) = sent(
         file,
         f"command: [echo, {word}, '{{zip}}']\nname: {word}{' ' if word != 'true' else 'r'}\n"
@@ -40,7 +40,7 @@ def test_text_stays_text_wherever_a_text_is_wanted(file: Path, word: str) -> Non
     assert job["name"] == (word if word != "true" else "truer")
 
 
-def test_params_are_as_they_are_written(file: Path) -> None:
+def test_params_keep_their_spelling(file: Path) -> None:
     for text in (
         "params: {zip: 01234, land: NO, n: 7, x: 0.5}",
         '{"params": {"zip": "01234", "land": "NO", "n": 7, "x": 0.5}}',
@@ -53,7 +53,7 @@ def test_params_are_as_they_are_written(file: Path) -> None:
     assert (job["command"], job["params"]) == (["pip", "3.10"], {"v": "1.10"})
 
 
-def test_a_file_takes_what_flags_take(file: Path) -> None:
+def test_file_accepts_the_same_values_as_flags(file: Path) -> None:
     (job,) = sent(
         file,
         "command: [a]\narray: 10\ntimeout_seconds: 2h 30m\ngrace_seconds: 90\nnot_before: 20310131\npriority: 070\n"
@@ -88,13 +88,13 @@ ONE_AND_TWO = [{"command": ["echo", "a b"]}, {"command": ["echo", "b"]}]
     ],
     ids=["JSON Lines", "comments", "a comment first", "x-", "an empty section"],
 )
-def test_jobs_are_taken_in_the_forms_that_people_give_them(file: Path, text: str) -> None:
+def test_common_file_formats_and_encodings_are_accepted(file: Path, text: str) -> None:
     for encoding in ("utf-8", "utf-8-sig", "utf-16"):
         assert sent(file, text.encode(encoding)) == ONE_AND_TWO
     assert sent(file, text.replace("\n", "\r\n")) == ONE_AND_TWO
 
 
-def test_a_command_a_line_is_run_as_a_shell_would_run_it_from_here(file: Path) -> None:
+def test_one_command_per_line_runs_as_in_a_shell_in_the_current_directory(file: Path) -> None:
     text = (
         "# a sweep\npython train.py --name 'a b' --seed 010\n\ncurl http://x/#part\nA=1 b > \"$HOME/c\"  # all of it\n"
     )
@@ -143,27 +143,25 @@ LAUGHS = "".join(f"a{n}: &a{n} [{', '.join([f'*a{n - 1}' if n else 'lol'] * 10)}
     ],
     ids=lambda value: "" if isinstance(value, bytes) else str(value)[:40],
 )
-def test_what_is_wrong_is_said_with_its_line_and_the_right_form(
-    file: Path, text: str | bytes, line: int, words: str
-) -> None:
+def test_error_names_the_line_and_the_correct_form(file: Path, text: str | bytes, line: int, words: str) -> None:
     with pytest.raises(Usage) as error:
         sent(file, text)
     assert error.value.sentence.startswith(f"--file: {file}:{line}: ")
     assert words in error.value.sentence
 
 
-def test_a_program_is_no_list_of_commands(file: Path) -> None:
+def test_python_source_is_not_read_as_a_list_of_commands(file: Path) -> None:
     with pytest.raises(Usage, match=r"train\.py:1: is neither YAML nor JSON"):
         sent(file.with_name("train.py"), "import torch\nprint(torch)\n")
 
 
 @pytest.mark.parametrize("text", ["", "# later\n", "[]", "jobs:\n", "\n"])
-def test_a_file_without_a_job_is_none(file: Path, text: str) -> None:
+def test_file_without_jobs_is_rejected(file: Path, text: str) -> None:
     with pytest.raises(Usage, match="contains no jobs"):
         sent(file, text)
 
 
-def test_another_end_of_an_earlier_job_is_linked_like_the_job(tmp_path: Path) -> None:
+def test_dependency_with_a_condition_is_linked_to_the_earlier_job(tmp_path: Path) -> None:
     file = tmp_path / "jobs.yaml"
     file.write_text('- command: [a]\n- command: [b]\n  depends_on: ["#0:ended"]\n')
     assert jobs_file.read(file)[1].body["depends_on"] == ["#0:ended"]
@@ -174,8 +172,7 @@ def test_another_end_of_an_earlier_job_is_linked_like_the_job(tmp_path: Path) ->
     ]
 
 
-# -- folders and files that travel
-# ---------------------------------------------------------------------------------------
+# -- uploaded folders and files ----------------------------------------------------------------------------------------
 
 
 def test_a_folder_of_many_jobs_is_sent_once(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -193,7 +190,7 @@ def test_a_folder_of_many_jobs_is_sent_once(file: Path, monkeypatch: pytest.Monk
     rows = ["- {command: [a], working_dir: code, cwd: sub}"] * 1_000
     rows += ["- {command: [a], working_dir: ~/mine}", "- {command: [a], working_dir: ~}", "- {command: [a]}"]
     file.write_text("\n".join([*rows, f"- {{command: [a], working_dir: {'e' * 64}}}"]))
-    monkeypatch.chdir("/")  # a folder is looked for beside the file
+    monkeypatch.chdir("/")  # folders are relative to the jobs file
     jobs = send_folders(NOBODY, jobs_file.read(file), file, yes=False)
     assert went == [file.parent / "code", file.parent / "home/mine", file.parent / "home"]
     assert [job.body.get("working_dir", "")[:1] for job in jobs[999:]] == ["1", "2", "3", "", "e"]
@@ -211,9 +208,7 @@ def test_a_folder_of_many_jobs_is_sent_once(file: Path, monkeypatch: pytest.Monk
         (["inputs:", "  data/a.csv: good", "  data/b.csv: '@'"], 5, "inputs.data/b.csv"),
     ],
 )
-def test_a_folder_or_an_input_that_is_wrong_is_named_with_its_line(
-    file: Path, lines: list[str], line: int, words: str
-) -> None:
+def test_invalid_folder_or_input_is_named_with_its_line(file: Path, lines: list[str], line: int, words: str) -> None:
     (file.parent / "code").mkdir()
     file.write_text("\n  ".join(["- command: [a]\n- command: [b]", *lines]))
     with pytest.raises(Usage) as refused:

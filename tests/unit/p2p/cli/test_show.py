@@ -1,4 +1,4 @@
-"""What a person is shown of records and members is true of now, or says of when it is."""
+"""The CLI's display of jobs and nodes shows current facts, or states how old they are."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def job(**more: Any) -> dict[str, Any]:
     return usual | more
 
 
-def test_the_status_begins_with_what_is_worst() -> None:
+def test_status_starts_with_the_most_severe_alerts() -> None:
     alerts = [
         {"alert": "a", "severity": severity, "message": f"{severity} {since}", "since": since}
         for severity, since in (("info", 9), ("warning", 1), ("critical", 2), ("critical", 5), ("warning", 7))
@@ -59,20 +59,22 @@ def test_the_status_begins_with_what_is_worst() -> None:
     ],
     ids=["running", "over", "between attempts", "released", "claimed", "cancelled", "cancelled between attempts"],
 )
-def test_a_running_time_is_only_told_of_what_runs_or_ran_until_its_end(record: dict[str, Any], time: str) -> None:
+def test_run_time_is_shown_only_for_jobs_that_are_running_or_finished_running(
+    record: dict[str, Any], time: str
+) -> None:
     table = show_jobs.table([record], NOW)
     assert table.rows[0][table.head.index("TIME")] == time
     assert any("took:" in str(line) or "runs for:" in str(line) for line in show_jobs.job(record, NOW)) == (time != "-")
 
 
-def test_of_a_job_that_is_tried_again_what_was_wrong_before_is_told() -> None:
+def test_retried_job_shows_its_previous_error() -> None:
     record = job(state="waiting", worker=None, error="exit code 9: boom", why_pending="retry: exit; due in 3 s")
     assert show_jobs.why(record, NOW) == "retry: exit; due in 3 s; before: exit code 9: boom"
     assert show_jobs.short_why(record) == "exit code 9: boom"
     assert "  last error:  exit code 9: boom" in show_jobs.job(record, NOW)
 
 
-def test_in_a_list_the_last_line_of_a_traceback_counts() -> None:
+def test_job_list_shows_the_last_line_of_a_traceback() -> None:
     error = 'exit code 1: Traceback (most recent call last):\n  File "a.py", line 3\nValueError: the board is full\n'
     assert show_jobs.short_why(job(state="failed", error=error)) == "ValueError: the board is full"
 
@@ -87,11 +89,11 @@ def test_in_a_list_the_last_line_of_a_traceback_counts() -> None:
         ({}, ""),
     ],
 )
-def test_a_node_that_is_gone_is_told_with_since_when(member: dict[str, Any], words: str) -> None:
+def test_unreachable_node_is_shown_with_the_duration(member: dict[str, Any], words: str) -> None:
     assert show.gone_for(member) == words
 
 
-def test_of_a_running_job_whose_node_is_gone_that_is_told() -> None:
+def test_running_job_shows_that_its_node_is_dead() -> None:
     class Here:
         def get(self, path: str) -> dict[str, Any]:
             return {"nodes": {"n1": {"state": "dead", "last_seen_age": 300.0}, "n2": {"state": "alive"}}}
@@ -100,7 +102,7 @@ def test_of_a_running_job_whose_node_is_gone_that_is_told() -> None:
     assert orders_jobs._node_trouble(Here(), job(worker="n2")) == ""  # type: ignore[arg-type]
 
 
-def test_a_learner_that_nobody_has_heard_of_is_called_no_voter() -> None:
+def test_unseen_learner_is_not_shown_as_a_voter() -> None:
     class Here:
         def get(self, path: str) -> dict[str, Any]:
             return {"node_id": "n1", "term": 1, "voters": ["n2"], "learners": ["n3"], "alerts": []}
@@ -126,14 +128,14 @@ def test_a_node_that_does_not_vote_is_not_called_cut_off() -> None:
     assert orders.cut_off({"voters": [], "unreached_voters": None}) == ""
 
 
-def test_a_status_without_a_word_on_the_queue_says_so() -> None:
+def test_status_reports_missing_queue_data() -> None:
     told: dict[str, Any] = {"nodes": [], "leader": None, "term": 3, "cluster": "c", "asked": "n4", "not_ready": None}
     told["cut_off"] = None
     told |= {"queue": None, "alerts": []}
     assert show.status(told)[-1] == "queue: no data on this node"
 
 
-def test_an_array_is_one_row_that_says_how_far_it_is_in_a_narrow_terminal_too() -> None:
+def test_array_is_one_row_with_progress_even_in_a_narrow_terminal() -> None:
     counts = {"completed": 312, "failed": 1, "running": 1, "pending": 0, "waiting": 0, "claimed": 0, "cancelled": 0}
     array = {"id": "a" * 21, "state": "running", "kind": "training", "count": 900, "to_come": 586, "counts": counts,
              "name": "a sweep of many seeds", "created_at": NOW - 60, "seconds_left": 7_200.0}  # fmt: skip
@@ -146,7 +148,7 @@ def test_an_array_is_one_row_that_says_how_far_it_is_in_a_narrow_terminal_too() 
     assert max(map(len, lines)) <= 80
 
 
-def test_at_80_columns_nodes_have_their_gpus_and_failures_the_last_line_of_a_traceback() -> None:
+def test_80_columns_keep_the_gpus_and_the_last_line_of_a_traceback() -> None:
     gpus = [{"model": "NVIDIA A100-SXM4-80GB", "memory_mb": 81920}] * 8
     has = {"cpus": 128, "memory_mb": 2_000_000, "disk_mb": 9_000_000, "gpus": gpus, "labels": {"zone": "eu-west"}}
     names = ("gpu-box-eu-west-10a", "gpu-box-eu-west-2a")

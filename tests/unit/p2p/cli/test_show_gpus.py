@@ -1,4 +1,4 @@
-"""What `p2pctl gpus` shows of an answer."""
+"""The output of `p2pctl gpus`."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def shown(
     return lines
 
 
-def test_what_is_held_longest_comes_first_and_equal_gpus_share_a_line() -> None:
+def test_longest_allocation_comes_first_and_equal_gpus_share_a_line() -> None:
     box = [gpu("n1", index, job="new", since=NOW - 60) for index in (0, 1, 2, 6)]
     _, _, *rows = shown(*box, gpu("n1", 3), gpu("n2", 0, job="old", since=NOW - 7_200 * 13))
     assert [row.split()[:5] for row in rows] == [
@@ -52,14 +52,14 @@ def test_what_is_held_longest_comes_first_and_equal_gpus_share_a_line() -> None:
     assert [row.split()[0] for row in rows] == ["n1", "n2"]
 
 
-def test_eighty_columns_keep_who_has_it_and_the_whole_id() -> None:
+def test_80_columns_keep_the_user_and_the_full_job_id() -> None:
     lines = shown(gpu("gpu-box-17a", 0, job="1macvj8znh59b8gkfn78v"), room=80)
     assert max(map(len, lines)) <= 80
     assert "1macvj8znh59b8gkfn78v" in lines[2]
     assert "zoë" in lines[2]
 
 
-def test_strangers_sick_gpus_and_silent_nodes_are_named() -> None:
+def test_foreign_processes_unhealthy_gpus_and_unreachable_nodes_are_named() -> None:
     stranger = {"pid": 7, "name": "jupyter", "memory_mb": 61_440}
     lines = shown(
         gpu("n1", 0, state="stranger", strangers=[stranger, {"pid": 8, "name": "Xorg", "memory_mb": 100}]),
@@ -73,7 +73,7 @@ def test_strangers_sick_gpus_and_silent_nodes_are_named() -> None:
     assert "Xorg" not in text
     assert "Xid 79: it has fallen off the bus" in text
     assert lines[-1] == "did not respond: n7"
-    assert "0%" in lines[2], "one that idles is not hidden behind its neighbour"
+    assert "0%" in lines[2], "an idle GPU is not hidden by a busy one on its line"
 
 
 def test_a_wide_gap_between_gpus_of_a_line_is_shown() -> None:

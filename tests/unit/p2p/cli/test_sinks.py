@@ -1,4 +1,4 @@
-"""The output of several members of a gang in one stream: whole lines, each with whose it is."""
+"""The output of a gang's members is merged into one stream of complete lines, each prefixed with its rank."""
 
 from __future__ import annotations
 
@@ -9,19 +9,19 @@ from p2p.cli import sinks
 from p2p.cli.sinks import Lines, of_members
 
 
-def test_lines_come_whole_with_whose_they_are() -> None:
+def test_lines_are_written_whole_with_their_prefix() -> None:
     told: list[bytes] = []
     one = Lines(told.append, lambda line: b"1 | " + line)
     one(b"first\nsec")
     one(b"ond\n\nthi")
     assert told == [b"1 | first\n", b"1 | second\n1 | \n"]
     one(b"")
-    assert told[2:] == [b"1 | thi\n"], "the log ends"
+    assert told[2:] == [b"1 | thi\n"], "the end of the log flushes the partial line"
     one(b"")
     assert len(told) == 3
 
 
-def test_a_line_without_an_end_is_not_held_for_ever() -> None:
+def test_unterminated_line_is_not_buffered_forever() -> None:
     told: list[bytes] = []
     one = Lines(told.append, lambda line: b"> " + line)
     for _ in range(100):
@@ -30,7 +30,7 @@ def test_a_line_without_an_end_is_not_held_for_ever() -> None:
     assert all(piece.startswith(b"> ") and piece.endswith(b"\n") for piece in told)
 
 
-def test_members_that_write_at_the_same_time_do_not_write_into_each_others_lines() -> None:
+def test_concurrent_members_do_not_interleave_within_lines() -> None:
     reading, writing = os.pipe()
     got = bytearray()
 

@@ -1,4 +1,4 @@
-"""``sbatch``, ``squeue``, ``scancel`` and ``sinfo`` against a queue that is made up: what is sent and shown."""
+"""The requests and output of ``sbatch``, ``squeue``, ``scancel`` and ``sinfo``, against a fake queue."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def member(index: int, state: str, **more: Any) -> dict[str, Any]:
 
 
 class Queue:
-    """Answers like a node, and keeps what was posted."""
+    """A fake node that records POST requests."""
 
     def __init__(self) -> None:
         self.posted: list[tuple[str, dict[str, Any]]] = []
@@ -69,7 +69,7 @@ def queue(monkeypatch: pytest.MonkeyPatch) -> Queue:
     return queue
 
 
-def test_sbatch_prints_a_number_that_awk_and_other_orders_find(queue: Queue, tmp_path: Path) -> None:
+def test_sbatch_prints_a_numeric_job_id_and_submits_the_script(queue: Queue, tmp_path: Path) -> None:
     (tmp_path / "a.sh").write_bytes("#!/bin/bash\r\n#SBATCH -J é --qos=high\r\nmodule load x\r\n".encode("utf-16"))
     said = p2pctl("sbatch", "-p", "gpu", "a.sh", "--lr", "a b", cwd=tmp_path)
     assert (said.code, said.out) == (DONE, f"Submitted batch job {NUMBERS[ONE]}\n")
@@ -110,12 +110,12 @@ def test_dependencies_are_numbers_too(queue: Queue) -> None:
         (("--array=1-x", "--wrap=x"), USAGE, "--array: '1-x' is neither an index nor a range"),
     ],
 )
-def test_what_sbatch_cannot_do_is_not_submitted(queue: Queue, words: tuple[str, ...], code: int, why: str) -> None:
+def test_invalid_sbatch_request_is_not_submitted(queue: Queue, words: tuple[str, ...], code: int, why: str) -> None:
     p2pctl("sbatch", *words).refused(code, why)
     assert not queue.posted
 
 
-def test_squeue_has_slurms_columns_and_one_row_for_what_waits_of_an_array(queue: Queue) -> None:
+def test_squeue_has_slurms_columns_and_one_row_for_pending_array_members(queue: Queue) -> None:
     head, *rows = p2pctl("squeue").out.splitlines()
     assert head.split() == ["JOBID", "PARTITION", "NAME", "USER", "ST", "TIME", "NODES", "NODELIST(REASON)"]
     shown = [row.split(maxsplit=7) for row in rows]
@@ -140,7 +140,7 @@ def test_squeue_has_slurms_columns_and_one_row_for_what_waits_of_an_array(queue:
         (("--noheader", "--me", "-t", "R", "-o", "%K"), "N/A\n0\n"),
     ],
 )
-def test_squeue_chooses_and_formats(queue: Queue, words: tuple[str, ...], said: str) -> None:
+def test_squeue_filters_and_formats(queue: Queue, words: tuple[str, ...], said: str) -> None:
     assert p2pctl("squeue", *words, P2P_USER="ann").out.strip() == said.strip()
 
 
@@ -155,7 +155,7 @@ def test_squeue_chooses_and_formats(queue: Queue, words: tuple[str, ...], said: 
     ],
     ids=["by number and id", "members", "one's own", "what waits", "one that has ended"],
 )
-def test_scancel_cancels_what_is_meant(queue: Queue, words: tuple[str, ...], cancelled: list[str]) -> None:
+def test_scancel_cancels_the_selected_jobs(queue: Queue, words: tuple[str, ...], cancelled: list[str]) -> None:
     assert p2pctl("scancel", *words, P2P_USER="ann").code == DONE
     assert [path for path, _ in queue.posted] == [f"/jobs/{id}/cancel" for id in cancelled]
 

@@ -1,4 +1,4 @@
-"""What runs before a batch script, and the programs that it finds: run here as a node would, without a node."""
+"""The prologue of a batch script and the Slurm programs it provides, run as on a node but without one."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def start(
     files: Files | None = None,
     **environment: str,
 ) -> subprocess.Popen[str]:
-    """The process of a job with this script, as the runner of a node starts it."""
+    """Start the script as a node's runner would."""
     job = folder / "job"
     job.mkdir()
     text = text_of(
@@ -54,7 +54,7 @@ def start(
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-def test_a_script_is_as_its_author_knows_it(tmp_path: Path, shell: str) -> None:
+def test_script_keeps_its_arguments_streams_and_exit_code(tmp_path: Path, shell: str) -> None:
     script = '#!/bin/bash\necho "$#: $1|$2"; basename "$0"; cat; echo "{array_index}"; echo bad >&2; exit 7\n'
     job = start(tmp_path, script, "a b", "$HOME", shell=shell)
     assert job.communicate() == ("2: a b|$HOME\nslurm_script\n{array_index}\n", "bad\n")
@@ -67,7 +67,7 @@ def test_a_missing_interpreter_is_named(tmp_path: Path) -> None:
     assert job.returncode == 127
 
 
-def test_an_array_fills_nothing_into_a_script() -> None:
+def test_array_index_is_not_substituted_into_a_script() -> None:
     sent = text_of("#!/usr/bin/env python\nprint(f'{array_index}')\n", SIZE, Files(output=""), submitted_from="/")
     assert "{array_index}" not in sent
 
@@ -90,7 +90,7 @@ def test_output_goes_to_the_log_and_to_its_files(tmp_path: Path) -> None:
     assert (tmp_path / "logs/57532399982986.err").read_text() == "err\n"
 
 
-def test_a_second_attempt_goes_on_in_the_same_file(tmp_path: Path) -> None:
+def test_second_attempt_appends_to_the_output_file(tmp_path: Path) -> None:
     (tmp_path / "log").write_text("first\n")
     script = "#!/bin/sh\necho again $SLURM_RESTART_COUNT\n"
     start(tmp_path, script, files=Files(output="log"), P2P_ATTEMPT="2").communicate()
@@ -112,7 +112,7 @@ def test_a_second_attempt_goes_on_in_the_same_file(tmp_path: Path) -> None:
         ("srun false; echo $?", "1\n"),
     ],
 )
-def test_the_programs_of_slurm_are_there(tmp_path: Path, line: str, said: str) -> None:
+def test_slurm_programs_are_available(tmp_path: Path, line: str, said: str) -> None:
     for first in ("#!/bin/sh", "#!/bin/bash -l"):
         folder = tmp_path / str(len(first))
         folder.mkdir()

@@ -1,4 +1,4 @@
-"""What the options of a batch script ask for."""
+"""Translation of a batch script's options into a job request."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def test_a_script_finds_its_size_in_variables() -> None:
         ("--mem=much", "s:2: --mem: must be a size"),
     ],
 )
-def test_a_wrong_value_is_told_with_its_line(script: str, why: str) -> None:
+def test_invalid_value_is_reported_with_its_line(script: str, why: str) -> None:
     with pytest.raises(Usage) as refused:
         asked(script)
     assert refused.value.sentence.startswith(why)
@@ -91,6 +91,6 @@ def test_a_wrong_value_is_told_with_its_line(script: str, why: str) -> None:
         ("PATH", ["PATH=/bin"]),
     ],
 )
-def test_variables_that_the_script_reads_travel(export: str | None, sent: list[str]) -> None:
+def test_variables_that_the_script_reads_are_exported(export: str | None, sent: list[str]) -> None:
     here = {"LR": "0.1", "LANG": "C", "PATH": "/bin", "SECRET": "x", "SLURM_JOB_ID": "7"}
     assert exported(export, {"LR", "PATH", "SLURM_JOB_ID", "UNSET"}, here) == sent

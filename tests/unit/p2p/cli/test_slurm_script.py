@@ -1,4 +1,4 @@
-"""What ``sbatch`` reads of a script, and of its own command line."""
+"""How ``sbatch`` parses a script and its own command line."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def test_options_are_written_as_in_slurm(line: str, values: dict[str, str]) -> N
         ("#SBATCH -y", "s:1: there is no option -y"),
     ],
 )
-def test_what_cannot_be_done_is_refused_with_its_line(line: str, why: str) -> None:
+def test_invalid_option_is_rejected_with_its_line(line: str, why: str) -> None:
     with pytest.raises(Usage) as refused:
         given(line)
     assert refused.value.sentence.startswith(why)
@@ -68,13 +68,13 @@ def test_what_cannot_be_done_is_refused_with_its_line(line: str, why: str) -> No
     ],
     ids=["no interpreter", "an empty one", "two parts", "a typed dash", "an open quote"],
 )
-def test_a_script_that_cannot_be_read_says_where(text: str, line: int, why: str) -> None:
+def test_unreadable_script_is_reported_with_the_line(text: str, line: int, why: str) -> None:
     with pytest.raises(Unreadable, match=why) as refused:
         script.read(text)
     assert refused.value.line == line
 
 
-def test_lines_behind_the_first_command_are_told_of() -> None:
+def test_directives_after_the_first_command_are_reported() -> None:
     assert script.read("#!/bin/sh\n#SBATCH -N 1\ncd /\n#SBATCH -n 2\n").late == [4]
 
 
@@ -87,7 +87,7 @@ def test_lines_behind_the_first_command_are_told_of() -> None:
         ("#!/usr/bin/perl -w", False),
     ],
 )
-def test_a_login_shell_is_known(first: str, is_login: bool) -> None:
+def test_login_shell_is_detected(first: str, is_login: bool) -> None:
     assert script.read(f"{first}\n").is_login_shell is is_login
 
 
@@ -96,12 +96,12 @@ def test_the_command_line_ends_with_the_script() -> None:
     assert (line.values, rest) == ({"nodes": "2", "mem": "1G"}, ["train.sh", "--mem", "2G"])
 
 
-def test_what_has_no_meaning_is_named_once() -> None:
+def test_ignored_options_are_listed_once() -> None:
     lines = [options.parse(words.split())[0] for words in ("-A lab --qos=high", "--account=other --nice=3 -v")]
     assert options.ignored(lines) == ["--account", "--qos", "--nice"]
 
 
-def test_the_page_has_every_option() -> None:
+def test_docs_list_every_option() -> None:
     page = (ROOT / "docs/how-to/slurm.md").read_text(encoding="utf-8")
     known = [*options.TAKEN, *options.SWITCHES, *options.EITHER, *options.NO_MEANING, *options.NO_MEANING_SWITCHES]
     named = set(re.findall(r"--([a-z0-9-]+)", page))

@@ -1,4 +1,4 @@
-"""Slurm's ways to write times, GPUs, dependencies, file names and numbers of jobs."""
+"""Slurm's syntax for times, GPUs, dependencies, file names and job numbers."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def test_values_are_read_as_slurm_reads_them(parse: Any, text: str, found: objec
         (lambda text: values.moment(text, NOW), "soon", "must be a time such as now"),
     ],
 )
-def test_wrong_values_are_told_what_would_be_right(parse: Any, text: str, why: str) -> None:
+def test_invalid_value_error_gives_the_expected_form(parse: Any, text: str, why: str) -> None:
     with pytest.raises(InvalidValue, match=why):
         parse(text)
 
@@ -89,7 +89,7 @@ def test_wrong_values_are_told_what_would_be_right(parse: Any, text: str, why: s
         ("2031-01-31T08:00+00:00", "2031-01-31T08:00:00"),
     ],
 )
-def test_a_job_begins_when_slurm_would_begin_it(text: str, then: str) -> None:
+def test_begin_time_is_parsed_as_in_slurm(text: str, then: str) -> None:
     assert values.moment(text, NOW) == datetime.fromisoformat(f"{then}+00:00").timestamp()
 
 
@@ -103,7 +103,7 @@ def test_a_job_begins_when_slurm_would_begin_it(text: str, then: str) -> None:
         ("\\%j", "%j"),
     ],
 )
-def test_a_shell_finds_the_file_that_is_meant(pattern: str, name: str) -> None:
+def test_file_name_pattern_expands_correctly_in_a_shell(pattern: str, name: str) -> None:
     environment = {
         "SLURM_JOB_NAME": "it's $HOME", "SLURM_ARRAY_JOB_ID": "1797887258123", "SLURM_ARRAY_TASK_ID": "7",
         "SLURM_JOB_ID": "1797887258123000007", "SLURM_JOB_USER": "ann", "SLURMD_NODENAME": "box 1", "SLURM_PROCID": "0",
@@ -114,7 +114,7 @@ def test_a_shell_finds_the_file_that_is_meant(pattern: str, name: str) -> None:
 
 
 def test_a_jobs_number_leads_back_to_its_id() -> None:
-    """So does that of an array's member, in each way that Slurm has to write it, and 64 bits have room for it."""
+    """This includes array members in each of Slurm's notations. The number fits in 64 bits."""
     (id,) = new_ids(1_797_887_258_123, 1)
     number = number_of(id)
     assert int(number) // 32 == id_time_ms(id)

@@ -1,4 +1,4 @@
-"""What is piped into ``p2pctl submit``."""
+"""Standard input of ``p2pctl submit``."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from p2p.errors import Usage
     [["bash", "-s"], ["bash"], ["/bin/sh", "-s", "--", "x"], ["python3.12", "-"], ["perl"]],
     ids=" ".join,
 )
-def test_a_program_that_would_find_its_script_nowhere_is_refused(command: list[str]) -> None:
+def test_interpreter_without_a_script_is_rejected(command: list[str]) -> None:
     with pytest.raises(Usage, match="reads its script from standard input, and a job has none") as error:
         standard_input(command, wanted=False, source=io.BytesIO(b"echo"))
     assert error.value.hint.startswith("p2pctl submit --stdin -- ")
@@ -24,19 +24,19 @@ def test_a_program_that_would_find_its_script_nowhere_is_refused(command: list[s
 @pytest.mark.parametrize(
     "command", [["bash", "job.sh"], ["python", "-c", "1"], ["pythonic"], [], ["cat"]], ids=" ".join
 )
-def test_standard_input_is_left_to_whoever_else_reads_it(command: list[str]) -> None:
+def test_stdin_is_not_consumed_without_the_flag(command: list[str]) -> None:
     lines = io.BytesIO(b"one\ntwo\n")
     assert standard_input(command, wanted=False, source=lines) is None
     assert lines.read() == b"one\ntwo\n"
 
 
-def test_it_is_taken_as_it_is() -> None:
+def test_stdin_is_decoded_and_passed_on() -> None:
     assert standard_input(["bash", "-s"], wanted=True, source=io.BytesIO("écho\n".encode("utf-16"))) == "écho\n"
 
 
 @pytest.mark.parametrize(
     ("raw", "why"), [(b"\xff\x00", "--stdin: is not UTF-8"), (b"x" * (MAX_STDIN_BYTES + 1), "at most 256 KiB")]
 )
-def test_what_cannot_travel_is_refused(raw: bytes, why: str) -> None:
+def test_binary_or_oversized_stdin_is_rejected(raw: bytes, why: str) -> None:
     with pytest.raises(Usage, match=why):
         standard_input(["bash", "-s"], wanted=True, source=io.BytesIO(raw))

@@ -1,4 +1,4 @@
-"""From the words of ``p2pctl submit`` to a job."""
+"""Translation of the arguments of ``p2pctl submit`` into a job."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from p2p.errors import Usage
 
 
 @pytest.mark.parametrize("line", ["python train.py", "echo a && echo b"])
-def test_a_whole_line_in_quotes_is_refused_with_what_was_meant(line: str) -> None:
+def test_quoted_command_line_is_rejected_with_a_hint(line: str) -> None:
     with pytest.raises(Usage, match="is a single argument, and no program has that name") as refused:
         job_of({}, [line])
     assert "sh -c" in refused.value.hint
 
 
 @pytest.mark.parametrize("command", [["/opt/my tools/run"], ["./a b"], ["sh", "-c", "echo a && echo b"], ["true"]])
-def test_a_program_may_have_a_blank_in_its_path_and_words_in_theirs(command: list[str]) -> None:
+def test_program_path_and_arguments_may_contain_spaces(command: list[str]) -> None:
     assert job_of({}, command) == {"command": command}
 
 
@@ -30,7 +30,7 @@ def test_a_program_may_have_a_blank_in_its_path_and_words_in_theirs(command: lis
         (None, True, 4, ["p2p-engine", "torchrun", "--nproc-per-node", "4", "--"]),
     ],
 )
-def test_an_engine_is_a_program_before_the_users(
+def test_engine_is_prepended_to_the_command(
     cluster: str | None, torchrun: bool, per_node: int | None, before: list[str]
 ) -> None:
     command = ["python", "a b.py", "--", "$x"]
@@ -47,7 +47,7 @@ def test_an_engine_is_a_program_before_the_users(
         (["python a.py"], ("dask", False, None), "'python a.py' is a single argument"),
     ],
 )
-def test_what_goes_with_no_engine_is_refused(
+def test_invalid_engine_options_are_rejected(
     command: list[str], flags: tuple[str | None, bool, int | None], sentence: str
 ) -> None:
     with pytest.raises(Usage, match=sentence):

@@ -1,4 +1,4 @@
-"""What reaches a terminal: columns that fit, and nothing that could steer it, however the bytes were cut."""
+"""Terminal output: columns fit the width, and control sequences are removed however the bytes are chunked."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ CONTROLS = [chr(n) for n in (*range(0x20), *range(0x7F, 0xA0), 0x2028, 0x202E, 0
         ("漢字", "漢字"),
     ],
 )
-def test_text_of_others_is_one_harmless_line(text: str, shown: str) -> None:
+def test_untrusted_text_is_escaped_to_one_line(text: str, shown: str) -> None:
     assert terminal.plain(text) == shown
 
 
@@ -46,13 +46,15 @@ def test_columns_are_as_wide_as_they_must_be_and_cut_only_for_a_terminal() -> No
     narrow = terminal.aligned(table, room=45)
     assert len(narrow[1]) == 45
     assert narrow[1].endswith("…")
-    assert terminal.aligned(table, room=10)[1].endswith("x" * (terminal.MIN_WIDE - 1) + "…"), "a little is always told"
+    assert terminal.aligned(table, room=10)[1].endswith("x" * (terminal.MIN_WIDE - 1) + "…"), (
+        "a column keeps a minimum width"
+    )
     coloured = terminal.aligned(table, coloured=True)
     assert "\x1b[31mfailed\x1b[0m" in coloured[1]
     assert "\x1b[32malive, draining\x1b[0m" in coloured[2]
 
 
-def test_names_keep_the_end_in_which_they_differ() -> None:
+def test_shortened_names_keep_their_distinguishing_suffix() -> None:
     names = [["resnet50-imagenet-lr0.001-seed17"], ["resnet50-imagenet-lr0.001-seed18"], ["漢" * 30 + "字"]]
     lines = terminal.aligned(Table(("NAME",), names, wide=("NAME",)), room=20)
     assert lines[1:] == ["resnet50-imag…seed17", "resnet50-imag…seed18", "漢漢漢漢…漢漢漢漢字"]
@@ -90,7 +92,7 @@ def test_a_narrow_terminal_has_fewer_columns_and_no_broken_lines() -> None:
         assert lines[0].split() == head
         assert max(map(len, lines)) <= room
     assert lines[1].split()[1] == "a"
-    assert lines[2].split()[1] == "sh", "what has no name is known by its command"
+    assert lines[2].split()[1] == "sh", "an unnamed job is shown by its command"
     wide = terminal.aligned(Table(("A", "B"), [["漢" * 40, "x"]], wide=("A",)), room=30)
     assert terminal._width(wide[1]) <= 30
 
@@ -125,7 +127,7 @@ def calmed(data: bytes, cuts: list[int]) -> bytes:
     ],
 )
 @given(cuts=st.lists(st.integers(0, 40), max_size=6))
-def test_what_steers_is_taken_out_wherever_the_bytes_are_cut(data: bytes, shown: bytes, cuts: list[int]) -> None:
+def test_control_sequences_are_removed_across_chunk_boundaries(data: bytes, shown: bytes, cuts: list[int]) -> None:
     assert calmed(data, [min(cut, len(data)) for cut in cuts]) == shown
 
 
@@ -138,7 +140,7 @@ def test_only_colours_are_left_of_escape_sequences(data: bytes, cuts: list[int])
         assert set(head[1:]) <= set("0123456789;:")
 
 
-def test_a_sequence_that_never_ends_is_not_kept_for_ever() -> None:
+def test_unterminated_sequence_is_not_buffered_forever() -> None:
     calm = TerminalFilter()
     calm.feed(b"\x1b]0;")
     told = b"".join(calm.feed(b"x" * 1_000) for _ in range(10))
@@ -158,5 +160,5 @@ def test_a_sequence_that_never_ends_is_not_kept_for_ever() -> None:
         ({"state": "failed", "counts": {}}, 120),
     ],
 )
-def test_every_end_has_one_exit_code(record: dict[str, object], code: int) -> None:
+def test_every_job_outcome_has_an_exit_code(record: dict[str, object], code: int) -> None:
     assert outcome.exit_code(record) == code

@@ -1,4 +1,4 @@
-"""What `top` draws and what keys do, of pictures made by hand: sizes, states, hostile texts."""
+"""Rendering and key handling of `top` on synthetic data, across terminal sizes, states and hostile text."""
 
 from __future__ import annotations
 
@@ -117,14 +117,14 @@ def test_a_small_terminal_shows_what_matters_most() -> None:
         assert words in narrow, words
 
 
-def test_where_there_is_no_room_for_both_panes_the_one_in_focus_is_shown() -> None:
+def test_only_the_focused_pane_is_shown_if_both_do_not_fit() -> None:
     nodes = text(shown(cluster(), View(focus=NODES), height=12))
     jobs = text(shown(cluster(), View(focus=JOBS), height=12))
     assert ("nodes (5" in nodes, "jobs (8" in nodes) == (True, False)
     assert ("nodes (5" in jobs, "jobs (8" in jobs) == (False, True)
 
 
-def test_a_node_that_does_not_answer_leaves_the_last_picture_with_its_age() -> None:
+def test_unresponsive_node_leaves_the_last_data_with_its_age() -> None:
     old = draw.frame(View(), State(picture=cluster(), trouble="no node answers"), 100, 24, now=NOW + 83)
     assert "NO RESPONSE, 1m23s old" in old[0].plain
     assert any("red" in str(span.style) for span in old[0].spans)
@@ -147,11 +147,11 @@ def test_a_node_that_does_not_answer_leaves_the_last_picture_with_its_age() -> N
         ),
     ],
 )  # fmt: skip
-def test_what_is_wrong_is_on_the_line_below_the_figures(changes: dict[str, Any], words: str) -> None:
+def test_cluster_problem_is_shown_below_the_figures(changes: dict[str, Any], words: str) -> None:
     assert words in shown(cluster(**changes))[3].plain
 
 
-def test_what_is_wrong_with_a_node_is_in_its_row() -> None:
+def test_node_problem_is_shown_in_its_row() -> None:
     found = cluster(
         nodes=(
             node("dead", state="dead"),
@@ -172,7 +172,7 @@ def test_what_is_wrong_with_a_node_is_in_its_row() -> None:
 HOSTILE = "\x1b]0;owned\x07[bold red]x[/] \u202egnp.exe\x00\x9b2J"
 
 
-def test_texts_from_the_network_steer_nothing_and_are_no_markup() -> None:
+def test_text_from_the_network_is_escaped_and_not_parsed_as_markup() -> None:
     status = {
         "node_id": HOSTILE,
         "cluster_id": HOSTILE,
@@ -199,12 +199,12 @@ def test_texts_from_the_network_steer_nothing_and_are_no_markup() -> None:
                                        progress_text="[red]p[/]"),))  # fmt: skip
     seen = text(shown(marked, width=200))
     for words in ("n", "m", "i", "j", "p"):
-        assert f"[red]{words}[/]" in seen, "what looks like markup stays text"
+        assert f"[red]{words}[/]" in seen, "markup is shown literally"
     assert all(f"[b]{words}[/]" in seen for words in ("r", "k", "w"))
 
 
 @pytest.mark.parametrize("wrong", [None, 7, "x", [], {}, {"peers": 7}, {"peers": {"a": 3}}, {"work_queue": [1]}])
-def test_answers_of_another_shape_are_taken_for_not_told(wrong: Any) -> None:
+def test_malformed_responses_are_treated_as_missing(wrong: Any) -> None:
     status = wrong if isinstance(wrong, dict) else {"peers": wrong, "voters": wrong, "work_queue": wrong, "term": wrong}
     found = picture.of_status(status, NOW, {}, {})
     assert picture.jobs({"jobs": wrong}, NOW) == ()
@@ -228,12 +228,12 @@ def test_answers_of_another_shape_are_taken_for_not_told(wrong: Any) -> None:
         ({}, None, ""),
     ],
 )
-def test_progress_is_what_the_leader_has_read_in_it_or_any_json(told: Any, done: float | None, words: str) -> None:
+def test_progress_shows_the_leaders_summary_or_raw_json(told: Any, done: float | None, words: str) -> None:
     assert picture.progress(told) == (done, words)
 
 
 @pytest.mark.parametrize("width", [60, 80, 100, 140])
-def test_of_a_figure_no_digit_is_cut(width: int) -> None:
+def test_numbers_are_never_truncated(width: int) -> None:
     row = job("j0", progress=0.41, progress_text="step 1635 of 4000, 12 min left", attempt=12, attempts=100)
     line = next(
         line.plain for line in shown(cluster(jobs=(row,)), View(focus=JOBS), width=width) if "train" in line.plain
@@ -292,7 +292,7 @@ def test_keys_move_the_cursor_and_stop_at_both_ends() -> None:
     assert press(View(), ["down", "enter", "c", "s"], Picture(made=NOW, asked="n1")) == []
 
 
-def test_the_cursor_stays_on_its_row_when_the_order_changes_and_near_it_when_the_row_goes() -> None:
+def test_cursor_follows_its_row_and_stays_in_place_when_the_row_disappears() -> None:
     view = View(focus=JOBS)
     press(view, ["down", "down"])
     jobs = cluster().jobs
@@ -312,13 +312,13 @@ def test_a_job_is_cancelled_only_after_a_yes() -> None:
     over = cluster(jobs=(job("j0", state="completed"),))
     view = View(focus=JOBS)
     press(view, ["c"], over)
-    assert view.confirming == "", "what is over is not cancelled"
+    assert view.confirming == "", "a finished job cannot be cancelled"
     nodes = View()
     press(nodes, ["c"])
     assert nodes.confirming == "", "a node is not cancelled"
 
 
-def test_what_is_looked_at_is_scrolled_within_its_lines_and_closed() -> None:
+def test_detail_view_scrolls_and_closes() -> None:
     view = View(focus=JOBS)
     assert press(view, ["enter"]) == [Action("poke")]
     detail = Detail(kind="job", id="j0", lines=tuple(f"line {n}" for n in range(100)))
@@ -336,7 +336,7 @@ ORDERS: dict[str, Callable[[View], str]] = {"s": lambda v: v.orders[NODES], "f":
 
 
 @pytest.mark.parametrize("key", ORDERS)
-def test_keys_that_go_round_come_back(key: str) -> None:
+def test_sort_and_filter_keys_cycle(key: str) -> None:
     view, seen = View(), []
     for _ in range({"s": 5, "f": 6}[key]):
         seen.append(ORDERS[key](view))
@@ -346,7 +346,7 @@ def test_keys_that_go_round_come_back(key: str) -> None:
     assert ORDERS[key](view) == seen[0]
 
 
-def test_nodes_are_sorted_by_what_they_do() -> None:
+def test_nodes_are_sorted_by_jobs_cpu_or_trouble() -> None:
     nodes = (node("a", jobs=1), node("b", jobs=9, sample=None), node("c", jobs=5, state="dead"))
     found = cluster(nodes=nodes)
     names = {
@@ -356,7 +356,7 @@ def test_nodes_are_sorted_by_what_they_do() -> None:
     assert names == {"jobs": ["b", "c", "a"], "cpu": ["a", "c", "b"], "trouble": ["c", "a", "b"]}
 
 
-def test_a_node_in_trouble_among_hundreds_is_seen_at_once() -> None:
+def test_unhealthy_nodes_come_first_among_hundreds() -> None:
     many = [node(f"n{n:03}", last_seen=0.1) for n in range(300)]
     many[200] = node("n200", state="dead", last_seen=190.0)
     many[250] = node("n250", gpus=(GpuRow(uuid="g", model="A100", memory_mb=1, healthy=False),))
@@ -375,27 +375,27 @@ def test_a_node_in_trouble_among_hundreds_is_seen_at_once() -> None:
         assert any("red" in str(span.style) for span in lines[first].spans), "though it is the chosen row"
 
 
-def test_a_voter_that_nobody_has_heard_of_is_not_left_out() -> None:
-    """After a restart without the others the node knows them from its journal alone."""
+def test_unseen_voter_is_listed() -> None:
+    """After restarting alone, a node knows the other voters only from its journal."""
     status = {"node_id": "n1", "voters": ["n1", "n2", "n3"], "peers": {"n1": {"state": "alive"}}}
     found = picture.of_status(status, NOW, {}, {})
     assert [(row.node, row.state) for row in found.nodes] == [("n1", "alive"), ("n2", "unheard"), ("n3", "unheard")]
     assert "2 nodes gone: n2, n3" in text(shown(found, height=30))
 
 
-def test_a_copy_is_told_with_its_age_also_while_nobody_leads() -> None:
+def test_stale_copy_is_shown_with_its_age_even_without_a_leader() -> None:
     for age, words in ((45.0, "made 45 s ago"), (None, "made at an unknown time")):
         lines = text(shown(cluster(leader=None, stale=True, age=age)))
         assert "no leader: requests are rejected" in lines
         assert f"the queue is shown from a copy {words}" in lines
 
 
-def test_a_cluster_without_gpus_has_no_columns_of_them() -> None:
+def test_cluster_without_gpus_has_no_gpu_columns() -> None:
     plain = text(shown(cluster(nodes=(node("n1", gpus=()),)), width=80, height=24))
     assert ("BUSY" in plain, "MEMORY" in plain) == (False, True)
 
 
-def test_why_a_job_does_not_run_stands_in_its_row() -> None:
+def test_job_row_shows_why_it_is_not_running() -> None:
     rows = [
         {"id": "a", "state": "pending", "created_at": 90.0, "started_at": 95.0, "error": "exit code 1",
          "why_pending": "fits on none of 3 nodes, even when idle: needs 4 GPUs"},
@@ -408,16 +408,18 @@ def test_why_a_job_does_not_run_stands_in_its_row() -> None:
     assert [row.why for row in found] == [
         "fits nowhere: needs 4 GPUs", "n2 is gone", "", "no such file",
     ]  # fmt: skip
-    assert [row.seconds for row in found][:2] == [10.0, 5.0], "a job that waits again does not run since it first did"
+    assert [row.seconds for row in found][:2] == [10.0, 5.0], (
+        "a requeued job's time is not counted from its first start"
+    )
     assert "fits nowhere: needs 4" in text(shown(cluster(jobs=found), width=80, height=24))
 
 
-def test_of_a_job_that_is_over_the_time_is_told_that_it_took() -> None:
+def test_finished_job_shows_its_duration() -> None:
     rows = [{"id": "j", "state": "completed", "created_at": 10.0, "started_at": 20.0, "finished_at": 23.0}]
     assert picture.jobs({"jobs": rows}, 3_600.0)[0].seconds == 3.0
 
 
-def test_a_terminal_that_knows_ascii_only_is_given_nothing_else() -> None:
+def test_ascii_terminal_gets_only_ascii() -> None:
     found = cluster(jobs=(job("j0", name="训练 é"),))
     for view in (View(), View(help=True), View(looking=("job", "j0"))):
         lines = draw.frame(view, State(picture=found), 80, 24, now=NOW, style=draw.ASCII)
@@ -441,5 +443,5 @@ def test_a_terminal_that_knows_ascii_only_is_given_nothing_else() -> None:
         (b"\x00\x1b[99999999999999999999", ["esc", *("9" * 20)], b""),
     ],
 )
-def test_keys_are_read_out_of_what_was_typed(typed: bytes, found: list[str], rest: bytes) -> None:
+def test_keys_are_parsed_from_input_bytes(typed: bytes, found: list[str], rest: bytes) -> None:
     assert keys(typed) == (found, rest)

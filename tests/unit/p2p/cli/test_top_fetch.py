@@ -1,4 +1,4 @@
-"""Whom `top` asks, what, and how often, against a server that stands for a cluster of a thousand nodes."""
+"""The requests that `top` sends, against a fake cluster of a thousand nodes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ NODES, JOBS = 1_000, 100_000
 
 
 class Huge(ThreadingHTTPServer):
-    """Answers like a node, and remembers what it was asked."""
+    """A fake node that records its requests."""
 
     daemon_threads = True
 
@@ -81,7 +81,7 @@ class _Handler(BaseHTTPRequestHandler):
         self.wfile.write(raw)
 
     def log_message(self, *_: object) -> None:
-        """Nothing."""
+        """Suppress request logging."""
 
 
 @pytest.fixture
@@ -95,7 +95,7 @@ def server() -> Iterator[Huge]:
 
 
 class Pauses(threading.Event):
-    """What a fetcher waits with between two rounds. It counts the pauses, and none lasts."""
+    """Replaces the event that a fetcher waits on between rounds. It records each timeout and returns after 10 ms."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -106,7 +106,7 @@ class Pauses(threading.Event):
         return super().wait(0.01)
 
 
-def test_a_refresh_of_a_huge_cluster_asks_for_pages_only(server: Huge) -> None:
+def test_refresh_of_a_huge_cluster_sends_only_bounded_requests(server: Huge) -> None:
     fetcher = Fetcher(server.url, None, interval=1.0)
     fetcher.jobs_wanted = 80
     state = fetcher.once()
@@ -117,7 +117,7 @@ def test_a_refresh_of_a_huge_cluster_asks_for_pages_only(server: Huge) -> None:
     assert limits and max(limits) == 80
     sampled = [path for path in server.asked if path.startswith("/nodes/")]
     assert 0 < len(sampled) <= MAX_SAMPLED
-    assert sum(path.startswith("/work_queue/history") for path in server.asked) == 1, "that changes slowly"
+    assert sum(path.startswith("/work_queue/history") for path in server.asked) == 1, "the history changes slowly"
     assert state.picture.nodes[0].sample is not None
     assert state.picture.nodes[0].sample.cpu == 12.5
     assert len(fetcher._addresses) <= MAX_ADDRESSES
@@ -130,7 +130,7 @@ def test_a_cluster_of_an_earlier_version_lists_single_jobs(server: Huge) -> None
     assert (len(found.jobs), found.more_jobs, found.jobs_trouble) == (50, True, "")
 
 
-def test_a_slow_cluster_is_asked_less_often(server: Huge) -> None:
+def test_slow_cluster_is_polled_less_often(server: Huge) -> None:
     server.slow = 0.2
     fetcher = Fetcher(server.url, None, interval=0.2)
     pauses = fetcher._wake = Pauses()
@@ -139,17 +139,17 @@ def test_a_slow_cluster_is_asked_less_often(server: Huge) -> None:
         wait_until(lambda: pauses.asked_for)
     finally:
         fetcher.stop()
-    assert pauses.asked_for[0] is not None and pauses.asked_for[0] >= 0.2 * PACE, "the answer took 0.2 s"
+    assert pauses.asked_for[0] is not None and pauses.asked_for[0] >= 0.2 * PACE, "the response took 0.2 s"
 
 
-def test_pages_that_an_older_node_has_not_are_done_without(server: Huge) -> None:
+def test_endpoints_missing_on_an_older_node_are_skipped(server: Huge) -> None:
     server.broken = {"/work_queue/history", "/alerts", "/nodes", "/nodes/node-0000/history"}
     found = Fetcher(server.url, None, interval=1.0).once().picture
     assert found is not None
     assert (found.ends, found.alerts, len(found.nodes)) == ((), (), NODES)
 
 
-def test_jobs_are_shown_by_a_node_that_cannot_say_how_many_there_are(server: Huge) -> None:
+def test_jobs_are_shown_without_queue_counts(server: Huge) -> None:
     server.status = server.status | {"work_queue": None}
     found = Fetcher(server.url, None, interval=1.0).once().picture
     assert found is not None
@@ -174,7 +174,7 @@ def test_addresses_that_were_learnt_are_tried_when_the_first_is_gone(server: Hug
     assert (state.picture.asked, state.trouble, state.address) == ("node-0001", "", other.url)
 
 
-def test_when_nobody_answers_the_last_picture_stays_and_says_why(server: Huge) -> None:
+def test_last_data_is_kept_with_an_error_when_no_node_responds(server: Huge) -> None:
     server.status = server.status | {"peers": {}}
     fetcher = Fetcher(server.url, None, interval=1.0)
     fetcher.refresh()
@@ -189,7 +189,7 @@ def test_when_nobody_answers_the_last_picture_stays_and_says_why(server: Huge) -
         Fetcher("http://127.0.0.1:9", None, interval=1.0).once()
 
 
-def test_an_order_that_is_refused_is_told(server: Huge) -> None:
+def test_rejected_cancel_is_reported(server: Huge) -> None:
     fetcher = Fetcher(server.url, None, interval=30.0)
     fetcher.start()
     try:
@@ -197,19 +197,19 @@ def test_an_order_that_is_refused_is_told(server: Huge) -> None:
         fetcher.cancel("j1/../../admin")
         wait_until(lambda: fetcher.state.message)
         assert fetcher.state.message == "j1/../../admin was not cancelled: it is over already"
-        assert server.cancelled == ["/jobs/j1%2F..%2F..%2Fadmin/cancel"], "an id is no path"
+        assert server.cancelled == ["/jobs/j1%2F..%2F..%2Fadmin/cancel"], "the id is escaped in the path"
         fetcher.clear_message()
         assert fetcher.state.message == ""
     finally:
         fetcher.stop()
 
 
-def test_paused_asks_nothing_but_carries_orders_out(server: Huge) -> None:
+def test_paused_fetcher_stops_polling_but_still_cancels(server: Huge) -> None:
     fetcher = Fetcher(server.url, None, interval=0.2)
     pauses, samples = fetcher._wake, fetcher._wake_samples = Pauses(), Pauses()
 
     def rounds(count: int) -> None:
-        """Waits until each of its threads has gone round so often."""
+        """Wait until each thread has done `count` more iterations."""
         wanted = [len(its.asked_for) + count for its in (pauses, samples)]
         wait_until(lambda: all(len(its.asked_for) >= n for its, n in zip((pauses, samples), wanted, strict=True)))
 
@@ -219,7 +219,7 @@ def test_paused_asks_nothing_but_carries_orders_out(server: Huge) -> None:
         fetcher.paused = True
         fetcher.cancel("j1")
         wait_until(lambda: server.cancelled)
-        rounds(2)  # what was under way ends
+        rounds(2)  # requests in flight finish
         settled = len(server.asked)
         rounds(5)
         assert len(server.asked) == settled

@@ -1,4 +1,4 @@
-"""Transfers that end when a person wants it, and when a node does not answer."""
+"""Transfers stop on Ctrl-C and when a node does not respond."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.support.patience import HUNG
 ROOT = "0" * 64
 
 
-def test_ctrl_c_ends_transfers_from_a_node_that_is_silent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ctrl_c_stops_transfers_from_an_unresponsive_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(link, "SILENCE_SECONDS", 10 * HUNG)
     with socket.create_server(("127.0.0.1", 0)) as server:
 
@@ -48,11 +48,11 @@ def test_ctrl_c_ends_transfers_from_a_node_that_is_silent(tmp_path: Path, monkey
         taken[0].close()
 
 
-def test_each_transfer_that_fails_is_told_in_order_and_leaves_nothing(tmp_path: Path) -> None:
+def test_failed_transfers_are_reported_in_order_and_leave_nothing(tmp_path: Path) -> None:
     told: list[tuple[str, Landed | CliError]] = []
     wanted = [Wanted({0: ROOT}, tmp_path / str(n)) for n in range(9)]
     with socket.socket() as nobody:
-        nobody.bind(("127.0.0.1", 0))  # and does not listen
+        nobody.bind(("127.0.0.1", 0))  # bound but not listening
         client = Client(f"http://127.0.0.1:{nobody.getsockname()[1]}", None, quiet=True)
         transfers.fetch_all(client, wanted, lambda one, landed: told.append((one.into.name, landed)), patience=0.0)
     assert [name for name, _ in told] == [str(n) for n in range(9)]
@@ -68,7 +68,7 @@ def test_a_large_folder_is_announced_with_its_largest_files(tmp_path: Path) -> N
     )
 
 
-def test_two_orders_that_fetch_to_one_place_do_not_mix(tmp_path: Path) -> None:
+def test_second_fetch_into_the_same_folder_is_rejected(tmp_path: Path) -> None:
     with (
         staging.locked(tmp_path),
         pytest.raises(BlockingIOError, match="another fetch is writing to this folder"),
@@ -79,13 +79,13 @@ def test_two_orders_that_fetch_to_one_place_do_not_mix(tmp_path: Path) -> None:
         pass
 
 
-def test_a_node_that_starts_anew_while_files_are_copied_is_asked_again(tmp_path: Path) -> None:
+def test_request_is_retried_if_the_node_restarts_during_replication(tmp_path: Path) -> None:
     class Node(BaseHTTPRequestHandler):
         def do_POST(self) -> None:
             self.rfile.read(int(self.headers["Content-Length"]))
             asked.append(self.path.partition("?")[0].rpartition("/")[2])
             if asked == ["trees", "keep"]:
-                return  # it hangs up, as one that was killed does
+                return  # disconnect, like a killed node
             body = json.dumps({"missing": "", "done": True, "refused": False}).encode()
             self.send_response(200)
             self.send_header("Content-Length", str(len(body)))
@@ -107,9 +107,9 @@ def test_a_node_that_starts_anew_while_files_are_copied_is_asked_again(tmp_path:
     assert asked == ["trees", "keep", "keep"]
 
 
-def test_a_node_that_is_not_there_is_named_before_anything_is_read(tmp_path: Path) -> None:
+def test_unreachable_node_is_reported_before_files_are_read(tmp_path: Path) -> None:
     with socket.socket() as nobody:
-        nobody.bind(("127.0.0.1", 0))  # and does not listen
+        nobody.bind(("127.0.0.1", 0))  # bound but not listening
         client = Client(f"http://127.0.0.1:{nobody.getsockname()[1]}", None, quiet=True)
         with pytest.raises(Unreachable, match="no node answers at") as error, transfers.sending(client) as sender:
             sender.send(tmp_path / "that is not there")

@@ -1,4 +1,4 @@
-"""Sizes, times and pairs as people write them."""
+"""Parsing of sizes, times and NAME=VALUE pairs."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def test_times_have_units(text: str, seconds: float) -> None:
         ),
     ],
 )
-def test_what_is_neither_is_refused_with_what_would_be_right(read: Callable[[str], Any], text: str) -> None:
+def test_invalid_size_or_time_is_rejected_with_an_example(read: Callable[[str], Any], text: str) -> None:
     with pytest.raises(units.InvalidValue, match=r"such as|each part needs its unit"):
         read(text)
 
@@ -81,9 +81,9 @@ def test_a_moment_is_relative_or_absolute(monkeypatch: pytest.MonkeyPatch) -> No
         assert units.moment("+2h", 1_000.0) == 8_200.0
         assert units.moment("1927612800", 0.0) == 1_927_612_800
         assert units.moment("2031-01-31T08:00:00+00:00", 0.0) == 1_927_612_800
-        assert units.moment("2031-01-31T09:00", 0.0) == 1_927_612_800, "the time on the wall here"
+        assert units.moment("2031-01-31T09:00", 0.0) == 1_927_612_800, "local time"
         for date in ("20310131", 20310131, 20310131.0, "2031-01-31"):
-            assert units.moment(date, 0.0) == 1_927_580_400, "no second of the year 1970"
+            assert units.moment(date, 0.0) == 1_927_580_400, "a date, not a timestamp in 1970"
     finally:
         monkeypatch.undo()
         time.tzset()
@@ -105,7 +105,7 @@ def test_a_list_may_be_written_with_commas(given: Any, many: list[Any]) -> None:
     assert units.listed(given) == many
 
 
-def test_pairs_keep_what_is_behind_the_first_sign() -> None:
+def test_pairs_split_at_the_first_equals_sign() -> None:
     assert units.pairs(["a=b=c", "x="]) == {"a": "b=c", "x": ""}
     assert units.environment(["A=1", "B"], {"B": "2"}) == {"A": "1", "B": "2"}
     for words in (["a"], ["=b"]):
@@ -127,14 +127,14 @@ def test_a_param_that_is_no_plain_number_reaches_the_command_as_it_was_typed(wor
     assert units.scalars([f"a={word}"]) == {"a": word}
 
 
-def test_inputs_are_names_with_the_paths_that_they_get() -> None:
+def test_inputs_map_paths_to_names() -> None:
     assert units.inputs(["models/best@3", "data/x:train", "web=https://a.org/x?to=b"]) == {
         "models/best": "models/best@3", "train": "data/x", "web": "https://a.org/x?to=b",
     }  # fmt: skip
 
 
 @pytest.mark.parametrize("words", [["a:x", "b:x"], ["a@1", "a@2"], ["https://a.org/x?to=http://b.org"], ["s3://b/k"]])
-def test_inputs_that_would_take_each_others_place_or_have_none_are_refused(words: list[str]) -> None:
+def test_inputs_with_conflicting_or_missing_paths_are_rejected(words: list[str]) -> None:
     with pytest.raises(units.InvalidValue, match=r"would be both|needs a path"):
         units.inputs(words)
 

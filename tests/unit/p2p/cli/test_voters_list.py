@@ -1,4 +1,4 @@
-"""What `p2pctl voters list` makes of the leader's answer."""
+"""How `p2pctl voters list` formats the leader's response."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ ROW = {"node": "b", "disk": "d" * 32, "state": "alive", "leads": False, "match_i
         ({"ready": True, "diverged": True, "lost_entries": True}, "alive, lost entries"),
     ],
 )
-def test_what_is_wrong_with_a_voter_is_in_its_line(told: dict[str, Any], said: str) -> None:
+def test_voter_problem_is_shown_in_its_line(told: dict[str, Any], said: str) -> None:
     shown = show.voters(
         {
             "voters": [{**ROW, "node": "a", "leads": True}, ROW | told],

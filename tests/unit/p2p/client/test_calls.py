@@ -1,4 +1,4 @@
-"""Calls travel whole, large things once, and come back as they were."""
+"""Function calls and their results survive serialization, and large arguments are uploaded once."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from p2p.client.calls import Failed, PackedCall, RemoteTraceback, dumps, outcome
 
 
 def ran(folder: Path, travels: Any, index: int = 0, **more: str) -> tuple[int, str, list[dict[str, Any]]]:
-    """(exit code, stderr, what came of the calls) of a job in this folder, as `p2p-call` starts it."""
+    """Run a job in `folder` as `p2p-call` would, and return (exit code, stderr, outcomes of the calls)."""
     for name in ("job", "left", "saved", ".p2p-call"):
         (folder / name).mkdir(exist_ok=True)
     for name, content in travels.files.items():
@@ -49,7 +49,7 @@ def test_each_member_of_an_array_runs_its_own_calls(tmp_path: Path) -> None:
     assert [value_of(one) for one in ran(tmp_path, travels, 1)[2]] == [255]
 
 
-def test_what_is_large_is_a_file_and_is_there_once(tmp_path: Path) -> None:
+def test_large_argument_is_stored_once_in_a_file(tmp_path: Path) -> None:
     large = os.urandom(300_000)
     travels = packed([[PackedCall.of(lambda data, n: data[n:], (large, n), {})] for n in range(5)], [])
     assert sum(map(len, travels.files.values())) < 1.1 * len(large)
@@ -58,14 +58,14 @@ def test_what_is_large_is_a_file_and_is_there_once(tmp_path: Path) -> None:
     assert value_of(outcome) == large[4:]
 
 
-def test_plain_values_are_readable_and_all_others_are_what_they_were(tmp_path: Path) -> None:
+def test_plain_results_are_json_and_all_results_round_trip(tmp_path: Path) -> None:
     values: list[Any] = [None, True, 1.5, "ü", [1, {"a": [2]}], (1, 2), {1: 2}, 1 << 80, float("inf"), {3}]
     _, _, outcomes = ran(tmp_path, packed([[PackedCall.of(lambda value=value: value, (), {}) for value in values]], []))
     assert [value_of(outcome) for outcome in outcomes] == values
     assert ["returned" in outcome for outcome in outcomes] == [True] * 5 + [False] * 5
 
 
-def test_an_exception_comes_with_its_place_and_the_job_fails(tmp_path: Path) -> None:
+def test_exception_keeps_its_traceback_and_fails_the_job(tmp_path: Path) -> None:
     code, said, (good, bad) = ran(
         tmp_path, packed([[PackedCall.of(int, ("1",), {}), PackedCall.of(int, ("x",), {})]], [])
     )
@@ -76,7 +76,7 @@ def test_an_exception_comes_with_its_place_and_the_job_fails(tmp_path: Path) -> 
     assert "invalid literal" in said
 
 
-def test_another_attempt_goes_on_from_what_was_saved(tmp_path: Path) -> None:
+def test_next_attempt_resumes_from_saved_results(tmp_path: Path) -> None:
     (tmp_path / "saved").mkdir()
     (tmp_path / "saved/returned.pickle").write_bytes(pickle.dumps([{"returned": "from the first attempt"}]))
     _, _, outcomes = ran(tmp_path, packed([[PackedCall.of(int, ("1",), {}), PackedCall.of(int, ("2",), {})]], []))
@@ -84,7 +84,7 @@ def test_another_attempt_goes_on_from_what_was_saved(tmp_path: Path) -> None:
     assert not any((tmp_path / "saved").iterdir())
 
 
-def test_another_python_says_so_and_another_node_may_try(tmp_path: Path) -> None:
+def test_python_version_mismatch_is_reported_with_its_own_exit_code(tmp_path: Path) -> None:
     travels = packed([[PackedCall.of(int, ("1",), {})]], [])
     head = pickle.loads(zlib.decompress(base64.b64decode(travels.stdin)))
     older = travels._replace(stdin=base64.b64encode(zlib.compress(pickle.dumps({**head, "python": (3, 8)}))).decode())
@@ -93,7 +93,7 @@ def test_another_python_says_so_and_another_node_may_try(tmp_path: Path) -> None
     assert "made by Python 3.8" in said
 
 
-def test_a_python_without_cloudpickle_takes_the_nodes(tmp_path: Path) -> None:
+def test_missing_cloudpickle_is_replaced_by_the_nodes(tmp_path: Path) -> None:
     (tmp_path / "cloudpickle.py").write_text("raise ImportError('none here')")
     code, said, (outcome,) = ran(
         tmp_path, packed([[PackedCall.of(lambda: {1}, (), {})]], []), P2P_CLOUDPICKLE=str(cloudpickle.__file__)
@@ -101,7 +101,7 @@ def test_a_python_without_cloudpickle_takes_the_nodes(tmp_path: Path) -> None:
     assert (code, value_of(outcome)) == (0, {1}), said
 
 
-def test_another_result_is_none_of_calls() -> None:
+def test_result_of_an_ordinary_job_is_rejected() -> None:
     with pytest.raises(Failed, match="not the outcome of function calls"):
         outcomes_of({"loss": 1}, lambda name: b"")
 

@@ -1,4 +1,4 @@
-"""The keywords of `Client` are the fields of jobs, all of them."""
+"""`Client` accepts every job field as a keyword argument."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def test_no_job_field_has_the_name_of_a_requirement() -> None:
     assert not JobSpec.model_fields.keys() & Requires.model_fields.keys()
 
 
-def test_what_a_job_needs_goes_where_jobs_have_it() -> None:
+def test_resource_keywords_go_into_requires() -> None:
     assert body_of({"gpus": 1, "group": "sweep"}) == {"group": "sweep", "requires": {"gpus": 1}}
     with pytest.raises(InvalidInput, match="gpu: there is no such field; there are: anti_affinity, cpus"):
         body_of({"gpu": 1})

@@ -1,4 +1,4 @@
-"""Which Python an engine is started in, and what it is told of the job."""
+"""Which Python an engine runs in, and which job settings it gets."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_the_engine_runs_in_the_python_of_the_driver(command: str, python: str, 
     assert taken_apart(command.split()) == Driver(python.split(), program.split())
 
 
-def test_a_script_that_names_its_packages_shares_them_with_the_engine(tmp_path: Path) -> None:
+def test_inline_script_dependencies_are_shared_with_the_engine(tmp_path: Path) -> None:
     script = tmp_path / "a.py"
     script.write_text('# /// script\n# dependencies = ["dask[distributed]"]\n# ///\n')
     needs = ["--no-project", "--with-requirements", str(script)]
@@ -58,7 +58,7 @@ def test_the_options_of_uv_that_have_a_value_are_known() -> None:
     assert {option for row in rows for option in row.split(", ")} <= set(UV_OPTIONS.split())
 
 
-def test_what_is_missing_is_said_with_how_to_bring_it() -> None:
+def test_missing_engine_is_reported_with_an_install_hint() -> None:
     assert lacks([sys.executable], "json", "json") is None
     code, sentence = lacks([sys.executable], "no_such_engine", "some[engine]") or (0, "")
     assert (code, sentence.startswith("ModuleNotFoundError: ")) == (1, True)  # another node may have it
@@ -113,7 +113,7 @@ def test_torchrun_exits_with_the_code_of_the_cause_and_not_of_a_consequence(code
     assert start_torchrun.exit_code(codes) == code
 
 
-def test_a_job_that_is_no_gang_needs_no_port() -> None:
+def test_single_node_job_needs_no_port() -> None:
     alone = member_of({name: value for name, value in ENVIRONMENT.items() if name.startswith("P2P_")})
     assert (alone.rank, alone.size, alone.gpus, alone.on_loopback) == (0, 1, 0, True)
     assert "--standalone" in torchrun.command(alone, taken_apart(["python", "a.py"]), 1)

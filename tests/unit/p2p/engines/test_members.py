@@ -1,4 +1,4 @@
-"""How the members of a gang start together and end together, with an engine made of shells."""
+"""The members of a gang start and stop together. The tests use a fake engine made of shell commands."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ WAIT = "exec sleep 1000"
 
 
 class Gang:
-    """Three members in one folder. Each ends as its process does; what is left is found by their job."""
+    """Three member processes in one folder. Leftover processes are found by their job id."""
 
     def __init__(self, folder: Path) -> None:
         self.folder, self.port = folder, free_port()
@@ -91,7 +91,7 @@ def gang(tmp_path: Path) -> Iterator[Gang]:
         member.communicate()
 
 
-def test_the_driver_runs_once_all_are_there_and_its_exit_code_is_the_jobs(gang: Gang) -> None:
+def test_driver_runs_after_all_members_join_and_sets_the_exit_code(gang: Gang) -> None:
     gang.start('echo "found $ENGINE with $(ls joined | wc -l)"; exit 7')
     assert gang.codes() == [7, 0, 0]
     wait_until(lambda: not gang.left())
@@ -106,7 +106,7 @@ def test_engine_starts_and_stops_without_pidfds(gang: Gang) -> None:
     wait_until(lambda: not gang.left())
 
 
-def test_a_driver_that_is_killed_takes_the_engine_along(gang: Gang) -> None:
+def test_killing_the_driver_stops_the_engine(gang: Gang) -> None:
     gang.start("touch running; exec sleep 1000")
     wait_until((gang.folder / "running").exists)
     gang.members[0].kill()
@@ -114,14 +114,14 @@ def test_a_driver_that_is_killed_takes_the_engine_along(gang: Gang) -> None:
     wait_until(lambda: not gang.left())
 
 
-def test_a_worker_that_fails_ends_its_member_and_the_driver_beside_it(gang: Gang) -> None:
+def test_failed_worker_stops_its_member_and_the_driver_on_it(gang: Gang) -> None:
     fails = f"until [ -e running ]; {LOOK}; exit 5"
     gang.start("touch running; exec sleep 1000", worker=f'[ "$RANK" != 0 ] || {{ {fails}; }}; {WAIT}')
     assert gang.codes() == [-signal.SIGTERM, 0, 0]
     assert "Shells exited on this node with code 5" in (gang.members[0].stdout or sys.stdin).read()
 
 
-def test_a_driver_may_shut_its_engine_down_and_go_on(gang: Gang) -> None:
+def test_driver_may_shut_down_its_engine_and_continue(gang: Gang) -> None:
     ends = f"until [ -e down ]; {LOOK}; exit 0"
     gang.start(f"touch down; until [ -e go ]; {LOOK}; exit 0", head=ends, worker=ends)
     wait_until(lambda: len(gang.left()) == 4)  # three members and the guardian
@@ -135,8 +135,8 @@ def test_an_engine_that_does_not_start_fails_the_job(gang: Gang) -> None:
     assert not (gang.folder / "running").exists()
 
 
-def test_a_stranger_at_the_door_is_sent_away(gang: Gang) -> None:
-    gang.start("exit 0", ranks=[0])  # the door is open until all are in
+def test_connection_from_another_job_is_rejected(gang: Gang) -> None:
+    gang.start("exit 0", ranks=[0])  # rank 0 listens until all members have joined
 
     def door() -> socket.socket | None:
         try:
@@ -149,6 +149,6 @@ def test_a_stranger_at_the_door_is_sent_away(gang: Gang) -> None:
             connection.sendall(b'["another job", "1"]\n')
             assert connection.recv(100) == b""
         except ConnectionError:
-            pass  # it was closed before our word was read
+            pass  # closed before our message was read
     gang.start("exit 0", ranks=[1, 2])
     assert gang.codes() == [0, 0, 0]

@@ -1,5 +1,4 @@
-"""Nodes that have trees, for tests of those who fetch from them: small HTTP servers on 127.0.0.1 that do what a node
-does over the disk of a `Store`, or go wrong as told."""
+"""Fake nodes for transfer tests: small HTTP servers on 127.0.0.1 that serve a `Store` and can inject faults."""
 
 from __future__ import annotations
 
@@ -23,7 +22,7 @@ Send = Callable[["Source", int, bytes], bytes]
 
 
 def folder_of(folder: Path, chunks: int = 6) -> Path:
-    """With one file of so many chunks, and a small one."""
+    """Create a folder with a file of `chunks` chunks and a small file."""
     folder.mkdir(parents=True)
     (folder / "large").write_bytes(b"".join(bytes([n]) * CHUNK_BYTES for n in range(chunks)))
     (folder / "small").write_text("small")
@@ -31,7 +30,7 @@ def folder_of(folder: Path, chunks: int = 6) -> Path:
 
 
 class Source(ThreadingHTTPServer):
-    """`send` may change the bytes of a part before they go or are taken, or raise ConnectionError to break off."""
+    """A fake node. `send` may alter a part in either direction, or raise ConnectionError to disconnect."""
 
     daemon_threads = True
 
@@ -42,20 +41,20 @@ class Source(ThreadingHTTPServer):
         self.asked: list[str] = []
         self.sent: list[int] = []
         self.released = threading.Event()
-        self.arrival: Incoming | None = None  # what is sent to it
-        self.refuses = ""  # why it takes nothing
+        self.arrival: Incoming | None = None  # the upload in progress
+        self.refuses = ""  # if set, the reason for rejecting uploads
 
     @property
     def way(self) -> Address:
         return address(self.name, f"127.0.0.1:{self.server_port}", token=None, tls=None)
 
     def hang(self, *_: object) -> bytes:
-        """A `send` that sends nothing, for as long as the test runs."""
+        """A `send` that blocks until the test is over."""
         self.released.wait(10 * HUNG)
         raise ConnectionError
 
     def handle_error(self, request: object, client_address: object) -> None:
-        """Those who fetch hang up when they please."""
+        """Ignore errors, because clients may disconnect at any time."""
 
 
 class _Handler(BaseHTTPRequestHandler):
@@ -132,7 +131,7 @@ class _Handler(BaseHTTPRequestHandler):
 
 @contextmanager
 def sources(folder: Path, *names: str, chunks: int = 6) -> Iterator[list[Source]]:
-    """Nodes that have the same tree."""
+    """Yield nodes that all hold the same tree."""
     scanned = scan(folder_of(folder / "folder", chunks))
     store = Store(folder / "theirs")
     store.add(scanned.tree, scanned.files, link=False)

@@ -1,4 +1,4 @@
-"""Which files of a folder travel with a job, in git and outside."""
+"""Which files of a folder are uploaded with a job, inside and outside a git repository."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from p2p.files.tree import BadTree
 
 @pytest.fixture(autouse=True)
 def _own_git(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Neither the settings of whoever runs the tests nor a repository around the temporary folder count."""
+    """Isolate the tests from the user's git configuration."""
     monkeypatch.setenv("GIT_CONFIG_GLOBAL", os.devnull)
     monkeypatch.setenv("GIT_CONFIG_NOSYSTEM", "1")
     for name, value in (("NAME", "me"), ("EMAIL", "me@example.org")):
@@ -43,7 +43,7 @@ def git(folder: Path, *words: str) -> None:
 
 
 def names(chosen: Chosen) -> set[str]:
-    """The paths, less those of ignore files."""
+    """Return the chosen paths, except ignore files."""
     found = {os.fsdecode(path) for path in chosen.sizes}
     return {path for path in found if not path.endswith((".gitignore", ".p2pignore"))}
 
@@ -77,14 +77,14 @@ def test_a_checkout_sends_what_git_would_take(folder: Path) -> None:
     assert chosen.notes == []
 
 
-def test_a_part_of_a_checkout_is_chosen_by_the_rules_of_the_whole(folder: Path) -> None:
+def test_subfolder_of_a_checkout_uses_the_rules_of_the_whole_checkout(folder: Path) -> None:
     write(folder, "top", "part/code", "part/deep/x.log", "part/deep/y", git="*.log\n/part/secret\n")
     write(folder, "part/secret")
     git(folder, "init")
     assert names(choose(folder / "part")) == {"code", "deep/y"}
 
 
-def test_repositories_in_a_checkout_travel_with_it(folder: Path, tmp_path: Path) -> None:
+def test_submodules_and_nested_repositories_are_included(folder: Path, tmp_path: Path) -> None:
     other = tmp_path / "other"
     other.mkdir()
     write(other, "module", git="*.log")
@@ -118,7 +118,7 @@ def test_a_merge_with_conflicts_names_each_file_once(folder: Path) -> None:
     assert names(choose(folder)) == {"file"}
 
 
-def test_a_folder_that_git_ignores_is_sent_when_it_is_the_one_asked_for(folder: Path) -> None:
+def test_git_ignored_folder_is_sent_if_requested_directly(folder: Path) -> None:
     write(folder, "code", "results/a", "results/b.tmp", git="results/\n")
     (folder / "results/.gitignore").write_text("*.tmp")
     git(folder, "init")
@@ -128,7 +128,7 @@ def test_a_folder_that_git_ignores_is_sent_when_it_is_the_one_asked_for(folder: 
 
 
 @pytest.mark.parametrize("fault", ["missing", "refuses", "broken"])
-def test_without_gits_word_ignore_files_count_and_the_person_is_told(
+def test_ignore_files_are_used_with_a_note_if_git_fails(
     folder: Path, monkeypatch: pytest.MonkeyPatch, fault: str
 ) -> None:
     write(folder, "a.log", "part/code", "part/b.log", "part/secret", git="*.log\n/part/secret\n")
@@ -147,7 +147,7 @@ def test_without_gits_word_ignore_files_count_and_the_person_is_told(
     assert "using the ignore files instead" in note
 
 
-def test_a_repository_that_a_hook_is_in_does_not_count(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_git_variables_set_by_a_hook_are_ignored(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     write(folder, "inner/code", "inner/a.log")
     (folder / "inner/.gitignore").write_text("*.log")
     git(folder, "init")
@@ -203,14 +203,14 @@ def test_an_ignore_file_works_however_it_was_saved(folder: Path, encoding: str) 
     assert names(choose(folder)) == {"code"}
 
 
-def test_an_ignore_file_that_is_no_text_is_refused_by_name(folder: Path) -> None:
+def test_binary_ignore_file_is_rejected_by_name(folder: Path) -> None:
     write(folder, ".env")
     (folder / ".gitignore").write_bytes(".env\n".encode("utf-16-le"))
     with pytest.raises(BadTree, match=r"'\.gitignore' has zero bytes.*save it as UTF-8"):
         choose(folder)
 
 
-def test_what_is_made_anew_never_travels(folder: Path) -> None:
+def test_caches_and_environments_are_never_uploaded(folder: Path) -> None:
     write(folder, "code", ".hg/x", "a/__pycache__/x.pyc", "env/pyvenv.cfg", "env/bin/python", "a/conda/conda-meta/x",
           "target/CACHEDIR.TAG", "target/x", ".mypy_cache/x", "node_modules/x/y.js")  # fmt: skip
     (folder / ".venv").symlink_to("/opt/venv")
@@ -220,7 +220,7 @@ def test_what_is_made_anew_never_travels(folder: Path) -> None:
     assert names(choose(folder)) == expected
 
 
-def test_the_data_of_a_node_never_travel(folder: Path) -> None:
+def test_node_data_folder_is_never_uploaded(folder: Path) -> None:
     write(folder, "code", "nodes/n1/node.lock", "nodes/n1/raft.db", "nodes/n1/jobs/x", "own/raft.db", "web/node.lock")
     git(folder, "init")
     chosen = choose(folder)
@@ -228,14 +228,14 @@ def test_the_data_of_a_node_never_travel(folder: Path) -> None:
     assert chosen.notes == ["'nodes/n1/' is the data folder of a node, and is not sent"]
 
 
-def test_what_nodes_keep_beside_their_logs_never_travels(folder: Path) -> None:
+def test_auxiliary_files_of_node_logs_are_never_uploaded(folder: Path) -> None:
     EventLog(folder / "logs").close()
     assert len(list((folder / "logs").iterdir())) == 4
     assert names(choose(folder)) == {"logs/coordination.log", "logs/work_queue.log"}
 
 
 @pytest.mark.parametrize("in_git", [False, True])
-def test_a_folder_with_nothing_that_travels_is_there_all_the_same(folder: Path, in_git: bool) -> None:
+def test_folder_without_uploaded_files_is_still_created(folder: Path, in_git: bool) -> None:
     write(folder, "logs/a.log", "code/x", "out/deep/a.log", git="*.log\n/gone/\n")
     (folder / "empty/inner").mkdir(parents=True)
     (folder / "gone").mkdir()
@@ -275,7 +275,7 @@ def test_the_search_for_empty_folders_is_limited_and_says_so(
 
 
 @pytest.mark.parametrize("in_git", [False, True])
-def test_p2pignore_has_the_last_word(folder: Path, in_git: bool) -> None:
+def test_p2pignore_overrides_gitignore(folder: Path, in_git: bool) -> None:
     own = "*.csv\n!weights/best.pt\n!data/\ndata/raw\n/notes/\n!notes/today\n!.venv/\n!nowhere\n"
     write(folder, "a.csv", "code", "weights/best.pt", "weights/last.pt", "data/x", "data/y.csv", "data/raw/x",
           "notes/today", "notes/before", ".venv/x", git="weights/\ndata/\n", own=own)  # fmt: skip
@@ -315,7 +315,7 @@ def test_a_folder_that_cannot_be_read_is_named(folder: Path, monkeypatch: pytest
             raise PermissionError(errno.EACCES, "Permission denied")
         return scandir(path)
 
-    monkeypatch.setattr(os, "scandir", refusing)  # the tests may run as a user who may read everything
+    monkeypatch.setattr(os, "scandir", refusing)  # the tests may run as root
     chosen = choose(folder)
     assert chosen.notes == ["'closed/' cannot be read, and is not sent: Permission denied"]
     assert names(chosen) == {"code"}

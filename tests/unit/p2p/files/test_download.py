@@ -1,4 +1,4 @@
-"""A tree comes from several nodes at once, whatever some of them do."""
+"""A tree is downloaded from several nodes concurrently, even if some of them fail."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.unit.p2p.files.sources import Source, sources
 
 @pytest.fixture(autouse=True)
 def never_silent(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nobody is saved by the end of a silence."""
+    """Disable the silence timeout, so that no test passes because of it."""
     monkeypatch.setattr(link, "SILENCE_SECONDS", 20 * HUNG)
     monkeypatch.setattr(download, "PAUSE_SECONDS", 0.001)
 
@@ -41,7 +41,7 @@ def complete(arrival: Incoming) -> bool:
     return arrival._store.verify(arrival.tree.root)
 
 
-def test_what_a_node_that_dies_has_not_sent_comes_from_another(two: list[Source], tmp_path: Path) -> None:
+def test_parts_from_a_dead_node_are_fetched_from_another(two: list[Source], tmp_path: Path) -> None:
     a, b = two
 
     def die(source: Source, number: int, data: bytes) -> bytes:
@@ -57,7 +57,7 @@ def test_what_a_node_that_dies_has_not_sent_comes_from_another(two: list[Source]
     assert sum(come) == arrival.tree.size, "nothing is counted twice"
 
 
-def test_what_a_node_that_hangs_was_asked_for_comes_from_another(
+def test_parts_from_a_hung_node_are_fetched_from_another(
     two: list[Source], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(download, "LATE_SECONDS", 0.1)
@@ -68,14 +68,14 @@ def test_what_a_node_that_hangs_was_asked_for_comes_from_another(
     assert complete(arrival)
 
 
-def test_damaged_parts_are_told_to_their_node_and_come_from_another(two: list[Source], tmp_path: Path) -> None:
+def test_corrupt_parts_are_reported_to_their_node_and_fetched_from_another(two: list[Source], tmp_path: Path) -> None:
     a, b = two
     a.send = lambda source, number, data: bytes([data[0] ^ 1]) + data[1:]
     arrival = begin(tmp_path, a)
     held = threading.Event()
 
     def wait(source: Source, number: int, data: bytes) -> bytes:
-        assert held.wait(HUNG)  # until the other was asked, so that it has its chance
+        assert held.wait(HUNG)  # let the other node be tried first
         return data
 
     b.send = wait
@@ -87,7 +87,7 @@ def test_damaged_parts_are_told_to_their_node_and_come_from_another(two: list[So
     assert complete(arrival)
 
 
-def test_a_node_whose_copy_is_damaged_is_not_enough(two: list[Source], tmp_path: Path) -> None:
+def test_download_fails_if_the_only_copy_is_corrupt(two: list[Source], tmp_path: Path) -> None:
     a, _ = two
     a.send = lambda source, number, data: bytes(len(data)) if number == 3 else data
     arrival = begin(tmp_path, a)
@@ -97,10 +97,10 @@ def test_a_node_whose_copy_is_damaged_is_not_enough(two: list[Source], tmp_path:
     a.sent.clear()
     Download(arrival).run([a.way])
     assert complete(arrival)
-    assert 0 not in a.sent, "what had come is not fetched again"
+    assert 0 not in a.sent, "received parts are not fetched again"
 
 
-def test_a_full_disk_here_is_no_fault_of_the_nodes(
+def test_full_local_disk_is_not_blamed_on_the_nodes(
     two: list[Source], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(*_: object) -> None:
@@ -112,7 +112,7 @@ def test_a_full_disk_here_is_no_fault_of_the_nodes(
         Download(arrival).run([source.way for source in two])
 
 
-def test_a_download_that_nobody_wants_ends_though_its_nodes_hang(two: list[Source], tmp_path: Path) -> None:
+def test_cancelled_download_stops_even_if_its_nodes_hang(two: list[Source], tmp_path: Path) -> None:
     for source in two:
         source.send = Source.hang
     arrival, links, ended = begin(tmp_path, two[0]), Links(), threading.Event()

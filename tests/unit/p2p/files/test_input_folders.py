@@ -98,7 +98,7 @@ async def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator
 
 @pytest.fixture(scope="module")
 def mount_problem(tmp_path_factory: pytest.TempPathFactory) -> str:
-    """Asks the system's own tools, so that a broken launcher fails the tests instead of skipping them."""
+    """Probe with the system's tools, so that a broken launcher fails the tests instead of skipping them."""
     script = "mkdir l u w; mount -t overlay overlay -o lowerdir=l,upperdir=u,workdir=w u; touch u/f"
     if shutil.which("unshare") is None:
         return "unshare is not installed"
