@@ -55,7 +55,7 @@ class DepartureReports:
         self._reports: dict[str, _Report] = {}
 
     def note(self, node: str, remaining: Remaining, removal_ms: int) -> None:
-        """`removal_ms` identifies the order that the report responds to."""
+        """`removal_ms` identifies the drain that the report responds to."""
         now = self._clock.mono_ms()
         self._reports = {name: one for name, one in self._reports.items() if now - one.at_ms < KEPT_MS}
         self._reports[node] = _Report(remaining, removal_ms, now)

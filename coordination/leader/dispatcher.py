@@ -547,7 +547,7 @@ class Dispatcher:
                 min(round(self.leases.lease_ms * ARRIVAL_SHARE), LONGEST_ARRIVAL_MS),
             )
             if lost:
-                await self.release_in_progress(lost, "its worker was never told of it")
+                await self.release_in_progress(lost, "its worker never received it")
         if first or whole:
             self.end_unlisted(worker, beats)
         return stale, cancelled
@@ -850,7 +850,7 @@ class Dispatcher:
         await self.maintenance.look_for_trouble()
         unmoved = [lease.job for lease in self.leases.unmoved(now, UNMOVED_SLACK_MS)]
         if unmoved:
-            await self.release_in_progress(unmoved, "it did not make way when it was asked to")
+            await self.release_in_progress(unmoved, "it did not stop when it was preempted")
         if self.rounds.planner.lanes:
             self.rounds.wake(everything=True)
         await self.maintenance.look()

@@ -34,7 +34,7 @@ from coordination.scheduling.running_usage import NEVER, Running, StartedAttempt
 
 LEAST_HEADS, MOST_HEADS = 16, 1_000  # heads read per lane at a time; at least as many as one worker could take
 NEW = -1  # the lane of a job that is still to be submitted
-HUNG_UP = "its worker hung up before it was told"
+HUNG_UP = "its worker disconnected before it received the job"
 ENDS_SLACK_MS = 5_000  # time for an attempt to exit, beyond its time limit and grace period
 
 

@@ -1,6 +1,6 @@
 """Decides which of the snapshots that workers offer are recorded. Pure, and in the leader's memory only.
 
-The newest snapshot of a job on one node is recorded at once. The members of a gang take theirs independently, so each
+The newest snapshot of a job on one node is recorded immediately. Gang members take theirs independently, so each
 offers its last few, with the period in which the snapshot was the settled state of its files. A set of snapshots is
 recorded if these periods have a moment in common: at that moment no member was saving. Times are the leader's
 monotonic milliseconds; workers send ages, so their clocks need not agree.

@@ -393,7 +393,7 @@ class QueueState:
         """Closes the file, calls `install` to replace it with a leader's snapshot, and reopens it."""
         self._db.close()
         install()
-        self.__init__(self._path)  # type: ignore[misc]  # whoever holds this object goes on holding the queue
+        self.__init__(self._path)  # type: ignore[misc]  # existing references to this object stay valid
 
     def close(self) -> None:
         """Checkpoints and closes."""
@@ -654,7 +654,7 @@ class QueueState:
     def _find_named(
         self, jobs: tuple[c.NewJob, ...], needs: dict[int, c.Needs], known: dict[str, Dependency | None]
     ) -> bool:
-        """Looks up the older jobs that these depend on, all at once. Returns whether that finds all dependencies."""
+        """Looks up the older jobs that these depend on, in bulk. Returns whether that finds all dependencies."""
         lists = {id(shared): shared.ids for shared in needs.values()}
         named = set[str]().union(*(job.depends_on for job in jobs if job.depends_on), *lists.values())
         self._deps.find_jobs(named.difference(job.id for job in jobs), known)

@@ -175,7 +175,7 @@ async def test_job_that_ignores_the_drain_is_released_after_its_grace_and_a_minu
     record = leader.reader.job("a")
     assert record is not None
     assert (record["state"], record["failed_attempts"]) == ("pending", 0), "no attempt is spent"
-    assert record["reason"] == "released: it did not make way when it was asked to"
+    assert record["reason"] == "released: it did not stop when it was preempted"
     assert Notice("a", 1) in leader.notices("w"), "its worker is ordered to kill it"
     assert UNMOVED_SLACK_MS == 60_000
 

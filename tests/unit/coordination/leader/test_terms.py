@@ -250,7 +250,7 @@ async def test_undelivered_claim_is_released_early_without_spending_an_attempt(
     assert sorted(leader.dispatcher.leases.by_job) == ["a"]
     job = leader.reader.job("b")
     assert job is not None
-    assert (job["state"], job["history"][-1]["reason"]) == ("pending", "released: its worker was never told of it")
+    assert (job["state"], job["history"][-1]["reason"]) == ("pending", "released: its worker never received it")
     # If the lost response arrives after all, its attempt must be killed.
     stale, cancelled = await leader.dispatcher.heartbeat(
         "w", [running, Beat(ActivityReport("b", 1), None)], first=False, whole=True

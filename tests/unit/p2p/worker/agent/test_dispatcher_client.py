@@ -313,7 +313,7 @@ async def test_a_worker_whose_claim_went_astray_gets_the_job_back_unspent(led: B
     assert job in led.c.dispatcher.leases.by_job  # that was not all it has
     await desk.heartbeat(WORKER, [], first=False, whole=True)
     (release,) = (command for command in led.queue.commands if isinstance(command, c.Release))
-    assert release.reason == "its worker was never told of it"
+    assert release.reason == "its worker never received it"
     jobs, _ = await desk.claim(WORKER, wait_seconds=5)
     assert [(told["id"], told["attempt"]) for told in jobs] == [(job, 2)]
     record = (await led.c.ask("GET", f"/jobs/{job}")).body
