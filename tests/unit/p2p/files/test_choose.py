@@ -206,7 +206,7 @@ def test_an_ignore_file_works_however_it_was_saved(folder: Path, encoding: str) 
 def test_binary_ignore_file_is_rejected_by_name(folder: Path) -> None:
     write(folder, ".env")
     (folder / ".gitignore").write_bytes(".env\n".encode("utf-16-le"))
-    with pytest.raises(BadTree, match=r"'\.gitignore' has zero bytes.*save it as UTF-8"):
+    with pytest.raises(BadTree, match=r"'\.gitignore' contains zero bytes.*save it as UTF-8"):
         choose(folder)
 
 
