@@ -42,7 +42,7 @@ def test_every_command_shows_the_warning(
         said = p2pctl(command, job, via=running_node)
         assert said.code == 0
         assert any("warning:" in line and words in line for line in said.out.splitlines()), said.out
-        assert "ended well" not in said.out
+        assert "with code 0 on" not in said.out
     said = p2pctl("fetch", job, str(tmp_path / "out"), via=running_node)
     assert (said.code, words in said.err) == (fetch_code, True)
     assert (tmp_path / "out/kept.txt").read_text() == "kept\n"

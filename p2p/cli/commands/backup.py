@@ -68,7 +68,7 @@ def backup(
         typer.Option("--keep", metavar="N", min=1, help="Number of backups to keep in DEST (default: all)."),
     ] = None,
     take_over: Annotated[
-        bool, typer.Option("--take-over", help="Overwrite the ownership of a DEST that belongs to another cluster.")
+        bool, typer.Option("--take-over", help="Take DEST over from another cluster, which loses its use.")
     ] = False,
 ) -> Answer:
     """Back up the running cluster: the queue, schedules, named files, outputs and logs.
