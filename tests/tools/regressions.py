@@ -144,7 +144,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/cluster/voter_alerts.py",
         "if 2 * len(same) > len(copies) + 1:",
         "if True:",
-        "tests/unit/p2p/cluster/test_roles.py::test_nobody_is_called_wrong_but_by_more_than_half_of_the_copies",
+        "tests/unit/p2p/cluster/test_roles.py::test_copy_is_blamed_only_if_a_majority_disagrees_with_it",
     ),
     # Election
     "a briefly delayed leader steps down": Fault(
@@ -175,7 +175,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/cluster/membership/core.py",
         "elif refused := probe.refused and not self._spoke_lately(target.node):",
         "elif False:",
-        "tests/unit/p2p/cluster/membership/test_probing.py::test_the_last_one_left_learns_so_however_much_it_doubts_itself",
+        "tests/unit/p2p/cluster/membership/test_probing.py::test_unhealthy_last_survivor_detects_that_its_peers_are_dead",
     ),
     "a node behind NAT learns of a new leader half a minute late": Fault(
         "3559b65",
@@ -183,14 +183,14 @@ FAULTS: dict[str, Fault] = {
         "for node in self._feed.again(peer):",
         "for node in ():",
         "tests/unit/p2p/cluster/membership/test_state.py::"
-        "test_news_comes_to_an_outbound_only_member_in_three_replies_for_one_may_be_lost",
+        "test_update_is_sent_to_an_outbound_only_member_in_three_replies",
     ),
     "a dead fourth voter stays until it is replaced": Fault(
         "b004333",
         "p2p/cluster/autopilot.py",
         "len(self.config.voters) % 2 == 0 or replaceable",
         "replaceable",
-        "tests/unit/p2p/cluster/test_autopilot.py::test_what_is_due",
+        "tests/unit/p2p/cluster/test_autopilot.py::test_next_configuration_change",
     ),
     # Transport
     "a node behind NAT is unreachable while one of its tunnels is down": Fault(
@@ -394,8 +394,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/cluster/cluster.py",
         "self._refused_since.clear()",
         "pass",
-        "tests/unit/p2p/cluster/test_roles.py::"
-        "test_a_node_that_came_back_outlives_an_anchor_that_still_hears_its_earlier_life",
+        "tests/unit/p2p/cluster/test_roles.py::test_restarted_node_tolerates_a_stale_name_conflict_from_an_anchor",
     ),
     "the request after an unreadable one fails": Fault(
         "24f4655",
@@ -629,7 +628,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/cluster/voter_alerts.py",
         "if not lost or len(voters) - len(lost) >= majority(len(voters)):",
         "if True:",
-        "tests/unit/p2p/cluster/test_roles.py::test_voters_whose_disks_are_gone_for_good_are_an_alert_that_says_what_to_do",
+        "tests/unit/p2p/cluster/test_roles.py::test_losing_a_majority_of_voter_disks_raises_an_alert_with_a_remedy",
     ),
     "a voter mistakes its own disk for a copy after a reboot": Fault(
         "3eb7664",
@@ -724,7 +723,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/cluster/voter_admin.py",
         ">= written else False",
         ">= 0 else False",
-        "tests/unit/p2p/cluster/test_roles.py::test_an_earlier_build_that_could_not_read_the_journal_gets_no_vote",
+        "tests/unit/p2p/cluster/test_roles.py::test_older_build_that_cannot_read_the_journal_gets_no_vote",
     ),
     "nodes that share a log directory write each event repeatedly": Fault(
         "b18c3ff",
@@ -753,7 +752,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/cluster/membership/core.py",
         "and self._suspicions[node].hold_back()",
         "",
-        "tests/unit/p2p/cluster/membership/test_probing.py::test_a_node_that_always_doubts_itself_declares_the_dead_in_the_end",
+        "tests/unit/p2p/cluster/membership/test_probing.py::test_permanently_unhealthy_node_eventually_declares_a_death",
     ),
     "among busy nodes, a hung one stays alive forever": Fault(
         "7adb81d",
@@ -761,7 +760,7 @@ FAULTS: dict[str, Fault] = {
         "if refused or probe.nacks or self.health.may_accuse:",
         "if refused or self.health.may_accuse:",
         "tests/unit/p2p/cluster/membership/test_probing.py::"
-        "test_a_node_that_doubts_itself_believes_helpers_who_got_no_answer_either",
+        "test_unhealthy_node_suspects_a_member_that_helpers_cannot_reach",
     ),
     "a batch of thousands of jobs blocks all other writes": Fault(
         "8d0400c",

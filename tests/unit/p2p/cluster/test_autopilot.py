@@ -1,4 +1,4 @@
-"""Which voters a cluster keeps: the rules one by one, and whole histories of members that die, come and come back."""
+"""The autopilot's choice of voters: individual rules, then histories in which members fail, join and return."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def silent(name: str, seconds: float = LONG, **more: object) -> Follower:
 def decided(
     voters: str, learners: str, members: list[Member], followers: list[Follower], policy: Policy = POLICY
 ) -> tuple[str, str] | None:
-    """(voters, learners) by their disks; `a` leads."""
+    """Returns the disk names of the (voters, learners) that leader `a` decides on, or None for no change."""
     change = decide(v("a"), Config(vs(voters), vs(learners)), [alive("a"), *members], followers, policy)
     if change is None:
         return None
@@ -69,7 +69,7 @@ TABLE = [
         ("a b c", "d"),
         id="a spare node becomes the standby",
     ),
-    pytest.param("a", "b", [alive("b")], [well("b")], None, id="two boxes: one voter and a copy"),
+    pytest.param("a", "b", [alive("b")], [well("b")], None, id="two machines: one voter and a learner"),
     pytest.param(
         "a", "b", [alive("b"), alive("c")], [well("b")], ("a", "b c"), id="a third is brought up to date first"
     ),
@@ -79,7 +79,9 @@ TABLE = [
     pytest.param(
         "a", "b c", [alive("b"), alive("c")], [well("b"), well("c", round_seconds=0.6)], None, id="the next is too slow"
     ),
-    pytest.param("a", "b c", [alive("b"), alive("c")], [well("b"), well("c")], ("a b", "c"), id="two stand ready"),
+    pytest.param(
+        "a", "b c", [alive("b"), alive("c")], [well("b"), well("c")], ("a b", "c"), id="two learners are ready"
+    ),
     pytest.param("a b", "c", [alive("b"), alive("c")], [well("b"), well("c")], ("a b c", ""), id="to an odd number"),
     pytest.param(
         "a b c",
@@ -92,7 +94,7 @@ TABLE = [
     pytest.param("a", "b", [alive("b", wish=True)], [well("b")], ("a b", ""), id="an even number that was asked for"),
     pytest.param("a", "b", [dead("b")], [silent("b")], ("a", ""), id="a learner died"),
     pytest.param("a", "b", [dead("b")], [well("b")], None, id="a learner that only gossip misses"),
-    pytest.param("a", "b", [], [silent("b")], ("a", ""), id="a learner that nobody knows any more"),
+    pytest.param("a", "b", [], [silent("b")], ("a", ""), id="a learner unknown to gossip"),
     pytest.param("a", "b", [alive("b", wish=False)], [well("b")], ("a", ""), id="a learner told never to vote"),
     pytest.param("a", "b", [alive("b2")], [silent("b")], ("a", ""), id="a learner on another disk"),
     pytest.param(
@@ -117,10 +119,10 @@ TABLE = [
         [alive("b"), dead("c"), alive("d")],
         [well("b"), silent("c", 14), well("d")],
         None,
-        id="spoke lately",
+        id="recent contact",
     ),
     pytest.param(
-        "a b c", "", [alive("b"), dead("c")], [well("b"), silent("c")], None, id="dead, and nobody to replace it"
+        "a b c", "", [alive("b"), dead("c")], [well("b"), silent("c")], None, id="dead, without a replacement"
     ),
     pytest.param(
         "a b c",
@@ -144,7 +146,7 @@ TABLE = [
         [alive("b"), alive("c"), dead("d")],
         [well("b"), well("c"), silent("d")],
         ("a b c", ""),
-        id="the dead one of four: nobody need replace it",
+        id="one dead of four needs no replacement",
     ),
     pytest.param(
         "a b c",
@@ -176,10 +178,15 @@ TABLE = [
         "a b c", "", [alive("b"), alive("c", wish=False)], [well("b"), well("c")], ("a b", ""), id="told never to vote"
     ),
     pytest.param(
-        "a b", "", [alive("b"), alive("c", dialable=False)], [well("b")], None, id="nobody dials it, and it did not ask"
+        "a b", "", [alive("b"), alive("c", dialable=False)], [well("b")], None, id="undialable, vote not requested"
     ),
     pytest.param(
-        "a b", "", [alive("b"), alive("c", dialable=False, wish=True)], [well("b")], ("a b", "c"), id="it asked"
+        "a b",
+        "",
+        [alive("b"), alive("c", dialable=False, wish=True)],
+        [well("b")],
+        ("a b", "c"),
+        id="undialable, vote requested",
     ),
     pytest.param(
         "a b",
@@ -195,12 +202,12 @@ TABLE = [
         [alive("b", priority=1), alive("c", wish=True), alive("d", zone="z")],
         [],
         ("a", "c"),
-        id="first who asks",
+        id="requested votes first",
     ),
     pytest.param("a", "", [alive("b", priority=1), alive("d", zone="z")], [], ("a", "d"), id="then another zone"),
     pytest.param("a", "", [alive("b", priority=1), alive("c", 2 * LONG)], [], ("a", "b"), id="then priority"),
     pytest.param("a", "", [alive("b"), alive("c", 2 * LONG)], [], ("a", "c"), id="then the steadiest"),
-    pytest.param("a", "", [alive("b", wish=False)], [], None, id="nobody who wants to"),
+    pytest.param("a", "", [alive("b", wish=False)], [], None, id="no willing candidate"),
     pytest.param("a", "", [alive("b", priority=1, spot=True), alive("c")], [], ("a", "c"), id="long-lived before spot"),
     pytest.param(
         "a", "", [alive("b", started_ms=9), alive("c", started_ms=1)], [], ("a", "c"), id="the oldest process"
@@ -282,23 +289,23 @@ TABLE = [
 
 
 @pytest.mark.parametrize(("voters", "learners", "members", "followers", "expected"), TABLE)
-def test_what_is_due(
+def test_next_configuration_change(
     voters: str, learners: str, members: list[Member], followers: list[Follower], expected: tuple[str, str] | None
 ) -> None:
     assert decided(voters, learners, members, followers) == expected
 
 
-def test_more_voters_than_the_target_only_if_they_ask() -> None:
+def test_voter_target_is_exceeded_only_on_request() -> None:
     asking = [alive(name, wish=True) for name in "bcde"]
     followers = [well("b"), well("c")]
     policy = Policy(standbys=0)
-    assert decided("a b c", "", asking, followers, policy) is None  # four ask, and four are no better than three
-    change = decide(v("a"), Config(vs("a b c")), [alive("a", wish=True), *asking], followers, policy)  # five ask
+    assert decided("a b c", "", asking, followers, policy) is None  # four requests: four voters are no safer than three
+    change = decide(v("a"), Config(vs("a b c")), [alive("a", wish=True), *asking], followers, policy)  # five requests
     assert change is not None
     assert len(change.config.learners) == 1
 
 
-def test_a_leader_that_is_not_to_vote_goes_last_and_only_from_a_majority() -> None:
+def test_leader_gives_up_its_vote_last_and_only_if_a_majority_remains() -> None:
     me, others = alive("a", wish=False), [alive("b"), alive("c")]
 
     def left(followers: list[Follower]) -> Change | None:
@@ -313,7 +320,7 @@ def test_a_leader_that_is_not_to_vote_goes_last_and_only_from_a_majority() -> No
     assert broken.config.voters == vs("a b")
 
 
-def test_the_only_voter_stays_one_whatever_it_was_told() -> None:
+def test_sole_voter_keeps_its_vote_despite_its_preference() -> None:
     assert decide(v("a"), Config(vs("a")), [alive("a", wish=False)], [], POLICY) is None
 
 
@@ -341,7 +348,7 @@ class Box:
     name: str
     up: bool = True
     disk: int = 1
-    since: float = 0.0  # when it came up or went down
+    since: float = 0.0  # time of the last start or failure
     joined: float = 0.0
 
     @property
@@ -351,7 +358,7 @@ class Box:
 
 @dataclass
 class World:
-    """Runs `decide` once a second, as the leader does, and carries out what it says; checks every change."""
+    """Runs `decide` once a second, as the leader does, and checks and applies each change."""
 
     boxes: dict[str, Box]
     target: int
@@ -365,7 +372,7 @@ class World:
         return sum(voter in here for voter in voters)
 
     def leader(self) -> VoterId | None:
-        """Any living voter, while a majority lives."""
+        """Returns any live voter, or None without a quorum."""
         if self.living(self.config.voters) < majority(len(self.config.voters)):
             return None
         here = {box.voter for box in self.boxes.values() if box.up}
@@ -414,12 +421,12 @@ class World:
         spare = self.living(new.voters) - majority(len(new.voters))
         gone = set(old.voters) - set(new.voters)
         here = {box.voter for box in self.boxes.values() if box.up}
-        assert not gone & here, "a voter that is well is never taken away"
-        # Only growing passes through an even number, which one more failure may stop; replacing loses nothing.
+        assert not gone & here, "a healthy voter must not be removed"
+        # Only adding a voter may reduce fault tolerance, by passing through an even count.
         assert spare >= spare_before or len(new.voters) == len(old.voters) + 1
 
     def settle(self) -> None:
-        """Until it has decided nothing for longer than it waits for the dead."""
+        """Runs until there has been no change for longer than the replacement delay."""
         quiet = 0
         for _ in range(20_000):
             quiet = quiet + 1 if self.second() is None else 0
@@ -436,11 +443,9 @@ ACTS = st.lists(
 
 
 @given(boxes=st.integers(1, 7), target=st.sampled_from([1, 3, 5]), acts=ACTS)
-def test_voters_stay_a_live_majority_and_come_to_rest(
-    boxes: int, target: int, acts: list[tuple[str, str, int]]
-) -> None:
-    """Whatever dies, comes back or is emptied, as long as the cluster itself survives it: no change costs a majority,
-    and once everybody is well there are as many voters as there should be, all of them living, and it stays so."""
+def test_voters_keep_a_live_majority_and_converge(boxes: int, target: int, acts: list[tuple[str, str, int]]) -> None:
+    """Machines fail, return or are wiped in any way that preserves quorum. No change loses the majority, and once all
+    machines are up the cluster settles on the right number of live voters."""
     world = World({name: Box(name, since=990.0) for name in NAMES[:boxes]}, target)
     world.config = Config((world.boxes["a"].voter,))
     world.settle()
@@ -464,16 +469,16 @@ def test_voters_stay_a_live_majority_and_come_to_rest(
             box.up, box.since = True, world.now
     world.settle()
     here = {box.voter for box in world.boxes.values()}
-    assert set(world.config.everyone) <= here, "nothing that is gone is left"
+    assert set(world.config.everyone) <= here, "old voter ids must be removed"
     wanted = min(target, boxes)
     wanted -= wanted % 2 == 0 and wanted != target
     assert len(world.config.voters) >= wanted
-    # More only if that was so before: voters that are well are never taken away, and so an even number may stay.
+    # Healthy voters are never removed, so an existing surplus or even count may remain.
     assert len(world.config.voters) <= max(target, boxes)
 
 
 @pytest.mark.parametrize(("boxes", "voters", "learners"), [(1, 1, 0), (2, 1, 1), (3, 3, 0), (4, 3, 1), (7, 3, 1)])
-def test_boxes_started_together_have_their_voters_within_twenty_seconds(boxes: int, voters: int, learners: int) -> None:
+def test_nodes_started_together_choose_voters_within_twenty_seconds(boxes: int, voters: int, learners: int) -> None:
     world = World({name: Box(name, since=1_000.0) for name in NAMES[:boxes]}, 3)
     world.config = Config((world.boxes["a"].voter,))
     for _ in range(20):

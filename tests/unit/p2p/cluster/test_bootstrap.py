@@ -1,12 +1,12 @@
-"""How blank nodes become one cluster. The decisions one by one, then the real exchange (`p2p.cluster.bootstrapper`,
-over a network that delays, loses and cuts) among nodes that come up in any order and die in the middle.
+"""How blank nodes form a cluster: individual decisions, then the real exchange in `p2p.cluster.bootstrapper`.
 
-What holds, with nodes whose --peers and disks stay as they are:
+The exchange runs over a network with delays, loss and cut links, among nodes that start in any order and crash at any
+time. As long as each node keeps its --peers and its disk, two properties hold:
 
-- safety: nodes that found clusters have no member in common in what they agreed upon; so if everybody is told of the
-  same addresses, at most one cluster is founded, whatever is lost, delayed, cut in one direction or killed;
-- liveness: once all are up and reach each other, every group of nodes that are told of each other, and of nobody
-  else, founds one cluster, and whoever's addresses lead to exactly one such group joins it.
+- Safety: the member sets that two founders agreed on are disjoint. If all nodes have the same addresses, at most one
+  cluster is founded, despite loss, delays, one-way cuts and crashes.
+- Liveness: once all nodes are up and connected, every group of nodes that list only each other founds one cluster. A
+  node whose addresses lead to exactly one such group joins it.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from tests.support.patience import HUNG
 
 
 def hello(name: str, addresses: str = "", *, cluster: str = "", disk: str = "", **more: Any) -> Hello:
-    """Node `name`; addresses are the names of nodes."""
+    """Returns the hello of node `name`. Node names serve as addresses."""
     told: dict[str, Any] = {"priority": 0, "version": "1", "protocol": 1, "time_ms": 0} | more
     return Hello(
         node=NodeId(name),
@@ -49,16 +49,18 @@ def kind(decision: bootstrap.Decision) -> str:
 
 DECISIONS = [
     pytest.param(hello("a", "a"), {"a": hello("a", "a")}, "Found", id="only itself was named"),
-    pytest.param(hello("a", "b"), {"b": "refused"}, "Wait", id="nobody answers"),
-    pytest.param(hello("a", "b"), {}, "Wait", id="nobody was asked"),
+    pytest.param(hello("a", "b"), {"b": "refused"}, "Wait", id="no peer responds"),
+    pytest.param(hello("a", "b"), {}, "Wait", id="no peer was queried"),
     pytest.param(hello("a", "b"), {"b": hello("b", "a"), "a": hello("a", "b")}, "Wait", id="the other is higher"),
     pytest.param(hello("b", "a"), {"a": hello("a", "b"), "b": hello("b", "a")}, "Found", id="this one is higher"),
     pytest.param(
         hello("a", "a b", priority=1), {"b": hello("b", "a b"), "a": hello("a")}, "Found", id="priority before name"
     ),
-    pytest.param(hello("b", "a"), {"a": hello("a", "b c"), "b": hello("b")}, "Wait", id="somebody named is not asked"),
     pytest.param(
-        hello("b", "a"), {"a": hello("a", "b c"), "b": hello("b"), "c": "gone"}, "Wait", id="somebody named is down"
+        hello("b", "a"), {"a": hello("a", "b c"), "b": hello("b")}, "Wait", id="a listed peer was not queried"
+    ),
+    pytest.param(
+        hello("b", "a"), {"a": hello("a", "b c"), "b": hello("b"), "c": "gone"}, "Wait", id="a listed peer is down"
     ),
     pytest.param(hello("a", "b c"), {"b": hello("b", cluster="C"), "c": "down"}, "Join", id="a cluster, others down"),
     pytest.param(
@@ -68,7 +70,7 @@ DECISIONS = [
     pytest.param(
         hello("a", "x"), {"x": hello("a", disk="other", cluster="C")}, "Join", id="this name was a member's once"
     ),
-    pytest.param(hello("b", "a", dialable=False), {"a": hello("a", "a")}, "Wait", id="nobody could dial this one"),
+    pytest.param(hello("b", "a", dialable=False), {"a": hello("a", "a")}, "Wait", id="this node is undialable"),
     pytest.param(hello("a", "a", dialable=False), {"a": hello("a", "a")}, "Wait", id="alone and not dialled"),
     pytest.param(hello("a", "b a"), {"b": hello("b", "a", dialable=False), "a": hello("a")}, "Found", id="the other"),
     pytest.param(
@@ -78,28 +80,28 @@ DECISIONS = [
 
 
 @pytest.mark.parametrize(("me", "asked", "expected"), DECISIONS)
-def test_what_a_blank_node_does(me: Hello, asked: dict[str, Hello | str], expected: str) -> None:
+def test_decision_of_a_blank_node(me: Hello, asked: dict[str, Hello | str], expected: str) -> None:
     assert kind(decide(me, asked)) == expected
 
 
-def test_a_node_that_waits_says_for_whom_and_why() -> None:
+def test_wait_reason_names_the_unreachable_peer_and_the_error() -> None:
     decision = decide(hello("a", "b c"), {"b": "no route to host", "c": "no route to host"})
     assert isinstance(decision, Wait)
     assert decision.why == "no peer belongs to a cluster yet, and b and 1 more cannot be reached (no route to host)"
 
 
-def test_two_clusters_are_both_named() -> None:
+def test_rejection_names_both_clusters() -> None:
     decision = decide(hello("a", "b c"), {"b": hello("b", cluster="C1"), "c": hello("c", cluster="C2")})
     assert isinstance(decision, Refuse)
     assert "C1, C2" in decision.why
 
 
-def test_whoever_joins_goes_through_members_only() -> None:
+def test_node_joins_only_through_members() -> None:
     asked: dict[str, Hello | str] = {"b": hello("b", cluster="C"), "c": hello("c"), "d": "down"}
     assert decide(hello("a", "b c d"), asked) == Join(ClusterId("C"), ("b",))
 
 
-def test_addresses_without_end_found_nothing() -> None:
+def test_too_many_addresses_prevent_founding() -> None:
     many = " ".join(f"h{n}" for n in range(MAX_CLOSURE + 1))
     asked: dict[str, Hello | str] = {"b": hello("b", many)}
     assert isinstance(decide(hello("a", "b"), asked), Refuse)
@@ -123,7 +125,9 @@ A, B = (NodeId("a"), DiskId("a")), (NodeId("b"), DiskId("b"))
         ),
     ],
 )
-def test_who_agrees_to_a_founding(me: Hello, asked: dict[str, Hello | str], members: Any, words: str) -> None:
+def test_conditions_for_confirming_a_founding(
+    me: Hello, asked: dict[str, Hello | str], members: Any, words: str
+) -> None:
     why = confirms(me, asked, members)
     assert (why == "") if not words else words in why
 
@@ -132,7 +136,7 @@ def test_who_agrees_to_a_founding(me: Hello, asked: dict[str, Hello | str], memb
 
 
 class Disk:
-    """What survives a crash; also the driver, which is asked for nothing else here."""
+    """The state that survives a crash. Also serves as the Raft driver."""
 
     def __init__(self) -> None:
         self.cluster = ""
@@ -157,7 +161,7 @@ NOW_MS = 1_700_000_000_000
 
 
 class Node:
-    """The bootstrap of one node and nothing else of it."""
+    """A node reduced to its bootstrapper."""
 
     def __init__(self, net: Net, name: str, addresses: Iterable[str], disk: Disk) -> None:
         self.name, self.addresses = name, addresses
@@ -205,7 +209,7 @@ def address(name: str) -> str:
 
 
 class Net:
-    """Who is up and who reaches whom. Every message takes a few turns of the event loop, drawn by `draw`."""
+    """A simulated network. Each message takes a random number of event loop iterations."""
 
     def __init__(self, lists: dict[str, list[str]], draw: random.Random) -> None:
         self.draw = draw
@@ -246,7 +250,7 @@ class Net:
                 return
             await asyncio.sleep(0)
         waiting = {name: node.waiting_for for name, node in self.up.items()}
-        raise AssertionError(f"it never came to be: {waiting}")
+        raise AssertionError(f"the condition was never met: {waiting}")
 
     async def stop(self) -> None:
         for name in list(self.up):
@@ -258,7 +262,7 @@ class Net:
 
 
 class Wire:
-    """`Peers` of one node. A request may be carried out and its answer be lost."""
+    """The peer client of one node. A response may be lost after the request was handled."""
 
     def __init__(self, net: Net, name: str) -> None:
         self._net, self._name = net, name
@@ -280,12 +284,12 @@ class Wire:
 
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nobody waits for a promise to run out: here time is turns of the loop."""
+    """Makes agreements expire immediately, because these tests measure time in loop iterations."""
     monkeypatch.setattr(bootstrapper, "AGREED_SECONDS", 0.0)
 
 
 def sinks(lists: dict[str, list[str]]) -> list[frozenset[str]]:
-    """The groups that are told of each other and of nobody else."""
+    """Returns the groups of nodes that list each other and no other node."""
     reach = {name: _closure(lists, name) for name in lists}
     groups = {frozenset(reach[name]) for name in lists if all(name in reach[other] for other in reach[name])}
     return [group for group in groups if all(reach[name] == group for name in group)]
@@ -315,7 +319,7 @@ ACTS = st.lists(
 
 
 async def disturbed(net: Net, acts: list[tuple[str, str, str]]) -> None:
-    """Starts, kills and cuts as told, at any moment of the exchange."""
+    """Applies `acts` (start, kill, cut, mend) at random moments of the exchange."""
     for act, one, other in acts:
         if act == "start" and one in net.lists:
             net.start(one)
@@ -329,7 +333,7 @@ async def disturbed(net: Net, acts: list[tuple[str, str, str]]) -> None:
 
 
 @given(lists=LISTS | FULL, seed=SEEDS, acts=ACTS, cuts=PAIRS, loss=st.sampled_from([0.0, 0.1, 0.4]))
-async def test_never_two_clusters_of_nodes_that_are_told_of_each_other(
+async def test_nodes_that_list_each_other_never_found_two_clusters(
     lists: dict[str, list[str]], seed: int, acts: list[tuple[str, str, str]], cuts: set[tuple[str, str]], loss: float
 ) -> None:
     net = Net(lists, random.Random(seed))
@@ -341,13 +345,13 @@ async def test_never_two_clusters_of_nodes_that_are_told_of_each_other(
         await net.stop()
     groups = sinks(lists)
     for founder in net.founders:
-        (group,) = (group for group in groups if founder in group)  # only there do all agree
+        (group,) = (group for group in groups if founder in group)  # only a closed group can agree
         assert len(net.founders & group) == 1, f"{net.founders} each founded a cluster among {group}"
         assert net.agreed.get(founder, frozenset({founder})) == group
 
 
 @given(lists=LISTS | FULL, seed=SEEDS, acts=ACTS)
-async def test_all_that_reach_each_other_become_the_clusters_they_were_told_to_be(
+async def test_connected_nodes_form_the_clusters_that_their_peer_lists_define(
     lists: dict[str, list[str]], seed: int, acts: list[tuple[str, str, str]]
 ) -> None:
     net = Net(lists, random.Random(seed))
@@ -364,7 +368,7 @@ async def test_all_that_reach_each_other_become_the_clusters_they_were_told_to_b
             members = {name for name in settled if homes[name] == [group]}
             assert len({net.disks[name].cluster for name in members}) == 1
             assert len(net.founders & group) == 1
-        for name in set(lists) - set(settled):  # told of two: it says so, unless it was in time to know of one only
+        for name in set(lists) - set(settled):  # these reach two clusters, and report it unless they joined one first
             await net.until(
                 lambda name=name: net.disks[name].cluster or "never merge" in str(net.up[name].waiting_for)  # type: ignore[misc]
             )
@@ -372,7 +376,7 @@ async def test_all_that_reach_each_other_become_the_clusters_they_were_told_to_b
         await net.stop()
 
 
-async def test_a_founder_that_dies_between_agreement_and_founding_founds_when_it_returns() -> None:
+async def test_founder_that_crashes_after_agreement_founds_on_restart() -> None:
     lists = {"a": ["a", "b"], "b": ["a", "b"]}
     net = Net(lists, random.Random(1))
     agreed = asyncio.Event()
@@ -397,18 +401,18 @@ async def test_a_founder_that_dies_between_agreement_and_founding_founds_when_it
     await net.stop()
 
 
-async def test_a_node_that_agreed_founds_nothing_itself_for_a_while(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_node_does_not_found_while_its_agreement_is_valid(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bootstrapper, "AGREED_SECONDS", 3_600.0)
     net = Net({"a": ["a"], "b": ["a", "b"]}, random.Random(1))
     net.up["b"] = Node(net, "b", ["a", "b"], net.disks["b"])
     net.up["a"] = Node(net, "a", ["a", "b"], net.disks["a"])
     assert await net.up["a"].bootstrapper.confirms([("a", "a"), ("b", "b")]) == ""
-    net.up["a"].addresses = ["a"]  # told of nobody else any more: it could found alone now
+    net.up["a"].addresses = ["a"]  # with no other peer listed, it could now found alone
     assert "another node is about to found" in await net.up["a"].bootstrapper.attempt()
     assert net.founders == set()
 
 
-async def test_a_node_that_is_founding_agrees_to_nothing_else() -> None:
+async def test_founding_node_rejects_other_proposals() -> None:
     net = Net({"a": ["a", "b"], "b": ["a", "b"]}, random.Random(1))
     for name in "ab":
         net.up[name] = Node(net, name, net.lists[name], net.disks[name])
@@ -416,7 +420,7 @@ async def test_a_node_that_is_founding_agrees_to_nothing_else() -> None:
     assert "found a cluster itself" in await net.up["b"].bootstrapper.confirms([("a", "a"), ("b", "b")])
 
 
-async def test_a_member_agrees_to_nothing_and_asks_nobody() -> None:
+async def test_member_rejects_a_founding_without_querying_peers() -> None:
     net = Net({"a": ["a", "b"]}, random.Random(1))
     net.disks["a"].cluster = "C"
     node = Node(net, "a", ["a", "b"], net.disks["a"])
@@ -438,14 +442,14 @@ async def test_a_node_behind_a_nat_need_not_dial_its_own_address() -> None:
     [
         pytest.param(None, "not a node of this version", id="nothing"),
         pytest.param({"node": "b"}, "not a node of this version", id="too little"),
-        pytest.param({"time_ms": "now"}, "not a node of this version", id="a time that is none"),
-        pytest.param({"addresses": [1]}, "not a node of this version", id="an address that is none"),
+        pytest.param({"time_ms": "now"}, "not a node of this version", id="invalid time"),
+        pytest.param({"addresses": [1]}, "not a node of this version", id="invalid address"),
         pytest.param({"addresses": None}, "not a node of this version", id="no addresses"),
         pytest.param({"protocol": PROTOCOL + 1}, "run the same version on both", id="another protocol"),
         pytest.param({"time_ms": NOW_MS - 31_000}, "31 s off", id="a clock that is wrong"),
     ],
 )
-async def test_a_strange_hello_is_told_in_a_sentence(told: dict[str, Any] | None, words: str) -> None:
+async def test_invalid_hello_is_reported_with_a_clear_message(told: dict[str, Any] | None, words: str) -> None:
     net = Net({"a": ["b"], "b": ["a"]}, random.Random(1))
     for name in "ab":
         net.up[name] = Node(net, name, net.lists[name], net.disks[name])

@@ -1,4 +1,4 @@
-"""What a node believes of who leads, and what ends when that changes."""
+"""Tracking the current leader, and aborting requests when it changes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ NEWS = [
     pytest.param(NOBODY, led(1, "a"), led(1, "a"), id="the first"),
     pytest.param(led(1, "a"), led(2, "b"), led(2, "b"), id="a later term"),
     pytest.param(led(2, "b"), led(1, "a"), None, id="an earlier term"),
-    pytest.param(led(2, None), led(1, "a"), None, id="an earlier term, while nobody leads"),
+    pytest.param(led(2, None), led(1, "a"), None, id="an earlier term, without a leader"),
     pytest.param(led(2, "b"), led(2, None), None, id="none does not beat a name"),
     pytest.param(led(2, None), led(2, "b"), led(2, "b"), id="a name beats none"),
     pytest.param(led(2, "b"), led(3, None), led(3, None), id="a later term in which nobody leads yet"),
@@ -33,7 +33,7 @@ NEWS = [
 
 
 @pytest.mark.parametrize(("known", "news", "then"), NEWS)
-async def test_what_is_news(known: Leader, news: Leader, then: Leader | None) -> None:
+async def test_learn_accepts_only_newer_information(known: Leader, news: Leader, then: Leader | None) -> None:
     told = LeaderTracker()
     told.leader = known
     assert told.learn(news) is (then is not None)
@@ -46,18 +46,20 @@ async def test_what_is_news(known: Leader, news: Leader, then: Leader | None) ->
         pytest.param(led(2, "b"), 2, led(2, None), id="its leader is lost"),
         pytest.param(led(2, "b"), 3, led(3, None), id="by a later term"),
         pytest.param(led(3, "b"), 2, None, id="gossip knew of a later one"),
-        pytest.param(led(2, None), 2, None, id="nobody led anyway"),
-        pytest.param(NOBODY, 0, None, id="nobody ever led"),
+        pytest.param(led(2, None), 2, None, id="no current leader"),
+        pytest.param(NOBODY, 0, None, id="no leader yet"),
     ],
 )
-async def test_what_the_replica_gives_up(known: Leader, term: int, then: Leader | None) -> None:
+async def test_lost_clears_the_leader_unless_a_later_term_is_known(
+    known: Leader, term: int, then: Leader | None
+) -> None:
     told = LeaderTracker()
     told.leader = known
     assert told.lost(Term(term)) is (then is not None)
     assert told.leader == (then or known)
 
 
-async def test_whoever_waits_is_woken_by_any_change_and_by_a_desk_that_opens() -> None:
+async def test_waiters_wake_on_any_change_and_on_wake_waiting() -> None:
     told = LeaderTracker()
     for change in (lambda: told.learn(led(1, "a")), lambda: told.lost(Term(1)), told.wake_waiting):
         waiting = [asyncio.create_task(told.change(60.0)) for _ in range(3)]
@@ -68,7 +70,7 @@ async def test_whoever_waits_is_woken_by_any_change_and_by_a_desk_that_opens() -
 
 
 class Request:
-    """Something that is asked of the leader."""
+    """A request to the leader."""
 
     def __init__(self) -> None:
         self.answer: asyncio.Future[str] = asyncio.get_running_loop().create_future()
@@ -89,13 +91,13 @@ async def asked(told: LeaderTracker, request: Request, **how: Any) -> asyncio.Ta
     return task
 
 
-async def test_an_answer_is_an_answer_whatever_else_changes() -> None:
+async def test_request_survives_changes_that_bring_no_new_leader() -> None:
     told = LeaderTracker()
     told.learn(led(1, "a"))
     request = Request()
     task = await asked(told, request)
-    told.lost(Term(1))  # nobody else leads yet
-    told.learn(led(1, "a"))  # heard of it again
+    told.lost(Term(1))  # no other leader yet
+    told.learn(led(1, "a"))  # the same leader again
     told.learn(led(1, "a", "there:2"))
     await asyncio.sleep(0)
     request.answer.set_result("yes")
@@ -103,7 +105,7 @@ async def test_an_answer_is_an_answer_whatever_else_changes() -> None:
 
 
 @pytest.mark.parametrize("next_", [led(2, "b"), led(2, "a")], ids=["another", "the same in another term"])
-async def test_a_request_ends_when_somebody_else_leads(next_: Leader) -> None:
+async def test_request_is_aborted_when_a_new_leader_is_known(next_: Leader) -> None:
     told = LeaderTracker()
     told.learn(led(1, "a"))
     request = Request()
@@ -114,7 +116,7 @@ async def test_a_request_ends_when_somebody_else_leads(next_: Leader) -> None:
     assert request.given_up
 
 
-async def test_whoever_is_deposed_may_have_a_last_word() -> None:
+async def test_deposed_leader_gets_a_grace_period_to_respond() -> None:
     told = LeaderTracker()
     told.learn(led(1, "a"))
     request = Request()
@@ -129,7 +131,7 @@ async def test_whoever_is_deposed_may_have_a_last_word() -> None:
         await silent
 
 
-async def test_a_request_ends_soon_after_nobody_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_request_is_aborted_when_its_caller_is_gone(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leadership, "LISTEN_SECONDS", 0.001)
     told = LeaderTracker()
     told.learn(led(1, "a"))
@@ -140,7 +142,7 @@ async def test_a_request_ends_soon_after_nobody_waits(monkeypatch: pytest.Monkey
     assert request.given_up
 
 
-async def test_a_failure_of_the_request_is_its_own() -> None:
+async def test_request_error_is_propagated() -> None:
     told = LeaderTracker()
     request = Request()
     task = await asked(told, request)
@@ -149,7 +151,7 @@ async def test_a_failure_of_the_request_is_its_own() -> None:
         await task
 
 
-async def test_a_caller_that_is_cancelled_leaves_nothing_behind() -> None:
+async def test_cancelled_caller_leaks_no_tasks() -> None:
     told = LeaderTracker()
     request = Request()
     task = await asked(told, request)
@@ -159,15 +161,15 @@ async def test_a_caller_that_is_cancelled_leaves_nothing_behind() -> None:
     assert len(asyncio.all_tasks()) == 1
 
 
-async def test_changes_count_leaders_and_not_the_time_without_one() -> None:
+async def test_changes_counts_new_leaders_but_not_leaderless_periods() -> None:
     leadership = LeaderTracker()
     first, again = Leader(Term(1), NodeId("a"), "a:1"), Leader(Term(3), NodeId("a"), "a:1")
     assert leadership.changes == 0
     leadership.learn(first._replace(address=None))
-    leadership.learn(first)  # its address is no other leader
+    leadership.learn(first)  # learning the address is not a change
     leadership.lost(Term(2))
     assert leadership.changes == 1
-    leadership.learn(again)  # the same one, in another term: there was an election
+    leadership.learn(again)  # re-election in a new term is a change
     leadership.learn(Leader(Term(4), NodeId("b"), "b:1"))
     leadership.wake_waiting()
     assert leadership.changes == 3

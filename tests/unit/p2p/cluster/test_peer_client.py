@@ -1,4 +1,4 @@
-"""Requests between nodes: whether one that failed may have arrived is part of the failure."""
+"""Requests between nodes. Each failure reports whether the request may have been delivered."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ async def served(handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 @asynccontextmanager
 async def said(*parts: bytes, hang: bool = False) -> AsyncIterator[str]:
-    """A server that reads a request and says just this, then hangs up (or does not)."""
+    """A server that reads a request, sends `parts`, and closes the connection unless `hang` is set."""
     done = asyncio.Event()
 
     async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -61,7 +61,7 @@ async def said(*parts: bytes, hang: bool = False) -> AsyncIterator[str]:
         done.set()
 
 
-async def test_what_is_said_and_heard(peers: PeerClient) -> None:
+async def test_call_sends_path_headers_and_body_and_decodes_the_response(peers: PeerClient) -> None:
     heard: list[Any] = []
 
     async def handler(request: web.Request) -> web.Response:
@@ -86,7 +86,7 @@ async def test_what_is_said_and_heard(peers: PeerClient) -> None:
         (307, {}, PACKED, "Temporary Redirect", None),
     ],
 )
-async def test_a_refusal_keeps_its_words(
+async def test_error_response_keeps_its_status_and_detail(
     peers: PeerClient, status: int, body: Any, kind: str, detail: str, field: str | None
 ) -> None:
     raw = msgpack.packb(body) if kind == PACKED else json.dumps(body).encode()
@@ -102,7 +102,7 @@ async def test_a_refusal_keeps_its_words(
 
 
 def failed(peers: PeerClient) -> dict[str, int]:
-    """Failures that were counted, by reason."""
+    """Returns the failure counts by reason."""
     return {reason: n for reason, n in peers.failures.items() if n}
 
 
@@ -113,7 +113,7 @@ def nobody() -> str:
 
 
 @pytest.mark.parametrize("address", ["nobody", "no.such.host.invalid:1", "127.0.0.1:99999", "[::1"])
-async def test_what_could_not_be_dialled_was_not_sent(peers: PeerClient, address: str) -> None:
+async def test_connection_failure_is_reported_as_not_sent(peers: PeerClient, address: str) -> None:
     with pytest.raises(PeerUnreachable) as error:
         await peers.call("POST", nobody() if address == "nobody" else address, "/", {}, seconds=HUNG)
     assert error.value.sent is False
@@ -121,8 +121,8 @@ async def test_what_could_not_be_dialled_was_not_sent(peers: PeerClient, address
     assert (peers.requests, failed(peers)) == (1, {"unreachable": 1})
 
 
-async def test_a_dial_that_takes_too_long_was_not_sent(peers: PeerClient, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A machine that is off answers no SYN. A listener whose queue is full does not either."""
+async def test_connect_timeout_is_reported_as_not_sent(peers: PeerClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A listener with a full backlog ignores SYNs, like a machine that is off."""
     monkeypatch.setattr(module, "CONNECT_SECONDS", 0.05)
     with socket.create_server(("127.0.0.1", 0), backlog=0) as listener:
         address = listener.getsockname()
@@ -154,7 +154,9 @@ async def test_a_dial_that_takes_too_long_was_not_sent(peers: PeerClient, monkey
         ),
     ],
 )
-async def test_what_got_no_answer_may_have_arrived(peers: PeerClient, parts: tuple[bytes, ...]) -> None:
+async def test_request_without_a_valid_response_is_reported_as_sent(
+    peers: PeerClient, parts: tuple[bytes, ...]
+) -> None:
     async with said(*parts) as address:
         with pytest.raises(PeerUnreachable) as error:
             await peers.call("POST", address, "/", {}, seconds=HUNG)
@@ -164,7 +166,7 @@ async def test_what_got_no_answer_may_have_arrived(peers: PeerClient, parts: tup
 
 
 @pytest.mark.parametrize("parts", [(), (b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n123",)], ids=["at all", "whole"])
-async def test_the_deadline_is_for_the_whole_answer(peers: PeerClient, parts: tuple[bytes, ...]) -> None:
+async def test_timeout_covers_the_whole_response(peers: PeerClient, parts: tuple[bytes, ...]) -> None:
     async with said(*parts, hang=True) as address:
         with pytest.raises(PeerUnreachable, match=r"no response within 0\.05 s") as error:
             await peers.call("GET", address, "/", seconds=0.05)
@@ -172,7 +174,7 @@ async def test_the_deadline_is_for_the_whole_answer(peers: PeerClient, parts: tu
     assert (peers.requests, failed(peers)) == (1, {"timeout": 1})
 
 
-async def test_bytes_are_fetched_whole_or_not_at_all(peers: PeerClient) -> None:
+async def test_fetch_returns_the_complete_body_or_raises(peers: PeerClient) -> None:
     async with said(b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nabc") as address:
         assert await peers.fetch(address, "/", seconds=HUNG) == b"abc"
     async with said(b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nabc") as address:
@@ -192,5 +194,5 @@ async def test_bytes_are_fetched_whole_or_not_at_all(peers: PeerClient) -> None:
         ("text/html", b"<html>", None),
     ],
 )
-def test_what_a_body_means(kind: str, raw: bytes, value: Any) -> None:
+def test_unpack_decodes_by_content_type(kind: str, raw: bytes, value: Any) -> None:
     assert unpack(kind, raw) == value

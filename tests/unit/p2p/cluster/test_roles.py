@@ -1,6 +1,5 @@
-"""What a node does when its replica and gossip report a change: it begins and ends its work as leader, knows who leads,
-and carries out operators' orders beside the autopilot. `p2p.cluster.cluster` itself; the replica, gossip and peers are
-fakes."""
+"""How `p2p.cluster.cluster` reacts to Raft and gossip events: gaining and losing leadership, tracking the leader, and
+running operator commands alongside the autopilot. The replica, gossip and peers are fakes."""
 
 from __future__ import annotations
 
@@ -48,7 +47,7 @@ A, B, C, D = map(v, "abcd")
 
 
 class FakeDriver:
-    """A replica of which a test says how it is; configurations are committed at once, but for those refused."""
+    """A replica whose state the test sets. Configurations commit immediately unless `refusals` holds an error."""
 
     def __init__(self, config: Config) -> None:
         self.view = SimpleNamespace(
@@ -123,7 +122,7 @@ class FakeGossip:
 
 
 class Here(Cluster):
-    """Node a. `leads` is what it was called back with: True for a leadership gained, False for one lost."""
+    """Node a. `leads` records the leadership callbacks: True for gained, False for lost."""
 
     def __init__(self, voters: str = "a b c", learners: str = "", members: str = "abcd", **cluster: Any) -> None:
         self.settings = build({"node_id": "a", "host": "127.0.0.1", "data_dir": "d", "cluster": cluster})
@@ -211,11 +210,11 @@ class Here(Cluster):
 # -- gaining and losing the leadership -------------------------------------------------------------------------------
 
 
-async def test_leadership_begins_once_the_term_is_established_and_ends_with_it() -> None:
+async def test_leadership_callbacks_follow_the_established_term() -> None:
     here = Here()
     here.role("leader", 2, A)
     await here.settled()
-    assert (here.leads, here.leadership.leader.node) == ([], None)  # it may not answer anybody yet
+    assert (here.leads, here.leadership.leader.node) == ([], None)  # it must not serve requests yet
     here.role("leader", 2, A, established=True)
     await here.settled()
     assert (here.leads, here.leadership.leader) == ([True], Leader(Term(2), NodeId("a"), "a:1"))
@@ -224,7 +223,7 @@ async def test_leadership_begins_once_the_term_is_established_and_ends_with_it()
     assert (here.leads, here.leadership.leader) == ([True, False], Leader(Term(2), None, None))
 
 
-async def test_a_leadership_lost_while_it_begins_is_cut_short_and_then_ended() -> None:
+async def test_losing_leadership_cancels_its_startup_and_runs_the_lost_callback() -> None:
     here = Here()
     cut: list[str] = []
 
@@ -244,7 +243,7 @@ async def test_a_leadership_lost_while_it_begins_is_cut_short_and_then_ended() -
     assert (cut, here.leads) == (["cut"], [False])
 
 
-async def test_of_many_changes_of_leadership_at_once_the_last_one_counts() -> None:
+async def test_last_of_rapid_leadership_changes_wins() -> None:
     here = Here()
     for term in (2, 4, 6):
         here.role("leader", term, A, established=True)
@@ -259,10 +258,10 @@ async def test_of_many_changes_of_leadership_at_once_the_last_one_counts() -> No
     assert here.leads[-1] is False
 
 
-async def test_a_leadership_that_cannot_begin_is_tried_again(
+async def test_failed_leadership_startup_is_retried(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A leader that does not begin its work serves nobody, and keeps all others from leading."""
+    """A leader that fails to start its services serves no requests and prevents other nodes from leading."""
     monkeypatch.setattr(module, "LEADERSHIP_RETRY_SECONDS", 0.001)
     here = Here()
     taken = asyncio.Event()
@@ -282,12 +281,12 @@ async def test_a_leadership_that_cannot_begin_is_tried_again(
     assert here.leads == [True]
 
 
-# -- whom it believes ------------------------------------------------------------------------------------------------
+# -- tracking the leader -----------------------------------------------------------------------------------------------
 
 
-async def test_a_node_that_no_longer_votes_goes_by_gossip() -> None:
-    """Its replica is told nothing any more and gives its leader up; the leader is there all the same, in a term that
-    gossip has no more news of. It could neither forward nor claim until the next election."""
+async def test_removed_voter_keeps_the_leader_known_from_gossip() -> None:
+    """The replica of a removed voter gets no more messages and forgets its leader, and gossip has no new term to
+    announce. If the node forgot the leader too, it could neither forward nor claim until the next election."""
     here = Here(voters="b c d")
     here.leadership.learn(Leader(Term(5), NodeId("b"), "b:1"))
     here.role("follower", 5, None)
@@ -298,7 +297,7 @@ async def test_a_node_that_no_longer_votes_goes_by_gossip() -> None:
     assert voter.leadership.leader.node is None
 
 
-async def test_a_leader_that_was_removed_does_not_take_itself_for_one() -> None:
+async def test_removed_leader_does_not_consider_itself_leader() -> None:
     here = Here(voters="b c d")
     here.leadership.learn(Leader(Term(5), NodeId("a"), "a:1"))
     here._leads = True
@@ -306,17 +305,17 @@ async def test_a_leader_that_was_removed_does_not_take_itself_for_one() -> None:
     assert here.leadership.leader.node is None
 
 
-async def test_a_voter_that_has_been_replaced_while_it_was_away_believes_gossip_in_the_end() -> None:
+async def test_voter_replaced_while_offline_eventually_follows_gossip() -> None:
     here = Here()
     here.leadership.learn(Leader(Term(5), NodeId("b"), "b:1"))
     here.gossip.leader_hint = LeaderHint(5, NodeId("b"), "b:1")
     here.role("follower", 5, None)
     for _ in range(module.LEADERLESS_TURNS):
         here._follow_gossip()
-        assert here.leadership.leader.node is None  # an election takes no longer
+        assert here.leadership.leader.node is None  # an election may take this long
     here.gossip.seen_age = None
     here._follow_gossip()
-    assert here.leadership.leader.node is None  # nor is one believed that is frozen: it has not spoken since
+    assert here.leadership.leader.node is None  # a leader without recent contact may be frozen
     here.gossip.seen_age = 0.1
     here._follow_gossip()
     assert here.leadership.leader == Leader(Term(5), NodeId("b"), "b:1")
@@ -325,7 +324,7 @@ async def test_a_voter_that_has_been_replaced_while_it_was_away_believes_gossip_
 @pytest.mark.parametrize(
     "hint", [LeaderHint(4, NodeId("b"), "b:1"), LeaderHint(5, None, None), LeaderHint(5, NodeId("a"), "a:1")]
 )
-async def test_gossip_that_is_older_or_about_this_node_is_not_believed(hint: LeaderHint) -> None:
+async def test_stale_hint_or_hint_naming_this_node_is_ignored(hint: LeaderHint) -> None:
     here = Here()
     here.leadership.learn(Leader(Term(5), None, None))
     here.gossip.leader_hint = hint
@@ -334,7 +333,7 @@ async def test_gossip_that_is_older_or_about_this_node_is_not_believed(hint: Lea
     assert here.leadership.leader.node is None
 
 
-async def test_the_address_of_the_leader_is_what_it_announces() -> None:
+async def test_leader_address_follows_its_gossip_record() -> None:
     here = Here()
     here.role("follower", 2, B)
     assert here.leadership.leader.address == "b:1"
@@ -343,11 +342,11 @@ async def test_the_address_of_the_leader_is_what_it_announces() -> None:
     assert here.leadership.leader.address == "b:2"
 
 
-# -- orders and the autopilot ----------------------------------------------------------------------------------------
+# -- operator commands and the autopilot -------------------------------------------------------------------------------
 
 
-async def test_a_voter_is_added_over_all_that_comes_between(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Another change is being committed; the autopilot of a moment ago takes the learner away again."""
+async def test_add_voter_retries_after_concurrent_changes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Another change is still uncommitted, and then an earlier autopilot decision removes the learner."""
     here = Here()
     here.driver.refusals = [ConfigRefused("another change of voters is not committed yet")]
     once = [D]
@@ -378,7 +377,7 @@ def _no_sleep(sleep: Any) -> Any:
         ("d", NotLeader("this node does not lead"), 503),
     ],
 )
-async def test_a_voter_that_cannot_be_added_is_told_why(node: str, error: Exception | None, status: int) -> None:
+async def test_add_voter_failure_has_the_right_status(node: str, error: Exception | None, status: int) -> None:
     here = Here()
     here.driver.refusals = [error] if error else []
     with pytest.raises(Refused) as refused:
@@ -395,7 +394,7 @@ async def test_a_voter_that_is_dead_is_not_added() -> None:
     assert refused.value.status == 409
 
 
-async def test_a_removed_voter_is_told_first_so_that_nobody_takes_it_back() -> None:
+async def test_voter_is_notified_before_removal_so_that_it_is_not_added_again() -> None:
     here = Here()
     here.driver.on_config = lambda config: here.wishes.append(("committed", C in config.voters))
     await here.remove_voter("c")
@@ -404,7 +403,7 @@ async def test_a_removed_voter_is_told_first_so_that_nobody_takes_it_back() -> N
 
 
 @pytest.mark.parametrize(("voters", "node", "status"), [("a b c", "d", 404), ("a", "a", 409)])
-async def test_who_cannot_be_removed(voters: str, node: str, status: int) -> None:
+async def test_non_voter_and_sole_voter_cannot_be_removed(voters: str, node: str, status: int) -> None:
     here = Here(voters=voters)
     with pytest.raises(Refused) as refused:
         await here.remove_voter(node)
@@ -438,7 +437,7 @@ def founded(founders: str, members: str) -> Here:
 
 
 @pytest.mark.parametrize("founders", ["abc", "a"], ids=["all name each other", "the others name a seed"])
-async def test_nodes_started_together_vote_in_the_first_turn(founders: str) -> None:
+async def test_nodes_started_together_become_voters_in_the_first_iteration(founders: str) -> None:
     here = founded(founders, "abc")
     await here._voter_admin.run_autopilot()
     assert here.driver.view.config == Config((A, B, C))
@@ -482,12 +481,12 @@ def test_founders_that_have_not_joined_yet_count_as_future_voters() -> None:
     assert not founded("a", "a")._voter_admin.status()["fault_tolerance"]["pending"]
 
 
-async def test_the_autopilot_keeps_still_while_an_operators_order_spreads() -> None:
-    """The removed voter's wish takes a moment to be heard of; until then it looks like any other candidate."""
+async def test_autopilot_pauses_while_an_operator_command_propagates() -> None:
+    """Until its preference has been gossiped, a removed voter looks like any other candidate."""
     here = Here(members="abc")
     here._leads = True
     here.heard("b")
-    here.heard("c", wish=False)  # due: it is not to vote any more
+    here.heard("c", wish=False)  # the autopilot would remove this voter
     here._voter_admin._ordered_at = time.monotonic()
     await here._turn()
     assert here.driver.configs == []
@@ -497,7 +496,7 @@ async def test_the_autopilot_keeps_still_while_an_operators_order_spreads() -> N
 
 
 @pytest.mark.parametrize("trouble", [MembershipError("gossip stops"), OSError(28, "No space left on device")])
-async def test_a_turn_that_fails_does_not_end_the_autopilot(
+async def test_failed_iteration_does_not_stop_the_autopilot(
     trouble: Exception, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     here = Here()
@@ -520,10 +519,10 @@ async def test_a_turn_that_fails_does_not_end_the_autopilot(
     assert "cluster maintenance failed" in caplog.text
 
 
-async def test_a_node_that_came_back_outlives_an_anchor_that_still_hears_its_earlier_life(
+async def test_restarted_node_tolerates_a_stale_name_conflict_from_an_anchor(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Nobody can dial it. An anchor was frozen meanwhile, and refuses it long after others have let it in."""
+    """The node is undialable. One anchor was frozen, and rejects it long after the others have accepted it."""
     here, now = Here(), 1_000.0
     here.address = None
     monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: now))
@@ -535,10 +534,10 @@ async def test_a_node_that_came_back_outlives_an_anchor_that_still_hears_its_ear
     assert here.refusals == []
     now += OWN_CONFLICT_SECONDS + 1
     here._on_join_refused(refusal)
-    assert len(here.refusals) == 1, "an anchor that goes on refusing hears another process"
+    assert len(here.refusals) == 1, "repeated rejections mean that another process has the name"
 
 
-async def test_what_is_remembered_of_members_goes_with_them() -> None:
+async def test_state_history_of_a_forgotten_member_is_dropped() -> None:
     here = Here(members="abcd")
     here._leads = True
     here._voter_admin.next_change()
@@ -549,7 +548,7 @@ async def test_what_is_remembered_of_members_goes_with_them() -> None:
 
 
 @pytest.mark.parametrize(("reads", "votes"), [(1, False), (2, True), (3, True)])
-async def test_an_earlier_build_that_could_not_read_the_journal_gets_no_vote(
+async def test_older_build_that_cannot_read_the_journal_gets_no_vote(
     reads: int, votes: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     here = Here(voters="a", members="abc")
@@ -561,11 +560,11 @@ async def test_an_earlier_build_that_could_not_read_the_journal_gets_no_vote(
     assert (here._voter_admin.next_change() is not None) == votes
 
 
-async def test_a_leader_that_nobody_can_dial_hands_over_as_soon_as_it_can() -> None:
+async def test_undialable_leader_hands_over_when_a_follower_is_ready() -> None:
     here = Here()
     here._leads, here.address = True, None
     await here._turn()
-    assert here.driver.transfers == []  # nobody is ready
+    assert here.driver.transfers == []  # no follower is ready
     here.heard("b", ready=False)
     here.heard("c")
     giving = asyncio.create_task(here._turn())
@@ -576,14 +575,14 @@ async def test_a_leader_that_nobody_can_dial_hands_over_as_soon_as_it_can() -> N
     assert here.driver.transfers == [C]
 
 
-async def test_a_leader_that_can_be_dialled_stays() -> None:
+async def test_dialable_leader_does_not_hand_over() -> None:
     here = Here()
     here._leads = True
     here.heard("c")
     assert not await here._hand_over_if_hidden()
 
 
-async def test_a_hand_over_that_does_not_come_about_is_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_transfer_timeout_raises_outcome_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(voter_admin, "TRANSFER_SECONDS", 0.01)
     here = Here()
     here.heard("b")
@@ -594,7 +593,7 @@ async def test_a_hand_over_that_does_not_come_about_is_unknown(monkeypatch: pyte
     assert await here.transfer("a") == {"leader": "a", "term": 1}
 
 
-async def test_only_a_voter_stands_for_election() -> None:
+async def test_only_a_voter_can_start_an_election() -> None:
     here = Here()
     assert await here.start_election() == {"standing": "a"}
     assert here.driver.stood == 1
@@ -604,11 +603,11 @@ async def test_only_a_voter_stands_for_election() -> None:
     assert (refused.value.status, stranger.driver.stood) == (409, 0)
 
 
-async def test_voters_whose_disks_are_gone_for_good_are_an_alert_that_says_what_to_do() -> None:
+async def test_losing_a_majority_of_voter_disks_raises_an_alert_with_a_remedy() -> None:
     here = Here()
     here.gossip.records["b"].disk = DiskId("new")
     await here._turn()
-    assert here.alerts == [], "two of three can still elect one"
+    assert here.alerts == [], "two of three can still elect a leader"
     here.gossip.records["c"].disk = DiskId("new")
     await here._turn()
     await here._turn()
@@ -621,12 +620,12 @@ async def test_voters_whose_disks_are_gone_for_good_are_an_alert_that_says_what_
     assert here.alerts[1:] == [("votes_lost", "")]
 
 
-async def test_a_queue_that_differs_from_the_leaders_is_an_alert_while_it_does() -> None:
+async def test_diverged_alert_is_active_while_a_queue_differs_from_the_leaders() -> None:
     here = Here()
     here.role("leader", 2, A, established=True)
     await here.settled()
     b, c = here.heard("b"), here.heard("c")
-    here.heard("d").agrees = False  # does not belong
+    here.heard("d").agrees = False  # not in the configuration
     await here._turn()
     assert here.alerts == []
     b.agrees, c.agrees = False, True
@@ -634,7 +633,7 @@ async def test_a_queue_that_differs_from_the_leaders_is_an_alert_while_it_does()
     await here._turn()
     told = "the queue of b differs from that of a, c, though the journals are equal: b went wrong"
     assert here.alerts == [("diverged", told)]
-    b.agrees = None  # a voter came back with a copy
+    b.agrees = None  # the voter has replaced its copy
     await here._turn()
     assert here.alerts[1:] == [("diverged", "")]
 
@@ -658,19 +657,17 @@ async def test_a_queue_that_differs_from_the_leaders_is_an_alert_while_it_does()
         ({"b": False, "c": True, "d": True, "e": None}, "b went wrong"),
     ],
 )
-def test_nobody_is_called_wrong_but_by_more_than_half_of_the_copies(
-    copies: dict[NodeId, bool | None], said: str
-) -> None:
+def test_copy_is_blamed_only_if_a_majority_disagrees_with_it(copies: dict[NodeId, bool | None], said: str) -> None:
     told = queues_differ(NodeId("a"), copies)
     assert said in told
     assert bool(told) == bool(said)
 
 
-def test_the_least_that_nodes_with_a_copy_tell_counts_and_silence_is_the_first_release() -> None:
+def test_least_level_is_the_minimum_over_copies_and_defaults_to_one() -> None:
     here = Here(voters="a b", learners="c")
     assert here.least_level(3) == 1
     here.gossip.records["b"].meta, here.gossip.records["c"].meta = {"entries": 4}, {"entries": 2}
-    assert here.least_level(3) == 2  # and what d tells, which has none, does not matter
+    assert here.least_level(3) == 2  # d has no copy, so its level does not count
     here.gossip.records["c"].meta = {"entries": 4}
     assert here.least_level(3) == 3
     del here.gossip.records["c"]
@@ -686,13 +683,13 @@ async def test_a_voter_that_is_unknown_after_a_restart_counts_with_its_last_leve
     assert after.least_level(3) == 2
 
 
-async def test_who_has_a_copy_and_does_not_belong_is_told_by_who_leads() -> None:
+async def test_leader_notifies_live_nodes_that_hold_a_copy_after_removal() -> None:
     here = Here(voters="a b")
     here.gossip.records["b"].meta = {"copy": True}
     here.gossip.records["c"].meta = {"copy": True}
     here.gossip.records["d"].meta = {}
     await here._turn()
-    assert here.driver.farewells == []  # does not lead
+    assert here.driver.farewells == []  # not the leader yet
     here.role("leader", 2, A, established=True)
     await here.settled()
     await here._turn()
@@ -702,7 +699,7 @@ async def test_who_has_a_copy_and_does_not_belong_is_told_by_who_leads() -> None
     assert here.driver.farewells == [v("c")]
 
 
-async def test_leaving_voter_is_refused_the_leadership_and_a_leaving_node_the_vote() -> None:
+async def test_leaving_node_cannot_become_leader_or_voter() -> None:
     here = Here()
     for name in "bd":
         here.gossip.records[name].meta = {"leaving": True}

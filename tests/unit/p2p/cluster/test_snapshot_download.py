@@ -1,4 +1,4 @@
-"""How a snapshot's bytes travel from the leader: in chunks, over a failure or two, and through a tunnel if need be."""
+"""Downloading a snapshot from the leader in chunks, with retries, directly or through a tunnel."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ LEADER = NodeId("leader")
 
 
 class Leader:
-    """The leader's side, over HTTP and through a tunnel. `failures` are what happens to the next requests."""
+    """The leader's side of HTTP and of the tunnel. The next requests raise the errors in `failures`."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -77,7 +77,7 @@ async def test_a_snapshot_arrives_in_chunks(tmp_path: Path, address: str | None)
     assert leader.offsets == list(range(0, meta.size, 50_000))
 
 
-async def test_a_download_outlives_a_few_failures_and_later_goes_on_where_it_broke_off(tmp_path: Path) -> None:
+async def test_download_retries_and_resumes_from_a_partial_file(tmp_path: Path) -> None:
     meta = offered(tmp_path / "leader")
     leader = Leader(tmp_path / "leader")
     gone = PeerUnreachable("leader:1", "it broke", sent=True)
@@ -90,7 +90,7 @@ async def test_a_download_outlives_a_few_failures_and_later_goes_on_where_it_bro
     assert leader.offsets[0] == 30_000
 
 
-async def test_a_leader_that_goes_on_failing_ends_the_download(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_download_fails_after_repeated_errors(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "CHUNK_TRIES", 2)
     meta = offered(tmp_path / "leader")
     leader = Leader(tmp_path / "leader")

@@ -1,4 +1,4 @@
-"""A whole `p2p.cluster.cluster` from start to stop, in a node that is alone: it founds a cluster and leads it."""
+"""The lifecycle of `p2p.cluster.cluster` on a single node, which founds a cluster and leads it."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class Replica:
         return done
 
 
-async def test_a_node_alone_founds_a_cluster_and_leads_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_single_node_founds_a_cluster_and_leads_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "TURN_SECONDS", 0.001)
     leads: asyncio.Queue[bool] = asyncio.Queue()
     peers, driver = PeerClient(None), Replica()

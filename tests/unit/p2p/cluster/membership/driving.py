@@ -1,4 +1,4 @@
-"""One core under test, its peers played by hand, on a clock that only the test moves."""
+"""Drives one membership core with scripted peers and a manual clock."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ NOW_MS = 1_700_000_000_000
 
 
 def record(node: str, **fields: Any) -> Member:
-    """A member named `node`, dialable, of cluster c1, alive."""
+    """Returns a live, dialable member of cluster c1."""
     given: dict[str, Any] = {
         "disk": DiskId(f"disk-{node}"),
         "boot": f"boot-{node}",
@@ -35,7 +35,7 @@ def record(node: str, **fields: Any) -> Member:
 
 
 class Driven:
-    """`core` is node "me"; every step is followed by its invariants. `sends` collects what it sent."""
+    """The core of node "me". Invariants are checked after every step, and `effects` collects the output."""
 
     def __init__(self, *peers: Member, me: Member | None = None, seed: int = 1, **figures: Any) -> None:
         self.now = 100.0
@@ -53,7 +53,7 @@ class Driven:
         return out
 
     def advance(self, seconds: float) -> list[Effect]:
-        """Lets time pass; ticks at every deadline."""
+        """Advances the clock, ticking at every deadline."""
         end, out = self.now + seconds, []
         while (due := self.core.next_deadline()) is not None and due <= end:
             self.now = max(due, self.now)
@@ -62,7 +62,7 @@ class Driven:
         return out
 
     def until(self, true: Callable[[list[Effect]], bool], seconds: float = 60.0) -> list[Effect]:
-        """Ticks on until an effect list satisfies `true`; answers that list."""
+        """Ticks until a list of effects satisfies `true`, and returns that list."""
         end = self.now + seconds
         while (due := self.core.next_deadline()) is not None and due <= end:
             self.now = max(due, self.now)
@@ -72,7 +72,7 @@ class Driven:
         raise AssertionError("it did not happen")
 
     def quiet(self, seconds: float = 10.0) -> None:
-        """Answers everything and lets the gossip of what is new run out."""
+        """Responds to every request until pending gossip has been sent."""
         end = self.now + seconds
         while (due := self.core.next_deadline()) is not None and due <= end:
             self.now = max(due, self.now)
@@ -82,7 +82,7 @@ class Driven:
         self.effects.clear()
 
     def sends_until(self, body: type[Any], to: str | None = None) -> Send:
-        """The next send with such a body (to that node), everything else going unanswered."""
+        """Returns the next send with this type of body (to this node, if given). Other sends get no response."""
         out = self.until(lambda out: any(_is(send, body, to) for send in sends(out)))
         return next(send for send in sends(out) if _is(send, body, to))
 
@@ -100,12 +100,12 @@ class Driven:
     def ask(
         self, sender: Member, body: Body, updates: Iterable[Member] = (), hint: LeaderHint = NO_LEADER, to: str = "me"
     ) -> list[Effect]:
-        """A peer's request, and everything it led to."""
+        """Delivers a peer's request and returns its effects."""
         self._ticket += 1
         return self.step(Requested(self._ticket, self.message(sender, body, updates, hint, to), NOW_MS))
 
     def hear(self, *members: Member, by: Member | None = None) -> list[Effect]:
-        """Gossip about these, from the first of them unless `by` says from whom."""
+        """Delivers gossip about `members`, sent by `by` or else by the first member."""
         return self.ask(by or members[0], News(), members)
 
     def answer(self, send: Send, body: Body | None = None, *updates: Member, by: Member | None = None) -> list[Effect]:
@@ -146,9 +146,9 @@ def cluster_of(
     loss: float = 0.0,
     figures: MembershipConfig | None = None,
 ) -> Network:
-    """`count` simulated nodes n0, n1, … of one cluster that all know each other; invariants are checked as they go."""
+    """Returns `count` simulated nodes n0, n1, … that all know each other. Invariants are checked during the run."""
     net = Network(random.Random(seed), loss=loss, watch=watch)
-    net.check_every = 5  # not a divisor of anything that repeats, so every kind of step comes up
+    net.check_every = 5  # divides no period of the protocol, so every kind of step gets checked
     without = set(outbound)
     members = [record(f"n{i}", address=None if i in without else f"n{i}:1") for i in range(count)]
     for i, member in enumerate(members):
@@ -159,7 +159,7 @@ def cluster_of(
 
 
 def introduce(net: Network, members: list[Member]) -> None:
-    """Everybody hears of everybody from the first, as after long gossip."""
+    """Gives every node the full member list, as if gossip had converged."""
     for host in net.hosts.values():
         greeting = Message(
             *(NodeId("stranger"), "boot", ClusterId("c1"), None, NO_LEADER),

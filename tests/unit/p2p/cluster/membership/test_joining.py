@@ -1,4 +1,4 @@
-"""Joining and being joined, two clusters, blank nodes, one name for two processes, leaving, coming back."""
+"""Joining, cluster mismatches, blank nodes, name conflicts, leaving and rejoining."""
 
 from __future__ import annotations
 
@@ -54,10 +54,10 @@ def welcomed(driven: Driven, *members: Member) -> list[Effect]:
     return driven.answer(send, Welcome(FullState(members)), by=members[0])
 
 
-# --- letting in -------------------------------------------------------------------------------------------------------
+# -- accepting joins ---------------------------------------------------------------------------------------------------
 
 
-def test_a_joiner_is_welcomed_with_everybody_and_announced() -> None:
+def test_joiner_receives_all_members_and_is_announced() -> None:
     driven = Driven(*PEERS)
     effects = join(driven, record("new"))
     welcome = the_reply(effects).body
@@ -68,7 +68,7 @@ def test_a_joiner_is_welcomed_with_everybody_and_announced() -> None:
 
 
 @pytest.mark.parametrize(("off_ms", "word"), [(30_001, "ahead of"), (-30_001, "behind")])
-def test_a_clock_off_by_more_than_30_s_is_refused_with_reason_and_fix(off_ms: int, word: str) -> None:
+def test_clock_skew_over_30_s_is_rejected_with_reason_and_fix(off_ms: int, word: str) -> None:
     driven = Driven(*PEERS)
     effects = join(driven, record("new"), NOW_MS + off_ms)
     refusal = the_reply(effects).body
@@ -77,11 +77,11 @@ def test_a_clock_off_by_more_than_30_s_is_refused_with_reason_and_fix(off_ms: in
     assert [(r.code, r.by_us) for r in only(effects, ExchangeRefused)] == [("clock", True)]
 
 
-def test_a_clock_off_by_30_s_is_good_enough() -> None:
+def test_clock_skew_of_30_s_is_accepted() -> None:
     assert isinstance(the_reply(join(Driven(*PEERS), record("new"), NOW_MS + 30_000)).body, Welcome)
 
 
-def test_another_cluster_is_refused_and_both_names_are_said_on_both_sides() -> None:
+def test_cluster_mismatch_is_rejected_and_both_sides_report_both_ids() -> None:
     driven = Driven(*PEERS)
     effects = join(driven, record("new", cluster=ClusterId("c2")))
     refusal = the_reply(effects).body
@@ -96,20 +96,20 @@ def test_another_cluster_is_refused_and_both_names_are_said_on_both_sides() -> N
 
 
 @pytest.mark.parametrize("body", [Ping(), News(), Digest(bytes(16)), FullState(()), Probe(NodeId("n0"), 500)])
-def test_nothing_of_another_cluster_is_listened_to(body: object) -> None:
+def test_messages_from_another_cluster_are_rejected(body: object) -> None:
     driven = Driven(*PEERS)
     stranger = record("s", cluster=ClusterId("c2"))
     reply = the_reply(driven.ask(stranger, body, [stranger, record("x")]))  # type: ignore[arg-type]
     assert isinstance(reply.body, Refuse) and driven.state_of("x") is None
 
 
-def test_a_record_of_another_cluster_is_not_believed_whoever_passes_it_on() -> None:
+def test_relayed_record_of_another_cluster_is_ignored() -> None:
     driven = Driven(*PEERS)
     driven.hear(record("x", cluster=ClusterId("c2")), by=PEERS[0])
     assert driven.state_of("x") is None and driven.core.stats["foreign_records"] == 1
 
 
-def test_a_join_for_somebody_else_is_malformed_and_changes_nothing() -> None:
+def test_join_on_behalf_of_another_node_is_malformed() -> None:
     driven = Driven(*PEERS)
     before = dict(driven.core.members)
     for member in (record("other"), PEERS[0].as_(State.DEAD), record("n0", boot="x")):
@@ -119,38 +119,38 @@ def test_a_join_for_somebody_else_is_malformed_and_changes_nothing() -> None:
 
 
 @pytest.mark.parametrize("body", [Ack(), Nack(), Welcome(FullState(())), Refuse("x", "", "")])
-def test_an_answer_that_comes_as_a_request_is_malformed(body: object) -> None:
+def test_response_body_in_a_request_is_malformed(body: object) -> None:
     driven = Driven(*PEERS)
     with pytest.raises(MalformedMessage):
         driven.ask(PEERS[0], body)  # type: ignore[arg-type]
     assert driven.core.stats["malformed"] == 1
 
 
-def test_a_request_that_comes_as_an_answer_is_malformed() -> None:
+def test_request_body_in_a_response_is_malformed() -> None:
     driven = Driven(*PEERS)
     ping = driven.sends_until(Ping)
     with pytest.raises(MalformedMessage):
         driven.answer(ping, Ping())
 
 
-# --- being let in -----------------------------------------------------------------------------------------------------
+# -- joining -----------------------------------------------------------------------------------------------------------
 
 
-def test_a_welcome_brings_everybody_and_is_told() -> None:
+def test_welcome_adds_all_members_and_emits_joined() -> None:
     driven = Driven()
     effects = welcomed(driven, *PEERS)
     assert [(j.cluster, j.node, j.address) for j in only(effects, Joined)] == [("c1", "n0", "n0:1")]
     assert set(driven.core.members) == {"me", *(peer.node for peer in PEERS)}
 
 
-def test_what_the_welcomer_lacks_is_sent_to_it() -> None:
+def test_joiner_pushes_members_that_the_seed_lacks() -> None:
     driven = Driven(record("mine"))
     (push,) = [s for s in sends(welcomed(driven, *PEERS)) if isinstance(s.message.body, FullState)]
     assert isinstance(push.message.body, FullState)
     assert push.to_address == "n0:1" and {m.node for m in push.message.body.members} >= {"mine"}
 
 
-def test_an_address_where_nobody_answers_is_told_as_such() -> None:
+def test_unreachable_seed_emits_join_failed() -> None:
     driven = Driven()
     (send,) = sends(driven.step(JoinThrough(("h:1",), NOW_MS)))
     assert [f.address for f in only(driven.fail(send), JoinFailed)] == ["h:1"]
@@ -161,7 +161,7 @@ def test_a_join_tries_a_bounded_number_of_addresses() -> None:
     assert len(sends(driven.step(JoinThrough(tuple(f"h:{n}" for n in range(99)), NOW_MS)))) == MAX_SEEDS
 
 
-def test_a_node_that_calls_itself_is_told_so() -> None:
+def test_joining_through_own_address_is_rejected() -> None:
     driven = Driven()
     reply = the_reply(driven.ask(driven.core.me, Join(driven.core.me, NOW_MS), to=""))
     assert isinstance(reply.body, Refuse) and reply.body.code == "self"
@@ -170,7 +170,7 @@ def test_a_node_that_calls_itself_is_told_so() -> None:
 # --- blank nodes ------------------------------------------------------------------------------------------------------
 
 
-def test_a_blank_node_is_let_in_and_belongs_once_it_says_so() -> None:
+def test_blank_node_adopts_a_cluster_only_on_set_cluster() -> None:
     driven = blank()
     welcomed(driven, *PEERS)
     assert driven.core.me.cluster == ""
@@ -181,7 +181,7 @@ def test_a_blank_node_is_let_in_and_belongs_once_it_says_so() -> None:
     driven.step(SetCluster(ClusterId("c1")))
 
 
-def test_a_node_that_got_its_cluster_compares_states_at_once() -> None:
+def test_set_cluster_triggers_an_immediate_digest_exchange() -> None:
     driven = blank()
     welcomed(driven, *PEERS)
     driven.step(SetCluster(ClusterId("c1")))
@@ -191,20 +191,20 @@ def test_a_node_that_got_its_cluster_compares_states_at_once() -> None:
 @pytest.mark.parametrize(
     ("body", "taken"), [(Ping(), True), (News(), False), (Digest(bytes(16)), False), (Probe(NodeId("n0"), 1), False)]
 )
-def test_between_blank_and_not_blank_only_joins_and_pings_pass(body: object, taken: bool) -> None:
+def test_only_joins_and_pings_pass_between_blank_nodes_and_members(body: object, taken: bool) -> None:
     for driven, peer in ((Driven(*PEERS), record("b", cluster=BLANK)), (blank(), record("b"))):
         reply = the_reply(driven.ask(peer, body, [record("rumour", cluster=BLANK)]))  # type: ignore[arg-type]
         assert isinstance(reply.body, Refuse) is not taken
-        assert driven.state_of("rumour") is None, "and nothing that rides on them"
+        assert driven.state_of("rumour") is None, "piggybacked updates must be ignored"
 
 
-def test_blank_nodes_gossip_among_each_other() -> None:
+def test_blank_nodes_gossip_with_each_other() -> None:
     driven = blank()
     driven.ask(record("b", cluster=BLANK), News(), [record("b", cluster=BLANK), record("d", cluster=BLANK)])
     assert driven.state_of("d") is State.ALIVE
 
 
-def test_a_blank_node_that_hears_from_a_cluster_says_so_once() -> None:
+def test_blank_node_emits_met_once_per_cluster() -> None:
     driven = blank()
     effects = [*driven.ask(record("n0"), Ping()), *driven.ask(record("n0"), Ping())]
     assert [(met.cluster, met.node) for met in only(effects, Met)] == [("c1", "n0")]
@@ -218,14 +218,14 @@ def test_a_blank_node_forgets_members_of_the_cluster_it_did_not_choose() -> None
     assert driven.state_of("other") is None and driven.state_of("n0") is State.ALIVE
 
 
-# --- one name, two processes ------------------------------------------------------------------------------------------
+# -- name conflicts ----------------------------------------------------------------------------------------------------
 
 
 def claimant(**fields: object) -> Member:
     return record("n0", **{"boot": "new", "incarnation": 2_000, "started_ms": 2_000, **fields})
 
 
-def test_a_restart_in_place_is_let_in_at_once() -> None:
+def test_node_restarted_in_place_is_accepted_immediately() -> None:
     driven = Driven(*PEERS)
     effects = join(driven, claimant())
     assert isinstance(the_reply(effects).body, Welcome)
@@ -234,7 +234,7 @@ def test_a_restart_in_place_is_let_in_at_once() -> None:
 
 
 @pytest.mark.parametrize("state", [State.DEAD, State.LEFT])
-def test_a_name_whose_owner_is_gone_is_free(state: State) -> None:
+def test_name_of_a_dead_or_departed_member_can_be_reused(state: State) -> None:
     driven = Driven(*PEERS)
     driven.hear(PEERS[0].as_(state), by=PEERS[1])
     effects = join(driven, claimant(disk=DiskId("other"), address="elsewhere:1"))
@@ -247,7 +247,7 @@ def verifying(driven: Driven, member: Member) -> Send:
     return ping
 
 
-def test_a_taken_name_is_refused_when_its_owner_still_answers() -> None:
+def test_name_is_rejected_while_its_owner_responds() -> None:
     driven = Driven(*PEERS)
     ping = verifying(driven, claimant(disk=DiskId("other"), address="elsewhere:1"))
     assert ping.to_address == "n0:1"
@@ -259,7 +259,7 @@ def test_a_taken_name_is_refused_when_its_owner_still_answers() -> None:
     assert driven.core.members[NodeId("n0")].boot == "boot-n0"
 
 
-def test_a_taken_name_is_given_when_its_owner_does_not_answer_in_half_a_second() -> None:
+def test_name_is_reassigned_if_its_owner_is_silent_for_half_a_second() -> None:
     driven = Driven(*PEERS)
     verifying(driven, claimant(disk=DiskId("other"), address="elsewhere:1"))
     began = driven.now
@@ -268,21 +268,21 @@ def test_a_taken_name_is_given_when_its_owner_does_not_answer_in_half_a_second()
     assert driven.core.members[NodeId("n0")].boot == "new"
 
 
-def test_the_claimant_itself_at_the_old_address_is_no_sign_of_the_owners_life() -> None:
+def test_ack_from_the_claimant_does_not_prove_the_owner_alive() -> None:
     driven = Driven(*PEERS)
     new = claimant(disk=DiskId("wiped"))
     ping = verifying(driven, new)
     assert isinstance(the_reply(driven.answer(ping, Ack(), by=new)).body, Welcome)
 
 
-def test_nobody_joins_under_this_nodes_own_name() -> None:
+def test_join_with_the_receivers_own_name_is_rejected() -> None:
     driven = Driven(*PEERS)
     effects = join(driven, record("me", boot="b2", disk=DiskId("d2"), address="x:1"))
     refusal = the_reply(effects).body
     assert isinstance(refusal, Refuse) and refusal.code == "conflict" and only(effects, Conflict)
 
 
-def test_records_of_this_nodes_earlier_life_are_outbid_at_the_welcome() -> None:
+def test_own_stale_record_in_a_welcome_is_refuted() -> None:
     for state in State:
         driven = Driven()
         earlier = record("me", boot="earlier", started_ms=500, incarnation=5_000, state=state)
@@ -290,7 +290,7 @@ def test_records_of_this_nodes_earlier_life_are_outbid_at_the_welcome() -> None:
         assert driven.core.me.incarnation == 5_001 and not only(effects, Conflict)
 
 
-def test_of_two_living_processes_the_older_keeps_the_name_and_says_so() -> None:
+def test_older_process_keeps_a_contested_name_and_reports_the_conflict() -> None:
     driven = Driven(*PEERS)
     rival = record("me", boot="newer", started_ms=9_000, incarnation=9_000, disk=DiskId("x"))
     effects = driven.hear(rival, by=PEERS[0])
@@ -301,23 +301,23 @@ def test_of_two_living_processes_the_older_keeps_the_name_and_says_so() -> None:
     assert driven.core.me.incarnation == 9_003 and len(only(driven.effects, Conflict)) == 1
 
 
-def test_of_two_living_processes_the_newer_stops_defending_the_name() -> None:
+def test_newer_process_gives_up_a_contested_name() -> None:
     driven = Driven(*PEERS, me=record("me", started_ms=9_000, incarnation=9_000))
     rival = record("me", boot="older", started_ms=500, incarnation=9_000 + 5)
-    assert not only(driven.hear(rival, by=PEERS[0]), Conflict), "that may be a memory of our own earlier life"
+    assert not only(driven.hear(rival, by=PEERS[0]), Conflict), "the record may come from this node's previous run"
     assert driven.core.me.incarnation == 9_006
     alive = record("me", boot="older", started_ms=500, incarnation=9_007)
     (conflict,) = only(driven.hear(alive, by=PEERS[0]), Conflict)
     assert conflict.ours and conflict.holder.boot == "older" and driven.core.displaced_by == alive
     driven.effects.clear()
     driven.advance(30.0)
-    assert not sends(driven.effects), "it is silent from then on"
+    assert not sends(driven.effects), "a displaced node must send nothing"
 
 
-# --- leaving and coming back ------------------------------------------------------------------------------------------
+# -- leaving and rejoining ---------------------------------------------------------------------------------------------
 
 
-def test_a_farewell_is_told_at_once_and_is_the_last_word() -> None:
+def test_leave_is_broadcast_immediately_and_is_final() -> None:
     driven = Driven(*PEERS)
     told = sends(driven.step(Leave()))
     assert len(told) == len(PEERS) and all(s.message.updates == (driven.core.me,) for s in told)
@@ -327,7 +327,7 @@ def test_a_farewell_is_told_at_once_and_is_the_last_word() -> None:
     assert driven.step(Leave()) == [] and driven.core.me.state is State.LEFT
 
 
-def test_who_has_left_is_not_dead_and_does_not_become_so() -> None:
+def test_departed_member_is_never_marked_dead() -> None:
     driven = Driven(*PEERS)
     driven.hear(record("n0", incarnation=1_001, state=State.LEFT))
     driven.hear(record("n0", incarnation=1_001, state=State.DEAD), by=PEERS[1])
@@ -335,14 +335,14 @@ def test_who_has_left_is_not_dead_and_does_not_become_so() -> None:
     assert driven.state_of("n0") is State.LEFT
 
 
-def test_one_taken_for_dead_comes_back_with_a_higher_incarnation() -> None:
+def test_dead_member_returns_with_a_higher_incarnation() -> None:
     driven = Driven(*PEERS)
     driven.hear(PEERS[0].as_(State.DEAD), by=PEERS[1])
     (changed,) = only(driven.hear(record("n0", incarnation=1_001), by=PEERS[1]), Changed)
     assert changed.member.state is State.ALIVE and changed.old is not None and changed.old.state is State.DEAD
 
 
-def test_one_taken_for_dead_that_speaks_is_told_so() -> None:
+def test_member_marked_dead_gets_its_record_in_the_reply() -> None:
     driven = Driven(*PEERS)
     dead = PEERS[0].as_(State.DEAD)
     driven.hear(dead, by=PEERS[1])

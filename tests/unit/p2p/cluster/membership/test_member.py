@@ -1,4 +1,4 @@
-"""Which of two records wins, and a record's form on the wire."""
+"""Precedence between member records, and their wire format."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ records = st.builds(
 
 
 def merge(old: Member | None, new: Member) -> Member:
-    """The greater of two records of one node; the new one if there is no old one."""
+    """Returns the record that takes precedence, or `new` if `old` is None."""
     return new if old is None or new.overrides(old) else old
 
 
@@ -59,13 +59,13 @@ def test_merge_is_associative(a: Member, b: Member, c: Member) -> None:
 
 
 @given(st.lists(records, min_size=1, max_size=4))
-def test_members_that_saw_the_same_records_believe_the_same_whatever_the_order(seen: list[Member]) -> None:
+def test_merge_result_does_not_depend_on_order(seen: list[Member]) -> None:
     outcomes = {reduce(merge, order).packed() for order in permutations(seen)}
     assert len(outcomes) == 1
 
 
 @given(records)
-def test_a_record_survives_the_wire(a: Member) -> None:
+def test_record_round_trips(a: Member) -> None:
     back = Member.from_wire(msgpack.unpackb(msgpack.packb(a.to_wire())))
     assert back == a and back.by == a.by and back.fingerprint() == a.fingerprint()
 
@@ -81,20 +81,20 @@ def test_a_record_survives_the_wire(a: Member) -> None:
     ],
     ids=["refuted", "suspected", "found dead", "left is not dead", "came back"],
 )
-def test_the_higher_incarnation_wins_and_at_equal_ones_the_worse_state(
+def test_higher_incarnation_wins_and_worse_state_breaks_ties(
     winner: tuple[int, State], loser: tuple[int, State]
 ) -> None:
     a, b = (record("n1", incarnation=incarnation, state=state) for incarnation, state in (winner, loser))
     assert a.overrides(b) and not b.overrides(a)
 
 
-def test_a_restarted_process_overrides_its_earlier_life_by_its_start_time() -> None:
+def test_record_of_a_restarted_process_overrides_the_previous_one() -> None:
     earlier = first_record(NodeId("n1"), DiskId("d"), "a", started_ms=1_000, address=None)
     later = first_record(NodeId("n1"), DiskId("d"), "b", started_ms=2_000, address=None)
     assert later.overrides(earlier.as_(State.DEAD)) and later.overrides(earlier)
 
 
-def test_who_accuses_is_no_part_of_what_is_believed() -> None:
+def test_accuser_does_not_affect_record_equality() -> None:
     one, other = (record("n1", state=State.SUSPECT, by=NodeId(by)) for by in ("n2", "n3"))
     assert one == other and not one.overrides(other) and one.fingerprint() == other.fingerprint()
 
@@ -139,6 +139,6 @@ def test_fields_that_a_newer_version_appends_are_ignored() -> None:
 
 
 @given(st.recursive(scalars | st.binary(max_size=40), lambda inner: st.lists(inner, max_size=4), max_leaves=8))
-def test_whatever_is_no_record_is_malformed_and_nothing_worse(wire: object) -> None:
+def test_arbitrary_input_raises_only_malformed_message(wire: object) -> None:
     with pytest.raises(MalformedMessage):
         Member.from_wire(wire)

@@ -1,4 +1,4 @@
-"""What travels: every message survives the wire, and nothing else gets through."""
+"""Encoding and validation of gossip messages."""
 
 from __future__ import annotations
 
@@ -44,11 +44,11 @@ def message(body: Body) -> Message:
 
 
 @pytest.mark.parametrize("body", BODIES, ids=[type(body).__name__ for body in BODIES])
-def test_every_message_survives_the_wire(body: Body) -> None:
+def test_every_message_round_trips(body: Body) -> None:
     assert decode(encode(message(body))) == message(body)
 
 
-def test_another_version_is_told_apart_from_nonsense() -> None:
+def test_other_protocol_version_raises_wrong_version() -> None:
     with pytest.raises(WrongVersion, match="version 2, this node speaks 1"):
         decode(msgpack.packb({"v": 2, "anything": "else"}))
 
@@ -56,7 +56,7 @@ def test_another_version_is_told_apart_from_nonsense() -> None:
 @given(st.binary(max_size=200))
 @example(b"\xc1")
 @example(b"\x81" * 2_000)
-def test_no_bytes_do_worse_than_being_malformed(packed: bytes) -> None:
+def test_arbitrary_bytes_raise_only_malformed_message(packed: bytes) -> None:
     with pytest.raises(MalformedMessage):
         decode(packed)
 
@@ -67,7 +67,7 @@ anything = (
 
 
 @given(st.sampled_from(BODIES), st.sampled_from("kfbctThud"), anything)
-def test_one_wrong_field_is_malformed_or_harmless_but_never_another_error(body: Body, key: str, value: Any) -> None:
+def test_wrong_field_decodes_or_raises_malformed_message(body: Body, key: str, value: Any) -> None:
     wire = msgpack.unpackb(encode(message(body)))
     wire[key] = value
     try:
@@ -81,7 +81,7 @@ def test_one_wrong_field_is_malformed_or_harmless_but_never_another_error(body: 
 
 
 @given(st.data())
-def test_a_message_with_flipped_bytes_is_malformed_or_harmless(data: st.DataObject) -> None:
+def test_flipped_bytes_decode_or_raise_malformed_message(data: st.DataObject) -> None:
     packed = bytearray(encode(message(data.draw(st.sampled_from(BODIES)))))
     for _ in range(data.draw(st.integers(1, 3))):
         packed[data.draw(st.integers(0, len(packed) - 1))] ^= data.draw(st.integers(1, 255))
@@ -103,6 +103,6 @@ def test_a_message_with_flipped_bytes_is_malformed_or_harmless(data: st.DataObje
     ],
     ids=["higher term", "leader known", "address known", "leader forgotten", "another leader", "older term"],
 )
-def test_which_leader_hint_wins(new: Any, old: Any, beats: bool) -> None:
+def test_leader_hint_precedence(new: Any, old: Any, beats: bool) -> None:
     assert LeaderHint(*new).beats(LeaderHint(*old)) is beats
     assert not NO_LEADER.beats(NO_LEADER)

@@ -1,4 +1,4 @@
-"""The ideas apart: suspicion, awareness, broadcasts, whose turn it is, timers, anchors."""
+"""Components of the membership core: suspicion, awareness, broadcasts, probe order, timers and anchors."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ NODES = [NodeId(f"n{i}") for i in range(40)]
     ("members", "confirmed"),
     [(30, (35.5, 16.8, 5.9)), (300, (59.5, 28.2, 9.9)), (1_000, (72.0, 34.1, 12.0))],
 )
-def test_suspicion_lasts_what_the_protocol_page_says(members: int, confirmed: tuple[float, ...]) -> None:
+def test_suspicion_timeouts_match_the_documentation(members: int, confirmed: tuple[float, ...]) -> None:
     suspicion = Suspicion(NODES[0], 0.0, members, MembershipConfig())
     for accuser, seconds in enumerate(confirmed, start=1):
         assert suspicion.deadline == pytest.approx(seconds, abs=0.1)
         suspicion.confirm(NODES[accuser])
 
 
-def test_only_another_accuser_confirms_and_only_while_it_still_shortens() -> None:
+def test_only_new_accusers_confirm_a_suspicion_up_to_the_limit() -> None:
     suspicion = Suspicion(NODES[0], 0.0, 30, MembershipConfig())
     assert not suspicion.confirm(NODES[0])
     assert suspicion.confirm(NODES[1]) and not suspicion.confirm(NODES[1])
@@ -41,12 +41,14 @@ def test_only_another_accuser_confirms_and_only_while_it_still_shortens() -> Non
 
 
 @pytest.mark.parametrize(("members", "figures"), [(3, MembershipConfig()), (100, MembershipConfig(lifeguard=False))])
-def test_where_nobody_can_confirm_suspicion_takes_its_least(members: int, figures: MembershipConfig) -> None:
+def test_suspicion_uses_the_minimum_timeout_without_possible_confirmers(
+    members: int, figures: MembershipConfig
+) -> None:
     suspicion = Suspicion(NODES[0], 10.0, members, figures)
     assert suspicion.deadline == pytest.approx(10.0 + 4.0 * (1.0 if members == 3 else 2.0))
 
 
-def test_awareness_stays_in_its_bounds_and_stretches_timeouts() -> None:
+def test_awareness_is_bounded_and_scales_timeouts() -> None:
     health = Awareness(highest=8, silent=4)
     health.add(-3)
     assert (health.score, health.scaled(0.5), health.may_accuse) == (0, 0.5, True)
@@ -56,7 +58,7 @@ def test_awareness_stays_in_its_bounds_and_stretches_timeouts() -> None:
     assert health.score == 8
 
 
-def test_an_update_is_sent_as_often_as_the_limit_says_and_then_forgotten() -> None:
+def test_update_is_dropped_after_the_retransmit_limit() -> None:
     queue = Broadcasts()
     queue.put(record("a"))
     sent = 0
@@ -66,11 +68,11 @@ def test_an_update_is_sent_as_often_as_the_limit_says_and_then_forgotten() -> No
 
 
 @pytest.mark.parametrize(("members", "limit"), [(1, 4), (9, 4), (30, 8), (300, 12), (999, 12), (1_000, 16)])
-def test_the_limit_grows_with_the_logarithm_of_the_cluster(members: int, limit: int) -> None:
+def test_retransmit_limit_grows_logarithmically(members: int, limit: int) -> None:
     assert retransmit_limit(members, 4) == limit
 
 
-def test_those_sent_least_go_first_and_the_newest_of_them() -> None:
+def test_least_sent_updates_go_first_and_newest_breaks_ties() -> None:
     queue = Broadcasts()
     for name in "abc":
         queue.put(record(name))
@@ -80,7 +82,7 @@ def test_those_sent_least_go_first_and_the_newest_of_them() -> None:
     assert [m.node for m in queue.take(2 * size, 9)] == ["d", "a"]
 
 
-def test_a_newer_update_of_a_node_takes_the_place_of_the_older() -> None:
+def test_newer_update_replaces_the_queued_one() -> None:
     queue = Broadcasts()
     queue.put(record("a"))
     queue.take(1_000, 9)
@@ -89,13 +91,13 @@ def test_a_newer_update_of_a_node_takes_the_place_of_the_older() -> None:
     assert only.incarnation == 2_000 and len(queue) == 1
 
 
-def test_an_update_is_not_sent_to_whom_it_is_about() -> None:
+def test_update_is_not_sent_to_its_subject() -> None:
     queue = Broadcasts()
     queue.put(record("a"))
     assert queue.take(1_000, 1, exclude=[NodeId("a")]) == [] and len(queue) == 1
 
 
-def test_an_uncounted_update_is_given_and_stays() -> None:
+def test_uncounted_send_keeps_the_update_queued() -> None:
     queue = Broadcasts()
     queue.put(record("a"))
     for _ in range(5):
@@ -104,7 +106,7 @@ def test_an_uncounted_update_is_given_and_stays() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(0, 9), st.integers(0, 400)), max_size=60))
-def test_the_queue_never_exceeds_its_budget_nor_its_nodes(steps: list[tuple[int, int]]) -> None:
+def test_queue_respects_its_budget_and_holds_one_update_per_node(steps: list[tuple[int, int]]) -> None:
     queue = Broadcasts()
     for node, budget in steps:
         queue.put(record(f"n{node}"))
@@ -115,7 +117,7 @@ def test_the_queue_never_exceeds_its_budget_nor_its_nodes(steps: list[tuple[int,
         queue.check_invariants()
 
 
-def test_a_feed_tells_each_listener_once_what_changed_since() -> None:
+def test_feed_sends_each_change_once_per_listener() -> None:
     feed = Feed()
     feed.changed(NODES[0])
     feed.track(NODES[9])
@@ -128,7 +130,7 @@ def test_a_feed_tells_each_listener_once_what_changed_since() -> None:
     assert [node for _, node in feed.unsent(NODES[9], 10)] == [NODES[1]]
 
 
-def test_what_is_new_in_an_answer_goes_with_the_next_two_again() -> None:
+def test_new_updates_are_repeated_in_the_next_two_replies() -> None:
     feed, listener = Feed(), NODES[9]
     repeated = []
     for new in ((NODES[1], NODES[2]), (), (NODES[3],), (), ()):
@@ -147,16 +149,16 @@ def test_a_feed_is_bounded() -> None:
     assert len(feed.unsent(NODES[0], 10**6)) == FEED_ENTRIES == len(feed._newest)
 
 
-def test_every_member_has_its_turn_in_each_round() -> None:
+def test_every_member_is_probed_once_per_round() -> None:
     order = ProbeOrder(random.Random(1))
     for node in NODES:
         order.add(node)
     rounds = [[order.next() for _ in NODES] for _ in range(3)]
     assert all(sorted(map(str, turns)) == sorted(NODES) for turns in rounds[1:])
-    assert rounds[1] != rounds[2], "each round in an order of its own"
+    assert rounds[1] != rounds[2], "each round must be reshuffled"
 
 
-def test_one_who_comes_during_a_round_has_its_turn_in_it() -> None:
+def test_member_added_during_a_round_is_probed_in_that_round() -> None:
     for seed in range(50):
         order = ProbeOrder(random.Random(seed))
         for node in NODES[:10]:
@@ -167,7 +169,7 @@ def test_one_who_comes_during_a_round_has_its_turn_in_it() -> None:
 
 
 @given(st.lists(st.tuples(st.sampled_from("adn"), st.integers(0, 12)), max_size=80), st.integers(0, 5))
-def test_a_rota_is_a_set_whatever_happens_to_it(steps: list[tuple[str, int]], seed: int) -> None:
+def test_probe_order_behaves_as_a_set(steps: list[tuple[str, int]], seed: int) -> None:
     order, model = ProbeOrder(random.Random(seed)), set[NodeId]()
     for what, n in steps:
         if what == "a":
@@ -183,7 +185,7 @@ def test_a_rota_is_a_set_whatever_happens_to_it(steps: list[tuple[str, int]], se
     assert len(set(picked)) == len(picked) == min(3, len(model - set(NODES[:2]))) and not set(picked) & set(NODES[:2])
 
 
-def test_picks_are_even() -> None:
+def test_picks_are_evenly_distributed() -> None:
     order = ProbeOrder(random.Random(3))
     for node in NODES:
         order.add(node)
@@ -192,7 +194,7 @@ def test_picks_are_even() -> None:
 
 
 @given(st.lists(st.tuples(st.sampled_from("scp"), st.integers(0, 5), st.integers(0, 100)), max_size=200))
-def test_timers_come_in_order_and_only_the_newest_of_each(steps: list[tuple[str, int, int]]) -> None:
+def test_timers_fire_in_order_at_their_latest_deadline(steps: list[tuple[str, int, int]]) -> None:
     timers, model = Timers(), dict[int, int]()
     for what, key, at in steps:
         if what == "s":
@@ -218,14 +220,14 @@ def test_postponing_moves_every_timer() -> None:
     assert (timers.pop_due(6.5), timers.pop_due(6.5), timers.next()) == ("b", None, 7.0)
 
 
-def test_the_heap_of_timers_that_are_moved_for_ever_stays_small() -> None:
+def test_rescheduling_timers_does_not_grow_the_heap() -> None:
     timers = Timers()
     for n in range(10_000):
         timers.set(n % 3, float(n))
     assert len(timers._heap) < 200
 
 
-def test_anchors_spread_evenly_and_move_only_where_they_must() -> None:
+def test_anchors_are_balanced_and_reassigned_minimally() -> None:
     clients = [NodeId(f"c{i}") for i in range(600)]
     before = {client: set(anchors.choose(client, NODES[:10], 3)) for client in clients}
     load = Counter(anchor for chosen in before.values() for anchor in chosen)

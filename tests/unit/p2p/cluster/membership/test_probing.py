@@ -1,4 +1,4 @@
-"""Probes, help, suspicion, refutation, and a node that doubts itself."""
+"""Direct and indirect probes, suspicion, refutation and local health (Lifeguard)."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def test_one_member_is_probed_each_second_in_rounds() -> None:
     assert all(set(probed[at : at + 11]) == {peer.node for peer in PEERS} for at in range(8)), "within two rounds"
 
 
-def test_no_answer_in_half_a_second_asks_three_others_and_an_ack_of_theirs_is_enough() -> None:
+def test_probe_timeout_triggers_three_indirect_probes_and_one_ack_suffices() -> None:
     driven = Driven(*PEERS)
     ping = driven.sends_until(Ping)
     began = driven.now
@@ -41,7 +41,7 @@ def test_no_answer_in_half_a_second_asks_three_others_and_an_ack_of_theirs_is_en
     assert driven.state_of(str(ping.to_node)) is State.ALIVE
 
 
-def test_probes_and_what_became_of_them_are_counted() -> None:
+def test_probe_outcomes_are_counted() -> None:
     driven = Driven(*PEERS)
     ping = driven.sends_until(Ping)
     trips, before = driven.core.round_trips.look(), dict(driven.core.stats)
@@ -50,21 +50,21 @@ def test_probes_and_what_became_of_them_are_counted() -> None:
     answered = driven.core.round_trips.look()
     assert answered.cumulative[-1] == trips.cumulative[-1] + 1
     assert answered.sum_seconds == pytest.approx(trips.sum_seconds + 0.02)
-    driven.sends_until(Ping)  # nobody answers this one
+    driven.sends_until(Ping)  # this ping gets no response
     driven.advance(1.01)
     after = driven.core.stats
     grown = {name: after[name] - before.get(name, 0) for name in ("probes", "probe_failures", "suspicions", "deaths")}
     assert grown == {"probes": 2, "probe_failures": 1, "suspicions": 1, "deaths": 0}
-    assert driven.core.round_trips.look() == answered, "what was not answered has no round trip"
+    assert driven.core.round_trips.look() == answered, "a failed probe has no round-trip time"
 
 
-def test_a_refused_connection_asks_others_at_once() -> None:
+def test_refused_connection_triggers_indirect_probes_immediately() -> None:
     driven = Driven(*PEERS)
     ping = driven.sends_until(Ping)
     assert len([s for s in sends(driven.fail(ping)) if isinstance(s.message.body, Probe)]) == 3
 
 
-def test_one_who_answers_nobody_is_suspected_and_everybody_is_told() -> None:
+def test_unresponsive_member_is_suspected_and_the_suspicion_is_gossiped() -> None:
     driven = Driven(*PEERS)
     suspect = driven.sends_until(Ping).to_node
     effects = driven.advance(1.01)
@@ -74,7 +74,7 @@ def test_one_who_answers_nobody_is_suspected_and_everybody_is_told() -> None:
     assert len(told) == 3 and all(suspect in {u.node for u in s.message.updates} for s in told)
 
 
-def test_a_late_direct_answer_still_counts() -> None:
+def test_late_direct_ack_still_counts() -> None:
     driven = Driven(*PEERS)
     ping = driven.sends_until(Ping)
     driven.advance(0.9)
@@ -83,7 +83,7 @@ def test_a_late_direct_answer_still_counts() -> None:
     assert driven.state_of(str(ping.to_node)) is State.ALIVE
 
 
-def test_an_answer_from_another_node_at_that_address_is_none() -> None:
+def test_ack_from_another_node_at_the_same_address_is_ignored() -> None:
     driven = Driven(*PEERS)
     ping = driven.sends_until(Ping)
     other = next(peer for peer in PEERS if peer.node != ping.to_node)
@@ -98,16 +98,16 @@ def test_a_ping_meant_for_the_former_owner_of_this_address_gets_nack() -> None:
     assert the_reply(driven.ask(PEERS[0], Ping())).body == Ack()
 
 
-def test_a_suspect_that_does_not_refute_is_dead_after_its_suspicion_and_stays_so() -> None:
+def test_suspect_that_does_not_refute_is_declared_dead_and_stays_dead() -> None:
     driven = Driven(*PEERS, health_silent=9)
     driven.hear(PEERS[0].as_(State.SUSPECT, by=NodeId("n1")), by=PEERS[1])
     began = driven.now
     assert began + 24 > driven.now
     driven.until(lambda out: any(c.member.node == "n0" for c in only(out, Changed) if c.member.state is State.DEAD))
-    assert driven.now - began == pytest.approx(24.0, abs=1.5), "4 x log10 of fewer than ten is 4 s; times 6"
+    assert driven.now - began == pytest.approx(24.0, abs=1.5), "6 x the 4 s minimum for under ten members"
     assert driven.state_of("n0") is State.DEAD
     driven.hear(PEERS[0], by=PEERS[1])
-    assert driven.state_of("n0") is State.DEAD, "an old record does not raise the dead"
+    assert driven.state_of("n0") is State.DEAD, "a stale record must not revive a dead member"
 
 
 def test_confirmations_of_others_shorten_the_suspicion() -> None:
@@ -127,23 +127,23 @@ def test_a_higher_incarnation_ends_the_suspicion() -> None:
     assert driven.state_of("n0") is State.ALIVE
 
 
-def test_a_rumour_about_this_node_is_refuted_with_the_next_incarnation() -> None:
+def test_suspicion_of_self_is_refuted_with_the_next_incarnation() -> None:
     driven = Driven(*PEERS)
     before = driven.core.me
     reply = the_reply(driven.hear(before.as_(State.SUSPECT, by=NodeId("n1")), by=PEERS[1]))
     assert driven.core.me.incarnation == before.incarnation + 1
-    assert driven.core.me in reply.updates, "in the very reply"
-    assert driven.core.health.score == 1, "having to refute is a sign of being slow"
+    assert driven.core.me in reply.updates, "the refutation must be in the reply"
+    assert driven.core.health.score == 1, "having to refute indicates that this node is slow"
     assert [line.new for line in driven.core.story(driven.core.node)] == ["alive"]
 
 
-def test_a_rumour_of_an_incarnation_never_announced_is_outbid_too() -> None:
+def test_suspicion_with_an_unknown_incarnation_is_refuted() -> None:
     driven = Driven(*PEERS)
     driven.hear(record("me", incarnation=5_000, state=State.SUSPECT, by=NodeId("n1")), by=PEERS[1])
     assert driven.core.me.incarnation == 5_001
 
 
-def test_the_suspect_is_told_first_of_all_when_it_is_spoken_to() -> None:
+def test_messages_to_a_suspect_carry_its_suspicion_first() -> None:
     driven = Driven(*PEERS)
     suspect = PEERS[0].as_(State.SUSPECT, by=NodeId("n1"))
     driven.hear(suspect, by=PEERS[1])
@@ -152,14 +152,14 @@ def test_the_suspect_is_told_first_of_all_when_it_is_spoken_to() -> None:
     assert ping.message.updates[0] == suspect
 
 
-def test_a_helper_pings_and_reports_what_came_back() -> None:
+def test_helper_pings_the_target_and_relays_the_ack() -> None:
     driven = Driven(*PEERS)
     (ping,) = [s for s in sends(driven.ask(PEERS[0], Probe(NodeId("n1"), 500))) if isinstance(s.message.body, Ping)]
     assert ping.to_node == "n1"
     assert the_reply(driven.answer(ping, Ack())).body == Ack()
 
 
-def test_a_helper_says_nack_at_four_fifths_of_the_askers_patience() -> None:
+def test_helper_sends_nack_at_four_fifths_of_the_timeout() -> None:
     driven = Driven(*PEERS)
     driven.ask(PEERS[0], Probe(NodeId("n1"), 500))
     began = driven.now
@@ -168,29 +168,29 @@ def test_a_helper_says_nack_at_four_fifths_of_the_askers_patience() -> None:
 
 
 @pytest.mark.parametrize("target", ["me", "stranger"])
-def test_a_helper_answers_at_once_what_it_knows_without_asking(target: str) -> None:
+def test_helper_replies_immediately_for_itself_and_unknown_targets(target: str) -> None:
     driven = Driven(*PEERS)
     body = the_reply(driven.ask(PEERS[0], Probe(NodeId(target), 500))).body
     assert body == (Ack() if target == "me" else Nack())
 
 
-def test_a_helper_takes_on_a_bounded_number_at_once() -> None:
+def test_concurrent_indirect_probes_are_bounded() -> None:
     driven = Driven(*PEERS)
     replies = [driven.ask(PEERS[0], Probe(NodeId("n1"), 500)) for _ in range(70)]
     assert sum(bool(sends(effects)) for effects in replies) >= 64
     assert the_reply(replies[-1]).body == Nack()
 
 
-def test_missing_nacks_raise_the_nodes_doubt_in_itself_and_answered_probes_lower_it() -> None:
+def test_missing_nacks_raise_the_health_score_and_acks_lower_it() -> None:
     driven = Driven(*PEERS)
     driven.sends_until(Ping)
     driven.advance(1.01)
-    assert driven.core.health.score == 3, "three helpers and not even a nack"
+    assert driven.core.health.score == 3, "none of the three helpers sent a nack"
     driven.quiet(60.0)
     assert driven.core.health.score == 0
 
 
-def test_nacks_say_that_the_fault_is_not_here() -> None:
+def test_nacks_do_not_raise_the_health_score() -> None:
     driven = Driven(*PEERS)
     driven.sends_until(Ping)
     for send in sends(driven.until(lambda out: any(isinstance(s.message.body, Probe) for s in sends(out)))):
@@ -199,7 +199,7 @@ def test_nacks_say_that_the_fault_is_not_here() -> None:
     assert driven.core.health.score == 0
 
 
-def test_a_node_that_doubts_itself_enough_suspects_nobody() -> None:
+def test_unhealthy_node_suspects_no_member() -> None:
     driven = Driven(*PEERS)
     driven.core.health.add(4)
     driven.advance(30.0)
@@ -207,8 +207,8 @@ def test_a_node_that_doubts_itself_enough_suspects_nobody() -> None:
     assert driven.core.stats["held_back"] > 0
 
 
-def test_a_node_that_doubts_itself_believes_helpers_who_got_no_answer_either() -> None:
-    """On machines that are always busy, one that hangs would be alive for ever."""
+def test_unhealthy_node_suspects_a_member_that_helpers_cannot_reach() -> None:
+    """Otherwise a hung member would never be detected in a cluster that is always busy."""
     driven = Driven(*PEERS)
     until, silent = driven.now + 60.0, PEERS[0].node
     while driven.now < until and driven.state_of(silent) is State.ALIVE:
@@ -222,9 +222,9 @@ def test_a_node_that_doubts_itself_believes_helpers_who_got_no_answer_either() -
     assert driven.state_of(silent) is State.SUSPECT
 
 
-def test_the_last_one_left_learns_so_however_much_it_doubts_itself() -> None:
-    """Two of three died at once while the third was slow: their machines say that nobody listens there, and nobody is
-    left to help it out of its doubts."""
+def test_unhealthy_last_survivor_detects_that_its_peers_are_dead() -> None:
+    """Two of three nodes died while the third was slow. Their hosts refuse connections, and no peer is left whose acks
+    could lower the survivor's health score."""
     driven = Driven(*PEERS[:2])
     driven.core.health.add(8)
     began = driven.now
@@ -234,8 +234,8 @@ def test_the_last_one_left_learns_so_however_much_it_doubts_itself() -> None:
         assert driven.now < began + 60.0
 
 
-def test_who_speaks_with_this_node_is_not_suspected_for_refusing_its_connections() -> None:
-    """A filter on this node's way out refuses in the name of everybody."""
+def test_member_that_contacts_us_is_not_suspected_for_refused_connections() -> None:
+    """An outbound firewall on this node makes every connection look refused."""
     driven = Driven(*PEERS)
     driven.core.health.add(8)
     until, probed = driven.now + 60.0, None
@@ -244,12 +244,12 @@ def test_who_speaks_with_this_node_is_not_suspected_for_refusing_its_connections
             probed = send.to_node if isinstance(send.message.body, Ping) else probed
             driven.fail(send, refused=True)
         for peer in PEERS:
-            if peer.node != probed:  # one that speaks up while it is probed has answered
+            if peer.node != probed:  # a request from the probed member would count as an ack
                 driven.ask(peer, Ping())
     assert not [c for c in only(driven.effects, Changed) if c.member.state is State.SUSPECT]
 
 
-def test_a_node_that_doubts_itself_declares_nobody_dead() -> None:
+def test_unhealthy_node_delays_declaring_a_death() -> None:
     driven = Driven(*PEERS)
     for accuser in ("n1", "n2", "n3"):
         driven.hear(PEERS[0].as_(State.SUSPECT, by=NodeId(accuser)), by=PEERS[4])
@@ -258,16 +258,16 @@ def test_a_node_that_doubts_itself_declares_nobody_dead() -> None:
     assert driven.state_of("n0") is State.SUSPECT
 
 
-def test_a_node_that_always_doubts_itself_declares_the_dead_in_the_end() -> None:
+def test_permanently_unhealthy_node_eventually_declares_a_death() -> None:
     driven = Driven(*PEERS)
     driven.hear(PEERS[0].as_(State.SUSPECT, by=NodeId("n1")), by=PEERS[4])
     driven.core.health.add(8)
     driven.until(lambda _: driven.state_of("n0") is State.DEAD, seconds=100.0)
 
 
-def test_a_doubtful_node_probes_more_slowly() -> None:
+def test_unhealthy_node_probes_more_slowly() -> None:
     driven = Driven(*PEERS)
-    driven.core.health.add(2)  # the probe that just ended well takes one of them back
+    driven.core.health.add(2)  # the successful probe lowers the score by one
     first = driven.sends_until(Ping)
     began = driven.now
     driven.answer(first)
@@ -275,7 +275,7 @@ def test_a_doubtful_node_probes_more_slowly() -> None:
     assert driven.now == pytest.approx(began + 2.0)
 
 
-def test_loop_lag_over_100_ms_is_a_reason_for_doubt() -> None:
+def test_loop_lag_over_100_ms_raises_the_health_score() -> None:
     driven = Driven(*PEERS)
     driven.step(LoopLag(0.1))
     assert driven.core.health.score == 0
@@ -283,10 +283,10 @@ def test_loop_lag_over_100_ms_is_a_reason_for_doubt() -> None:
     assert driven.core.health.score == 1
 
 
-def test_a_node_that_slept_reads_its_backlog_before_it_accuses() -> None:
+def test_paused_node_reads_its_backlog_before_suspecting() -> None:
     driven = Driven(*PEERS)
     ping = driven.sends_until(Ping)
-    driven.now += 5.0  # stopped, and went on
+    driven.now += 5.0  # the process was paused
     driven.step(Tick())
     driven.answer(ping)
     driven.advance(2.0)
@@ -294,7 +294,7 @@ def test_a_node_that_slept_reads_its_backlog_before_it_accuses() -> None:
     assert driven.core.health.score > 0
 
 
-def test_a_node_that_slept_gives_suspects_the_time_it_was_not_there() -> None:
+def test_pause_extends_suspicion_deadlines() -> None:
     driven = Driven(*PEERS)
     for accuser in ("n1", "n2", "n3"):
         driven.hear(PEERS[0].as_(State.SUSPECT, by=NodeId(accuser)), by=PEERS[4])
@@ -305,7 +305,7 @@ def test_a_node_that_slept_gives_suspects_the_time_it_was_not_there() -> None:
     assert driven.state_of("n0") is State.ALIVE
 
 
-def test_confirmations_after_a_sleep_count_from_when_this_node_listened_again() -> None:
+def test_confirmations_after_a_pause_exclude_the_paused_time() -> None:
     driven = Driven(*PEERS, health_silent=9)
     driven.hear(PEERS[0].as_(State.SUSPECT, by=NodeId("n1")), by=PEERS[1])
     driven.now += 10.0
@@ -317,8 +317,8 @@ def test_confirmations_after_a_sleep_count_from_when_this_node_listened_again() 
     driven.until(lambda _: driven.state_of("n0") is State.DEAD, seconds=3.0)
 
 
-def test_without_lifeguard_a_sleeper_accuses_as_soon_as_it_wakes() -> None:
-    """The comparison `bench.gossip` makes; also shows that the tests above can fail."""
+def test_without_lifeguard_a_paused_node_declares_deaths_on_resuming() -> None:
+    """This is the baseline of `bench.gossip`. It also shows that the tests above can fail."""
     driven = Driven(*PEERS, lifeguard=False)
     for accuser in ("n1", "n2", "n3"):
         driven.hear(PEERS[0].as_(State.SUSPECT, by=NodeId(accuser)), by=PEERS[4])
@@ -327,7 +327,7 @@ def test_without_lifeguard_a_sleeper_accuses_as_soon_as_it_wakes() -> None:
     assert driven.state_of("n0") is State.DEAD
 
 
-def test_new_meta_is_announced_with_the_next_incarnation_and_the_same_meta_is_not() -> None:
+def test_only_changed_meta_is_announced_with_a_new_incarnation() -> None:
     driven = Driven(*PEERS)
     before = driven.core.me.incarnation
     driven.step(SetMeta({"role": "worker"}))
@@ -338,13 +338,13 @@ def test_new_meta_is_announced_with_the_next_incarnation_and_the_same_meta_is_no
     assert all(driven.core.me in s.message.updates for s in sends(told))
 
 
-def test_what_a_member_announces_anew_is_an_update_and_no_change() -> None:
+def test_new_meta_emits_updated_but_not_changed() -> None:
     driven = Driven(*PEERS)
     effects = driven.hear(record("n0", incarnation=1_001, meta={"zone": "a"}))
     assert [u.member.meta for u in only(effects, Updated)] == [{"zone": "a"}] and not only(effects, Changed)
 
 
-def test_what_only_its_own_subject_could_be_told_is_told_to_nobody_and_forgotten() -> None:
+def test_update_is_dropped_when_its_subject_is_the_only_recipient() -> None:
     driven = Driven(record("n0"))
     driven.hear(record("n0", incarnation=1_001))
     told = [send for send in sends(driven.advance(1.0)) if isinstance(send.message.body, News)]

@@ -1,6 +1,6 @@
-"""Thirty real cores on one virtual clock: loss, partition and heal, sleepers, and no false deaths.
+"""Up to thirty real cores on a virtual clock, with message loss, partitions and paused processes.
 
-The seed is in the test's id; P2P_CAMPAIGN=N runs N of them. The cores' invariants are checked as they go.
+The seed is part of the test id, and P2P_CAMPAIGN=N runs N seeds. Invariants are checked during each run.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ SEEDS = range(1, 1 + (int(os.environ.get("P2P_CAMPAIGN", "0")) or 1))
 
 
 class Deaths:
-    """Who was declared dead by whom, and when."""
+    """Records which node declared which member dead, and when."""
 
     def __init__(self) -> None:
         self.seen: dict[NodeId, dict[NodeId, float]] = {}
@@ -45,13 +45,13 @@ def believed(net: Network, about: str) -> set[State]:
 
 
 def disturb(net: Network, draw: random.Random, names: list[str]) -> None:
-    """These stand still for 1 to 5 s, go on for 1 to 5 s, and so for ever."""
+    """Makes the nodes alternate between pausing and running, for 1 to 5 s each."""
     for name in names:
         net.disturb(NodeId(name), lambda: (draw.uniform(1.0, 5.0), draw.uniform(1.0, 5.0)))
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_healthy_cluster_declares_nobody_dead_and_agrees(seed: int) -> None:
+def test_healthy_cluster_converges_without_false_deaths(seed: int) -> None:
     deaths = Deaths()
     net = cluster_of(30, seed=seed, outbound=[7, 8], watch=deaths)
     net.run(60.0)
@@ -74,8 +74,8 @@ def test_a_death_is_known_everywhere_within_the_published_time(seed: int) -> Non
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_sleepers_and_loss_kill_nobody(seed: int) -> None:
-    """5 % of the members stand still for 1 to 5 s again and again, and 2 % of all exchanges are lost."""
+def test_pauses_and_message_loss_cause_no_false_deaths(seed: int) -> None:
+    """5% of the members repeatedly pause for 1 to 5 s, and 2% of all exchanges are lost."""
     deaths = Deaths()
     net = cluster_of(20, seed=seed, watch=deaths, loss=0.02)
     disturb(net, random.Random(seed), ["n1"])
@@ -84,7 +84,7 @@ def test_sleepers_and_loss_kill_nobody(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_partition_heals_and_all_agree_again(seed: int) -> None:
+def test_cluster_converges_after_a_partition_heals(seed: int) -> None:
     deaths = Deaths()
     net = cluster_of(12, seed=seed, outbound=[9], watch=deaths)
     left = {NodeId(f"n{i}") for i in range(6)}
@@ -101,7 +101,7 @@ def test_a_partition_heals_and_all_agree_again(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_thirty_that_join_through_one_seed_soon_all_know_each_other(seed: int) -> None:
+def test_thirty_nodes_joining_through_one_seed_converge(seed: int) -> None:
     net = Network(random.Random(seed))
     net.check_every = 5
     for n in range(30):
@@ -113,7 +113,7 @@ def test_thirty_that_join_through_one_seed_soon_all_know_each_other(seed: int) -
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_new_leader_is_known_to_thirty_in_well_under_a_second(seed: int) -> None:
+def test_new_leader_reaches_thirty_nodes_within_a_second(seed: int) -> None:
     net = cluster_of(30, seed=seed, outbound=[4])
     net.run(20.0)
     net.tell(NodeId("n2"), LeaderHint(3, NodeId("n2"), "n2:1"))
@@ -125,7 +125,7 @@ def test_a_new_leader_is_known_to_thirty_in_well_under_a_second(seed: int) -> No
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_new_meta_reaches_everybody_within_the_published_rounds(seed: int) -> None:
+def test_new_meta_reaches_all_nodes_within_the_documented_rounds(seed: int) -> None:
     net = cluster_of(30, seed=seed, outbound=[4], loss=0.05)
     net.run(20.0)
     net.tell(NodeId("n2"), SetMeta({"zone": "b"}))
@@ -134,7 +134,7 @@ def test_new_meta_reaches_everybody_within_the_published_rounds(seed: int) -> No
 
 
 @pytest.mark.parametrize("seeds", [range(6), pytest.param(range(6, 60), marks=LONG)], ids=["some", "more"])
-def test_who_is_never_called_soon_hears_of_new_meta_though_half_of_the_answers_come_too_late(seeds: range) -> None:
+def test_outbound_only_node_gets_new_meta_although_half_of_the_replies_are_late(seeds: range) -> None:
     took = []
     for seed in seeds:
         net = cluster_of(5, seed=seed, outbound=[4])
@@ -148,7 +148,7 @@ def test_who_is_never_called_soon_hears_of_new_meta_though_half_of_the_answers_c
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_one_who_leaves_is_known_to_have_left_and_one_who_restarts_to_be_back(seed: int) -> None:
+def test_leave_and_restart_reach_all_nodes(seed: int) -> None:
     deaths = Deaths()
     net = cluster_of(30, seed=seed, watch=deaths)
     net.run(10.0)
@@ -165,8 +165,8 @@ def test_one_who_leaves_is_known_to_have_left_and_one_who_restarts_to_be_back(se
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_cloned_node_in_another_partition_yields_to_the_older_when_they_meet(seed: int) -> None:
-    """The clone joins where its elder cannot be asked; nothing of it remains once they can speak."""
+def test_clone_yields_to_the_original_when_the_partition_heals(seed: int) -> None:
+    """The clone joins on the side that cannot reach the original. Its record is gone once the partition heals."""
     conflicts: list[Conflict] = []
 
     def watch(_: NodeId, effect: Effect, __: float) -> None:
@@ -203,7 +203,7 @@ def test_the_same_seed_gives_the_same_run() -> None:
     assert run() == run()
 
 
-def test_idle_members_send_a_probe_a_second_and_nothing_rides_on_it() -> None:
+def test_idle_members_send_one_probe_per_second_without_updates() -> None:
     updates = 0
 
     def watch(_: NodeId, effect: Effect, __: float) -> None:
@@ -217,13 +217,13 @@ def test_idle_members_send_a_probe_a_second_and_nothing_rides_on_it() -> None:
     net.count_bytes = True
     net.run(40.0)
     per_node = net.counted["messages"] / 30 / 20
-    assert updates == 0 and 1.9 < per_node < 2.3, "one probe and one answer, and a digest now and then"
+    assert updates == 0 and 1.9 < per_node < 2.3, "one probe and one ack, plus an occasional digest"
     assert net.counted["bytes"] / 30 / 20 < 200
 
 
 @LONG
-def test_plain_swim_slanders_the_healthy_where_lifeguard_hardly_does() -> None:
-    """The point of it: a sleeper wakes, finds its probe unanswered, and accuses somebody who had answered."""
+def test_lifeguard_causes_far_fewer_false_suspicions_than_plain_swim() -> None:
+    """In plain SWIM, a paused node resumes, finds its probe timed out, and suspects a member that did respond."""
     slandered: Counter[bool] = Counter()
     for lifeguard in (False, True):
 

@@ -30,13 +30,13 @@ def test_equal_states_cost_sixteen_bytes() -> None:
     assert the_reply(driven.ask(PEERS[0], Digest(driven.core.digest))).body == Ack()
 
 
-def test_different_states_are_answered_in_full() -> None:
+def test_digest_mismatch_returns_the_full_state() -> None:
     driven = Driven(*PEERS)
     body = the_reply(driven.ask(PEERS[0], Digest(bytes(16)))).body
     assert isinstance(body, FullState) and len(body.members) == 7
 
 
-def test_two_that_differ_end_equal_after_one_comparison() -> None:
+def test_two_nodes_converge_after_one_digest_exchange() -> None:
     one = Driven(*PEERS[:3])
     other = Driven(*PEERS[3:], me=record("you"), seed=2)
     one.hear(record("you"))
@@ -64,7 +64,7 @@ def test_the_digest_does_not_depend_on_the_order_of_events() -> None:
 def test_full_comparisons_become_rarer_in_large_clusters(members: int, seconds: float) -> None:
     driven = Driven()
     for n in range(members - 1):
-        driven.core.step(  # without the invariants, which scan
+        driven.core.step(  # skips the invariant checks, which scan all members
             _heard(driven, record(f"n{n}")), driven.now
         )
     times = []
@@ -100,13 +100,13 @@ def _acked(driven: Driven, send: object) -> object:
     return Answered(send.id, driven.message(target, Ack()))  # type: ignore[attr-defined]
 
 
-def test_their_dead_are_only_suspects_here_so_that_the_living_can_refute() -> None:
+def test_deaths_in_a_full_state_become_suspicions_that_can_be_refuted() -> None:
     driven = Driven(*PEERS)
     driven.ask(PEERS[1], FullState((PEERS[0].as_(State.DEAD, by=NodeId("n2")),)))
     assert driven.state_of("n0") is State.SUSPECT
 
 
-def test_a_dead_member_is_dialled_again_now_and_then() -> None:
+def test_dead_member_is_redialled_periodically() -> None:
     driven = Driven(*PEERS)
     driven.hear(PEERS[0].as_(State.DEAD), by=PEERS[1])
     asked = set()
@@ -117,7 +117,7 @@ def test_a_dead_member_is_dialled_again_now_and_then() -> None:
     assert "n0" in asked
 
 
-def test_who_has_left_is_not_dialled_again() -> None:
+def test_departed_member_is_not_redialled() -> None:
     driven = Driven(*PEERS)
     driven.hear(PEERS[0].as_(State.LEFT), by=PEERS[1])
     driven.quiet()
@@ -137,7 +137,7 @@ def test_tombstones_are_kept_for_24_hours_and_then_forgotten() -> None:
     assert driven.state_of("n0") is None and driven.core.gone_at(NodeId("n0")) is None
 
 
-def test_a_tombstone_travels_with_its_age_so_that_it_ends_everywhere() -> None:
+def test_tombstone_is_sent_with_its_age_and_expires_everywhere() -> None:
     driven = Driven(*PEERS)
     gone = {NodeId("old"): int(DAY) - 60, NodeId("older"): int(DAY)}
     dead = tuple(record(str(node), state=State.DEAD) for node in gone)
@@ -150,7 +150,7 @@ def test_a_tombstone_travels_with_its_age_so_that_it_ends_everywhere() -> None:
     assert state.full(70.0).ages == {"n0": 60}
 
 
-def test_there_are_only_so_many_tombstones_and_the_oldest_go_first(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oldest_tombstones_are_evicted_at_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(roster_module, "MAX_TOMBSTONES", 3)
     roster = Roster(record("me"), random.Random(1), MembershipConfig())
     for n in range(6):
@@ -162,7 +162,7 @@ def test_there_are_only_so_many_tombstones_and_the_oldest_go_first(monkeypatch: 
 # --- leader hint ------------------------------------------------------------------------------------------------------
 
 
-def test_a_newer_leader_is_passed_on_at_once_to_three_members() -> None:
+def test_newer_leader_hint_is_sent_to_three_members_immediately() -> None:
     driven = Driven(*PEERS)
     effects = driven.step(LeaderHint(5, NodeId("n1"), "n1:1"))
     assert [h.hint.leader for h in only(effects, Hinted)] == ["n1"]
@@ -170,7 +170,7 @@ def test_a_newer_leader_is_passed_on_at_once_to_three_members() -> None:
     assert not driven.step(LeaderHint(4, NodeId("n2"), None))
 
 
-def test_a_hint_heard_is_told_and_passed_on_at_once() -> None:
+def test_received_hint_is_emitted_and_forwarded_immediately() -> None:
     driven = Driven(*PEERS)
     effects = driven.ask(PEERS[0], Ping(), hint=LeaderHint(6, NodeId("n2"), "n2:1"))
     assert driven.core.leader_hint.leader == "n2" and only(effects, Hinted)
@@ -185,11 +185,13 @@ def test_every_message_carries_the_hint() -> None:
     assert all(send.message.hint.term == 5 for send in sends(driven.advance(5.0)))
 
 
-def test_terms_that_rise_fast_do_not_make_a_storm() -> None:
+def test_rapid_term_changes_are_rate_limited() -> None:
     driven = Driven(*PEERS)
     sent = sum(len(sends(driven.step(LeaderHint(term, None, None)))) for term in range(1, 50))
     assert sent == 3 and driven.core.leader_hint.term == 49
-    assert {s.message.hint.term for s in sends(driven.advance(0.3))} == {49}, "the rest goes with the next round"
+    assert {s.message.hint.term for s in sends(driven.advance(0.3))} == {49}, (
+        "the latest term is sent in the next round"
+    )
 
 
 # --- outbound-only ----------------------------------------------------------------------------------------------------
@@ -198,7 +200,7 @@ OUTBOUND = record("out", address=None, via=(NodeId("n0"), NodeId("n1"), NodeId("
 
 
 def probing(driven: Driven, node: str) -> list[str]:
-    """Ticks until `node` is being asked about; answers whom."""
+    """Ticks until an indirect probe of `node` is sent, and returns its recipients."""
     out = driven.until(lambda out: any(_asks(send, node) for send in sends(out)))
     return [str(send.to_node) for send in sends(out) if _asks(send, node)]
 
@@ -208,7 +210,7 @@ def _asks(send: object, node: str) -> bool:
     return isinstance(body, Probe) and body.target == node
 
 
-def test_an_outbound_only_member_is_never_called() -> None:
+def test_outbound_only_member_is_never_dialled() -> None:
     driven = Driven(*PEERS, OUTBOUND)
     driven.quiet(120.0)
     driven.step(LeaderHint(9, None, None))
@@ -216,13 +218,13 @@ def test_an_outbound_only_member_is_never_called() -> None:
         assert "out" not in {send.to_node for send in sends(driven.advance(0.5))}
 
 
-def test_it_is_probed_through_one_of_its_anchors() -> None:
+def test_outbound_only_member_is_probed_through_an_anchor() -> None:
     driven = Driven(*PEERS, OUTBOUND)
     (anchor,) = probing(driven, "out")
     assert anchor in OUTBOUND.via
 
 
-def test_it_is_suspected_only_when_all_its_anchors_report_it_gone() -> None:
+def test_outbound_only_member_is_suspected_only_if_all_anchors_nack() -> None:
     for reports in (2, 3):
         driven = Driven(*PEERS, OUTBOUND, health_silent=9)
         asked = driven.until(lambda out: any(_asks(s, "out") for s in sends(out)))
@@ -235,14 +237,14 @@ def test_it_is_suspected_only_when_all_its_anchors_report_it_gone() -> None:
         assert driven.state_of("out") is (State.SUSPECT if reports == 3 else State.ALIVE)
 
 
-def test_a_dead_anchor_vouches_for_nobody() -> None:
+def test_outbound_only_member_is_suspected_if_its_anchors_are_dead() -> None:
     driven = Driven(*PEERS, OUTBOUND, health_silent=9)
     for n in range(3):
         driven.hear(PEERS[n].as_(State.DEAD), by=PEERS[5])
     driven.until(lambda _: driven.state_of("out") is State.SUSPECT)
 
 
-def test_an_anchor_vouches_for_whom_it_has_heard_within_three_seconds() -> None:
+def test_anchor_acks_for_a_member_seen_within_three_seconds() -> None:
     driven = Driven(*PEERS, OUTBOUND)
     assert the_reply(driven.ask(PEERS[5], Probe(NodeId("out"), 500))).body == Nack()
     driven.ask(OUTBOUND, Ping())
@@ -252,7 +254,7 @@ def test_an_anchor_vouches_for_whom_it_has_heard_within_three_seconds() -> None:
     assert the_reply(driven.ask(PEERS[5], Probe(NodeId("out"), 500))).body == Nack()
 
 
-def test_an_anchor_that_hears_it_needs_no_message_to_probe_it() -> None:
+def test_anchor_in_contact_with_a_member_sends_no_indirect_probe() -> None:
     me = record("n0")
     driven = Driven(*PEERS[1:], OUTBOUND, me=me)
     for _ in range(60):
@@ -268,7 +270,7 @@ def test_an_outbound_only_node_pings_three_anchors_each_second_in_turn() -> None
     assert all(pings.count(str(anchor)) >= 3 for anchor in driven.core.me.via)
 
 
-def test_an_anchor_that_does_not_answer_is_replaced_and_others_are_told() -> None:
+def test_unresponsive_anchor_is_replaced_and_the_change_announced() -> None:
     driven = Driven(*PEERS, me=record("me", address=None))
     before = driven.core.me
     ping = next(
@@ -281,11 +283,11 @@ def test_an_anchor_that_does_not_answer_is_replaced_and_others_are_told() -> Non
     assert driven.core.me.incarnation > before.incarnation
 
 
-def test_news_comes_to_an_outbound_only_member_in_three_replies_for_one_may_be_lost() -> None:
+def test_update_is_sent_to_an_outbound_only_member_in_three_replies() -> None:
     driven = Driven(*PEERS, OUTBOUND)
     driven.ask(OUTBOUND, Ping())
     driven.hear(record("n3", incarnation=1_001, meta={"zone": "b"}))
-    driven.quiet()  # by now the queue has sent it as often as it would
+    driven.quiet()  # the broadcast queue has now reached its retransmit limit
     for _ in range(3):
         assert [m.node for m in the_reply(driven.ask(OUTBOUND, Ping())).updates] == ["n3"]
     assert the_reply(driven.ask(OUTBOUND, Ping())).updates == ()
@@ -319,7 +321,7 @@ def test_the_table_of_members_is_bounded(monkeypatch: pytest.MonkeyPatch) -> Non
     assert isinstance(body, Refuse) and body.code == "full"
 
 
-def test_the_story_tells_when_from_what_to_what_and_why_and_is_bounded() -> None:
+def test_state_history_records_time_states_and_reason_and_is_bounded() -> None:
     driven = Driven(*PEERS, story_entries=8)
     driven.hear(PEERS[0].as_(State.SUSPECT, by=NodeId("n1")), by=PEERS[1])
     last = driven.core.story(NodeId("n0"))[-1]
@@ -336,19 +338,19 @@ def test_garbled_input_is_counted_and_changes_nothing() -> None:
     assert driven.core.stats["malformed"] == 1 and driven.core.members == before
 
 
-def test_questions_whose_answer_is_lost_are_given_up() -> None:
+def test_requests_without_a_response_expire() -> None:
     driven = Driven(*PEERS)
-    driven.advance(300.0)  # the shell never answers nor fails anything
+    driven.advance(300.0)  # no request gets a response or a failure
     assert len(driven.core._pending) < 100
 
 
-def test_time_does_not_go_back() -> None:
+def test_time_going_backwards_fails_an_assertion() -> None:
     core = MembershipCore(record("me"), random.Random(1), 10.0)
     with pytest.raises(AssertionError, match="back"):
         core.step(Garbled(""), 9.0)
 
 
-def test_first_heard_of_is_a_change_from_nothing() -> None:
+def test_new_member_emits_changed_without_an_old_record() -> None:
     driven = Driven()
     (changed,) = only(driven.hear(PEERS[0]), Changed)
     assert changed.old is None and changed.member == PEERS[0]

@@ -1,4 +1,4 @@
-"""Every asynchronous test here ends with as many tasks and sockets as it began with."""
+"""A network fixture that checks for leaked tasks and sockets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Nodes that speak to each other, real or in memory, each with what it has heard. Tests wait for news, not for time."""
+"""Real and in-memory endpoints that record what they receive, so that tests can wait for events."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ QUICK = replace(
 
 
 class Ears:
-    """What one endpoint was told. `until` waits until it is enough."""
+    """Records the callbacks of one transport. `until` waits for a condition on them."""
 
     def __init__(self) -> None:
         self.received: list[tuple[str, bytes]] = []
@@ -70,13 +70,13 @@ class Ears:
 
 
 async def turns(number: int = 3) -> None:
-    """Lets everything that is due run a few times."""
+    """Runs a few iterations of the event loop."""
     for _ in range(number):
         await asyncio.sleep(0)
 
 
 async def persist(act: Callable[[], object], enough: Callable[[], object], every: float = 0.01) -> None:
-    """Acts again and again, as Raft does, until it was enough: one payload may be lost."""
+    """Repeats `act` until `enough` is true. Any single payload may be lost, so Raft retries in the same way."""
     async with asyncio.timeout(HUNG):
         while not enough():
             act()
@@ -84,7 +84,7 @@ async def persist(act: Callable[[], object], enough: Callable[[], object], every
 
 
 class Endpoint:
-    """A transport with ears, under one name."""
+    """A transport, its voter id and its recorded callbacks."""
 
     def __init__(self, transport: Any, voter: VoterId) -> None:
         self.transport = transport
@@ -97,7 +97,7 @@ class Endpoint:
 
 
 class Network(Protocol):
-    """Where endpoints are started and stopped."""
+    """Starts and stops endpoints."""
 
     async def start(self, voter: str) -> Endpoint: ...
     async def stop(self, endpoint: Endpoint) -> None: ...
@@ -124,7 +124,7 @@ class InMemory:
 
 
 class Server:
-    """A node's HTTP port on loopback, without the node."""
+    """An HTTP server on loopback that serves only the link endpoint."""
 
     def __init__(self, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]) -> None:
         self._handler = handler
@@ -153,7 +153,7 @@ class Server:
 
 
 class OverSockets:
-    """Real nodes; `addresses` is what gossip would tell of each."""
+    """Endpoints on real sockets. `addresses` takes the place of gossip."""
 
     def __init__(self) -> None:
         self.addresses: dict[NodeId, str] = {}
@@ -161,19 +161,19 @@ class OverSockets:
         self._boots = 0
 
     def links(self, voter: str, **more: Any) -> Links:
-        """A node's links that nobody can dial."""
+        """Returns links without a listening server."""
         self._boots += 1
         settings: dict[str, Any] = {"cluster": CLUSTER, "boot": f"boot{self._boots}", "timing": QUICK}
         return Links(voter=VoterId(voter), resolve=self.addresses.get, **(settings | more))
 
     async def start(self, voter: str, *, port: int = 0, hidden: bool = False, **more: Any) -> Endpoint:
-        """A node that listens; `hidden`: nobody is told where."""
+        """Starts a listening node. With `hidden`, its address is not published."""
         endpoint = Endpoint(self.links(voter, **more), VoterId(voter))
         await self.listen(endpoint, port=port, hidden=hidden)
         return endpoint
 
     async def listen(self, endpoint: Endpoint, *, port: int = 0, hidden: bool = False) -> None:
-        """Starts an endpoint that was made by hand."""
+        """Starts an existing endpoint."""
         server = self._servers[endpoint] = Server(endpoint.transport.serve)
         await server.start(port)
         if not hidden:
@@ -181,7 +181,7 @@ class OverSockets:
         await endpoint.transport.start()
 
     async def start_outbound(self, voter: str, **more: Any) -> Endpoint:
-        """A node that only dials."""
+        """Starts an outbound-only node."""
         endpoint = Endpoint(self.links(voter, **more), VoterId(voter))
         self._servers[endpoint] = Server(endpoint.transport.serve)
         await endpoint.transport.start()
@@ -208,7 +208,7 @@ def _sockets() -> set[str]:
         try:
             target = str(entry.readlink())
         except OSError:
-            continue  # the descriptor of this very listing
+            continue  # the descriptor of the directory listing itself
         if target.startswith("socket:"):
             found.add(target)
     return found
@@ -216,17 +216,17 @@ def _sockets() -> set[str]:
 
 @asynccontextmanager
 async def nothing_leaks() -> AsyncIterator[None]:
-    """No task and no socket is left that was not there before."""
+    """Asserts that the block leaks no task or socket."""
     before, sockets = _tasks(), _sockets()
     yield
     for _ in range(100):
         if _tasks() <= before and _sockets() <= sockets:
             return
-        await asyncio.sleep(0.01)  # transports close in the turns after their close
+        await asyncio.sleep(0.01)  # sockets close a few loop iterations after close()
     assert _tasks() - before == set()
     assert _sockets() - sockets == set()
 
 
 def _tasks() -> set[Any]:
-    """All but the one that asks: a fixture is begun and ended by two."""
+    """Returns all tasks except the current one, which differs between a fixture's setup and teardown."""
     return asyncio.all_tasks() - {asyncio.current_task()}

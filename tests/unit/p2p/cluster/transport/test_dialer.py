@@ -1,4 +1,4 @@
-"""When to dial, and the race of two attempts."""
+"""Dial scheduling, and racing two connection attempts."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from tests.unit.p2p.cluster.transport.endpoints import turns
 
 
 class Attempts:
-    """Contestants that end when they are told to."""
+    """Connection attempts that the test completes."""
 
     def __init__(self) -> None:
         self.begun: list[asyncio.Future[str]] = []
         self.discarded: list[str] = []
         self.owned: list[asyncio.Task[str]] = []
         self.cancelled = 0
-        self.stubborn = False  # wins even while it is being cancelled
+        self.stubborn = False  # succeeds even when cancelled
 
     async def attempt(self) -> str:
         mine: asyncio.Future[str] = asyncio.get_running_loop().create_future()
@@ -53,7 +53,7 @@ class Attempts:
                 await asyncio.sleep(0)
 
 
-async def test_a_quick_first_attempt_stays_alone() -> None:
+async def test_fast_first_attempt_starts_no_second_one() -> None:
     attempts = Attempts()
     racing = attempts.race(60)
     await attempts.until(1)
@@ -82,7 +82,7 @@ async def test_a_first_attempt_that_wins_late_is_kept() -> None:
     assert attempts.cancelled == 1
 
 
-async def test_a_loser_that_wins_all_the_same_is_discarded() -> None:
+async def test_loser_that_connects_despite_cancellation_is_discarded() -> None:
     attempts = Attempts()
     attempts.stubborn = True
     racing = attempts.race(0.001)
@@ -103,7 +103,7 @@ async def test_one_failure_leaves_the_other_in_the_race() -> None:
     assert await racing == "second"
 
 
-async def test_a_refused_first_attempt_is_not_repeated_at_once() -> None:
+async def test_refused_first_attempt_is_not_retried_immediately() -> None:
     attempts = Attempts()
     racing = attempts.race(60)
     await attempts.until(1)
@@ -113,7 +113,7 @@ async def test_a_refused_first_attempt_is_not_repeated_at_once() -> None:
     assert len(attempts.begun) == 1
 
 
-async def test_two_failures_are_told_as_the_first() -> None:
+async def test_first_attempts_error_is_raised_when_both_fail() -> None:
     attempts = Attempts()
     racing = attempts.race(0.001)
     await attempts.until(2)
@@ -125,7 +125,7 @@ async def test_two_failures_are_told_as_the_first() -> None:
 
 
 @pytest.mark.parametrize("steps", range(6))
-async def test_a_race_cancelled_at_any_moment_keeps_nothing(steps: int) -> None:
+async def test_cancelled_race_discards_all_connections(steps: int) -> None:
     attempts = Attempts()
     attempts.stubborn = True
     racing = attempts.race(0.001)
@@ -143,7 +143,7 @@ async def test_a_race_cancelled_at_any_moment_keeps_nothing(steps: int) -> None:
         assert sorted(attempts.discarded) == ["second", "too late"]
 
 
-# -- the pace --------------------------------------------------------------------------------------------------------
+# -- backoff -----------------------------------------------------------------------------------------------------------
 
 TIMING = replace(Timing(), backoff_min_seconds=0.001, backoff_max_seconds=0.004, wanted_seconds=0.03)
 
@@ -155,17 +155,17 @@ def dialer(attempt: Callable[[], float], timing: Timing = TIMING) -> Dialer:
     return Dialer(begin, Outbox(LIMITS["control"]), timing)
 
 
-async def test_dialling_ends_when_nothing_is_sent_any_more() -> None:
+async def test_dialling_stops_when_nothing_is_sent() -> None:
     times = []
     loop = asyncio.get_running_loop()
     began = loop.time()
     async with asyncio.timeout(HUNG):
         await dialer(lambda: times.append(loop.time()) or 0.0).run()  # type: ignore[func-returns-value]
     assert loop.time() - began >= 0.03
-    assert 1 <= len(times) <= 40  # with the backoff; without, hundreds
+    assert 1 <= len(times) <= 40  # hundreds without backoff
 
 
-async def test_a_held_link_is_dialled_for_ever() -> None:
+async def test_held_link_is_redialled_indefinitely() -> None:
     enough = asyncio.Event()
     seen = []
 
@@ -184,7 +184,7 @@ async def test_a_held_link_is_dialled_for_ever() -> None:
     await asyncio.wait({running})
 
 
-async def test_a_peer_that_shows_itself_cuts_the_wait_short() -> None:
+async def test_hurry_interrupts_the_backoff() -> None:
     twice = asyncio.Event()
     seen = []
 
@@ -204,7 +204,7 @@ async def test_a_peer_that_shows_itself_cuts_the_wait_short() -> None:
     await asyncio.wait({running})
 
 
-async def test_what_waited_for_a_failed_attempt_is_dropped() -> None:
+async def test_queued_payloads_are_dropped_after_a_failed_attempt() -> None:
     failing = dialer(lambda: 0.0)
     failing.outbox.put(b"heartbeat")
     await failing.run()
@@ -212,7 +212,7 @@ async def test_what_waited_for_a_failed_attempt_is_dropped() -> None:
 
 
 @pytest.mark.parametrize(("stood", "most"), [(0.0, 12), (99.0, 1000)], ids=["fails", "stood"])
-async def test_the_backoff_grows_only_while_links_do_not_stand(stood: float, most: int) -> None:
+async def test_backoff_grows_only_while_links_fail(stood: float, most: int) -> None:
     seen: list[int] = []
     timing = replace(Timing(), backoff_min_seconds=0.001, backoff_max_seconds=1.0, wanted_seconds=0.5)
     await dialer(lambda: seen.append(1) or stood, timing).run()  # type: ignore[func-returns-value]

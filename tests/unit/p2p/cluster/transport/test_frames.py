@@ -10,12 +10,12 @@ from p2p.cluster.transport.frames import BadFrame, pack, unpack
 
 
 @given(st.lists(st.binary(max_size=300), min_size=1, max_size=20))
-def test_what_is_packed_is_unpacked(payloads: list[bytes]) -> None:
+def test_pack_round_trips(payloads: list[bytes]) -> None:
     assert unpack(pack(payloads)) == payloads
 
 
 @given(st.lists(st.binary(max_size=20), min_size=1, max_size=5), st.data())
-def test_a_cut_message_is_refused_or_ends_at_a_payloads_end(payloads: list[bytes], data: st.DataObject) -> None:
+def test_truncated_frame_is_rejected_or_yields_complete_payloads(payloads: list[bytes], data: st.DataObject) -> None:
     frame = pack(payloads)
     cut = data.draw(st.integers(0, len(frame) - 1))
     try:
@@ -26,7 +26,7 @@ def test_a_cut_message_is_refused_or_ends_at_a_payloads_end(payloads: list[bytes
 
 
 @pytest.mark.parametrize("frame", [b"\0", b"\0\0\0\1", b"\0\0\0\2x", b"\xff\xff\xff\xffx"])
-def test_a_message_that_does_not_add_up_is_refused(frame: bytes) -> None:
+def test_frame_with_inconsistent_lengths_is_rejected(frame: bytes) -> None:
     with pytest.raises(BadFrame):
         unpack(frame)
 

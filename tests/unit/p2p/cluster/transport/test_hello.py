@@ -1,4 +1,4 @@
-"""With whom we speak."""
+"""Encoding and validation of the link handshake."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def theirs(**changes: object) -> Hello:
     return Hello(1, "c1", VoterId("b@1"), "a@1", "boot-b", 0)._replace(**changes)  # type: ignore[arg-type]
 
 
-def test_a_hello_survives_the_wire_and_a_newer_versions_fields_are_left_alone() -> None:
+def test_hello_round_trips_and_unknown_fields_are_ignored() -> None:
     hello = theirs(time_ms=1_700_000_000_000)
     assert decode(encode(hello)) == hello
     assert decode(msgpack.packb(msgpack.unpackb(encode(hello)) | {"new": 1})) == hello
@@ -32,11 +32,11 @@ def test_a_hello_survives_the_wire_and_a_newer_versions_fields_are_left_alone() 
 
 @pytest.mark.parametrize("to", ["a@1", "a"], ids=["voter", "node"])
 @pytest.mark.parametrize("ours_to", ["", "b", "b@1"])
-def test_whoever_means_us_is_let_in(to: str, ours_to: str) -> None:
+def test_hello_addressed_to_this_node_is_accepted(to: str, ours_to: str) -> None:
     check(theirs(to=to), OURS._replace(to=ours_to))
 
 
-def test_a_newer_version_is_let_in() -> None:
+def test_newer_version_is_accepted() -> None:
     check(theirs(version=99), OURS)
 
 
@@ -47,14 +47,14 @@ REFUSED = {
     "another node at our address": (theirs(to="x@1"), OURS, "node", "this is node a, not x"),
     "another node, by its name": (theirs(to="x"), OURS, "node", "this is node a, not x"),
     "an old version": (theirs(version=0), OURS, "version", "version 0, the oldest here is 1"),
-    "whoever answers has another disk": (theirs(), OURS._replace(to="b@0"), "disk", "you are b@1, not b@0"),
-    "whoever answers is another node": (theirs(), OURS._replace(to="x"), "node", "you are b@1, not x"),
+    "responder has another disk": (theirs(), OURS._replace(to="b@0"), "disk", "you are b@1, not b@0"),
+    "responder is another node": (theirs(), OURS._replace(to="x"), "node", "you are b@1, not x"),
     "ourselves": (theirs(sender=VoterId("a@1"), boot="boot-a"), OURS, "self", "yourself"),
 }
 
 
 @pytest.mark.parametrize(("hello", "ours", "kind", "text"), REFUSED.values(), ids=REFUSED)
-def test_others_are_refused_with_the_reason(hello: Hello, ours: Hello, kind: str, text: str) -> None:
+def test_mismatched_hello_is_rejected_with_the_reason(hello: Hello, ours: Hello, kind: str, text: str) -> None:
     with pytest.raises(HelloRefused, match=text) as refused:
         check(hello, ours)
     assert refused.value.kind == kind
@@ -77,7 +77,7 @@ NOT_HELLOS = {
 
 
 @pytest.mark.parametrize("frame", NOT_HELLOS.values(), ids=NOT_HELLOS)
-def test_what_is_no_hello_is_refused(frame: bytes) -> None:
+def test_malformed_hello_is_rejected(frame: bytes) -> None:
     with pytest.raises(HelloRefused) as refused:
         decode(frame)
     assert refused.value.kind == "hello"

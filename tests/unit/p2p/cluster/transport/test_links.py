@@ -1,4 +1,4 @@
-"""Links over real sockets on loopback: who is let in, who is dialled and dialled again, what is kept apart."""
+"""Links over real loopback sockets: accepting peers, dialling and redialling, and channel isolation."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ async def meet(a: Endpoint, b: Endpoint, channel: str = "control") -> None:
 async def stranger(
     network: OverSockets, endpoint: Endpoint, channel: str = "control", **said: Any
 ) -> AsyncIterator[Any]:
-    """A peer made by hand, which has said its hello; `said` changes it."""
+    """A raw WebSocket peer that has sent its hello. `said` overrides fields of the hello."""
     hello = {"v": WIRE_VERSION, "cluster": CLUSTER, "from": "x@1", "to": endpoint.voter, "boot": "bx", "time_ms": 0}
     async with aiohttp.ClientSession() as session:
         url = f"http://{network.server(endpoint).address}{PATH}?channel={channel}"
@@ -53,7 +53,7 @@ async def refusal(ws: Any) -> str:
     return str(message.extra)
 
 
-# -- whom we let in --------------------------------------------------------------------------------------------------
+# -- accepting peers ---------------------------------------------------------------------------------------------------
 
 STRANGERS = {
     "wrong cluster": ({"cluster": "c2"}, "cluster: this is cluster c1, not c2"),
@@ -66,7 +66,7 @@ STRANGERS = {
 
 
 @pytest.mark.parametrize(("said", "reason"), STRANGERS.values(), ids=STRANGERS)
-async def test_strangers_are_refused_with_the_reason_counted_and_logged_once(
+async def test_invalid_hello_is_rejected_counted_and_logged_once(
     network: OverSockets, said: dict[str, Any], reason: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.WARNING, "p2p.cluster.transport")
@@ -81,26 +81,26 @@ async def test_strangers_are_refused_with_the_reason_counted_and_logged_once(
     assert (a.ears.received, a.ears.hints) == ([], [])
 
 
-async def test_an_unknown_channel_is_refused(network: OverSockets) -> None:
+async def test_unknown_channel_is_rejected(network: OverSockets) -> None:
     a = await network.start("a@1")
     async with stranger(network, a, channel="gossip") as ws:
         assert await refusal(ws) == "channel: there is no channel 'gossip' here"
 
 
-async def test_who_says_nothing_is_not_waited_for(network: OverSockets) -> None:
+async def test_peer_that_sends_no_hello_is_disconnected(network: OverSockets) -> None:
     a = await network.start("a@1", timing=replace(QUICK, hello_seconds=0.05))
     async with stranger(network, a, hello=None) as ws:
         assert (await ws.receive(timeout=HUNG)).type is WSMsgType.CLOSE
 
 
-async def test_a_stop_does_not_wait_for_who_says_nothing(network: OverSockets) -> None:
+async def test_stop_does_not_wait_for_a_pending_hello(network: OverSockets) -> None:
     a = await network.start("a@1", timing=replace(QUICK, hello_seconds=3600.0))
     async with stranger(network, a, hello=None):
         async with asyncio.timeout(HUNG):
             await a.transport.stop()
 
 
-async def test_a_hello_is_answered_with_ours(network: OverSockets) -> None:
+async def test_valid_hello_gets_a_hello_in_response(network: OverSockets) -> None:
     a = await network.start("a@1")
     async with stranger(network, a) as ws:
         ours = decode((await ws.receive(timeout=HUNG)).data)
@@ -118,7 +118,7 @@ BROKEN = {
 
 
 @pytest.mark.parametrize("act", BROKEN.values(), ids=BROKEN)
-async def test_nonsense_ends_the_link_and_nothing_else(network: OverSockets, act: Any) -> None:
+async def test_invalid_frame_closes_only_its_own_link(network: OverSockets, act: Any) -> None:
     a = await network.start("a@1")
     b = await network.start("b@1")
     await meet(b, a)
@@ -127,7 +127,7 @@ async def test_nonsense_ends_the_link_and_nothing_else(network: OverSockets, act
         try:
             await act(ws)
         except ConnectionError:
-            pass  # refused before all of it was sent
+            pass  # rejected before the send completed
         while (await ws.receive(timeout=HUNG)).type not in (WSMsgType.CLOSE, WSMsgType.CLOSED, WSMsgType.ERROR):
             pass
     b.send(a, b"still here")
@@ -135,7 +135,7 @@ async def test_nonsense_ends_the_link_and_nothing_else(network: OverSockets, act
     assert a.ears.payloads == [b"still here"]
 
 
-async def test_pings_are_answered(network: OverSockets) -> None:
+async def test_ping_gets_a_pong(network: OverSockets) -> None:
     a = await network.start("a@1")
     async with stranger(network, a) as ws:
         await ws.receive(timeout=HUNG)
@@ -144,7 +144,7 @@ async def test_pings_are_answered(network: OverSockets) -> None:
         assert (message.type, bytes(message.data)) == (WSMsgType.PONG, b"there?")
 
 
-async def test_a_callback_that_fails_ends_the_link_not_the_node(
+async def test_failing_callback_closes_the_link_but_not_the_node(
     network: OverSockets, caplog: pytest.LogCaptureFixture
 ) -> None:
     a, b = await network.start("a@1"), await network.start("b@1")
@@ -171,7 +171,7 @@ async def test_the_token_is_sent_and_never_logged(network: OverSockets, caplog: 
     assert "sesame" not in caplog.text
 
 
-async def test_who_answers_with_an_error_is_dialled_again_later(network: OverSockets) -> None:
+async def test_peer_is_redialled_after_an_http_error(network: OverSockets) -> None:
     a = await network.start("a@1")
     asked = []
 
@@ -186,13 +186,13 @@ async def test_who_answers_with_an_error_is_dialled_again_later(network: OverSoc
     await server.stop()
 
 
-# -- whom we dial ----------------------------------------------------------------------------------------------------
+# -- dialling ----------------------------------------------------------------------------------------------------------
 
 
-async def test_whoever_answers_the_dial_must_be_the_voter_we_mean(network: OverSockets) -> None:
+async def test_dialled_peer_must_be_the_intended_voter(network: OverSockets) -> None:
     a, b = await network.start("a@1"), await network.start("b@1")
     network.addresses[C] = network.server(b).address  # b has c's old address
-    for refusing in (b, a):  # one refuses, the other is told
+    for refusing in (b, a):  # both sides count the rejection
         await persist(lambda: a.send("c@1", b"not for b"), lambda end=refusing: end.transport.refused["node"] >= 2)
     assert b.ears.received == []
 
@@ -229,7 +229,7 @@ async def test_a_dead_address_is_not_dialled_in_a_hot_loop(network: OverSockets)
     )
 
 
-async def test_dialling_ends_with_the_last_send(network: OverSockets) -> None:
+async def test_dialling_stops_after_the_last_send(network: OverSockets) -> None:
     a = await network.start("a@1", timing=replace(QUICK, wanted_seconds=0.1))
     network.addresses[B] = "127.0.0.1:1"
     a.send("b@1", b"x")
@@ -252,7 +252,7 @@ async def test_a_link_that_was_in_use_is_dialled_again_without_a_further_send(ne
     await again.ears.until(lambda: again.ears.hints == [("a", True)])
 
 
-async def test_a_peer_that_shows_itself_is_dialled_at_once(network: OverSockets) -> None:
+async def test_inbound_link_triggers_an_immediate_redial(network: OverSockets) -> None:
     slow = replace(QUICK, backoff_min_seconds=3600.0, backoff_max_seconds=3600.0, wanted_seconds=3600.0)
     a, b = await network.start("a@1", timing=slow), await network.start("b@1")
     port = network.server(b).port
@@ -264,15 +264,15 @@ async def test_a_peer_that_shows_itself_is_dialled_at_once(network: OverSockets)
     await persist(lambda: None, lambda: any(link["dialed"] for link in a.transport.peers()))
 
 
-async def test_a_refused_dial_is_a_hint_once(network: OverSockets) -> None:
+async def test_refused_dial_reports_the_link_down_once(network: OverSockets) -> None:
     a = await network.start("a@1")
     network.addresses[B] = "127.0.0.1:1"
     await persist(lambda: a.send("b@1", b"x"), lambda: a.transport.counts["dials"] >= 3)
     assert a.ears.hints == [("b", False)]
 
 
-async def test_a_reset_connection_is_a_hint_at_once(network: OverSockets) -> None:
-    """What a killed process leaves: its kernel resets the connection, and nobody has to wait for a timeout."""
+async def test_connection_reset_reports_the_link_down_immediately(network: OverSockets) -> None:
+    """The kernel resets the connections of a killed process, so no timeout is needed."""
     a = await network.start("a@1")
     async with stranger(network, a) as ws:
         await a.ears.until(lambda: a.ears.hints == [("x", True)])
@@ -283,7 +283,7 @@ async def test_a_reset_connection_is_a_hint_at_once(network: OverSockets) -> Non
 
 
 async def test_a_silent_address_gets_a_second_attempt_and_no_third(network: OverSockets) -> None:
-    """A listener whose queue is full answers no SYN, as a lost one is not answered."""
+    """The listener never responds, which looks like a lost SYN to the dialer."""
     a = await network.start("a@1", timing=replace(QUICK, second_attempt_seconds=0.02, connect_seconds=0.3))
     with closing(socket.socket()) as listener:
         listener.bind(("127.0.0.1", 0))
@@ -300,7 +300,7 @@ async def test_a_silent_address_gets_a_second_attempt_and_no_third(network: Over
         await a.transport.stop()
         first.close()
         second.close()
-    assert a.ears.hints == []  # a timeout is no refusal
+    assert a.ears.hints == []  # a timeout does not count as a refusal
 
 
 async def test_both_ends_have_no_delay_and_a_short_user_timeout(network: OverSockets) -> None:
@@ -313,7 +313,7 @@ async def test_both_ends_have_no_delay_and_a_short_user_timeout(network: OverSoc
         assert connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 2000
 
 
-async def test_idle_links_are_closed_and_come_back_and_that_is_no_news(network: OverSockets) -> None:
+async def test_idle_links_close_and_reopen_without_reporting_link_down(network: OverSockets) -> None:
     a = await network.start("a@1", timing=replace(QUICK, idle_seconds=0.05, wanted_seconds=0.01))
     b = await network.start("b@1")
     await meet(a, b)
@@ -323,7 +323,7 @@ async def test_idle_links_are_closed_and_come_back_and_that_is_no_news(network: 
     assert ("a", False) not in b.ears.hints
 
 
-async def test_a_link_that_is_only_listened_to_is_not_idle(network: OverSockets) -> None:
+async def test_link_that_only_receives_is_not_idle(network: OverSockets) -> None:
     a, b = await network.start("a@1", hidden=True), await network.start("b@1")
     await meet(a, b)
     (dialer,) = a.transport._dialers.values()
@@ -347,10 +347,10 @@ async def test_nothing_is_dialled_before_the_node_belongs_to_a_cluster(network: 
     await persist(lambda: a.send(b, b"one of you"), lambda: b"one of you" in b.ears.payloads)
 
 
-# -- what is kept apart ----------------------------------------------------------------------------------------------
+# -- channel isolation -------------------------------------------------------------------------------------------------
 
 
-async def test_a_large_append_does_not_hold_up_a_heartbeat(network: OverSockets) -> None:
+async def test_large_append_does_not_delay_a_heartbeat(network: OverSockets) -> None:
     a, b = await network.start("a@1"), await network.start("b@1")
     await meet(a, b, "log")
     await meet(a, b, "control")
@@ -376,7 +376,7 @@ async def test_each_side_dials_its_own_pair(network: OverSockets) -> None:
     assert sent[True] == 2
 
 
-async def test_what_waits_goes_out_together(network: OverSockets) -> None:
+async def test_queued_payloads_are_sent_in_one_frame(network: OverSockets) -> None:
     a, b = await network.start("a@1"), await network.start("b@1")
     await meet(a, b)
     (link,) = a.transport._table.links
@@ -387,7 +387,7 @@ async def test_what_waits_goes_out_together(network: OverSockets) -> None:
     assert link.frames_sent - before == 1
 
 
-async def test_a_peer_that_does_not_read_costs_a_bounded_queue(network: OverSockets) -> None:
+async def test_queue_for_a_peer_that_does_not_read_is_bounded(network: OverSockets) -> None:
     a = await network.start("a@1")
     async with stranger(network, a) as ws:
         await ws.receive(timeout=HUNG)
@@ -400,10 +400,10 @@ async def test_a_peer_that_does_not_read_costs_a_bounded_queue(network: OverSock
             await turns()
         assert link.outbox.bytes <= LIMITS["control"].bytes
         assert link.outbox.dropped >= 50
-        # What the process holds beside the queue: a batch in the transport.
+        # Besides the queue, the process buffers one batch in the transport.
         assert link._ws._writer.transport.get_write_buffer_size() <= 3 << 20
         async with asyncio.timeout(patient(1.5)):
-            await a.transport.stop()  # nor does it hold up a stop, until the kernel would end it
+            await a.transport.stop()  # must not wait for the kernel's timeout
 
 
 async def test_the_kernel_gives_up_on_a_peer_that_does_not_read(network: OverSockets) -> None:
@@ -416,10 +416,10 @@ async def test_the_kernel_gives_up_on_a_peer_that_does_not_read(network: OverSoc
         await a.ears.until(lambda: a.ears.hints == [("x", True), ("x", False)])
 
 
-# -- nodes that nobody can dial --------------------------------------------------------------------------------------
+# -- outbound-only nodes -----------------------------------------------------------------------------------------------
 
 
-async def test_a_node_that_only_dials_is_answered_on_its_own_links(network: OverSockets) -> None:
+async def test_outbound_only_node_is_reached_over_its_own_links(network: OverSockets) -> None:
     a, o = await network.start("a@1"), await network.start_outbound("o@1")
     o.transport.hold({A})
     await a.ears.until(lambda: ("o", True) in a.ears.hints)
@@ -433,10 +433,10 @@ async def test_a_node_that_only_dials_is_answered_on_its_own_links(network: Over
     await o.ears.hears(large)
     assert a.transport.counts["dials"] == 0
     assert {link["dialed"] for link in o.transport.peers()} == {True}
-    assert len(o.transport.peers()) == 2  # held, and used: no second pair
+    assert len(o.transport.peers()) == 2  # the held links are reused
 
 
-async def test_held_links_stay_open_without_a_word_and_come_back(network: OverSockets) -> None:
+async def test_held_links_stay_open_while_idle_and_reconnect(network: OverSockets) -> None:
     a = await network.start("a@1")
     timing = replace(QUICK, idle_seconds=0.02, wanted_seconds=0.0)
     o = await network.start_outbound("o@1", timing=timing)
@@ -450,7 +450,7 @@ async def test_held_links_stay_open_without_a_word_and_come_back(network: OverSo
     await persist(lambda: again.send(o, b"found you"), lambda: b"found you" in o.ears.payloads)
 
 
-async def test_what_is_held_no_more_is_closed(network: OverSockets) -> None:
+async def test_released_links_are_closed(network: OverSockets) -> None:
     a, b = await network.start("a@1"), await network.start("b@1")
     o = await network.start_outbound("o@1", timing=replace(QUICK, idle_seconds=0.05, wanted_seconds=0.0))
     o.transport.hold({A})
@@ -468,7 +468,7 @@ async def test_holding_before_the_start_is_remembered(network: OverSockets) -> N
     await links.stop()
 
 
-async def test_what_is_sent_to_another_disk_of_a_held_node_is_dropped(network: OverSockets) -> None:
+async def test_payload_for_another_disk_of_a_held_node_is_dropped(network: OverSockets) -> None:
     a, o = await network.start("a@1"), await network.start_outbound("o@1")
     o.transport.hold({A})
     await persist(lambda: o.send(a, b"mine"), lambda: b"mine" in a.ears.payloads)
@@ -480,8 +480,8 @@ async def test_what_is_sent_to_another_disk_of_a_held_node_is_dropped(network: O
     assert o.transport.counts["dials"] == dials
 
 
-async def test_a_peer_that_cannot_be_dialled_now_is_answered_on_its_link(network: OverSockets) -> None:
-    """The address that gossip tells is wrong, or the way there is shut: its own link still carries our answers."""
+async def test_undialable_peer_is_reached_over_its_inbound_link(network: OverSockets) -> None:
+    """The gossiped address is wrong or blocked, but the link that the peer opened still works."""
     a, b = await network.start("a@1"), await network.start("b@1")
     await meet(b, a)
     network.addresses[B] = "127.0.0.1:1"
@@ -492,10 +492,10 @@ async def test_a_peer_that_cannot_be_dialled_now_is_answered_on_its_link(network
     assert b.ears.payloads == [b"%d" % n for n in range(10)]
 
 
-# -- twice the same voter --------------------------------------------------------------------------------------------
+# -- cloned voters -----------------------------------------------------------------------------------------------------
 
 
-async def test_a_second_living_voter_of_the_same_disk_is_refused_and_told(network: OverSockets) -> None:
+async def test_clone_of_a_live_voter_is_rejected_and_reported(network: OverSockets) -> None:
     a, b = await network.start("a@1"), await network.start("b@1")
     await meet(b, a)
     clone = await network.start("b@1", hidden=True)
@@ -508,17 +508,17 @@ async def test_a_second_living_voter_of_the_same_disk_is_refused_and_told(networ
     assert ("b", False) not in a.ears.hints
 
 
-async def test_a_clone_that_is_dialled_is_refused_too(network: OverSockets) -> None:
+async def test_dialled_clone_is_rejected(network: OverSockets) -> None:
     a = await network.start("a@1")
     b = await network.start("b@1")
     await meet(b, a)
-    clone = await network.start("b@1")  # gossip tells its address now
+    clone = await network.start("b@1")  # gossip now has the clone's address
     await persist(lambda: a.send(b, b"for whom?", "log"), lambda: a.ears.clones)
     assert clone.ears.payloads == []
     assert a.transport.refused["clone"] >= 1
 
 
-async def test_a_restart_is_no_clone_when_the_old_links_are_closed(network: OverSockets) -> None:
+async def test_restart_is_not_a_clone_when_the_old_links_are_closed(network: OverSockets) -> None:
     a, b = await network.start("a@1"), await network.start("b@1")
     await meet(b, a)
     await network.stop(b)
@@ -527,8 +527,8 @@ async def test_a_restart_is_no_clone_when_the_old_links_are_closed(network: Over
     assert a.ears.clones == []
 
 
-async def test_a_restart_is_no_clone_when_the_old_links_are_silent(network: OverSockets) -> None:
-    """The machine lost its power: nobody has closed the old connection, and nobody answers on it."""
+async def test_restart_is_not_a_clone_when_the_old_links_are_silent(network: OverSockets) -> None:
+    """After a power failure, the old connection is still open but unresponsive."""
     a = await network.start("a@1")
     async with stranger(network, a, **{"from": "b@1", "boot": "before"}) as dead:
         await dead.receive(timeout=HUNG)
@@ -540,7 +540,7 @@ async def test_a_restart_is_no_clone_when_the_old_links_are_silent(network: Over
         await b.ears.hears(b"welcome")
         assert {link.boot for link in a.transport._table.links} == {b.transport._handshake._boot}
         with suppress(ConnectionError):
-            await dead.send_bytes(pack([b"a ghost"]))  # it was only frozen, and thaws
+            await dead.send_bytes(pack([b"a ghost"]))  # the old process was only frozen, and resumes
         dead._response.connection.transport.resume_reading()
         while (await dead.receive(timeout=HUNG)).type not in (WSMsgType.CLOSED, WSMsgType.ERROR, WSMsgType.CLOSE):
             pass
@@ -549,8 +549,8 @@ async def test_a_restart_is_no_clone_when_the_old_links_are_silent(network: Over
     assert a.transport.refused == {}
 
 
-async def test_what_a_dead_voter_had_sent_before_is_no_proof_of_life(network: OverSockets) -> None:
-    """Its last words may lie in our buffers when its next start says hello, after we were stalled for a while."""
+async def test_buffered_data_from_a_dead_voter_does_not_prove_it_alive(network: OverSockets) -> None:
+    """If this node was stalled, the old process's last data may still be buffered when the new one connects."""
     a = await network.start("a@1")
     async with stranger(network, a, **{"from": "b@1", "boot": "before"}) as dead:
         await dead.receive(timeout=HUNG)
@@ -562,8 +562,8 @@ async def test_what_a_dead_voter_had_sent_before_is_no_proof_of_life(network: Ov
     assert a.ears.clones == []
 
 
-async def test_a_hello_of_the_dead_is_no_clone_of_the_living(network: OverSockets) -> None:
-    """The hello of the old start is read late: its sender has gone, the new start is the only one."""
+async def test_late_hello_from_a_dead_process_is_not_a_clone(network: OverSockets) -> None:
+    """The old process's hello is read after that process has exited and the new one has connected."""
     a, b = await network.start("a@1"), await network.start("b@1")
     await meet(b, a)
     async with stranger(network, a, **{"from": "b@1", "boot": "before"}) as late:
@@ -574,10 +574,10 @@ async def test_a_hello_of_the_dead_is_no_clone_of_the_living(network: OverSocket
     assert a.transport.refused == {}
 
 
-# -- the end ---------------------------------------------------------------------------------------------------------
+# -- stopping ----------------------------------------------------------------------------------------------------------
 
 
-async def test_a_stop_while_dialling_leaves_nothing(network: OverSockets) -> None:
+async def test_stop_while_dialling_leaks_nothing(network: OverSockets) -> None:
     with closing(socket.socket()) as listener:
         listener.bind(("127.0.0.1", 0))
         listener.listen(1)
@@ -591,7 +591,7 @@ async def test_a_stop_while_dialling_leaves_nothing(network: OverSockets) -> Non
                 await a.transport.stop()
 
 
-async def test_after_the_stop_nobody_is_let_in(network: OverSockets) -> None:
+async def test_connections_are_rejected_after_stop(network: OverSockets) -> None:
     a = await network.start("a@1")
     await a.transport.stop()
     url = f"http://{network.server(a).address}{PATH}?channel=control"

@@ -1,4 +1,4 @@
-"""The twin's own switches: loss, cuts, partitions."""
+"""Fault injection in the in-memory transport: loss, cuts and partitions."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ async def test_a_cut_is_one_way_and_silent() -> None:
     assert b.ears.payloads == [b"heard"]
 
 
-async def test_a_partition_parts_the_groups_and_no_more() -> None:
+async def test_partition_blocks_only_traffic_between_groups() -> None:
     network = InMemory()
     a, b = await pair(network)
     c = await network.start("c@1")
@@ -39,7 +39,7 @@ async def test_a_partition_parts_the_groups_and_no_more() -> None:
     assert (a.ears.payloads, b.ears.payloads, c.ears.payloads) == ([b"from b@1"], [b"from a@1"], [])
 
 
-async def test_loss_takes_its_share_and_is_repeatable() -> None:
+async def test_loss_matches_its_rate_and_is_deterministic() -> None:
     heard = []
     for _ in range(2):
         network = InMemory()
@@ -54,7 +54,7 @@ async def test_loss_takes_its_share_and_is_repeatable() -> None:
     assert heard[0] == heard[1]
 
 
-async def test_a_peer_that_was_never_there_is_refused_once() -> None:
+async def test_unknown_peer_is_reported_down_once() -> None:
     network = InMemory()
     a, _ = await pair(network)
     for _ in range(3):

@@ -1,4 +1,4 @@
-"""What waits, and what is dropped."""
+"""Queueing, batching and dropping in a link's outbox."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def test_a_full_control_queue_drops_its_oldest() -> None:
     assert (drain(outbox), outbox.dropped) == ([b"2", b"3", b"4"], 2)
 
 
-def test_a_full_log_queue_drops_the_newcomer() -> None:
+def test_full_log_queue_drops_the_new_payload() -> None:
     outbox = Outbox(Limits(count=3, bytes=100, drop="newest"))
     assert [outbox.put(b"%d" % n) for n in range(5)] == [True, True, True, False, False]
     assert (drain(outbox), outbox.dropped) == ([b"0", b"1", b"2"], 2)
@@ -34,7 +34,7 @@ def test_one_payload_always_fits_into_an_empty_queue() -> None:
         assert drain(outbox) == [bytes(1000)]
 
 
-def test_a_batch_is_bounded_and_a_large_payload_travels_alone() -> None:
+def test_batch_is_bounded_and_a_large_payload_is_sent_alone() -> None:
     outbox = Outbox(Limits(count=10_000, bytes=100 * BATCH_BYTES, drop="newest"))
     outbox.put(bytes(2 * BATCH_BYTES))
     for _ in range(BATCH_COUNT + 1):

@@ -1,4 +1,4 @@
-"""One end of a request on a tunnel, without a tunnel."""
+"""One side of a tunnel stream, in isolation."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from tests.unit.p2p.cluster.transport.endpoints import turns
 
 
 class End:
-    """A stream whose frames are kept."""
+    """A stream that records the frames it sends."""
 
     def __init__(self) -> None:
         self.frames: list[list[Any]] = []
@@ -42,7 +42,7 @@ class End:
         return [frame[0] for frame in self.frames]
 
 
-async def test_large_data_is_cut_and_stops_at_the_window() -> None:
+async def test_large_data_is_chunked_and_stops_at_the_window() -> None:
     end = End()
     sending = asyncio.create_task(end.stream.send(bytes(2 * WINDOW)))
     await turns()
@@ -50,7 +50,7 @@ async def test_large_data_is_cut_and_stops_at_the_window() -> None:
     assert {len(frame[2]) for frame in end.frames} == {CHUNK}
     assert sum(len(frame[2]) for frame in end.frames) <= WINDOW
     end.stream.on_credit(WINDOW)
-    end.stream.on_credit(WINDOW)  # more than a window is no more than a window
+    end.stream.on_credit(WINDOW)  # credit is capped at one window
     await turns()
     assert sum(len(frame[2]) for frame in end.frames) <= 2 * WINDOW
     end.stream.on_credit(WINDOW)
@@ -72,7 +72,7 @@ async def test_tiny_pieces_stop_at_the_window_too() -> None:
         await dripping
 
 
-async def test_what_was_read_is_given_back_and_what_was_not_is_not() -> None:
+async def test_credit_is_returned_only_for_consumed_data() -> None:
     end = End()
     pieces = WINDOW // CHUNK - 1
     for _ in range(pieces):
@@ -88,7 +88,7 @@ async def test_what_was_read_is_given_back_and_what_was_not_is_not() -> None:
             end.stream.on_data(bytes(CHUNK))
 
 
-async def test_a_reader_that_leaves_resets_the_stream_once() -> None:
+async def test_closing_the_reader_early_resets_the_stream_once() -> None:
     end = End()
     end.stream.on_data(b"one")
     chunks = cast(AsyncGenerator[bytes, None], end.stream.chunks())
@@ -98,7 +98,7 @@ async def test_a_reader_that_leaves_resets_the_stream_once() -> None:
     assert (end.kinds, end.done) == ([RESET], 1)
 
 
-async def test_a_reader_that_reads_to_the_end_says_nothing() -> None:
+async def test_reading_to_the_end_sends_no_frame() -> None:
     end = End()
     end.stream.on_data(b"one")
     end.stream.on_end()
@@ -106,7 +106,7 @@ async def test_a_reader_that_reads_to_the_end_says_nothing() -> None:
     assert (end.kinds, end.done) == ([], 1)
 
 
-async def test_what_came_before_a_failure_is_read_first() -> None:
+async def test_buffered_data_is_read_before_a_failure_is_raised() -> None:
     end = End()
     end.stream.on_data(b"one")
     end.stream.fail(TunnelFailed("broke off"))
@@ -117,7 +117,7 @@ async def test_what_came_before_a_failure_is_read_first() -> None:
     assert end.done == 1
 
 
-async def test_an_answer_ends_once_and_nothing_follows() -> None:
+async def test_stream_sends_end_once_and_nothing_after_it() -> None:
     end = End()
     await end.stream.send(b"all")
     end.stream.end()
@@ -129,16 +129,16 @@ async def test_an_answer_ends_once_and_nothing_follows() -> None:
 
 
 @pytest.mark.parametrize("cost", [-1, "1", None, 1.5])
-def test_credit_that_is_none_is_misuse(cost: Any) -> None:
+def test_invalid_credit_raises_tunnel_misused(cost: Any) -> None:
     with pytest.raises(TunnelMisused):
         End().stream.on_credit(cost)
 
 
-def test_data_that_is_no_bytes_is_misuse() -> None:
+def test_non_bytes_data_raises_tunnel_misused() -> None:
     with pytest.raises(TunnelMisused):
         End().stream.on_data(cast(bytes, "text"))
 
 
-def test_reasons_become_errors() -> None:
+def test_reset_reasons_map_to_errors() -> None:
     assert isinstance(reset_error("busy", "later"), TunnelBusy)
     assert isinstance(reset_error("a newer version's", b"?"), TunnelFailed)

@@ -1,4 +1,4 @@
-"""Which link carries what, and what is news."""
+"""Link selection, and which link changes are reported."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def table(*links: Fake) -> LinkTable[Fake]:
     return made
 
 
-def test_the_link_we_dialled_goes_first() -> None:
+def test_dialled_link_is_preferred() -> None:
     ours, older, newer = Fake(dialed=True), Fake(), Fake()
     made = table(older, ours, newer)
     assert made.best[B, "control"] is ours
@@ -48,14 +48,14 @@ def test_channels_and_disks_do_not_mix() -> None:
     assert made.best == {(B, "control"): control, (B, "log"): log, (VoterId("b@2"), "control"): other}
 
 
-def test_the_first_control_link_is_news_and_so_is_the_loss_of_the_last() -> None:
+def test_first_control_link_and_loss_of_the_last_are_reported() -> None:
     made: LinkTable[Fake] = LinkTable()
     first, second, log = Fake(), Fake(dialed=True), Fake(channel="log")
     assert [made.add(log), made.add(first), made.add(second)] == [False, True, False]
     assert [made.remove(link, broken=True) for link in (first, log, second)] == [False, False, True]
 
 
-def test_a_refused_dial_is_news_once_and_only_if_nothing_stands() -> None:
+def test_refused_dial_is_reported_once_and_only_without_a_link() -> None:
     made: LinkTable[Fake] = LinkTable()
     assert [made.refused(NODE), made.refused(NODE)] == [True, False]
     link = Fake()
@@ -65,7 +65,7 @@ def test_a_refused_dial_is_news_once_and_only_if_nothing_stands() -> None:
     assert not made.refused(NODE)
 
 
-def test_a_link_closed_on_purpose_is_no_news_but_the_next_failure_is() -> None:
+def test_deliberate_close_is_not_reported_but_the_next_failure_is() -> None:
     made: LinkTable[Fake] = LinkTable()
     link = Fake()
     made.add(link)
@@ -73,14 +73,14 @@ def test_a_link_closed_on_purpose_is_no_news_but_the_next_failure_is() -> None:
     assert made.refused(NODE)
 
 
-def test_rivals_are_other_starts_of_the_same_voter() -> None:
+def test_rivals_are_other_boots_of_the_same_voter() -> None:
     old, new, other = Fake(boot="1"), Fake(boot="2"), Fake(voter=VoterId("c@1"), boot="1")
     made = table(old, new, other)
     assert made.rivals(B, "2") == [old]
     assert made.rivals(VoterId("b@2"), "9") == []
 
 
-def test_the_newest_link_with_a_node_whatever_its_disk() -> None:
+def test_newest_returns_the_latest_link_regardless_of_disk() -> None:
     old, new = Fake(), Fake(voter=VoterId("b@2"))
     made = table(old, new, Fake(channel="log"))
     assert made.newest(NODE, "control") is new

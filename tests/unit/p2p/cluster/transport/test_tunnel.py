@@ -1,4 +1,4 @@
-"""HTTP to a node that only dials: whole, in pieces, for ever, cut off, refused."""
+"""HTTP through a tunnel to an outbound-only node: forwarding, streaming, failures and limits."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class Site:
 
     handlers: dict[str, Handler] = field(default_factory=dict)
     requests: list[tuple[str, str, dict[str, str], bytes]] = field(default_factory=list)
-    left: int = 0  # handlers that were cut off
+    left: int = 0  # number of aborted handlers
     news: asyncio.Event = field(default_factory=asyncio.Event)
     served: Served | None = None
 
@@ -85,7 +85,7 @@ class World:
             return await response.read()
 
     def busy(self) -> int:
-        """Streams that any end still knows."""
+        """Returns the number of streams still open on either side."""
         return sum(len(side.streams) for tunnel in (self.near, self.far) for side in tunnel._sides.values())
 
 
@@ -112,10 +112,10 @@ async def world() -> AsyncIterator[World]:
         await site.served.stop()
 
 
-# -- what travels ----------------------------------------------------------------------------------------------------
+# -- forwarding --------------------------------------------------------------------------------------------------------
 
 
-async def test_a_request_and_its_answer_travel_whole(world: World) -> None:
+async def test_request_and_response_are_forwarded_intact(world: World) -> None:
     async with await world.get("/jobs/%37/logs?stream=stdout&tail=2&q=%C3%BC+x") as response:
         assert response.status == 200
         assert ("X-Mine", "1") in response.headers
@@ -126,7 +126,7 @@ async def test_a_request_and_its_answer_travel_whole(world: World) -> None:
 
 
 @pytest.mark.parametrize("size", [1, 1000, WINDOW + 1, 5 << 20])
-async def test_bodies_of_any_size_travel_both_ways(world: World, size: int) -> None:
+async def test_bodies_of_any_size_are_forwarded_both_ways(world: World, size: int) -> None:
     async def echo(request: web.Request) -> web.StreamResponse:
         assert request.content_length == size
         return web.Response(body=await request.read())
@@ -139,7 +139,7 @@ async def test_bodies_of_any_size_travel_both_ways(world: World, size: int) -> N
 
 
 @pytest.mark.parametrize("status", [204, 302, 404, 503])
-async def test_any_status_is_passed_on_as_it_is(world: World, status: int) -> None:
+async def test_any_status_is_forwarded_unchanged(world: World, status: int) -> None:
     async def answer(request: web.Request) -> web.StreamResponse:
         return web.Response(status=status, headers={"Location": "/elsewhere"})
 
@@ -148,7 +148,7 @@ async def test_any_status_is_passed_on_as_it_is(world: World, status: int) -> No
         assert (response.status, await response.read()) == (status, b"")
 
 
-async def test_headers_of_the_connection_and_of_the_callers_identity_do_not_travel(world: World) -> None:
+async def test_hop_by_hop_and_identity_headers_are_stripped(world: World) -> None:
     headers = [
         ("Accept", "text/plain"),
         ("Content-Type", "application/json"),
@@ -178,7 +178,7 @@ async def test_headers_of_the_connection_and_of_the_callers_identity_do_not_trav
     assert seen.get("Content-Length") in (None, "0")
 
 
-async def test_an_answers_connection_headers_do_not_travel_and_its_encoding_is_left_alone(world: World) -> None:
+async def test_response_loses_hop_by_hop_headers_and_keeps_its_encoding(world: World) -> None:
     async def answer(request: web.Request) -> web.StreamResponse:
         response = web.Response(body=b'{"log": "' + b"x" * 5000 + b'"}', headers={"Connection": "close"})
         response.enable_compression(web.ContentCoding.gzip)
@@ -206,7 +206,7 @@ async def test_an_answers_connection_headers_do_not_travel_and_its_encoding_is_l
         ("", "/"),
     ],
 )
-async def test_what_is_no_request_is_an_error_of_the_caller(world: World, method: str, path: str) -> None:
+async def test_invalid_method_or_path_raises_value_error(world: World, method: str, path: str) -> None:
     with pytest.raises(ValueError, match="not a request"):
         await world.near.open(HIDDEN, method, path, timeout=1)
     assert world.busy() == 0
@@ -218,16 +218,16 @@ async def test_a_path_cannot_lead_to_another_host(world: World) -> None:
     assert len(world.site.requests) == 3
 
 
-async def test_a_head_too_large_is_refused(world: World) -> None:
+async def test_oversized_request_head_is_rejected(world: World) -> None:
     with pytest.raises(ValueError, match="head is larger"):
         await world.get("/x", headers=[("X-Long", "x" * 70_000)])
 
 
-# -- for ever --------------------------------------------------------------------------------------------------------
+# -- streaming ---------------------------------------------------------------------------------------------------------
 
 
 def lines(produced: list[int], piece: bytes = b"line\n", *, stop_after: int | None = None) -> Handler:
-    """An answer that never ends, as a followed log; counts what it has written."""
+    """Returns a handler that streams indefinitely, like a followed log, and counts its writes."""
 
     async def follow(request: web.Request) -> web.StreamResponse:
         response = web.StreamResponse()
@@ -241,7 +241,7 @@ def lines(produced: list[int], piece: bytes = b"line\n", *, stop_after: int | No
     return follow
 
 
-async def test_a_followed_log_is_read_while_it_grows_and_ends_when_the_reader_leaves(world: World) -> None:
+async def test_followed_log_streams_until_the_reader_closes(world: World) -> None:
     produced: list[int] = []
     world.site.handlers["/follow"] = lines(produced, b"a line of a log\n" * 32)
     response = await world.get("/follow")
@@ -275,13 +275,13 @@ async def test_pieces_arrive_when_they_are_written(world: World) -> None:
             await anext(response.chunks)
 
 
-async def test_a_slow_reader_holds_at_most_a_window_and_stops_the_writer(world: World) -> None:
+async def test_slow_reader_buffers_at_most_a_window_and_blocks_the_writer(world: World) -> None:
     produced: list[int] = []
     piece = bytes(64 * 1024)
     world.site.handlers["/flood"] = lines(produced, piece)
     async with await world.get("/flood") as response:
         last = -1
-        while len(produced) > last:  # until the writer is stopped by its own socket
+        while len(produced) > last:  # until the writer blocks on its socket
             last = len(produced)
             await asyncio.sleep(0.2)
         (side,) = world.near._sides.values()
@@ -291,17 +291,17 @@ async def test_a_slow_reader_holds_at_most_a_window_and_stops_the_writer(world: 
         assert len(produced) * len(piece) < 16 << 20  # the sockets' own buffers on loopback
         async for _ in response.chunks:
             if len(produced) > last + 10:
-                break  # it goes on when it is read
+                break  # reading unblocks the writer
 
 
-async def test_a_slow_reader_holds_up_nobody_else(world: World) -> None:
+async def test_slow_reader_does_not_block_other_streams(world: World) -> None:
     world.site.handlers["/flood"] = lines([], bytes(64 * 1024))
     async with await world.get("/flood"):
         for n in range(20):
             assert await world.body(f"/{n}") == b"answer to /%d" % n
 
 
-async def test_a_slow_server_stops_the_body_of_a_request(world: World) -> None:
+async def test_slow_server_applies_backpressure_to_the_request_body(world: World) -> None:
     async def never(request: web.Request) -> web.StreamResponse:
         await asyncio.sleep(3600)
         raise AssertionError
@@ -332,15 +332,15 @@ async def test_tiny_pieces_are_bounded_too(world: World) -> None:
         assert len(await response.read()) == 5000
 
 
-# -- what goes wrong -------------------------------------------------------------------------------------------------
+# -- failures ----------------------------------------------------------------------------------------------------------
 
 
-async def test_a_node_without_a_tunnel_is_an_error_of_its_own(world: World) -> None:
+async def test_node_without_a_tunnel_raises_no_tunnel(world: World) -> None:
     with pytest.raises(NoTunnel, match="node z"):
         await world.near.open(NodeId("z"), "GET", "/", timeout=1)
 
 
-async def test_a_node_that_does_not_answer_in_time(world: World) -> None:
+async def test_slow_node_raises_tunnel_timeout(world: World) -> None:
     async def never(request: web.Request) -> web.StreamResponse:
         await asyncio.sleep(3600)
         raise AssertionError
@@ -352,7 +352,7 @@ async def test_a_node_that_does_not_answer_in_time(world: World) -> None:
     await persist(lambda: None, lambda: world.busy() == 0)
 
 
-async def test_a_caller_that_is_cancelled_ends_its_request(world: World) -> None:
+async def test_cancelling_the_caller_aborts_the_request(world: World) -> None:
     begun = asyncio.Event()
 
     async def never(request: web.Request) -> web.StreamResponse:
@@ -369,7 +369,7 @@ async def test_a_caller_that_is_cancelled_ends_its_request(world: World) -> None
     await persist(lambda: None, lambda: world.busy() == 0)
 
 
-async def test_a_broken_link_ends_the_answers_on_it(world: World) -> None:
+async def test_broken_link_aborts_its_responses(world: World) -> None:
     world.site.handlers["/follow"] = lines([])
     response = await world.get("/follow")
     await anext(response.chunks)
@@ -382,7 +382,7 @@ async def test_a_broken_link_ends_the_answers_on_it(world: World) -> None:
     await persist(lambda: None, lambda: world.busy() == 0)
 
 
-async def test_an_answer_that_has_come_whole_outlives_its_link(world: World) -> None:
+async def test_complete_response_is_readable_after_the_link_breaks(world: World) -> None:
     response = await world.get("/x")
     await persist(lambda: None, lambda: response._stream._ended)
     (link,) = [link for link in world.anchor.transport._table.links if link.channel == CHANNEL]
@@ -391,7 +391,7 @@ async def test_an_answer_that_has_come_whole_outlives_its_link(world: World) -> 
     assert await response.read() == b"answer to /x"
 
 
-async def test_a_broken_link_ends_who_waits_for_an_answer(world: World) -> None:
+async def test_broken_link_fails_pending_requests(world: World) -> None:
     begun = asyncio.Event()
 
     async def never(request: web.Request) -> web.StreamResponse:
@@ -408,14 +408,14 @@ async def test_a_broken_link_ends_who_waits_for_an_answer(world: World) -> None:
         await asking
 
 
-async def test_a_tunnel_that_broke_comes_back(world: World) -> None:
+async def test_broken_tunnel_reconnects(world: World) -> None:
     (link,) = [link for link in world.anchor.transport._table.links if link.channel == CHANNEL]
     link.sever()
     await persist(lambda: None, lambda: world.anchor.transport.newest(HIDDEN, CHANNEL) not in (None, link))
     assert await world.body("/again") == b"answer to /again"
 
 
-async def test_an_answer_that_breaks_off_is_told(world: World) -> None:
+async def test_truncated_response_raises_tunnel_failed(world: World) -> None:
     async def broken(request: web.Request) -> web.StreamResponse:
         response = web.StreamResponse(headers={"Content-Length": "100"})
         await response.prepare(request)
@@ -430,19 +430,19 @@ async def test_an_answer_that_breaks_off_is_told(world: World) -> None:
             await response.read()
 
 
-async def test_a_port_that_nobody_listens_on_is_told(world: World) -> None:
+async def test_closed_port_raises_tunnel_failed(world: World) -> None:
     world.far._base_url = "http://127.0.0.1:1"
     with pytest.raises(TunnelFailed, match="ClientConnectorError"):
         await world.get("/x")
 
 
-async def test_a_node_that_takes_no_requests_says_so(world: World) -> None:
+async def test_node_without_a_base_url_rejects_requests(world: World) -> None:
     world.far._base_url = None
     with pytest.raises(TunnelFailed, match="takes no such request"):
         await world.get("/x")
 
 
-async def test_many_requests_run_side_by_side(world: World) -> None:
+async def test_many_requests_run_concurrently(world: World) -> None:
     async with asyncio.TaskGroup() as group:
         asked = [group.create_task(world.body(f"/{n}")) for n in range(MAX_STREAMS)]
     assert [task.result() for task in asked] == [b"answer to /%d" % n for n in range(MAX_STREAMS)]
@@ -450,12 +450,12 @@ async def test_many_requests_run_side_by_side(world: World) -> None:
 
 @pytest.fixture
 def few_streams(monkeypatch: pytest.MonkeyPatch) -> int:
-    """As many fit on a link."""
+    """Lowers the stream limit per link and returns it."""
     monkeypatch.setattr("p2p.cluster.transport.tunnel.MAX_STREAMS", 4)
     return 4
 
 
-async def test_one_request_too_many_is_refused_and_the_next_fits_again(world: World, few_streams: int) -> None:
+async def test_request_over_the_stream_limit_is_rejected_until_one_closes(world: World, few_streams: int) -> None:
     world.site.handlers["/follow"] = lines([])
     held = [await world.get("/follow") for _ in range(few_streams)]
     with pytest.raises(TunnelBusy, match=f"{few_streams} requests to node o"):
@@ -467,11 +467,11 @@ async def test_one_request_too_many_is_refused_and_the_next_fits_again(world: Wo
     await persist(lambda: None, lambda: world.busy() == 0)
 
 
-async def test_the_other_end_refuses_too_many_by_itself(world: World, few_streams: int) -> None:
+async def test_remote_side_enforces_the_stream_limit(world: World, few_streams: int) -> None:
     world.site.handlers["/follow"] = lines([])
     held = [await world.get("/follow") for _ in range(few_streams)]
     (side,) = world.near._sides.values()
-    side.opened = 0  # a peer that does not count
+    side.opened = 0  # a peer that ignores the limit
     with pytest.raises(TunnelBusy, match="from this tunnel"):
         await world.get("/one-more")
     side.opened = len(held)
@@ -492,7 +492,7 @@ MISUSE: dict[str, list[Any]] = {
 
 
 @pytest.mark.parametrize("frame", MISUSE.values(), ids=MISUSE)
-async def test_misuse_ends_the_link_and_is_survived(world: World, frame: list[Any]) -> None:
+async def test_protocol_violation_closes_the_link_and_the_tunnel_recovers(world: World, frame: list[Any]) -> None:
     world.site.handlers["/follow"] = lines([])
     async with await world.get("/follow"), await world.get("/follow"):  # streams 2 and 4
         (side,) = world.near._sides.values()
@@ -503,7 +503,7 @@ async def test_misuse_ends_the_link_and_is_survived(world: World, frame: list[An
     assert await world.body("/again") == b"answer to /again"
 
 
-async def test_more_data_than_credit_ends_the_link(world: World) -> None:
+async def test_data_beyond_the_credit_closes_the_link(world: World) -> None:
     begun = asyncio.Event()
 
     async def never(request: web.Request) -> web.StreamResponse:
@@ -522,7 +522,7 @@ async def test_more_data_than_credit_ends_the_link(world: World) -> None:
         await asking
 
 
-async def test_frames_of_streams_that_are_over_are_ignored(world: World) -> None:
+async def test_frames_for_finished_streams_are_ignored(world: World) -> None:
     (side,) = [world.near._side(link) for link in world.anchor.transport._table.links if link.channel == CHANNEL]
     for frame in ([DATA, 98, b"x"], [RESET, 98, "cancelled", "late"], [HEAD, 98, 200, []]):
         side.write(frame)
