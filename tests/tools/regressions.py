@@ -137,7 +137,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/raft/log_writer.py",
         'self.trouble = "its disk is full"',
         "raise",
-        "tests/unit/p2p/raft/test_log_writer.py::test_a_full_disk_acknowledges_nothing_and_goes_on_when_there_is_room",
+        "tests/unit/p2p/raft/test_log_writer.py::test_full_disk_acknowledges_nothing_until_space_is_freed",
     ),
     "a replica is reported as diverged without a majority against it": Fault(
         "aed9693",
@@ -152,8 +152,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/raft/replica.py",
         "self._check_leadership(arrived_at)",
         "self._check_leadership(now)",
-        "tests/unit/p2p/raft/test_replica_replication.py::"
-        "test_an_answer_that_lay_here_while_the_leader_was_held_up_keeps_it_in_its_seat",
+        "tests/unit/p2p/raft/test_replica_replication.py::test_deferred_replies_keep_a_stalled_leader_in_place",
     ),
     "a deposed leader dates its replica from the start of its term": Fault(
         "503d1e8",
@@ -167,7 +166,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/raft/replica.py",
         "if state is None or voter in (*self.config.everyone, *state.progress, self.me):",
         "if True:",
-        "tests/unit/p2p/raft/test_replica_config.py::test_a_voter_removed_while_it_was_down_is_told_when_it_is_heard_of",
+        "tests/unit/p2p/raft/test_replica_config.py::test_voter_removed_while_down_is_notified_on_its_return",
     ),
     # Membership
     "the last remaining node shows dead nodes as alive": Fault(
@@ -280,7 +279,7 @@ FAULTS: dict[str, Fault] = {
         'if processes.lock_holder(host.data / "node.lock") is None:\n'
         '        raise OrderError("its node is not running")',
         "",
-        "tests/unit/p2p/deploy/test_onhost.py::test_who_listens_in_the_place_of_a_node_that_is_stopped_is_not_asked",
+        "tests/unit/p2p/deploy/test_onhost.py::test_no_request_is_sent_to_the_port_of_a_stopped_node",
     ),
     # The command line
     "a truncated response is reported as a rejection": Fault(
@@ -357,14 +356,14 @@ FAULTS: dict[str, Fault] = {
         "p2p/deploy/onhost/lifecycle.py",
         "            switch(host, release)\n    finally:\n        start(host)",
         "            switch(host, release)\n        start(host)\n    finally:\n        pass",
-        "tests/unit/p2p/deploy/test_onhost.py::test_a_restart_that_goes_wrong_leaves_no_node_stopped",
+        "tests/unit/p2p/deploy/test_onhost.py::test_failed_restart_starts_the_node_again",
     ),
     "an upgrade to the version .. removes a host's data": Fault(
         "a054ab5",
         "p2p/deploy/package.py",
         r"([A-Za-z0-9][A-Za-z0-9.+!_-]*)$",
         r"([A-Za-z0-9.+!_-]+)$",
-        "tests/unit/p2p/deploy/test_package.py::test_what_is_no_package_is_refused",
+        "tests/unit/p2p/deploy/test_package.py::test_invalid_package_is_rejected",
     ),
     # GPUs
     "a foreign process's GPU memory is attributed to a job": Fault(
@@ -387,7 +386,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/raft/driver.py",
         "Persist(self._replica.journal.write(self._clock()), (), None, floor)",
         "Persist(0, (), None, floor)",
-        "tests/unit/p2p/raft/test_driver_idle.py::test_a_leader_whose_disk_hangs_while_nobody_writes_leads_no_more",
+        "tests/unit/p2p/raft/test_driver_idle.py::test_idle_leader_steps_down_when_its_disk_hangs",
     ),
     "a restarted node without an address is stopped by an anchor that was frozen": Fault(
         "f794f09",
@@ -500,7 +499,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/raft/replica.py",
         "if self._leader_state is None or self.config.voters == (self.me,):",
         "if self._leader_state is None:",
-        "tests/unit/p2p/raft/test_driver.py::test_the_only_voter_keeps_its_seat_while_its_disk_hangs",
+        "tests/unit/p2p/raft/test_driver.py::test_sole_voter_stays_leader_while_its_disk_hangs",
     ),
     "one long command pads every line of a pipe": Fault(
         "2c0ef32",
@@ -586,7 +585,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/queue/database.py",
         "self.log_bytes = pages << 12",
         "self.log_bytes += 512",
-        "tests/unit/p2p/raft/journal/test_checkpoints.py::test_what_counts_is_what_the_log_holds_and_not_what_the_entries_weigh",
+        "tests/unit/p2p/raft/journal/test_checkpoints.py::test_log_bytes_measures_the_wal_and_not_the_entries",
     ),
     "a full disk stops the node if the queue database hits it first": Fault(
         "4f61b82",

@@ -1,8 +1,8 @@
-"""A fleet without ssh servers and without nodes: ``Boxes(…)("up")`` is ``p2pctl fleet up``.
+"""A fleet without SSH servers or nodes. ``Boxes(…)("up")`` runs ``p2pctl fleet up``.
 
-Its hosts are folders here. What an order has them do is done by the very program that it sends there
-(`p2p.deploy.onhost`), with its files, links and refusals; only a node is a row of a table (`Node`), its pages are those
-that fleet asks for, and what an installation puts into a virtual environment is nothing.
+Each host is a local directory. Commands run the real on-host program (`p2p.deploy.onhost`), with its files, links and
+errors. Only the nodes are faked: each is a `Node` record that serves the endpoints that fleet uses. Installing a
+release creates an empty virtual environment.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from p2p.deploy.remote import Done
 from p2p.errors import Unreachable
 from tests.support.nodes import ROOT
 
-NO_PROCESS = 1 << 23  # more than any process has here, so that a signal that slips out meets nobody
+NO_PROCESS = 1 << 23  # above any real pid, so that a stray signal reaches no process
 ROUTE = re.compile(r"^@routes\.(get|post)\(\"(/[^\"]*)\"", re.MULTILINE)
 Told = dict[str, Any]
 TOLERANT: Told = {"failures": 1, "pending": False, "warning": None}
@@ -41,14 +41,14 @@ TOLERANT: Told = {"failures": 1, "pending": False, "warning": None}
 
 @cache
 def routes() -> list[tuple[str, re.Pattern[str]]]:
-    """The pages of the nodes' real API."""
+    """Returns the endpoints of the real node API."""
     found = [found for file in (ROOT / "p2p/api").rglob("*.py") for found in ROUTE.findall(file.read_text())]
     return [(method.upper(), re.compile(re.sub(r"\{[^}]*\}", "[^/]+", path))) for method, path in found]
 
 
 @dataclass
 class Node:
-    """What a host's node is while it runs. `settings` are the files that it began with."""
+    """A running node. `settings` holds the configuration files as they were when it started."""
 
     pid: int
     release: str
@@ -58,26 +58,28 @@ class Node:
 
 @dataclass
 class Box:
-    """One host, beside its folder."""
+    """The state of one host that is not stored in its directory."""
 
     name: str
     folder: Path
     node: Node | None = None
-    running: bool = False  # whether something would start the node again
+    running: bool = False  # whether the service is active and would restart the node
     ends: int = 0
-    jobs: list[str] = field(default_factory=list)  # that run
+    jobs: list[str] = field(default_factory=list)  # running jobs
     runner: int | None = None
     off: bool = False
     port_taken: str | None = None
     lacks_venv: bool = False
-    broken: frozenset[str] = frozenset()  # releases that end as soon as they begin
+    broken: frozenset[str] = frozenset()  # releases that crash on startup
     draining: str | None = None
-    obstacle: str = ""  # why it cannot hand over its files
+    obstacle: str = ""  # the reason why it cannot hand over its files
 
 
 class Boxes:
-    """`n` hosts with nothing on them, and the inventory that names them, in a folder with a space in its name.
-    `during` is called with each thing that a host is about to do, and may wait."""
+    """`n` empty hosts and their inventory, which is in a directory with a space in its name.
+
+    `during` is called before each operation on a host, and may return an awaitable to delay it.
+    """
 
     def __init__(self, folder: Path, patch: pytest.MonkeyPatch, n: int = 3) -> None:
         self.folder = folder
@@ -93,15 +95,15 @@ class Boxes:
         self.leader: str | None = None
         self.tolerance = TOLERANT
         self.missing: list[Told] = []
-        self.did: list[tuple[str, str]] = []  # (host, what it was told to do), but for looks
-        self.commands: list[str] = []  # for everybody on the hosts to see
+        self.did: list[tuple[str, str]] = []  # (host, operation), excluding read-only operations
+        self.commands: list[str] = []  # command lines, which any user of a host can see
         self.during: Callable[[str, str], Any] = lambda host, op: None
         self._numbers = itertools.count(NO_PROCESS)
         self.checkout("0.1.0")
         self._patch(patch)
 
     def checkout(self, version: str) -> str:
-        """What lies where orders are given, and is installed by them: the release's name."""
+        """Writes the local checkout that commands install, and returns its release name."""
         tree = self.folder / "checkout"
         tree.mkdir(exist_ok=True)
         (tree / "pyproject.toml").write_text(f'[project]\nname = "p2p-orchestrator"\nversion = "{version}"\n')
@@ -110,7 +112,7 @@ class Boxes:
     def _patch(self, patch: pytest.MonkeyPatch) -> None:
         patch.setattr(package, "ROOT", self.folder / "checkout")
         patch.setattr(package, "_build", lambda root: root / "built.whl")
-        patch.setattr(rolling, "SETTLE_SECONDS", 0.0)  # nobody comes back by himself here
+        patch.setattr(rolling, "SETTLE_SECONDS", 0.0)  # fake nodes never recover on their own
         for module in (host_pool, orders):
             patch.setattr(module, "Remote", lambda plan, *_, **__: Door(self, plan))
         patch.setattr(managers, "Nohup", lambda host: Service(self, self._at(host.dir)))
@@ -124,10 +126,10 @@ class Boxes:
         patch.setattr(inspection, "jobs", lambda host: self._jobs(self._at(host.dir)))
         patch.setattr(inspection, "settings_newer", self._settings_newer)
 
-    # -- orders ------------------------------------------------------------------------------------------------------
+    # -- commands ------------------------------------------------------------------------------------------------------
 
     def __call__(self, *words: str, code: int = 0) -> str:
-        """What the order printed, both streams; fails the test unless it ended with `code`."""
+        """Runs a command, asserts that it exits with `code`, and returns its stdout and stderr."""
         ended, out, err = self._give(*words)
         assert ended == code, f"{words} ended with {ended}:\n{out}\n{err}"
         return out + err
@@ -148,11 +150,11 @@ class Boxes:
 
     @staticmethod
     def _soon(order: str) -> list[str]:
-        """A node is ready at the first look here, or never."""
+        """Returns a short --wait option, because a fake node is ready either immediately or never."""
         return ["--wait", "1"] if order in ("up", "restart", "upgrade") else []
 
     def rows(self, told: Told | None = None) -> dict[str, Told]:
-        """By host, of an order's answer or of how things are."""
+        """Returns the node rows by host, from a command's result or else from `fleet status`."""
         return {row["host"]: row for row in (told or self._looked())["nodes"]}
 
     def _looked(self) -> Told:
@@ -167,19 +169,19 @@ class Boxes:
         return {name: box.node.pid if box.node else None for name, box in self.boxes.items()}
 
     def written(self) -> dict[Path, bytes]:
-        """Every file that hosts have of fleet."""
+        """Returns every file that fleet has written to the hosts."""
         places = [box.folder / name for box in self.boxes.values() for name in ("config", "fleet")]
         return {path: path.read_bytes() for place in places if place.exists() for path in place.iterdir()}
 
     def work(self, name: str, *jobs: str) -> None:
-        """These run there now."""
+        """Sets the jobs that are running on a host."""
         box = self.boxes[name]
         box.jobs, box.runner = list(jobs), next(self._numbers)
 
-    # -- what hosts do -----------------------------------------------------------------------------------------------
+    # -- host operations -----------------------------------------------------------------------------------------------
 
     def carry_out(self, box: Box, order: Told) -> Iterator[str]:
-        """The lines of its answer."""
+        """Runs an operation and yields its output lines."""
         if order["op"] not in ("look", "pulse", "wait_ready", "ask"):
             self.did.append((box.name, order["op"]))
         lines: list[str] = []
@@ -247,7 +249,7 @@ class Boxes:
     def _settings_newer(self, host: LocalHost, pid: int | None) -> bool:
         return pid is not None and self._node(host).settings != self._settings(self._at(host.dir))
 
-    # -- what nodes answer -------------------------------------------------------------------------------------------
+    # -- node endpoints ------------------------------------------------------------------------------------------------
 
     def _page(self, box: Box, host: LocalHost, method: str, path: str, body: Any = None) -> tuple[int, Any]:
         node, path = box.node, path.partition("?")[0]
@@ -274,7 +276,7 @@ class Boxes:
             case "POST", ["admin", "voters", "remove"]:
                 self.voters.remove(body["node"])
                 self._wish(self.boxes[body["node"]]).parent.mkdir(parents=True, exist_ok=True)
-                self._wish(self.boxes[body["node"]]).write_text("no vote")  # a node remembers what it was told
+                self._wish(self.boxes[body["node"]]).write_text("no vote")  # a node stores its voter preference
                 self._elect()
             case "POST", ["nodes", name, "drain" | "undrain" as mark]:
                 prefix = FOR_REMOVAL if body.get("remove") else ""
@@ -329,7 +331,7 @@ class Boxes:
 
 
 class Service:
-    """What starts a box's node, in the place of the keeper."""
+    """A fake service manager that replaces the keeper."""
 
     def __init__(self, boxes: Boxes, box: Box) -> None:
         self._boxes, self._box = boxes, box
@@ -359,7 +361,7 @@ class Service:
 
 
 class Door:
-    """A connection to a box, in the place of `Remote`."""
+    """A fake `Remote` connection to a host."""
 
     def __init__(self, boxes: Boxes, plan: Any) -> None:
         self._boxes, self._box, self._talks = boxes, boxes.boxes[plan.name], False
@@ -382,14 +384,14 @@ class Door:
         self, command: str, *, stdin: bytes = b"", on_line: Any = None, finishes: bool = False, **_: Any
     ) -> Done:
         self._boxes.commands.append(command)
-        if command == "sh -s":  # the first look at a machine
+        if command == "sh -s":  # the initial probe of the host
             python = "bare=/usr/bin/python3\nversion=3.11" if self._box.lacks_venv else "python=/usr/bin/python3"
             return Done(0, f"home={self._box.folder.parent}\nuser=me\nuid=1000\npackages=apt-get\n{python}\n", "")
         if not stdin:
             on_line("it says this")
             return Done(0, "", "")
         order = json.loads(stdin.removeprefix(onhost_archive.pack()))
-        assert finishes == (order["op"] == "restart"), "a node that is stopped must not wait for who has ordered it"
+        assert finishes == (order["op"] == "restart"), "a restart must complete even if the client disconnects"
         if order["op"] == "hold":
             on_line(json.dumps({"held": True}))
             await asyncio.Event().wait()
@@ -397,7 +399,7 @@ class Door:
         return Done(0, "", "")
 
     async def converse(self, command: str, _: bytes) -> Door:
-        assert not self._talks, "one process there answers every look"
+        assert not self._talks, "all queries must share one remote process"
         self._boxes.commands.append(command)
         self._talks = True
         return self
@@ -408,7 +410,7 @@ class Door:
         return await self._answer(json.loads(line), is_answer)
 
     async def _answer(self, order: Told, take: Callable[[str], Any]) -> bool:
-        await asyncio.sleep(0)  # others have their turn, as they do while a host is asked
+        await asyncio.sleep(0)  # let other tasks run, as a real round trip would
         waits = self._boxes.during(self._box.name, order["op"])
         if waits is not None:
             await waits

@@ -1,4 +1,4 @@
-"""Hosts for orders that need neither ssh nor nodes."""
+"""Fake hosts for fleet commands, without SSH or nodes."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from tests.unit.p2p.deploy.boxes import Boxes
 
 @pytest.fixture
 def bare(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Boxes:
-    """Three hosts with nothing on them."""
+    """Three empty hosts."""
     return Boxes(tmp_path, monkeypatch)
 
 
 @pytest.fixture
 def fleet(bare: Boxes) -> Boxes:
-    """A cluster of three that is up."""
+    """A running cluster of three hosts."""
     bare("up")
     return bare

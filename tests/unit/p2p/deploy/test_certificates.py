@@ -1,4 +1,4 @@
-"""The CA of a fleet and its nodes' certificates: made once, good for both roles, and renewed when that is due."""
+"""A fleet's CA and node certificates: creation, validity as client and server, and renewal."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def made(folder: Path, tls_dir: str = "tls") -> Authority:
 
 
 def put(folder: Path, pem: bytes, ca: bytes) -> tuple[Path, Path]:
-    """As on a host."""
+    """Writes the certificate files as they are stored on a host."""
     node, trusted = folder / "node.pem", folder / "hosts-ca.pem"
     node.touch(0o600)
     node.write_bytes(pem)
@@ -46,7 +46,7 @@ def there(folder: Path, pem: bytes) -> str | None:
     return node_certificate(put(folder, pem, b"")[0])
 
 
-def test_a_ca_is_made_once_and_its_key_is_its_owners(tmp_path: Path) -> None:
+def test_ca_is_created_once_with_a_private_key_file(tmp_path: Path) -> None:
     first = made(tmp_path)
     assert {path.name: stat.S_IMODE(path.stat().st_mode) for path in (tmp_path / "tls").iterdir()} == {
         "ca.key": 0o600,
@@ -57,8 +57,8 @@ def test_a_ca_is_made_once_and_its_key_is_its_owners(tmp_path: Path) -> None:
     assert authority_of(hosts(tmp_path).model_copy(update={"tls": False})) is None
 
 
-def test_a_ca_whose_certificate_is_lost_is_the_same_ca_again(tmp_path: Path) -> None:
-    """Also what two orders at the same moment come to."""
+def test_lost_ca_certificate_is_recreated_from_the_key(tmp_path: Path) -> None:
+    """Two concurrent commands can also produce two certificates for one key."""
     before = made(tmp_path)
     pem = before.issue("box-1", NAMES)
     (tmp_path / "tls/ca.pem").unlink()
@@ -69,11 +69,11 @@ def test_a_ca_whose_certificate_is_lost_is_the_same_ca_again(tmp_path: Path) -> 
     Tls(node, node, ca)
 
 
-def test_a_nodes_file_is_good_for_both_roles_and_for_all_its_names(tmp_path: Path) -> None:
-    """By all of RFC 5280, as Python checks it from 3.13 on."""
+def test_node_certificate_is_valid_for_both_roles_and_all_names(tmp_path: Path) -> None:
+    """Uses strict RFC 5280 verification, the default from Python 3.13."""
     one = made(tmp_path)
     node, ca = put(tmp_path, one.issue("box-1", NAMES), one.ca)
-    ends_at = Tls(node, node, ca).expires_at  # it tries both roles
+    ends_at = Tls(node, node, ca).expires_at  # the constructor checks both roles
     assert ends_at == pytest.approx((DAY * 730).total_seconds() + node.stat().st_mtime, abs=60)
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server.load_cert_chain(node)
@@ -101,7 +101,7 @@ def shake_hands(server: ssl.SSLContext, client: ssl.SSLContext, name: str) -> No
     assert sides[0].getpeercert()
 
 
-def test_names_are_those_by_which_a_node_is_reached(tmp_path: Path) -> None:
+def test_certificate_names_cover_all_addresses_of_a_node(tmp_path: Path) -> None:
     file = tmp_path / "hosts.yaml"
     file.write_text(
         "tls: true\nhosts:\n  a: {address: box.example, advertise: '10.0.0.7:40770', node_id: n-a}\n"
@@ -121,13 +121,13 @@ def test_names_are_those_by_which_a_node_is_reached(tmp_path: Path) -> None:
     ],
     ids=["31 days", "29 days", "ended"],
 )
-def test_a_certificate_is_renewed_a_month_before_its_end(tmp_path: Path, valid: timedelta, due: str | None) -> None:
+def test_certificate_is_renewed_30_days_before_expiry(tmp_path: Path, valid: timedelta, due: str | None) -> None:
     one = made(tmp_path)
     why = one.why_due(there(tmp_path, one.issue("box-1", NAMES, valid=valid)), NAMES)
     assert why is None if due is None else why is not None and why.startswith(due)
 
 
-def test_what_makes_another_certificate_due(tmp_path: Path) -> None:
+def test_reasons_for_renewing_a_certificate(tmp_path: Path) -> None:
     one, other = made(tmp_path), made(tmp_path, "other")
     pem = one.issue("box-1", NAMES)
     assert one.why_due(there(tmp_path, pem), NAMES) is None
@@ -137,7 +137,7 @@ def test_what_makes_another_certificate_due(tmp_path: Path) -> None:
     assert one.why_due(there(tmp_path, pem), frozenset({"box-2"})) == "its names are box-2 now"
 
 
-def test_a_certificate_that_ends_with_its_ca_is_not_renewed_again_and_again(tmp_path: Path) -> None:
+def test_certificate_that_expires_with_its_ca_is_not_renewed_repeatedly(tmp_path: Path) -> None:
     one = made(tmp_path)
     last = one.issue("box-1", NAMES, valid=DAY * 10_000)
     nine_years_on = one.certificate.not_valid_after_utc - DAY
@@ -152,7 +152,7 @@ def test_a_certificate_that_ends_with_its_ca_is_not_renewed_again_and_again(tmp_
             one.check()
 
 
-def test_a_key_that_others_could_read_or_that_is_gone_makes_a_certificate_due(tmp_path: Path) -> None:
+def test_readable_or_missing_key_makes_a_certificate_due(tmp_path: Path) -> None:
     pem = made(tmp_path).issue("box-1", NAMES)
     node, _ = put(tmp_path, pem, b"")
     node.chmod(0o640)
@@ -162,7 +162,7 @@ def test_a_key_that_others_could_read_or_that_is_gone_makes_a_certificate_due(tm
     assert node_certificate(node) is None
 
 
-def test_the_key_stays_where_it_is(tmp_path: Path) -> None:
+def test_private_keys_and_token_do_not_appear_in_reports_or_reprs(tmp_path: Path) -> None:
     one = made(tmp_path)
     node, _ = put(tmp_path, one.issue("box-1", NAMES), b"")
     told = f"{node_certificate(node)}{certificates(node)}{one!r}{Secrets(token='a secret', authority=one)!r}"
@@ -170,8 +170,8 @@ def test_the_key_stays_where_it_is(tmp_path: Path) -> None:
     assert "a secret" not in told
 
 
-def test_without_the_cas_key_nothing_is_issued_and_what_there_is_goes_on(tmp_path: Path) -> None:
-    """It may be kept elsewhere."""
+def test_missing_ca_key_prevents_issuing_but_certificates_stay_valid(tmp_path: Path) -> None:
+    """The operator may keep the CA key offline."""
     pem = made(tmp_path).issue("box-1", NAMES)
     (tmp_path / "tls/ca.key").unlink()
     one = made(tmp_path)
@@ -180,8 +180,8 @@ def test_without_the_cas_key_nothing_is_issued_and_what_there_is_goes_on(tmp_pat
         one.check()
 
 
-def test_one_ca_follows_another_without_a_moment_of_distrust(tmp_path: Path) -> None:
-    """docs/how-to/tls.md: both are trusted everywhere, then the certificates change, then the old one goes."""
+def test_ca_rotation_never_breaks_trust(tmp_path: Path) -> None:
+    """Follows docs/how-to/tls.md: trust both CAs, replace the certificates, then remove the old CA."""
     old, new = made(tmp_path), made(tmp_path, "new")
     folder, pem = tmp_path / "tls", old.issue("box-1", NAMES)
     assert not new.is_trusted_by(old.ca.decode())
@@ -231,7 +231,7 @@ def _pem(key: ec.EllipticCurvePrivateKey | ed25519.Ed25519PrivateKey, password: 
         pytest.param(lambda f: (f / "ca.pem").write_text("x"), "there is no certificate in it", id="no-certificate"),
     ],
 )
-def test_a_ca_that_is_no_good_is_told_in_a_sentence(tmp_path: Path, spoil: object, says: str) -> None:
+def test_invalid_ca_is_reported_with_the_file_and_the_problem(tmp_path: Path, spoil: object, says: str) -> None:
     made(tmp_path)
     spoil(tmp_path / "tls")  # type: ignore[operator]
     with pytest.raises(Usage) as caught:
@@ -239,7 +239,7 @@ def test_a_ca_that_is_no_good_is_told_in_a_sentence(tmp_path: Path, spoil: objec
     assert says in caught.value.sentence and str(tmp_path / "tls/ca.") in caught.value.sentence
 
 
-def test_a_folder_that_cannot_be_made_is_told(tmp_path: Path) -> None:
+def test_unusable_tls_dir_is_reported(tmp_path: Path) -> None:
     (tmp_path / "tls").write_text("a file")
     with pytest.raises(Usage, match=r"tls_dir: .*tls"):
         made(tmp_path)

@@ -1,4 +1,4 @@
-"""What an order has of its hosts, and when it has them no more."""
+"""Host locks and parallelism in `HostPool`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from p2p.errors import Failed
 
 
 class Drowsy:
-    """A host whose hold ends when nobody has been heard for too long."""
+    """A host whose lock expires when the client has been silent for too long."""
 
     name = "a"
 
@@ -26,8 +26,8 @@ class Drowsy:
         raise Failed(f"{self.name}: {op} ended with -14")
 
 
-async def test_an_order_knows_when_its_hosts_are_not_kept_for_it_any_more() -> None:
-    """A laptop that was closed in the middle of a restart: another order may have begun, and stop a second voter."""
+async def test_pool_detects_that_its_host_locks_expired() -> None:
+    """If a laptop sleeps during a restart, another command may take the locks and stop a second voter."""
     host, inventory = Drowsy(), SimpleNamespace(hosts=[SimpleNamespace(name="a")])
     async with HostPool([], inventory, lambda *_: None, parallel=1) as crew:  # type: ignore[arg-type]
         crew.hosts = {"a": host}  # type: ignore[dict-item]
@@ -40,7 +40,7 @@ async def test_an_order_knows_when_its_hosts_are_not_kept_for_it_any_more() -> N
 
 
 @pytest.mark.parametrize("parallel", [1, 3])
-async def test_hosts_are_asked_so_many_at_a_time(parallel: int) -> None:
+async def test_spread_limits_concurrency(parallel: int) -> None:
     together = [0]
 
     async def act(host: str) -> str:

@@ -1,11 +1,11 @@
-"""`down` and `remove`: whose jobs forbid it, what becomes of them, and who votes afterwards."""
+"""`fleet down` and `fleet remove`: handling of running jobs, files and voters."""
 
 from __future__ import annotations
 
 from tests.unit.p2p.deploy.boxes import Boxes
 
 
-def test_down_refuses_while_jobs_run_or_leaves_them_running_for_up(fleet: Boxes) -> None:
+def test_down_fails_while_jobs_run_unless_keep_jobs_is_given(fleet: Boxes) -> None:
     fleet.work("h2", "a job")
     pids = fleet.pids()
     said = fleet("down", code=1)
@@ -17,17 +17,17 @@ def test_down_refuses_while_jobs_run_or_leaves_them_running_for_up(fleet: Boxes)
     assert fleet.rows(fleet.json("up"))["h2"]["jobs"] == 1
 
 
-def test_down_ends_jobs_if_that_is_asked_for(fleet: Boxes) -> None:
+def test_down_with_kill_jobs_kills_the_jobs(fleet: Boxes) -> None:
     fleet.work("h2", "a job")
     assert fleet.json("down", "--kill-jobs")["jobs_ended"] == 1
     assert not any(fleet.pids().values()) and not fleet.boxes["h2"].jobs
 
 
-def test_down_waits_for_jobs_if_that_is_asked_for_and_up_takes_the_drain_back(fleet: Boxes) -> None:
+def test_down_with_drain_waits_for_jobs_and_up_undrains(fleet: Boxes) -> None:
     fleet.work("h2", "a job")
 
     def end_it(name: str, op: str) -> None:
-        assert fleet.pids()["h2"] or not fleet.boxes["h2"].jobs, "it was stopped under its job"
+        assert fleet.pids()["h2"] or not fleet.boxes["h2"].jobs, "the node was stopped while its job was running"
         if all(box.draining for box in fleet.boxes.values()) and op == "look":
             fleet.boxes["h2"].jobs = []
 
@@ -38,13 +38,13 @@ def test_down_waits_for_jobs_if_that_is_asked_for_and_up_takes_the_drain_back(fl
     assert not any(box.draining for box in fleet.boxes.values())
 
 
-def test_a_host_that_was_taken_out_votes_again_when_it_comes_back(fleet: Boxes) -> None:
+def test_removed_host_votes_again_when_it_returns(fleet: Boxes) -> None:
     assert "voters: h1, h2" in fleet("remove", "h3")
     assert fleet.pids()["h3"] is None
     assert all(row["ready"] for row in fleet.json("up")["nodes"]) and fleet.voters == {"h1", "h2", "h3"}
 
 
-def test_remove_refuses_a_node_that_is_not_safe_to_stop_unless_forced(fleet: Boxes) -> None:
+def test_remove_rejects_a_node_that_is_not_safe_to_stop_unless_forced(fleet: Boxes) -> None:
     fleet.boxes["h3"].obstacle = "no node takes the files"
     refusal = fleet("remove", "h3", code=1)
     assert "h3 is not safe to stop: no node takes the files" in refusal and "--force" in refusal
@@ -73,7 +73,7 @@ def test_remove_names_the_files_that_only_a_dead_host_had(fleet: Boxes) -> None:
     assert "lost: outputs j3" in output and "j9" not in output
 
 
-def test_a_box_that_is_gone_is_taken_out_and_its_line_told(fleet: Boxes) -> None:
+def test_remove_of_a_lost_host_reports_its_inventory_line(fleet: Boxes) -> None:
     gone = fleet.boxes["h3"]
     gone.off = True
     assert "its node is alive, and cannot be reached by ssh; nothing was changed" in fleet("remove", "h3", code=1)

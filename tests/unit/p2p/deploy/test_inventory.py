@@ -1,4 +1,4 @@
-"""A wrong inventory is refused before any host is asked, by the line and the field."""
+"""Loading the inventory. Errors name the line and field, and are raised before any host is contacted."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def load(folder: Path, text: str) -> inventory.Inventory:
     return inventory.load(path)
 
 
-def test_what_is_left_open_is_filled_in(tmp_path: Path) -> None:
+def test_omitted_fields_get_defaults(tmp_path: Path) -> None:
     made = load(tmp_path, f"defaults: {{user: ubuntu, labels: {{zone: a}}}}\n{TWO}  box-3: {{labels: {{rack: 7}}}}\n")
     first, second, third = made.hosts
     assert (first.name, first.address, first.node_id, first.advertise) == (
@@ -34,7 +34,7 @@ def test_what_is_left_open_is_filled_in(tmp_path: Path) -> None:
     assert made.token_file == tmp_path / "token"
 
 
-def test_every_host_gets_the_same_peers_and_what_is_its_own(tmp_path: Path) -> None:
+def test_hosts_share_the_peer_list_and_keep_their_own_settings(tmp_path: Path) -> None:
     made = load(tmp_path, TWO + "  nat: {advertise: none}\nsettings: {cluster: {voter_target: 5}}\n")
     told = [made.settings_of(host) for host in made.hosts]
     assert [values["peers"] for values in told] == [["10.0.0.1:8770", "10.0.0.2:8770"]] * 3
@@ -50,12 +50,12 @@ def test_a_fleet_may_have_hundreds_of_hosts(tmp_path: Path) -> None:
     assert told == made.settings_of(made.hosts[0])["peers"] == [f"box-{n}:8770" for n in range(16)]
 
 
-def test_a_lone_host_has_no_peers_and_so_begins_a_cluster_at_once(tmp_path: Path) -> None:
+def test_single_host_has_no_peers(tmp_path: Path) -> None:
     made = load(tmp_path, "hosts: {box-1: }\n")
     assert made.settings_of(made.hosts[0])["peers"] == []
 
 
-def test_settings_of_a_host_go_before_those_of_all(tmp_path: Path) -> None:
+def test_host_settings_override_global_settings(tmp_path: Path) -> None:
     made = load(
         tmp_path,
         "settings: {work: {max_jobs: 4, keep_folders: 9}, populator: {enabled: true}}\n"
@@ -68,7 +68,7 @@ def test_settings_of_a_host_go_before_those_of_all(tmp_path: Path) -> None:
     assert made.settings_of(made.hosts[0])["populator"] == {"enabled": True}
 
 
-def test_tls_is_the_fleets_or_somebodys_own(tmp_path: Path) -> None:
+def test_tls_uses_the_fleet_ca_or_user_certificates(tmp_path: Path) -> None:
     ours = load(tmp_path, f"tls: true\n{TWO}")
     assert (ours.tls, ours.tls_dir, ours.checked(ours.hosts[0]).scheme) == (True, tmp_path / "tls", "https")
     own = "settings: {tls_cert: c.pem, tls_key: c.key, tls_ca: ca.pem}\n"
@@ -178,20 +178,20 @@ def test_tls_is_the_fleets_or_somebodys_own(tmp_path: Path) -> None:
         pytest.param("hosts: {a: {advertise: none}, b: {advertise: none}}\n", "no node can be reached", id="nobody"),
     ],
 )
-def test_a_mistake_is_told_by_line_and_field(tmp_path: Path, text: str, sentence: str) -> None:
+def test_error_names_the_line_and_field(tmp_path: Path, text: str, sentence: str) -> None:
     with pytest.raises(Usage) as caught:
         load(tmp_path, text)
     assert sentence in caught.value.sentence and str(tmp_path / "hosts.yaml") in caught.value.sentence
     assert caught.value.code == 2
 
 
-def test_a_file_that_is_not_there_is_told_with_the_example(tmp_path: Path) -> None:
+def test_missing_inventory_error_points_to_the_example(tmp_path: Path) -> None:
     with pytest.raises(Usage) as caught:
         inventory.load(tmp_path / "nowhere.yaml")
     assert "hosts.example.yaml" in caught.value.hint
 
 
-def test_names_and_labels_are_as_written(tmp_path: Path) -> None:
+def test_names_and_labels_are_kept_verbatim(tmp_path: Path) -> None:
     labels = "{country: NO, rack: 07, slot: 010, at: 12:30, v: 1.10, ssd: yes}"
     made = load(tmp_path, f"hosts:\n  8: 10.0.0.1\n  010: {{address: 10.0.0.2, labels: {labels}}}\n")
     assert [(host.name, host.node_id) for host in made.hosts] == [("8", "8"), ("010", "010")]
@@ -216,7 +216,7 @@ def test_an_address_may_have_an_ssh_port(
     assert (host.address, host.port, host.advertise) == (dialled, port, advertise)
 
 
-def test_hosts_are_told_plain_values_that_older_releases_read_too(tmp_path: Path) -> None:
+def test_host_settings_use_plain_values_that_older_releases_can_read(tmp_path: Path) -> None:
     made = load(
         tmp_path,
         "x-box: &box {memory_mb: 16G, cpus: 4}\n"
@@ -232,7 +232,7 @@ def test_hosts_are_told_plain_values_that_older_releases_read_too(tmp_path: Path
     assert made.hosts[0].resources == {"memory_mb": 16_384, "cpus": 4}
 
 
-def test_paths_know_the_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_paths_expand_the_home_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", "/home/me")
     made = load(tmp_path, "token_file: $HOME/token\ntls_dir: ~/tls\nhosts: {a: {dir: $HOME/fleet, key: ~/.ssh/id}}\n")
     assert (made.token_file, made.tls_dir, made.known_hosts) == (
@@ -243,7 +243,7 @@ def test_paths_know_the_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     assert (made.hosts[0].dir, made.hosts[0].key) == ("~/fleet", "/home/me/.ssh/id")
 
 
-def test_limit_names_hosts_and_the_nearest_right_one(tmp_path: Path) -> None:
+def test_limit_selects_hosts_and_suggests_the_closest_name(tmp_path: Path) -> None:
     made = load(tmp_path, TWO)
     assert [host.name for host in made.chosen("box-2, box-1")] == ["box-1", "box-2"]
     with pytest.raises(Usage, match="no host 'bx-2'; did you mean `box-2`"):
@@ -252,7 +252,7 @@ def test_limit_names_hosts_and_the_nearest_right_one(tmp_path: Path) -> None:
         made.chosen(" ,")
 
 
-def test_the_token_is_made_once_for_its_owner_only(tmp_path: Path) -> None:
+def test_token_is_created_once_with_mode_600(tmp_path: Path) -> None:
     made = load(tmp_path, TWO)
     token = inventory.token_of(made)
     assert len(token) == 64 and inventory.token_of(made) == token
@@ -260,14 +260,14 @@ def test_the_token_is_made_once_for_its_owner_only(tmp_path: Path) -> None:
     assert sorted(path.name for path in tmp_path.iterdir()) == ["hosts.yaml", "token"]
 
 
-def test_what_is_made_once_is_not_made_again(tmp_path: Path) -> None:
-    """Two orders that are given at the same moment, and both saw nothing there."""
+def test_make_once_does_not_overwrite(tmp_path: Path) -> None:
+    """Two concurrent commands may both find the file missing."""
     for content in (b"first", b"second"):
         inventory.make_once(tmp_path / "secret", content)
     assert [(path.name, path.read_bytes()) for path in tmp_path.iterdir()] == [("secret", b"first")]
 
 
-def test_a_token_that_others_can_read_is_refused(tmp_path: Path) -> None:
+def test_token_readable_by_others_is_rejected(tmp_path: Path) -> None:
     made = load(tmp_path, TWO)
     made.token_file.write_text("x" * 20)
     made.token_file.chmod(0o644)

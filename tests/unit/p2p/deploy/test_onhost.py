@@ -1,4 +1,4 @@
-"""What is done on a host, done here: folders, links, locks and the respawn, with real processes."""
+"""On-host operations, run locally with real processes: directories, links, locks and respawning."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ KEEPER = Path(respawn.__file__)
 
 @pytest.fixture
 def host(tmp_path: Path) -> Iterator[LocalHost]:
-    """Nobody listens on its port, which stays ours."""
+    """A host whose port is reserved but has no listener."""
     with socket.socket() as nobody:
         nobody.bind(("127.0.0.1", 0))
         spec = {"dir": str(tmp_path), "node_id": "n1", "data_dir": str(tmp_path / "data/n1"), "address": "127.0.0.1"}
@@ -51,7 +51,7 @@ def release(host: LocalHost, name: str, *, age: float = 0.0) -> Path:
     return folder
 
 
-def test_the_link_is_switched_in_one_step_and_only_to_what_is_whole(host: LocalHost) -> None:
+def test_current_link_switches_only_to_a_complete_release(host: LocalHost) -> None:
     release(host, "1")
     assert installation.switch(host, "1") == {"before": None} and host.release == "1"
     release(host, "2")
@@ -66,7 +66,7 @@ def test_the_link_is_switched_in_one_step_and_only_to_what_is_whole(host: LocalH
 def test_a_node_runs_old_settings_if_they_changed_since_it_started(
     host: LocalHost, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, age: int, newer: bool
 ) -> None:
-    """It started 100 seconds ago; when the kernel made its folder in procfs says nothing."""
+    """The node started 100 seconds ago. The timestamp of its procfs directory is not its start time."""
     ticks = int((time.clock_gettime(time.CLOCK_BOOTTIME) + 1_000 - 100) * os.sysconf("SC_CLK_TCK"))
     monkeypatch.setattr(time, "clock_gettime", lambda _, real=time.clock_gettime: real(time.CLOCK_BOOTTIME) + 1_000)
     (tmp_path / "proc/4711").mkdir(parents=True)
@@ -79,7 +79,7 @@ def test_a_node_runs_old_settings_if_they_changed_since_it_started(
     assert inspection.settings_newer(host, 4711) is newer
 
 
-def test_old_releases_go_but_for_those_that_something_runs_from(host: LocalHost) -> None:
+def test_prune_keeps_releases_that_are_in_use(host: LocalHost) -> None:
     for number in range(6):
         release(host, str(number), age=number)
     installation.switch(host, "0")
@@ -95,7 +95,7 @@ def test_old_releases_go_but_for_those_that_something_runs_from(host: LocalHost)
     assert installation.prune(host, keep=2) == {"removed": ["5"]}
 
 
-def test_an_installation_that_fails_leaves_nothing(host: LocalHost, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_installation_leaves_no_files(host: LocalHost, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(folder: Path, *_: object) -> None:
         (folder / "bin").mkdir(parents=True)
         raise OrderError("pip cannot find a dependency")
@@ -106,8 +106,8 @@ def test_an_installation_that_fails_leaves_nothing(host: LocalHost, monkeypatch:
     assert list(host.releases.iterdir()) == []
 
 
-def test_with_a_wheelhouse_pip_asks_no_index(host: LocalHost, monkeypatch: pytest.MonkeyPatch) -> None:
-    """On a machine with internet it would find everything."""
+def test_pip_uses_no_index_with_a_wheelhouse(host: LocalHost, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Checks the pip command, because an installation would succeed either way on a connected machine."""
     ran: list[str] = []
     monkeypatch.setattr(installation, "_run", lambda command: ran.append(" ".join(command)))
     host.releases.mkdir()
@@ -116,15 +116,15 @@ def test_with_a_wheelhouse_pip_asks_no_index(host: LocalHost, monkeypatch: pytes
     assert pip.endswith("--no-index --find-links /wheels p2p.whl")
 
 
-def test_who_listens_on_the_nodes_port_is_named(host: LocalHost) -> None:
+def test_process_listening_on_the_node_port_is_identified(host: LocalHost) -> None:
     assert processes.port_user(host) is None
     with socket.create_server(("127.0.0.1", 0)) as other:
         host.port = other.getsockname()[1]
         assert str(processes.port_user(host)).endswith(f"(pid {os.getpid()})")
 
 
-def test_an_installation_waits_for_one_whose_order_broke_off(host: LocalHost, tmp_path: Path) -> None:
-    """Both would write to the same folder, and whichever failed would take it away."""
+def test_installation_is_rejected_while_another_is_running(host: LocalHost, tmp_path: Path) -> None:
+    """Both would write to the same directory, and the one that failed would delete it."""
     half = host.releases / "1/lib"
     half.mkdir(parents=True)
     (host.dir / "run").mkdir()
@@ -135,7 +135,7 @@ def test_an_installation_waits_for_one_whose_order_broke_off(host: LocalHost, tm
     assert half.exists()
 
 
-def test_a_restart_that_goes_wrong_leaves_no_node_stopped(host: LocalHost, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_restart_starts_the_node_again(host: LocalHost, monkeypatch: pytest.MonkeyPatch) -> None:
     did: list[str] = []
     monkeypatch.setattr(lifecycle, "stop", lambda host: did.append("stop"))
     monkeypatch.setattr(lifecycle, "start", lambda host: did.append("start"))
@@ -144,7 +144,7 @@ def test_a_restart_that_goes_wrong_leaves_no_node_stopped(host: LocalHost, monke
     assert did == ["stop", "start"]
 
 
-def test_a_vote_that_was_taken_with_the_host_is_forgotten(host: LocalHost) -> None:
+def test_forget_vote_is_idempotent(host: LocalHost) -> None:
     wish = host.data / WISH
     host.data.mkdir(parents=True)
     wish.write_text("no vote")
@@ -153,7 +153,7 @@ def test_a_vote_that_was_taken_with_the_host_is_forgotten(host: LocalHost) -> No
         assert not wish.exists()
 
 
-def test_systemctl_is_waited_for_until_the_unit_has_killed_a_node_that_hangs() -> None:
+def test_systemctl_timeout_exceeds_the_units_stop_timeout() -> None:
     allowed = re.search(r"^TimeoutStopSec=(\d+)$", UNIT_FILE.read_text(), re.MULTILINE)
     assert allowed and int(allowed[1]) < service_managers.SYSTEMCTL_SECONDS
 
@@ -168,12 +168,12 @@ def test_systemctl_is_waited_for_until_the_unit_has_killed_a_node_that_hangs() -
         ("/x/bin/python: No module named pip", ""),
     ],
 )
-def test_what_pip_and_venv_say_is_told_with_the_way_out(text: str, says: str) -> None:
+def test_pip_and_venv_errors_come_with_a_hint(text: str, says: str) -> None:
     trouble = installation._explained(["python3", "-m", "venv", "x"], text)
     assert says in trouble.hint and "\n" not in trouble.sentence and "Errno" not in trouble.sentence
 
 
-def test_a_lock_is_held_by_whoever_has_it_open_and_not_by_a_namesake(tmp_path: Path) -> None:
+def test_lock_holder_must_have_the_file_open(tmp_path: Path) -> None:
     lock = tmp_path / "lock"
     assert processes.lock_holder(lock) is None
     program = "import fcntl, os, sys; f = open(sys.argv[1], 'a+'); fcntl.flock(f, 2); f.write(str(os.getpid())); "
@@ -186,7 +186,7 @@ def test_a_lock_is_held_by_whoever_has_it_open_and_not_by_a_namesake(tmp_path: P
     assert processes.lock_holder(lock) == process.pid
     process.communicate()
     assert processes.lock_holder(lock) is None
-    lock.write_text(str(os.getpid()))  # as if its number had been given to another process
+    lock.write_text(str(os.getpid()))  # as if the pid had been reused
     assert processes.lock_holder(lock) is None
 
 
@@ -202,7 +202,7 @@ signal.alarm = alarm
 
 
 class Holds:
-    """An order's hold on a host, as long as it is spoken to. With `silent` the time for that is over at once."""
+    """A command's lock on a host, held while its input is open. With `silent`, it times out immediately."""
 
     def __init__(self, folder: Path, mark: str, *, silent: bool = False) -> None:
         archive = onhost_archive.pack()
@@ -225,12 +225,12 @@ class Holds:
         self.process.communicate()
 
 
-def test_a_host_is_held_by_one_order_until_it_ends_or_falls_silent(tmp_path: Path) -> None:
+def test_host_lock_is_exclusive_until_the_command_exits_or_times_out(tmp_path: Path) -> None:
     with Holds(tmp_path, "ann") as first:
         assert first.said == {"held": True}
         with Holds(tmp_path, "bob") as second:
             assert "another command is running there: restart, by ann, for " in second.said["failed"]
-        with Holds(tmp_path, "ann") as same:  # two hosts of one order that see the same folder
+        with Holds(tmp_path, "ann") as same:  # two hosts of one command that share a directory
             assert "they share a disk" in same.said["failed"]
     with Holds(tmp_path, "bob", silent=True) as third:
         assert third.said == {"held": True}
@@ -240,7 +240,7 @@ def test_a_host_is_held_by_one_order_until_it_ends_or_falls_silent(tmp_path: Pat
 
 
 class Serves:
-    """Something that answers every GET with 200, by http or with a certificate of `authority`."""
+    """A server that responds 200 to every GET, over HTTP or with a certificate from `authority`."""
 
     def __init__(self, host: LocalHost, authority: Authority | None = None) -> None:
         class Page(http.server.BaseHTTPRequestHandler):
@@ -274,7 +274,7 @@ class Serves:
 
 @contextlib.contextmanager
 def running(host: LocalHost) -> Iterator[None]:
-    """This process has the node's lock."""
+    """Holds the node's lock file in this process."""
     host.data.mkdir(parents=True)
     with (host.data / "node.lock").open("w") as lock:
         lock.write(str(os.getpid()))
@@ -287,9 +287,7 @@ def told_of(host: LocalHost) -> tuple[bool, str]:
     return ready["ready"], node_client.actual_scheme(host, ready)
 
 
-def test_a_node_is_spoken_to_as_its_settings_say_and_told_from_one_that_speaks_otherwise(
-    host: LocalHost, tmp_path: Path
-) -> None:
+def test_node_client_uses_the_configured_scheme_and_detects_a_mismatch(host: LocalHost, tmp_path: Path) -> None:
     ours, theirs = Authority(tmp_path / "ours"), Authority(tmp_path / "theirs", "another")
     settings = tmp_path / "config/cluster.yaml"
     settings.parent.mkdir()
@@ -300,7 +298,7 @@ def test_a_node_is_spoken_to_as_its_settings_say_and_told_from_one_that_speaks_o
         assert "it serves http, but is configured for https" in node_client.readiness(host)["reason"]
         with running(host), pytest.raises(OrderError, match="down --keep-jobs"):
             node_client.ask(host, "GET", "/health", None, 5.0)
-    assert told_of(host) == (False, "https")  # nobody answers
+    assert told_of(host) == (False, "https")  # no server is listening
     with Serves(host, ours):
         assert told_of(host) == (True, "https")
         settings.write_text(f"tls_ca: '{theirs.ca}'\n")
@@ -310,13 +308,13 @@ def test_a_node_is_spoken_to_as_its_settings_say_and_told_from_one_that_speaks_o
         assert told_of(host) == (True, "https")
 
 
-def test_who_listens_in_the_place_of_a_node_that_is_stopped_is_not_asked(host: LocalHost) -> None:
-    """The question has the cluster's token in it."""
+def test_no_request_is_sent_to_the_port_of_a_stopped_node(host: LocalHost) -> None:
+    """The request would reveal the cluster token to whichever process has the port."""
     with Serves(host), pytest.raises(OrderError, match="is not running"):
         node_client.ask(host, "GET", "/admin/voters", None, 5.0)
 
 
-def test_a_look_tells_certificates_and_no_key(host: LocalHost, tmp_path: Path) -> None:
+def test_inspection_returns_the_certificate_without_the_key(host: LocalHost, tmp_path: Path) -> None:
     cert, key = Authority(tmp_path / "ca").issue("n1")
     node = tmp_path / "config/node.pem"
     node.parent.mkdir()
@@ -327,7 +325,7 @@ def test_a_look_tells_certificates_and_no_key(host: LocalHost, tmp_path: Path) -
 
 
 class Kept:
-    """A respawn, and what it keeps: a shell script that counts its starts."""
+    """A keeper that supervises a shell script, which records each of its starts."""
 
     def __init__(self, folder: Path, script: str) -> None:
         self.folder = folder
@@ -362,14 +360,14 @@ def kept(tmp_path: Path) -> Iterator[type[Kept]]:
         one.process.wait()
 
 
-def test_what_ends_is_started_again_and_counted(kept: type[Kept]) -> None:
+def test_keeper_restarts_the_node_and_counts_its_exits(kept: type[Kept]) -> None:
     one = kept("exit 3")  # type: ignore[call-arg]
     wait_until(lambda: len(one.starts()) >= 2)
     wait_until(lambda: (one.folder / "run/ends").read_text() not in ("", "0"))
     assert "keeper: the node exited with code 3; restarting in 1 s" in (one.folder / "logs/p2p.log").read_text()
 
 
-def test_there_are_never_two_keepers(kept: type[Kept]) -> None:
+def test_second_keeper_exits_immediately(kept: type[Kept]) -> None:
     one = kept("exec sleep 60")  # type: ignore[call-arg]
     wait_until(one.starts)
     assert one.another().wait(HUNG) == 0
@@ -378,7 +376,7 @@ def test_there_are_never_two_keepers(kept: type[Kept]) -> None:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
 
-def test_a_keeper_that_is_told_to_end_ends_its_node_first(kept: type[Kept]) -> None:
+def test_terminated_keeper_stops_its_node_first(kept: type[Kept]) -> None:
     one = kept("exec sleep 60")  # type: ignore[call-arg]
     (pid,) = wait_until(one.starts)
     node = psutil.Process(pid)
@@ -386,7 +384,7 @@ def test_a_keeper_that_is_told_to_end_ends_its_node_first(kept: type[Kept]) -> N
     assert one.process.wait(HUNG) == 0 and not node.is_running()
 
 
-def test_a_keeper_outlives_the_hangup_and_ends_with_the_wish_for_it(kept: type[Kept]) -> None:
+def test_keeper_survives_sighup_and_exits_when_not_wanted(kept: type[Kept]) -> None:
     one = kept("exec sleep 60")  # type: ignore[call-arg]
     (pid,) = wait_until(one.starts)
     one.process.send_signal(1)
@@ -395,12 +393,12 @@ def test_a_keeper_outlives_the_hangup_and_ends_with_the_wish_for_it(kept: type[K
     assert one.process.wait(HUNG) == 0 and len(one.starts()) == 1
 
 
-def test_a_log_that_grows_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_node_log_is_rotated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(respawn, "LOG_BYTES", 10)
     one = respawn.Respawner(tmp_path)
     (tmp_path / "logs").mkdir()
     log = tmp_path / "logs/p2p.log"
-    with log.open("ab") as node:  # as the node has it open
+    with log.open("ab") as node:  # opened in append mode, as the node does
         for number in range(8):
             node.write(f"line {number} of the node\n".encode())
             node.flush()

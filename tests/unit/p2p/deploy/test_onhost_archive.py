@@ -1,4 +1,4 @@
-"""The program for a host, sent as it is there: a Python without any package runs it from its standard input."""
+"""The on-host program, run as on a real host: from standard input, by a Python without packages."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from p2p.deploy import onhost_archive
 
 
 def run(folder: Path, archive: bytes, *orders: dict[str, object], size: int | None = None) -> tuple[int, list[object]]:
-    """Its exit code and what it has answered."""
+    """Returns the program's exit code and responses."""
     spec = {"dir": str(folder / "fleet"), "node_id": "n1", "data_dir": str(folder / "data"), "address": "", "port": 1}
     lines = [json.dumps({**order, "host": {**spec, "service": "nohup", "unit": "x"}}) for order in orders]
     done = subprocess.run(
@@ -27,16 +27,14 @@ def run(folder: Path, archive: bytes, *orders: dict[str, object], size: int | No
     return done.returncode, [json.loads(line) for line in done.stdout.splitlines()]
 
 
-def test_it_answers_one_order_after_another_and_leaves_nothing_behind(tmp_path: Path) -> None:
+def test_program_handles_requests_in_order_and_leaves_no_files(tmp_path: Path) -> None:
     code, answers = run(tmp_path, onhost_archive.pack(), {"op": "pulse"}, {"op": "switch", "release": "1"})
     failed = {"failed": "release 1 is not installed here", "hint": ""}
     assert (code, answers) == (1, [{"done": {"node_pid": None, "ready": None}}, failed])
     assert list(tmp_path.iterdir()) == []
 
 
-def test_the_same_source_is_the_same_archive_and_nothing_is_compiled(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_archive_is_reproducible_and_contains_only_source(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     before = onhost_archive.pack()
     names = zipfile.ZipFile(io.BytesIO(before)).namelist()
     assert "p2p/deploy/onhost/program.py" in names and all(name.endswith(".py") for name in names)
@@ -50,7 +48,7 @@ def test_the_same_source_is_the_same_archive_and_nothing_is_compiled(
     assert onhost_archive.pack() == before
 
 
-def test_half_an_archive_does_nothing(tmp_path: Path) -> None:
-    """As when the connection breaks while it is sent."""
+def test_truncated_archive_does_nothing(tmp_path: Path) -> None:
+    """The connection may break during the upload."""
     whole = onhost_archive.pack()
     assert run(tmp_path, whole[: len(whole) // 2], size=len(whole)) == (1, [])

@@ -1,4 +1,4 @@
-"""What orders say to nodes, without hosts."""
+"""Helpers of the fleet commands, tested without hosts: draining, the majority check and version notes."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from p2p.errors import Failed
 
 
 class Draining:
-    """A host whose node drains already, or does not."""
+    """A host whose node may already be draining."""
 
     def __init__(self, name: str, *, draining: bool) -> None:
         self.plan, self.asked = SimpleNamespace(node_id=name), list[str]()
@@ -27,8 +27,8 @@ class Draining:
         return self.look
 
 
-async def test_a_drain_of_somebody_else_stays_his() -> None:
-    """`up` takes back what has fleet's reason."""
+async def test_existing_drain_is_not_overwritten() -> None:
+    """`up` clears drains that have fleet's reason, so an operator's reason must be kept."""
     his, free = Draining("his", draining=True), Draining("free", draining=False)
     crew = HostPool([], SimpleNamespace(), lambda *_: None, parallel=2)  # type: ignore[arg-type]
     crew.hosts = {"his": his, "free": free}  # type: ignore[dict-item]
@@ -42,7 +42,7 @@ async def test_a_drain_of_somebody_else_stays_his() -> None:
     [("a", "", True), ("ab", "", False), ("abc", "", True), ("a", "b", False), ("ad", "", True), ("c", "ab", True)],
     ids=["one", "two", "all", "one beside a dead one", "a worker too", "the last of a lost majority"],
 )
-def test_down_check_majority_or_nobody(stopped: str, dead: str, allowed: bool) -> None:
+def test_down_must_keep_a_majority_or_stop_all_voters(stopped: str, dead: str, allowed: bool) -> None:
     """`d` does not vote."""
     facts = Facts(voters=frozenset("abc"), serving=frozenset("abcd") - set(dead), leader="c")
     if allowed:
@@ -52,12 +52,12 @@ def test_down_check_majority_or_nobody(stopped: str, dead: str, allowed: bool) -
             orders._check_majority(facts, set(stopped))
 
 
-def test_where_nobody_leads_nothing_is_lost_by_stopping() -> None:
+def test_majority_check_passes_without_a_leader() -> None:
     orders._check_majority(Facts(voters=frozenset(), serving=frozenset("a"), leader=None), {"a"})
 
 
 def known(**versions: str | None) -> dict[str, Any]:
-    """What ``/nodes`` says; a node whose name ends with an underscore is dead."""
+    """Returns the rows of ``/nodes``. A trailing underscore in a name marks a dead node."""
     return {
         name.strip("_"): {"version": version, "state": "dead" if name.endswith("_") else "alive"}
         for name, version in versions.items()
@@ -71,19 +71,19 @@ def known(**versions: str | None) -> dict[str, Any]:
         (known(new="0.2", a="0.1", b="0.2"), []),  # an upgrade is under way
         (known(new="0.2", a_="0.1"), []),
         (known(new="0.2"), []),
-        (known(new=None, a="0.1"), []),  # it has said nothing yet
+        (known(new=None, a="0.1"), []),  # it has not reported a version yet
     ],
     ids=["another", "half", "of a dead one", "alone", "untold"],
 )
-def test_a_new_box_with_version_notes_than_the_others_is_told(nodes: dict[str, Any], noted: list[str]) -> None:
+def test_new_host_with_a_different_version_gets_a_note(nodes: dict[str, Any], noted: list[str]) -> None:
     told = orders._version_notes({"new"}, nodes)
     assert [note.partition(" p2pctl")[0] for note in told] == noted
 
 
-def test_a_new_box_with_other_code_under_the_same_version_is_told_too() -> None:
+def test_new_host_with_different_code_of_the_same_version_gets_a_note() -> None:
     rows = {name: {"version": "0.1", "state": "alive", "code": code} for name, code in (("new", "bb"), ("a", "aa"))}
     (told,) = orders._version_notes({"new"}, rows)
     assert told.startswith("new: 0.1 with code bb, while the other nodes have 0.1 with code aa;")
     assert not orders._version_notes({"new"}, {**rows, "a": {**rows["a"], "code": None}}), (
-        "an earlier release says none"
+        "older releases report no code hash"
     )

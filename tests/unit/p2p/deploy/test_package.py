@@ -1,4 +1,4 @@
-"""What is sent: the same tree is the same release, and nothing of a person's own goes along."""
+"""Packaging: a release is named by its content and excludes the user's private files."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_a_release_is_named_by_its_content(tree: Path) -> None:
     assert package.of_tree(tree).release != first.release
 
 
-def test_a_persons_own_files_are_not_sent(tree: Path) -> None:
+def test_private_config_files_are_not_packaged(tree: Path) -> None:
     before = package.of_tree(tree).release
     (tree / "config/tls").mkdir()
     for name in ("hosts.yaml", "cluster.yaml", "token", "resources.yaml", "tls/ca.key", "tls/ca.pem"):
@@ -46,7 +46,7 @@ def test_a_persons_own_files_are_not_sent(tree: Path) -> None:
     assert "config/jobs.yaml" in set(package.sources(tree)) and "config/token" not in set(package.sources(tree))
 
 
-def test_a_wheel_is_named_by_what_is_in_it_and_not_by_its_dates(tmp_path: Path) -> None:
+def test_wheel_release_name_depends_on_content_not_timestamps(tmp_path: Path) -> None:
     told = []
     for year, text in ((2020, "x"), (2021, "x"), (2021, "y")):
         file = tmp_path / "p2p_orchestrator-1.2.3-py3-none-any.whl"
@@ -62,12 +62,12 @@ def test_a_wheel_is_named_by_what_is_in_it_and_not_by_its_dates(tmp_path: Path) 
     [
         ("p2p-orchestrator", "not an exact requirement"),
         ("p2p-orchestrator>=1", "not an exact requirement"),
-        ("p2p-orchestrator==..", "not an exact requirement"),  # a folder of that name is made anew on every host
+        ("p2p-orchestrator==..", "not an exact requirement"),  # it would be used as a directory name on every host
         ("./nowhere.whl", "does not exist"),
         ("/etc/hostname", "neither a wheel nor a checkout"),
     ],
 )
-def test_what_is_no_package_is_refused(named: str, says: str) -> None:
+def test_invalid_package_is_rejected(named: str, says: str) -> None:
     with pytest.raises(Usage, match=says):
         package.find(named)
 
@@ -77,7 +77,7 @@ def test_an_exact_requirement_is_left_to_the_hosts() -> None:
     assert (told.release, told.requirement, told.file) == ("1.2.3", "p2p-orchestrator==1.2.3", None)
 
 
-def test_a_wheelhouse_without_wheels_is_refused(tmp_path: Path) -> None:
+def test_empty_wheelhouse_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(Usage, match="no wheels"):
         package.wheelhouse(tmp_path)
 

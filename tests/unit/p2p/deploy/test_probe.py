@@ -1,4 +1,4 @@
-"""The first look at a host, by this machine's own shell: which Python it has, and what is said if none will do."""
+"""Probing a host for a usable Python, run in the local shell."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from p2p.errors import CliError, Unreachable
 
 
 class Shell:
-    """In the place of a connection. `tools` are programs that the host has beside this machine's."""
+    """A fake connection. `tools` is a directory that is prepended to PATH."""
 
     def __init__(self, tools: Path | None = None) -> None:
         self._env = {**os.environ, "PATH": f"{tools}:{os.environ['PATH']}"} if tools else None
@@ -37,13 +37,13 @@ def plan(python: str | Path = sys.executable) -> HostPlan:
 
 
 def pretend(path: Path, script: str) -> Path:
-    """A Python that is not what it should be."""
+    """Writes a shell script that poses as a Python interpreter."""
     path.write_text(f"#!/bin/sh\n{script}\n")
     path.chmod(0o755)
     return path
 
 
-async def test_a_python_that_is_fit_is_taken() -> None:
+async def test_suitable_python_is_selected() -> None:
     machine = await machine_of(plan(), Shell())  # type: ignore[arg-type]
     assert machine.python == sys.executable and machine.lacks_venv is None and machine.home
 
@@ -57,7 +57,7 @@ async def test_python_may_start_with_the_home_of_the_host(tmp_path: Path, monkey
 @pytest.mark.parametrize(
     ("version", "package"), [("3.8", "uv's or conda's"), ("3.10", "apt-get install -y python3.11-venv")]
 )
-async def test_an_old_python_is_one_sentence_with_the_way_out(tmp_path: Path, version: str, package: str) -> None:
+async def test_old_python_is_reported_with_a_hint(tmp_path: Path, version: str, package: str) -> None:
     pretend(tmp_path / "apt-get", "exit 1")
     old = pretend(tmp_path / "python-of-old", f"echo {version}; exit 1")
     with pytest.raises(CliError) as told:
@@ -69,13 +69,13 @@ async def test_an_old_python_is_one_sentence_with_the_way_out(tmp_path: Path, ve
     assert package in told.value.hint
 
 
-async def test_a_python_without_venv_is_known_for_it(tmp_path: Path) -> None:
-    """As Debian's and Ubuntu's is until python3-venv is there."""
+async def test_python_without_venv_is_detected(tmp_path: Path) -> None:
+    """This is the case on Debian and Ubuntu until python3-venv is installed."""
     bare = pretend(tmp_path / "python", f'case "$*" in *ensurepip*) exit 1;; esac; exec {sys.executable} "$@"')
     machine = await machine_of(plan(bare), Shell())  # type: ignore[arg-type]
     assert machine.python == str(bare) and f"python3.{sys.version_info[1]}-venv" in str(machine.lacks_venv)
 
 
-async def test_a_host_that_lets_one_in_and_then_hangs_is_told_from_one_that_is_off() -> None:
+async def test_host_that_hangs_after_login_gets_a_distinct_error() -> None:
     with pytest.raises(Unreachable, match="h1: the login succeeds, but commands hang: no response within 20 s"):
         await machine_of(plan(), Hangs())  # type: ignore[arg-type]

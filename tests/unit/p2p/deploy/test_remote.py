@@ -1,4 +1,4 @@
-"""What a new host's key becomes part of."""
+"""Appending a host key to known_hosts."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from p2p.deploy.remote import _append
     ("before", "after"),
     [(None, "new\n"), ("", "new\n"), ("old\n", "old\nnew\n"), ("without an end", "without an end\nnew\n")],
 )
-def test_a_host_key_is_a_line_of_its_own(tmp_path: Path, before: str | None, after: str) -> None:
+def test_host_key_is_appended_on_its_own_line(tmp_path: Path, before: str | None, after: str) -> None:
     path = tmp_path / "ssh/known_hosts"
     if before is not None:
         path.parent.mkdir()

@@ -1,4 +1,4 @@
-"""`restart` and `upgrade`, carried out: one node after another, the leader last, and what is left as it was."""
+"""`fleet restart` and `fleet upgrade` on fake hosts: restart order, failures and rollback."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from p2p.errors import Unreachable
 from tests.unit.p2p.deploy.boxes import Boxes
 
 
-def test_one_node_after_another_is_restarted_the_leader_last_and_jobs_run_on(fleet: Boxes) -> None:
+def test_restart_goes_one_node_at_a_time_leader_last_and_keeps_jobs(fleet: Boxes) -> None:
     fleet.work("h2", "a job")
     before, led = fleet.pids(), fleet.leader
     down: list[int] = []
@@ -20,7 +20,7 @@ def test_one_node_after_another_is_restarted_the_leader_last_and_jobs_run_on(fle
     assert fleet.rows(told)["h2"]["jobs"] == 1
 
 
-def test_a_majority_is_never_taken_away(fleet: Boxes) -> None:
+def test_restart_and_down_never_break_the_majority(fleet: Boxes) -> None:
     fleet("down", "--limit", "h1")
     before = fleet.pids()
     said = fleet("restart", "--limit", "h2,h3", code=1)
@@ -36,18 +36,18 @@ def test_before_the_first_up_there_is_nothing_to_restart(bare: Boxes) -> None:
     assert not bare.written()
 
 
-def test_an_upgrade_goes_to_all_once(fleet: Boxes) -> None:
+def test_upgrade_reaches_all_hosts_and_is_idempotent(fleet: Boxes) -> None:
     led, release = fleet.leader, fleet.checkout("0.1.1")
     told = fleet.json("upgrade")
     assert told["done"][-1] == led and len(told["done"]) == 3 and told["release"] == release
     assert {(row["version"], row["release"]) for row in told["nodes"]} == {("0.1.1", release)}
     ops = [op for _, op in fleet.did]
-    assert max(i for i, op in enumerate(ops) if op == "install") < ops.index("restart"), "installed while all run"
+    assert max(i for i, op in enumerate(ops) if op == "install") < ops.index("restart"), "install before any restart"
     again = fleet.json("upgrade")
     assert again["done"] == [] and fleet.did == []
 
 
-def test_an_upgrade_stops_at_the_node_that_does_not_come_back_and_puts_its_release_back(fleet: Boxes) -> None:
+def test_upgrade_stops_and_rolls_back_the_node_that_fails_to_start(fleet: Boxes) -> None:
     before, pids, last = fleet.rows(), fleet.pids(), fleet.leader
     first, second = sorted(fleet.boxes.keys() - {last})
     fleet.boxes[second].broken = frozenset({fleet.checkout("0.1.2")})
@@ -69,8 +69,8 @@ def test_ctrl_c_in_the_middle_of_a_restart_leaves_no_node_stopped(fleet: Boxes) 
     assert sum(pid != before[name] for name, pid in fleet.pids().items()) == 1 and all(fleet.pids().values())
 
 
-def test_a_host_that_is_gone_in_the_middle_ends_the_roll(fleet: Boxes) -> None:
-    """What is done and what is not is said, and no release is put back: nobody could."""
+def test_losing_a_host_aborts_the_rolling_restart(fleet: Boxes) -> None:
+    """The output lists the finished and the remaining hosts. No rollback is possible on the lost host."""
 
     def goes(name: str, op: str) -> None:
         if op == "restart":

@@ -1,4 +1,4 @@
-"""Whose turn it is: tables for the rules, and any history of deaths, returns and changes of leader against them."""
+"""The order of a rolling restart: table tests, and property tests with failures and leader changes."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def facts(voters: str, serving: str, leader: str | None, stopped: str = "") -> F
         pytest.param(facts("a b c d e", "a b c d", "a"), "b c d", Step("b"), id="five-of-whom-one-is-dead"),
     ],
 )
-def test_whose_turn_it_is(known: Facts, todo: str, step: Step | None) -> None:
+def test_next_step_chooses_the_right_node(known: Facts, todo: str, step: Step | None) -> None:
     assert next_step(known, frozenset(todo.split())) == step
 
 
@@ -65,12 +65,12 @@ def test_whose_turn_it_is(known: Facts, todo: str, step: Step | None) -> None:
         pytest.param(facts("a b", "a b", "a"), "b", "with 2 voters, writes pause", id="two-voters"),
     ],
 )
-def test_why_nobody_may_be_restarted(known: Facts, todo: str, says: str) -> None:
+def test_unsafe_restart_is_rejected_with_a_reason(known: Facts, todo: str, says: str) -> None:
     step = next_step(known, frozenset(todo.split()))
     assert isinstance(step, Refusal) and says in step.sentence and step.hint
 
 
-def test_a_pause_is_accepted_of_one_voter_or_two_and_of_no_more() -> None:
+def test_accept_pause_applies_only_to_one_or_two_voters() -> None:
     assert next_step(facts("a", "a", "a"), frozenset("a"), accept_pause=True) == Step("a")
     assert next_step(facts("a b", "a b", "a"), frozenset("ab"), accept_pause=True) == Step("b")
     assert next_step(facts("a b", "a b", "a"), frozenset("a"), accept_pause=True) == Step("a", hand_over=True)
@@ -92,7 +92,7 @@ def any_facts(draw: st.DrawFn) -> tuple[Facts, frozenset[str]]:
 
 
 @given(any_facts())
-def test_whatever_is_known_no_majority_is_taken_away_and_the_leader_is_last(
+def test_next_step_always_keeps_a_majority_and_restarts_the_leader_last(
     known: tuple[Facts, frozenset[str]],
 ) -> None:
     now, todo = known
@@ -101,7 +101,7 @@ def test_whatever_is_known_no_majority_is_taken_away_and_the_leader_is_last(
         assert (step is None) == (not todo)
         return
     assert step.node in todo and now.leader is not None
-    if step.node in now.voters - now.stopped:  # whoever is silent may be one by whom the leader leads
+    if step.node in now.voters - now.stopped:  # a silent voter may still be part of the leader's quorum
         assert len(now.serving & now.voters - {step.node}) >= majority(len(now.voters))
     if step.node == now.leader:
         assert todo == {step.node} and step.hand_over
@@ -109,8 +109,8 @@ def test_whatever_is_known_no_majority_is_taken_away_and_the_leader_is_last(
 
 
 @given(st.data())
-def test_a_roll_through_any_history_keeps_a_majority_and_ends(data: st.DataObject) -> None:
-    """Between two steps nodes die and come back and the leader changes; what is restarted is down in between."""
+def test_rolling_restart_keeps_a_majority_and_finishes_despite_failures(data: st.DataObject) -> None:
+    """Between steps, nodes fail and return and the leader changes. A node is down while it restarts."""
     nodes = frozenset(NAMES[: data.draw(st.integers(3, 7))])
     voters = frozenset(data.draw(st.sets(st.sampled_from(sorted(nodes)), min_size=3)))
     dead: frozenset[str] = frozenset()
@@ -128,8 +128,8 @@ def test_a_roll_through_any_history_keeps_a_majority_and_ends(data: st.DataObjec
         if step is None:
             break
         if isinstance(step, Refusal):
-            assert dead & voters or leader is None  # refused for a reason that is there
-            dead = frozenset()  # and somebody mends it
+            assert dead & voters or leader is None  # every rejection has a cause
+            dead = frozenset()  # the operator repairs the cluster
             continue
         if step.hand_over:
             others = sorted(voters - dead - {step.node})
@@ -148,7 +148,7 @@ def test_a_roll_through_any_history_keeps_a_majority_and_ends(data: st.DataObjec
 
 
 class Ready:
-    """A host whose node is ready, and tells what the leader says of the voters: at each question the next."""
+    """A host with a ready node that returns the next voter table on each request."""
 
     def __init__(self, name: str, tables: list[dict[str, Any]]) -> None:
         self.plan, self._tables = SimpleNamespace(node_id=name), tables
@@ -165,10 +165,10 @@ def table(**match: int) -> dict[str, Any]:
     return {"leader": "a", "last_index": 9_000, "voters": rows}
 
 
-async def test_who_has_just_taken_office_is_asked_again_before_a_restart_is_refused(
+async def test_new_leader_is_polled_again_before_a_restart_is_rejected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """It knows of nobody yet that he has caught up, and may not be ready itself; upgrades gave up in the middle."""
+    """A new leader does not know yet which followers have caught up, and may not be ready itself."""
     monkeypatch.setattr(rolling, "POLL_SECONDS", 0)
     crew = HostPool([], SimpleNamespace(), lambda *_: None, parallel=2)  # type: ignore[arg-type]
     tables = [table(a=9_000, b=0, c=0), table(a=9_000, b=9_000, c=0), table(a=9_000, b=9_000, c=9_000)]

@@ -1,4 +1,4 @@
-"""The unit: what it must say for jobs to survive, and that systemd itself finds nothing wrong with it."""
+"""The systemd unit: the settings that let jobs survive a restart, and verification by systemd."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ def said(text: str) -> dict[str, str]:
 def test_restarting_the_node_leaves_its_jobs_alone() -> None:
     told = said(SHIPPED)
     assert (told["KillMode"], told["OOMPolicy"], told["Restart"]) == ("process", "continue", "always")
-    assert (told["Delegate"], told["DelegateSubgroup"]) == ("yes", "node")  # one is not safe without the other
+    assert (told["Delegate"], told["DelegateSubgroup"]) == ("yes", "node")  # neither is safe without the other
     assert (told["TasksMax"], told["LimitMEMLOCK"]) == ("infinity", "infinity")
 
 
-def test_nothing_is_said_that_jobs_would_suffer_from() -> None:
+def test_unit_omits_settings_that_would_harm_jobs() -> None:
     harmful = re.split(
         " ",
         "NoNewPrivileges PrivateDevices DevicePolicy DeviceAllow ProtectClock ProtectKernelModules "
@@ -49,7 +49,7 @@ def test_the_token_is_named_by_its_file_only() -> None:
     assert "AUTH_TOKEN=" not in SHIPPED
 
 
-def test_the_unit_of_root_is_the_machines_and_of_others_their_own() -> None:
+def test_root_gets_a_system_unit_and_other_users_a_user_unit() -> None:
     root, ann = machine(), machine(uid=1000)
     assert service.unit_path("p2p", root) == "/etc/systemd/system/p2p.service"
     assert service.unit_path("p2p", ann) == "/home/ann/.config/systemd/user/p2p.service"
@@ -59,7 +59,7 @@ def test_the_unit_of_root_is_the_machines_and_of_others_their_own() -> None:
     assert told["ExecStart"] == "/bin/sh /home/ann/x/fleet/run" and told["WorkingDirectory"] == "/home/ann/x"
 
 
-def test_an_older_systemd_is_told_nothing_it_would_misunderstand() -> None:
+def test_unit_for_older_systemd_omits_unsupported_settings() -> None:
     told = said(service.unit("/opt/x", machine(systemd=252)))
     assert not {"Delegate", "DelegateSubgroup", "RestartSteps", "RestartMaxDelaySec"} & set(told)
     assert told["RestartSec"] == "5" and told["KillMode"] == "process"
@@ -69,12 +69,12 @@ def test_an_older_systemd_is_told_nothing_it_would_misunderstand() -> None:
     ("wanted", "systemd", "kind"),
     [("auto", 255, "systemd"), ("auto", None, "nohup"), ("nohup", 255, "nohup"), ("systemd", 255, "systemd")],
 )
-def test_which_service_it_is(wanted: str, systemd: int | None, kind: str) -> None:
+def test_service_kind_selection(wanted: str, systemd: int | None, kind: str) -> None:
     assert service.kind(wanted, machine(systemd=systemd)) == kind
 
 
 @pytest.mark.parametrize("uid", [0, 1000])
-def test_systemd_finds_nothing_wrong(tmp_path: Path, uid: int) -> None:
+def test_unit_passes_systemd_analyze_verify(tmp_path: Path, uid: int) -> None:
     analyze = needs("systemd-analyze")
     version = int(re.split(r"[ .~]", subprocess.run([analyze, "--version"], capture_output=True, text=True).stdout)[1])
     unit = tmp_path / "p2p-orchestrator.service"
@@ -89,8 +89,8 @@ def test_systemd_finds_nothing_wrong(tmp_path: Path, uid: int) -> None:
     assert mine == [] and done.returncode == 0, done.stderr
 
 
-def test_the_hardened_unit_is_sound_and_exposes_less(tmp_path: Path) -> None:
-    """By systemd's own measure, of which less is better."""
+def test_hardened_unit_is_valid_and_has_a_lower_exposure(tmp_path: Path) -> None:
+    """Uses the score from `systemd-analyze security`, where lower is better."""
     analyze, unit = needs("systemd-analyze"), tmp_path / "p2p-orchestrator.service"
     unit.write_text(service.unit(str(tmp_path), machine(systemd=252)))
 
@@ -108,7 +108,7 @@ def test_the_hardened_unit_is_sound_and_exposes_less(tmp_path: Path) -> None:
     assert exposure() < before - 1
 
 
-def test_the_verification_sees_what_is_wrong(tmp_path: Path) -> None:
+def test_systemd_analyze_detects_a_misspelled_setting(tmp_path: Path) -> None:
     analyze = needs("systemd-analyze")
     unit = tmp_path / "p2p-orchestrator.service"
     unit.write_text(service.unit(str(tmp_path), machine(systemd=252)).replace("KillMode=process", "KilMode=process"))

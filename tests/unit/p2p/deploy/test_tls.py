@@ -1,4 +1,4 @@
-"""A fleet with certificates of its own: whom `up` gives them, when, and that nodes turn to TLS all at once or not."""
+"""A fleet with its own CA: issuing and renewing certificates, and switching TLS on or off for all nodes together."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ def secure(bare: Boxes) -> Boxes:
 
 
 @pytest.mark.parametrize("order", ["up", "restart", "upgrade"])
-def test_nodes_that_run_are_not_turned_to_tls(fleet: Boxes, order: str) -> None:
-    """One by one they would lose each other, so not even a file is written that one of them would read when it is
-    started again."""
+def test_tls_cannot_be_enabled_on_running_nodes(fleet: Boxes, order: str) -> None:
+    """Nodes switched one at a time could not reach each other. No file is written, because a node would read it at its
+    next restart."""
     pids, files = fleet.pids(), fleet.written()
     fleet.body["tls"] = True
     said = fleet(order, code=1)
@@ -35,7 +35,7 @@ def test_nodes_that_run_are_not_turned_to_tls(fleet: Boxes, order: str) -> None:
     assert (fleet.pids(), fleet.written()) == (pids, files)
 
 
-def test_a_fleet_that_is_down_turns_to_tls_and_back(fleet: Boxes) -> None:
+def test_stopped_fleet_can_enable_and_disable_tls(fleet: Boxes) -> None:
     for tls, speaks in ((True, "https"), (False, "http")):
         fleet("down")
         fleet.body["tls"] = tls
@@ -58,7 +58,7 @@ def test_each_key_is_in_one_file_and_nowhere_else(bare: Boxes) -> None:
         assert key not in json.dumps(told) + "".join(bare.commands)
 
 
-def test_a_certificate_that_ends_soon_is_renewed_by_up_without_a_restart(secure: Boxes) -> None:
+def test_up_renews_an_expiring_certificate_without_a_restart(secure: Boxes) -> None:
     hosts = inventory.load(secure.file)
     authority = authority_of(hosts)
     assert authority is not None
@@ -81,7 +81,7 @@ def ends_of(pem: str) -> datetime.datetime:
     return x509.load_pem_x509_certificate(pem.encode()).not_valid_after_utc
 
 
-def test_another_ca_and_no_tls_are_given_to_no_running_node(secure: Boxes) -> None:
+def test_running_nodes_cannot_change_ca_or_disable_tls(secure: Boxes) -> None:
     files = secure.written()
     secure.body["tls_dir"] = "other"
     other = f"h1, h2, h3: does not trust {secure.file.parent}/other/ca.pem; nothing was changed"

@@ -1,4 +1,4 @@
-"""Who is installed, given files and started by `up`, and whether at all."""
+"""`fleet up`: preflight checks, installation, configuration and startup."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ def test_up_makes_a_cluster_of_three_from_nothing(bare: Boxes) -> None:
     assert sorted(row["role"] for row in rows.values()) == ["follower", "follower", "leader"]
 
 
-def test_up_says_what_to_do_next(bare: Boxes) -> None:
+def test_up_prints_the_next_steps(bare: Boxes) -> None:
     said = bare("up")
     assert f"p2pctl fleet tunnel --inventory '{bare.file}' --port 20001" in said and "/dashboard" in said
 
 
-def test_the_token_is_in_one_file_a_host_and_nowhere_else(bare: Boxes) -> None:
+def test_token_is_stored_in_exactly_one_file_per_host(bare: Boxes) -> None:
     said = bare("up")
     assert bare.commands and bare.token not in said + "".join(bare.commands)
     assert stat.S_IMODE(bare.token_file.stat().st_mode) == 0o600
@@ -40,7 +40,7 @@ def test_the_token_is_in_one_file_a_host_and_nowhere_else(bare: Boxes) -> None:
         assert holder == box.folder / "config/token" and stat.S_IMODE(holder.stat().st_mode) == 0o600
 
 
-def test_a_node_is_started_with_what_was_written_for_it(bare: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_node_starts_with_its_generated_settings_and_environment(bare: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
     bare.body["hosts"]["h2"] |= {"labels": {"zone": "a b"}, "env": {"WORDS": "it's one"}}
     bare("up")
     here = bare.boxes["h2"].folder
@@ -59,7 +59,7 @@ def test_a_node_is_started_with_what_was_written_for_it(bare: Boxes, monkeypatch
     assert settings.resources is not None and "a b" in settings.resources.read_text()
 
 
-def test_a_second_up_changes_nothing_and_says_so(fleet: Boxes) -> None:
+def test_second_up_changes_nothing_and_reports_it(fleet: Boxes) -> None:
     pids = fleet.pids()
     told = fleet.json("up")
     assert fleet.did == []
@@ -67,7 +67,7 @@ def test_a_second_up_changes_nothing_and_says_so(fleet: Boxes) -> None:
     assert "nothing to do: every host is up to date" in fleet("up") and fleet.pids() == pids
 
 
-def test_changed_settings_are_written_and_said_to_need_a_restart(fleet: Boxes) -> None:
+def test_changed_settings_are_written_and_flagged_as_needing_a_restart(fleet: Boxes) -> None:
     pids = fleet.pids()
     fleet.body["hosts"]["h2"]["labels"] = {"zone": "a"}
     said = fleet("up")
@@ -78,8 +78,8 @@ def test_changed_settings_are_written_and_said_to_need_a_restart(fleet: Boxes) -
 
 
 @pytest.mark.parametrize("order", ["up", "restart", "upgrade"])
-def test_another_token_is_given_to_no_running_node(fleet: Boxes, order: str) -> None:
-    """As from a laptop that has the inventory and not the token: it makes one of its own."""
+def test_token_of_running_nodes_is_not_replaced(fleet: Boxes, order: str) -> None:
+    """A laptop that has the inventory but not the token generates a new token."""
     files, pids = fleet.written(), fleet.pids()
     fleet.token_file.unlink()
     said = fleet(order, code=1)
@@ -87,7 +87,7 @@ def test_another_token_is_given_to_no_running_node(fleet: Boxes, order: str) -> 
     assert (fleet.written(), fleet.pids()) == (files, pids)
 
 
-def test_a_host_that_is_off_leaves_the_others_as_they_are(fleet: Boxes) -> None:
+def test_unreachable_host_prevents_changes_to_the_others(fleet: Boxes) -> None:
     files = fleet.written()
     fleet.boxes["h2"].off = True
     fleet.body["defaults"]["labels"] = {"zone": "a"}
@@ -99,7 +99,7 @@ def test_a_host_that_is_off_leaves_the_others_as_they_are(fleet: Boxes) -> None:
     assert "restart --limit h1" in fleet("up", "--skip", "h2")
 
 
-def test_each_host_that_fails_has_a_line_and_each_way_out_is_told_once(bare: Boxes) -> None:
+def test_each_failed_host_gets_a_line_and_each_hint_is_printed_once(bare: Boxes) -> None:
     for name in ("h1", "h3"):
         bare.boxes[name].lacks_venv = True
     bare.body["defaults"]["reuse_packages"] = False
@@ -115,27 +115,27 @@ def test_an_unknown_host_is_named(bare: Boxes) -> None:
     assert "has no host 'h4'; did you mean" in bare("status", "--limit", "h4", code=2)
 
 
-def test_a_command_needs_nothing_of_a_host(bare: Boxes) -> None:
-    """It is also how Python gets there."""
+def test_run_works_on_an_empty_host(bare: Boxes) -> None:
+    """`fleet run` is also used to install Python."""
     assert bare("run", "--", "echo", "two words").splitlines() == [f"{name}  it says this" for name in EACH]
     assert bare.commands == ["echo 'two words'"] * 3
 
 
-def test_a_port_that_is_taken_is_told_with_who_has_it(bare: Boxes) -> None:
+def test_port_conflict_is_reported_with_the_process(bare: Boxes) -> None:
     bare.boxes["h2"].port_taken = "python3 (pid 7)"
     said = bare("up", code=1)
     assert "nothing was changed on any host: h2: port 20002 is taken there by python3 (pid 7)" in said
     assert not bare.written()
 
 
-def test_a_full_disk_is_told_before_anything_is_installed(bare: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_disk_is_reported_before_anything_is_installed(bare: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(installation, "free_mb", lambda folder: 8 if folder.name == "h2" else 9_000)
     said = bare("up", code=1)
     assert "nothing was installed: h2: its disk is full: 8 MB are free" in said and "free some space" in said
     assert not bare.written()
 
 
-def test_who_runs_keeps_its_release_and_so_does_who_comes_back_to_the_others(fleet: Boxes) -> None:
+def test_up_keeps_the_installed_release_unless_all_nodes_are_down(fleet: Boxes) -> None:
     old = fleet.rows()["h1"]["release"]
     new = fleet.checkout("0.2.0")
     fleet("down", "--limit", "h1")
@@ -146,13 +146,13 @@ def test_who_runs_keeps_its_release_and_so_does_who_comes_back_to_the_others(fle
     assert {row["release"] for row in fleet.json("up")["nodes"]} == {new}
 
 
-def test_a_node_that_ends_at_once_is_not_waited_for(bare: Boxes) -> None:
+def test_up_does_not_wait_for_a_node_that_crashes_on_startup(bare: Boxes) -> None:
     bare.boxes["h2"].broken = frozenset({bare.checkout("0.1.0")})
     said = bare("up", code=1)
     assert "h2: the node exits before it is ready" in said and "its log ends: this release is broken here" in said
 
 
-def test_a_box_that_comes_or_goes_restarts_no_other(fleet: Boxes) -> None:
+def test_adding_or_removing_a_host_restarts_no_other(fleet: Boxes) -> None:
     pids = fleet.pids()
     gone = fleet.body["hosts"].pop("h3")
     told = fleet.json("up")

@@ -1,5 +1,4 @@
-"""Instrumented twins around a real driver: a log and a state machine that write down when they were asked, and that
-can be made to wait or to fail."""
+"""A real driver with an instrumented log and state machine, which record their calls and can block or fail."""
 
 from __future__ import annotations
 
@@ -22,7 +21,7 @@ Story = list[tuple[str, int]]
 
 
 class Gate:
-    """Lets everybody through until it is shut; then `arrived` tells that somebody waits."""
+    """Blocks callers of `passing` while shut. `arrived` waits until a caller is blocked."""
 
     def __init__(self) -> None:
         self._open = threading.Event()
@@ -37,7 +36,7 @@ class Gate:
         self._open.set()
 
     def arrived(self) -> None:
-        assert self._arrived.wait(SECONDS), "nobody came"
+        assert self._arrived.wait(SECONDS), "no thread reached the gate"
 
     def passing(self) -> None:
         if not self._open.is_set():
@@ -46,8 +45,8 @@ class Gate:
 
 
 class WatchedLog(MemoryLog):
-    """Tells the story ("persisted", index) when an append returns. Its gate holds up what was proposed, not what a
-    leader writes for itself, at a time of its own."""
+    """Records ("persisted", index) after each append. Its gate blocks proposals, but not the leader's own writes, whose
+    timing is unpredictable."""
 
     def __init__(self, story: Story) -> None:
         super().__init__(NODE)
@@ -74,7 +73,7 @@ class WatchedLog(MemoryLog):
 
 
 class WatchedMachine:
-    """Answers each body with its index and itself; one event for each body."""
+    """Returns (index, body) for each entry and emits one event per non-empty body."""
 
     def __init__(self, story: Story, applied: int = 0) -> None:
         self.story, self.gate, self.closed = story, Gate(), False
@@ -82,7 +81,7 @@ class WatchedMachine:
         self.log_bytes = 0
         self.bodies: list[bytes] = []
         self.poison: bytes | None = None
-        self.batches: list[int] = []  # how many entries each had
+        self.batches: list[int] = []  # number of entries in each batch
 
     def apply_batch(self, entries: Iterable[tuple[int, int, bytes]]) -> list[tuple[Any, list[Any]]]:
         self.gate.passing()
@@ -113,7 +112,7 @@ class WatchedMachine:
 
 
 class Rig:
-    """A driver over a watched log and machine; `restarted` makes the next one over the same log."""
+    """A driver with a watched log and state machine. Pass an existing log to simulate a restart."""
 
     def __init__(
         self,

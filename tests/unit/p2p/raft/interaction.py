@@ -1,9 +1,9 @@
-"""A small cluster moved by hand: replicas over disks in memory, a wire that does nothing by itself, one clock.
+"""A small, manually stepped cluster: replicas with in-memory disks, a passive network and one clock.
 
-Nothing happens that a test does not ask for, so a test can stop between any two steps. After every step the replica
-checks its own invariants, and the cluster those that no replica can see: one leader a term, the same
-entry applied everywhere at the same index (I5), nothing sent that a crash could take back (I8). `say` is told, in
-words, everything that is sent, written, applied and decided.
+Nothing happens unless the test requests it, so a test can stop between any two steps. After every step, the replica
+checks its own invariants and the cluster checks the global ones: one leader per term, the same entry applied at each
+index everywhere (I5), and nothing sent that a crash could undo (I8). `say` receives a line of text for every message,
+write, apply and role change.
 """
 
 from __future__ import annotations
@@ -60,18 +60,18 @@ from p2p.raft.replica import (
 from tests.support.memory_log import MemoryLog
 
 CLUSTER = ClusterId("c")
-MOST_ROUNDS = 400  # a cluster that is not quiet after so many turns never will be
-State = tuple[Entry, ...]  # what a state machine has been given, in order
+MOST_ROUNDS = 400  # a cluster that is still active after this many rounds is livelocked
+State = tuple[Entry, ...]  # the entries applied to a state machine, in order
 
 
 def voter(name: str) -> VoterId:
-    """The identity under which the node of this name votes."""
+    """Returns the voter id of the named node."""
     return voter_id(NodeId(name), DiskId("d"))
 
 
 @dataclass
 class Node:
-    """One machine: what survives a crash is in `store`, `state` and `snapshots`."""
+    """One machine. `store`, `state` and `snapshots` survive a crash."""
 
     name: str
     store: MemoryLog
@@ -93,7 +93,7 @@ class Node:
 
 
 class Cluster:
-    """`voters` and `learners` know each other from the start; `strangers` have joined but are in no configuration."""
+    """`voters` and `learners` form the initial configuration. `strangers` have joined but are not part of it."""
 
     def __init__(
         self,
@@ -110,7 +110,7 @@ class Cluster:
         self.nodes: dict[str, Node] = {}
         self.wire: dict[tuple[str, str], deque[Message]] = {}
         self.cuts: set[tuple[str, str]] = set()
-        self.muted: set[tuple[str, str]] = set()  # whose Appends to whom are lost, though votes are not
+        self.muted: set[tuple[str, str]] = set()  # links that lose Append messages but deliver votes
         self.lose: Callable[[Message], bool] = lambda _: False
         self.leaders: dict[int, str] = {}
         self.agreed: dict[int, Entry] = {}
@@ -145,7 +145,7 @@ class Cluster:
         )
 
     def preset(self, name: str, terms: list[int], *, term: int | None = None, vote: str | None = None) -> None:
-        """Gives a node a past: a log of entries with these terms, bodies that tell where each came from."""
+        """Gives a node a log with entries of these terms. Each body is "index.term"."""
         node = self.nodes[name]
         entries = [Entry(Index(at), Term(t), f"{at}.{t}".encode()) for at, t in enumerate(terms, 1)]
         state = node.store.hard_state
@@ -156,7 +156,7 @@ class Cluster:
     # -- steps -------------------------------------------------------------------------------------------------
 
     def step(self, name: str, event: ReplicaEvent) -> list[Effect]:
-        """One step of one replica, and whatever it asks for put where it belongs."""
+        """Steps one replica and dispatches its effects."""
         node = self.nodes[name]
         assert node.up, f"{name} is down"
         effects = node.replica.step(event, self.now)
@@ -201,7 +201,7 @@ class Cluster:
             self.wire.setdefault(link, deque()).append(message)
 
     def _check_durable(self, node: Node, to: str, message: Message) -> None:
-        """I8: what is promised is on the disk, not only in its cache."""
+        """Checks I8: every promise in a message is already durable."""
         disk, hard = node.store, node.store.hard_state
         if isinstance(message, VoteReply) and message.granted:
             assert hard.term >= message.term, f"{node.name} tells a vote that is not on its disk"
@@ -215,7 +215,7 @@ class Cluster:
             self._check_match(node, to, message)
 
     def _check_match(self, node: Node, to: str, message: AppendReply) -> None:
-        """I3: what is acknowledged to a leader is what that leader has."""
+        """Checks I3: an acknowledged entry matches the leader's entry."""
         leader = self.nodes[to].replica
         if leader.role == "leader" and leader.term == message.term:
             theirs = leader.journal.log.term_at(message.match)
@@ -244,10 +244,10 @@ class Cluster:
         else:
             self.say(f"{node.name} follows nobody in term {told.term}: {told.why.replace('@d', '')}")
 
-    # -- disks and chores --------------------------------------------------------------------------------------
+    # -- disks and background work -------------------------------------------------------------------------------------
 
     def sync(self, name: str, most: int = 1 << 30) -> bool:
-        """The disk does its oldest writes; whether there were any."""
+        """Performs the oldest pending writes, and returns whether there were any."""
         node = self.nodes[name]
         did = False
         while node.up and node.writes and most > 0:
@@ -258,7 +258,7 @@ class Cluster:
         return did
 
     def do_chores(self, name: str) -> bool:
-        """Applied, Fetched, SnapshotOffered and Installed come back."""
+        """Completes background work and delivers Applied, Fetched, SnapshotOffered and Installed."""
         node = self.nodes[name]
         did = False
         while node.up and node.chores:
@@ -280,7 +280,7 @@ class Cluster:
                 self._install(node, source, snapshot)
 
     def take_snapshot(self, name: str) -> SnapshotMeta:
-        """Of what is applied now; the newest one if nothing was applied since."""
+        """Takes a snapshot of the applied state."""
         node = self.nodes[name]
         at = Index(node.applied)
         label = f"state-{at}"
@@ -296,7 +296,7 @@ class Cluster:
             self.say(f"{node.name} could not fetch the snapshot from {giver.name}")
             self.step(node.name, InstallFailed())
             return
-        while node.writes:  # one thread does one after the other
+        while node.writes:  # the log thread finishes earlier writes first
             self.sync(node.name)
         node.state = giver.snapshots[meta.name]
         node.applied = int(meta.index)
@@ -306,14 +306,14 @@ class Cluster:
 
     def compact(self, name: str, upto: int) -> None:
         node = self.nodes[name]
-        assert upto <= node.applied, "only what is applied is forgotten"
+        assert upto <= node.applied, "only applied entries can be compacted"
         self.take_snapshot(name)
         while node.store.compact(Index(upto)) > 0:
             pass
         self.step(name, Compacted(Index(upto)))
 
     def crash(self, name: str) -> None:
-        """What was not synced is gone, and so is what was on the wire to it."""
+        """Crashes a node, losing its unsynced writes and the messages in flight to it."""
         node = self.nodes[name]
         node.up = False
         node.writes.clear()
@@ -330,7 +330,7 @@ class Cluster:
         self._boot(node)
 
     def forget(self, name: str, upto: int) -> None:
-        """The machine comes back with a backup of its disk that ends at `upto`."""
+        """Restarts a node from a disk backup that ends at index `upto`."""
         node = self.nodes[name]
         del node.store.records[upto - node.store.base :]
         node.applied = min(node.applied, upto)
@@ -338,10 +338,10 @@ class Cluster:
         node.store.acked_floor = Index(min(node.store.acked_floor, upto))
         self.restart(name)
 
-    # -- the wire ----------------------------------------------------------------------------------------------
+    # -- the network ---------------------------------------------------------------------------------------------------
 
     def deliver(self, sender: str, to: str, most: int = 1 << 30) -> bool:
-        """Hands over what is on the wire now, oldest first."""
+        """Delivers the messages in flight, oldest first."""
         queue = self.wire.get((sender, to), deque())
         count = min(most, len(queue))
         for _ in range(count):
@@ -355,10 +355,10 @@ class Cluster:
     def links(self) -> Iterator[tuple[str, str]]:
         return iter(sorted(self.wire))
 
-    # -- until nothing moves -----------------------------------------------------------------------------------
+    # -- running -------------------------------------------------------------------------------------------------------
 
     def stabilize(self, *names: str) -> None:
-        """Disks, chores and messages of these nodes (of all, if none is named) until nothing moves; no time passes."""
+        """Runs the disks, background work and messages of these nodes (default: all) until idle. No time passes."""
         among = names or tuple(self.nodes)
         for _ in range(MOST_ROUNDS):
             moved = False
@@ -373,10 +373,10 @@ class Cluster:
                         moved |= self.deliver(sender, to)
             if not moved:
                 return
-        raise AssertionError("the cluster does not come to rest")
+        raise AssertionError("the cluster does not become idle")
 
     def run_to(self, until: float) -> None:
-        """Lets time pass: each node ticks when it asks to, and everything moves at once."""
+        """Advances the clock. Each node ticks at its deadlines, and messages and writes take no time."""
         self.stabilize()
         while True:
             due = [
@@ -393,7 +393,7 @@ class Cluster:
         self.now = max(self.now, until)
 
     def elect(self, name: str) -> None:
-        """Time passes until it is this node's turn to stand; nobody else's timer is looked at, and nobody is higher."""
+        """Elects a node by advancing to its deadline and raising its priority. No other node ticks."""
         node = self.nodes[name]
         replica, priority = node.replica, node.replica.election.priority
         self.now = max(self.now, replica.election.deadline)
@@ -403,10 +403,10 @@ class Cluster:
         self.step(name, SetFitness(priority))
         assert replica.role == "leader", f"{name} was not elected"
 
-    # -- looking -----------------------------------------------------------------------------------------------
+    # -- inspection ----------------------------------------------------------------------------------------------------
 
     def log(self, name: str) -> list[Entry]:
-        """What its replica believes to be its log, as far as it is kept, from its disk and its writes under way."""
+        """Returns the uncompacted log as the replica sees it: the entries on disk plus pending writes."""
         node = self.nodes[name]
         entries = list(node.store.read(Index(node.store.base + 1), Index(1 << 40)))
         for write in node.writes:
@@ -416,7 +416,7 @@ class Cluster:
         return entries
 
 
-# -- words -----------------------------------------------------------------------------------------------------
+# -- formatting --------------------------------------------------------------------------------------------------------
 
 
 def span(entries: list[Entry] | State) -> str:
@@ -468,7 +468,7 @@ def _chore(effect: Fetch | OfferSnapshot | Install) -> str:
 
 
 def describe(message: Message) -> str:
-    """One line a message; log positions are index/term."""
+    """Formats a message as one line. Log positions are index/term."""
     match message:
         case PreVote():
             return f"PreVote for term {message.next_term}, log {message.last_index}/{message.last_term}"

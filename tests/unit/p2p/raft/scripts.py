@@ -1,29 +1,30 @@
-"""Small clusters as readable scripts (the idea: etcd-io/raft's ``rafttest`` and ``testdata``).
+"""Readable scripts for small clusters, modelled on ``rafttest`` and ``testdata`` in etcd-io/raft.
 
-A script is a list of orders, one a line; what an order causes is written under it, indented. A line that begins with
-``#`` tells the reader why. ``quietly`` before an order leaves its consequences out. ``expect`` causes nothing: it fails
-the test if it is not so, also when transcripts are being made anew, so that no wrong end can be written down as right.
+A script has one command per line, followed by its indented output. Lines that start with ``#`` are comments.
+``quietly`` before a command suppresses its output. ``expect`` fails the test if its condition is false, even while
+transcripts are being regenerated, so a wrong result cannot be recorded as correct.
 
-=====================================  =============================================================================
-cluster 3 [+ 1 learner] [+ 1 stranger] voters n1 to n3, at time 0; a stranger is in no configuration
-past n1 1 1 2 [term 3] [vote n2]       n1's log so far has entries of these terms
-at 0.65                                the clock is set; nobody looks at it
-tick n1 [at 0.65]                      n1 looks at its timers
-run to 2.0                             time passes: everybody ticks when due, messages and disks take no time
-elect n1                               n1 stands as soon as it may, and everything moves until it leads
-stabilize [n1 n2]                      disks and messages (between these nodes) until nothing moves
-deliver n1->n2 [2]                     the oldest messages arrive; ``drop``, ``repeat`` and ``delay`` for the network
-cut n1->n2 | cut n1 n2 | isolate n1 | mute n1->n2 (loses its Appends only) | heal
-hang n1 | sync n1 [1] | wake n1        n1's disk stops, does its oldest writes, works again
-busy n1 | idle n1                      n1 does not (does) read entries and snapshots from its disk
-propose n1 x y | read n1 7 | transfer n1 n2 | configure n1 n1 n2 + n3 | compact n1 5 | unreachable n1 n2
-well n1 5 | unwell n1 too hot          n1's priority, or why it must not lead
-crash n1 | restart n1 | forget n1 3     comes back; with a backup of its disk that ends at entry 3
-show n1 | followers n1
-expect n1 leader|follower|candidate|term 2|log 1 1 2|commit 3|applied x y|follows n2|heirs n2 n3|voters n1 n2
-expect n1 sees n2 replicate|probe|snapshot|regressed|gone
-expect agreement                       whoever is up has applied and holds the same
-=====================================  =============================================================================
+The commands are::
+
+    cluster 3 [+ 1 learner] [+ 1 stranger]  voters n1 to n3 at time 0; a stranger is in no configuration
+    past n1 1 1 2 [term 3] [vote n2]        give n1 a log with entries of these terms
+    at 0.65                                 set the clock without ticking any node
+    tick n1 [at 0.65]                       make n1 check its timers
+    run to 2.0                              advance time; nodes tick when due, messages and writes take no time
+    elect n1                                make n1 campaign as early as it may, and run until it leads
+    stabilize [n1 n2]                       run disks and messages (between these nodes) until idle
+    deliver n1->n2 [2]                      deliver the oldest messages; see also drop, repeat and delay
+    cut n1->n2 | cut n1 n2 | isolate n1     cut links
+    mute n1->n2 | heal                      lose only Append messages; restore all links
+    hang n1 | sync n1 [1] | wake n1         stall n1's disk, complete its oldest writes, resume it
+    busy n1 | idle n1                       pause or resume n1's reads of entries and snapshots
+    propose n1 x y | read n1 7 | transfer n1 n2 | configure n1 n1 n2 + n3 | compact n1 5 | unreachable n1 n2
+    well n1 5 | unwell n1 too hot           set n1's priority, or a reason why it must not lead
+    crash n1 | restart n1 | forget n1 3     forget restarts n1 from a backup that ends at entry 3
+    show n1 | followers n1                  print n1's state, or its followers' progress
+    expect n1 leader|follower|candidate|term 2|log 1 1 2|commit 3|applied x y|follows n2|heirs n2 n3|voters n1 n2
+    expect n1 sees n2 replicate|probe|snapshot|regressed|gone
+    expect agreement                        all running nodes have the same log and applied state
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ INDENT = "    "
 
 
 class Script:
-    """Runs the orders of one script; `lines` is the transcript so far."""
+    """Runs the commands of one script. `lines` is the transcript so far."""
 
     def __init__(self) -> None:
         self.cluster = Cluster(1)
@@ -58,10 +59,10 @@ class Script:
         self.quiet = False
 
     def run(self, text: str) -> str:
-        """The script with what really happened."""
+        """Runs a script and returns it with its actual output."""
         for line in text.splitlines():
             if line.startswith(INDENT):
-                continue  # what happened when the transcript was made
+                continue  # previously recorded output
             self.lines.append(line)
             if line and not line.startswith("#"):
                 try:
@@ -80,7 +81,7 @@ class Script:
         if not self.quiet:
             self.lines.append(INDENT + line)
 
-    # -- the cluster and its time ------------------------------------------------------------------------------
+    # -- cluster and clock ---------------------------------------------------------------------------------------------
 
     def do_cluster(self, voters: str, *more: str) -> None:
         sorts = dict(zip((sort.rstrip("s") for sort in more[2::3]), map(int, more[1::3]), strict=True))
@@ -110,7 +111,7 @@ class Script:
     def do_stabilize(self, *names: str) -> None:
         self.cluster.stabilize(*names)
 
-    # -- the wire ----------------------------------------------------------------------------------------------
+    # -- network -------------------------------------------------------------------------------------------------------
 
     def do_deliver(self, link: str, most: str = "1000000") -> None:
         sender, _, to = link.partition("->")
@@ -124,13 +125,13 @@ class Script:
             queue.popleft()
 
     def do_repeat(self, link: str) -> None:
-        """The oldest message will arrive twice."""
+        """Duplicates the oldest message."""
         sender, _, to = link.partition("->")
         queue = self.cluster.wire[sender, to]
         queue.appendleft(queue[0])
 
     def do_delay(self, link: str) -> None:
-        """The oldest message falls behind all others."""
+        """Moves the oldest message to the end of the queue."""
         sender, _, to = link.partition("->")
         queue = self.cluster.wire[sender, to]
         queue.append(queue.popleft())
@@ -184,7 +185,7 @@ class Script:
     def do_compact(self, name: str, upto: str) -> None:
         self.cluster.compact(name, int(upto))
 
-    # -- orders ------------------------------------------------------------------------------------------------
+    # -- requests to replicas ------------------------------------------------------------------------------------------
 
     def do_propose(self, name: str, *bodies: str) -> None:
         self._order(name, Propose(tuple(body.encode() for body in bodies)))
@@ -215,7 +216,7 @@ class Script:
         except (NotLeader, ConfigRefused) as refusal:
             self.say(f"refused: {refusal}".replace("@d", ""))
 
-    # -- looking -----------------------------------------------------------------------------------------------
+    # -- inspection ----------------------------------------------------------------------------------------------------
 
     def do_show(self, name: str) -> None:
         replica = self.cluster.nodes[name].replica
@@ -292,6 +293,6 @@ LOOKS: dict[str, Look] = {
 
 
 def transcript(path: Path) -> tuple[str, str]:
-    """What the file says, and what running its orders says now."""
+    """Returns the recorded transcript and the one that running it produces."""
     text = path.read_text(encoding="utf-8")
     return text, Script().run(text)

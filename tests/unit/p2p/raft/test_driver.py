@@ -1,4 +1,4 @@
-"""The driver's promises: persist, then apply, then answer; many in one fsync; nothing half done when it ends."""
+"""The driver's guarantees: persist, apply, then respond; group commit; and clean shutdown and failure."""
 
 from __future__ import annotations
 
@@ -40,10 +40,10 @@ def rig(make: Callable[..., Rig]) -> Rig:
     return make().start()
 
 
-# -- persist, apply, answer -----------------------------------------------------------------------------------------
+# -- persist, apply, respond -------------------------------------------------------------------------------------------
 
 
-def test_nothing_is_answered_before_it_is_on_disk_and_applied(rig: Rig) -> None:
+def test_proposal_resolves_only_after_it_is_persisted_and_applied(rig: Rig) -> None:
     threads = [in_thread(lambda: rig.proposed(*(b"%d" % n for n in range(50)))) for _ in range(4)]
     for thread in threads:
         thread.join(SECONDS)
@@ -54,20 +54,20 @@ def test_nothing_is_answered_before_it_is_on_disk_and_applied(rig: Rig) -> None:
         assert position["persisted", index] < position["applied", index] < position["answered", index]
 
 
-def test_answers_come_in_the_order_of_the_journal(rig: Rig) -> None:
+def test_proposals_resolve_in_journal_order(rig: Rig) -> None:
     rig.proposed(*(b"%d" % n for n in range(300)))
     answered = [index for step, index in rig.story if step == "answered"]
     assert answered == sorted(answered)
     assert rig.machine.bodies == [b"%d" % n for n in range(300)]
 
 
-def test_each_proposal_gets_its_own_answer(rig: Rig) -> None:
+def test_each_proposal_gets_its_own_result(rig: Rig) -> None:
     answers = rig.proposed(b"a", b"b", b"c")
     assert [body for _, body in answers] == [b"a", b"b", b"c"]
     assert [rig.log.read(Index(i), Index(i))[0].body for i, _ in answers] == [b"a", b"b", b"c"]
 
 
-def test_while_the_disk_is_busy_nothing_is_applied_or_answered(rig: Rig) -> None:
+def test_nothing_is_applied_or_resolved_while_the_disk_is_busy(rig: Rig) -> None:
     rig.log.gate.shut()
     future = rig.propose(b"slow")
     rig.log.gate.arrived()
@@ -77,19 +77,19 @@ def test_while_the_disk_is_busy_nothing_is_applied_or_answered(rig: Rig) -> None
     assert future.result(SECONDS)[1] == b"slow"
 
 
-def test_the_only_voter_keeps_its_seat_while_its_disk_hangs(make: Callable[..., Rig]) -> None:
-    """Nobody else could lead; who asks meanwhile waits and is answered."""
+def test_sole_voter_stays_leader_while_its_disk_hangs(make: Callable[..., Rig]) -> None:
+    """No other node could lead, so proposals wait and then succeed."""
     rig = make(timers=Timers(disk_stall=1e-9)).start()
     rig.log.gate.shut()
     first = rig.propose(b"a")
     rig.log.gate.arrived()
     second = rig.propose(b"b")
-    rig.driver.read_index().result(SECONDS)  # it has seen how long the write takes
+    rig.driver.read_index().result(SECONDS)  # the driver has now seen the stalled write
     rig.log.gate.open()
     assert [future.result(SECONDS)[1] for future in (first, second)] == [b"a", b"b"]
 
 
-def test_while_the_machine_is_busy_nothing_is_answered(rig: Rig) -> None:
+def test_nothing_is_resolved_while_the_state_machine_is_busy(rig: Rig) -> None:
     rig.machine.gate.shut()
     future = rig.propose(b"slow")
     rig.machine.gate.arrived()
@@ -97,7 +97,7 @@ def test_while_the_machine_is_busy_nothing_is_answered(rig: Rig) -> None:
     assert not future.done()
 
 
-def test_events_are_told_before_the_proposals_that_caused_them_are_answered(rig: Rig) -> None:
+def test_events_are_emitted_before_their_proposals_resolve(rig: Rig) -> None:
     rig.proposed(*(b"%d" % n for n in range(2, 40)))
     position = {step: n for n, step in enumerate(rig.story)}
     assert all(position["told", n] < position["answered", n] for n in range(2, 40))
@@ -106,7 +106,7 @@ def test_events_are_told_before_the_proposals_that_caused_them_are_answered(rig:
 # -- group commit ----------------------------------------------------------------------------------------------------
 
 
-def test_what_is_proposed_during_one_fsync_shares_the_next(rig: Rig) -> None:
+def test_proposals_made_during_one_fsync_share_the_next(rig: Rig) -> None:
     rig.log.gate.shut()
     first = rig.propose(b"first")
     rig.log.gate.arrived()
@@ -117,7 +117,7 @@ def test_what_is_proposed_during_one_fsync_shares_the_next(rig: Rig) -> None:
     assert rig.log.batches == [1, 1, 500]
 
 
-def test_a_group_has_a_limit(rig: Rig) -> None:
+def test_group_commit_is_limited_in_entries(rig: Rig) -> None:
     rig.log.gate.shut()
     rig.propose(b"first")
     rig.log.gate.arrived()
@@ -127,7 +127,7 @@ def test_a_group_has_a_limit(rig: Rig) -> None:
     assert rig.log.batches == [1, 1, MAX_BATCH_ENTRIES, 10]
 
 
-def test_a_group_has_a_limit_in_bytes(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_group_commit_is_limited_in_bytes(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("p2p.raft.driver.MAX_BATCH_BYTES", 100)
     rig.log.gate.shut()
     rig.propose(b"first")
@@ -138,11 +138,11 @@ def test_a_group_has_a_limit_in_bytes(rig: Rig, monkeypatch: pytest.MonkeyPatch)
     assert rig.log.batches == [1, 1, 3, 3]
 
 
-# -- definitely not done ---------------------------------------------------------------------------------------------
+# -- rejected proposals ------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(("limit", "value"), [("MAX_WAITING_ENTRIES", 3), ("MAX_WAITING_BYTES", 3)])
-def test_too_much_waiting_is_refused_and_definitely_not_done(
+def test_proposal_over_the_queue_limit_is_rejected_and_never_applied(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, limit: str, value: int
 ) -> None:
     monkeypatch.setattr(f"p2p.raft.driver.{limit}", value)
@@ -159,7 +159,7 @@ def test_too_much_waiting_is_refused_and_definitely_not_done(
     assert rig.machine.bodies == [b"0", b"1", b"2", b"3", b"5"]
 
 
-def test_a_slow_machine_holds_the_journal_back(rig: Rig) -> None:
+def test_slow_state_machine_applies_backpressure_to_the_journal(rig: Rig) -> None:
     rig.machine.gate.shut()
     rig.propose(b"x")
     rig.machine.gate.arrived()
@@ -176,7 +176,7 @@ def test_a_slow_machine_holds_the_journal_back(rig: Rig) -> None:
         future.result(SECONDS)
 
 
-def test_a_proposal_cancelled_in_time_is_definitely_not_done(rig: Rig) -> None:
+def test_proposal_cancelled_before_its_write_is_never_applied(rig: Rig) -> None:
     rig.log.gate.shut()
     rig.propose(b"first")
     rig.log.gate.arrived()
@@ -188,7 +188,7 @@ def test_a_proposal_cancelled_in_time_is_definitely_not_done(rig: Rig) -> None:
     assert all(entry.body != b"taken back" for entry, _, _ in rig.log.records)
 
 
-def test_a_proposal_that_is_being_written_cannot_be_taken_back(rig: Rig) -> None:
+def test_proposal_cannot_be_cancelled_during_its_write(rig: Rig) -> None:
     rig.log.gate.shut()
     future = rig.propose(b"x")
     rig.log.gate.arrived()
@@ -197,7 +197,7 @@ def test_a_proposal_that_is_being_written_cannot_be_taken_back(rig: Rig) -> None
     assert future.result(SECONDS)[1] == b"x"
 
 
-def test_after_a_stop_proposals_and_queries_are_refused(make: Callable[..., Rig]) -> None:
+def test_proposals_and_queries_are_rejected_after_stop(make: Callable[..., Rig]) -> None:
     rig = make().start()
     rig.stop()
     with pytest.raises(Stopped):
@@ -210,7 +210,7 @@ def test_after_a_stop_proposals_and_queries_are_refused(make: Callable[..., Rig]
 # -- stopping ---------------------------------------------------------------------------------------------------------
 
 
-def test_a_stop_finishes_what_was_accepted_and_closes_both(make: Callable[..., Rig]) -> None:
+def test_stop_finishes_accepted_proposals_and_closes_log_and_machine(make: Callable[..., Rig]) -> None:
     rig = make().start()
     rig.log.gate.shut()
     first = rig.propose(b"first")
@@ -230,7 +230,7 @@ def test_a_stop_finishes_what_was_accepted_and_closes_both(make: Callable[..., R
     assert not rig.fatal
 
 
-def test_two_stops_are_one(make: Callable[..., Rig]) -> None:
+def test_stop_is_idempotent(make: Callable[..., Rig]) -> None:
     rig = make().start()
     rig.stop()
     rig.stop()
@@ -240,7 +240,7 @@ def test_two_stops_are_one(make: Callable[..., Rig]) -> None:
 # -- failing ----------------------------------------------------------------------------------------------------------
 
 
-def test_a_failed_fsync_is_fatal_and_nothing_is_answered(rig: Rig) -> None:
+def test_failed_fsync_is_fatal_and_resolves_nothing(rig: Rig) -> None:
     rig.log.gate.shut()
     first = rig.propose(b"first")
     rig.log.gate.arrived()
@@ -255,7 +255,7 @@ def test_a_failed_fsync_is_fatal_and_nothing_is_answered(rig: Rig) -> None:
     assert len(rig.log.records) == 1  # the no-op
 
 
-def test_an_exception_while_applying_is_fatal_and_nothing_of_that_batch_is_answered(rig: Rig) -> None:
+def test_apply_error_is_fatal_and_resolves_nothing_in_its_batch(rig: Rig) -> None:
     rig.machine.poison = b"poison"
     rig.log.gate.shut()
     first = rig.propose(b"first")
@@ -293,13 +293,13 @@ def test_queries_run_between_batches(rig: Rig) -> None:
     assert asked.result(SECONDS) == (2, "apply")
 
 
-def test_a_query_sees_whatever_was_answered_before_it(rig: Rig) -> None:
+def test_query_sees_all_previously_resolved_proposals(rig: Rig) -> None:
     for n in range(20):
         ((index, _),) = rig.proposed(b"%d" % n)
         assert rig.driver.query(lambda: rig.machine.applied_index).result(SECONDS) >= index
 
 
-def test_a_query_that_raises_hurts_only_who_asked(rig: Rig) -> None:
+def test_query_error_affects_only_its_caller(rig: Rig) -> None:
     def broken() -> None:
         raise ZeroDivisionError
 
@@ -309,7 +309,7 @@ def test_a_query_that_raises_hurts_only_who_asked(rig: Rig) -> None:
     assert not rig.fatal
 
 
-def test_a_cancelled_query_is_not_asked(rig: Rig) -> None:
+def test_cancelled_query_is_not_run(rig: Rig) -> None:
     asked: list[int] = []
     rig.machine.gate.shut()
     rig.propose(b"x")
@@ -325,7 +325,7 @@ def test_a_cancelled_query_is_not_asked(rig: Rig) -> None:
 
 
 @pytest.mark.parametrize("unapplied", [0, 1, 7, 2 * MAX_BATCH_ENTRIES + 3])
-def test_a_restart_replays_what_the_machine_had_not_applied(make: Callable[..., Rig], unapplied: int) -> None:
+def test_restart_replays_unapplied_entries(make: Callable[..., Rig], unapplied: int) -> None:
     first = make().start()
     total = unapplied + 2
     first.proposed(*(b"%d" % n for n in range(total)))
@@ -337,8 +337,8 @@ def test_a_restart_replays_what_the_machine_had_not_applied(make: Callable[..., 
     assert second.replica.term == first.replica.term + 1
 
 
-def test_a_driver_leads_only_when_everything_old_is_applied(make: Callable[..., Rig]) -> None:
-    """Until then it does not know what an earlier run acknowledged, and must not answer for it."""
+def test_driver_leads_only_after_applying_all_old_entries(make: Callable[..., Rig]) -> None:
+    """Until then, its state may lack writes that a previous run acknowledged."""
     first = make().start()
     first.proposed(b"a", b"b")
     first.stop()
@@ -352,7 +352,7 @@ def test_a_driver_leads_only_when_everything_old_is_applied(make: Callable[..., 
     assert second.machine.bodies == [b"a", b"b"]
 
 
-def test_proposals_made_before_the_term_began_are_definitely_not_done(make: Callable[..., Rig]) -> None:
+def test_proposals_made_before_the_election_raise_not_leader(make: Callable[..., Rig]) -> None:
     rig = make()
     early = rig.propose(b"early")
     rig.start()
@@ -362,8 +362,8 @@ def test_proposals_made_before_the_term_began_are_definitely_not_done(make: Call
 
 
 def calm_leader(make: Callable[..., Rig]) -> tuple[Rig, Append, list[tuple[int, bool]]]:
-    """Of one voter, with a learner that has everything; it says no heartbeat by itself. Its newest heartbeat, and for
-    each batch of entries it sent: how many, and whether it was calm when it did."""
+    """Returns a calm sole voter with an up-to-date learner and no periodic heartbeats, its latest heartbeat, and (entry
+    count, whether it was calm) for each batch that it sends."""
     beats: queue.SimpleQueue[Append] = queue.SimpleQueue()
     batches: list[tuple[int, bool]] = []
 
@@ -393,12 +393,12 @@ def answer_to(beat: Append, *, ok: bool = True) -> AppendReply:
     return AppendReply(beat.term, ok, match, Term(0), Index(0), match, beat.round, 0, True)
 
 
-def test_answers_to_heartbeats_wake_nobody_while_all_have_everything(make: Callable[..., Rig]) -> None:
-    """But a refusal does. None is lost, and none looks slow for having waited."""
+def test_heartbeat_replies_do_not_wake_a_calm_leader(make: Callable[..., Rig]) -> None:
+    """A rejection does wake it. The deferred replies are not lost, and their wait does not count as latency."""
     rig, beat, _ = calm_leader(make)
     p = rig.replica.progress[LEARNER]
     known = len(p.answers)
-    with rig.driver._turns:  # nobody else takes a turn meanwhile
+    with rig.driver._turns:  # keeps other threads from running an iteration
         for _ in range(5):
             rig.driver.receive(LEARNER, answer_to(beat))
         lain = list(rig.driver._inbox)[-5:]
@@ -408,8 +408,8 @@ def test_answers_to_heartbeats_wake_nobody_while_all_have_everything(make: Calla
     wait_until(lambda: len(p.answers) == known + 6)
 
 
-def test_a_leader_is_not_calm_when_it_sends_what_must_be_answered(make: Callable[..., Rig]) -> None:
-    """The answer may be here before the turn in which it was sent is over."""
+def test_leader_is_not_calm_while_sending_entries(make: Callable[..., Rig]) -> None:
+    """The reply may arrive before the iteration that sent the entries has finished."""
     rig, _, batches = calm_leader(make)
     batches.clear()
     rig.propose(b"x").result(SECONDS)
@@ -417,19 +417,19 @@ def test_a_leader_is_not_calm_when_it_sends_what_must_be_answered(make: Callable
     assert batches == [(1, False)]
 
 
-def test_a_mark_of_the_machine_is_told_to_the_replica(rig: Rig) -> None:
+def test_state_digest_is_passed_to_the_replica(rig: Rig) -> None:
     rig.machine.mark = (1024, 7)
     rig.proposed(b"x")
     wait_until(lambda: rig.replica.marks[-1] == (1024, 7))
 
 
-def test_the_floor_is_written_when_the_journal_falls_idle(rig: Rig) -> None:
-    """So that damage to what was answered is never taken for a torn write."""
+def test_acked_floor_is_written_when_the_journal_is_idle(rig: Rig) -> None:
+    """This ensures that corruption of an acknowledged entry is never mistaken for a torn write."""
     ((index, _),) = rig.proposed(b"x")
     wait_until(lambda: rig.log.acked_floor >= index)
 
 
-def test_the_floor_travels_with_the_next_entries(rig: Rig) -> None:
+def test_acked_floor_is_written_with_the_next_entries(rig: Rig) -> None:
     rig.log.gate.shut()
     first = rig.propose(b"0")
     rig.log.gate.arrived()
@@ -440,7 +440,7 @@ def test_the_floor_travels_with_the_next_entries(rig: Rig) -> None:
     assert rig.log.acked_floor >= index
 
 
-def test_progress_is_never_ahead_of_the_truth(rig: Rig) -> None:
+def test_view_indexes_are_monotonic_and_match_the_log(rig: Rig) -> None:
     seen = []
     for n in range(30):
         future = rig.propose(b"%d" % n)

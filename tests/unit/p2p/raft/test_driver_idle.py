@@ -1,4 +1,4 @@
-"""A leader to which nobody writes notices that its disk hangs: it may be the reason why nobody can."""
+"""A leader detects a hung disk even without client writes, because the disk may be the reason that there are none."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ OTHER = VoterId("n2@d")
 
 
 def obliging(message: Message) -> Message | None:
-    """What a voter answers that has all it is sent, and would have anybody lead."""
+    """Returns the reply of a voter that accepts every append and grants every vote."""
     match message:
         case Append():
             match_index = Index(message.prev_index + len(message.entries))
@@ -52,8 +52,8 @@ def rig() -> Any:
     other.join(SECONDS)
 
 
-def test_a_leader_whose_disk_hangs_while_nobody_writes_leads_no_more(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What hangs is the note of how far answers have gone, which it writes down by itself."""
+def test_idle_leader_steps_down_when_its_disk_hangs(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The write that hangs is the acked floor, which the leader persists without a client request."""
     disk, append = Gate(), rig.log.append
 
     def hung(entries: Sequence[Entry], *more: Any) -> None:
@@ -64,7 +64,7 @@ def test_a_leader_whose_disk_hangs_while_nobody_writes_leads_no_more(rig: Rig, m
     try:
         disk.shut()
         monkeypatch.setattr(rig.log, "append", hung)
-        rig.propose(b"x")  # answered or not: the note that hangs may be that of the entry before
+        rig.propose(b"x")  # may not resolve: the hung floor write can belong to the previous entry
         disk.arrived()
         wait_until(lambda: rig.driver.view.role != "leader")
         disk.open()

@@ -1,4 +1,4 @@
-"""The journal thread: what shares an fsync, what never does, and a disk that is full for a while."""
+"""The journal thread: grouping writes into one fsync, and handling a temporarily full disk."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.unit.p2p.raft.driving import SECONDS, Gate
 
 
 class Store(MemoryLog):
-    """Writes down each append: (indexes, hard state's term, floor, truncate)."""
+    """Records each append as (indexes, hard state term, floor, truncate)."""
 
     def __init__(self) -> None:
         super().__init__(NodeId("n1"))
@@ -71,13 +71,13 @@ class Rig:
         self.died.set()
 
     def all_done(self) -> None:
-        """Everything asked for before this has been done."""
+        """Waits until all earlier requests have completed."""
         done = threading.Event()
         self.writer.do(lambda store: done.set())
         assert done.wait(SECONDS)
 
     def held_back(self, *writes: Persist) -> None:
-        """All of these wait while another is being written."""
+        """Queues `writes` behind a write in progress, then lets all of them complete."""
         self.store.gate.shut()
         self.writer.persist(persist(1, 1))
         self.store.gate.arrived()
@@ -103,25 +103,25 @@ def persist(seq: int, *indexes: int, term: int | None = None, floor: int = 0, tr
     return Persist(seq, entries, hard, Index(floor), Index(truncate) if truncate is not None else None)
 
 
-def test_writes_that_wait_share_one_fsync_and_are_told_once(rig: Rig) -> None:
+def test_queued_writes_share_one_fsync_and_one_notification(rig: Rig) -> None:
     rig.held_back(persist(2, 2), persist(3, 3, 4, term=7), persist(4, floor=3), persist(5, 5))
     assert rig.store.appends == [([1], None, 0, None), ([2, 3, 4, 5], 7, 3, None)]
     assert rig.written == [1, 5]
     assert rig.writer.floor == 3
 
 
-def test_the_newest_term_and_the_highest_floor_of_a_group_count(rig: Rig) -> None:
+def test_group_uses_the_newest_term_and_the_highest_floor(rig: Rig) -> None:
     rig.held_back(persist(2, term=7, floor=5), persist(3, term=8, floor=4))
     assert rig.store.appends[1:] == [([], 8, 5, None)]
 
 
-def test_a_write_that_cuts_off_begins_a_group_and_joins_none(rig: Rig) -> None:
+def test_truncating_write_starts_a_new_group(rig: Rig) -> None:
     rig.held_back(persist(2, 2), persist(3, 2, truncate=2), persist(4, 3))
     assert rig.store.appends[1:] == [([2], None, 0, None), ([2, 3], None, 0, 2)]
     assert rig.written == [1, 2, 4]
 
 
-def test_a_job_is_done_between_the_writes_around_it(rig: Rig) -> None:
+def test_job_runs_in_order_between_writes(rig: Rig) -> None:
     seen: list[int] = []
     rig.store.gate.shut()
     rig.writer.persist(persist(1, 1))
@@ -142,7 +142,7 @@ def test_a_group_has_a_limit(rig: Rig, monkeypatch: pytest.MonkeyPatch, name: st
     assert [indexes for indexes, *_ in rig.store.appends] == [[1], [2, 3], [4, 5]]
 
 
-def test_what_changes_nothing_is_not_written_but_told(rig: Rig) -> None:
+def test_empty_write_is_skipped_but_acknowledged(rig: Rig) -> None:
     rig.writer.persist(persist(1))
     rig.writer.persist(persist(0, floor=0))
     rig.all_done()
@@ -150,13 +150,13 @@ def test_what_changes_nothing_is_not_written_but_told(rig: Rig) -> None:
     assert rig.written[0] == 1
 
 
-def test_compaction_goes_in_slices_behind_writes(rig: Rig) -> None:
+def test_compaction_runs_in_slices_after_writes(rig: Rig) -> None:
     rig.store.left = [20, 10, 0]
     rig.store.gate.shut()
     rig.writer.persist(persist(1, 1))
     rig.store.gate.arrived()
     rig.writer.compact(Index(50))
-    rig.writer.compact(Index(40))  # less than was asked for already
+    rig.writer.compact(Index(40))  # lower than the earlier request
     rig.store.gate.open()
     rig.all_done()
     while len(rig.compacted) < 3:
@@ -164,7 +164,7 @@ def test_compaction_goes_in_slices_behind_writes(rig: Rig) -> None:
     assert rig.compacted == [30, 40, 50]
 
 
-def test_a_full_disk_acknowledges_nothing_and_goes_on_when_there_is_room(
+def test_full_disk_acknowledges_nothing_until_space_is_freed(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(room, "FULL_SECONDS", 0.001)
@@ -177,11 +177,11 @@ def test_a_full_disk_acknowledges_nothing_and_goes_on_when_there_is_room(
         rig.store.full.clear()
         rig.all_done()
     assert (rig.writer.trouble, rig.written) == (None, [1])
-    assert [record.levelname for record in caplog.records] == ["CRITICAL", "WARNING"]  # told once each
+    assert [record.levelname for record in caplog.records] == ["CRITICAL", "WARNING"]  # each logged once
 
 
-def test_a_stop_on_a_full_disk_ends_and_writes_nothing_behind_the_gap(rig: Rig) -> None:
-    """Room that comes in that moment must not take the second write without the first."""
+def test_stop_on_a_full_disk_returns_and_writes_nothing_after_the_gap(rig: Rig) -> None:
+    """If space is freed during the stop, the second write must not succeed without the first."""
     rig.store.full.set()
     rig.writer.persist(persist(1, 1))
     assert rig.store.refused.acquire(timeout=SECONDS)
@@ -192,7 +192,7 @@ def test_a_stop_on_a_full_disk_ends_and_writes_nothing_behind_the_gap(rig: Rig) 
     assert rig.store.closed
 
 
-def test_a_stop_does_what_was_asked_for_and_closes(rig: Rig) -> None:
+def test_stop_completes_pending_writes_and_closes_the_store(rig: Rig) -> None:
     rig.held_back(persist(2, 2))
     rig.writer.persist(persist(3, 3))
     rig.writer.stop()

@@ -1,4 +1,4 @@
-"""What goes over the wire, and what must never come in."""
+"""Encoding and validation of Raft messages."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ blobs = st.binary(max_size=20)
 
 @st.composite
 def appends(draw: st.DrawFn) -> Append:
-    """Terms rise from the one before, and end with the leader's."""
+    """Generates an Append whose entry terms rise from the previous term up to the leader's."""
     terms = sorted(draw(st.lists(st.integers(1, 50), min_size=2, max_size=7)))
     entries = tuple((term, draw(st.integers(0, 1)), draw(blobs)) for term in terms[1:-1])
     heirs = tuple(map(VoterId, draw(st.lists(texts, max_size=3))))
@@ -69,14 +69,14 @@ messages: st.SearchStrategy[Message] = st.one_of(
 
 
 @given(messages)
-def test_a_message_arrives_as_it_was_sent(message: Message) -> None:
+def test_message_round_trips(message: Message) -> None:
     arrived = decode(encode(message))
     assert arrived == message
     assert type(arrived) is type(message)
 
 
 @given(st.binary(max_size=60))
-def test_arbitrary_bytes_are_no_message_and_nothing_worse(raw: bytes) -> None:
+def test_arbitrary_bytes_raise_only_bad_message(raw: bytes) -> None:
     try:
         decode(raw)
     except BadMessage:
@@ -84,7 +84,7 @@ def test_arbitrary_bytes_are_no_message_and_nothing_worse(raw: bytes) -> None:
 
 
 @given(messages, st.data())
-def test_a_message_with_one_field_of_anything_is_a_message_or_bad(message: Message, data: st.DataObject) -> None:
+def test_arbitrary_field_decodes_or_raises_bad_message(message: Message, data: st.DataObject) -> None:
     nonsense = st.recursive(
         st.none() | st.booleans() | st.integers(-(1 << 63), (1 << 64) - 1) | st.floats() | texts | blobs,
         lambda inner: st.lists(inner, max_size=3) | st.dictionaries(texts, inner, max_size=2),
@@ -101,7 +101,7 @@ def test_a_message_with_one_field_of_anything_is_a_message_or_bad(message: Messa
 
 
 @given(messages, st.data())
-def test_a_cut_message_is_bad(message: Message, data: st.DataObject) -> None:
+def test_truncated_message_is_rejected(message: Message, data: st.DataObject) -> None:
     raw = encode(message)
     with pytest.raises(BadMessage):
         decode(raw[: data.draw(st.integers(0, len(raw) - 1))])
@@ -119,7 +119,7 @@ def append(**changed: object) -> bytes:
     return packed(WIRE_VERSION, "Append", *fields.values())
 
 
-def test_the_message_that_the_bad_ones_differ_from_is_good() -> None:
+def test_baseline_append_is_valid() -> None:
     assert isinstance(decode(append()), Append)
 
 
@@ -156,13 +156,13 @@ BAD = {
 
 
 @pytest.mark.parametrize(("raw", "why"), BAD.values(), ids=BAD)
-def test_what_is_no_message_says_why(raw: bytes, why: str) -> None:
+def test_invalid_message_is_rejected_with_a_reason(raw: bytes, why: str) -> None:
     with pytest.raises(BadMessage, match=why):
         decode(raw)
 
 
-def test_every_message_has_its_place_in_the_wire_form() -> None:
-    """The order of the fields is the wire form: it may not change without a new version."""
+def test_field_order_on_the_wire_is_stable() -> None:
+    """The field order is the wire format, so changing it requires a new version."""
     assert msgpack.unpackb(encode(TimeoutNow(Term(3), Index(7)))) == [1, "TimeoutNow", 3, 7]
     assert msgpack.unpackb(encode(Vote(Term(3), Index(7), Term(2), True))) == [1, "Vote", 3, 7, 2, True]
     assert msgpack.unpackb(encode(decode(append()))) == [

@@ -14,7 +14,7 @@ def test_a_majority_is_the_least_number_above_half(voters: int, least: int) -> N
     assert majority(voters) == least
 
 
-def test_there_is_no_majority_of_nobody() -> None:
+def test_majority_of_zero_voters_is_an_error() -> None:
     with pytest.raises(ValueError, match="at least one voter"):
         majority(0)
 

@@ -1,4 +1,4 @@
-"""The replica as its driver sees it: what an order causes, what is refused, and that a refusal changes nothing."""
+"""The replica's interface to its driver: the effects of each event, and rejections that leave it unchanged."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def alone(term: int = 0, last: int = 0, applied: int = 0) -> Replica:
 
 
 def leading(term: int = 0) -> Replica:
-    """A voter alone that leads, with its no-op on disk and applied."""
+    """Returns a sole voter that leads, with its no-op persisted and applied."""
     replica = alone(term)
     replica.step(Tick(), 0.0)
     replica.step(Persisted(1), 0.0)
@@ -55,7 +55,7 @@ def leading(term: int = 0) -> Replica:
 # -- one voter, step by step -------------------------------------------------------------------------------------------
 
 
-def test_a_candidacy_is_a_new_term_and_a_vote_for_itself_on_disk() -> None:
+def test_candidate_persists_a_new_term_and_its_own_vote() -> None:
     replica = alone(term=4, last=9, applied=9)
     persist, role = replica.step(Tick(), 0.0)
     assert persist == Persist(1, (), HardState(Term(5), A), Index(9))
@@ -73,7 +73,7 @@ def test_a_leader_begins_with_a_no_op_of_its_term() -> None:
     assert role == RoleChanged("leader", Term(5), A, False, "elected")
 
 
-def test_nothing_is_proposed_before_it_leads() -> None:
+def test_proposals_are_rejected_before_the_election() -> None:
     replica = alone()
     with pytest.raises(NotLeader):
         replica.step(Propose((b"x",)), 0.0)
@@ -85,7 +85,7 @@ def test_nothing_is_proposed_before_it_leads() -> None:
     assert replica.step(Propose((b"x",)), 0.0)
 
 
-def test_the_no_op_commits_what_earlier_terms_left() -> None:
+def test_no_op_commits_entries_of_earlier_terms() -> None:
     """Raft §5.4.2: entries of earlier terms are never committed by counting, but along with one of this term."""
     replica = alone(term=2, last=8, applied=5)
     assert replica.journal.commit_index == 5
@@ -107,7 +107,7 @@ def test_a_proposal_is_applied_only_after_it_is_on_disk() -> None:
 
 
 def test_each_write_carries_the_floor_of_what_is_committed() -> None:
-    """Damage below it is never taken for a torn write."""
+    """Corruption below the floor is never mistaken for a torn write."""
     replica = leading()
     (first,) = replica.step(Propose((b"x",)), 0.0)
     assert isinstance(first, Persist)
@@ -117,19 +117,18 @@ def test_each_write_carries_the_floor_of_what_is_committed() -> None:
     assert (first.acked_floor, second.acked_floor) == (1, 2)
 
 
-def test_one_report_may_tell_of_many_writes() -> None:
+def test_one_persisted_event_can_cover_many_writes() -> None:
     replica = leading()
     writes = [replica.step(Propose((b"x",)), 0.0)[0] for _ in range(3)]
     assert isinstance(writes[-1], Persist)
     assert replica.step(Persisted(writes[-1].seq), 0.0) == [Apply(Index(4))]
 
 
-def test_a_read_alone_is_answered_at_once() -> None:
+def test_sole_voter_serves_a_read_immediately() -> None:
     assert leading().step(Read(7), 0.0) == [ReadReady(7, Index(1))]
 
 
-def test_a_founded_store_leads_at_once() -> None:
-    """One voter, immediately."""
+def test_founder_leads_without_an_election_timeout() -> None:
     blank = Replica(A, HardState(Term(0), None), LogStart(), applied=Index(0), now=0.0, draw=lambda: 0.0)
     assert blank.next_deadline() is None
     blank.step(Found(Config((A,))), 5.0)
@@ -146,7 +145,7 @@ def test_a_store_in_no_configuration_waits_for_a_leader() -> None:
     assert blank.role == "follower"
 
 
-# -- refusals change nothing -------------------------------------------------------------------------------------------
+# -- rejected commands -------------------------------------------------------------------------------------------------
 
 
 def members(voters: str, learners: str = "") -> Config:
@@ -155,20 +154,20 @@ def members(voters: str, learners: str = "") -> Config:
 
 ORDERS: dict[str, tuple[str, ReplicaEvent, type[Exception]]] = {
     "a proposal to a follower": ("n1", Propose((b"x",)), NotLeader),
-    "a change ordered from a follower": ("n1", Reconfigure(members("n1 n2")), NotLeader),
-    "a transfer ordered from a follower": ("n1", Transfer(voter("n2")), NotLeader),
+    "a reconfiguration on a follower": ("n1", Reconfigure(members("n1 n2")), NotLeader),
+    "a transfer on a follower": ("n1", Transfer(voter("n2")), NotLeader),
     "no voters at all": ("n3", Reconfigure(members("")), ConfigRefused),
     "two voters less": ("n3", Reconfigure(members("n3", "n4")), ConfigRefused),
     "a voter that was no learner": ("n3", Reconfigure(members("n1 n2 n3 n9", "n4")), ConfigRefused),
     "a voter that is a learner too": ("n3", Reconfigure(members("n1 n2 n3", "n3 n4")), ConfigRefused),
     "a transfer to the leader itself": ("n3", Transfer(voter("n3")), ConfigRefused),
     "a transfer to a learner": ("n3", Transfer(voter("n4")), ConfigRefused),
-    "a transfer to a stranger": ("n3", Transfer(voter("n9")), ConfigRefused),
+    "a transfer to a non-member": ("n3", Transfer(voter("n9")), ConfigRefused),
 }
 
 
 def everything(replica: Replica) -> dict[str, Any]:
-    """What a replica is, without what cannot be compared."""
+    """Returns a comparable copy of a replica's state."""
     parts = copy.deepcopy({k: v for k, v in vars(replica).items() if k not in ("journal", "election")})
     parts |= {f"journal.{k}": copy.deepcopy(v) for k, v in vars(replica.journal).items() if k != "log"}
     parts |= {f"log.{k}": copy.deepcopy(v) for k, v in vars(replica.journal.log).items()}
@@ -177,7 +176,7 @@ def everything(replica: Replica) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize(("node", "order", "refusal"), ORDERS.values(), ids=ORDERS)
-def test_an_order_that_is_refused_changes_nothing(node: str, order: ReplicaEvent, refusal: type[Exception]) -> None:
+def test_rejected_command_changes_nothing(node: str, order: ReplicaEvent, refusal: type[Exception]) -> None:
     cluster = Cluster(3, learners=1)
     cluster.elect("n3")
     cluster.run_to(cluster.now + 0.5)
@@ -187,8 +186,8 @@ def test_an_order_that_is_refused_changes_nothing(node: str, order: ReplicaEvent
     assert everything(cluster.nodes[node].replica) == before
 
 
-def test_what_the_time_alone_changed_comes_with_the_next_step() -> None:
-    """The order finds a leader that has just stopped being one."""
+def test_effects_of_a_timeout_in_a_rejected_step_come_with_the_next_step() -> None:
+    """The proposal arrives just after the leader's quorum has timed out."""
     cluster = Cluster(3)
     cluster.elect("n3")
     replica = cluster.nodes["n3"].replica
@@ -200,13 +199,13 @@ def test_what_the_time_alone_changed_comes_with_the_next_step() -> None:
     assert any(isinstance(effect, RoleChanged) and effect.role == "follower" for effect in effects)
 
 
-def test_a_change_to_what_is_so_already_is_done_already() -> None:
+def test_reconfiguring_to_the_current_voters_is_a_no_op() -> None:
     cluster = Cluster(3)
     cluster.elect("n3")
     assert cluster.step("n3", Reconfigure(members("n3 n1 n2"))) == []
 
 
-def test_what_waits_to_be_read_is_bounded() -> None:
+def test_pending_reads_are_bounded() -> None:
     cluster = Cluster(3)
     cluster.elect("n3")
     replica = cluster.nodes["n3"].replica
@@ -215,20 +214,20 @@ def test_what_waits_to_be_read_is_bounded() -> None:
     assert ReadFailed(MAX_READS) in replica.step(Read(MAX_READS), cluster.now)
 
 
-# -- what a peer may say -----------------------------------------------------------------------------------------------
+# -- unexpected messages -----------------------------------------------------------------------------------------------
 
 NONSENSE = {
     "a vote that was not asked for": VoteReply(Term(1), True, ""),
     "an acknowledgement to one that does not lead": AppendReply(
         Term(1), True, Index(9), Term(0), Index(0), Index(9), 1, 0, True
     ),
-    "an order to stand by one that does not lead": TimeoutNow(Term(1), Index(1)),
+    "TimeoutNow from a non-leader": TimeoutNow(Term(1), Index(1)),
     "an append of a second leader of this term": Append(Term(1), Index(0), Term(0), (), Index(1), 1, ()),
 }
 
 
 @pytest.mark.parametrize("message", NONSENSE.values(), ids=NONSENSE)
-def test_what_makes_no_sense_changes_nothing(message: Any) -> None:
+def test_unexpected_message_changes_nothing(message: Any) -> None:
     cluster = Cluster(3)
     cluster.elect("n3")
     replica = cluster.nodes["n1"].replica
@@ -240,7 +239,7 @@ def test_what_makes_no_sense_changes_nothing(message: Any) -> None:
     assert after == before
 
 
-def test_a_second_leader_of_ones_own_term_is_dropped_and_counted() -> None:
+def test_append_from_a_second_leader_of_the_term_is_dropped_and_counted() -> None:
     cluster = Cluster(3)
     cluster.elect("n3")
     assert cluster.step("n3", Received(voter("n2"), Append(Term(1), Index(0), Term(0), (), Index(0), 1, ()))) == []
@@ -248,8 +247,8 @@ def test_a_second_leader_of_ones_own_term_is_dropped_and_counted() -> None:
     assert cluster.nodes["n3"].replica.role == "leader"
 
 
-def test_an_answer_to_what_was_never_sent_is_not_counted() -> None:
-    """Its round is of the future: it would keep a leader that nobody follows."""
+def test_reply_to_an_unsent_round_is_ignored() -> None:
+    """Counting a future round would keep a leader in place that has no followers."""
     cluster = Cluster(3)
     cluster.elect("n3")
     cluster.step("n3", Propose((b"x",)))
@@ -262,7 +261,7 @@ def test_an_answer_to_what_was_never_sent_is_not_counted() -> None:
     assert replica.journal.commit_index == 2
 
 
-def test_an_answer_of_an_earlier_term_is_not_counted() -> None:
+def test_reply_from_an_earlier_term_is_ignored() -> None:
     cluster = Cluster(3)
     cluster.elect("n3")
     cluster.crash("n3")
@@ -276,7 +275,7 @@ def test_an_answer_of_an_earlier_term_is_not_counted() -> None:
     assert replica.journal.commit_index == 2
 
 
-def test_a_later_term_in_any_answer_deposes() -> None:
+def test_message_with_a_later_term_deposes_the_leader() -> None:
     for message in [
         VoteReply(Term(9), False, "term"),
         AppendReply(Term(9), False, Index(0), Term(0), Index(0), Index(0), 0, 0, False),
@@ -291,7 +290,7 @@ def test_a_later_term_in_any_answer_deposes() -> None:
         assert any(isinstance(e, Persist) and e.hard_state and e.hard_state.term == 9 for e in effects)
 
 
-def test_a_question_about_a_later_term_deposes_nobody() -> None:
+def test_pre_vote_with_a_later_term_does_not_depose_the_leader() -> None:
     cluster = Cluster(3)
     cluster.elect("n3")
     ask = PreVote(Term(8), Term(9), Index(9), Term(8), 9)
@@ -302,7 +301,7 @@ def test_a_question_about_a_later_term_deposes_nobody() -> None:
         assert cluster.nodes[name].replica.term == 1
 
 
-# -- a voter alone, its disk, its machine ------------------------------------------------------------------------------
+# -- model of a sole voter ---------------------------------------------------------------------------------------------
 
 
 class OneVoter(RuleBasedStateMachine):

@@ -1,4 +1,4 @@
-"""Changing who votes, one voter at a time (Ongaro 2014, §4, and the fix of 2015)."""
+"""Membership changes, one voter at a time (Ongaro 2014, §4, with the 2015 fix)."""
 
 from __future__ import annotations
 
@@ -28,10 +28,12 @@ def members(voters: str, learners: str = "") -> Config:
     return Config(tuple(map(voter, voters.split())), tuple(map(voter, learners.split())))
 
 
-def test_a_removed_leader_stands_again_while_its_removal_is_not_committed() -> None:
-    """Ongaro §4.2.2, Figure 4.6: of two voters the leader removes itself and its power fails before the other has
-    heard of it. The other cannot win without a vote that the longer log refuses it, so only the removed one can lead:
-    it stands without voting for itself, commits its removal, and leaves."""
+def test_removed_leader_campaigns_while_its_removal_is_uncommitted() -> None:
+    """Ongaro §4.2.2, Figure 4.6. The leader of two voters removes itself and crashes before replicating the change.
+
+    The other voter cannot win, because its log is shorter. The removed one must campaign without counting its own vote,
+    commit its removal and step down.
+    """
     cluster = Cluster(2)
     cluster.elect("n1")
     cluster.cut("n1", "n2")
@@ -48,7 +50,7 @@ def test_a_removed_leader_stands_again_while_its_removal_is_not_committed() -> N
     assert n1.role == FOLLOWER
 
 
-def test_a_removed_voter_stands_no_more_once_it_knows_that_it_was_removed() -> None:
+def test_removed_voter_stops_campaigning_once_it_learns_of_its_removal() -> None:
     cluster = Cluster(3)
     cluster.elect("n3")
     cluster.step("n3", Reconfigure(members("n2 n3")))
@@ -71,7 +73,7 @@ def test_a_voter_named_twice_counts_once() -> None:
 
 
 def with_learner() -> Cluster:
-    """One voter n1, which leads, and the learner n2, which holds everything."""
+    """Returns a cluster with leader n1 and the up-to-date learner n2."""
     cluster = Cluster(1, strangers=1)
     cluster.elect("n1")
     cluster.step("n1", Reconfigure(members("n1", "n2")))
@@ -79,15 +81,15 @@ def with_learner() -> Cluster:
     return cluster
 
 
-def test_a_learner_that_holds_everything_may_vote() -> None:
+def test_up_to_date_learner_can_be_promoted() -> None:
     cluster = with_learner()
     cluster.step("n1", Reconfigure(members("n1 n2")))
     cluster.run_to(cluster.now + 1)
     assert cluster.nodes["n2"].replica.config == members("n1 n2")
 
 
-def test_a_learner_that_is_silent_is_not_made_a_voter() -> None:
-    """One voter and a dead one are no majority: the change would take the cluster down, and could not be undone."""
+def test_silent_learner_is_not_promoted() -> None:
+    """One live voter of two is not a majority, so the change would stop the cluster and could not be undone."""
     cluster = with_learner()
     cluster.crash("n2")
     cluster.run_to(cluster.now + 1)
@@ -96,7 +98,7 @@ def test_a_learner_that_is_silent_is_not_made_a_voter() -> None:
     assert cluster.nodes["n1"].replica.config == members("n1", "n2")
 
 
-def test_a_learner_that_has_lost_what_it_held_is_not_made_a_voter() -> None:
+def test_regressed_learner_is_not_promoted() -> None:
     cluster = with_learner()
     held = cluster.nodes["n1"].replica
     cluster.step("n1", Propose((b"x",)))
@@ -110,7 +112,7 @@ def test_a_learner_that_has_lost_what_it_held_is_not_made_a_voter() -> None:
         cluster.step("n1", Reconfigure(members("n1 n2")))
 
 
-def test_reads_that_wait_for_a_voter_that_is_removed_are_answered() -> None:
+def test_reads_waiting_for_a_removed_voter_complete() -> None:
     cluster = Cluster(2)
     cluster.elect("n2")
     cluster.crash("n1")
@@ -122,8 +124,8 @@ def test_reads_that_wait_for_a_voter_that_is_removed_are_answered() -> None:
     assert [answer.context for answer in answers] == [7]
 
 
-def test_a_first_round_of_catching_up_is_not_over_before_anything_was_held() -> None:
-    """Ongaro §4.2.1: a round is over when all that the log held at its beginning is held."""
+def test_first_catch_up_round_does_not_end_before_entries_are_stored() -> None:
+    """Ongaro §4.2.1: a round ends when the learner has every entry that existed at its start."""
     cluster = Cluster(1, strangers=1)
     cluster.elect("n1")
     cluster.step("n1", Propose((b"x",) * 1000))
@@ -131,7 +133,7 @@ def test_a_first_round_of_catching_up_is_not_over_before_anything_was_held() -> 
     cluster.nodes["n2"].disk_hangs = True
     cluster.step("n1", Reconfigure(members("n1", "n2")))
     cluster.run_to(cluster.now + 0.1)
-    cluster.sync("n2", 1)  # the term; the entries are still on their way to the disk
+    cluster.sync("n2", 1)  # only the term; the entries are still pending
     cluster.run_to(cluster.now + 0.3)
     learner = cluster.nodes["n1"].replica.progress[voter("n2")]
     assert (learner.match, learner.round_seconds) == (0, float("inf"))
@@ -141,8 +143,8 @@ def test_a_first_round_of_catching_up_is_not_over_before_anything_was_held() -> 
     assert learner.round_seconds < 1
 
 
-def test_a_configuration_that_is_none_is_dropped_before_anything_changes() -> None:
-    """A peer's nonsense is not our crash."""
+def test_invalid_configuration_entry_is_dropped_without_changing_the_log() -> None:
+    """Invalid input from a peer must not crash the replica."""
     cluster = Cluster(3)
     cluster.preset("n1", [1, 1])
     replica = cluster.nodes["n1"].replica
@@ -153,8 +155,8 @@ def test_a_configuration_that_is_none_is_dropped_before_anything_changes() -> No
     assert replica.dropped == 1
 
 
-def test_a_removal_that_is_not_committed_yet_removes_no_leader() -> None:
-    """What lies before it in the log may be committed earlier."""
+def test_leader_stays_until_its_removal_is_committed() -> None:
+    """Committing the entries before the removal must not make it step down."""
     cluster = Cluster(3)
     cluster.elect("n3")
     cluster.run_to(cluster.now + 0.3)
@@ -171,8 +173,8 @@ def test_a_removal_that_is_not_committed_yet_removes_no_leader() -> None:
     assert leader.role == FOLLOWER
 
 
-def test_a_voter_removed_while_it_was_down_is_told_when_it_is_heard_of() -> None:
-    """Nobody who follows the new configuration speaks to it by itself, and its questions are refused for a lease."""
+def test_voter_removed_while_down_is_notified_on_its_return() -> None:
+    """No member of the new configuration contacts it, and its pre-votes are rejected because of the lease."""
     cluster = Cluster(3)
     cluster.elect("n3")
     cluster.run_to(cluster.now + 0.3)
@@ -184,11 +186,11 @@ def test_a_voter_removed_while_it_was_down_is_told_when_it_is_heard_of() -> None
     leader = cluster.nodes["n3"].replica
     assert (leader.role, leader.term) == (LEADER, 1)
     assert cluster.nodes["n1"].replica.config == members("n1 n2 n3")
-    for wrong in ("n2", "n3"):  # they belong
+    for wrong in ("n2", "n3"):  # still members
         before = dict(leader.progress)
         cluster.step("n3", NotifyRemoved(voter(wrong)))
         assert leader.progress == before
-    cluster.step("n2", NotifyRemoved(voter("n1")))  # does not lead
+    cluster.step("n2", NotifyRemoved(voter("n1")))  # not the leader
     cluster.step("n3", NotifyRemoved(voter("n3")))
     assert voter("n3") not in leader.progress
     cluster.step("n3", NotifyRemoved(voter("n1")))
@@ -202,7 +204,7 @@ def test_a_voter_removed_while_it_was_down_is_told_when_it_is_heard_of() -> None
     assert (leader.role, leader.term) == (LEADER, 1)
 
 
-def test_a_voter_that_was_just_removed_is_a_learner_before_it_votes_again() -> None:
+def test_removed_voter_must_become_a_learner_before_voting_again() -> None:
     cluster = Cluster(3)
     cluster.elect("n3")
     cluster.run_to(cluster.now + 0.3)
@@ -219,7 +221,7 @@ def test_a_voter_that_was_just_removed_is_a_learner_before_it_votes_again() -> N
     assert cluster.nodes["n1"].replica.config == members("n1 n2 n3")
 
 
-def test_a_learner_that_is_far_behind_is_not_made_a_voter() -> None:
+def test_lagging_learner_is_not_promoted() -> None:
     cluster = with_learner()
     cluster.nodes["n2"].disk_hangs = True
     cluster.step("n1", Propose((b"x",) * (CLOSE_ENTRIES + 1)))
@@ -231,7 +233,7 @@ def test_a_learner_that_is_far_behind_is_not_made_a_voter() -> None:
     assert cluster.step("n1", Reconfigure(members("n1 n2")))
 
 
-def test_who_has_no_vote_does_not_stand_though_its_leader_says_so() -> None:
+def test_learner_ignores_timeout_now() -> None:
     cluster = with_learner()
     cluster.receive("n2", "n1", TimeoutNow(Term(1), Index(2)))
     assert cluster.nodes["n2"].replica.role == FOLLOWER
@@ -244,7 +246,7 @@ names = st.text("abcxyz0189-", min_size=1, max_size=4).map(lambda name: VoterId(
 
 
 @given(st.lists(names, unique=True, max_size=6), st.integers(0, 6))
-def test_a_configuration_is_read_as_it_was_written(voters: list[VoterId], split: int) -> None:
+def test_configuration_round_trips(voters: list[VoterId], split: int) -> None:
     config = Config(tuple(sorted(voters[:split])), tuple(sorted(voters[split:])))
     assert Config.decode(config.encode()) == config
 
@@ -253,13 +255,13 @@ def test_a_configuration_is_read_as_it_was_written(voters: list[VoterId], split:
     "body",
     [b"", b"a@1", b"a@1,;", b",a@1;", b"a@1,,b@1;", b"a@1,a@1;", b"a@1;a@1", b";a@1,a@1", b"\xff;", b"a@1;b@1;c@1,"],
 )
-def test_what_is_no_configuration_is_refused(body: bytes) -> None:
+def test_invalid_configuration_body_is_rejected(body: bytes) -> None:
     with pytest.raises(ValueError):
         Config.decode(body)
 
 
-def test_other_voters_are_another_majority_at_once() -> None:
-    """Who was answered by a majority of three a moment ago was not answered by three of four."""
+def test_check_quorum_uses_a_new_configuration_immediately() -> None:
+    """Recent replies from two of three voters are not a majority of four."""
     cluster = Cluster(3, learners=1)
     cluster.elect("n3")
     cluster.run_to(cluster.now + 1)

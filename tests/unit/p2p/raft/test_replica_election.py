@@ -1,4 +1,4 @@
-"""Who stands, who is granted, who leads no more: the replica's part of the election."""
+"""Elections in the replica: campaigning, granting votes and stepping down."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.unit.p2p.raft.interaction import Cluster, voter
 
 
 def pre_vote(term: int = 0, *, log: tuple[int, int] = (0, 0), priority: int = 0) -> PreVote:
-    """For the term after `term`; `log` is (index, term) of the asker's last entry."""
+    """Returns a pre-vote for the term after `term`. `log` is the (index, term) of the candidate's last entry."""
     return PreVote(Term(term), Term(term + 1), Index(log[0]), Term(log[1]), priority)
 
 
@@ -25,7 +25,7 @@ def sent(effects: list[Effect]) -> list[Message]:
 # -- durability --------------------------------------------------------------------------------------------------------
 
 
-def test_votes_are_asked_for_only_after_the_own_vote_is_on_disk() -> None:
+def test_votes_are_requested_only_after_the_own_vote_is_persisted() -> None:
     """Raft Figure 2, persistent state."""
     cluster = Cluster(3)
     cluster.nodes["n3"].disk_hangs = True
@@ -39,10 +39,9 @@ def test_votes_are_asked_for_only_after_the_own_vote_is_on_disk() -> None:
     assert cluster.nodes["n3"].replica.role == LEADER
 
 
-def test_an_earlier_vote_on_disk_says_nothing_about_a_later_one() -> None:
-    """A candidate whose first round ran out before its disk answered stands again: two votes are under way to the disk,
-    and the first to arrive is not the one that the second ballot waits for. (Else a power cut here lets it vote for
-    another in a term that it may have won.)"""
+def test_persisting_an_earlier_vote_does_not_release_a_later_ballot() -> None:
+    """The first round times out before its write completes, so two votes are pending. The second ballot must wait for
+    the second write. Otherwise, after a power failure, the node could vote again in a term that it had won."""
     cluster = Cluster(3)
     node = cluster.nodes["n3"]
     node.disk_hangs = True
@@ -59,7 +58,7 @@ def test_an_earlier_vote_on_disk_says_nothing_about_a_later_one() -> None:
     assert cluster.wire["n3", "n1"][-1] == Vote(Term(2), Index(0), Term(0), False)
 
 
-def test_a_vote_is_told_only_after_it_is_on_disk() -> None:
+def test_vote_is_sent_only_after_it_is_persisted() -> None:
     cluster = Cluster(3)
     cluster.nodes["n1"].disk_hangs = True
     cluster.cut("n3", "n2")
@@ -68,7 +67,7 @@ def test_a_vote_is_told_only_after_it_is_on_disk() -> None:
     cluster.stabilize()
     n3 = cluster.nodes["n3"].replica
     assert n3.role == CANDIDATE
-    cluster.receive("n1", "n3", Vote(Term(1), Index(0), Term(0), False))  # asked again: still on its way to the disk
+    cluster.receive("n1", "n3", Vote(Term(1), Index(0), Term(0), False))  # repeated while the write is pending
     cluster.stabilize()
     assert n3.role == CANDIDATE
     cluster.sync("n1")
@@ -76,7 +75,7 @@ def test_a_vote_is_told_only_after_it_is_on_disk() -> None:
     assert n3.role == LEADER
 
 
-def test_a_vote_on_disk_is_told_again_at_once() -> None:
+def test_persisted_vote_is_resent_immediately() -> None:
     cluster = Cluster(3)
     ask = Vote(Term(1), Index(0), Term(0), False)
     cluster.now = 0.65
@@ -87,9 +86,8 @@ def test_a_vote_on_disk_is_told_again_at_once() -> None:
 
 
 def test_nothing_is_acknowledged_in_a_term_that_is_not_on_disk() -> None:
-    """Raft Figure 2. Else: the new term's first entries are under way to the disk, what lies before them is
-    acknowledged to the new leader, the power fails, and the old leader has it cut off; the new one never learns why
-    what it takes for held is refused."""
+    """Raft Figure 2. Otherwise a follower could acknowledge old entries to the new leader, lose power before persisting
+    the term, and let the old leader truncate entries that the new leader considers stored."""
     cluster = Cluster(3)
     cluster.preset("n1", [1])
     cluster.nodes["n1"].disk_hangs = True
@@ -117,11 +115,11 @@ def test_acknowledgements_that_wait_for_the_term_do_not_pile_up() -> None:
     assert reply.round == 100
 
 
-# -- standing ----------------------------------------------------------------------------------------------------------
+# -- campaigning -------------------------------------------------------------------------------------------------------
 
 
-def test_a_voter_that_is_alone_for_days_keeps_asking() -> None:
-    """The pause between two rounds grows and is capped; once its formula grew past what a float can hold."""
+def test_isolated_voter_keeps_campaigning_for_days() -> None:
+    """The backoff between rounds is capped, and computing it must not overflow a float."""
     cluster = Cluster(3)
     cluster.crash("n1")
     cluster.crash("n2")
@@ -134,8 +132,8 @@ def test_a_voter_that_is_alone_for_days_keeps_asking() -> None:
     assert n3.replica.election.deadline - cluster.now <= cluster.timers.longest_backoff
 
 
-def test_a_round_of_votes_begins_when_they_are_asked_for() -> None:
-    """Not when the candidate's own disk was asked to keep its vote."""
+def test_voting_round_starts_when_the_requests_are_sent() -> None:
+    """The time spent persisting the candidate's own vote does not count."""
     cluster = Cluster(3)
     node = cluster.nodes["n3"]
     node.disk_hangs = True
@@ -149,7 +147,7 @@ def test_a_round_of_votes_begins_when_they_are_asked_for() -> None:
 
 
 def test_a_pre_vote_for_another_term_does_not_count() -> None:
-    """It answers a question of an earlier round, when the asker's term was another."""
+    """The reply belongs to an earlier round, in which the candidate had another term."""
     cluster = Cluster(3)
     cluster.preset("n3", [4])
     cluster.now = 0.65
@@ -160,8 +158,8 @@ def test_a_pre_vote_for_another_term_does_not_count() -> None:
     assert cluster.nodes["n3"].replica.role == CANDIDATE
 
 
-def test_disks_slower_than_a_round_elect_a_leader_at_last() -> None:
-    """The round's time grows. Both fsyncs of a vote take 0.4 s here, more than a first round."""
+def test_election_succeeds_with_disks_slower_than_a_round() -> None:
+    """Rounds get longer. Each of a vote's two fsyncs takes 0.4 s here, which exceeds the first round."""
     cluster = Cluster(3)
     cluster.crash("n1")
     for name in ("n2", "n3"):
@@ -182,8 +180,8 @@ def test_disks_slower_than_a_round_elect_a_leader_at_last() -> None:
     assert cluster.leaders
 
 
-def test_a_candidate_does_not_give_up_its_votes_to_answer_higher() -> None:
-    """The bully's answer is a refusal; only one that is not standing has to stand because of it."""
+def test_candidate_stays_candidate_when_rejecting_a_lower_rank() -> None:
+    """A "higher" rejection starts a campaign only on a voter that is not already campaigning."""
     cluster = Cluster(3)
     cluster.now = 0.65
     cluster.tick("n3")
@@ -197,7 +195,7 @@ def test_a_candidate_does_not_give_up_its_votes_to_answer_higher() -> None:
     assert cluster.wire["n3", "n2"][-1] == PreVoteReply(Term(1), Term(2), False, "higher")
 
 
-def test_a_candidate_that_is_told_it_is_unwell_does_not_become_leader() -> None:
+def test_candidate_that_becomes_unfit_does_not_become_leader() -> None:
     cluster = Cluster(3)
     cluster.now = 0.65
     cluster.tick("n3")
@@ -210,8 +208,8 @@ def test_a_candidate_that_is_told_it_is_unwell_does_not_become_leader() -> None:
     assert not cluster.leaders
 
 
-def test_a_learner_forgets_a_leader_that_it_no_longer_hears() -> None:
-    """It never stands, but it forwards: to nobody rather than to the dead."""
+def test_learner_forgets_a_silent_leader() -> None:
+    """A learner never campaigns, but it must not forward requests to a dead leader."""
     cluster = Cluster(3, learners=1)
     cluster.elect("n3")
     learner = cluster.nodes["n4"].replica
@@ -226,7 +224,7 @@ def test_a_learner_forgets_a_leader_that_it_no_longer_hears() -> None:
     assert learner.next_deadline() is None
 
 
-def test_an_unwell_voter_forgets_a_leader_that_it_no_longer_hears() -> None:
+def test_unfit_voter_forgets_a_silent_leader() -> None:
     cluster = Cluster(3)
     cluster.elect("n3")
     cluster.step("n2", SetFitness(0, "no memory"))
@@ -236,7 +234,7 @@ def test_an_unwell_voter_forgets_a_leader_that_it_no_longer_hears() -> None:
     assert cluster.nodes["n2"].replica.leader is None
 
 
-def test_hearing_the_same_leader_again_is_no_change_of_leader() -> None:
+def test_regaining_contact_with_the_same_leader_is_not_a_leader_change() -> None:
     """Only changes double the hold-down."""
     cluster = Cluster(3)
     cluster.elect("n3")
@@ -244,14 +242,14 @@ def test_hearing_the_same_leader_again_is_no_change_of_leader() -> None:
     before = n1.election.preempt_after(cluster.now)
     for _ in range(3):
         cluster.now = n1.election.deadline
-        cluster.tick("n1")  # it asks for votes, and hears n3 before it gets any
+        cluster.tick("n1")  # it requests votes, but n3's heartbeat arrives first
         assert n1.leader is None
         cluster.receive("n1", "n3", Append(Term(1), Index(0), Term(0), (), Index(0), 1, ()))
         assert n1.leader == voter("n3")
     assert n1.election.preempt_after(cluster.now) == before
 
 
-def test_the_reason_of_a_lost_leader_is_told() -> None:
+def test_role_change_includes_its_reason() -> None:
     cluster = Cluster(3)
     cluster.now = 0.65
     effects = cluster.step("n1", Received(voter("n3"), Vote(Term(1), Index(0), Term(0), False)))
@@ -259,7 +257,7 @@ def test_the_reason_of_a_lost_leader_is_told() -> None:
     assert "n3" in told.why
 
 
-def test_one_voter_that_starts_slowly_does_not_wait_for_nobody() -> None:
+def test_sole_voter_is_elected_on_a_late_first_tick() -> None:
     cluster = Cluster(1)
     cluster.now = 5.0
     cluster.tick("n1")
@@ -270,7 +268,7 @@ def test_one_voter_that_starts_slowly_does_not_wait_for_nobody() -> None:
 # -- handing over ------------------------------------------------------------------------------------------------------
 
 
-def test_a_second_transfer_to_another_is_refused_while_one_is_under_way() -> None:
+def test_transfer_to_another_voter_is_rejected_while_one_is_in_progress() -> None:
     cluster = Cluster(3)
     cluster.elect("n3")
     cluster.crash("n2")
@@ -280,8 +278,8 @@ def test_a_second_transfer_to_another_is_refused_while_one_is_under_way() -> Non
         cluster.step("n3", Transfer(voter("n1")))
 
 
-def test_a_favourite_that_does_not_take_the_seat_is_not_asked_again_at_once() -> None:
-    """Else a leader would stop accepting for E of every E + 0.1 s."""
+def test_failed_transfer_to_a_preferred_voter_is_not_retried_immediately() -> None:
+    """Otherwise the leader would reject proposals for one election timeout E out of every E + 0.1 s."""
     cluster = Cluster(3)
     cluster.elect("n3")
     cluster.step("n1", SetFitness(9))
@@ -298,8 +296,8 @@ def test_a_favourite_that_does_not_take_the_seat_is_not_asked_again_at_once() ->
     assert all(later - earlier >= steady for earlier, later in itertools.pairwise(handovers))
 
 
-def test_an_order_to_stand_of_an_earlier_term_is_void() -> None:
-    """It was on its way while its sender was deposed and elected anew."""
+def test_timeout_now_from_an_earlier_term_is_ignored() -> None:
+    """The message was in flight while its sender was deposed and re-elected."""
     cluster = Cluster(3)
     cluster.elect("n3")
     cluster.crash("n3")
@@ -314,9 +312,9 @@ def test_an_order_to_stand_of_an_earlier_term_is_void() -> None:
 # -- votes -------------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("name", ["n1", "n3"], ids=["who hears the leader", "the leader itself"])
-def test_a_vote_inside_a_lease_is_refused_and_its_term_not_taken(name: str) -> None:
-    """Ongaro §4.2.3; but whoever was told to stand by the leader is not disturbing it."""
+@pytest.mark.parametrize("name", ["n1", "n3"], ids=["a follower", "the leader itself"])
+def test_vote_request_during_a_lease_is_rejected_without_adopting_its_term(name: str) -> None:
+    """Ongaro §4.2.3. A request that results from a leadership transfer is exempt."""
     cluster = Cluster(3)
     cluster.elect("n3")
     ask = Vote(Term(5), Index(9), Term(4), False)
@@ -327,7 +325,7 @@ def test_a_vote_inside_a_lease_is_refused_and_its_term_not_taken(name: str) -> N
     assert (replica.term, replica.voted_for) == (5, voter("n2"))
 
 
-def test_one_vote_a_term() -> None:
+def test_one_vote_per_term() -> None:
     cluster = Cluster(3)
     cluster.now = 0.65
     ask = Vote(Term(1), Index(0), Term(0), False)
@@ -338,15 +336,15 @@ def test_one_vote_a_term() -> None:
     assert list(cluster.wire["n1", "n2"]) == [VoteReply(Term(1), True, "")] * 2
 
 
-def test_a_vote_for_a_term_that_is_past_is_refused_with_the_term() -> None:
+def test_vote_request_for_a_stale_term_is_rejected_with_the_current_term() -> None:
     cluster = Cluster(3)
     cluster.preset("n1", [3])
     ask = Vote(Term(2), Index(9), Term(2), False)
     assert sent(cluster.step("n1", Received(voter("n3"), ask))) == [VoteReply(Term(3), False, "term")]
 
 
-def test_giving_a_vote_gives_time_and_refusing_it_does_not() -> None:
-    """Raft §5.2: only a candidate that may win is waited for."""
+def test_only_granting_a_vote_resets_the_election_timer() -> None:
+    """Raft §5.2: a voter waits only for a candidate that can win."""
     cluster = Cluster(3)
     cluster.preset("n1", [1])
     replica = cluster.nodes["n1"].replica
@@ -358,11 +356,11 @@ def test_giving_a_vote_gives_time_and_refusing_it_does_not() -> None:
     assert replica.election.deadline >= cluster.now + cluster.timers.election
 
 
-# -- a timeout that follows the network (adaptive, only upwards) -------------------------------------------------------
+# -- adaptive election timeout -----------------------------------------------------------------------------------------
 
 
 def beat(cluster: Cluster, seconds: float, late: dict[str, int]) -> None:
-    """Heartbeats of n3; the answers of each other arrive so many beats late."""
+    """Sends heartbeats from n3. `late` is the delay of each follower's replies, in heartbeats."""
     end = cluster.now + seconds
     while cluster.now < end:
         cluster.now += cluster.timers.heartbeat + 1e-6
@@ -374,7 +372,7 @@ def beat(cluster: Cluster, seconds: float, late: dict[str, int]) -> None:
                 cluster.deliver(name, "n3", 1)
 
 
-def test_where_a_majority_answers_slowly_everybody_waits_longer_and_later_no_longer() -> None:
+def test_timeout_rises_with_a_slow_majority_and_recovers() -> None:
     cluster = Cluster(3)
     cluster.elect("n3")
     leader, n1 = cluster.nodes["n3"].replica, cluster.nodes["n1"].replica
@@ -388,15 +386,15 @@ def test_where_a_majority_answers_slowly_everybody_waits_longer_and_later_no_lon
     assert leader.election.timeout == n1.election.timeout == cluster.timers.election
 
 
-def test_one_slow_follower_of_two_slows_nobody() -> None:
-    """A majority is the leader and the faster one."""
+def test_one_slow_follower_of_two_does_not_raise_the_timeout() -> None:
+    """The leader and the faster follower form a majority."""
     cluster = Cluster(3)
     cluster.elect("n3")
     beat(cluster, 8, {"n1": 4, "n2": 0})
     assert cluster.nodes["n3"].replica.election.timeout == cluster.timers.election
 
 
-def test_a_leader_that_waits_longer_also_leads_longer_unanswered() -> None:
+def test_raised_timeout_also_delays_stepping_down() -> None:
     cluster = Cluster(3)
     cluster.elect("n3")
     beat(cluster, 8, {"n1": 4, "n2": 4})
@@ -411,7 +409,7 @@ def test_a_leader_that_waits_longer_also_leads_longer_unanswered() -> None:
 
 
 def test_a_deposed_leader_knows_when_a_majority_last_followed_it() -> None:
-    """Its copy is as old as that, and not as old as its office."""
+    """That time, and not the time of its election, determines the age of its copy."""
     cluster = Cluster(3)
     cluster.elect("n3")
     beat(cluster, 8, {"n1": 0, "n2": 0})

@@ -1,4 +1,4 @@
-"""What a leader sends its followers, and what it makes of their answers."""
+"""Replication: what a leader sends, and how it handles the replies."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ from tests.unit.p2p.raft.interaction import Cluster, voter
 
 
 def appends(cluster: Cluster, sender: str, to: str) -> list[Append]:
-    """What is on the wire, without the heartbeats."""
+    """Returns the appends in flight, excluding heartbeats."""
     return [m for m in cluster.wire.get((sender, to), ()) if isinstance(m, Append) and m.entries]
 
 
 def long_log(entries: int = 6_000) -> Cluster:
-    """Three voters that all hold a long log; n3 has compacted its beginning, and leads anew."""
+    """Returns three voters with a long log. The leader, n3, has compacted the first 1,000 entries."""
     cluster = Cluster(3)
     cluster.elect("n3")
     while cluster.nodes["n3"].replica.journal.last_index < entries:
@@ -41,9 +41,8 @@ def long_log(entries: int = 6_000) -> Cluster:
     return cluster
 
 
-def test_a_new_leader_goes_on_where_a_silent_follower_was() -> None:
-    """It knows nothing of a follower yet, so it looks from the end of its log backwards; that the first probe got no
-    answer tells nothing about where to look."""
+def test_new_leader_keeps_its_probe_position_for_a_silent_follower() -> None:
+    """A new leader probes backwards from the end of its log. A probe without a reply gives no reason to move."""
     cluster = long_log()
     cluster.crash("n1")
     cluster.crash("n3")
@@ -64,12 +63,12 @@ def test_a_new_leader_goes_on_where_a_silent_follower_was() -> None:
     assert cluster.log("n1") == cluster.log("n2")
 
 
-def test_a_heartbeats_answer_does_not_end_the_search_for_a_match() -> None:
-    """While the entries of a probe are read from the disk, nothing is under way; a heartbeat behind entry 0 is never
-    refused, and says nothing about the rest of the log."""
+def test_heartbeat_reply_does_not_end_the_search_for_a_match() -> None:
+    """Nothing is in flight while a probe's entries are read from disk. A heartbeat at index 0 always succeeds, so it
+    reveals nothing about the rest of the log."""
     cluster = long_log()
     cluster.step("n3", Propose((b"y",) * 100))
-    cluster.stabilize()  # n1 holds them, but has not heard that they are committed
+    cluster.stabilize()  # n1 stores them, but does not know that they are committed
     cluster.crash("n1")
     cluster.step("n3", Propose((b"z",)))
     cluster.stabilize()
@@ -90,8 +89,8 @@ def test_a_heartbeats_answer_does_not_end_the_search_for_a_match() -> None:
     assert p.match == leader.journal.last_index
 
 
-def test_one_refusal_of_many_is_enough() -> None:
-    """Of four batches under way the first is lost: three refusals come back, and one probe goes out."""
+def test_several_rejections_trigger_only_one_probe() -> None:
+    """The first of four batches is lost, which causes three rejections."""
     cluster = Cluster(3)
     cluster.elect("n3")
     cluster.run_to(cluster.now + 0.3)
@@ -109,8 +108,8 @@ def test_one_refusal_of_many_is_enough() -> None:
     assert cluster.log("n1") == cluster.log("n3")
 
 
-def test_what_a_voter_says_that_has_lost_its_disk_confirms_no_read() -> None:
-    """It may have forgotten a vote for a later leader, too."""
+def test_reply_from_a_regressed_voter_does_not_confirm_a_read() -> None:
+    """A voter that lost data may also have forgotten a vote for a later leader."""
     cluster = Cluster(5)
     cluster.elect("n3")
     cluster.run_to(cluster.now + 0.3)
@@ -128,8 +127,8 @@ def reads_answered(effects: list[Effect]) -> list[int]:
     return [effect.context for effect in effects if isinstance(effect, ReadReady)]
 
 
-def test_entries_that_go_back_in_term_are_dropped_before_anything_changes() -> None:
-    """A log's terms never fall (Raft §5.3): such an Append is no leader's, and it is not our crash."""
+def test_append_with_invalid_entry_terms_is_rejected() -> None:
+    """Terms in a log never decrease (Raft §5.3), so such an Append is invalid. It must not crash the replica."""
     for entries in [((2, 0, b""), (1, 0, b"")), ((4, 0, b""),), ((0, 0, b""),)]:
         with pytest.raises(BadMessage, match="term"):
             decode(encode(Append(Term(3), Index(1), Term(1), entries, Index(0), 1, ())))
@@ -154,7 +153,7 @@ def test_a_batch_is_bounded_in_entries() -> None:
 
 
 def fetching() -> tuple[Cluster, Index]:
-    """n3 leads anew and reads from its disk what n1 lacks; where that begins."""
+    """Returns a cluster whose re-elected leader n3 is fetching entries for n1, and the first fetched index."""
     cluster = Cluster(3)
     cluster.elect("n3")
     cluster.run_to(cluster.now + 0.3)
@@ -176,7 +175,7 @@ def entries(first: int, *terms: int) -> tuple[Entry, ...]:
     return tuple(Entry(Index(at), Term(term), b"x") for at, term in enumerate(terms, first))
 
 
-def test_what_was_read_is_sent() -> None:
+def test_fetched_entries_are_sent() -> None:
     cluster, first = fetching()
     cluster.step("n3", Fetched(voter("n1"), entries(first, 1, 1, 1)))
     (batch,) = appends(cluster, "n3", "n1")
@@ -193,8 +192,8 @@ STALE = {
 
 
 @pytest.mark.parametrize("found", STALE.values(), ids=STALE)
-def test_what_was_read_and_does_not_fit_any_more_is_not_sent(found: tuple[Entry, ...]) -> None:
-    """The disk answered a question of an earlier seat. The next beat asks again."""
+def test_stale_fetch_result_is_not_sent(found: tuple[Entry, ...]) -> None:
+    """The fetch was requested in an earlier term. The next heartbeat requests it again."""
     cluster, first = fetching()
     cluster.step("n3", Fetched(voter("n1"), found))
     assert appends(cluster, "n3", "n1") == []
@@ -202,18 +201,18 @@ def test_what_was_read_and_does_not_fit_any_more_is_not_sent(found: tuple[Entry,
     assert Fetch(voter("n1"), first, BATCH_ENTRIES, BATCH_BYTES) in cluster.step("n3", Tick())
 
 
-def test_what_was_read_for_nobody_is_dropped() -> None:
+def test_unrequested_fetch_result_is_dropped() -> None:
     cluster, first = fetching()
     assert cluster.step("n3", Fetched(voter("n2"), entries(first, 1))) == []
     assert cluster.step("n3", Fetched(voter("n9"), entries(first, 1))) == []
     assert cluster.step("n2", Fetched(voter("n1"), entries(first, 1))) == []
 
 
-# -- states that differ ------------------------------------------------------------------------------------------------
+# -- state divergence --------------------------------------------------------------------------------------------------
 
 
-def test_a_follower_whose_state_differs_at_the_same_entry_is_noticed() -> None:
-    """Nondeterminism or a broken disk, after which equal journals tell nothing."""
+def test_follower_with_a_different_state_digest_is_detected() -> None:
+    """Nondeterminism or a faulty disk can make states differ although the journals are equal."""
     cluster = Cluster(3)
     cluster.elect("n3")
     cluster.run_to(cluster.now + 0.3)
@@ -229,16 +228,16 @@ def test_a_follower_whose_state_differs_at_the_same_entry_is_noticed() -> None:
         return leader.progress[voter(name)].agrees
 
     assert told("n1", NO_MARK) is None
-    assert told("n1", StateDigest(newest + 1024, 5)) is None  # the leader is not there yet
-    assert told("n1", StateDigest(1024, 5)) is None  # forgotten
-    assert told("n1", StateDigest(newest, 1 << 32 | 5)) is None  # made by other rules
+    assert told("n1", StateDigest(newest + 1024, 5)) is None  # ahead of the leader
+    assert told("n1", StateDigest(1024, 5)) is None  # too old to compare
+    assert told("n1", StateDigest(newest, 1 << 32 | 5)) is None  # another digest version
     assert told("n1", StateDigest(newest, newest + 7)) is True
     assert told("n1", StateDigest(newest - 1024, 5)) is False
-    assert told("n1", StateDigest(newest, newest + 7)) is False  # it stays so
+    assert told("n1", StateDigest(newest, newest + 7)) is False  # a mismatch is permanent
     assert leader.progress[voter("n2")].agrees is None
 
 
-def test_a_voter_tells_its_newest_mark() -> None:
+def test_follower_reports_its_newest_digest() -> None:
     cluster = Cluster(3)
     cluster.elect("n3")
     cluster.run_to(cluster.now + 0.3)
@@ -250,7 +249,7 @@ def test_a_voter_tells_its_newest_mark() -> None:
 
 
 def leader_reply(cluster: Cluster, name: str) -> AppendReply:
-    """What the follower answers to a heartbeat; taken off the wire."""
+    """Sends a heartbeat, and removes and returns the follower's reply."""
     cluster.run_to(cluster.now + 0.05)
     cluster.now += 0.1
     cluster.tick("n3")
@@ -258,24 +257,24 @@ def leader_reply(cluster: Cluster, name: str) -> AppendReply:
 
 
 def leader_answers(cluster: Cluster, name: str) -> AppendReply:
-    """The same, to the heartbeat that is on the wire."""
+    """Delivers the heartbeat in flight, and removes and returns the follower's reply."""
     cluster.deliver("n3", name)
     reply = cluster.wire[name, "n3"].pop()
     assert isinstance(reply, AppendReply)
     return reply
 
 
-# -- answers that can wait ---------------------------------------------------------------------------------------------
+# -- deferred replies --------------------------------------------------------------------------------------------------
 
 
-def test_a_leader_is_calm_when_no_answer_can_move_anything() -> None:
+def test_leader_is_calm_only_when_no_reply_can_make_progress() -> None:
     cluster = Cluster(3)
     cluster.elect("n3")
     leader = cluster.nodes["n3"].replica
     assert leader.established
     cluster.run_to(cluster.now + 0.3)
     assert leader.calm
-    assert not cluster.nodes["n1"].replica.calm  # it does not lead
+    assert not cluster.nodes["n1"].replica.calm  # not the leader
     cluster.step("n3", Read(7))
     assert not leader.calm
     cluster.stabilize()
@@ -288,12 +287,12 @@ def test_a_leader_is_calm_when_no_answer_can_move_anything() -> None:
     cluster.step("n3", Propose((b"y",)))
     cluster.stabilize()
     assert leader.journal.commit_index == leader.journal.last_index
-    assert not leader.calm  # n1 is to be brought up to date
+    assert not leader.calm  # n1 has to catch up
 
 
-def test_an_answer_that_lay_here_while_the_leader_was_held_up_keeps_it_in_its_seat() -> None:
-    """Nothing reads the answers to a calm leader's beat before the next one. If that comes late, what lies there tells
-    that a majority was there a heartbeat later than what was known before."""
+def test_deferred_replies_keep_a_stalled_leader_in_place() -> None:
+    """A calm leader reads replies only at its next heartbeat. If that is late, the queued replies still prove contact
+    with a majority at the previous heartbeat."""
     cluster = Cluster(3)
     cluster.elect("n3")
     cluster.run_to(cluster.now + 0.3)
@@ -311,10 +310,10 @@ def test_an_answer_that_lay_here_while_the_leader_was_held_up_keeps_it_in_its_se
     cluster.now = beaten + leader.election.timeout + 0.01
     cluster.step("n3", Received(voter("n1"), answers[0][1], beaten + 0.002))
     cluster.tick("n3")
-    assert leader.role == FOLLOWER  # old answers are worth no more than they were
+    assert leader.role == FOLLOWER  # old replies do not extend the contact time
 
 
-def test_a_leader_that_hands_its_seat_over_is_not_calm() -> None:
+def test_leader_is_not_calm_during_a_transfer() -> None:
     cluster = Cluster(3)
     cluster.elect("n3")
     cluster.run_to(cluster.now + 0.3)
@@ -322,7 +321,7 @@ def test_a_leader_that_hands_its_seat_over_is_not_calm() -> None:
     assert not cluster.nodes["n3"].replica.calm
 
 
-def test_an_answer_that_waited_for_its_turn_was_not_slow() -> None:
+def test_deferral_does_not_count_as_response_time() -> None:
     cluster = Cluster(3)
     cluster.elect("n3")
     cluster.run_to(cluster.now + 0.3)
@@ -339,7 +338,7 @@ def test_an_answer_that_waited_for_its_turn_was_not_slow() -> None:
     assert p.contact == pytest.approx(beaten, abs=1e-4)
 
 
-# -- what answers say --------------------------------------------------------------------------------------------------
+# -- interpreting replies ----------------------------------------------------------------------------------------------
 
 
 def three() -> Cluster:
@@ -350,8 +349,8 @@ def three() -> Cluster:
     return cluster
 
 
-def test_an_answer_that_was_overtaken_does_not_look_like_a_lost_disk() -> None:
-    """It tells an end of the log that was true when it was sent."""
+def test_reordered_reply_is_not_mistaken_for_data_loss() -> None:
+    """The reply reports a last index that was correct when it was sent."""
     cluster = three()
     for body in (b"a", b"b"):
         cluster.step("n3", Propose((body,)))
@@ -369,14 +368,14 @@ def refusal(cluster: Cluster, first: int, last: int, *, term: int = 0) -> Append
     return AppendReply(Term(1), False, Index(0), Term(term), Index(first), Index(last), round, 0, True)
 
 
-def test_a_refusal_of_what_is_known_to_be_held_changes_nothing() -> None:
+def test_rejection_of_already_matched_entries_changes_nothing() -> None:
     cluster = three()
     progress = cluster.nodes["n3"].replica.progress[voter("n1")]
     cluster.receive("n3", "n1", refusal(cluster, 1, 5))
     assert (progress.state, progress.match, progress.next) == (REPLICATE, 1, 2)
 
 
-def test_a_refusal_while_a_snapshot_is_installed_changes_nothing() -> None:
+def test_rejection_during_a_snapshot_install_changes_nothing() -> None:
     cluster = three()
     progress = cluster.nodes["n3"].replica.progress[voter("n1")]
     progress.state = SNAPSHOT
@@ -384,8 +383,8 @@ def test_a_refusal_while_a_snapshot_is_installed_changes_nothing() -> None:
     assert progress.state == SNAPSHOT
 
 
-def test_what_a_lost_disk_held_commits_nothing() -> None:
-    """n1 had acknowledged entry 2, and came back without it before the leader's own disk held it."""
+def test_entries_lost_by_a_follower_do_not_count_towards_commit() -> None:
+    """n1 acknowledged entry 2 and restarted without it, before the leader had persisted it."""
     cluster = three()
     cluster.crash("n2")
     cluster.nodes["n3"].disk_hangs = True
@@ -403,23 +402,23 @@ def test_what_a_lost_disk_held_commits_nothing() -> None:
     assert leader.journal.commit_index == 1
 
 
-# -- at rest -----------------------------------------------------------------------------------------------------------
+# -- idle heartbeats ---------------------------------------------------------------------------------------------------
 
 
 def beats(cluster: Cluster, seconds: float) -> list[float]:
-    """When n3 sends n1 something, in this time from now on, in which everybody answers at once."""
+    """Runs for `seconds` with immediate replies, and returns the times at which n3 sent to n1."""
     sent: list[float] = []
     cluster.say = lambda line: sent.append(cluster.now) if line.startswith("n3 -> n1") else None
     cluster.run_to(cluster.now + seconds)
     return sent
 
 
-def test_half_as_many_heartbeats_at_rest_and_the_next_one_soon_after_a_write() -> None:
-    """It tells the followers that the write is committed: they must not learn that later than before."""
+def test_heartbeat_rate_halves_when_idle_and_recovers_after_a_write() -> None:
+    """The next heartbeat announces the commit, so the idle rate must not delay it."""
     cluster = Cluster(3)
     cluster.elect("n3")
     timers, replicas = cluster.timers, [node.replica for node in cluster.nodes.values()]
-    assert len(beats(cluster, 2)) >= 19, "nobody knows yet how soon they answer"
+    assert len(beats(cluster, 2)) >= 19, "response times are not known yet"
     cluster.run_to(cluster.now + 10)
     assert 9 <= len(beats(cluster, 2)) <= 11
     for _ in range(8):
@@ -429,8 +428,8 @@ def test_half_as_many_heartbeats_at_rest_and_the_next_one_soon_after_a_write() -
         assert len({replica.journal.commit_index for replica in replicas}) == 1
 
 
-def test_a_write_hurries_no_leader_whom_nobody_follows() -> None:
-    """It has nobody to tell, and each turn of its timer would delay what the write is for."""
+def test_write_does_not_advance_the_heartbeat_of_a_leader_without_followers() -> None:
+    """There is no follower to notify, and an extra timer iteration would only delay the write."""
     cluster = Cluster(1)
     cluster.elect("n1")
     replica = cluster.nodes["n1"].replica
@@ -440,7 +439,7 @@ def test_a_write_hurries_no_leader_whom_nobody_follows() -> None:
     assert replica.next_deadline() == due
 
 
-def test_no_fewer_heartbeats_for_followers_that_answer_late() -> None:
+def test_heartbeat_rate_is_not_reduced_for_slow_followers() -> None:
     cluster = Cluster(3)
     cluster.elect("n3")
     cluster.run_to(cluster.now + 12)

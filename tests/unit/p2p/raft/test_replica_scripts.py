@@ -1,7 +1,7 @@
-"""Clusters of replicas as scripts: tests/data/raft holds them, with what happened when they were last looked at.
+"""Runs the cluster scripts in tests/data/raft and compares the output with their recorded transcripts.
 
-``P2P_REGENERATE=1`` writes what happens now; the difference is then to be reviewed like code. How a script reads is
-told in `tests.unit.p2p.raft.scripts`.
+``P2P_REGENERATE=1`` rewrites the transcripts. Review the diff like code. `tests.unit.p2p.raft.scripts` describes the
+script format.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ REGENERATE = os.environ.get("P2P_REGENERATE") == "1"
 
 
 @pytest.mark.parametrize("path", SCRIPTS, ids=lambda path: path.stem)
-def test_what_a_script_causes_is_what_its_transcript_says(path: Path) -> None:
+def test_script_output_matches_its_transcript(path: Path) -> None:
     before, now = transcript(path)
     if REGENERATE:
         path.write_text(now, encoding="utf-8")
@@ -32,7 +32,7 @@ def test_there_are_scripts() -> None:
 
 
 @pytest.mark.parametrize("path", SCRIPTS, ids=lambda path: path.stem)
-def test_every_script_says_why_and_expects_something(path: Path) -> None:
+def test_every_script_has_a_comment_and_an_expectation(path: Path) -> None:
     lines = path.read_text(encoding="utf-8").splitlines()
     assert lines[0].startswith("# ")
     assert any(line.startswith("expect ") for line in lines)
@@ -40,7 +40,7 @@ def test_every_script_says_why_and_expects_something(path: Path) -> None:
 
 WRONG = {
     "another leader": ("cluster 3\nelect n2\nexpect n3 leader\n", "n3 leader"),
-    "an order too early": ("cluster 3\nelect n3\ndeliver n1->n2\n", "nothing from n1 to n2"),
+    "a command too early": ("cluster 3\nelect n3\ndeliver n1->n2\n", "nothing from n1 to n2"),
     "a log that differs": ("cluster 2\npast n1 1 1\nexpect n1 log 1 2\n", "n1 log"),
     "no agreement": ("cluster 3\npast n1 1\nexpect agreement\n", "logs end differently"),
 }

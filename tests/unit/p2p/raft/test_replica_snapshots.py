@@ -1,4 +1,4 @@
-"""Offering and installing snapshots (Raft §7): what is here and acknowledged is never thrown away."""
+"""Offering and installing snapshots (Raft §7) without ever discarding acknowledged entries."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def meta(index: int, term: int) -> SnapshotMeta:
 
 
 def follower(*terms: int) -> Cluster:
-    """n1 with this log and nothing known to be committed."""
+    """Returns a cluster in which n1 has entries of these terms, none known to be committed."""
     cluster = Cluster(3)
     cluster.preset("n1", list(terms), term=2)
     return cluster
@@ -57,8 +57,8 @@ def last_answer(cluster: Cluster) -> AppendReply:
 # -- whether to install ------------------------------------------------------------------------------------------------
 
 
-def test_a_snapshot_of_what_is_here_is_not_installed_and_what_follows_stays() -> None:
-    """n1 has acknowledged entries 4 and 5 to this leader: an install of the snapshot at 3 would take them back."""
+def test_snapshot_covered_by_the_log_is_skipped_and_later_entries_stay() -> None:
+    """n1 has acknowledged entries 4 and 5. Installing the snapshot at index 3 would discard them."""
     cluster = follower(1, 1, 2, 2, 2)
     effects = cluster.step("n1", Received(voter("n3"), offer(3, 2)))
     journal = cluster.nodes["n1"].replica.journal
@@ -67,7 +67,7 @@ def test_a_snapshot_of_what_is_here_is_not_installed_and_what_follows_stays() ->
     assert last_answer(cluster).match == 3
 
 
-def test_a_snapshot_of_what_is_committed_here_is_not_installed() -> None:
+def test_snapshot_below_the_commit_index_is_skipped() -> None:
     cluster = follower(1, 1, 2)
     cluster.receive("n1", "n3", Append(Term(2), Index(3), Term(2), (), Index(3), 1, ()))
     assert not installs(cluster.step("n1", Received(voter("n3"), offer(2, 1))))
@@ -79,7 +79,7 @@ def test_a_snapshot_of_what_is_committed_here_is_not_installed() -> None:
     [((1, 1), 5, 2), ((), 5, 2), ((1, 1, 1, 1, 1, 1), 5, 2)],
     ids=["the log is shorter", "the log is blank", "another entry is there"],
 )
-def test_a_snapshot_of_what_is_not_here_is_installed(log: tuple[int, ...], index: int, last_term: int) -> None:
+def test_snapshot_not_covered_by_the_log_is_installed(log: tuple[int, ...], index: int, last_term: int) -> None:
     cluster = follower(*log)
     (install,) = installs(cluster.step("n1", Received(voter("n3"), offer(index, last_term))))
     assert (install.source, install.snapshot.index, install.snapshot.config) == (voter("n3"), index, CONFIG)
@@ -100,7 +100,7 @@ def test_one_install_at_a_time() -> None:
     assert installs(cluster.step("n1", Received(voter("n3"), offer(9, 2))))
 
 
-def test_an_offer_with_a_configuration_that_is_none_is_dropped_and_counted() -> None:
+def test_offer_with_an_invalid_configuration_is_dropped_and_counted() -> None:
     cluster = follower(1)
     nonsense = offer(5, 2)._replace(config=b"nonsense")
     assert not installs(cluster.step("n1", Received(voter("n3"), nonsense)))
@@ -108,7 +108,7 @@ def test_an_offer_with_a_configuration_that_is_none_is_dropped_and_counted() -> 
     assert cluster.nodes["n1"].replica.installing is None
 
 
-def test_an_offer_of_an_earlier_term_is_refused() -> None:
+def test_offer_from_an_earlier_term_is_rejected() -> None:
     cluster = follower(1)
     assert not installs(cluster.step("n1", Received(voter("n3"), offer(5, 1, term=1))))
     answer = cluster.wire["n1", "n3"][-1]
@@ -116,7 +116,7 @@ def test_an_offer_of_an_earlier_term_is_refused() -> None:
     assert (answer.ok, answer.term) == (False, 2)
 
 
-# -- while it is being installed ---------------------------------------------------------------------------------------
+# -- during an install -------------------------------------------------------------------------------------------------
 
 
 def installing() -> Cluster:
@@ -128,7 +128,7 @@ def installing() -> Cluster:
     return cluster
 
 
-def test_nothing_is_appended_or_applied_meanwhile_but_the_leader_is_answered() -> None:
+def test_installing_follower_replies_but_appends_and_applies_nothing() -> None:
     cluster = installing()
     replica = cluster.nodes["n1"].replica
     cluster.receive("n1", "n3", Append(Term(2), Index(1), Term(1), ((2, 0, b"x"),), Index(2), 9, ()))
@@ -137,8 +137,8 @@ def test_nothing_is_appended_or_applied_meanwhile_but_the_leader_is_answered() -
     assert (answer.ok, answer.match, answer.round, answer.ready) == (True, 0, 9, False)
 
 
-def test_what_was_committed_before_is_not_applied_meanwhile() -> None:
-    """The state is about to be replaced: whatever is applied to the old one could be applied to the new one again."""
+def test_committed_entries_are_not_applied_during_an_install() -> None:
+    """The state is about to be replaced, so an entry applied now could be applied twice."""
     cluster = follower(1)
     cluster.nodes["n1"].disk_hangs = True
     cluster.receive("n1", "n3", Append(Term(2), Index(1), Term(1), ((2, 0, b"x"),), Index(2), 1, ()))
@@ -151,7 +151,7 @@ def test_what_was_committed_before_is_not_applied_meanwhile() -> None:
     assert cluster.nodes["n1"].applied == 2
 
 
-def test_who_installs_does_not_stand_but_votes() -> None:
+def test_installing_follower_votes_but_does_not_campaign() -> None:
     cluster = installing()
     replica = cluster.nodes["n1"].replica
     cluster.receive("n1", "n3", TimeoutNow(Term(2), Index(1)))
@@ -164,7 +164,7 @@ def test_who_installs_does_not_stand_but_votes() -> None:
     assert cluster.wire["n1", "n2"][-1] == VoteReply(Term(3), True, "")
 
 
-def test_who_installs_is_not_higher() -> None:
+def test_installing_follower_does_not_outrank_a_candidate() -> None:
     cluster = installing()
     cluster.nodes["n1"].replica.election.priority = 9
     cluster.now = 5.0
@@ -174,8 +174,8 @@ def test_who_installs_is_not_higher() -> None:
     assert reply.granted
 
 
-def test_a_write_of_the_old_log_says_nothing_about_the_new_one() -> None:
-    """It was under way when the snapshot took the log's place."""
+def test_write_to_the_old_log_does_not_advance_the_new_one() -> None:
+    """The write was pending when the snapshot replaced the log."""
     cluster = follower(1)
     cluster.nodes["n1"].disk_hangs = True
     entries = tuple((2, 0, b"x") for _ in range(9))
@@ -190,7 +190,7 @@ def test_a_write_of_the_old_log_says_nothing_about_the_new_one() -> None:
 
 
 def test_an_install_for_an_earlier_leader_is_not_acknowledged_to_the_new_one() -> None:
-    """It hears by itself where the log ends; the answer's round would be another leader's."""
+    """The new leader finds the end of the log by probing. The reply would carry the old leader's round."""
     cluster = installing()
     replica = cluster.nodes["n1"].replica
     cluster.receive("n1", "n2", Append(Term(3), Index(0), Term(0), (), Index(0), 1, ()))
@@ -222,7 +222,7 @@ def offers(cluster: Cluster) -> int:
     return sum(isinstance(chore, OfferSnapshot) for chore in cluster.nodes["n3"].chores)
 
 
-def test_an_offer_is_made_once_in_a_while() -> None:
+def test_snapshot_offers_are_rate_limited() -> None:
     cluster = behind()
     cluster.run_to(cluster.now + 1.5)
     assert offers(cluster) == 1
@@ -238,19 +238,19 @@ def test_a_broken_connection_does_not_stop_an_install() -> None:
     assert progress.state == SNAPSHOT
 
 
-def test_what_was_read_for_somebody_who_needs_a_snapshot_by_now_is_not_sent() -> None:
+def test_follower_behind_the_compacted_log_catches_up_by_snapshot() -> None:
     cluster = behind()
     cluster.nodes["n3"].chores_wait = False
     cluster.run_to(cluster.now + 1)
     progress = cluster.nodes["n3"].replica.progress[voter("n1")]
     assert progress.state == REPLICATE
     assert cluster.log("n1") == cluster.log("n3")
-    # That it is installed is told unasked: no measure of how fast the follower answers.
+    # The install is acknowledged unsolicited, so it does not count as a response time.
     assert max(progress.answers) < 0.1
 
 
-def test_compaction_of_what_a_fetch_was_asked_for_ends_in_a_snapshot() -> None:
-    """Entries are asked of the disk; before they come, the log is compacted behind them."""
+def test_compaction_during_a_fetch_leads_to_a_snapshot() -> None:
+    """The log is compacted past the requested entries before the fetch completes."""
     cluster = Cluster(3)
     cluster.elect("n3")
     cluster.run_to(cluster.now + 0.2)
@@ -278,8 +278,8 @@ def test_compaction_of_what_a_fetch_was_asked_for_ends_in_a_snapshot() -> None:
     assert cluster.nodes["n1"].state == node.state
 
 
-def test_a_role_is_told_once() -> None:
-    """Whatever is repeated on the wire, the driver hears of changes only."""
+def test_role_change_is_emitted_once() -> None:
+    """Repeated messages must not notify the driver again."""
     cluster = follower(1)
     beat = Append(Term(2), Index(0), Term(0), (), Index(0), 1, ())
     first = cluster.step("n1", Received(voter("n3"), beat))
@@ -289,7 +289,7 @@ def test_a_role_is_told_once() -> None:
     assert not any(isinstance(e, RoleChanged) for e in cluster.step("n1", Tick()))
 
 
-def test_a_voter_named_by_an_installed_configuration_stands_when_its_time_comes() -> None:
+def test_voter_in_an_installed_configuration_campaigns_at_its_deadline() -> None:
     cluster = Cluster(1, strangers=1)
     replica = cluster.nodes["n2"].replica
     config = Config((voter("n1"), VoterId("n2@d")))
@@ -302,9 +302,9 @@ def test_a_voter_named_by_an_installed_configuration_stands_when_its_time_comes(
     assert replica.election.ballot is not None
 
 
-def test_a_term_that_only_the_installed_log_tells_of_is_taken_over_at_a_start() -> None:
-    """The power failed after the log was put in place and before the later term was written. In that term this voter
-    has not voted: its vote would have been on disk first."""
+def test_later_term_of_an_installed_log_is_adopted_at_startup() -> None:
+    """The power failed after the install but before the new term was persisted. The node cannot have voted in that
+    term, because the vote would have been persisted first."""
     start = LogStart(base=Index(5), base_term=Term(7), base_config=CONFIG, last=Index(5))
     replica = Replica(voter("n1"), HardState(Term(4), voter("n2")), start, applied=Index(5), now=0.0, draw=lambda: 0.0)
     assert (replica.term, replica.voted_for) == (7, None)
@@ -318,8 +318,8 @@ def test_a_term_later_than_the_log_is_kept_with_its_vote() -> None:
     assert (replica.term, replica.voted_for) == (4, voter("n2"))
 
 
-def test_a_snapshot_that_nobody_needs_any_more_is_not_offered() -> None:
-    """It was made for a follower that has caught up, or has gone, meanwhile."""
+def test_snapshot_that_is_not_needed_is_not_offered() -> None:
+    """The follower caught up or was removed while the snapshot was being taken."""
     cluster = Cluster(3)
     cluster.elect("n3")
     for name in ("n1", "n9"):

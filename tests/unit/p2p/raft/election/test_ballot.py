@@ -26,15 +26,15 @@ def test_a_majority_wins(voters: int, needed: int) -> None:
     assert count.won
 
 
-def test_a_vote_told_twice_counts_once() -> None:
+def test_duplicate_vote_counts_once() -> None:
     count = ballot()
     count.count(A, True)
     count.count(A, True)
     assert not count.won
 
 
-def test_who_was_not_asked_does_not_count() -> None:
-    """The same node with another disk is somebody else."""
+def test_vote_of_a_non_voter_does_not_count() -> None:
+    """The same node with another disk is a different voter."""
     count = ballot()
     count.count(A, True)
     count.count(VoterId("b@2"), True)
@@ -42,7 +42,7 @@ def test_who_was_not_asked_does_not_count() -> None:
     assert not count.won
 
 
-def test_a_vote_once_given_is_not_taken_back_by_a_late_refusal() -> None:
+def test_late_rejection_does_not_revoke_a_vote() -> None:
     count = ballot()
     count.count(A, True)
     count.count(A, False, "voted")
@@ -51,8 +51,8 @@ def test_a_vote_once_given_is_not_taken_back_by_a_late_refusal() -> None:
     assert not count.refused
 
 
-def test_a_refusal_can_turn_into_a_vote() -> None:
-    """A pre-vote is asked for again."""
+def test_voter_can_grant_after_rejecting() -> None:
+    """Pre-votes are requested repeatedly."""
     count = ballot()
     count.count(A, True)
     count.count(B, False, "higher")

@@ -1,4 +1,4 @@
-"""When to stand, whom to grant, how often the leader changed: one voter's view."""
+"""One voter's election logic: when to campaign, which candidates to grant, and tracking leader changes."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def core(me: VoterId = B, *, draw: float = 0.0, now: float = 0.0) -> ElectionCor
 
 
 def ask(*, next_term: int = 5, last: tuple[int, int] = (3, 10), priority: int = 0) -> PreVote:
-    """`last` is the asker's (last term, last index)."""
+    """`last` is the candidate's (last term, last index)."""
     return PreVote(Term(next_term - 1), Term(next_term), Index(last[1]), Term(last[0]), priority)
 
 
@@ -30,32 +30,32 @@ def judged(voter: ElectionCore, message: PreVote, asker: VoterId = A, *, now: fl
     return voter.judge(asker, message, term=Term(4), last=(Term(3), Index(10)), now=now, fit=fit)
 
 
-# -- when to stand -----------------------------------------------------------------------------------------------------
+# -- when to campaign --------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(("me", "turn"), [(C, 0), (B, 1), (A, 2)])
-def test_a_voter_waits_for_the_lease_the_guard_and_its_turn(me: VoterId, turn: int) -> None:
+def test_deadline_is_the_lease_plus_the_guard_plus_the_rank_delay(me: VoterId, turn: int) -> None:
     voter = core(me)
     voter.restart_timer(7.0, VOTERS)
     assert voter.deadline == pytest.approx(7.0 + E + T.guard + turn * T.rank_delay)
 
 
-def test_jitter_is_less_than_a_rank() -> None:
+def test_jitter_is_less_than_the_rank_delay() -> None:
     first, second = core(C, draw=0.999), core(B, draw=0.0)
     first.restart_timer(0.0, VOTERS)
     second.restart_timer(0.0, VOTERS)
     assert 0.63 < first.deadline < second.deadline
 
 
-def test_nobody_stands_while_another_lease_may_run() -> None:
-    """The guard: what a voter heard last, others may have heard a moment later."""
+def test_voter_does_not_campaign_while_other_leases_may_be_valid() -> None:
+    """Other voters may have received the last heartbeat slightly later. The guard interval covers this."""
     voter = core(C)
     voter.leader_heard(3.0, (), VOTERS)
     assert not voter.in_lease(voter.deadline)
     assert voter.deadline - E >= 3.0 + T.guard
 
 
-def test_a_leader_that_is_heard_ends_the_ballot_and_names_the_heirs() -> None:
+def test_heartbeat_closes_the_ballot_and_sets_the_successors() -> None:
     voter = core(A)
     voter.open_ballot(Term(1), VOTERS, 0.0, real=False)
     voter.leader_heard(1.0, (A, C), VOTERS)
@@ -65,7 +65,7 @@ def test_a_leader_that_is_heard_ends_the_ballot_and_names_the_heirs() -> None:
     assert not voter.in_lease(1.0 + E)
 
 
-def test_a_voter_that_has_just_started_may_have_heard_a_leader() -> None:
+def test_freshly_started_voter_assumes_a_lease() -> None:
     assert core(now=5.0).in_lease(5.5)
 
 
@@ -74,8 +74,8 @@ def test_a_voter_that_has_just_started_may_have_heard_a_leader() -> None:
     [(0.0, E), (0.2, E), (2.0, 2.0), (99.0, T.longest_election)],
     ids=["none", "less", "more", "most"],
 )
-def test_a_leader_may_ask_for_a_longer_timeout_within_bounds(asked: float, gets: float) -> None:
-    """Adaptive, only upwards. The lease, the deadline and the excuse follow it."""
+def test_leader_can_raise_the_timeout_within_bounds(asked: float, gets: float) -> None:
+    """The timeout adapts only upwards. The lease, the deadline and the pause extension follow it."""
     voter = core(C)
     voter.leader_heard(10.0, (), VOTERS, asked)
     assert voter.timeout == gets
@@ -86,31 +86,31 @@ def test_a_leader_may_ask_for_a_longer_timeout_within_bounds(asked: float, gets:
     assert voter.deadline == pytest.approx(10.0 + gets + T.guard + 30 + gets)
 
 
-def test_where_answers_are_slow_a_round_takes_longer_too() -> None:
+def test_longer_timeout_lengthens_the_round() -> None:
     voter = core(C, draw=1.0)
     voter.set_timeout(2.0)
     voter.open_ballot(Term(1), VOTERS, 0.0, real=False)
     assert voter.deadline == 1.0
 
 
-# -- excuses -----------------------------------------------------------------------------------------------------------
+# -- extending the deadline after a pause ------------------------------------------------------------------------------
 
 
-def test_a_timer_that_is_late_by_a_little_is_believed() -> None:
+def test_slightly_late_timer_is_not_extended() -> None:
     voter = core()
     voter.deadline = 10.0
     assert not voter.extend_after_pause(10.0 + T.late_timer - 0.001)
 
 
 @pytest.mark.parametrize(("late", "pushed"), [(0.06, 0.06), (0.3, 0.3), (30.0, E)])
-def test_a_timer_that_is_late_is_pushed_back_by_as_much_and_no_more_than_e(late: float, pushed: float) -> None:
+def test_late_timer_is_extended_by_its_delay_up_to_the_election_timeout(late: float, pushed: float) -> None:
     voter = core()
     voter.deadline = 10.0
     assert voter.extend_after_pause(10.0 + late)
     assert voter.deadline == pytest.approx(10.0 + late + pushed)
 
 
-def test_one_excuse_in_an_election_timeout() -> None:
+def test_at_most_one_extension_per_election_timeout() -> None:
     voter = core()
     voter.deadline = 10.0
     assert voter.extend_after_pause(10.2)
@@ -137,7 +137,7 @@ def test_a_round_is_never_shorter_than_half_its_time() -> None:
     assert voter.deadline == T.round_timeout / 2
 
 
-def test_a_real_ballot_has_its_time_from_when_it_was_asked() -> None:
+def test_real_ballot_is_timed_from_the_vote_request() -> None:
     voter = core()
     voter.open_ballot(Term(1), VOTERS, 0.0, real=False)
     voter.open_ballot(Term(1), VOTERS, 0.1, real=True)
@@ -151,7 +151,7 @@ def test_a_real_ballot_has_its_time_from_when_it_was_asked() -> None:
     assert voter.deadline == pytest.approx(1.0 + first_round * T.backoff**2)
 
 
-def test_two_that_have_split_the_votes_do_not_ask_again_at_the_same_moment() -> None:
+def test_candidates_retry_at_different_times_after_a_split_vote() -> None:
     """Raft §5.2."""
     ends = []
     for draw in (0.0, 0.999):
@@ -162,8 +162,8 @@ def test_two_that_have_split_the_votes_do_not_ask_again_at_the_same_moment() -> 
     assert ends[1] - ends[0] >= T.jitter
 
 
-def test_who_refuses_an_older_log_stands_soon_itself() -> None:
-    """The asker cannot win, so others can be reached again: a wait that grew while nobody answered is cut short."""
+def test_rejecting_an_older_log_shortens_the_wait() -> None:
+    """The candidate cannot win, but its request shows that peers are reachable again, so the backoff is cut short."""
     voter = core(draw=1.0)
     for _ in range(9):
         voter.open_ballot(Term(1), VOTERS, 5.0, real=False)
@@ -172,7 +172,7 @@ def test_who_refuses_an_older_log_stands_soon_itself() -> None:
     assert voter.deadline == pytest.approx(6.0 + T.guard + T.jitter)
 
 
-def test_a_round_that_has_just_begun_is_not_cut_short() -> None:
+def test_new_round_is_not_cut_short() -> None:
     voter = core(draw=1.0)
     for _ in range(9):
         voter.open_ballot(Term(1), VOTERS, 5.0, real=False)
@@ -180,14 +180,14 @@ def test_a_round_that_has_just_begun_is_not_cut_short() -> None:
     assert voter.deadline == pytest.approx(5.0 + T.round_timeout + T.guard + T.jitter)
 
 
-def test_hurry_never_makes_a_voter_wait_longer() -> None:
+def test_shorten_wait_never_delays_the_deadline() -> None:
     voter = core(draw=1.0)
     voter.deadline = 6.01
     voter.shorten_wait(6.0)
     assert voter.deadline == 6.01
 
 
-def test_no_number_of_rounds_is_too_many() -> None:
+def test_backoff_stays_capped_after_many_rounds() -> None:
     voter = core(draw=1.0)
     for _ in range(MOST_ROUNDS * 50):
         voter.open_ballot(Term(1), VOTERS, 0.0, real=False)
@@ -195,7 +195,7 @@ def test_no_number_of_rounds_is_too_many() -> None:
 
 
 @pytest.mark.parametrize("end", ["heard", "changed"])
-def test_a_leader_makes_the_rounds_short_again(end: str) -> None:
+def test_new_leader_resets_the_backoff(end: str) -> None:
     voter = core(draw=1.0)
     for _ in range(5):
         voter.open_ballot(Term(1), VOTERS, 0.0, real=False)
@@ -207,7 +207,7 @@ def test_a_leader_makes_the_rounds_short_again(end: str) -> None:
     assert voter.deadline == pytest.approx(T.round_timeout)
 
 
-def test_told_to_wait_once_then_stand_regardless() -> None:
+def test_voter_yields_to_a_higher_rank_only_once() -> None:
     voter = core()
     voter.open_ballot(Term(1), VOTERS, 5.0, real=False)
     voter.yield_to_higher(5.0)
@@ -219,7 +219,7 @@ def test_told_to_wait_once_then_stand_regardless() -> None:
     assert (voter.deadline, voter.ballot is None) == (before, False)
 
 
-# -- whom to grant -----------------------------------------------------------------------------------------------------
+# -- granting pre-votes ------------------------------------------------------------------------------------------------
 
 JUDGED = {
     "granted": (ask(), ""),
@@ -233,26 +233,26 @@ JUDGED = {
 
 @pytest.mark.parametrize(("message", "why"), JUDGED.values(), ids=JUDGED)
 def test_a_pre_vote_is_judged_by_term_then_log(message: PreVote, why: str) -> None:
-    """Raft §5.4.1. The asker, c, is higher than this voter, b."""
+    """Raft §5.4.1. The candidate, c, outranks this voter, b."""
     assert judged(core(), message, C) == why
 
 
-def test_nobody_is_granted_inside_a_lease() -> None:
+def test_pre_vote_is_rejected_during_a_lease() -> None:
     voter = core()
     voter.leader_heard(10.0, (), VOTERS)
     assert judged(voter, ask(last=(9, 9)), C, now=10.0 + E - 0.001) == "lease"
     assert judged(voter, ask(last=(9, 9)), C, now=10.0 + E + 0.001) == ""
 
 
-def test_a_term_that_is_past_is_told_even_inside_a_lease() -> None:
-    """Else one that lags behind in terms never learns."""
+def test_stale_term_is_reported_even_during_a_lease() -> None:
+    """Otherwise a node with an old term would never learn the current one."""
     voter = core()
     voter.leader_heard(10.0, (), VOTERS)
     assert judged(voter, ask(next_term=4), C, now=10.0) == "term"
 
 
-def test_the_higher_one_answers_the_lower_one_once() -> None:
-    """The bully's answer delays, for as long as a second try takes, and no longer."""
+def test_higher_voter_rejects_a_lower_candidate_only_once() -> None:
+    """The bully algorithm's rejection delays the candidate only until its second attempt."""
     voter = core()
     assert judged(voter, ask(), A, now=10.0) == "higher"
     assert judged(voter, ask(), A, now=10.15) == ""
@@ -260,7 +260,7 @@ def test_the_higher_one_answers_the_lower_one_once() -> None:
     assert judged(voter, ask(), A, now=10.31) == "higher"
 
 
-def test_each_asker_is_answered_for_itself() -> None:
+def test_higher_rejections_are_tracked_per_candidate() -> None:
     voter = core(C)
     assert judged(voter, ask(), A, now=10.0) == "higher"
     assert judged(voter, ask(), B, now=10.0) == "higher"
@@ -277,11 +277,11 @@ HIGHER = {
 
 
 @pytest.mark.parametrize(("asker", "message", "fit", "why"), HIGHER.values(), ids=HIGHER)
-def test_the_log_comes_before_the_priority(asker: VoterId, message: PreVote, fit: bool, why: str) -> None:
+def test_log_takes_precedence_over_priority(asker: VoterId, message: PreVote, fit: bool, why: str) -> None:
     assert judged(core(), message, asker, fit=fit) == why
 
 
-def test_answers_to_strangers_are_forgotten() -> None:
+def test_old_higher_rejections_are_forgotten() -> None:
     voter = core(VoterId("z@1"))
     for stranger in range(1_000):
         assert judged(voter, ask(), VoterId(f"{stranger}@1"), now=10.0 + stranger) == "higher"
@@ -289,7 +289,7 @@ def test_answers_to_strangers_are_forgotten() -> None:
 
 
 @given(st.integers(0, 9), st.tuples(st.integers(0, 9), st.integers(0, 20)), st.integers(-3, 3), st.sampled_from(VOTERS))
-def test_priority_never_lets_anybody_win_against_the_up_to_date_rule(
+def test_priority_never_overrides_the_up_to_date_rule(
     next_term: int, last: tuple[int, int], priority: int, asker: VoterId
 ) -> None:
     why = judged(core(), ask(next_term=next_term, last=last, priority=priority), asker)
@@ -299,7 +299,7 @@ def test_priority_never_lets_anybody_win_against_the_up_to_date_rule(
         assert last == (3, 10)
 
 
-# -- how often the leader changed --------------------------------------------------------------------------------------
+# -- leader changes ----------------------------------------------------------------------------------------------------
 
 
 def test_the_hold_down_doubles_with_each_change_and_is_capped() -> None:
@@ -311,7 +311,7 @@ def test_the_hold_down_doubles_with_each_change_and_is_capped() -> None:
     assert holds == [30, 60, 120, 240, 480, 600, 600]
 
 
-def test_a_calm_hour_forgets() -> None:
+def test_leader_changes_are_forgotten_after_an_hour() -> None:
     voter = core()
     voter.note_leader(0.0, Term(1))
     voter.note_leader(1_800.0, Term(2))
@@ -328,11 +328,11 @@ def test_the_same_term_seen_again_is_no_change() -> None:
     assert voter.since_change(5.0) == 5.0
 
 
-def test_without_a_change_it_is_long_ago() -> None:
+def test_time_since_change_is_infinite_without_a_change() -> None:
     assert core().since_change(0.0) == float("inf")
 
 
-def test_what_is_remembered_of_changes_is_bounded() -> None:
+def test_history_of_leader_changes_is_bounded() -> None:
     voter = core()
     for term in range(1, 1_000):
         voter.note_leader(term / 1000, Term(term))

@@ -1,4 +1,4 @@
-"""The write-ahead log of the state stays short, whatever the journal's entries weigh, and nobody waits for that."""
+"""Checkpoints keep the state's write-ahead log (WAL) short, regardless of entry size and without blocking writers."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def at_once(job: Callable[[], None]) -> bool:
 
 
 class Writing:
-    """An apply thread over a machine."""
+    """An apply thread for a state machine."""
 
     def __init__(self, machine: Any) -> None:
         self.machine = machine
@@ -74,9 +74,7 @@ def log_of(path: Path) -> int:
     return Path(f"{path}-wal").stat().st_size
 
 
-def test_what_counts_is_what_the_log_holds_and_not_what_the_entries_weigh(
-    path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_log_bytes_measures_the_wal_and_not_the_entries(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(database, "KEPT_LOG_BYTES", 1 << 30)
     queue = Queue(str(path))
     for n in range(8):
@@ -87,18 +85,18 @@ def test_what_counts_is_what_the_log_holds_and_not_what_the_entries_weigh(
     assert queue.state.checkpoint() == 8
     assert queue.state.log_bytes == 0
     queue.submit(new_job("next"))
-    assert 0 < queue.state.log_bytes < 0.5 * log_of(path), "the log is written anew from its beginning"
+    assert 0 < queue.state.log_bytes < 0.5 * log_of(path), "the WAL must restart from its beginning"
     queue.state.close()
 
 
-def test_a_log_that_has_grown_is_folded_in_and_written_anew(writing: Writing, path: Path) -> None:
-    for _ in range(60):  # of some 50 KB each
+def test_large_wal_is_checkpointed_and_restarted(writing: Writing, path: Path) -> None:
+    for _ in range(60):  # about 50 KB each
         writing.submit()
     wait_until(lambda: writing.machine.log_bytes < SMALL)
     wait_until(lambda: log_of(path) <= 2 * SMALL)
 
 
-def test_what_an_earlier_run_left_is_folded_in_though_nobody_writes(path: Path, tmp_path: Path) -> None:
+def test_wal_from_a_previous_run_is_checkpointed_without_new_writes(path: Path, tmp_path: Path) -> None:
     killed = Queue(str(path))
     while log_of(path) < 3 * SMALL:
         killed.submit(new_job(f"job{killed.state.applied_index}"))
@@ -112,7 +110,7 @@ def test_what_an_earlier_run_left_is_folded_in_though_nobody_writes(path: Path, 
     assert not writing.fatal
 
 
-def test_what_a_reader_held_up_is_folded_in_once_it_lets_go_though_nobody_writes(writing: Writing, path: Path) -> None:
+def test_checkpoint_blocked_by_a_reader_is_retried_without_new_writes(writing: Writing, path: Path) -> None:
     writing.submit()
     reader = apsw.Connection(str(path), flags=apsw.SQLITE_OPEN_READONLY)
     reader.execute("BEGIN")
@@ -123,7 +121,7 @@ def test_what_a_reader_held_up_is_folded_in_once_it_lets_go_though_nobody_writes
     wait_until(lambda: log_of(path) == 0)
 
 
-def test_nobody_who_writes_waits_for_the_bulk() -> None:
+def test_writers_do_not_wait_for_a_background_checkpoint() -> None:
     folding = Gate()
 
     class Grown(WatchedMachine):
@@ -143,7 +141,7 @@ def test_nobody_who_writes_waits_for_the_bulk() -> None:
     writing.applier.stop()
 
 
-def test_only_what_is_durable_may_be_forgotten(path: Path) -> None:
+def test_checkpoint_reports_only_the_durable_index(path: Path) -> None:
     queue = Queue(str(path))
     queue.submit(new_job("a"))
     kept = checkpoints.WalCheckpointer(queue.state, run_between_batches=at_once, fatal=pytest.fail)
@@ -152,14 +150,14 @@ def test_only_what_is_durable_may_be_forgotten(path: Path) -> None:
     reader.execute("BEGIN")
     reader.execute("SELECT count(*) FROM jobs").fetchall()
     queue.submit(new_job("b"))
-    assert kept.fold() == 1, "the reader holds the rest up"
+    assert kept.fold() == 1, "the reader blocks the rest of the checkpoint"
     reader.close()
     assert kept.fold() == 2
     queue.state.close()
 
 
-def test_whoever_reads_for_long_lets_the_log_begin_anew_first(writing: Writing, path: Path) -> None:
-    """On a small disk every snapshot would find a log that had grown meanwhile."""
+def test_settle_restarts_the_wal_before_a_long_read(writing: Writing, path: Path) -> None:
+    """Otherwise the WAL would grow with every snapshot, which could fill a small disk."""
     writing.submit()
     before = log_of(path)
     for _ in range(5):
@@ -168,7 +166,7 @@ def test_whoever_reads_for_long_lets_the_log_begin_anew_first(writing: Writing, 
     assert log_of(path) == before
 
 
-def test_a_state_is_not_replaced_while_it_is_folded_in() -> None:
+def test_state_is_not_replaced_during_a_checkpoint() -> None:
     folding, replaced = Gate(), threading.Event()
 
     class Slow(WatchedMachine):

@@ -1,4 +1,4 @@
-"""The pointers of one voter's log under everything that may move them."""
+"""The indexes of one voter's log (last, stable, commit, applied) and the operations that move them."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ A, B, C, D, E = (VoterId(name) for name in ("a@1", "b@1", "c@1", "d@1", "e@1"))
 
 
 def journal(*terms: int, commit: int = 0, applied: int = 0, stable: int | None = None) -> JournalCore:
-    """A log of entries with these terms, all on disk unless `stable` says less."""
+    """Returns a log with entries of these terms, all on disk unless `stable` is given."""
     core = JournalCore(A, LogStart(), applied=Index(0))
     core.log.append([Entry(Index(at), Term(term), _body(at, term)) for at, term in enumerate(terms, 1)])
     core.stable_index = Index(len(terms) if stable is None else stable)
@@ -31,7 +31,7 @@ def _body(index: int, term: int) -> bytes:
 
 
 def sent(prev: int, *terms: int) -> list[tuple[int, int, bytes]]:
-    """What a leader sends behind `prev`."""
+    """Returns the entries that a leader sends after index `prev`."""
     return [(term, 0, _body(at, term)) for at, term in enumerate(terms, prev + 1)]
 
 
@@ -39,12 +39,12 @@ def terms(core: JournalCore) -> list[int]:
     return [core.log.term_at(Index(at)) or 0 for at in range(core.log.base + 1, core.last_index + 1)]
 
 
-# -- taking what a leader sends (Raft §5.3) ----------------------------------------------------------------------------
+# -- accepting entries (Raft §5.3) -------------------------------------------------------------------------------------
 
 ACCEPTED = {
-    # log, commit, (prev, its term), entries -> cut off from, written, equal up to, log then
+    # log, commit, (prev index, prev term), entries -> truncated from, written, verified up to, resulting log
     "the first entry": ((), 0, (0, 0), (1,), None, [1], 1, [1]),
-    "behind the end": ((1, 1), 0, (2, 1), (2, 2), None, [3, 4], 4, [1, 1, 2, 2]),
+    "after the end": ((1, 1), 0, (2, 1), (2, 2), None, [3, 4], 4, [1, 1, 2, 2]),
     "a heartbeat": ((1, 1), 0, (1, 1), (), None, [], 1, [1, 1]),
     "known already": ((1, 1, 2), 0, (1, 1), (1, 2), None, [], 3, [1, 1, 2]),
     "known, and more is here": ((1, 1, 2), 0, (0, 0), (1,), None, [], 1, [1, 1, 2]),
@@ -54,14 +54,14 @@ ACCEPTED = {
     "wholly committed": ((1, 1, 1), 3, (0, 0), (1, 1), None, [], 2, [1, 1, 1]),
     "committed, so it is not even compared": ((1, 1, 1), 2, (0, 0), (7, 7), None, [], 2, [1, 1, 1]),
     "committed, and more": ((1, 1, 1), 2, (0, 0), (1, 1, 2), 3, [3], 3, [1, 1, 2]),
-    "behind what is committed, of a term that nobody knows": ((1, 1), 2, (2, 99), (2,), None, [3], 3, [1, 1, 2]),
+    "after the commit index, with an unknown term": ((1, 1), 2, (2, 99), (2,), None, [3], 3, [1, 1, 2]),
 }
 
 
 @pytest.mark.parametrize(
     ("log", "commit", "prev", "new", "cut", "written", "verified", "then"), ACCEPTED.values(), ids=ACCEPTED
 )
-def test_entries_are_taken(
+def test_matching_entries_are_accepted(
     log: tuple[int, ...],
     commit: int,
     prev: tuple[int, int],
@@ -81,7 +81,7 @@ def test_entries_are_taken(
 
 
 REFUSED = {
-    # log, commit, (prev, its term) -> term there, where to look next
+    # log, commit, (prev index, prev term) -> conflicting term, next index to try
     "beyond the end": ((1, 1), 0, (5, 1), 0, 3),
     "of another term": ((1, 2, 2, 2), 0, (4, 3), 2, 2),
     "of another term, all of it": ((2, 2), 0, (2, 3), 2, 1),
@@ -91,7 +91,7 @@ REFUSED = {
 
 
 @pytest.mark.parametrize(("log", "commit", "prev", "term", "first"), REFUSED.values(), ids=REFUSED)
-def test_entries_that_do_not_follow_are_refused_and_change_nothing(
+def test_conflicting_entries_are_rejected_and_change_nothing(
     log: tuple[int, ...], commit: int, prev: tuple[int, int], term: int, first: int
 ) -> None:
     core = journal(*log, commit=commit)
@@ -102,14 +102,14 @@ def test_entries_that_do_not_follow_are_refused_and_change_nothing(
 
 
 @given(st.data())
-def test_taking_is_what_a_list_would_do(data: st.DataObject) -> None:
-    """Any window of a leader's log, against any follower that agrees with it on what is committed."""
+def test_accept_matches_a_list_model(data: st.DataObject) -> None:
+    """Sends any window of a leader's log to any follower that shares its committed prefix."""
     leader = sorted(data.draw(st.lists(st.integers(1, 4), min_size=1, max_size=10)))
     agreed = data.draw(st.integers(0, len(leader)))
     commit = data.draw(st.integers(0, agreed))
     own = data.draw(st.lists(st.integers(0, 2), max_size=5))
     follower = leader[:agreed]
-    for by in own:  # a tail of terms that the leader does not have there
+    for by in own:  # a tail whose terms differ from the leader's
         follower.append(max([5, *follower[agreed:]]) + by)
     prev = data.draw(st.integers(0, len(leader)))
     window = leader[prev : data.draw(st.integers(prev, len(leader)))]
@@ -130,12 +130,12 @@ def test_taking_is_what_a_list_would_do(data: st.DataObject) -> None:
     core.check_invariants()
 
 
-# -- what is on disk ---------------------------------------------------------------------------------------------------
+# -- durability --------------------------------------------------------------------------------------------------------
 
 
 class Disk(RuleBasedStateMachine):
-    """A follower's log and the disk behind it, which does its writes one by one, later. What the core takes for durable
-    must be there, and must be the entry that the log has now (etcd's ABA race)."""
+    """A follower's log and a disk that completes writes later, in order. Every entry that the core considers durable
+    must be on disk and equal the log's current entry (etcd's ABA race)."""
 
     @initialize()
     def begin(self) -> None:
@@ -183,7 +183,7 @@ class Disk(RuleBasedStateMachine):
 
     @rule()
     def install(self) -> None:
-        """A snapshot ahead of the whole log; writes that are under way still come in, and mean nothing."""
+        """Installs a snapshot beyond the end of the log. Pending writes still complete, but must be ignored."""
         at = Index(self.core.last_index + 3)
         self.core.log.reset(at, Term(self.term), Config())
         self.core.forget_writes()
@@ -209,7 +209,7 @@ class Disk(RuleBasedStateMachine):
 TestDisk = Disk.TestCase
 
 
-def test_the_oldest_write_tells_how_long_the_disk_hangs() -> None:
+def test_write_began_is_the_start_of_the_oldest_pending_write() -> None:
     core = journal()
     for at in (1.0, 2.0):
         core.write(at)
@@ -220,10 +220,10 @@ def test_the_oldest_write_tells_how_long_the_disk_hangs() -> None:
     assert core.write_began is None
 
 
-# -- counting ----------------------------------------------------------------------------------------------------------
+# -- committing --------------------------------------------------------------------------------------------------------
 
 COUNTED = {
-    # log, on own disk, commit, first entry of the term, what the others hold, voters -> commit then
+    # log, stable index, commit, first index of the term, match indexes, voters -> new commit
     "alone": ((1,), 1, 0, 1, {}, (A,), 1),
     "alone, and not yet on disk": ((1,), 0, 0, 1, {}, (A,), 0),
     "one of two others": ((1, 1), 2, 0, 1, {B: 2}, (A, B, C), 2),
@@ -233,7 +233,7 @@ COUNTED = {
     "four need three": ((1, 1), 2, 0, 1, {B: 2, C: 0, D: 0}, (A, B, C, D), 0),
     "an entry of an earlier term (§5.4.2, Figure 8)": ((1, 2), 2, 0, 3, {B: 2, C: 2}, (A, B, C), 0),
     "the earlier term's along with this term's": ((1, 2, 3), 3, 0, 3, {B: 3}, (A, B, C), 3),
-    "who does not vote": ((1, 1), 2, 0, 1, {D: 2, E: 2}, (A, B, C), 0),
+    "non-voters": ((1, 1), 2, 0, 1, {D: 2, E: 2}, (A, B, C), 0),
     "a leader that is removed does not count itself": ((1, 1), 2, 0, 1, {B: 2}, (B, C), 0),
     "but the others do": ((1, 1), 0, 0, 1, {B: 2, C: 2}, (B, C), 2),
     "never back": ((1, 1, 1), 3, 3, 1, {B: 1, C: 1}, (A, B, C), 3),
@@ -259,9 +259,7 @@ def test_a_leader_commits_what_a_majority_holds(
 @pytest.mark.parametrize(
     ("told", "verified", "commit", "then"), [(5, 3, 1, 3), (2, 3, 1, 2), (1, 3, 2, 2), (9, 0, 1, 1)]
 )
-def test_a_follower_commits_no_further_than_its_log_is_the_leaders(
-    told: int, verified: int, commit: int, then: int
-) -> None:
+def test_follower_commits_only_up_to_the_verified_index(told: int, verified: int, commit: int, then: int) -> None:
     core = journal(1, 1, 1, 1, commit=commit)
     core.verified = Index(verified)
     assert core.commit_upto(Index(told)) == (then > commit)
@@ -275,19 +273,19 @@ def test_logs_are_compared_by_their_last_term_and_then_their_length() -> None:
 # -- starting and applying ---------------------------------------------------------------------------------------------
 
 
-def test_what_was_applied_was_committed() -> None:
+def test_commit_index_starts_at_the_applied_index() -> None:
     core = JournalCore(A, LogStart(last=Index(5), runs=((Index(1), Term(1)),)), applied=Index(3))
     assert (core.commit_index, core.applied_index, core.stable_index, core.verified) == (3, 3, 5, 0)
     assert core.term_start == 6
 
 
-def test_what_is_compacted_was_committed() -> None:
+def test_commit_index_starts_at_or_after_the_compacted_index() -> None:
     core = JournalCore(A, LogStart(base=Index(4), base_term=Term(1), last=Index(4)), applied=Index(2))
     assert core.commit_index == 4
 
 
 @given(st.integers(0, 9), st.integers(0, 9), st.integers(0, 9))
-def test_applying_outside_the_committed_log_is_our_own_bug_and_stops_us(commit: int, applied: int, upto: int) -> None:
+def test_applying_outside_the_committed_range_fails_an_assertion(commit: int, applied: int, upto: int) -> None:
     core = journal(*[1] * 9, commit=max(commit, applied), applied=applied)
     if applied <= upto <= core.commit_index:
         core.applied(Index(upto))
@@ -306,7 +304,7 @@ BROKEN = {
 
 
 @pytest.mark.parametrize(("pointer", "value"), BROKEN.values(), ids=BROKEN)
-def test_the_invariants_notice_broken_pointers(pointer: str, value: int) -> None:
+def test_invariants_detect_inconsistent_indexes(pointer: str, value: int) -> None:
     core = journal(1, 1, 1, 1, 1, 1, commit=4, applied=3)
     core.log.compact(Index(2))
     core.check_invariants()

@@ -1,4 +1,4 @@
-"""The log in memory against the simplest one there is: a list of entries that forgets nothing."""
+"""The in-memory log, checked against a plain list that keeps every entry."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def log_of(*terms: int) -> Log:
 
 
 class LogModel(RuleBasedStateMachine):
-    """`all` holds every entry since 1 (index 0 of the list); `base` what is forgotten."""
+    """`all` holds every entry from index 1 on. Entries up to `base` are compacted."""
 
     @initialize(kept=st.sampled_from([4, 16, 4_096]), bytes_kept=st.sampled_from([8, 64, 1 << 20]))
     def begin(self, kept: int, bytes_kept: int) -> None:
@@ -66,7 +66,7 @@ class LogModel(RuleBasedStateMachine):
                 found = Config.decode(entry.body)
         return found
 
-    # -- what can happen ---------------------------------------------------------------------------------------
+    # -- operations ----------------------------------------------------------------------------------------------------
 
     @precondition(lambda self: not self.all and not self.founded.voters)
     @rule(number=st.integers(1, 3))
@@ -107,7 +107,7 @@ class LogModel(RuleBasedStateMachine):
 
     @rule(gap=st.integers(0, 5), number=st.integers(1, 5))
     def reset(self, gap: int, number: int) -> None:
-        """What came before is filled with entries that nobody can ask for."""
+        """Installs a snapshot. The model fills the gap with placeholder entries."""
         self.base, self.base_known = self.last + gap + 1, True
         term = Term(self.all[-1].term + 1 if self.all else 1)
         self.all += [Entry(Index(at), term, b"") for at in range(self.last + 1, self.base)]
@@ -116,7 +116,7 @@ class LogModel(RuleBasedStateMachine):
 
     @rule(forgot=st.booleans())
     def restart(self, forgot: bool) -> None:
-        """What a store would tell at a start; one of the first format has forgotten the term of its base."""
+        """Reloads the log as a store would. A store in the first format does not know the term of its base."""
         self.base_known &= not forgot or not self.base
         kept = self.all[self.base :]
         runs = tuple((next(run).index, term) for term, run in groupby(kept, key=lambda entry: entry.term))
@@ -131,7 +131,7 @@ class LogModel(RuleBasedStateMachine):
             )
         )
 
-    # -- what must be so ---------------------------------------------------------------------------------------
+    # -- invariants ----------------------------------------------------------------------------------------------------
 
     @invariant()
     def the_log_is_the_list(self) -> None:
@@ -178,39 +178,39 @@ class LogModel(RuleBasedStateMachine):
 TestLogModel = LogModel.TestCase
 
 
-# -- our own mistakes stop us ------------------------------------------------------------------------------------------
+# -- assertions against misuse -----------------------------------------------------------------------------------------
 
 
-def test_an_entry_leaves_no_gap() -> None:
+def test_append_rejects_a_gap() -> None:
     with pytest.raises(AssertionError, match="entry 3 appended behind 1"):
         log_of(1).append(entries(1, first=3))
 
 
-def test_terms_do_not_fall() -> None:
+def test_terms_must_not_decrease() -> None:
     with pytest.raises(AssertionError, match="term 1 behind 2"):
         log_of(1, 2).append(entries(1, first=3))
 
 
-def test_terms_do_not_fall_behind_a_snapshot() -> None:
+def test_terms_must_not_decrease_after_a_snapshot() -> None:
     log = log_of(1, 2)
     log.compact(Index(2))
     with pytest.raises(AssertionError, match="term 1 behind 2"):
         log.append(entries(1, first=3))
 
 
-def test_what_is_compacted_is_not_truncated() -> None:
+def test_compacted_entries_cannot_be_truncated() -> None:
     log = log_of(1, 1, 1)
     log.compact(Index(2))
     with pytest.raises(AssertionError, match="truncation at 2"):
         log.truncate(Index(2))
 
 
-def test_what_is_not_there_is_not_compacted() -> None:
+def test_compaction_beyond_the_last_entry_fails() -> None:
     with pytest.raises(AssertionError):
         log_of(1, 1).compact(Index(3))
 
 
-def test_a_cluster_is_founded_once_and_in_a_blank_log() -> None:
+def test_only_a_blank_log_can_be_founded() -> None:
     log = Log(LogStart())
     log.found(config(1))
     for taken in (log, log_of(1)):
@@ -218,7 +218,7 @@ def test_a_cluster_is_founded_once_and_in_a_blank_log() -> None:
             taken.found(config(2))
 
 
-# -- one case each -----------------------------------------------------------------------------------------------------
+# -- individual cases --------------------------------------------------------------------------------------------------
 
 
 def test_entry_zero_has_term_zero_in_every_log() -> None:
@@ -226,28 +226,28 @@ def test_entry_zero_has_term_zero_in_every_log() -> None:
     assert log_of(1).term_at(Index(0)) == 0
 
 
-def test_an_unknown_term_at_the_base_is_told_as_unknown() -> None:
+def test_unknown_base_term_is_returned_as_none() -> None:
     log = Log(LogStart(base=Index(7), last=Index(7)))
     assert log.term_at(Index(7)) is None
     assert log.last_term == 0
 
 
-def test_one_entry_larger_than_everything_that_may_be_kept_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_last_entry_is_cached_even_if_it_exceeds_the_byte_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(log_module, "KEPT_BYTES", 10)
     log = Log(LogStart())
     log.append([Entry(Index(1), Term(1), b"small"), Entry(Index(2), Term(1), b"x" * 100)])
     assert log.tail_first == 2
 
 
-def test_half_is_dropped_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    """So that a full log does not drop with every entry."""
+def test_full_cache_drops_half_of_its_entries(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise a full cache would be trimmed on every append."""
     monkeypatch.setattr(log_module, "KEPT_ENTRIES", 8)
     log = log_of(*[1] * 9)
     assert log.tail_first == 6
 
 
 @given(st.lists(st.sampled_from([COMMAND, CONFIG]), max_size=8), st.integers(0, 8))
-def test_a_configuration_that_is_cut_off_counts_no_more(kinds: list[int], keep: int) -> None:
+def test_truncated_configuration_is_reverted(kinds: list[int], keep: int) -> None:
     log = Log(LogStart(base_config=config(0)))
     bodies = [config(n + 1).encode() if kind == CONFIG else b"" for n, kind in enumerate(kinds)]
     made = [Entry(Index(n + 1), Term(1), body, kinds[n]) for n, body in enumerate(bodies)]

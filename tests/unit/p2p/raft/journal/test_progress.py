@@ -1,4 +1,4 @@
-"""What a leader may send one follower next, against a follower that answers as followers do."""
+"""The leader's replication progress for one follower: individual cases and a model follower."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ def progress(*, state: str = PROBE, match: int = 0, next: int = 10) -> Progress:
     return Progress(voter=F, next=Index(next), contact=0.0, steady_since=0.0, match=Index(match), state=state)
 
 
-# -- one case each -----------------------------------------------------------------------------------------------------
+# -- individual cases --------------------------------------------------------------------------------------------------
 
 
-def test_a_probe_goes_alone() -> None:
+def test_only_one_probe_is_in_flight() -> None:
     p = progress()
     assert p.may_send()
     p.sent(Index(12), 1.0)
@@ -29,7 +29,7 @@ def test_a_probe_goes_alone() -> None:
     assert p.next == 10
 
 
-def test_batches_go_one_behind_the_other_up_to_the_limit() -> None:
+def test_batches_are_pipelined_up_to_the_limit() -> None:
     p = progress(state=REPLICATE, match=9)
     for batch in range(PIPELINE):
         assert p.may_send()
@@ -43,17 +43,17 @@ def test_batches_go_one_behind_the_other_up_to_the_limit() -> None:
 
 @pytest.mark.parametrize("stopped", ["fetching", "regressed"])
 @pytest.mark.parametrize("state", [PROBE, REPLICATE])
-def test_nothing_goes_to_who_is_fetched_for_or_has_lost_its_disk(state: str, stopped: str) -> None:
+def test_nothing_is_sent_while_fetching_or_after_regression(state: str, stopped: str) -> None:
     p = progress(state=state)
     setattr(p, stopped, True)
     assert not p.may_send()
 
 
-def test_nothing_goes_while_a_snapshot_is_installed() -> None:
+def test_nothing_is_sent_during_a_snapshot_install() -> None:
     assert not progress(state=SNAPSHOT).may_send()
 
 
-def test_an_answered_probe_makes_batches_flow() -> None:
+def test_acknowledged_probe_starts_replication() -> None:
     p = progress()
     p.sent(Index(12), 1.0)
     p.matched(Index(12), 2.0, 5)
@@ -61,7 +61,7 @@ def test_an_answered_probe_makes_batches_flow() -> None:
     assert p.match_round == 5
 
 
-def test_a_probe_that_is_partly_on_disk_is_still_under_way() -> None:
+def test_partly_acknowledged_probe_stays_in_flight() -> None:
     p = progress()
     p.sent(Index(12), 1.0)
     p.matched(Index(11), 2.0, 5)
@@ -69,7 +69,7 @@ def test_a_probe_that_is_partly_on_disk_is_still_under_way() -> None:
 
 
 @pytest.mark.parametrize("fetching", [True, False])
-def test_a_heartbeats_answer_does_not_end_a_search(fetching: bool) -> None:
+def test_heartbeat_reply_does_not_end_probing(fetching: bool) -> None:
     p = progress(next=10)
     p.fetching = fetching
     p.matched(Index(3), 1.0, 1)
@@ -78,20 +78,20 @@ def test_a_heartbeats_answer_does_not_end_a_search(fetching: bool) -> None:
     assert (p.state, p.match, p.next) == (REPLICATE, 9, 10)
 
 
-def test_a_match_never_goes_back() -> None:
+def test_match_never_decreases() -> None:
     p = progress(state=REPLICATE, match=9)
     p.matched(Index(4), 1.0, 7)
     assert (p.match, p.match_round, p.next) == (9, 0, 10)
 
 
-def test_a_match_beyond_what_was_sent_is_where_to_go_on() -> None:
+def test_match_beyond_the_sent_entries_advances_next() -> None:
     p = progress(state=REPLICATE, match=9)
     p.matched(Index(20), 1.0, 1)
     assert p.next == 21
 
 
 @pytest.mark.parametrize(("match", "state"), [(29, SNAPSHOT), (30, REPLICATE), (31, REPLICATE)])
-def test_a_snapshot_is_over_when_it_is_installed(match: int, state: str) -> None:
+def test_snapshot_state_ends_when_the_snapshot_is_installed(match: int, state: str) -> None:
     p = progress(state=SNAPSHOT, match=5)
     p.offered = Index(30)
     p.matched(Index(match), 1.0, 1)
@@ -99,14 +99,14 @@ def test_a_snapshot_is_over_when_it_is_installed(match: int, state: str) -> None
     assert p.state == SNAPSHOT or p.next == match + 1
 
 
-def test_a_probe_that_is_lost_is_sent_again_where_it_was() -> None:
+def test_lost_probe_is_resent_from_the_same_index() -> None:
     p = progress(next=10)
     p.sent(Index(12), 1.0)
     p.lost()
     assert (p.state, p.next, list(p.under_way)) == (PROBE, 10, [])
 
 
-def test_batches_that_are_lost_are_looked_for_behind_the_match() -> None:
+def test_lost_batches_restart_probing_after_the_match() -> None:
     p = progress(state=REPLICATE, match=9)
     p.sent(Index(12), 1.0)
     p.sent(Index(14), 1.0)
@@ -115,13 +115,13 @@ def test_batches_that_are_lost_are_looked_for_behind_the_match() -> None:
     assert (p.state, p.next, list(p.under_way), p.fetching) == (PROBE, 10, [], False)
 
 
-def test_a_search_never_goes_behind_the_match() -> None:
+def test_probing_never_goes_below_the_match() -> None:
     p = progress(state=REPLICATE, match=9, next=15)
     p.probe_from(Index(4))
     assert p.next == 10
 
 
-def test_the_clock_of_what_is_under_way_runs_from_the_oldest_or_the_last_that_arrived() -> None:
+def test_sent_at_tracks_the_oldest_send_or_the_latest_progress() -> None:
     p = progress(state=REPLICATE, match=9)
     p.sent(Index(10), 1.0)
     p.sent(Index(11), 2.0)
@@ -135,7 +135,7 @@ def test_the_clock_of_what_is_under_way_runs_from_the_oldest_or_the_last_that_ar
     assert p.sent_at == 9.0
 
 
-def test_how_slow_it_is_is_told_by_its_newest_answers() -> None:
+def test_response_time_p99_uses_the_newest_samples() -> None:
     p = progress()
     p.answers.extend([0.5] * (ANSWERS // 4 - 1))
     assert p.answer_p99() is None
@@ -146,7 +146,7 @@ def test_how_slow_it_is_is_told_by_its_newest_answers() -> None:
     assert len(p.answers) == ANSWERS
 
 
-def test_one_slow_answer_of_a_hundred_is_no_slowness() -> None:
+def test_one_slow_response_in_a_hundred_does_not_raise_the_p99() -> None:
     p = progress()
     p.answers.extend([0.1] * 99 + [9.0])
     assert p.answer_p99() == 0.1
@@ -154,12 +154,12 @@ def test_one_slow_answer_of_a_hundred_is_no_slowness() -> None:
     assert p.answer_p99() == 9.0
 
 
-# -- against a follower ------------------------------------------------------------------------------------------------
+# -- against a model follower ------------------------------------------------------------------------------------------
 
 
 class Following(RuleBasedStateMachine):
-    """A leader's log is `length` long; the follower agrees with it up to `agrees`, and holds `length_there` entries.
-    Messages (kind, previous index, last index, round) go in order or are lost."""
+    """The leader has `length` entries. The follower has `there` entries, and matches the leader up to `agrees`.
+    Messages arrive in order or are lost."""
 
     @initialize(length=st.integers(1, 30), agrees=st.integers(0, 30), junk=st.integers(0, 5))
     def begin(self, length: int, agrees: int, junk: int) -> None:
@@ -232,7 +232,7 @@ class Following(RuleBasedStateMachine):
             assert all(self.p.match < last < self.p.next for last in self.p.under_way)
 
     def teardown(self) -> None:
-        """Whatever was lost: once nothing is lost any more, the follower soon holds everything."""
+        """Checks that the follower catches up once messages stop being lost."""
         if not hasattr(self, "p"):
             return
         for _ in range(100):
